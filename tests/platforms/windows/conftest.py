@@ -30,34 +30,40 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
             item.add_marker(pytest.mark.interop)
 
 
-@pytest.fixture(scope="package")  # its server would use a processor until the end of all tests
+@pytest.fixture
 def windows() -> Iterator[Sequence[str]]:
-    """Return the command that runs Windows' Python with covey's sources. Paths are as on Linux."""
+    """Return the command that runs Windows' Python with covey's sources. Paths are as on Linux.
+
+    Each test has a wine server of its own: the server opens all sockets, and may keep those of a killed program.
+    """
     python = _HOME / "python" / "python.exe"
     if not (python.exists() and os.path.exists(_WINE) and is_isolated()):
         missing("needs wine, Windows' Python (tests/platforms/windows/install) and a network of its own")
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("WINEPREFIX", str(_HOME / "prefix"))
         patch.setenv("WINEDEBUG", "-all")
-        # The server opens all sockets, so one that is left from another network is of no use.
-        _server("-k")
-        _server("-w")
-        _server("-p")
+        _start_server()
         yield "bash", "-c", _WITH_PIPES, "windows", _WINE, str(python)
-        _server("-k")
+        _end_server()
 
 
 @pytest.fixture
 async def windows_host(windows: Sequence[str], lan: LanFactory) -> AsyncIterator[tuple[Host, Host]]:
     """Return a host on which Windows runs meanwhile, and a usual one."""
     host, other = lan(2).hosts
-    _server("-k")
-    _server("-w")
-    _server("-p", host)
+    _start_server(host)
     yield host, other
+    _end_server()
+
+
+def _start_server(host: Host | None = None) -> None:
+    _end_server()  # one that is left from another network is of no use
+    _server("-p", host)
+
+
+def _end_server() -> None:
     _server("-k")
     _server("-w")
-    _server("-p")
 
 
 def _server(option: str, host: Host | None = None) -> None:
