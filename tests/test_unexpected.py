@@ -78,3 +78,44 @@ async def test_one_failing_task_does_not_end_the_others() -> None:
         failing = tasks.create_task(fail(), name="failing")
         tasks.create_task(succeed()).cancel()
     assert (other.result(), failing.result()) == ("done", None)
+
+
+async def test_the_first_coroutine_that_ends_ends_the_others_and_its_error_is_raised() -> None:
+    ended = []
+
+    async def wait() -> None:
+        try:
+            await asyncio.Event().wait()
+        finally:
+            ended.append(True)
+
+    async def fail() -> None:
+        raise ConnectionError("lost")
+
+    with pytest.raises(ConnectionError, match="lost"):
+        await unexpected.run_until_one_ends(wait(), fail())
+    assert ended == [True]
+
+
+@pytest.mark.parametrize("turns", range(4))
+async def test_a_cancellation_that_comes_with_an_error_is_not_lost(turns: int) -> None:
+    failing = asyncio.Event()
+
+    async def fail() -> None:
+        await failing.wait()
+        raise ConnectionError
+
+    async def clean_up_slowly() -> None:
+        try:
+            await asyncio.Event().wait()
+        finally:
+            for _ in range(10):
+                await asyncio.sleep(0)
+
+    task = asyncio.create_task(unexpected.run_until_one_ends(fail(), clean_up_slowly()))
+    await asyncio.sleep(0)
+    failing.set()
+    for _ in range(turns):
+        await asyncio.sleep(0)
+    await unexpected.stop_task(task)
+    assert task.cancelled()

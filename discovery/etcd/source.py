@@ -12,7 +12,7 @@ from math import inf
 from typing import Self
 
 from covey.errors import CoveyError, PeerRefused
-from covey.unexpected import contained, keep_running, stop_task
+from covey.unexpected import contained, keep_running, run_until_one_ends, stop_task
 
 from ..interface_watch import InterfaceWatch
 from ..medium import Announcement, SightingSink
@@ -163,16 +163,13 @@ class EtcdSource:
         try:
             self._gateway = await self._stack.enter_async_context(Gateway(self._store, url))
             self._announced = ""
-            async with asyncio.TaskGroup() as tasks:
-                tasks.create_task(self._stay_registered(self._gateway), name="etcd lease")
-                tasks.create_task(self._follow(self._gateway), name="etcd watch")
-        except* Exception as failures:
-            failure = _first(failures)
+            await run_until_one_ends(self._stay_registered(self._gateway), self._follow(self._gateway))
+        except Exception as failure:
             if isinstance(failure, CoveyError):
                 self._complain(url, failure)
             else:
                 with self._contained:
-                    raise failure from None
+                    raise
             self._gateway = None  # no goodbye is possible during the pause
             await self._stack.aclose()
         finally:
@@ -317,10 +314,3 @@ class EtcdSource:
 def _pause(failures: int, longest: float, shortest: float = _SHORTEST_PAUSE) -> float:
     """Return the seconds until the next attempt, doubled with each failure, with jitter."""
     return min(shortest * 2 ** min(failures, 16), longest) * (0.5 + random.random() / 2)
-
-
-def _first(failures: BaseException) -> BaseException:
-    """Return the first error in (nested) exception groups."""
-    while isinstance(failures, BaseExceptionGroup):
-        failures = failures.exceptions[0]
-    return failures

@@ -14,7 +14,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from types import TracebackType
 from typing import Any
@@ -103,6 +103,24 @@ async def stop_task(task: asyncio.Task[Any]) -> None:
     await asyncio.wait([task])
     if not task.cancelled() and (error := task.exception()) is not None:
         note(task.get_name(), error)
+
+
+async def run_until_one_ends(*works: Coroutine[Any, Any, None]) -> None:
+    """Run coroutines side by side until one of them ends; then cancel the others, and raise its error, if any.
+
+    Use this instead of a `TaskGroup` where the caller tries again after an error. A group that is cancelled while one
+    of its tasks fails raises only that error, so the caller would go on for ever.
+    """
+    tasks = [asyncio.create_task(work, name=work.__qualname__) for work in works]
+    try:
+        done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+    finally:
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+    for task in tasks:
+        if task in done:
+            task.result()
 
 
 class ContainedTasks(asyncio.TaskGroup):

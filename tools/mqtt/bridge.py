@@ -24,6 +24,7 @@ from paho.mqtt.subscribeoptions import SubscribeOptions
 from covey.bounded import BoundedTable
 from covey.errors import CoveyError, OptionError
 from covey.mesh.events import Exited
+from covey.unexpected import run_until_one_ends
 from covey.values import Value
 
 from .filters import check_topic
@@ -136,7 +137,6 @@ class Bridge:
 
     async def _join(self) -> None:
         loop, arrived = asyncio.get_running_loop(), asyncio.Queue[Any](_MOST_WAITING)
-        failure: ConnectionError | None = None
 
         def post(item: object) -> None:
             if arrived.full():
@@ -148,26 +148,16 @@ class Bridge:
         try:
             await asyncio.to_thread(client.connect, self._address.host, self._address.port)
             await asyncio.to_thread(client.loop_start)
-            async with asyncio.TaskGroup() as tasks:
-                work = [
-                    tasks.create_task(self._bring(arrived), name="messages of the MQTT broker"),
-                    tasks.create_task(self._watch(client), name="nodes that leave"),
-                    *(
-                        tasks.create_task(self._send(client, one), name=f"to MQTT {one}")
-                        for one in self._outward
-                    ),
-                ]
-                while self._is_active() and not any(one.done() for one in work):  # noqa: ASYNC110
-                    await asyncio.sleep(_LOOK)
-                for one in work:
-                    one.cancel()
-        except* ConnectionError as errors:
-            failure = ConnectionError(str(errors.exceptions[0]))
+            senders = [self._send(client, one) for one in self._outward]
+            await run_until_one_ends(self._bring(arrived), self._watch(client), self._wait_spare(), *senders)
         finally:
             client.disconnect()
             await asyncio.to_thread(client.loop_stop)
-        if failure is not None:
-            raise failure
+
+    async def _wait_spare(self) -> None:
+        """Wait until another member is the active one."""
+        while self._is_active():  # noqa: ASYNC110 - other members come and go
+            await asyncio.sleep(_LOOK)
 
     def _client(self, post: Callable[[object], object]) -> paho.Client:
         """Return a client that posts what happens; its functions are called in its own thread."""
