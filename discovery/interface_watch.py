@@ -16,17 +16,20 @@ from covey.system.readers import socket_watcher
 _SETTLE = 0.1
 """Seconds to wait after the first notification: a new interface causes several."""
 _PER_WAKEUP = 32
-_LOOK_EVERY = 3.0
-"""Seconds between polls, on systems without notifications."""
 
 _logger = logging.getLogger(__name__)
 
 
 class InterfaceWatch:
-    """Calls `on_change` in the loop's thread, once for changes that follow each other closely."""
+    """Calls `on_change` in the loop's thread, once for changes that follow each other closely.
 
-    def __init__(self, on_change: Callable[[], None]) -> None:
+    Args:
+        poll_every: seconds between polls, on systems without notifications.
+    """
+
+    def __init__(self, on_change: Callable[[], None], poll_every: float = 3.0) -> None:
         self._on_change = on_change
+        self._poll_every = poll_every
         self._socket: socket.socket | None = None
         self._pending: asyncio.TimerHandle | None = None
         self._seen: list[Interface] = []
@@ -43,7 +46,7 @@ class InterfaceWatch:
         try:
             self._socket = subscribe()
         except OSError as error:
-            _logger.debug("interfaces are polled every %s s: %s", _LOOK_EVERY, error.strerror or error)
+            _logger.debug("interfaces are polled every %s s: %s", self._poll_every, error.strerror or error)
             self._seen = list_interfaces()
             self._look_later()
             return
@@ -60,7 +63,7 @@ class InterfaceWatch:
             self._socket = None
 
     def _look_later(self) -> None:
-        self._pending = asyncio.get_running_loop().call_later(_LOOK_EVERY, self._look)
+        self._pending = asyncio.get_running_loop().call_later(self._poll_every, self._look)
 
     def _look(self) -> None:
         self._look_later()

@@ -24,8 +24,8 @@ if TYPE_CHECKING:
 _log = logging.getLogger(__name__)
 _LISTEN_AFTER = 0.5
 """Seconds from the start until datagrams of other meshes are collected; most nodes have peers by then."""
-_LOG_AFTER, _LONGEST_PAUSE = 3.0, 60.0
-"""Seconds until the first try to find an explanation, and the longest pause between tries; pauses double."""
+_LONGEST_PAUSE = 60.0
+"""Most seconds between two tries to find an explanation; the pauses double."""
 _LASTING = 75.0
 """Seconds after which a node that refuses connections is reported: its announcements outlive it by a minute."""
 _MOST_TOLD = 256
@@ -41,6 +41,7 @@ class Diagnosis:
         interfaces: names or addresses that the node was told to use; empty for every usable one.
         refused_by: returns the endpoints of nodes that refused this node's key.
         unreached: returns the reason for each node that was announced, but cannot be reached, by endpoint.
+        log_after: seconds until the first try to find an explanation.
     """
 
     def __init__(
@@ -51,7 +52,10 @@ class Diagnosis:
         has_peers: Callable[[], bool],
         refused_by: Callable[[], Collection[str]],
         unreached: Callable[[], Mapping[str, str]] = dict,
+        *,
+        log_after: float = 3.0,
     ) -> None:
+        self._log_after = log_after
         self._mesh = mesh
         self._interfaces = interfaces
         self._trust = trust
@@ -67,11 +71,11 @@ class Diagnosis:
         self._start()
 
     def _start(self) -> None:
-        self._pause = _LOG_AFTER
+        self._pause = self._log_after
         loop = asyncio.get_running_loop()
         self._timers = [
             loop.call_later(_LISTEN_AFTER, self._listen),
-            loop.call_later(_LOG_AFTER, self._report),
+            loop.call_later(self._log_after, self._report),
         ]
 
     def peer_exited(self) -> None:
@@ -120,7 +124,7 @@ class Diagnosis:
         now, unreached = asyncio.get_running_loop().time(), self._unreached()
         self._seen_at = {place: self._seen_at.get(place, now) for place in unreached}
         for place, why in unreached.items():
-            lasting = _LASTING if why == REFUSED else _LOG_AFTER
+            lasting = _LASTING if why == REFUSED else self._log_after
             if now >= self._seen_at[place] + lasting:
                 self._tell(place, f"{place} was announced, but {why}")
 

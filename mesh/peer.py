@@ -95,7 +95,7 @@ class Peer(Value):
 
 
 class Timings(Value):
-    """Time limits for peers. Seconds."""
+    """The time limits of a node, in seconds. Users set `evasive` and `expired`; only tests set the others."""
 
     evasive: float = EVASIVE_AFTER
     """Silence after which a peer is evasive; also the time in which a broken connection must come back."""
@@ -107,6 +107,20 @@ class Timings(Value):
     """Time for which sightings of a node that said goodbye are ignored, because they may be older than the goodbye."""
     foreign: float = 30.0
     """Time for which sightings of a node in another mesh are ignored."""
+    leaving: float = 0.9
+    """Longest time that leaving the mesh takes."""
+    last_messages: float = 0.25
+    """Time to read the last messages of a peer that left."""
+    late: float = 0.25
+    """Time by which a timer may be late in a process that keeps up."""
+    secret_check: float = 5.0
+    """Time between checks of the file of the mesh's secret."""
+    certificate_check: float = 2.0
+    """Time between checks of certificates against the wall clock, which may be changed at any time."""
+    key_check: float = 10.0
+    """Time between checks whether a key is in use on two machines, or this machine's key was removed."""
+    new_secret: float = 3.0
+    """Time until announcements are sealed with the secret of a new revocation list, so that all members have it."""
 
     def __post_init__(self) -> None:
         """Check the values that users set."""

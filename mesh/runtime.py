@@ -68,8 +68,8 @@ _SOONER = 0.3
 """Seconds by which a new node that has found a peer waits less than `settle` for further ones."""
 _ALL_MET = 0.1
 """Seconds without a new peer after which a leaving node stops waiting for further subscribers."""
-_LEAVING, _LAST_WORDS = 0.9, 0.2
-"""Most seconds that leaving takes, and how many of them are kept for sending what is queued."""
+_FLUSH = 0.2
+"""Seconds of `Timings.leaving` that are kept for sending what is queued."""
 _FIRST_HEARD = 1.0
 """Seconds after its first message in which a leaving node waits for subscribers. They connect when it announces that it
 publishes."""
@@ -158,7 +158,9 @@ class Runtime:
         if self._config.has_lasting_keys:
             self.links.open()
         if (trust := self._trust) is not None:
-            following = keep_running("the mesh's secret", lambda: trust.follow(self.links.open))
+            following = keep_running(
+                "the mesh's secret", lambda: trust.follow(self.links.open, config.timings)
+            )
             stack.callback(self._tasks.create_task(following, name="the mesh's secret").cancel)
         loading = self._tasks.create_task(keep_running("loading modules", self._load), name="loading modules")
         stack.callback(loading.cancel)
@@ -227,7 +229,7 @@ class Runtime:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         """Say goodbye, wait briefly until the last messages are sent, and close all; takes less than a second."""
-        self._leave_by = self._loop.time() + _LEAVING
+        self._leave_by = self._loop.time() + self._config.timings.leaving
         if isinstance(error, asyncio.CancelledError):
             try:
                 await self._stack.__aexit__(kind, error, trace)
@@ -245,7 +247,7 @@ class Runtime:
             return
         publisher = links.listener.publisher
         with suppress(TimeoutError):
-            async with asyncio.timeout_at(self._leave_by - _LAST_WORDS - self._sources.farewell):
+            async with asyncio.timeout_at(self._leave_by - _FLUSH - self._sources.farewell):
                 await publisher.wait_for_newcomers(
                     self._misses_subscribers, lambda: not self._met_at or clock() < self._met_at + _ALL_MET
                 )
@@ -276,7 +278,7 @@ class Runtime:
         if self._dispatcher is not None:
             await self._dispatcher.close()
         self.directory.close()
-        await self.links.close(max(_LAST_WORDS, self._leave_by - self._loop.time()))
+        await self.links.close(max(_FLUSH, self._leave_by - self._loop.time()))
         if self._listener is not None and not self.links.is_open:
             await self._listener.close()
         self._hub.end()
@@ -329,7 +331,7 @@ class Runtime:
         if self._authorization is None and self._trust is not None:
             from .trust.authorization import Authorization
 
-            self._authorization = Authorization(self._trust, self._hub)
+            self._authorization = Authorization(self._trust, self._hub, self._config.timings)
         return self._authorization
 
     def _refused_by(self) -> Collection[str]:

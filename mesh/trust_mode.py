@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from covey.security.trust.certificate import Certificate
     from covey.security.trust.permissions import Permissions
 
-    from .peer import ExitReason
+    from .peer import ExitReason, Timings
 
 _ID_SIZE = 16
 _IDENTITY = "Identity"
@@ -77,10 +77,10 @@ class Trust(Sealing, ABC):
         """Return the proven name of the owner of a key; empty if there is none."""
         return ""
 
-    async def follow(self, connect: Callable[[], object]) -> None:
+    async def follow(self, connect: Callable[[], object], timings: Timings) -> None:
         """Run from the node's start: watch data that members share. `connect` creates connections to send it."""
 
-    async def watch(self, expel: Expel) -> None:
+    async def watch(self, expel: Expel, timings: Timings) -> None:
         """Watch for changes, and call `expel` for members that are no longer accepted, until cancelled."""
 
     # -- connections and announcements

@@ -45,9 +45,9 @@ async def test_work_that_fails_is_started_again() -> None:
     assert runs == 3
 
 
-@pytest.mark.parametrize(("runs_well", "pauses"), [(False, [0.1, 0.2, 0.4]), (True, [0.1, 0.1, 0.1])])
+@pytest.mark.parametrize(("reset_after", "pauses"), [(3600.0, [0.1, 0.2, 0.4]), (-1.0, [0.1, 0.1, 0.1])])
 async def test_the_pause_grows_only_while_it_fails_soon(
-    monkeypatch: pytest.MonkeyPatch, runs_well: bool, pauses: list[float]
+    monkeypatch: pytest.MonkeyPatch, reset_after: float, pauses: list[float]
 ) -> None:
     waited = []
 
@@ -59,9 +59,7 @@ async def test_the_pause_grows_only_while_it_fails_soon(
             raise RuntimeError("made up")
 
     monkeypatch.setattr(asyncio, "sleep", sleep)
-    if runs_well:
-        monkeypatch.setattr(unexpected, "_WELL_AGAIN", -1.0)
-    await unexpected.keep_running("a test", work)
+    await unexpected.keep_running("a test", work, reset_after)
     assert waited == pauses
 
 

@@ -15,8 +15,6 @@ from .transport import ListeningSocket
 
 _ACCEPTS_PER_WAKE = 16
 _PAUSE = 0.5  # seconds without accepting after descriptors have run out
-_REST = 0.005
-"""Seconds without accepting after many connections were refused, so that other connections are served."""
 _MANY = 8
 """This many connections refused in one turn cause that pause."""
 _OUT_OF_RESOURCES = frozenset((errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM))
@@ -29,6 +27,7 @@ class Listener:
         listening: the socket, which the listener closes at the end.
         accepted: called with each new, non-blocking socket; returns False if it refuses the connection.
         failed: called with the error when accepting fails.
+        refusal_pause: seconds without accepting after many connections were refused, so that others are served.
     """
 
     def __init__(
@@ -36,7 +35,9 @@ class Listener:
         listening: ListeningSocket,
         accepted: Callable[[socket.socket], bool],
         failed: Callable[[OSError], None],
+        refusal_pause: float = 0.005,
     ) -> None:
+        self._refusal_pause = refusal_pause
         self.endpoint = listening.endpoint
         self._sock = listening.sock
         self._cleanup = listening.cleanup
@@ -67,7 +68,7 @@ class Listener:
                 note("an incoming connection, which is closed", error)
                 sock.close()
         if refused >= _MANY:
-            self._pause(_REST)
+            self._pause(self._refusal_pause)
 
     def _pause(self, seconds: float) -> None:
         """Stop accepting for a while; the socket stays readable, so the loop would call us again and again."""

@@ -52,6 +52,8 @@ class BeaconSettings(Value):
     """Number of goodbye datagrams, as one may be lost."""
     known: int = 20_000
     """Maximum of stored nodes; then the one that has been silent longest is dropped."""
+    calm_after: float = 5.0
+    """Time without a new or lost node until datagrams may wait in the kernel, to be read several at a time."""
 
 
 class Pace:

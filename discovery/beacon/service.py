@@ -39,8 +39,6 @@ _WATCHED_AFTER = 1.0
 tried again if it fails."""
 _AFTER_ERROR = 0.25
 """Seconds until the next beacons are sent if the timer failed."""
-_CALM_AFTER = 5.0
-"""Seconds without a new or lost node until datagrams may wait in the kernel, to be read several at a time."""
 _LONGEST_WAIT = 0.1
 _WAIT_SHARE = 1 / 40
 """Seconds that they wait then, and the largest share of our interval."""
@@ -105,6 +103,7 @@ class BeaconService:
             anywhere=not interfaces,
             patience=self._patience,
         )
+        self._calm_after = settings.calm_after
         self._crowd = 0
         self._stirred_at = -inf
         self._change: asyncio.TimerHandle | None = None
@@ -297,7 +296,7 @@ class BeaconService:
         core, now = self._core, asyncio.get_running_loop().time()
         if core.crowd != self._crowd:
             self._crowd, self._stirred_at = core.crowd, now
-        if core.is_stretched and now >= self._stirred_at + _CALM_AFTER:
+        if core.is_stretched and now >= self._stirred_at + self._calm_after:
             return min(_WAIT_SHARE * core.interval, _LONGEST_WAIT)
         return _STIRRED_WAIT if core.crowd >= _CROWD else 0.0
 

@@ -25,8 +25,6 @@ _DATAGRAMS_PER_WAKEUP = 64
 _FULL_WAKEUPS = (20.0, 50.0)
 """Wake-ups with the maximum of datagrams that may follow each other without a pause: a second, and at once. They read a
 backlog quickly, before it is out of date."""
-_FLOOD_PAUSE = 0.002
-"""Seconds without reading after each further one, so that a flood cannot take all processor time."""
 
 _logger = logging.getLogger(__name__)
 
@@ -44,6 +42,8 @@ class BeaconSockets:
             tunnel, for example.
         patience: called when all datagrams were read; returns how many seconds broadcasts may now wait in the
             kernel, so that several are read at a time. Answers to us never wait.
+        full_wakeups: how many wake-ups may read the maximum of datagrams without a pause: a second, and at once.
+        flood_pause: seconds without reading after each further one, so that a flood cannot take all processor time.
     """
 
     def __init__(
@@ -55,6 +55,8 @@ class BeaconSockets:
         own_port: int | None = None,
         anywhere: bool = False,
         patience: Callable[[], float] = float,
+        full_wakeups: tuple[float, float] = _FULL_WAKEUPS,
+        flood_pause: float = 0.002,
     ) -> None:
         self._port = port
         self._on_datagram = on_datagram
@@ -69,7 +71,8 @@ class BeaconSockets:
         """Timers of the sockets that the event loop does not watch at the moment."""
         self._gates: dict[UdpSocket, FloodFilter] = {}
         self._lifts: dict[UdpSocket, asyncio.TimerHandle] = {}
-        self._full_wakeups = Allowance(*_FULL_WAKEUPS)
+        self._full_wakeups = Allowance(*full_wakeups)
+        self._flood_pause = flood_pause
         self._names: dict[int, str] = {}
         self._addresses: dict[str, tuple[str, int]] = {}
         self._interfaces: list[Interface] = []
@@ -173,7 +176,7 @@ class BeaconSockets:
 
     def _readable(self, udp: UdpSocket) -> None:
         """Read the datagrams that arrived, up to the limit, and decide when to read again."""
-        pause = _FLOOD_PAUSE
+        pause = self._flood_pause
         try:
             if self._take(udp):
                 pause = self._patience() if udp in self._shared.values() else 0.0

@@ -49,8 +49,6 @@ _LONGEST_REFUSAL = 300.0
 """Longest pause between attempts to register if the store refuses: a read-only role, or a full store. Seconds."""
 _LOOKUP = 1.0
 """Seconds for looking up the store's name to determine our address; the lease must not expire meanwhile."""
-_FAREWELL = 0.4
-"""Seconds for the goodbye, as leaving a node takes less than a second."""
 
 _logger = logging.getLogger(__name__)
 
@@ -65,6 +63,7 @@ class EtcdSource:
         codec: format of the records; default: open records of the mesh `covey`.
         interfaces: names or addresses, of which the first is announced; empty for the one that leads to the store.
         host: name or address at which others reach this node; empty to determine it.
+        farewell: most seconds for the goodbye; leaving a node takes less than a second.
 
     Attributes:
         registered: set while this node is registered, as far as it can tell.
@@ -81,7 +80,9 @@ class EtcdSource:
         codec: RecordCodec | None = None,
         interfaces: tuple[str, ...] = (),
         host: str = "",
+        farewell: float = 0.4,
     ) -> None:
+        self._farewell = farewell
         self._announcement = announcement
         self._sink = sink
         self._store = store
@@ -117,14 +118,14 @@ class EtcdSource:
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        """Send a goodbye, for at most 0.4 s, and stop."""
+        """Send a goodbye, for at most `farewell` seconds, and stop."""
         if self._task is None:
             return
         task, self._task = self._task, None
         await stop_task(task)
         try:
             if self._gateway is not None and self.registered.is_set():
-                async with asyncio.timeout(_FAREWELL):
+                async with asyncio.timeout(self._farewell):
                     await self._say_goodbye(self._gateway)
         except Exception as failure:  # an error of the store must not keep the node from leaving
             _logger.info(
@@ -137,7 +138,7 @@ class EtcdSource:
     @property
     def farewell(self) -> float:
         """Seconds that saying goodbye may take now."""
-        return _FAREWELL if self.registered.is_set() else 0.0
+        return self._farewell if self.registered.is_set() else 0.0
 
     async def wait_started(self) -> None:
         """Wait until this node is registered and watches the others."""

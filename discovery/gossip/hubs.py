@@ -22,6 +22,7 @@ from covey.messaging.events import Disconnected, HandshakeSucceeded
 from covey.transports.connector import Backoff
 from covey.transports.lookup import SocketAddress, lookup
 from covey.unexpected import contained
+from covey.values import Value
 
 from ..reach import source_towards
 from ..relay.wire import MAGIC as RELAYED
@@ -43,10 +44,8 @@ RELAY = "X-covey-relay"
 """Connection property of hubs that join members which cannot reach each other."""
 _CONNECTING: dict[str, Any] = {"immediate": True, "reconnect_ivl_max": 2000, "connect_timeout": 3000}
 """Milliseconds: the longest pause between attempts to connect, and the timeout of each."""
-_REFRESH = 30.0
-"""Seconds after which a name is looked up again; while no hub answers, half a second to ten."""
-_FIRST_VISIT, _LAST_VISIT, _VISIT = 5.0, 600.0, 5.0
-"""Seconds until a short visit to another address of the name, doubled each time up to a maximum; and its duration."""
+_LAST_VISIT, _VISIT = 600.0, 5.0
+"""Most seconds between two visits to other addresses of a name, and the duration of a visit."""
 _REMEMBERED = 300.0
 """Seconds for which an address stays valid after name servers omit it: some return a part of the list each time."""
 _ENOUGH = 2
@@ -58,6 +57,15 @@ _FIRST_PAUSE, _LONGEST_PAUSE = 1.0, 60.0
 another machine."""
 
 _logger = logging.getLogger(__name__)
+
+
+class HubTimings(Value):
+    """How often a client looks for further hubs of a name. Seconds."""
+
+    refresh: float = 30.0
+    """Time after which the name is looked up again; while no hub answers, half a second to ten."""
+    first_visit: float = 5.0
+    """Time until a short visit to another address of the name; it doubles with each visit."""
 
 
 class HubChoice:
@@ -139,8 +147,10 @@ class HubConnections:
         process: bytes,
         announce: Callable[[], None],
         settle: Callable[[], None],
-        relays: RelayClient | None = None,
+        relays: RelayClient | None,
+        timings: HubTimings,
     ) -> None:
+        self._timings = timings
         self._core = core
         self._process = process
         self._announce = announce
@@ -180,7 +190,7 @@ class HubConnections:
         """Stay connected to hubs of one name."""
         choice, links = HubChoice(), dict[SocketAddress, _Link]()
         backoff = Backoff(0.5, 10.0, random.random)
-        visit_at, visit_pause = inf, _FIRST_VISIT
+        visit_at, visit_pause = inf, self._timings.first_visit
         is_known = True
         while True:
             try:
@@ -203,7 +213,7 @@ class HubConnections:
             if now >= visit_at:
                 self._connect(random.choice(tuple(choice.found)), choice, is_visit=True)
                 visit_at, visit_pause = inf, min(2 * visit_pause, _LAST_VISIT)
-            pause = _REFRESH if choice.connected else backoff.next_delay()
+            pause = self._timings.refresh if choice.connected else backoff.next_delay()
             pause = min(pause, max(min(choice.next_timeout(now), visit_at) - now, 0.1))
             with suppress(TimeoutError):
                 async with asyncio.timeout(pause):

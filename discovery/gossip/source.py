@@ -30,7 +30,7 @@ from ..record import Discard
 from ..relay.wire import MAGIC as RELAYED
 from ..sighting import Sighting
 from .core import GossipCore
-from .hubs import CONNECTION_OPTIONS, PROCESS, RELAY, HubConnections
+from .hubs import CONNECTION_OPTIONS, PROCESS, RELAY, HubConnections, HubTimings
 from .wire import GossipCodec, OpenTuples
 
 if TYPE_CHECKING:
@@ -89,6 +89,7 @@ class GossipSource:
         codec: GossipCodec | None = None,
         via: str = "gossip",
         relays: RelayClient | None = None,
+        timings: HubTimings = HubTimings(),  # noqa: B008 - a frozen value
     ) -> None:
         self._announcement = announcement
         self._sink = sink
@@ -102,7 +103,7 @@ class GossipSource:
         self._relays = relays
         self._relay: RelayHub | None = None
         """Joins members, if this node is a hub."""
-        self._hubs = HubConnections(self._core, self._process, self._announce, self._settle, relays)
+        self._hubs = HubConnections(self._core, self._process, self._announce, self._settle, relays, timings)
         self._callers: dict[str, SocketAddress] = {}
         self._stack = AsyncExitStack()
         self._task: asyncio.Task[None] | None = None

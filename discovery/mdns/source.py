@@ -99,10 +99,6 @@ SERVICE_TYPE = "_covey._tcp"
 _SIGHTINGS_PER_SERVICE = 4
 """Maximum of addresses that are reported for one record."""
 _SENDERS_REMEMBERED = 4096
-_RECORDS = 2000.0, 20_000.0
-"""Limit of records a second, and at once, on any subject: more than a large office produces."""
-_REST = 60.0
-"""Seconds without mDNS after exceeding it, as a datagram full of records takes twenty times the time of a beacon."""
 _AWAY = 5.0
 """Seconds between checks whether our interfaces are back."""
 _LONGEST_NAME = 50
@@ -121,6 +117,8 @@ class MdnsSource:
     Args:
         name: a readable name; ignored if the codec hides names.
         interfaces: names or addresses to use; empty for all suitable ones.
+        flood: limit of records a second, and at once, on any subject: more than a large office produces.
+        flood_pause: seconds without mDNS after that, as a datagram full of records takes as long as twenty beacons.
 
     Attributes:
         name: the final name of the instance.
@@ -136,7 +134,11 @@ class MdnsSource:
         codec: MdnsCodec | None = None,
         name: str = "covey",
         interfaces: Sequence[str] = (),
+        flood: tuple[float, float] = (2000.0, 20_000.0),
+        flood_pause: float = 60.0,
     ) -> None:
+        self._flood = flood
+        self._flood_pause = flood_pause
         self._announcement = announcement
         self._sink = sink
         self._codec = codec or OpenText()
@@ -147,7 +149,7 @@ class MdnsSource:
         self._replay = ReplayGuard(_SENDERS_REMEMBERED)
         self._zone: Zone
         self._flooded = asyncio.Event()
-        self._allowance = Allowance(*_RECORDS)
+        self._allowance = Allowance(*self._flood)
         self._task: asyncio.Task[None] | None = None
         self._started = asyncio.Event()
         self.is_running = False
@@ -179,9 +181,9 @@ class MdnsSource:
                 except InterfaceAway:  # the node itself reports this if it finds no peers
                     await asyncio.sleep(_AWAY)
                     continue
-                _logger.warning("mDNS is flooded; covey ignores it for %.0f s", _REST)
-                await asyncio.sleep(_REST)
-                self._allowance = Allowance(*_RECORDS)
+                _logger.warning("mDNS is flooded; covey ignores it for %.0f s", self._flood_pause)
+                await asyncio.sleep(self._flood_pause)
+                self._allowance = Allowance(*self._flood)
                 self._flooded.clear()
         except CoveyError as error:
             _logger.warning("mDNS does not work here: %s", error)

@@ -48,6 +48,7 @@ class RelayHub:
         sequence: returns the sequence of the next message.
         send: sends a message to a gossip client.
         take: takes calls for this node.
+        patience: seconds for which a call waits for its callee.
     """
 
     def __init__(
@@ -57,13 +58,14 @@ class RelayHub:
         sequence: Callable[[], int],
         send: Callable[[bytes, bytes], None],
         take: Take,
+        patience: float = PATIENCE,
     ) -> None:
         self._own = own
         self._sealing = sealing
         self._sequence = sequence
         self._send = send
         self._take = take
-        self._board: Switchboard[socket.socket] = Switchboard()
+        self._board: Switchboard[socket.socket] = Switchboard(patience)
         self._share = WorkShare()
         self._passages: set[Passage] = set()
         self._tasks: set[asyncio.Task[None]] = set()
@@ -148,7 +150,7 @@ class RelayHub:
             self._board.give_up(call.ticket)
             await self._refuse(sock, CallAnswer.UNKNOWN)
             return
-        loop.call_later(PATIENCE, self._give_up)
+        loop.call_later(self._board.patience, self._give_up)
 
     async def _invite(self, request: Invite, sock: socket.socket) -> None:
         """Let a member wait for a new machine, until either comes to an end."""

@@ -26,10 +26,11 @@ C = TypeVar("C")
 class Switchboard(Generic[C]):
     """The members that can be called through a hub, and the calls to them.
 
-    Connections are of the type `C`; the hub only hands them through.
+    Connections are of the type `C`; the hub only hands them through. A call waits `patience` seconds.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, patience: float = PATIENCE) -> None:
+        self.patience = patience
         self._members: BoundedTable[UUID, tuple[bytes, str]] = BoundedTable(_MOST_MEMBERS)
         """The gossip clients by their nodes' uuids, with the address of their connection."""
         self._replay = ReplayGuard(_MOST_MEMBERS)
@@ -61,7 +62,7 @@ class Switchboard(Generic[C]):
             return CallAnswer.BUSY
         if self._joined[request.uuid] >= MOST_OF_ONE or request.ticket in self._calls:
             return CallAnswer.BUSY
-        self._calls[request.ticket] = request.uuid, connection, now + PATIENCE
+        self._calls[request.ticket] = request.uuid, connection, now + self.patience
         return self._members[request.callee][0]
 
     def answer(self, ticket: bytes) -> tuple[UUID, C] | None:

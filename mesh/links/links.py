@@ -59,9 +59,8 @@ if TYPE_CHECKING:
     from .relayed import RelayedWays
 
 _log = logging.getLogger(__name__)
-_LATE, _BACKLOG = 0.25, 10.0
-"""Seconds by which a timer may be late in a process that keeps up; and after a later one, seconds until all datagrams
-that waited meanwhile have been read."""
+_BACKLOG = 10.0
+"""Seconds after a late timer until all datagrams that waited meanwhile have been read."""
 _UNANSWERING = 1024
 """Most peers that are remembered because they do not answer datagrams."""
 _BATCH = 256
@@ -524,7 +523,7 @@ class Links:
     def _look_at(self, timer: asyncio.TimerHandle | None) -> None:
         """Note if a timer is overdue."""
         now = self._loop.time()
-        if timer is not None and 0.0 < due_at(timer) < now - _LATE:
+        if timer is not None and 0.0 < due_at(timer) < now - self._config.timings.late:
             self._late_at = now
 
     def _due(self) -> None:
@@ -536,7 +535,7 @@ class Links:
         with contained("actions for peers"):
             self.settle()
         if self._timer is None:
-            self._set_timer(now + _LATE)
+            self._set_timer(now + self._config.timings.late)
 
     def settle(self) -> None:
         """Do the actions of the table, report its events, and set the timer.

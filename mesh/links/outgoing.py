@@ -40,8 +40,6 @@ _GREETING = 6000
 """Milliseconds that a handshake may take; long, because TCP repeats lost packets at growing intervals."""
 _LAST_WORDS = 0.25
 """Seconds that closing may take to send the last messages to a peer that exited."""
-_UNREACHED = 10.0
-"""Seconds without a connection after which a warning is logged if messages wait for it."""
 
 _log = logging.getLogger(__name__)
 
@@ -87,6 +85,7 @@ class OutgoingConnection:
         on_lost: called each time it breaks.
         on_event: called with each event of the socket.
         way: returns the transport for the connection, given the usual one.
+        warn_after: seconds without a connection after which a warning is logged if messages wait for it.
     """
 
     def __init__(
@@ -98,7 +97,10 @@ class OutgoingConnection:
         on_lost: Callable[[], None],
         on_event: OnEvent | None = None,
         way: Callable[[StreamTransport], StreamTransport] = lambda usual: usual,
+        *,
+        warn_after: float = 10.0,
     ) -> None:
+        self._warn_after = warn_after
         self._routing_id = routing_id
         self._security = security
         self.endpoint = endpoint
@@ -288,7 +290,7 @@ class OutgoingConnection:
     def _watch(self) -> None:
         """Start the timer for a missing connection."""
         if self._alarm is None:
-            self._alarm = asyncio.get_running_loop().call_later(_UNREACHED, self._complain)
+            self._alarm = asyncio.get_running_loop().call_later(self._warn_after, self._complain)
 
     def _complain(self) -> None:
         """Warn that messages wait for a peer that announces itself, but accepts no connections."""

@@ -24,8 +24,6 @@ _LINK_LOST: Final = "link lost"
 """Suspicions to check. For a plain ZRE peer, they are also the reason of its exit."""
 _ANSWER_TO_GOODBYE = 1.0
 """Seconds for the answer of a connected peer after an unproven goodbye; `evasive` if that is less."""
-_LAST_WORDS = 0.25
-"""Seconds to read the last messages of a peer that left."""
 _ANSWER = 2.0
 """Seconds for the answer over a connection that a known event may have broken."""
 _SLOW_ANSWER = 5.0
@@ -93,7 +91,7 @@ class ConnectionChecks:
             return False
         if record.doubt == _GOODBYE and record.speaks_covey:
             # Its last messages and its GOODBYE may still be unread.
-            record.answer_by = min(record.answer_by, now + _LAST_WORDS)
+            record.answer_by = min(record.answer_by, now + self._timings.last_messages)
         else:
             self._conclude(record, now)
         return True

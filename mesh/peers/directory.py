@@ -33,18 +33,13 @@ _FOR_GOOD = frozenset(
 """Reasons of an exit after which covey does not try to reach a peer again."""
 _CHANGES = 10_000
 """Changes that are queued for one reader; beyond that, the oldest are dropped."""
-_FIRST_RETRY = 2.0
 _LONGEST_RETRY = 60.0
-"""Seconds."""
-_PATIENCE = 1.25
+"""Most seconds between two attempts to reach a lost node."""
+_BACKOFF = 1.25
 """Factor between pauses, so that a peer that returns is found after at most a fifth of its absence."""
-_SOON = 2.0
-"""Seconds within which all lost nodes are tried after one came back, as the network to them may work again, too."""
 _RETRIES = 1024
 """Number of lost nodes that are tried again."""
-_RESTARTED = 4.0
-"""Seconds for which a restarted node may share its name with its former process, until that is found dead."""
-_LEAST_NAP = 1.0
+_LEAST_SWEEP = 1.0
 """Least seconds between searches for nodes that have been silent for long."""
 
 
@@ -87,9 +82,23 @@ class PeerDirectory:
 
     Args:
         meet: called with a sighting of a lost node, to try to reach it again.
+        first_retry: seconds until the first such attempt.
+        retry_all: seconds within which all lost nodes are tried after one came back, as the network may work again.
+        namesake_after: seconds until two nodes with one name are reported. A restarted node shares its name with its
+            former process until that is found dead.
     """
 
-    def __init__(self, meet: Callable[[Sighting], None]) -> None:
+    def __init__(
+        self,
+        meet: Callable[[Sighting], None],
+        *,
+        first_retry: float = 2.0,
+        retry_all: float = 2.0,
+        namesake_after: float = 4.0,
+    ) -> None:
+        self._first_retry = first_retry
+        self._retry_all = retry_all
+        self._namesake_after = namesake_after
         self.directory = Directory()
         self._meet = meet
         self._readers: list[ChangeStream] = []
@@ -146,7 +155,7 @@ class PeerDirectory:
             return
         self.directory.node_disconnected(peer.uuid, now)
         if reason != "restarted":
-            self._plan_retry(peer.uuid, _FIRST_RETRY)
+            self._plan_retry(peer.uuid, self._first_retry)
 
     def _plan_retry(self, uuid: UUID, pause: float) -> None:
         record = self.directory.get(uuid)
@@ -160,7 +169,7 @@ class PeerDirectory:
         if record is None or record.is_connected:
             return
         _log.debug("trying %s again", uuid)
-        self._plan_retry(uuid, min(_PATIENCE * pause, _LONGEST_RETRY))
+        self._plan_retry(uuid, min(_BACKOFF * pause, _LONGEST_RETRY))
         for sighting in _sightings(record):
             self._meet(sighting)
 
@@ -172,17 +181,17 @@ class PeerDirectory:
         return retry is not None
 
     def _hasten(self) -> None:
-        soon = self._loop.time() + _SOON
+        soon = self._loop.time() + self._retry_all
         late = [(uuid, retry) for uuid, retry in self._retries.items() if due_at(retry[0]) > soon]
         for number, (uuid, (handle, pause)) in enumerate(late):
             handle.cancel()
-            turn = _SOON * number / len(late)
+            turn = self._retry_all * number / len(late)
             self._retries[uuid] = (self._loop.call_later(turn, self._retry, uuid, pause), pause)
 
     def _plan_sweep(self, now: float) -> None:
         due = self.directory.next_timeout()
         self._sweep = (
-            None if due is None else self._loop.call_at(max(due, now + _LEAST_NAP), self._sweep_silent)
+            None if due is None else self._loop.call_at(max(due, now + _LEAST_SWEEP), self._sweep_silent)
         )
 
     def _sweep_silent(self) -> None:
@@ -204,7 +213,7 @@ class PeerDirectory:
 
     def _plan_namesake(self, uuid: UUID) -> None:
         if uuid not in self._namesakes:
-            self._namesakes[uuid] = self._loop.call_later(_RESTARTED, self._tell_namesake, uuid)
+            self._namesakes[uuid] = self._loop.call_later(self._namesake_after, self._tell_namesake, uuid)
 
     def _tell_namesake(self, uuid: UUID) -> None:
         del self._namesakes[uuid]

@@ -26,6 +26,7 @@ from covey.security.trust.roll import (
 )
 from covey.system.files import in_shell
 
+from ..peer import Timings
 from ..trust_mode import Expel
 from .directory_watch import DirectoryWatch
 from .node_keys import KeyTrust
@@ -35,14 +36,10 @@ if TYPE_CHECKING:
 
 _log = logging.getLogger(__name__)
 _NO_PERMISSIONS = Permissions(*[NOTHING] * 6)
-_LOOK_EVERY = 2.0
-"""Seconds between checks of what depends on the wall clock, which may be changed at any time."""
 _PATIENCE = 1.5
 """Seconds in which members send their revocation list to a node that has an older one."""
 _OLD_LIST = 90 * 86_400
 """Seconds after which covey warns that a revocation list may be out of date."""
-_SPREADING = 3.0
-"""Seconds until announcements are sealed with the secret of a new revocation list, so that all members have it."""
 
 
 class AuthorityTrust(KeyTrust):
@@ -62,6 +59,7 @@ class AuthorityTrust(KeyTrust):
         self._epochs = EpochKeys(papers.secret, mesh, self._roll)
         super().__init__(authority, mesh, self._epochs)
         self._expel: Expel = lambda _key, _reason: None
+        self._timings = Timings()
         self._warned: set[tuple[str, bytes]] = set()
         """Warnings that were logged once, with the certificate or list that they are about."""
         self._has_changes = asyncio.Event()
@@ -279,8 +277,8 @@ class AuthorityTrust(KeyTrust):
 
     # -- changes
 
-    async def watch(self, expel: Expel) -> None:
-        self._expel = expel
+    async def watch(self, expel: Expel, timings: Timings) -> None:
+        self._expel, self._timings = expel, timings
         has_changes, started = self._has_changes, time.monotonic()
         async with DirectoryWatch(self._authority.directory, has_changes.set), asyncio.TaskGroup() as tasks:
             tasks.create_task(self._expire(), name="expiring certificates")
@@ -348,6 +346,7 @@ class AuthorityTrust(KeyTrust):
             self._expel(key, "no guest any more")
 
     def _renew(self, papers: Papers) -> None:
+        """Use a new certificate of this node; if it is not valid yet, read it again after some seconds."""
         fresh = papers.membership.certificate
         if fresh == self.certificate:
             return
@@ -361,7 +360,7 @@ class AuthorityTrust(KeyTrust):
             text = "%s contains %s; covey continues with the old one"
             self._warn_once(fresh.signature, text, self._authority.directory, reason)
             if fresh.not_before - CLOCK_SKEW > now:
-                asyncio.get_running_loop().call_later(_LOOK_EVERY, self._has_changes.set)
+                asyncio.get_running_loop().call_later(self._timings.certificate_check, self._has_changes.set)
             return
         self._papers = papers
         self.generation += 1
@@ -386,7 +385,7 @@ class AuthorityTrust(KeyTrust):
             self._learned.clear()
             # A list of an old key may have had a larger number.
             newest = min(self._epochs.newest, self.number)
-            await asyncio.sleep(_SPREADING)
+            await asyncio.sleep(self._timings.new_secret)
             self._epochs.spoken = newest
 
     async def _expire(self) -> None:
@@ -411,7 +410,7 @@ class AuthorityTrust(KeyTrust):
                     _date(self.certificate.not_after),
                     in_shell(self.certificate.name),
                 )
-            await asyncio.sleep(_LOOK_EVERY)
+            await asyncio.sleep(self._timings.certificate_check)
 
     def _look_for_missing_list(self) -> None:
         """Warn if members use a newer revocation list, but do not send it: they send it to all that are not revoked."""

@@ -28,12 +28,12 @@ from covey.unexpected import contained, keep_running
 
 from ..events import Entered, Event, Exited, Offence, Refused, Whisper
 from ..headers import SERVICE_WORD
-from ..peer import ExitReason, Peer
+from ..peer import ExitReason, Peer, Timings
 from ..services.messages import Offers
 from ..streams import EventHub
 from ..zre.messages import Join
 from .audit import Audit
-from .key_checks import HEADER_MACHINE, LOOK_EVERY, Copies, Exclusion
+from .key_checks import HEADER_MACHINE, Copies, Exclusion
 from .permissions import PermissionChecks
 from .revocations import Renewals, RevocationExchange
 
@@ -56,8 +56,9 @@ _TOLD_CLOSED = 64
 class Authorization:
     """Runs from `start` to `stop`, in the loop's thread; `hub` gets the events of refused access."""
 
-    def __init__(self, trust: Trust, hub: EventHub) -> None:
+    def __init__(self, trust: Trust, hub: EventHub, timings: Timings) -> None:
         self.trust = trust
+        self._timings = timings
         self._hub = hub
         self._loop = asyncio.get_running_loop()
         self._audit = Audit(self._tell)
@@ -120,11 +121,13 @@ class Authorization:
             links.expel(public_key, reason)
 
         self._workers = [
-            tasks.create_task(keep_running("who belongs", lambda: trust.watch(expel)), name="who belongs")
+            tasks.create_task(
+                keep_running("who belongs", lambda: trust.watch(expel, self._timings)), name="who belongs"
+            )
         ]
         if trust.machine:
             say(HEADER_MACHINE, trust.machine)
-            looking = _look_regularly(trust, links.peers)
+            looking = _look_regularly(trust, links.peers, self._timings.key_check)
             self._workers.append(tasks.create_task(looking, name="keys in use"))
         for stream in self._streams:
             self._workers.append(tasks.create_task(self._watch(stream), name="refused handshakes"))
@@ -277,14 +280,14 @@ class Authorization:
             self.note(offence, source, who, event.reason)
 
 
-async def _look_regularly(trust: Trust, peers: Callable[[], Sequence[Peer]]) -> None:
+async def _look_regularly(trust: Trust, peers: Callable[[], Sequence[Peer]], every: float) -> None:
     """Look for copied keys, and whether this machine's key was removed."""
     own = trust.keys.public_bytes
     looks = [Copies(own, trust.machine, peers, trust.name_of).look]
     if not trust.restricts:  # an authority's members learn more from revocation lists
         looks.append(Exclusion(own, trust.members_heard, peers).look)
     while True:
-        await asyncio.sleep(LOOK_EVERY)
+        await asyncio.sleep(every)
         for look in looks:
             look()
 

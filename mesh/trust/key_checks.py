@@ -10,8 +10,6 @@ from ..peer import Liveness, Peer
 _log = logging.getLogger(__name__)
 HEADER_MACHINE = "X-COVEY-MACHINE"
 """Header in HELLO and announcements: `machine_mark` of the sender."""
-LOOK_EVERY = 10.0
-"""Seconds between checks for copied keys."""
 _LOOKS = 3
 """Checks in a row that must find a key on two machines, as a restarted node may be present twice for a while."""
 _MISSED = 2

@@ -26,6 +26,7 @@ from covey.security.trust.signed_seal import MemberAnnouncements, SealingKeys, S
 from covey.security.trust.signing import Signer
 from covey.security.z85 import encode_z85
 
+from ..peer import Timings
 from ..trust_mode import Expel, Trust, claimed_ids
 from .directory_watch import DirectoryWatch
 
@@ -261,7 +262,7 @@ class PinnedTrust(KeyTrust):
         pin = self._pins.get(public_key)
         return pin.name if pin is not None else ""
 
-    async def watch(self, expel: Expel) -> None:
+    async def watch(self, expel: Expel, timings: Timings) -> None:
         changed = asyncio.Event()
         async with DirectoryWatch(self._pinned.directory, changed.set):
             changed.set()  # for changes since the node was created

@@ -21,6 +21,7 @@ from covey.security.secret import Secret
 from covey.security.trust.node_ids import make_id
 from covey.security.trust.signing import Signer
 
+from ..peer import Timings
 from ..trust_mode import Trust, claimed_ids
 
 if TYPE_CHECKING:
@@ -31,8 +32,6 @@ if TYPE_CHECKING:
 
 
 _log = logging.getLogger(__name__)
-_LOOK_EVERY = 5.0
-"""Seconds between checks of the secret's file."""
 _TAG_SIZE = _NAME_SIZE = 16
 
 
@@ -116,7 +115,7 @@ class MemberTrust(MeshTrust, Trust):
         _log.info("mesh %r has a next secret", self._mesh)
         return True
 
-    async def follow(self, connect: Callable[[], object]) -> None:
+    async def follow(self, connect: Callable[[], object], timings: Timings) -> None:
         """Change to the next secret in time. Send one from the secret's file to others, and save theirs there."""
         kept, is_untold = self._secret.successor, True
         while True:
@@ -124,7 +123,7 @@ class MemberTrust(MeshTrust, Trust):
                 is_untold = False
                 connect()
                 self.list_changed()
-            await asyncio.sleep(_LOOK_EVERY)
+            await asyncio.sleep(timings.secret_check)
             self._secret.turn(time.time())
             is_untold |= self.take(self._heard)
             if self._secret.successor != kept:

@@ -26,8 +26,6 @@ _KINDS = 256
 """Most pairs of place and type that are remembered."""
 _FIRST_RESTART, _LONGEST_RESTART = 0.1, 30.0
 """Seconds before a task that failed is started again; the pause doubles each time."""
-_WELL_AGAIN = 60.0
-"""Seconds for which a task must have run for the next pause to be the shortest again."""
 
 _noted = 0
 _logged: dict[tuple[str, str], float] = {}
@@ -83,15 +81,18 @@ class contained:
         return True
 
 
-async def keep_running(where: str, work: Callable[[], Awaitable[None]]) -> None:
-    """Run `work` until it returns; after an unexpected error, start it again after a pause."""
+async def keep_running(where: str, work: Callable[[], Awaitable[None]], reset_after: float = 60.0) -> None:
+    """Run `work` until it returns; after an unexpected error, start it again after a pause.
+
+    The pause doubles each time. It is the shortest again after `work` has run for `reset_after` seconds.
+    """
     pause, time = _FIRST_RESTART, asyncio.get_running_loop().time
     while True:
         began = time()
         with contained(where):
             await work()
             return
-        if time() > began + _WELL_AGAIN:
+        if time() > began + reset_after:
             pause = _FIRST_RESTART
         await asyncio.sleep(pause)
         pause = min(2 * pause, _LONGEST_RESTART)

@@ -17,9 +17,8 @@ async def test_a_change_is_reported(
     changed = asyncio.Event()
     if not has_netlink:
         monkeypatch.setattr("covey.discovery.interface_watch.subscribe", refuse)
-        monkeypatch.setattr("covey.discovery.interface_watch._LOOK_EVERY", 0.01)
     with host.inside():
-        async with asyncio.timeout(60), InterfaceWatch(changed.set):
+        async with asyncio.timeout(60), InterfaceWatch(changed.set, poll_every=0.01):
             host.change_address("10.77.0.99/24")
             await changed.wait()
 

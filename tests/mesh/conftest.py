@@ -11,6 +11,7 @@ import pytest
 from covey.mesh import Node
 from covey.security.secret import Secret
 from tests.mesh.remote import RemoteNode
+from tests.mesh.timings import with_timings
 
 __all__: list[str] = []
 
@@ -24,20 +25,27 @@ def secret(request: pytest.FixtureRequest) -> Secret | None:
 
 
 @pytest.fixture
-def unhurried(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Let nodes that leave take as long as a busy machine needs for their last messages."""
-    monkeypatch.setattr("covey.mesh.runtime._LEAVING", 60)
-    monkeypatch.setattr("covey.mesh.peers.connection_checks._LAST_WORDS", 60)
+def timings() -> dict[str, float]:
+    """Fields of `Timings` for the nodes that `enter` creates from now on."""
+    return {}
 
 
 @pytest.fixture
-async def enter(loopback: str, secret: Secret | None) -> AsyncIterator[Callable[..., Any]]:
+def unhurried(timings: dict[str, float]) -> None:
+    """Let nodes that leave take as long as a busy machine needs for their last messages."""
+    timings.update(leaving=60, last_messages=60)
+
+
+@pytest.fixture
+async def enter(
+    loopback: str, secret: Secret | None, timings: dict[str, float]
+) -> AsyncIterator[Callable[..., Any]]:
     """Enter nodes of one mesh on loopback; they are left in reverse order."""
     async with AsyncExitStack() as stack:
 
         async def enter_one(name: str, **options: Any) -> Node:
             options = {"mesh": "lab", "secret": secret, "interface": loopback} | options
-            return await stack.enter_async_context(Node(name, **options))
+            return await stack.enter_async_context(with_timings(Node(name, **options), **timings))
 
         yield enter_one
 

@@ -57,7 +57,7 @@ def take_descriptors() -> list[int]:
             return taken
 
 
-async def until(events: covey.mesh.EventStream, kind: type) -> Any:
+async def next_of(events: covey.mesh.EventStream, kind: type) -> Any:
     async for event in events:
         if isinstance(event, kind):
             return event
@@ -97,21 +97,21 @@ async def main(mode: str, path: str) -> None:
                 sys.path_importer_cache.clear()
             else:
                 taken = take_descriptors()
-                await until(events, covey.Entered)
+                await next_of(events, covey.Entered)
                 await asyncio.sleep(1)  # what needs a connection fails meanwhile
                 for one in taken:
                     os.close(one)
             await talk(node, "first")
             peers["first"].kill()
-            assert (await until(events, covey.Exited)).reason == "link lost"
+            assert (await next_of(events, covey.Exited)).reason == "link lost"
             start("second")
             await talk(node, "second")
             peers["second"].send_signal(signal.SIGSTOP)
-            await until(events, covey.Evasive)
+            await next_of(events, covey.Evasive)
             peers["second"].send_signal(signal.SIGCONT)
             await talk(node, "second")
             peers["second"].send_signal(signal.SIGINT)
-            assert (await until(events, covey.Exited)).reason == "goodbye"
+            assert (await next_of(events, covey.Exited)).reason == "goodbye"
     finally:
         for peer in peers.values():
             peer.kill()

@@ -25,8 +25,9 @@ from covey.security.trust.permissions import Permissions
 from covey.security.trust.signing import enarmor
 from tests.mesh.key_helpers import Club, let_pass
 from tests.mesh.test_node import take
+from tests.mesh.timings import with_timings
 from tests.security.trust.helpers import next_list
-from tests.waiting import event_of
+from tests.waiting import event_of, until
 
 Factory = Callable[..., Any]
 SENSOR = Permissions(Patterns(("temp/**",)), Patterns(("temp/*", "alarm")), Patterns(("sensors",)))
@@ -38,14 +39,16 @@ def club(tmp_path: Path) -> Club:
 
 
 @pytest.fixture
-async def enter(loopback: str) -> AsyncIterator[Factory]:
+async def enter(loopback: str, timings: dict[str, float]) -> AsyncIterator[Factory]:
     """Enter nodes on loopback; their name is that of their folder."""
     async with AsyncExitStack() as stack:
 
         async def enter_one(member: Authority, **options: Any) -> Node:
             options = {"interface": loopback, "discover": "beacon"} | options
             name = member.papers.membership.certificate.name
-            return await stack.enter_async_context(Node(name, trust=member, **options))
+            return await stack.enter_async_context(
+                with_timings(Node(name, trust=member, **options), **timings)
+            )
 
         yield enter_one
 
@@ -543,13 +546,6 @@ async def test_a_folder_that_is_missing_is_told_once(club: Club, caplog: pytest.
     assert caplog.text.count("continues with the files that it read before") == 1
 
 
-async def until_true(condition: Callable[[], bool]) -> None:
-    """Wait for something that nothing tells of: what lies on the disk."""
-    async with asyncio.timeout(60):
-        while not condition():  # noqa: ASYNC110
-            await asyncio.sleep(0.1)
-
-
 async def test_a_new_key_of_the_authority_reaches_all_and_nobody_leaves(club: Club, enter: Factory) -> None:
     """Also who was away, and who joins by the new key."""
     a, b, away = club.member("a"), club.member("b"), club.member("away")
@@ -558,7 +554,7 @@ async def test_a_new_key_of_the_authority_reaches_all_and_nobody_leaves(club: Cl
     events = first.events()
     club.issuer.rotate(None, int(time.time()))
     b.save_revocations(club.issuer.revocations().encode(), club.issuer.rotation_data)
-    await until_true(lambda: Authority(a.directory).papers.authority == club.issuer.public_key)
+    await until(lambda: Authority(a.directory).papers.authority == club.issuer.public_key)
     newcomer = await enter(club.member("newcomer"))
     late = await enter(away)
     assert {(await event_of(events, Entered)).peer.name for _ in range(3)} == {"b", "newcomer", "away"}
@@ -566,7 +562,7 @@ async def test_a_new_key_of_the_authority_reaches_all_and_nobody_leaves(club: Cl
     stolen = club.revoke(b)
     a.save_revocations(stolen, club.issuer.rotation_data)
     assert (await event_of(events, Exited)).peer.name == "b"
-    await until_true(lambda: Authority(away.directory).papers.revocations.number == 2)
+    await until(lambda: Authority(away.directory).papers.revocations.number == 2)
 
 
 async def test_who_watches_is_told_only_of_topics_that_it_may_hear(club: Club, enter: Factory) -> None:
@@ -594,21 +590,20 @@ async def test_a_new_key_reaches_whom_the_thief_of_the_old_one_gave_a_list_with_
     former = club.issuer.revocations()
     forged = replace(former, number=999).signed(club.issuer._signer)
     members[1].save_revocations(forged.encode())
-    await until_true(lambda: a._config.trust.number == b._config.trust.number == 999)
+    await until(lambda: a._config.trust.number == b._config.trust.number == 999)
     club.issuer.rotate(None, int(time.time()))
     newest = club.issuer.revocations()
     text = document_text(REVOCATIONS_TITLE, newest.encode(), club.issuer.rotation_data)
     (club.folder / "a" / REVOCATIONS_FILE).write_text(text)
-    await until_true(lambda: b._config.trust.data == newest.encode())
-    await until_true(lambda: members[1].read().revocations == newest)
+    await until(lambda: b._config.trust.data == newest.encode())
+    await until(lambda: members[1].read().revocations == newest)
 
 
 async def test_a_revoked_machine_is_told_by_its_log(
-    club: Club, enter: Factory, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+    club: Club, enter: Factory, caplog: pytest.LogCaptureFixture, timings: dict[str, float]
 ) -> None:
     """Also if nobody connects to it, and if its programs still see each other."""
-    monkeypatch.setattr("covey.mesh.trust.authority._SPREADING", 0.1)
-    monkeypatch.setattr("covey.mesh.trust.authority._LOOK_EVERY", 0.5)
+    timings.update(new_secret=0.1, certificate_check=0.5)
     members = {name: club.member(name) for name in ("a", "away", "bad")}
     a, bad = await enter(members["a"]), await enter(members["bad"])
     await enter(Authority(members["bad"].directory))
@@ -617,6 +612,6 @@ async def test_a_revoked_machine_is_told_by_its_log(
     (club.folder / "a" / REVOCATIONS_FILE).write_text(text)
     away = await enter(members["away"])  # it has the old list, too, but is given the new one
     await away.wait_for_peers(1, timeout=60)
-    await until_true(lambda: "its key was probably revoked" in caplog.text)
+    await until(lambda: "its key was probably revoked" in caplog.text)
     assert away._config.trust.number == 1
     assert away._config.trust._epochs.missing() == 0

@@ -55,11 +55,10 @@ async def test_it_is_logged_once(loopback: str, caplog: pytest.LogCaptureFixture
 
 
 async def test_a_member_that_announces_thousands_of_nodes_fills_neither_log_nor_memory(
-    caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+    caplog: pytest.LogCaptureFixture,
 ) -> None:
-    monkeypatch.setattr(diagnosis, "_LOG_AFTER", 0.0)
     places = {f"tcp://10.0.{number >> 8}.{number & 255}:1": "does not answer" for number in range(5000)}
-    one = diagnosis.Diagnosis("lab", (), None, lambda: True, tuple, lambda: places)
+    one = diagnosis.Diagnosis("lab", (), None, lambda: True, tuple, lambda: places, log_after=0.0)
     one._report()
     one.stop()
     assert len(caplog.records) == len(one._told) == 256

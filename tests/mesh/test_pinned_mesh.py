@@ -22,7 +22,8 @@ from covey.security.secret import Secret
 from covey.security.trust.pinned import Pinned
 from tests.mesh.key_helpers import Pins
 from tests.mesh.test_node import take
-from tests.waiting import event_of
+from tests.mesh.timings import with_timings
+from tests.waiting import event_of, until
 
 Factory = Callable[..., Any]
 
@@ -33,13 +34,15 @@ def pins(tmp_path: Path) -> Pins:
 
 
 @pytest.fixture
-async def enter(loopback: str) -> AsyncIterator[Factory]:
+async def enter(loopback: str, timings: dict[str, float]) -> AsyncIterator[Factory]:
     """Enter nodes of mesh lab on loopback."""
     async with AsyncExitStack() as stack:
 
         async def enter_one(name: str, trust: Pinned, **options: Any) -> Node:
             options = {"mesh": "lab", "interface": loopback, "discover": "beacon"} | options
-            return await stack.enter_async_context(Node(name, trust=trust, **options))
+            return await stack.enter_async_context(
+                with_timings(Node(name, trust=trust, **options), **timings)
+            )
 
         yield enter_one
 
@@ -208,17 +211,14 @@ async def test_who_was_removed_hears_members_that_do_not_answer_it_and_logs_that
     enter: Factory,
     tmp_path: Path,
     caplog: pytest.LogCaptureFixture,
-    monkeypatch: pytest.MonkeyPatch,
+    timings: dict[str, float],
 ) -> None:
-    monkeypatch.setattr("covey.mesh.trust.authorization.LOOK_EVERY", 0.5)
+    timings.update(key_check=0.5)
     a, b = await enter("a", pins.member("a")), await enter("b", pins.member("b"))
     await asyncio.gather(a.wait_for_peers(1, timeout=60), b.wait_for_peers(1, timeout=60))
     removed = pins.member("removed", pin=False)
     shutil.copytree(pins.pinned, tmp_path / "its own")  # where the others still are
     late = await enter("removed", Pinned(tmp_path / "its own", removed.keys))
-    async with asyncio.timeout(60):
-        while late.statistics().members_heard < 2:  # noqa: ASYNC110
-            await asyncio.sleep(0.1)
-        while "do not answer this machine: its key was probably revoked" not in caplog.text:  # noqa: ASYNC110
-            await asyncio.sleep(0.1)
+    await until(lambda: late.statistics().members_heard >= 2)
+    await until(lambda: "do not answer this machine: its key was probably revoked" in caplog.text)
     assert late.peers() == ()

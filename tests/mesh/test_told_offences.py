@@ -16,6 +16,7 @@ from covey.security.curve.keys import CurveKeys
 from covey.security.secret import Secret
 from covey.transports.zmtp.frames import encode_command
 from covey.transports.zmtp.greeting import Greeting
+from tests.mesh.timings import with_timings
 from tests.messaging.relay import relay
 from tests.waiting import event_of
 
@@ -26,27 +27,27 @@ async def node(loopback: str) -> AsyncIterator[Node]:
         yield one
 
 
-async def test_an_announcement_played_back_is_told(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("covey.mesh.links.links._LATE", 60.0)  # this machine may be busy
-    events = node.events()
-    replayed = node._running.links.announcer.replayed
-    assert replayed is not None
-    replayed(Place("10.0.0.66", 666, "eth0", 2))
-    refused = await event_of(events, Refused, offence=Offence.REPLAY)
-    assert (refused.source, refused.who) == ("10.0.0.66", "")
-    assert node.statistics().offences["replay"] == 1
+async def test_an_announcement_played_back_is_told(loopback: str) -> None:
+    node = Node("a", secret=Secret.generate(), interface=loopback)
+    async with with_timings(node, late=60.0):  # this machine may be busy
+        events = node.events()
+        replayed = node._running.links.announcer.replayed
+        assert replayed is not None
+        replayed(Place("10.0.0.66", 666, "eth0", 2))
+        refused = await event_of(events, Refused, offence=Offence.REPLAY)
+        assert (refused.source, refused.who) == ("10.0.0.66", "")
+        assert node.statistics().offences["replay"] == 1
 
 
-async def test_an_old_announcement_that_a_busy_program_reads_late_accuses_nobody(
-    node: Node, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    manager = node._running.links
-    manager._timer = asyncio.get_running_loop().call_later(30, manager._due)
-    monkeypatch.setattr("covey.mesh.links.links._LATE", -60.0)  # so that it counts as overdue
-    assert manager.is_late()
-    assert manager.announcer.replayed is not None
-    manager.announcer.replayed(Place("10.0.0.66", 666, "eth0", 2))
-    assert not any(node.statistics().offences.values())
+async def test_an_old_announcement_that_a_busy_program_reads_late_accuses_nobody(loopback: str) -> None:
+    node = Node("a", secret=Secret.generate(), interface=loopback)
+    async with with_timings(node, late=-60.0):  # so that a timer counts as overdue
+        links = node._running.links
+        links._timer = asyncio.get_running_loop().call_later(30, links._due)
+        assert links.is_late()
+        assert links.announcer.replayed is not None
+        links.announcer.replayed(Place("10.0.0.66", 666, "eth0", 2))
+        assert not any(node.statistics().offences.values())
 
 
 async def test_who_poses_as_a_member_where_it_was_announced_is_told(node: Node) -> None:

@@ -40,6 +40,7 @@ from covey.transports.tipc.topology import ServiceWithdrawn
 from covey.unexpected import count
 from tests.discovery.ear import Ear
 from tests.discovery.etcd_server import EtcdServer
+from tests.waiting import until
 
 pytestmark = pytest.mark.unexpected_errors
 
@@ -65,9 +66,7 @@ def once() -> Callable[..., bool]:
 
 
 async def counted(before: int) -> None:
-    async with asyncio.timeout(60):
-        while count() == before:  # noqa: ASYNC110 - a counter tells nobody that it changed
-            await asyncio.sleep(0.01)
+    await until(lambda: count() != before)
 
 
 async def still_talk(a: Node, b: Node) -> None:
@@ -234,7 +233,7 @@ async def test_a_host_name_that_cannot_be_looked_up_is_silent() -> None:
 async def test_who_belongs_and_events_of_connections(loopback: str, monkeypatch: pytest.MonkeyPatch) -> None:
     watched = asyncio.Event()
 
-    async def watch(_trust: Any, _expel: Any) -> None:
+    async def watch(_trust: Any, _expel: Any, _timings: Any) -> None:
         if not watched.is_set():
             watched.set()
             raise RuntimeError("made up")

@@ -19,7 +19,7 @@ from covey.security.trust.authority import Authority
 from covey.security.trust.patterns import NOTHING, Patterns
 from covey.security.trust.permissions import Permissions
 from tests.mesh.key_helpers import Club
-from tests.waiting import event_of
+from tests.waiting import event_of, until
 
 Factory = Callable[..., Any]
 LIMITED = Permissions(Patterns(("x",)), Patterns(("x",)), NOTHING, NOTHING, NOTHING, NOTHING)
@@ -58,14 +58,12 @@ async def test_it_deletes_nothing_that_others_published(club: Club, enter: Facto
         for topic in ("robot/pose", "x"):
             await robot.wait_subscribed(topic)
             await robot.publish(topic, "here", keep=1)
-        while kept.stored < 2:  # noqa: ASYNC110
-            await asyncio.sleep(0.02)
+        await until(lambda: kept.stored >= 2)
         await unruly.wait_subscribed("x")
         for topic in ("robot/pose", "x"):
             await unruly.forget(topic)
         await unruly.publish("x", "the end")  # what came before has arrived when this has
-        while kept.stored < 3:  # noqa: ASYNC110
-            await asyncio.sleep(0.02)
+        await until(lambda: kept.stored >= 3)
         stored = [(one.topic, one.value) for one in await keeper.get("**", since=1)]
     assert stored == [("robot/pose", "here"), ("x", "here"), ("x", "the end")]
     assert keeper.statistics().offences["permission"] >= 1
@@ -81,8 +79,7 @@ async def test_it_serves_nothing_stored_on_topics_that_it_may_not_publish(
         for topic in ("robot/pose", "x"):
             await robot.wait_subscribed(topic)
             await robot.publish(topic, "here", keep=1)
-        while kept.stored < 2:  # noqa: ASYNC110
-            await asyncio.sleep(0.02)
+        await until(lambda: kept.stored >= 2)
         await robot.__aexit__(None, None, None)
         reader = await enter(club.member("reader"))
         await reader.wait_for_peers(1)

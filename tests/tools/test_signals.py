@@ -44,9 +44,7 @@ def test_a_verb_that_ends_by_signal_alone_gives_its_own_status() -> None:
     assert run_interruptible(main, stopped=0) == 0
 
 
-def test_a_goodbye_that_hangs_is_cut_short(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("covey.tools.signals.GRACE", 0.01)
-
+def test_a_goodbye_that_hangs_is_cut_short() -> None:
     async def main() -> int:
         try:
             os.kill(os.getpid(), signal.SIGTERM)
@@ -55,7 +53,7 @@ def test_a_goodbye_that_hangs_is_cut_short(monkeypatch: pytest.MonkeyPatch) -> N
             await asyncio.Event().wait()
         return 1
 
-    assert run_interruptible(main, stopped=0) == 0
+    assert run_interruptible(main, stopped=0, grace=0.01) == 0
 
 
 def test_a_cancellation_without_signal_is_no_stop() -> None:

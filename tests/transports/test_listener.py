@@ -17,9 +17,8 @@ CALLERS = 200
 
 @pytest.mark.parametrize(("belongs", "expected"), [(True, CALLERS), (False, listener._ACCEPTS_PER_WAKE)])
 async def test_a_crowd_that_is_turned_away_waits_until_others_had_their_turn(
-    monkeypatch: pytest.MonkeyPatch, belongs: bool, expected: int
+    belongs: bool, expected: int
 ) -> None:
-    monkeypatch.setattr(listener, "_REST", 3600.0)
     came: list[socket.socket] = []
     failures: list[OSError] = []
     with ExitStack() as stack:
@@ -35,7 +34,9 @@ async def test_a_crowd_that_is_turned_away_waits_until_others_had_their_turn(
             came.append(stack.enter_context(one))
             return belongs
 
-        door = Listener(ListeningSocket(listening, "tcp://127.0.0.1:*"), accepted, failures.append)
+        door = Listener(
+            ListeningSocket(listening, "tcp://127.0.0.1:*"), accepted, failures.append, refusal_pause=3600.0
+        )
         for _ in range(2 * CALLERS // listener._ACCEPTS_PER_WAKE):
             await asyncio.sleep(0)
         assert (len(came), failures) == (expected, [])

@@ -18,8 +18,6 @@ from .plan import Plan
 from .report import Summary, summarise
 from .spec import IMPLEMENTATIONS, PYZMQ, WorkerSpec
 
-PATIENCE = 60.0
-"""Seconds beyond the measurement itself after which a run counts as hung."""
 PROFILE_SECONDS = 5.0
 """Seconds that a worker may take to write its profile."""
 WORKER = "covey.tools.bench.worker"
@@ -69,11 +67,14 @@ async def run_case(plan: Plan, report: Callable[[str], None]) -> Summary:
     return summarise(plan, figures, details)
 
 
-async def measure(spec: WorkerSpec, *, has_away: bool) -> dict[str, Any]:
-    """Start the workers of one run, return the result of one of them, and end them."""
+async def measure(spec: WorkerSpec, *, has_away: bool, patience: float = 60.0) -> dict[str, Any]:
+    """Start the workers of one run, return the result of one of them, and end them.
+
+    The run counts as hung `patience` seconds after the measurement should have ended.
+    """
     workers: list[Process] = []
     try:
-        async with asyncio.timeout(PATIENCE + 4 * spec.seconds), AsyncExitStack() as stack:
+        async with asyncio.timeout(patience + 4 * spec.seconds), AsyncExitStack() as stack:
             workers.append(await _start(spec, stack))
             if has_away:
                 meeting = (await children.hear(workers[0], "meeting"))["meeting"]

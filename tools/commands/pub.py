@@ -20,9 +20,6 @@ from covey.tools.signals import run_interruptible
 if TYPE_CHECKING:
     from covey.mesh.node import Node
 
-SETTLE_SECONDS = 0.05
-"""Seconds without a new node after which publishing begins."""
-
 
 class Receipt(msgspec.Struct):
     """Counts messages and their receivers."""
@@ -107,9 +104,9 @@ def report(receipt: Receipt, why: str, *, as_json: bool) -> None:
         write_notice(why)
 
 
-async def wait_for_subscribers(node: Node, wait: float) -> None:
-    """Wait until no new peers appear, and all subscribers have connected, for at most `wait` seconds."""
-    await wait_until_found(node, wait, SETTLE_SECONDS, node.wait_for_listeners)
+async def wait_for_subscribers(node: Node, wait: float, settle: float = 0.05) -> None:
+    """Wait until no peer is new for `settle` seconds and all subscribers have connected, at most `wait` seconds."""
+    await wait_until_found(node, wait, settle, node.wait_for_listeners)
 
 
 async def publish_all(

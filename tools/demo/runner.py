@@ -16,8 +16,6 @@ from covey.tools import children
 from .progress import DemoSummary, NodeProgress, Progress
 
 MEMBER = "covey.tools.demo.member"
-FORM_SECONDS = 30.0
-"""Seconds that a phase may take."""
 LEAVE_SECONDS = 0.6
 """Seconds that nodes may take to leave."""
 
@@ -42,9 +40,13 @@ class DemoPlan:
 
 
 class DemoRunner:
-    """The nodes of one demo, each in a process of its own; `changed` is called when one reports something."""
+    """The nodes of one demo, each in a process of its own; `changed` is called when one reports something.
 
-    def __init__(self, plan: DemoPlan, changed: Callable[[Progress], None]) -> None:
+    A phase may take `patience` seconds.
+    """
+
+    def __init__(self, plan: DemoPlan, changed: Callable[[Progress], None], patience: float = 30.0) -> None:
+        self._patience = patience
         self._plan = plan
         self._changed = changed
         self._processes: list[Process] = []
@@ -81,10 +83,12 @@ class DemoRunner:
     async def _phase(self, name: str) -> None:
         """Wait for the end of a phase."""
         try:
-            async with asyncio.timeout(FORM_SECONDS):
+            async with asyncio.timeout(self._patience):
                 await self._wait(name, lambda: self.progress.is_over(name))
         except TimeoutError:
-            raise DemoFailed(f"{name} took longer than {FORM_SECONDS:.0f} s: {self._slow_nodes()}") from None
+            raise DemoFailed(
+                f"{name} took longer than {self._patience:.0f} s: {self._slow_nodes()}"
+            ) from None
 
     async def _wait(self, name: str, is_over: Callable[[], bool]) -> None:
         self.progress.phase = name

@@ -13,8 +13,6 @@ from covey.errors import CoveyError
 from covey.unexpected import note
 
 _log = logging.getLogger(__name__)
-_PATIENCE = 1.0
-"""Seconds to wait for subscribers whose queue is full. After that, they miss messages."""
 _HASTE = 10.0
 """Seconds after that in which nobody is waited for."""
 _MOST_WAITING = 10_000
@@ -28,12 +26,14 @@ class Outbox:
 
     Args:
         paused: called with True when much work waits, and with False when all is done.
+        patience: seconds to wait for subscribers whose queue is full. After that, they miss messages.
 
     Attributes:
         refused: number of messages that the mesh did not accept.
     """
 
-    def __init__(self, paused: Callable[[bool], None]) -> None:
+    def __init__(self, paused: Callable[[bool], None], patience: float = 1.0) -> None:
+        self._patience = patience
         self.refused = 0
         self._paused = paused
         self._is_paused = False
@@ -100,7 +100,7 @@ class Outbox:
             await work
             return
         try:
-            async with asyncio.timeout(_PATIENCE):
+            async with asyncio.timeout(self._patience):
                 await work
         except TimeoutError:
             self._hurries_until = asyncio.get_running_loop().time() + _HASTE

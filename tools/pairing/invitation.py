@@ -19,8 +19,6 @@ from .seeds import NumberTaken, SeedRefused, SeedSeat
 
 SERVICE_TYPE = "_covey-join._tcp"
 """Announced by mDNS, under the number of the code."""
-_PATIENCE = 10.0
-"""Seconds within which a machine must have joined after it connected."""
 _SEED_AGAIN = 2.0
 """Seconds until a seed is asked again after its connection broke."""
 _MOST_AT_ONCE = 8
@@ -34,13 +32,14 @@ class CodeUsed(CoveyError):
 class Invitation:
     """Accepts one machine with the right code while its context is open.
 
-    Whoever does not have the code gets one guess: after a wrong one the code is void. Somebody who breaks off before
+    A machine without the code gets one guess: after a wrong one the code is void. A machine that breaks off before
     the guess has learnt nothing.
 
     Args:
         interfaces: names or addresses; empty for all suitable ones.
         welcome: gives the new machine what it needs, and returns its name. It gets the machine's first message.
         seats: places at seeds where new machines beyond the local network find this one.
+        patience: seconds within which a machine must have joined after it connected.
 
     Attributes:
         code: valid after entering.
@@ -53,7 +52,9 @@ class Invitation:
         interfaces: tuple[str, ...],
         welcome: Callable[[CodeLine, bytes], Awaitable[str]],
         seats: Sequence[SeedSeat] = (),
+        patience: float = 10.0,
     ) -> None:
+        self.patience = patience
         self.code = Code.new()
         self.port = 0
         self.refusals: dict[str, SeedRefused] = {}
@@ -139,7 +140,7 @@ class Invitation:
         self._served += 1
         try:
             if self._served <= _MOST_AT_ONCE:
-                async with asyncio.timeout(_PATIENCE):
+                async with asyncio.timeout(self.patience):
                     await self._answer(reader, writer)
         except (OSError, EOFError, TimeoutError, ProtocolError):
             pass  # it broke off before its guess

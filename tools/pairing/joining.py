@@ -15,10 +15,8 @@ from .invitation import SERVICE_TYPE
 from .line import CodeLine
 from .seeds import join_at
 
-_PATIENCE = 10.0
-"""Seconds for which the inviting machine is looked for."""
 _CONNECT_PATIENCE = 2.0
-"""Seconds for each of its addresses."""
+"""Seconds for each address of the inviting machine."""
 
 
 class NobodyInvites(CoveyError):
@@ -26,12 +24,15 @@ class NobodyInvites(CoveyError):
 
 
 @asynccontextmanager
-async def connected(code: Code, interfaces: tuple[str, ...], seed: str = "") -> AsyncIterator[CodeLine]:
+async def connected(
+    code: Code, interfaces: tuple[str, ...], seed: str = "", patience: float = 10.0
+) -> AsyncIterator[CodeLine]:
     """Connect to the machine that invites by a code.
 
     Args:
         interfaces: names or addresses; empty for all suitable ones.
         seed: a seed at which it waits; empty to look for it on the local network.
+        patience: seconds for which it is looked for there.
 
     Raises:
         SeedRefused: nobody waits at the seed by the code's number.
@@ -41,7 +42,7 @@ async def connected(code: Code, interfaces: tuple[str, ...], seed: str = "") -> 
     if seed:
         reader, writer = await asyncio.open_connection(sock=await join_at(seed, int(code.number)))
     else:
-        reader, writer = await _reach(code.number, interfaces)
+        reader, writer = await _reach(code.number, interfaces, patience)
     try:
         yield await CodeLine.join(reader, writer, code)
     finally:
@@ -51,11 +52,11 @@ async def connected(code: Code, interfaces: tuple[str, ...], seed: str = "") -> 
 
 
 async def _reach(
-    number: str, interfaces: tuple[str, ...]
+    number: str, interfaces: tuple[str, ...], patience: float
 ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
     unreached = ""
     try:
-        async with asyncio.timeout(_PATIENCE), browse(SERVICE_TYPE, interfaces=interfaces) as events:
+        async with asyncio.timeout(patience), browse(SERVICE_TYPE, interfaces=interfaces) as events:
             async for event in events:
                 service = event.service
                 if service.name != number or not service.addresses:

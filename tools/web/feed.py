@@ -23,13 +23,11 @@ from .status import Status
 if TYPE_CHECKING:
     from covey.mesh.topics.traffic import LinkTraffic, NodeTraffic, TopicTraffic, TrafficWatch
 
-_EVERY = 1.0
-"""Seconds between two updates."""
 _SELDOM = 5.0
 """Seconds between two updates of links, services and interfaces; new and ended links are told at once."""
 _FIRST_REPORTS = 1.0
 """Most seconds to wait for the reports of all nodes before the first page shows them."""
-_LINGER = 10.0
+LINGER = 10.0
 """Seconds for which the updates go on after the last page was closed, as it may be reloaded."""
 MOST_PAGES = 100
 """Most pages that are open at once."""
@@ -53,9 +51,15 @@ class Feed:
         node: the node, which must be running when the first page opens.
         status: the status of this node alone.
         show_values: whether pages may show published values.
+        every: seconds between two updates.
+        linger: seconds for which they go on after the last page was closed.
     """
 
-    def __init__(self, node: Node, status: Status, *, show_values: bool) -> None:
+    def __init__(
+        self, node: Node, status: Status, *, show_values: bool, every: float = 1.0, linger: float = LINGER
+    ) -> None:
+        self._every = every
+        self._linger = linger
         self._node = node
         self._status = status
         self._show_values = show_values
@@ -96,7 +100,7 @@ class Feed:
                         self._look(traffic)
                     self._tell()
                     try:
-                        async with asyncio.timeout(_EVERY):
+                        async with asyncio.timeout(self._every):
                             await self._opened.wait()
                     except TimeoutError:
                         continue
@@ -116,7 +120,7 @@ class Feed:
                     await traffic.wait_change()
         except TimeoutError:
             pass  # older nodes do not report
-        await asyncio.sleep(_EVERY)  # rates need two reports
+        await asyncio.sleep(self._every)  # rates need two reports
         return traffic
 
     def _tell(self) -> None:
@@ -149,7 +153,7 @@ class Feed:
                 known = tables
         finally:
             self._pages -= 1
-            self._watch_until = time.monotonic() + _LINGER
+            self._watch_until = time.monotonic() + self._linger
 
     async def topic(self, identifier: str) -> AsyncGenerator[Row]:
         """Yield the newest value of one topic whenever it changes, at most once a second."""
@@ -199,7 +203,7 @@ class Feed:
             if one.sender in self._numbers and one.receiver in self._numbers
         }
         if (now := time.monotonic()) >= self._seldom_at or rates.keys() != self._linked:
-            self._seldom_at, self._linked = now + _SELDOM - _EVERY / 2, rates.keys()
+            self._seldom_at, self._linked = now + _SELDOM - self._every / 2, rates.keys()
             self._tables |= {
                 "links": {" ".join(ends): {"rate": _short(rate)} for ends, rate in rates.items()},
                 "services": self._services(told),

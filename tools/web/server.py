@@ -15,7 +15,7 @@ from prometheus_client.exposition import choose_encoder
 from covey.endpoint import TcpAddress, parse_tcp
 from covey.mesh.node import Node
 
-from .feed import Feed
+from .feed import LINGER, Feed
 from .metrics import registry_of
 from .page_connections import Handler, PageConnections
 from .status import Status
@@ -51,6 +51,7 @@ class StatusPage:
         place: the address and port to listen on.
         show_values: whether the page may show published values.
         origins: other sites whose pages may use this server.
+        linger: seconds for which data is still collected after the last page was closed.
     """
 
     def __init__(
@@ -61,9 +62,10 @@ class StatusPage:
         *,
         show_values: bool = False,
         origins: Sequence[str] = (),
+        linger: float = LINGER,
     ) -> None:
         self._status = status
-        self._feed = Feed(node, status, show_values=show_values)
+        self._feed = Feed(node, status, show_values=show_values, linger=linger)
         self._place = place
         self._stack = AsyncExitStack()
         self._registry = registry_of(node)

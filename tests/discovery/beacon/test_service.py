@@ -167,10 +167,13 @@ def test_what_the_kernel_has_no_room_for_is_counted() -> None:
     assert received + hearing.overrun == 5000
 
 
+@pytest.mark.parametrize(
+    ("calm_after", "in_a_few", "in_a_crowd"), [(3600.0, 0.0, 0.02), (0.0, 1.1**12 / 40, 1.1**12 / 40)]
+)
 async def test_a_calm_crowd_may_wait_and_newcomers_may_not(
-    loopback: str, monkeypatch: pytest.MonkeyPatch
+    loopback: str, monkeypatch: pytest.MonkeyPatch, calm_after: float, in_a_few: float, in_a_crowd: float
 ) -> None:
-    settings = BeaconSettings(segment_rate=1.0)
+    settings = BeaconSettings(segment_rate=1.0, calm_after=calm_after)
     uuids, ear = [uuid4() for _ in range(3)], Ear()
     async with BeaconService(
         Announcement(uuid4(), 4000), ear, interfaces=[loopback], settings=settings
@@ -183,15 +186,12 @@ async def test_a_calm_crowd_may_wait_and_newcomers_may_not(
                 while old.statistics().interval < 3.0:
                     await ear.until(lambda sighting: sighting.uuid in uuids)
                     ear.heard.clear()
-            assert old._patience() == 0.0
-            monkeypatch.setattr("covey.discovery.beacon.service._CALM_AFTER", 0.0)
-            assert old._patience() == pytest.approx(1.1**12 / 40)
-            monkeypatch.undo()
+            assert old._patience() == pytest.approx(in_a_few)
             monkeypatch.setattr("covey.discovery.beacon.service._CROWD", 2)
-            assert old._patience() == pytest.approx(0.02)
+            assert old._patience() == pytest.approx(in_a_crowd)
             monkeypatch.undo()
         old.announce()
-        assert old._patience() == 0.0
+        assert calm_after == 0.0 or old._patience() == 0.0
 
 
 async def test_a_busy_node_does_not_put_off_what_is_due(loopback: str) -> None:

@@ -6,8 +6,7 @@ import asyncio
 import socket
 from collections.abc import Iterator
 from contextlib import contextmanager
-
-import pytest
+from typing import Any
 
 from covey.discovery.beacon.routes import Mode, plan_routes
 from covey.discovery.beacon.sockets import BeaconSockets
@@ -38,8 +37,10 @@ class Listener:
 
 
 @contextmanager
-def sockets(interface: str, listener: Listener) -> Iterator[BeaconSockets]:
-    board = BeaconSockets(PORT, listener.take, lambda: None, own_port=0, patience=lambda: listener.patience)
+def sockets(interface: str, listener: Listener, **options: Any) -> Iterator[BeaconSockets]:
+    board = BeaconSockets(
+        PORT, listener.take, lambda: None, own_port=0, patience=lambda: listener.patience, **options
+    )
     board.use(plan_routes(usable_interfaces([interface]), [Mode.BROADCAST]))
     try:
         yield board
@@ -86,24 +87,19 @@ async def test_what_waited_is_read_and_impatience_is_noticed(loopback: str) -> N
         await listener.hears([b"first", b"second", b"third"])
 
 
-async def test_what_waited_while_we_were_busy_is_read_without_a_pause(
-    loopback: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("covey.discovery.beacon.sockets._FLOOD_PAUSE", 3600.0)
+async def test_what_waited_while_we_were_busy_is_read_without_a_pause(loopback: str) -> None:
     listener = Listener(patience=0.0)
     many = [str(number).encode() for number in range(200)]
-    with sockets(loopback, listener):
+    with sockets(loopback, listener, flood_pause=3600.0):
         for one in many:
             send(one)
         await listener.hears(many)
 
 
-async def test_a_flood_is_read_with_pauses(loopback: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("covey.discovery.beacon.sockets._FLOOD_PAUSE", 3600.0)
-    monkeypatch.setattr("covey.discovery.beacon.sockets._FULL_WAKEUPS", (0.001, 1.0))
+async def test_a_flood_is_read_with_pauses(loopback: str) -> None:
     listener = Listener(patience=0.0)
     many = [str(number).encode() for number in range(200)]
-    with sockets(loopback, listener):
+    with sockets(loopback, listener, full_wakeups=(0.001, 1.0), flood_pause=3600.0):
         for one in many:
             send(one)
         await listener.hears(many[:128])

@@ -8,7 +8,7 @@ import json
 import logging
 import ssl
 from collections import Counter
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
 from uuid import UUID, uuid4
@@ -27,18 +27,15 @@ from covey.tools.doctor.facts import Verdict
 from covey.tools.doctor.servers import check_etcd
 from tests.discovery.ear import Ear
 from tests.discovery.etcd_server import EtcdServer, make_certificates
+from tests.waiting import until
 
 pytestmark = pytest.mark.interop
 
 KEY = bytes(range(32))
 TTL = 10
 """Seconds for which records stay when their node is gone: more than a busy machine makes a node wait."""
-
-
-@pytest.fixture(autouse=True)
-def unhurried(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Let nodes take as long for their goodbye as a busy machine needs."""
-    monkeypatch.setattr("covey.discovery.etcd.source._FAREWELL", 60)
+FAREWELL = 60
+"""Seconds for a goodbye: as long as a busy machine needs."""
 
 
 @pytest.fixture
@@ -49,18 +46,14 @@ async def server(tmp_path: Path) -> AsyncIterator[EtcdServer]:
 
 def node(url: str, ear: Ear, uuid: UUID, port: int = 4001, **options: object) -> EtcdSource:
     store = options.pop("store", None) or EtcdStore((url,), ttl=TTL)
-    return EtcdSource(Announcement(uuid, port, KEY), ear, store, host="10.1.2.3", **options)  # type: ignore[arg-type]
+    return EtcdSource(
+        Announcement(uuid, port, KEY), ear, store, host="10.1.2.3", farewell=FAREWELL, **options
+    )  # type: ignore[arg-type]
 
 
 def sealed(mesh: str, name: bytes) -> SealedRecords:
     secret = Secret(bytes(32))
     return SealedRecords(RecordSealer(secret, mesh, "etcd"), secret.derive("etcd tag", mesh)[:16], name, 1)
-
-
-async def counts(source: EtcdSource, condition: Callable[[EtcdSource], bool]) -> None:
-    async with asyncio.timeout(60):
-        while not condition(source):  # noqa: ASYNC110 - counters tell nobody that they changed
-            await asyncio.sleep(0.02)
 
 
 async def test_two_nodes_find_each_other_and_part(server: EtcdServer) -> None:
@@ -112,9 +105,11 @@ async def test_an_error_about_one_record_affects_no_other(server: EtcdServer) ->
             raise ZeroDivisionError
         ear(sighting)
 
-    watching = EtcdSource(Announcement(uuid4(), 4000), sink, EtcdStore((server.url,)), host="10.1.2.3")
+    watching = EtcdSource(
+        Announcement(uuid4(), 4000), sink, EtcdStore((server.url,)), host="10.1.2.3", farewell=FAREWELL
+    )
     async with watching, node(server.url, Ear(), bad):
-        await counts(watching, lambda now: now._contained.errors == 1)
+        await until(lambda: watching._contained.errors == 1)
         async with node(server.url, Ear(), good, 4002):
             await ear.meets(good)
         assert watching.sessions == 1
@@ -136,11 +131,11 @@ async def test_the_store_may_be_away_and_come_back(
     async with node(server.url, first, one) as here, node(server.url, second, two, 4002) as there:
         await first.meets(two)
         await server.kill()
-        await counts(here, lambda now: not now.following.is_set())
-        await counts(there, lambda now: not now.following.is_set())
+        await until(lambda: not here.following.is_set())
+        await until(lambda: not there.following.is_set())
         assert not any(sighting.is_departure for sighting in first.heard)
         await server.start()
-        await counts(here, lambda now: now.following.is_set() and now.sessions == 2)
+        await until(lambda: here.following.is_set() and here.sessions == 2)
         async with node(server.url, Ear(), late, 4003):
             await first.meets(late)
             await second.meets(late)
@@ -155,7 +150,7 @@ async def test_a_store_that_lost_everything_is_filled_again(server: EtcdServer, 
         await server.kill()
         (tmp_path / "etcd").rename(tmp_path / "lost")
         await server.start()
-        await counts(here, lambda now: now.sessions == 2)
+        await until(lambda: here.sessions == 2)
         async with node(server.url, ear, uuid4()):
             await ear.meets(one)
 
@@ -167,7 +162,7 @@ async def test_the_record_of_a_node_that_died_runs_out_and_is_no_goodbye(server:
         record = json.dumps({"uuid": dead.hex, "endpoint": "tcp://10.9.9.9:1"})
         await server.control("put", f"--lease={lease}", f"/covey/1/open/covey/{dead.hex}", record)
         await ear.meets(dead)
-        await counts(here, lambda now: now.core.counts["lost"] == 1)
+        await until(lambda: here.core.counts["lost"] == 1)
         departures = [sighting for sighting in ear.heard if sighting.is_departure]
         assert [(one.uuid, one.out_of_reach) for one in departures] == [(dead, True)]
 
@@ -227,9 +222,7 @@ async def test_thousands_of_nodes_are_found_and_followed(server: EtcdServer) -> 
             await ear.until(lambda sighting: sighting.endpoint == changed)
             assert len(ear.heard) == 120
             await server.control("del", "--prefix", "/covey/1/open/covey/0")
-            await counts(
-                here, lambda now: now.core.counts["lost"] == sum(each.hex[0] == "0" for each in nodes)
-            )
+            await until(lambda: here.core.counts["lost"] == sum(each.hex[0] == "0" for each in nodes))
 
 
 async def test_what_is_too_long_for_one_answer_is_asked_for_in_parts(
@@ -295,7 +288,7 @@ async def test_leaving_while_the_store_is_away_needs_no_goodbye(server: EtcdServ
     async with source as here:
         await here.wait_started()
         await server.kill()
-        await counts(here, lambda now: not now.following.is_set() and source._gateway is None)
+        await until(lambda: not here.following.is_set() and source._gateway is None)
 
 
 async def test_users_are_let_in_by_password(server: EtcdServer, caplog: pytest.LogCaptureFixture) -> None:
@@ -314,7 +307,7 @@ async def test_users_are_let_in_by_password(server: EtcdServer, caplog: pytest.L
         assert not refused.registered.is_set()
         await server.kill()  # and with it the tokens
         await server.start()
-        await counts(here, lambda now: now.following.is_set() and now.sessions == 2)
+        await until(lambda: here.following.is_set() and here.sessions == 2)
     assert any("authentication failed" in each.getMessage() for each in caplog.records)
     assert "guess" not in caplog.text
     assert "nodepw" not in caplog.text
@@ -373,10 +366,8 @@ async def test_a_node_that_may_not_register_finds_others_and_asks_less_and_less(
     reader = EtcdStore((server.url,), user="node", password="nodepw", ttl=3)
     writer = EtcdStore((server.url,), user="root", password="rootpw")
     async with node(server.url, ear, uuid4(), store=reader) as here:
-        await counts(here, lambda now: now.following.is_set())
-        async with asyncio.timeout(60):
-            while calls[PUT] < 2:  # noqa: ASYNC110 - the store tells nobody what it refused
-                await asyncio.sleep(0.05)
+        await until(lambda: here.following.is_set())
+        await until(lambda: calls[PUT] >= 2)
         assert calls[AUTHENTICATE] == 1
         async with node(server.url, Ear(), other, 4002, store=writer):
             await ear.meets(other)
@@ -425,7 +416,7 @@ async def test_each_member_that_refuses_us_is_warned_of_once(
     await server.require_users()
     wrong = EtcdStore(("http://127.0.0.1:1", server.url), user="node", password="guess", ttl=TTL)
     async with node(server.url, Ear(), uuid4(), store=wrong) as refused:
-        await counts(refused, lambda _: refused._failures >= 4)
+        await until(lambda: refused._failures >= 4)
     said = [each.getMessage() for each in caplog.records if each.levelno == logging.WARNING]
     assert len(said) == 2
     assert "127.0.0.1:1: Cannot connect" in said[0]

@@ -11,6 +11,7 @@ import pytest
 
 from covey.discovery.beacon import SealedBeacons
 from covey.discovery.gossip import hubs
+from covey.discovery.gossip.hubs import HubTimings
 from covey.discovery.gossip.source import GossipNetwork, GossipSource
 from covey.discovery.gossip.wire import ControlMessage, OpenTuples, Publish, SealedTuples, encode
 from covey.discovery.medium import Announcement
@@ -102,13 +103,14 @@ def names(monkeypatch: pytest.MonkeyPatch) -> dict[str, Callable[[], list[str]]]
 
 
 @asynccontextmanager
-async def pods(count: int, port: int) -> AsyncIterator[tuple[list[UUID], list[Ear]]]:
+async def pods(count: int, port: int, **times: float) -> AsyncIterator[tuple[list[UUID], list[Ear]]]:
     """Nodes at 127.0.0.1, 127.0.0.2 ..., each a hub and told the name `members` alone."""
     uuids, ears = [uuid4() for _ in range(count)], [Ear() for _ in range(count)]
     async with AsyncExitStack() as stack:
         for number, (uuid, ear) in enumerate(zip(uuids, ears, strict=True), 1):
             bind = f"tcp://127.0.0.{number}:{port}"
-            pod = source(ear, uuid, 4000 + number, bind=bind, connect=(f"tcp://members:{port}",))
+            network = GossipNetwork(bind=bind, connect=(f"tcp://members:{port}",))
+            pod = GossipSource(Announcement(uuid, 4000 + number), ear, network, timings=HubTimings(**times))
             await stack.enter_async_context(pod)
         yield uuids, ears
 
@@ -147,14 +149,10 @@ async def test_changes_of_a_name_are_followed(names: dict[str, Callable[[], list
         await all_meet(uuids, ears)
 
 
-async def test_groups_behind_one_balancer_become_one(
-    names: dict[str, Callable[[], list[str]]], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(hubs, "_FIRST_VISIT", 0.05)
-    monkeypatch.setattr(hubs, "_REFRESH", 0.2)
+async def test_groups_behind_one_balancer_become_one(names: dict[str, Callable[[], list[str]]]) -> None:
     chance = random.Random(1)
     names["members"] = lambda: [f"127.0.0.{chance.randint(1, 6)}"]
-    async with pods(6, 5703) as (uuids, ears):
+    async with pods(6, 5703, refresh=0.2, first_visit=0.05) as (uuids, ears):
         await all_meet(uuids, ears)
 
 

@@ -11,7 +11,6 @@ from zeroconf.asyncio import AsyncServiceInfo, AsyncZeroconf
 
 from covey.discovery.beacon import SealedBeacons
 from covey.discovery.mdns import MdnsSource, OpenText, SealedText, advertise, browse, service_types
-from covey.discovery.mdns import source as source_module
 from covey.discovery.mdns.service import ServiceEventKind
 from covey.discovery.mdns.source import SERVICE_TYPE
 from covey.discovery.medium import Announcement
@@ -86,12 +85,10 @@ def invented(numbers: range) -> bytes:
 
 
 async def test_a_flood_is_not_listened_to_for_a_while(
-    loopback: str, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+    loopback: str, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(source_module, "_RECORDS", (1.0, 100.0))
-    monkeypatch.setattr(source_module, "_REST", 0.1)
     ear, late = Ear(), uuid4()
-    async with source(ear, loopback, uuid4(), 4001) as flooded:
+    async with source(ear, loopback, uuid4(), 4001, flood=(1.0, 100.0), flood_pause=0.1) as flooded:
         assert await flooded.wait_started()
         with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as stranger:
             stranger.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_IF, socket.inet_aton("127.0.0.1"))

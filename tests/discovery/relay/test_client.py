@@ -9,7 +9,7 @@ from uuid import UUID
 
 import pytest
 
-from covey.discovery.relay import client, hub, switchboard
+from covey.discovery.relay import client, switchboard
 from covey.discovery.relay.client import RelayClient
 from covey.discovery.relay.hub import RelayHub, read_exactly
 from covey.discovery.relay.wire import Target, Unsealed
@@ -41,9 +41,11 @@ class Port:
 class Network:
     """A hub with members; messages to them take no connection."""
 
-    def __init__(self):
+    def __init__(self, patience):
         self.members, self.taken = {}, asyncio.Queue()
-        self.relay = RelayHub(UUID(int=99), Unsealed(), count(1).__next__, self._send, lambda *call: None)
+        self.relay = RelayHub(
+            UUID(int=99), Unsealed(), count(1).__next__, self._send, lambda *call: None, patience
+        )
         self.port = Port(self.relay.accept)
         self.place = socket.AF_INET, ("127.0.0.1", self.port.number)
         self.ports = [self.port]
@@ -64,8 +66,13 @@ class Network:
 
 
 @pytest.fixture
-async def network():
-    network = Network()
+def patience():
+    return switchboard.PATIENCE
+
+
+@pytest.fixture
+async def network(patience):
+    network = Network(patience)
     yield network
     for one in network.ports:
         one.close()
@@ -109,9 +116,8 @@ async def test_a_member_that_no_hub_knows_is_refused_at_once(network):
             await caller.call(UUID(int=7), Target.MAILBOX, [dead])
 
 
-async def test_a_callee_that_does_not_answer_is_there_all_the_same(network, monkeypatch):
-    for each in (hub, switchboard):
-        monkeypatch.setattr(each, "PATIENCE", 0.2)
+@pytest.mark.parametrize("patience", [0.2])
+async def test_a_callee_that_does_not_answer_is_there_all_the_same(network):
     caller, callee = network.join(1, is_open=True), network.join(2, is_open=True)
     callee.hub_said = lambda *_: None
     with pytest.raises(ConnectionAbortedError):

@@ -38,8 +38,8 @@ async def router() -> AsyncIterator[tuple[Router, str]]:
         yield socket, await socket.bind("tcp://127.0.0.1:*")
 
 
-def mailbox_to(endpoint: str, link: Link) -> OutgoingConnection:
-    return OutgoingConnection(b"\x01me", None, endpoint, link.on_up, link.on_lost)
+def mailbox_to(endpoint: str, link: Link, **options: float) -> OutgoingConnection:
+    return OutgoingConnection(b"\x01me", None, endpoint, link.on_up, link.on_lost, **options)
 
 
 async def test_what_was_posted_before_the_connection_arrives_first(router: tuple[Router, str]) -> None:
@@ -154,11 +154,10 @@ async def test_cancelling_closes_at_once(router: tuple[Router, str]) -> None:
 
 
 async def test_it_is_told_that_messages_wait_for_somebody_who_takes_no_connections(
-    router: tuple[Router, str], caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+    router: tuple[Router, str], caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr("covey.mesh.links.outgoing._UNREACHED", 0.1)
     for endpoint, told in ((router[1], 0), ("tcp://127.0.0.1:1", 1)):
-        mailbox = mailbox_to(endpoint, Link())
+        mailbox = mailbox_to(endpoint, Link(), warn_after=0.1)
         running = asyncio.create_task(mailbox.run())
         mailbox.post([b"hello", b"content"])
         await asyncio.sleep(0.3)

@@ -116,13 +116,12 @@ async def test_mdns_waits_longer_when_others_come_meanwhile(monkeypatch: pytest.
 
     clock = SimpleNamespace(sleep=sleep, get_running_loop=lambda: SimpleNamespace(time=lambda: now))
     monkeypatch.setattr("covey.mesh.media.manager.asyncio", clock)
-    monkeypatch.setattr("covey.mesh.media.manager._SPREAD", 1.0)
     monkeypatch.setattr("random.random", lambda: 0.5)
     late = DelayedMdns(
         Announcement(uuid4(), 4000), seen_by_nobody, Surroundings((), None, "lab", crowd=crowd)
     )
     await late._wait_for_turn()
-    assert now == pytest.approx(100 + 0.5 * 3**2)
+    assert now == pytest.approx(100 + 0.5 * 0.05 * 3**2)
 
 
 def node(**options: object) -> Node:

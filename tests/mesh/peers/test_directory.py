@@ -13,8 +13,8 @@ from covey.discovery.sighting import Sighting
 from covey.mesh import Node
 from covey.mesh.events import Entered, Exited
 from covey.mesh.peer import Liveness, Peer
-from covey.mesh.peers import directory
 from covey.mesh.peers.directory import PeerDirectory
+from tests.waiting import until
 
 A = UUID(int=1)
 HOME, AWAY = "tcp://10.0.0.1:1", "tcp://10.1.0.1:1"
@@ -27,9 +27,8 @@ def met() -> list[Sighting]:
 
 
 @pytest.fixture
-async def book(met: list[Sighting], monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[PeerDirectory]:
-    monkeypatch.setattr(directory, "_FIRST_RETRY", 0.01)
-    made = PeerDirectory(met.append)
+async def book(met: list[Sighting]) -> AsyncIterator[PeerDirectory]:
+    made = PeerDirectory(met.append, first_retry=0.01)
     yield made
     made.close()
 
@@ -55,20 +54,17 @@ async def test_who_was_found_by_gossip_and_lost_is_tried_again_everywhere(
     assert len(met) == tried
 
 
-async def test_when_one_comes_back_the_others_are_tried_at_once(
-    book: PeerDirectory, met: list[Sighting], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(directory, "_FIRST_RETRY", 30.0)
+async def test_when_one_comes_back_the_others_are_tried_at_once(met: list[Sighting]) -> None:
+    book = PeerDirectory(met.append, first_retry=3600.0, retry_all=0.05)
     lost = [Peer(UUID(int=number), f"n{number}", f"tcp://10.0.0.{number}:1") for number in range(1, 4)]
     now = asyncio.get_running_loop().time()
     for peer in lost:
         book.sighted(Sighting(peer.uuid, "gossip", peer.endpoint), now)
         book.happened(Entered(peer), now)
         book.happened(Exited(peer, "expired"), now)
-    monkeypatch.setattr(directory, "_SOON", 0.05)
     book.happened(Entered(lost[0]), now)
-    while {one.uuid for one in met} != {peer.uuid for peer in lost[1:]}:  # noqa: ASYNC110
-        await asyncio.sleep(0.01)
+    await until(lambda: {one.uuid for one in met} == {peer.uuid for peer in lost[1:]})
+    book.close()
 
 
 @pytest.mark.parametrize(("via", "reason"), [("gossip", "goodbye"), ("gossip", "restarted")])
@@ -80,11 +76,8 @@ async def test_who_left_or_came_back_is_not_tried(
 
 
 @pytest.mark.parametrize("restarted", [True, False])
-async def test_namesakes_are_told_unless_one_was_started_anew(
-    monkeypatch: pytest.MonkeyPatch, *, restarted: bool
-) -> None:
-    monkeypatch.setattr(directory, "_RESTARTED", 0.01)
-    book = PeerDirectory(lambda sighting: None)
+async def test_namesakes_are_told_unless_one_was_started_anew(*, restarted: bool) -> None:
+    book = PeerDirectory(lambda sighting: None, namesake_after=0.01)
     changes = book.changes()
     for number in (1, 2):
         book.happened(Entered(Peer(UUID(int=number), "a", f"tcp://10.0.0.1:{number}")), 0.0)

@@ -12,12 +12,14 @@ import pytest
 from msgspec.structs import replace
 
 from covey.errors import OptionError
+from covey.mesh.peer import Timings
 from covey.mesh.trust.authority import AuthorityTrust
 from covey.security.key_file import STATE_VARIABLE
 from covey.security.trust.authority import Authority
 from covey.security.trust.issuer import Issuer
 from covey.security.trust.key_noise import CERTIFICATE_PROPERTY
 from tests.mesh.key_helpers import Club
+from tests.waiting import until
 
 DAY = 86_400
 
@@ -27,10 +29,12 @@ def club(tmp_path: Path) -> Club:
     return Club(tmp_path)
 
 
-async def run_until(trust: AuthorityTrust, condition: Callable[[list[bytes]], object]) -> None:
+async def run_until(
+    trust: AuthorityTrust, condition: Callable[[list[bytes]], object], **seconds: float
+) -> None:
     """Let a member follow what changes, for a moment at least, until something is true of the keys that it expels."""
     expelled: list[bytes] = []
-    task = asyncio.create_task(trust.watch(lambda key, _reason: expelled.append(key)))
+    task = asyncio.create_task(trust.watch(lambda key, _reason: expelled.append(key), Timings(**seconds)))
     await asyncio.sleep(0.1)
     while not condition(expelled):  # noqa: ASYNC110 - neither logs nor files tell that they changed
         await asyncio.sleep(0.02)
@@ -115,17 +119,14 @@ def test_a_machine_without_a_clock_goes_by_what_was_signed(
     assert "clock is behind" in caplog.text
 
 
-async def test_a_clock_that_jumps_forward_expels_within_seconds_and_back_lets_in(
-    club: Club, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("covey.mesh.trust.authority._LOOK_EVERY", 0.02)
+async def test_a_clock_that_jumps_forward_expels_within_seconds_and_back_lets_in(club: Club) -> None:
     robot, other = club.member("robot", seconds=10 * DAY), club.member("other", seconds=3600)
     clock = [time.time()]
     trust = AuthorityTrust(robot, "lab", lambda: clock[0])
     shown = {CERTIFICATE_PROPERTY: other.papers.membership.certificate.encode()}
     assert trust.verdict(other.keys.public_bytes, shown) == ""
     clock[0] += DAY
-    await run_until(trust, lambda expelled: expelled == [other.keys.public_bytes])
+    await run_until(trust, lambda expelled: expelled == [other.keys.public_bytes], certificate_check=0.02)
     clock[0] -= DAY
     assert trust.verdict(other.keys.public_bytes, shown) == ""
 
@@ -142,18 +143,17 @@ async def test_an_old_revocation_list_is_told_once(club: Club, caplog: pytest.Lo
 
 
 async def test_announcements_are_sealed_for_the_list_in_force_though_a_thief_had_a_later_one(
-    club: Club, monkeypatch: pytest.MonkeyPatch
+    club: Club,
 ) -> None:
-    monkeypatch.setattr("covey.mesh.trust.authority._SPREADING", 0.0)
     trust = AuthorityTrust(club.member("robot"), "lab")
     shutil.copytree(club.issuer.folder, club.folder / "stolen")
     stolen = Issuer.load(club.folder / "stolen", None)
     for _ in range(5):
         stolen.confirm(int(time.time()))
     assert trust.take(stolen.revocations().encode())
-    await run_until(trust, lambda _: trust._epochs.spoken == 5)
+    await run_until(trust, lambda _: trust._epochs.spoken == 5, new_secret=0.0)
     assert trust.take(club.issuer.rotate(None, int(time.time())).encode(), club.issuer.rotation_data)
-    await run_until(trust, lambda _: trust._epochs.spoken == 1)
+    await run_until(trust, lambda _: trust._epochs.spoken == 1, new_secret=0.0)
 
 
 async def test_a_certificate_that_expires_soon_is_told_once(
@@ -187,3 +187,21 @@ def test_a_list_that_was_signed_by_a_wrong_clock_counts_until_the_next_one(club:
     assert "expired" in trust.lapse()
     assert trust.take(club.issuer.confirm(int(time.time())).encode())
     assert trust.lapse() == ""
+
+
+async def test_a_certificate_that_begins_later_is_taken_then(
+    club: Club, caplog: pytest.LogCaptureFixture
+) -> None:
+    clock = [time.time()]
+    trust = AuthorityTrust(club.member("robot", seconds=10 * DAY), "lab", lambda: clock[0])
+    first = trust.certificate
+    club.certify("robot", seconds=20 * DAY, ago=-DAY)
+    watching = asyncio.create_task(trust.watch(lambda _key, _reason: None, Timings(certificate_check=0.02)))
+    await until(lambda: "not valid yet" in caplog.text)
+    assert trust.certificate == first
+    assert trust.permissions_of(None).publish.is_everything
+    clock[0] += 2 * DAY
+    await until(lambda: trust.certificate != first)
+    assert trust.permissions_of(None).publish.is_everything
+    watching.cancel()
+    await asyncio.gather(watching, return_exceptions=True)

@@ -231,17 +231,3 @@ async def test_who_may_only_hear_in_a_sealed_group_has_no_keys_to_speak_by(
         await until_so(third, lambda: not third.keys.members)
         await until_so(first, lambda: len(first.keys.members) == 1)
         assert hear(first, say(third, b"3")) is None
-
-
-async def test_a_certificate_that_begins_later_is_taken_then(
-    club: Club, enter: Callable[..., Any], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("covey.mesh.trust.authority.CLOCK_SKEW", 0)
-    monkeypatch.setattr("covey.security.trust.roll.CLOCK_SKEW", 0)
-    a = await enter("a")
-    with logged("not valid yet") as early, logged("certificate renewed") as renewed:
-        club.certify("a", seconds=7200, ago=-2)
-        await early.wait()
-        assert a._config.trust.permissions_of(None).publish.is_everything
-        await renewed.wait()
-    assert a._config.trust.permissions_of(None).publish.is_everything

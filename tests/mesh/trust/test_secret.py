@@ -11,6 +11,7 @@ from uuid import UUID
 import pytest
 
 from covey.mesh import Entered, Exited, Node
+from covey.mesh.peer import Timings
 from covey.mesh.topics.wire import NODE_PROPERTY
 from covey.mesh.trust.secret import MemberTrust
 from covey.security.commands import HELLO, make_command
@@ -18,6 +19,8 @@ from covey.security.mechanism import AuthenticationRequest
 from covey.security.secret import Secret, Successor
 from covey.transports.zmtp.frames import encode_command
 from covey.transports.zmtp.greeting import Greeting
+from tests.mesh.timings import with_timings
+from tests.waiting import until
 
 KEY, OTHER = b"K" * 32, b"O" * 32
 NODE = b"\x01" + UUID(int=5).bytes
@@ -69,11 +72,6 @@ async def test_a_strangers_hello_costs_no_curve_at_a_nodes_port(
     assert used == []
 
 
-@pytest.fixture
-def quick(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("covey.mesh.trust.secret._LOOK_EVERY", 0.05)
-
-
 async def change(path: Path, begins: float, ends: float) -> None:
     """Put a next secret into a file, as `covey secret rotate` does."""
 
@@ -87,7 +85,6 @@ async def change(path: Path, begins: float, ends: float) -> None:
     await asyncio.to_thread(write)
 
 
-@pytest.mark.usefixtures("quick")
 async def test_a_new_secret_reaches_all_and_nobody_leaves_when_it_comes_into_force(
     tmp_path: Path, loopback: str
 ) -> None:
@@ -98,15 +95,14 @@ async def test_a_new_secret_reaches_all_and_nobody_leaves_when_it_comes_into_for
             if not (tmp_path / name).exists():
                 secret.save(tmp_path / name)
             node = Node(name, secret=Secret.load(tmp_path / name), interface=loopback, discover="beacon")
-            return await stack.enter_async_context(node)
+            return await stack.enter_async_context(with_timings(node, secret_check=0.05))
 
         a, b = await enter("a"), await enter("b")
         events = b.events()
         await a.wait_for_peers(1, timeout=60)
         await change(tmp_path / "a", begins=15, ends=3600)
         c = await enter("c")  # which was away, and has the old secret alone
-        while not all(Secret.load(tmp_path / name).successor for name in "bc"):  # noqa: ASYNC110 - files tell nobody
-            await asyncio.sleep(0.1)
+        await until(lambda: all(Secret.load(tmp_path / name).successor for name in "bc"))
         following = Secret.load(tmp_path / "c").successor
         assert following == Secret.load(tmp_path / "b").successor == Secret.load(tmp_path / "a").successor
         assert following is not None
@@ -134,7 +130,6 @@ def test_the_old_secret_ends() -> None:
         assert list(old.in_use) == used
 
 
-@pytest.mark.usefixtures("quick")
 async def test_a_next_secret_that_came_while_the_clock_was_wrong_is_taken_later(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -150,10 +145,9 @@ async def test_a_next_secret_that_came_while_the_clock_was_wrong_is_taken_later(
         assert trust.number == 0
     told = asyncio.Event()
     trust.list_changed = told.set
-    task = asyncio.create_task(trust.follow(lambda: None))
+    task = asyncio.create_task(trust.follow(lambda: None, Timings(secret_check=0.05)))
     async with asyncio.timeout(60):
         await told.wait()
-        while Secret.load(path).successor is None:  # noqa: ASYNC110 - files tell nobody
-            await asyncio.sleep(0.05)
+        await until(lambda: Secret.load(path).successor is not None)
     task.cancel()
     assert trust.number == sender.successor.begins

@@ -5,7 +5,6 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from covey.tools.commands import pub
 from covey.tools.commands.pub import Receipt, publish_all, wait_for_subscribers
 from tests.tools.fakes import FakeNode, peer
 
@@ -15,14 +14,9 @@ async def several() -> AsyncIterator[bytes]:
     yield b"two"
 
 
-@pytest.fixture(autouse=True)
-def quick(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(pub, "SETTLE_SECONDS", 0.0)
-
-
 async def test_waits_until_everybody_found_is_subscribed() -> None:
     node = FakeNode()
-    waiting = asyncio.create_task(wait_for_subscribers(node, 60))
+    waiting = asyncio.create_task(wait_for_subscribers(node, 60, settle=0.0))
     await asyncio.sleep(0)
     assert not waiting.done()
     node.add_peer(peer("a", 1))
@@ -30,7 +24,7 @@ async def test_waits_until_everybody_found_is_subscribed() -> None:
 
 
 async def test_a_peer_that_never_subscribes_holds_it_up_no_longer_than_asked() -> None:
-    await wait_for_subscribers(FakeNode([peer()]), 0.01)
+    await wait_for_subscribers(FakeNode([peer()]), 0.01, settle=0.0)
 
 
 async def test_somebody_who_turns_up_meanwhile_is_waited_for(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -43,7 +37,7 @@ async def test_somebody_who_turns_up_meanwhile_is_waited_for(monkeypatch: pytest
             node.add_peer(peer("b", 2))
 
     monkeypatch.setattr(asyncio, "sleep", settle)
-    await wait_for_subscribers(node, 60)
+    await wait_for_subscribers(node, 60, settle=0.0)
     assert node.subscribers == 2
 
 

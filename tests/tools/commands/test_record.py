@@ -20,7 +20,7 @@ __all__ = ["options", "start"]  # fixtures
 Start = Callable[..., Running]
 
 
-def until(running: Running, messages: int) -> None:
+def wait_recorded(running: Running, messages: int) -> None:
     """Wait until so many messages are in the file."""
     while json.loads(running.line())["messages"] < messages:
         pass
@@ -32,10 +32,10 @@ def test_a_recording_is_played_as_it_was(start: Start, options: list[str], tmp_p
     while run_covey("get", "robot/**", "--wait", "5", *options).returncode:
         pass
     recorder = start("record", "robot/**", "temp/", "robot/7/*", "-o", str(path), "--json")
-    until(recorder, 1)
+    wait_recorded(recorder, 1)
     sent = run_covey("pub", "temp/<b>", "-", "--wait", str(PATIENCE), *options, text="1\ntwo\n[3]\n")
     assert sent.returncode == 0
-    until(recorder, 4)
+    wait_recorded(recorder, 4)
     recorder.signal(signal.SIGINT)
     assert recorder.process.returncode == 0
     recorded = list(covey.open_recording(path))
@@ -66,7 +66,7 @@ def test_a_killed_recorder_leaves_everything(start: Start, options: list[str], t
     recorder = start("record", "a", "-o", str(path), "--json")
     recorder.line()
     run_covey("pub", "a", "-", "--wait", str(PATIENCE), *options, text="1\n" * 500)
-    until(recorder, 500)
+    wait_recorded(recorder, 500)
     recorder.signal(signal.SIGKILL)
     assert len(list(covey.open_recording(path))) == 500
 

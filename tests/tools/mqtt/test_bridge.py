@@ -70,7 +70,7 @@ async def bridge(address, loopback, name="bridge"):
             await stop_task(work)
 
 
-async def until(heard, payload):
+async def payload_heard(heard, payload):
     """Wait for a message with this payload."""
     while (await heard.get())[1] != payload:
         pass
@@ -104,7 +104,7 @@ async def test_a_bridge_comes_back_after_the_broker_ended_its_connection(mosquit
         await heard.get()
         async with client(mosquitto, f"covey-{robot.mesh}"):  # the broker admits one client of each name
             pass
-        heard_again = asyncio.create_task(until(heard, b"2"))
+        heard_again = asyncio.create_task(payload_heard(heard, b"2"))
         while not heard_again.done():  # the bridge connects again after a pause
             await robot.publish("robot/pose", 2)
             await asyncio.sleep(0.05)

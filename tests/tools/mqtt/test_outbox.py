@@ -29,9 +29,8 @@ async def test_work_is_done_in_order_and_at_once_where_nothing_waits():
     assert (done, paused) == ([1, 2, 3], [True, False])
 
 
-async def test_a_stuck_subscriber_is_waited_for_once(monkeypatch):
-    monkeypatch.setattr(outbox, "_PATIENCE", 0.01)
-    done, box = [], Outbox(lambda _: None)
+async def test_a_stuck_subscriber_is_waited_for_once():
+    done, box = [], Outbox(lambda _: None, patience=0.01)
 
     async def sent_all_the_same():
         done.append("sent")

@@ -6,7 +6,6 @@ import asyncio
 
 import pytest
 
-from covey.tools.pairing import invitation
 from covey.tools.pairing.code import Code
 from covey.tools.pairing.invitation import CodeUsed, Invitation
 from covey.tools.pairing.joining import NobodyInvites, connected
@@ -17,8 +16,8 @@ async def welcome(line, first):
     return first.decode()
 
 
-async def exchange(code, loopback, name=b"cellar"):
-    async with connected(code, (loopback,)) as line:
+async def exchange(code, loopback, name=b"cellar", **options):
+    async with connected(code, (loopback,), **options) as line:
         await line.send(name)
         return await line.receive()
 
@@ -47,18 +46,17 @@ async def test_who_breaks_off_before_its_guess_changes_nothing(loopback):
         assert await exchange(invited.code, loopback) == b"the secret of cellar"
 
 
-async def test_connections_that_say_nothing_do_not_keep_others_out(loopback, monkeypatch):
-    monkeypatch.setattr(invitation, "_PATIENCE", 0.5)
-    async with Invitation((loopback,), welcome) as invited:
+async def test_connections_that_say_nothing_do_not_keep_others_out(loopback):
+    async with Invitation((loopback,), welcome, patience=0.5) as invited:
         port = invited.port
         idle = [await asyncio.open_connection("127.0.0.1", port) for _ in range(20)]
         for reader, writer in idle:
             await reader.read()
             writer.close()
+        invited.patience = 60  # this machine may be busy
         assert await exchange(invited.code, loopback) == b"the secret of cellar"
 
 
-async def test_a_code_that_nobody_offers_is_explained(loopback, monkeypatch):
-    monkeypatch.setattr("covey.tools.pairing.joining._PATIENCE", 0.5)
+async def test_a_code_that_nobody_offers_is_explained(loopback):
     with pytest.raises(NobodyInvites, match="covey invite"):
-        await exchange(Code("10", "acid-acid"), loopback)
+        await exchange(Code("10", "acid-acid"), loopback, patience=0.5)

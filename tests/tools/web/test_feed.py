@@ -65,11 +65,10 @@ async def test_the_sum_is_unknown_while_only_we_tell() -> None:
         assert page["total"][""]["bytes"] == 0
 
 
-async def test_the_first_links_are_shown_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("covey.tools.web.feed._EVERY", 0.05)
+async def test_the_first_links_are_shown_at_once() -> None:
     one, other = peer("one", 1), peer("other", 2)
     node = WatchingNode([one, other])
-    feed = Feed(node, Status(node, "secret", ()), show_values=False)
+    feed = Feed(node, Status(node, "secret", ()), show_values=False, every=0.05)
     running = asyncio.create_task(feed.run())
     async with asyncio.timeout(60), aclosing(feed.changes()) as messages:
         await anext(messages)
@@ -89,12 +88,11 @@ async def test_a_node_that_was_lost_stays_for_a_while_and_one_that_said_goodbye_
     assert states == {"me": ("well", ""), "lost": ("gone", "expired")}
 
 
-async def test_the_topics_of_a_lost_node_stay_with_it(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("covey.tools.web.feed._EVERY", 0.05)
+async def test_the_topics_of_a_lost_node_stay_with_it() -> None:
     lost, other = peer("lost", 1), peer("other", 2)
     node = WatchingNode([lost, other], [published("t", lost, "x", other)])
     status = Status(node, "secret", ())
-    feed = Feed(node, status, show_values=False)
+    feed = Feed(node, status, show_values=False, every=0.05)
     running = asyncio.create_task(feed.run())
     async with asyncio.timeout(60), aclosing(feed.changes()) as messages:
         await anext(messages)
@@ -135,10 +133,9 @@ async def test_the_page_works_where_the_certificate_permits_no_topics(
         assert "topics" not in page
 
 
-async def test_the_mesh_is_watched_only_while_a_page_is_open(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("covey.tools.web.feed._LINGER", 0)
+async def test_the_mesh_is_watched_only_while_a_page_is_open() -> None:
     node = made_up_mesh(5, 12)
-    feed = Feed(node, Status(node, "secret", ()), show_values=True)
+    feed = Feed(node, Status(node, "secret", ()), show_values=True, linger=0)
     running = asyncio.create_task(feed.run())
     async with asyncio.timeout(60):
         assert not node.is_watched

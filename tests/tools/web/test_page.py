@@ -58,9 +58,9 @@ async def browser() -> AsyncIterator[Browser]:
         yield running
 
 
-def serve(node: Any, *, show_values: bool = True, port: int = 0) -> StatusPage:
+def serve(node: Any, *, show_values: bool = True, port: int = 0, **options: float) -> StatusPage:
     return StatusPage(
-        node, Status(node, "secret", ()), TcpAddress("127.0.0.1", port), show_values=show_values
+        node, Status(node, "secret", ()), TcpAddress("127.0.0.1", port), show_values=show_values, **options
     )
 
 
@@ -255,12 +255,9 @@ async def test_an_array_an_image_and_a_text_are_shown_when_opened(browser: Brows
             await page.until(f"document.querySelector('.plot {shown}')")
 
 
-async def test_a_paused_page_asks_nothing_and_goes_on_where_it_was(
-    browser: Browser, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("covey.tools.web.feed._LINGER", 0)
+async def test_a_paused_page_asks_nothing_and_goes_on_where_it_was(browser: Browser) -> None:
     node = made_up_mesh(5, 12)
-    async with serve(node) as url:
+    async with serve(node, linger=0) as url:
         page = await browser.open(url + "#topics")
         await page.until("document.querySelector('td')")
         await page.run("document.querySelector('td button').click()")

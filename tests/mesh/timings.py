@@ -1,0 +1,13 @@
+"""Nodes with other time limits than users can set."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from covey.mesh import Node
+
+
+def with_timings(node: Node, **seconds: float) -> Node:
+    """Change fields of the `Timings` of a node that has not entered yet; return the node."""
+    node._config = replace(node._config, timings=replace(node._config.timings, **seconds))
+    return node
