@@ -112,7 +112,7 @@ async def run_until_one_ends(*works: Coroutine[Any, Any, None]) -> None:
     Use this instead of a `TaskGroup` where the caller tries again after an error. A group that is cancelled while one
     of its tasks fails raises only that error, so the caller would go on for ever.
     """
-    tasks = [asyncio.create_task(work, name=work.__qualname__) for work in works]
+    tasks = [asyncio.create_task(work, name=getattr(work, "__qualname__", None)) for work in works]
     try:
         done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
     finally:
