@@ -1,8 +1,8 @@
 """The connection that receives the topics of one peer.
 
-On each new connection, `TopicSource` states its session (`session.py`) and all subscriptions. The peer tells how many
-messages of each topic were published since the last connection, sends kept values for each subscription, and then
-CURRENT: from there on the subscription gets new messages.
+On each new connection, `TopicSource` states its session (`session.py`) and all subscriptions (`requests.py`). The peer
+tells how many messages of each topic were published since the last connection, sends kept values for each subscription
+(`earlier.py`), and then CURRENT: from there on the subscription gets new messages.
 
 Nearly all frames are new messages. `_read_all` looks up once for each topic who takes them, and hands on those that
 arrived together in one list. `_obey` handles the other frames.
@@ -14,19 +14,17 @@ import asyncio
 import time
 from collections.abc import Callable, Iterable
 from contextlib import suppress
-from math import inf
 from operator import length_hint
 from struct import Struct, error
-from typing import Any, Protocol
+from typing import Any
 from uuid import UUID
 
 from msgspec.structs import replace
 
 from covey.errors import ProtocolError
-from covey.messaging import XSub
 from covey.messaging.events import SocketEvent
 from covey.messaging.pipe import Pipe
-from covey.messaging.waiting import WaitQueue
+from covey.messaging.socket import Socket
 from covey.security.mechanism import Security
 from covey.system.unix_sockets import HAS_ABSTRACT_NAMES
 from covey.transports.link import LinkSettings, Message
@@ -37,18 +35,17 @@ from covey.unexpected import note
 
 from ..headers import LARGEST_FRAME
 from ..peer import Peer
-from .last_words import LastWords
+from .earlier import AT_CONTENT, EarlierMessages
 from .pattern import PatternIndex
 from .properties import KEEP
+from .requests import Requests
 from .session import TopicSession
-from .stored import read_many, read_stored
 from .subscription import SAME_TIME, Subscription, TopicMessage, message_of
+from .takers import Subscriptions, Taker
 from .traffic import TrafficWatch
 from .wire import (
     FLAGS_PROPERTY,
-    HAS_ALL_KEPT,
     HEAD,
-    IS_EARLY,
     LATEST,
     NODE_PROPERTY,
     PROPERTY,
@@ -85,77 +82,13 @@ _FOR_TOPIC = 300
 """Octets of one peer's topics whose subscriptions are cached, and what each takes besides its name."""
 _ASK_CLOCK = 30.0
 """Seconds between two comparisons of clocks, and between two marks."""
-_LONGEST_AGE = 10_000
-"""Milliseconds; older messages are not requested again."""
-_EVER = (1 << 32) - 1
-"""An age that includes all that a peer still has."""
-_MARGIN = 10
-"""Milliseconds that a request may take to reach the publisher."""
-_HELLO = Struct("!B16sQQQ")
-_SUBSCRIBE = Struct("!BIBQI")
-_ENTERING = Struct("!BI")
-_UNSUBSCRIBE = Struct("!BI")
-_ASK = Struct("!BQ")
 _CLOCK = Struct("!QQ")
-_MARK = Struct("!BQ")
-_FORGOTTEN = Struct("!BQ")
 _FOR_ONE = frozenset(
     (Kind.KEPT, Kind.RECENT, Kind.CURRENT, Kind.STORED, Kind.HISTORY, Kind.COMPLETE, Kind.COUNTERS, Kind.NODE)
 )
 _OF_CONNECTION = frozenset((Kind.CLOCK, Kind.WAITING, Kind.MEMORY, Kind.MARK))
 _NO_TOPIC = b"\0"
 """No frame begins with this."""
-_AT_ID = 5
-"""Start of the content in a frame for one subscription."""
-
-
-class Taker(Protocol):
-    """A subscription, or what else gets published messages."""
-
-    def put_many(
-        self, messages: list[TopicMessage[Any]], octets: int | None = None, *, at_once: bool = False
-    ) -> None:
-        """Take messages, or count them as lost; `octets` is the size of their data, if known.
-
-        The list must not change, as others get it, too.
-        """
-        ...
-
-    def lose(self, count: int) -> None:
-        """Count messages that could not be given to it."""
-        ...
-
-
-class Subscriptions(Protocol):
-    """The part of `TopicReader` that a source uses."""
-
-    uuid: bytes
-    by_number: dict[int, Subscription[Any]]
-    changed: WaitQueue
-    last_words: LastWords
-    may_hear: Callable[[Peer, bytes], bool]
-    may_publish: Callable[[Peer, bytes], bool]
-    way_to: Callable[[UUID, StreamTransport], StreamTransport]
-    senders_are_proven: bool
-
-    @property
-    def subscriptions(self) -> Iterable[Subscription[Any]]:
-        """All subscriptions of the node."""
-        ...
-
-    def take_last_words(self, message: TopicMessage[Any]) -> None:
-        """Store a peer's last words on a topic."""
-        ...
-
-    witness: Callable[[str, UUID, int], None]
-
-    def has_forgotten(self, publisher: UUID, topic: bytes, until: int) -> None:
-        """Tell subscriptions that a node keeps nothing of a topic any more that it published until a time."""
-        ...
-
-    def has_told(self, uuid: UUID, subscription: Subscription[Any], published: int) -> bool:
-        """Whether a peer itself sends, or sent before it left, what it published at a time."""
-        ...
 
 
 class _Heard:
@@ -196,9 +129,11 @@ class _Losses:
         """Do nothing more."""
 
 
-class TopicSource(XSub):
+class TopicSource(Socket):
     """Receives the topics of one peer; the module's docstring explains how."""
 
+    socket_type = "XSUB"
+    peer_types = frozenset(("PUB", "XPUB"))
     warns_of_unsent = False  # its messages are only requests
     __setattr__ = object.__setattr__  # faster than the base's, which checks the names of options
 
@@ -213,6 +148,7 @@ class TopicSource(XSub):
     ) -> None:
         super().__init__(
             security=security,
+            linger=0,
             rcvhwm=_QUEUE_LIMIT,
             reconnect_ivl_max=1000,
             connect_timeout=CONNECT_TIMEOUT,
@@ -224,8 +160,8 @@ class TopicSource(XSub):
         self.peer = peer
         self.endpoint = endpoint
         self._reader = reader
-        self._pipe: Pipe | None = None
-        """None while there is no connection."""
+        self._requests = Requests(session)
+        self._earlier = EarlierMessages(peer, session, reader, self._messages_of)
         self._is_plain = False
         """Whether the peer only supports prefixes and messages of two frames."""
         self._memory: MemoryReader | None = None
@@ -280,10 +216,9 @@ class TopicSource(XSub):
                     async with asyncio.timeout(_ASK_CLOCK):
                         await self._retired.wait()
                 except TimeoutError:
-                    if self._pipe is not None and not self._is_plain:
-                        self._pipe.write(_ASK.pack(Kind.ASK_CLOCK, time.time_ns()))
-                        self._ask_mark()
-            if self._pipe is not None and not self._is_cut:
+                    self._requests.ask_clock()
+                    self._requests.ask_mark()
+            if self._requests.pipe is not None and not self._is_cut:
                 try:
                     async with asyncio.timeout(_LAST_MESSAGES):
                         await self._lost.wait()
@@ -302,30 +237,22 @@ class TopicSource(XSub):
 
     def pipe_opened(self, pipe: Pipe) -> None:
         """Send all subscriptions on a new connection."""
-        super().pipe_opened(pipe)
         if self._is_cut:
             return
-        self._pipe = pipe
         self._memory = None
         self._lost.clear()
         self._leave_off()
-        properties, session = pipe.properties, self.session
-        self._is_plain = properties is None or properties.metadata.get(PROPERTY) != PROTOCOL
-        if not self._is_plain:
-            self._ask_mark()
-            newest = session.resume()
-            pipe.write(_HELLO.pack(Kind.HELLO, session.id, session.count, time.time_ns(), newest))
-            if session.mark:  # until a subscription is current again, it gets messages of its own
-                self._index = PatternIndex()
-                self.reconsider()
-        for subscription in self._reader.subscriptions:
-            self._request(subscription, is_early=True)
-        self._ask_mark()
+        self._is_plain = pipe.properties is None or pipe.properties.metadata.get(PROPERTY) != PROTOCOL
+        self._requests.begin(pipe, is_plain=self._is_plain)
+        if self.session.mark and not self._is_plain:
+            # Until a subscription is current again, it gets messages of its own.
+            self._index = PatternIndex()
+            self.reconsider()
+        self._ask(self._reader.subscriptions, is_early=True)
 
     def pipe_interrupted(self, pipe: Pipe) -> None:
         """Handle a broken connection, which is made again."""
-        super().pipe_interrupted(pipe)
-        self._pipe = None
+        self._requests.pipe = None
         self._leave_off()
         self._lost.set()
 
@@ -335,45 +262,16 @@ class TopicSource(XSub):
 
     # -- subscriptions
 
-    def _ask_mark(self) -> None:
-        """State the newest mark, and ask for another one (before HELLO, only state it)."""
-        if self._pipe is not None and not self._is_plain:
-            self._pipe.write(_MARK.pack(Kind.MARK, self.session.mark))
-
     def ask(self, subscription: Subscription[Any]) -> None:
         """Send a new subscription to the peer, if connected."""
-        self._request(subscription)
-        self._ask_mark()
+        self._ask([subscription], is_early=False)
 
-    def _request(self, subscription: Subscription[Any], *, is_early: bool = False) -> None:
-        """Send a subscription to the peer, if connected; `is_early` means right after connecting."""
-        pipe = self._pipe
-        if pipe is None:
-            return
-        if self._is_plain:
-            if pipe.link is not None and not isinstance(subscription, TrafficWatch):
-                pipe.link.send_subscription(subscription.asked.prefix, subscribe=True)
-            self._is_current(subscription, is_complete=True)
-            return
-        age = min(int(1000 * (time.monotonic() - subscription.opened_at)) + _MARGIN, _LONGEST_AGE)
-        flags, since, session = subscription.wants, subscription.since, self.session
-        is_known = session.knows(subscription)
-        if not since and (since := session.had_until(subscription)):
-            flags |= HAS_ALL_KEPT * (subscription in session.current or not is_known)
-        if is_known or subscription.began == inf:
-            # Peers without marks, of older versions, count what it missed, but do not send it again.
-            resumes = is_known and not subscription.since and subscription not in session.attached
-            age = _EVER if resumes and session.mark else 0
-        else:
-            if subscription.looks_back and not flags & HAS_ALL_KEPT:
-                pipe.write(_ENTERING.pack(Kind.ENTERING, int(1e6 * subscription.looks_back)))
-            flags |= IS_EARLY * is_early
-            since = since or max(1, int(subscription.began * 1e9) - session.clock.shift)
-            session.reached.setdefault(subscription, 0)
-        if is_known or subscription.forgotten is not None:
-            pipe.write(_FORGOTTEN.pack(Kind.FORGOTTEN, session.newest if is_known else 0))
-        pattern = subscription.pattern.encode()
-        pipe.write(_SUBSCRIBE.pack(Kind.SUBSCRIBE, subscription.number, flags, since, age) + pattern)
+    def _ask(self, subscriptions: Iterable[Subscription[Any]], *, is_early: bool) -> None:
+        for subscription in subscriptions:
+            self._requests.subscribe(subscription, is_early=is_early)
+            if self._is_plain and self._requests.pipe is not None:  # a plain peer sends no CURRENT
+                self._is_current(subscription, is_complete=True)
+        self._requests.ask_mark()
 
     def ask_again(self, subscription: Subscription[Any]) -> None:
         """Ask for what keepers store of a peer that was lost before it sent its kept values."""
@@ -386,17 +284,7 @@ class TopicSource(XSub):
         self.session.drop(subscription)
         self._index.remove(subscription, subscription.asked)
         self.reconsider()
-        pipe = self._pipe
-        if pipe is None:
-            return
-        if not self._is_plain:
-            pipe.write(_UNSUBSCRIBE.pack(Kind.UNSUBSCRIBE, subscription.number))
-            return
-        prefix = subscription.asked.prefix
-        if pipe.link is not None and all(
-            prefix != other.asked.prefix for other in self._reader.subscriptions
-        ):
-            pipe.link.send_subscription(prefix, subscribe=False)
+        self._requests.unsubscribe(subscription, self._reader.subscriptions)
 
     def _is_current(self, subscription: Subscription[Any], *, is_complete: bool) -> None:
         self.session.current.add(subscription)
@@ -435,12 +323,12 @@ class TopicSource(XSub):
 
     def _share_memory(self, descriptor: int) -> None:
         """Open the shared memory that the peer offers for large frames, if possible."""
-        pipe = self._pipe
+        pipe = self._requests.pipe
         if pipe is not None and pipe.address.startswith("localhost:"):
             process = int(pipe.address.rpartition(":")[2])
             with suppress(OSError):
                 self._memory = MemoryReader(process, descriptor)
-                pipe.write(bytes((Kind.HAS_MEMORY, True)))
+                self._requests.accept_memory()
 
     def _read_later(self, pipe: Pipe) -> None:
         """Pause reading while a subscription has too many messages; it resumes when the application has read some."""
@@ -577,7 +465,7 @@ class TopicSource(XSub):
         """Handle a frame that is not a new message."""
         kind = head[0]
         if kind in _FOR_ONE:
-            subscription = self._reader.by_number.get(int.from_bytes(head[1:_AT_ID]))
+            subscription = self._reader.by_number.get(int.from_bytes(head[1:AT_CONTENT]))
             if subscription is not None:
                 self._take_for(subscription, kind, head, body)
         elif kind in _OF_CONNECTION:
@@ -585,17 +473,9 @@ class TopicSource(XSub):
         elif kind in (Kind.MISSED, Kind.SINCE):
             self._take_missed(kind, int.from_bytes(head[1:9]), head[9:])
         elif kind == Kind.WILL and not self._retired.is_set():
-            self._reader.take_last_words(self._read(head[1:], body))
-        elif kind == Kind.FORGET:  # of older versions, which do not say when
-            newest = max(self.session.newest, self.session.newest_kept)
-            self._take_forgotten(head[1:], newest or time.time_ns() - self.session.clock.shift)
-        elif kind == Kind.FORGOTTEN:
-            self._take_forgotten(head[9:], int.from_bytes(head[1:9]))
-        elif kind == Kind.FORGOT and not self._reader.senders_are_proven:
-            publisher, until = UUID(bytes=head[9:25]), int.from_bytes(head[1:9])
-            if publisher.int:
-                self._reader.has_forgotten(publisher, head[25:], until)
-            self._reader.witness(head[25:].decode(), publisher if publisher.int else self.peer.uuid, until)
+            self._earlier.take_last_words(head, body)
+        elif kind in (Kind.FORGET, Kind.FORGOTTEN, Kind.FORGOT):
+            self._earlier.take_forgotten(head)
 
     def _take_missed(self, kind: int, count: int, topic: bytes) -> None:
         """Count lost messages that the peer may publish and can have published.
@@ -621,13 +501,6 @@ class TopicSource(XSub):
         for subscription in losers:
             subscription.lose(count, topic.decode(errors="replace"), self.peer.uuid)
 
-    def _take_forgotten(self, topic: bytes, until: int) -> None:
-        """Handle that the peer deleted its last words on a topic, and what it published there until a time, if any."""
-        name = topic.decode()
-        self._reader.last_words.forget(self.peer.uuid, name)
-        if until and self._reader.may_hear(self.peer, topic):
-            self._reader.has_forgotten(self.peer.uuid, topic, until)
-
     def _note(self, kind: int, content: bytes) -> None:
         """Handle a frame about the connection."""
         if kind == Kind.CLOCK:
@@ -643,76 +516,19 @@ class TopicSource(XSub):
     def _take_for(self, subscription: Subscription[Any], kind: int, head: bytes, body: bytes | None) -> None:
         """Handle a frame for one subscription."""
         if kind == Kind.CURRENT:
-            self._is_current(subscription, is_complete=not head[_AT_ID])
+            self._is_current(subscription, is_complete=not head[AT_CONTENT])
         elif kind == Kind.COMPLETE:
             if subscription not in self.session.complete:
                 # 1 if the keeper could not read all that it stores.
-                subscription.lose(min(1, len(head) - _AT_ID))
+                subscription.lose(min(1, len(head) - AT_CONTENT))
             self._is_current(subscription, is_complete=True)
         elif kind in (Kind.STORED, Kind.HISTORY):
-            self._take_stored(subscription, head)
+            self._earlier.take_stored(subscription, head)
         elif kind in (Kind.COUNTERS, Kind.NODE):
             if isinstance(subscription, TrafficWatch):
                 subscription.take_report(self.peer, head, self.session.clock.shift, self._reader.may_hear)
         else:
-            self._take_first(subscription, kind, head, body)
-
-    def _take_first(
-        self, subscription: Subscription[Any], kind: int, head: bytes, body: bytes | None
-    ) -> None:
-        """Give a new subscription what was kept or published before it reached the peer."""
-        session = self.session
-        if head[_AT_ID] == Kind.BLOCK:
-            end = _AT_ID + HEAD.size + HEAD.unpack_from(head, _AT_ID)[1]
-            topic = head[_AT_ID + HEAD.size : end]
-            messages = self._messages_of(topic.decode(), *read_block(head, end))
-        else:
-            message = self._read(head[_AT_ID:], body)
-            topic = message.topic.encode()
-            is_old = message.sent <= subscription.began or message.published <= session.heard_until
-            messages = [replace(message, kept=kind == Kind.KEPT and is_old)]
-        if not subscription.asked.fits(topic) or not self._reader.may_hear(self.peer, topic):
-            return
-        subscription.put_many(messages)
-        session.reached[subscription] = messages[-1].published  # so that they do not come again
-        if kind == Kind.KEPT:
-            session.newest_kept = max(session.newest_kept, messages[0].published)
-            self._reader.last_words.put_many(messages)
-
-    def _read(self, head: bytes, body: bytes | None) -> TopicMessage[Any]:
-        """Return the message that begins with `head`, which follows the number of a subscription."""
-        _, length = HEAD.unpack_from(head)
-        end = HEAD.size + length
-        stamp, encoding = STAMP.unpack_from(head, end)
-        data = head[end + STAMP.size :] if body is None else body
-        topic = head[HEAD.size : end].decode()
-        return message_of(topic, data, self.peer, stamp, self.session.clock.shift, encoding)
-
-    def _take_stored(self, subscription: Subscription[Any], head: bytes) -> None:
-        """Handle a keeper's messages, but none whose publisher is there and sends its kept values itself."""
-
-        def is_wanted(topic: bytes) -> bool:
-            return subscription.asked.fits(topic) and self._reader.may_hear(self.peer, topic)
-
-        if head[0] == Kind.HISTORY:
-            found = read_many(head[_AT_ID:], self.session.clock.shift, is_wanted, self._answers_for_it)
-            subscription.put_many(found)
-            return
-        publisher, sent, frame = read_stored(head, _AT_ID)
-        message = self._read(frame, None)
-        if is_wanted(message.topic.encode()) and (
-            subscription.since or not self._reader.has_told(publisher.uuid, subscription, message.published)
-        ):
-            shift = sent + self.session.clock.shift - message.published
-            sender = self._answers_for_it or publisher
-            subscription.put_stored(
-                replace(message, sender=sender, shift=shift, kept=True, stored=True, _publisher=publisher)
-            )
-
-    @property
-    def _answers_for_it(self) -> Peer | None:
-        """The sender of stored messages, if readers may rely on senders: a keeper cannot prove who published them."""
-        return self.peer if self._reader.senders_are_proven else None
+            self._earlier.take_first(subscription, kind, head, body)
 
 
 def _give(

@@ -14,7 +14,7 @@ import pytest
 from covey.mesh.peer import Peer
 from covey.mesh.topics.publisher import TopicPublisher
 from covey.mesh.topics.reader import TopicReader
-from covey.mesh.topics.source import TopicSource
+from covey.mesh.topics.requests import Requests
 from covey.mesh.topics.subscription import Subscription
 from covey.mesh.topics.wire import STAMP, WANTS_COUNTERS, Kind
 from covey.messaging import Sub, XPub
@@ -202,7 +202,7 @@ async def test_messages_arrive_or_are_counted_as_missed_on_their_own_topic(
     counts: bool,
 ) -> None:
     if not counts:  # as nodes of earlier versions, which know only how many messages they got in all
-        monkeypatch.setattr(TopicSource, "_ask_mark", lambda source: None)
+        monkeypatch.setattr(Requests, "ask_mark", lambda requests: None)
     async with subscription(reader, "**") as everything, subscription(reader, "b") as one:
         endpoint = await meet(reader, publisher)
         await reader.wait_complete(everything)
@@ -280,9 +280,9 @@ async def test_nobody_waits_for_a_subscriber_that_is_gone(
         await meet(reader, publisher)
         await publisher.wait_for_subscribers("t", 1)
         (source,) = reader._sources.values()
-        assert source._pipe is not None
-        assert source._pipe.link is not None
-        source._pipe.link.pause_reading()  # as a stopped process
+        assert source._requests.pipe is not None
+        assert source._requests.pipe.link is not None
+        source._requests.pipe.link.pause_reading()  # as a stopped process
         while not next(iter(publisher.table.subscribers)).full:
             publisher.publish("t", bytes(4 << 20))
         waiting = asyncio.create_task(publisher.wait_for_room("t"))
@@ -405,9 +405,11 @@ async def test_a_subscriber_that_asks_for_too_much_is_refused(
         await reader.wait_complete(heard)
         (source,) = reader._sources.values()
         request = Struct("!BIBQI")
-        assert source._pipe is not None
+        assert source._requests.pipe is not None
         for number in range(count):
-            source._pipe.write(request.pack(Kind.SUBSCRIBE, number + 10_000, flags, 0, 0) + patterns.encode())
+            source._requests.pipe.write(
+                request.pack(Kind.SUBSCRIBE, number + 10_000, flags, 0, 0) + patterns.encode()
+            )
         while publisher.connected_count():  # noqa: ASYNC110 - nobody tells when there is none
             await asyncio.sleep(0.01)
 

@@ -1,0 +1,123 @@
+"""Reads the frames about what a peer published earlier: kept, recent and stored messages, and last words."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from typing import Any
+from uuid import UUID
+
+from msgspec.structs import replace
+
+from ..peer import Peer
+from .session import TopicSession
+from .stored import read_many, read_stored
+from .subscription import Subscription, TopicMessage, message_of
+from .takers import Subscriptions
+from .wire import HEAD, STAMP, Kind, read_block
+
+AT_CONTENT = 5
+"""Start of the content in a frame for one subscription."""
+
+
+class EarlierMessages:
+    """Gives a node's subscriptions the earlier messages of one peer, and tells them which ones are forgotten.
+
+    Args:
+        peer: the sender of the frames.
+        session: with that peer.
+        reader: has the subscriptions.
+        messages_of: returns the messages of a block, given its topic and the result of `read_block`.
+    """
+
+    def __init__(
+        self,
+        peer: Peer,
+        session: TopicSession,
+        reader: Subscriptions,
+        messages_of: Callable[[str, int, int, list[int], list[bytes]], list[TopicMessage[Any]]],
+    ) -> None:
+        self._peer = peer
+        self._session = session
+        self._reader = reader
+        self._messages_of = messages_of
+
+    def take_first(self, subscription: Subscription[Any], kind: int, head: bytes, body: bytes | None) -> None:
+        """Give a new subscription what was kept or published before it reached the peer."""
+        session = self._session
+        if head[AT_CONTENT] == Kind.BLOCK:
+            end = AT_CONTENT + HEAD.size + HEAD.unpack_from(head, AT_CONTENT)[1]
+            topic = head[AT_CONTENT + HEAD.size : end]
+            messages = self._messages_of(topic.decode(), *read_block(head, end))
+        else:
+            message = self._read(head[AT_CONTENT:], body)
+            topic = message.topic.encode()
+            is_old = message.sent <= subscription.began or message.published <= session.heard_until
+            messages = [replace(message, kept=kind == Kind.KEPT and is_old)]
+        if not subscription.asked.fits(topic) or not self._reader.may_hear(self._peer, topic):
+            return
+        subscription.put_many(messages)
+        session.reached[subscription] = messages[-1].published  # so that they do not come again
+        if kind == Kind.KEPT:
+            session.newest_kept = max(session.newest_kept, messages[0].published)
+            self._reader.last_words.put_many(messages)
+
+    def take_stored(self, subscription: Subscription[Any], head: bytes) -> None:
+        """Handle a keeper's messages, but none whose publisher is there and sends its kept values itself."""
+
+        def is_wanted(topic: bytes) -> bool:
+            return subscription.asked.fits(topic) and self._reader.may_hear(self._peer, topic)
+
+        if head[0] == Kind.HISTORY:
+            found = read_many(head[AT_CONTENT:], self._session.clock.shift, is_wanted, self._answers_for_it)
+            subscription.put_many(found)
+            return
+        publisher, sent, frame = read_stored(head, AT_CONTENT)
+        message = self._read(frame, None)
+        if is_wanted(message.topic.encode()) and (
+            subscription.since or not self._reader.has_told(publisher.uuid, subscription, message.published)
+        ):
+            shift = sent + self._session.clock.shift - message.published
+            sender = self._answers_for_it or publisher
+            subscription.put_stored(
+                replace(message, sender=sender, shift=shift, kept=True, stored=True, _publisher=publisher)
+            )
+
+    def take_last_words(self, head: bytes, body: bytes | None) -> None:
+        """Store the message of a WILL frame."""
+        self._reader.take_last_words(self._read(head[1:], body))
+
+    def take_forgotten(self, frame: bytes) -> None:
+        """Handle a frame that says what the peer, or another node, keeps no more."""
+        session, until = self._session, int.from_bytes(frame[1:9])
+        if frame[0] == Kind.FORGET:  # of older versions, which do not say when
+            newest = max(session.newest, session.newest_kept)
+            self._forget(frame[1:], newest or time.time_ns() - session.clock.shift)
+        elif frame[0] == Kind.FORGOTTEN:
+            self._forget(frame[9:], until)
+        elif not self._reader.senders_are_proven:
+            publisher, topic = UUID(bytes=frame[9:25]), frame[25:]
+            if publisher.int:
+                self._reader.has_forgotten(publisher, topic, until)
+            self._reader.witness(topic.decode(), publisher if publisher.int else self._peer.uuid, until)
+
+    def _forget(self, topic: bytes, until: int) -> None:
+        """Handle that the peer deleted its last words on a topic, and what it published there until a time, if any."""
+        name = topic.decode()
+        self._reader.last_words.forget(self._peer.uuid, name)
+        if until and self._reader.may_hear(self._peer, topic):
+            self._reader.has_forgotten(self._peer.uuid, topic, until)
+
+    def _read(self, head: bytes, body: bytes | None) -> TopicMessage[Any]:
+        """Return the message that begins with `head`, which follows the number of a subscription."""
+        _, length = HEAD.unpack_from(head)
+        end = HEAD.size + length
+        stamp, encoding = STAMP.unpack_from(head, end)
+        data = head[end + STAMP.size :] if body is None else body
+        topic = head[HEAD.size : end].decode()
+        return message_of(topic, data, self._peer, stamp, self._session.clock.shift, encoding)
+
+    @property
+    def _answers_for_it(self) -> Peer | None:
+        """The sender of stored messages, if readers may rely on senders: a keeper cannot prove who published them."""
+        return self._peer if self._reader.senders_are_proven else None

@@ -1,0 +1,62 @@
+"""The objects to which a `TopicSource` gives what it reads."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import Any, Protocol
+from uuid import UUID
+
+from covey.messaging.waiting import WaitQueue
+from covey.transports.transport import StreamTransport
+
+from ..peer import Peer
+from .last_words import LastWords
+from .subscription import Subscription, TopicMessage
+
+
+class Taker(Protocol):
+    """A subscription, or what else gets published messages."""
+
+    def put_many(
+        self, messages: list[TopicMessage[Any]], octets: int | None = None, *, at_once: bool = False
+    ) -> None:
+        """Take messages, or count them as lost; `octets` is the size of their data, if known.
+
+        The list must not change, as others get it, too.
+        """
+        ...
+
+    def lose(self, count: int) -> None:
+        """Count messages that could not be given to it."""
+        ...
+
+
+class Subscriptions(Protocol):
+    """The part of `TopicReader` that a source uses."""
+
+    uuid: bytes
+    by_number: dict[int, Subscription[Any]]
+    changed: WaitQueue
+    last_words: LastWords
+    may_hear: Callable[[Peer, bytes], bool]
+    may_publish: Callable[[Peer, bytes], bool]
+    way_to: Callable[[UUID, StreamTransport], StreamTransport]
+    witness: Callable[[str, UUID, int], None]
+    senders_are_proven: bool
+
+    @property
+    def subscriptions(self) -> Iterable[Subscription[Any]]:
+        """All subscriptions of the node."""
+        ...
+
+    def take_last_words(self, message: TopicMessage[Any]) -> None:
+        """Store a peer's last words on a topic."""
+        ...
+
+    def has_forgotten(self, publisher: UUID, topic: bytes, until: int) -> None:
+        """Tell subscriptions that a node keeps nothing of a topic any more that it published until a time."""
+        ...
+
+    def has_told(self, uuid: UUID, subscription: Subscription[Any], published: int) -> bool:
+        """Whether a peer itself sends, or sent before it left, what it published at a time."""
+        ...
