@@ -8,7 +8,7 @@ import math
 import time
 from collections import Counter
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
 from uuid import UUID
 
 from covey.bounded import BoundedTable
@@ -30,10 +30,7 @@ from .packets import (
 from .requests import ConnectRequest, Will
 from .retained import HALF_TICK, RetainedMessages
 from .router import SubscriptionIndex
-from .session import WINDOW, ClientSession, Wanted
-
-if TYPE_CHECKING:
-    from .connection import ClientConnection
+from .session import WINDOW, ClientSession, Outlet, Wanted
 
 _log = logging.getLogger(__name__)
 _CONNECT_PATIENCE = 10.0
@@ -133,7 +130,32 @@ class Mesh(Protocol):
         ...
 
 
-class StatusTopics(Protocol):
+class ConnectedClient(Outlet, Protocol):
+    """What a broker needs of a client's connection; `ClientConnection` describes the members."""
+
+    session: ClientSession | None
+    will: Will | None
+    heard_at: float
+    patience: float
+    address: str
+
+    def write_now(self) -> None:
+        """Write the packets that were sent."""
+
+    def pause_reading(self) -> None:
+        """Read no more until `resume_reading`."""
+
+    def resume_reading(self) -> None:
+        """Read again."""
+
+    def close(self, reason: int = 0) -> None:
+        """End the connection, and tell the client why."""
+
+    def abort(self) -> None:
+        """End the connection at once."""
+
+
+class StatusReports(Protocol):
     """What a broker needs to tell clients about itself."""
 
     def subscribed(self, session: ClientSession, name: str, wanted: Wanted) -> None:
@@ -183,7 +205,7 @@ class Broker:
 
     services: ServiceCalls
     cluster: OtherBrokers
-    status: StatusTopics
+    status: StatusReports
 
     def __init__(self, uuid: UUID, mesh: Mesh, access: Access, limits: ClientLimits) -> None:
         self._uuid = uuid
@@ -193,9 +215,9 @@ class Broker:
         self.router = SubscriptionIndex()
         self.retained = RetainedMessages(limits.retain_for)
         self.sessions: dict[str, ClientSession] = {}
-        self.connections: set[ClientConnection] = set()
+        self.connections: set[ConnectedClient] = set()
         self.traffic = ClientTraffic()
-        self._unwritten: list[ClientConnection] = []
+        self._unwritten: list[ConnectedClient] = []
         """Connections with packets to write."""
         self._is_in_turn = False
         """Whether connections are written at the end of this turn of the event loop."""
@@ -211,7 +233,7 @@ class Broker:
 
     # -- writing
 
-    def write_later(self, connection: ClientConnection) -> None:
+    def write_later(self, connection: ConnectedClient) -> None:
         """Note that a connection has packets to write."""
         self._unwritten.append(connection)
 
@@ -322,7 +344,7 @@ class Broker:
         self._end(session)
         return session if session.lasts else None
 
-    def disconnected(self, connection: ClientConnection) -> None:
+    def disconnected(self, connection: ConnectedClient) -> None:
         """Handle the end of a connection; publish the client's will if it did not say goodbye."""
         self.connections.discard(connection)
         session, will = connection.session, connection.will
@@ -415,11 +437,14 @@ class Broker:
             self.mesh.unsubscribed(inner)
         return True
 
-    def publish(self, batch: Batch) -> int:
-        """Give messages to other clients and to the mesh; return the reason for their acknowledgement."""
+    def publish(self, batch: Batch, session: ClientSession | None = None) -> int:
+        """Give messages to other clients and to the mesh; return the reason for their acknowledgement.
+
+        Calls of services and their answers need the `session` of their sender.
+        """
         if batch.topic.startswith("$"):
-            if batch.topic.startswith((CALL, ANSWER, ERROR)) and batch.sender is not None:
-                return self.services.publish(batch.sender, batch)
+            if batch.topic.startswith((CALL, ANSWER, ERROR)) and session is not None:
+                return self.services.publish(session, batch)
             if batch.topic.startswith(OWN_TOPICS):
                 return NOT_AUTHORIZED
         if not self.share(batch):

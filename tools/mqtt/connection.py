@@ -8,12 +8,13 @@ import os
 import time
 from collections import deque
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from covey.unexpected import note
 
 from .access import Guest
 from .aliases import TopicAliases
+from .broker import Broker
 from .messages import Batch
 from .packets import (
     ALIAS_MAX,
@@ -63,10 +64,7 @@ from .requests import (
     read_unsubscribe,
     read_version,
 )
-
-if TYPE_CHECKING:
-    from .broker import Broker
-    from .session import ClientSession
+from .session import ClientSession
 
 _log = logging.getLogger(__name__)
 _MOST_WAITING = 4 << 20
@@ -395,8 +393,8 @@ class ClientConnection(asyncio.Protocol):
         """Publish messages; return the reason for the acknowledgement."""
         if not session.guest.may_publish(batch.topic):
             return NOT_AUTHORIZED
-        batch.sender = session
-        return self._broker.publish(batch)
+        batch.sender = session.client
+        return self._broker.publish(batch, session)
 
     def _subscribe(self, session: ClientSession, content: bytes) -> None:
         request, codes, taken = read_subscribe(content, session.version), bytearray(), []

@@ -3,13 +3,10 @@
 from __future__ import annotations
 
 import time
-from typing import TYPE_CHECKING, Final
+from typing import Final
 from uuid import UUID
 
 from .packets import EXPIRY, SUBSCRIPTION_ID, U16, encode_property, varint
-
-if TYPE_CHECKING:
-    from .session import ClientSession
 
 IDENTIFIERS: Final = [U16.pack(number) for number in range(65536)]
 """Packet identifiers, encoded."""
@@ -30,7 +27,7 @@ class Batch:
         retain: whether the publisher wants the last one retained.
         properties: encoded properties of MQTT 5 that subscribers get as they are.
         expires: monotonic time after which they are not delivered any more; 0 for never.
-        sender: the session that published them; None for messages of the mesh.
+        sender: the identifier of the client that published them; None for messages of the mesh.
         origin: for a single message of the mesh, the uuid of its node and the time of publication.
     """
 
@@ -57,7 +54,7 @@ class Batch:
         retain: bool = False,
         properties: bytes = b"",
         expires: float = 0.0,
-        sender: ClientSession | None = None,
+        sender: str | None = None,
         origin: tuple[UUID, int] | None = None,
     ) -> None:
         self.topic = topic

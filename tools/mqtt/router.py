@@ -72,7 +72,7 @@ class SubscriptionIndex:
         """Give messages to the subscribers of their topic."""
         takers = self._cached.get(batch.topic) or self._find(batch.topic)
         for one in takers.each:
-            if not (one.no_local and one.session is batch.sender):
+            if not (one.no_local and one.session.client == batch.sender):
                 _deliver(one, batch)
         for (group, name), some in takers.shared.items():
             if self.serves(group, name, batch):
