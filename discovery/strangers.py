@@ -142,8 +142,10 @@ class Register:
 
     def take(self, datagram: Datagram, place: Place) -> None:
         """Record the sender of a datagram, if it is a node."""
-        plain = open_beacon(datagram.data)
-        if datagram.data.startswith(_COVEY) or (plain is not None and plain.port and announces(plain.uuid)):
+        beacon = open_beacon(datagram.data)
+        if datagram.data.startswith(_COVEY) or (
+            beacon is not None and beacon.port and announces(beacon.uuid)
+        ):
             self.modes[datagram.mode.value] += 1
         found = self._read(datagram, place.interface)
         if found is None or (found.who not in self._nodes and len(self._nodes) >= _STRANGERS):
@@ -165,9 +167,11 @@ class Register:
                 return sealed
             ahead = (beacon.sequence or 0) / 1e6 - time.time()
             return replace(sealed, kind="ours", clock_ahead=ahead, port=beacon.port, uuid=beacon.uuid.hex)
-        if (plain := open_beacon(data)) is not None:  # port 0 is a goodbye
+        if (beacon := open_beacon(data)) is not None:  # port 0 is a goodbye
             return (
-                Stranger(plain.uuid.hex, source, "open", interface, port=plain.port) if plain.port else None
+                Stranger(beacon.uuid.hex, source, "open", interface, port=beacon.port)
+                if beacon.port
+                else None
             )
         return _announced(data, source, interface)
 

@@ -87,7 +87,7 @@ class Discover(Value):
         return bool(self.seeds or self.gossip_bind or self.gossip_connect or self.etcd)
 
     @property
-    def has_tipc_alone(self) -> bool:
+    def has_only_tipc(self) -> bool:
         """Whether TIPC is the only medium."""
         return self.media == ("tipc",) and not self.asks_others
 

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from .events import ClusterEvent
 
 
-class Sealing(Protocol):
+class MediaCodecs(Protocol):
     """Creates codecs. Each medium has its own, whose sequence numbers start at the wall clock in microseconds."""
 
     def beacons(self) -> BeaconCodec:
@@ -75,7 +75,7 @@ class Surroundings(Value):
 
     interfaces: Sequence[str]
     """Names or addresses; empty for all suitable ones."""
-    sealing: Sealing | None
+    sealing: MediaCodecs | None
     """None in an open mesh."""
     mesh: str
     name: str = ""

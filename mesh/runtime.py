@@ -417,10 +417,10 @@ class Runtime:
     def _new_listener(self) -> PeerListener:
         from .links.listener import PeerListener
 
-        room = PeerListener(self._config.uuid, self._trust.server_security() if self._trust else None)
+        listener = PeerListener(self._config.uuid, self._trust.server_security() if self._trust else None)
         if self.authorization is not None:
-            self.authorization.set_endpoint(room)
-        return room
+            self.authorization.set_endpoint(listener)
+        return listener
 
     def _watch_interfaces(self) -> None:
         """Watch the chosen interfaces from now on, and handle the changes until now."""

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, TypeAlias
 from uuid import UUID
 
-from .medium import Sealing
+from .medium import MediaCodecs
 
 if TYPE_CHECKING:
     from covey.discovery.announce.announcer import AnnouncementListener, Announcer
@@ -30,7 +30,7 @@ Expel: TypeAlias = "Callable[[bytes, ExitReason], None]"
 """Takes a public key that is no longer accepted, and the reason."""
 
 
-class Trust(Sealing, ABC):
+class Trust(MediaCodecs, ABC):
     """The mode of trust of one node. The defaults are those of a mode without certificates and revocation lists."""
 
     keys: CurveKeys

@@ -50,7 +50,7 @@ _COLUMNS = (
 """Headings, each with the minimum width of the terminal to show it."""
 
 
-class _Row:
+class _PeerRow:
     """A peer as a row of the table."""
 
     def __init__(self, peer: Peer, now: float, gone: str = "") -> None:
@@ -68,11 +68,11 @@ class _Row:
         return all(word in text for word in words)
 
 
-def _rows(peers: Iterable[Peer], now: float) -> list[_Row]:
-    return sorted((_Row(peer, now) for peer in peers), key=lambda row: row.rank)
+def _rows(peers: Iterable[Peer], now: float) -> list[_PeerRow]:
+    return sorted((_PeerRow(peer, now) for peer in peers), key=lambda row: row.rank)
 
 
-def peer_table(rows: Iterable[_Row], width: int) -> Table:
+def peer_table(rows: Iterable[_PeerRow], width: int) -> Table:
     """Return the rows with as many columns as fit."""
     table = Table(box=None, pad_edge=False, header_style="bold")
     headings = [heading for heading, least in _COLUMNS if width >= least]
@@ -125,7 +125,7 @@ class AgentView:
         """Return the whole view; `now` is seconds since the Unix epoch, `size` columns and lines."""
         width, height = size
         self._gone = {name: one for name, one in self._gone.items() if now - one[2] < _GONE_SHOWN}
-        lost = [_Row(peer, now, reason) for peer, reason, _ in self._gone.values()]
+        lost = [_PeerRow(peer, now, reason) for peer, reason, _ in self._gone.values()]
         rows = sorted([*lost, *_rows(peers, now)], key=lambda row: row.rank)
         words = self._scroller.words
         matching = [row for row in rows if row.matches(words)]

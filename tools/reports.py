@@ -204,7 +204,7 @@ def interfaces_line(candidates: Sequence[Candidate], now: float) -> str:
 def message_fields(message: TopicMessage) -> dict[str, object]:
     """Return a published message as JSON can hold it."""
     fields: dict[str, object] = {"topic": message.topic}
-    value, is_value = _plain_value(message)
+    value, is_value = _json_value(message)
     if is_value:
         fields["value"] = value
     fields |= data_fields(message.data)
@@ -224,7 +224,7 @@ def message_line(message: TopicMessage) -> str:
 
 def value_text(message: TopicMessage) -> str:
     """Return a message's value as one readable line."""
-    value, is_value = _plain_value(message)
+    value, is_value = _json_value(message)
     if message.encoding == Encoding.MSGPACK and is_value:
         return printable(json.dumps(value, ensure_ascii=False))
     return data_text(message.data)
@@ -245,7 +245,7 @@ def traffic_fields(one: TopicTraffic, now: float) -> dict[str, object]:
         "age": round(max(0.0, now - one.published), 3),
     }
     if one.last is not None:
-        value, is_value = _plain_value(one.last)
+        value, is_value = _json_value(one.last)
         fields |= {"value": value} if is_value else data_fields(one.last.data)
     return fields
 
@@ -285,7 +285,7 @@ def age_text(seconds: float) -> str:
     return f"{seconds / 60:.0f} min" if seconds < 3600 else f"{seconds / 3600:.0f} h"
 
 
-def _plain_value(message: TopicMessage) -> tuple[object, bool]:
+def _json_value(message: TopicMessage) -> tuple[object, bool]:
     """Return a message's value as JSON can hold it, and whether it has a value besides its bytes."""
     if message.encoding == Encoding.BYTES:
         return None, False

@@ -53,7 +53,7 @@ from .wire import (
     repetition,
 )
 
-_LEAST_NAP = 0.02
+_LEAST_PAUSE = 0.02
 """Seconds between checks which nodes to ask again, however many were asked."""
 _MAX_ASKED = 1024
 _MAX_KNOWN = 20_000
@@ -239,7 +239,7 @@ class Announcer:
         for uuid, asked in list(self._asked.items()):
             if now >= asked.due:
                 self._ask_again(uuid, asked, now)
-        self._due = max(min((asked.due for asked in self._asked.values()), default=inf), now + _LEAST_NAP)
+        self._due = max(min((asked.due for asked in self._asked.values()), default=inf), now + _LEAST_PAUSE)
 
     def forget(self, uuid: UUID, until: float) -> None:
         """Treat a node as gone, and ignore it until `until` (monotonic seconds); then it must prove itself again."""

@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from ..interface_watch import InterfaceWatch
     from ..sleep import SleepDetector
 
-_LONGEST_NAP = 2.0
+_LONGEST_TIMER = 2.0
 """Seconds between checks whether the machine was suspended."""
 _WATCHED_AFTER = 1.0
 """Seconds from the start until changes of interfaces are watched, so that finding nodes comes first; and until that is
@@ -42,7 +42,7 @@ _AFTER_ERROR = 0.25
 _LONGEST_WAIT = 0.1
 _WAIT_SHARE = 1 / 40
 """Seconds that they wait then, and the largest share of our interval."""
-_CROWD, _STIRRED_WAIT = 8, 0.02
+_CROWD, _CROWD_WAIT = 8, 0.02
 """From this number of nodes on, datagrams always wait, for so many seconds: nodes that start together send several."""
 _CHANGES_TOGETHER = 0.01
 """Seconds for which a changed advertisement waits for further changes."""
@@ -85,7 +85,7 @@ class BeaconService:
         """Called with the source of a replayed beacon."""
         self.overheard: Callable[[Datagram, Place], None] | None = None
         """Called with every datagram that arrives, of any mesh."""
-        self.is_alone = True
+        self.is_only_medium = True
         """Whether beacons are the only medium. If not, an interface that cannot carry them is not an error."""
         self._core = BeaconCore(announcement, codec or OpenBeacons(), settings)
         self._sink = sink
@@ -105,7 +105,7 @@ class BeaconService:
         )
         self._calm_after = settings.calm_after
         self._crowd = 0
-        self._stirred_at = -inf
+        self._changed_at = -inf
         self._change: asyncio.TimerHandle | None = None
         self._watch: InterfaceWatch | None = None
         self._watch_later: asyncio.TimerHandle | None = None
@@ -160,7 +160,7 @@ class BeaconService:
 
     def announce(self) -> None:
         """Send a beacon now, and a burst after it, as at the start."""
-        self._stirred_at = now = asyncio.get_running_loop().time()
+        self._changed_at = now = asyncio.get_running_loop().time()
         self._core.start(self._routes, now)
         self._transmit()
 
@@ -171,7 +171,7 @@ class BeaconService:
         if not found:
             return ()
         routes = plan_routes(found, list(Mode) if self._modes is None else self._modes)
-        if not routes and not self.is_alone:
+        if not routes and not self.is_only_medium:
             self._sockets.anywhere = True  # nodes that other media report are still asked by datagrams
         elif not routes:
             names = ", ".join(dict.fromkeys(interface.name for interface in found))
@@ -295,10 +295,10 @@ class BeaconService:
         """Return how many seconds datagrams may wait: fewer while nodes come or go, none in small meshes."""
         core, now = self._core, asyncio.get_running_loop().time()
         if core.crowd != self._crowd:
-            self._crowd, self._stirred_at = core.crowd, now
-        if core.is_stretched and now >= self._stirred_at + self._calm_after:
+            self._crowd, self._changed_at = core.crowd, now
+        if core.is_stretched and now >= self._changed_at + self._calm_after:
             return min(_WAIT_SHARE * core.interval, _LONGEST_WAIT)
-        return _STIRRED_WAIT if core.crowd >= _CROWD else 0.0
+        return _CROWD_WAIT if core.crowd >= _CROWD else 0.0
 
     def _due(self) -> None:
         self._timer = None
@@ -337,7 +337,7 @@ class BeaconService:
             self._timer.cancel()
             self._timer = None
         if deadline < inf:
-            self._timer = loop.call_at(min(max(deadline, now), now + _LONGEST_NAP), self._due)
+            self._timer = loop.call_at(min(max(deadline, now), now + _LONGEST_TIMER), self._due)
 
 
 def _addresses(routes: tuple[Route, ...]) -> set[str]:

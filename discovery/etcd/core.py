@@ -15,7 +15,7 @@ from ..medium import Announcement
 from ..record import Discard, Record
 from ..sighting import Sighting
 from .records import RecordCodec
-from .wire import RECORDS, REPEAT, Entry, RecordChange
+from .wire import RECORDS, REPEAT, KeyValue, RecordChange
 
 
 class EtcdCore:
@@ -38,7 +38,7 @@ class EtcdCore:
         """Whether the maximum of records is stored."""
         return len(self.known) >= self.limit
 
-    def replace_all(self, entries: Iterable[Entry], now: float) -> list[Sighting]:
+    def replace_all(self, entries: Iterable[KeyValue], now: float) -> list[Sighting]:
         """Handle the complete contents of the store; known records that are missing have disappeared."""
         vanished = set(self.known)
         sightings = []

@@ -30,7 +30,7 @@ from .wire import (
     RANGE,
     REVOKE,
     WATCH,
-    Entry,
+    KeyValue,
     decode_lease,
     decode_news,
     decode_object,
@@ -252,7 +252,7 @@ class EtcdSource:
     async def _take_all(self, gateway: Gateway) -> int:
         """Read all records of one revision; return its number."""
         start, end = self._codec.prefix, end_of_prefix(self._codec.prefix)
-        entries: list[Entry] = []
+        entries: list[KeyValue] = []
         revision, limit = 0, PAGE
         while True:
             try:
@@ -263,7 +263,7 @@ class EtcdSource:
                 limit = max(1, limit // 8)  # another program stored long values under our prefix
                 continue
             revision = revision or page.header.revision
-            entries += [Entry(one.key, one.value[: LARGEST_VALUE + 1]) for one in page.entries]
+            entries += [KeyValue(one.key, one.value[: LARGEST_VALUE + 1]) for one in page.entries]
             if not page.has_more or not page.entries or len(entries) >= self.core.limit:
                 break
             start = page.entries[-1].key + b"\0"

@@ -44,7 +44,7 @@ REPEAT = 30.0
 _Answer = TypeVar("_Answer")
 
 
-class Entry(Value):
+class KeyValue(Value):
     """A key and its value."""
 
     key: bytes = b""
@@ -59,7 +59,7 @@ class _Header(Value):
 class RecordPage(Value):
     """Some of the entries under a prefix."""
 
-    entries: tuple[Entry, ...] = msgspec.field(name="kvs", default=())
+    entries: tuple[KeyValue, ...] = msgspec.field(name="kvs", default=())
     has_more: bool = msgspec.field(name="more", default=False)
     header: _Header = _Header()
 
@@ -73,7 +73,7 @@ class RecordChange(Value):
 
 
 class _Event(Value):
-    kv: Entry
+    kv: KeyValue
     type: str = "PUT"
 
 

@@ -43,7 +43,7 @@ class TupleChange(enum.Enum):
 
 
 @dataclass(slots=True)
-class _Entry:
+class _Tuple:
     value: str
     expires: float
     frame: bytes = b""
@@ -59,7 +59,7 @@ class TupleStore:
 
     def __init__(self, limit: int) -> None:
         self._limit = limit
-        self._entries: OrderedDict[str, _Entry] = OrderedDict()
+        self._entries: OrderedDict[str, _Tuple] = OrderedDict()
         self._octets = 0
         self.displaced = 0
         """The number of tuples that were dropped because the store was full."""
@@ -83,7 +83,7 @@ class TupleStore:
             return TupleChange.KNOWN
         if entry is not None:
             self._forget(heard.key)
-        self._entries[heard.key] = _Entry(heard.value, expires)
+        self._entries[heard.key] = _Tuple(heard.value, expires)
         self._octets += len(heard.key) + len(heard.value)
         while len(self._entries) > self._limit or self._octets > MOST_OCTETS:
             self._forget(next(iter(self._entries)))

@@ -5,10 +5,14 @@ from __future__ import annotations
 from .browse import Browser, browse, service_types
 from .service import Service, ServiceEvent, ServiceEventKind
 from .source import MdnsCodec, MdnsSource, OpenText, SealedText
-from .zone import Advertisement, advertise
+from .zone import AdvertisedService, advertise
+
+Advertisement = AdvertisedService
+"""Its name in the first release."""
 
 __all__ = [
     "Advertisement",
+    "AdvertisedService",
     "Browser",
     "MdnsCodec",
     "MdnsSource",

@@ -224,7 +224,7 @@ def advertise(
     *,
     properties: Mapping[str, str | bytes] | None = None,
     interfaces: str | Sequence[str] = (),
-) -> Advertisement:
+) -> AdvertisedService:
     """Return a context in which a service of this host is announced.
 
     Args:
@@ -241,10 +241,10 @@ def advertise(
     values = {
         key: value.encode() if isinstance(value, str) else value for key, value in (properties or {}).items()
     }
-    return Advertisement(Service(name, service_type, port, properties=values), interfaces)
+    return AdvertisedService(Service(name, service_type, port, properties=values), interfaces)
 
 
-class Advertisement:
+class AdvertisedService:
     """Announces a service while the context is open, always with the present addresses of this host.
 
     Raises:

@@ -28,7 +28,7 @@ QUEUE_LIMIT = 3000
 time). The DEALER may queue as many again once it was connected."""
 _OCTETS_LIMIT = 256 << 20
 """Octets of messages in this queue before whispers wait and shouts skip the peer."""
-_LINE_OCTETS = 64 << 20
+_DEALER_OCTETS = 64 << 20
 """Octets that the DEALER queues."""
 _HARD_LIMIT = 2 * QUEUE_LIMIT
 """Messages in this queue before the peer exits as not responding: it requests answers but reads nothing."""
@@ -38,13 +38,13 @@ _HELLO, _KIND_AT = b"\1", slice(2, 3)
 """The id of HELLO, and its position in the first frame."""
 _GREETING = 6000
 """Milliseconds that a handshake may take; long, because TCP repeats lost packets at growing intervals."""
-_LAST_WORDS = 0.25
+_LINGER = 0.25
 """Seconds that closing may take to send the last messages to a peer that exited."""
 
 _log = logging.getLogger(__name__)
 
 
-class _Line(Dealer):
+class _PeerDealer(Dealer):
     """A DEALER that reports when its single connection is established or breaks."""
 
     warns_of_unsent = False  # `Node.statistics` counts what a lost peer did not get
@@ -63,11 +63,11 @@ class _Line(Dealer):
     def pipe_opened(self, pipe: Pipe) -> None:
         super().pipe_opened(pipe)
         self.pipe = pipe
-        self._owner.line_up()
+        self._owner.connected()
 
     def pipe_interrupted(self, pipe: Pipe) -> None:
         super().pipe_interrupted(pipe)
-        self._owner.line_lost()
+        self._owner.disconnected()
 
     def pipe_writable(self, pipe: Pipe) -> None:
         super().pipe_writable(pipe)
@@ -113,19 +113,19 @@ class OutgoingConnection:
         """Sent whispers, shouts and calls, and the octets of their content."""
         self._waiting: deque[list[bytes]] = deque()
         self._waiting_octets = 0
-        self._said: deque[list[bytes]] = deque()
+        self._sent: deque[list[bytes]] = deque()
         """The messages last given to the DEALER, since HELLO at most; a dead connection may have lost them."""
-        self._said_octets = 0
+        self._sent_octets = 0
         self._again = 0
         """Number of queued messages that are repetitions."""
-        self._line: _Line | None = None
+        self._dealer: _PeerDealer | None = None
         self._was_up = False
         self._is_up = False
         self._closed = False
         self._linger = 0.0
-        self._turned = asyncio.Event()
-        self._roomy = asyncio.Event()
-        self._roomy.set()
+        self._must_reconnect = asyncio.Event()
+        self._has_room = asyncio.Event()
+        self._has_room.set()
 
     # -- messages
 
@@ -137,7 +137,7 @@ class OutgoingConnection:
     async def wait_room(self) -> None:
         """Wait until the queue has room, or is closed."""
         while not self.has_room and not self._closed:  # other waiting tasks may have used the room
-            await self._roomy.wait()
+            await self._has_room.wait()
 
     def post(self, frames: list[bytes]) -> bool:
         """Queue a message; return False if the peer must be removed because it reads nothing."""
@@ -150,7 +150,7 @@ class OutgoingConnection:
         self._waiting.append(frames)
         self._waiting_octets += size
         if not self.has_room and not self._closed:
-            self._roomy.clear()
+            self._has_room.clear()
         return len(self._waiting) < _HARD_LIMIT
 
     def flush(self) -> None:
@@ -160,14 +160,14 @@ class OutgoingConnection:
             self._waiting_octets -= message_size(waiting.popleft())
             self._again = max(0, self._again - 1)
         if self.has_room:
-            self._roomy.set()
+            self._has_room.set()
 
     def _send(self, frames: list[bytes]) -> bool:
         """Give a message to the DEALER once it was connected; before that, the endpoint may still change."""
-        if self._line is None or not self._was_up:
+        if self._dealer is None or not self._was_up:
             return False
         try:
-            self._line.send_multipart_nowait(frames)
+            self._dealer.send_multipart_nowait(frames)
         except WouldBlock:
             return False
         self._keep(frames)
@@ -175,33 +175,33 @@ class OutgoingConnection:
 
     def _keep(self, frames: list[bytes]) -> None:
         """Keep a message that the DEALER took: all unsent ones, and the latest that the kernel took."""
-        said = self._said
+        said = self._sent
         if frames[0][_KIND_AT] == _HELLO:
             self._forget()
         said.append(frames)
-        self._said_octets += sum(map(len, frames))
-        if len(said) <= _KEPT and self._said_octets <= _KEPT_OCTETS:
+        self._sent_octets += sum(map(len, frames))
+        if len(said) <= _KEPT and self._sent_octets <= _KEPT_OCTETS:
             return
-        pipe = self._line.pipe if self._line is not None else None
+        pipe = self._dealer.pipe if self._dealer is not None else None
         least = pipe.unsent if pipe is not None else 0
-        while len(said) > least and (len(said) > least + _KEPT or self._said_octets > _KEPT_OCTETS):
-            self._said_octets -= sum(map(len, said.popleft()))
+        while len(said) > least and (len(said) > least + _KEPT or self._sent_octets > _KEPT_OCTETS):
+            self._sent_octets -= sum(map(len, said.popleft()))
 
     def _forget(self) -> None:
-        self._said.clear()
-        self._said_octets = 0
+        self._sent.clear()
+        self._sent_octets = 0
 
     # -- the connection
 
-    def line_up(self) -> None:
+    def connected(self) -> None:
         """Handle an established connection."""
-        if self._line is None:
+        if self._dealer is None:
             return  # it is being replaced
         self._is_up = self._was_up = True
         self._on_up()
         self.flush()
 
-    def line_lost(self) -> None:
+    def disconnected(self) -> None:
         """Handle a broken connection, or a failed attempt."""
         if self._is_up:
             self._is_up = False
@@ -210,31 +210,31 @@ class OutgoingConnection:
     def turn_to(self, endpoint: str) -> None:
         """Connect to another endpoint; queued messages are kept."""
         self.endpoint = endpoint
-        self._turned.set()
+        self._must_reconnect.set()
 
     @property
     def is_dead(self) -> bool:
         """Whether the connection delivers nothing; one to a slow reader is not dead."""
-        link = self._line.pipe.link if self._line is not None and self._line.pipe is not None else None
+        link = self._dealer.pipe.link if self._dealer is not None and self._dealer.pipe is not None else None
         return not self._is_up or not isinstance(link, StreamLink) or link.is_unheard
 
     def redial(self, endpoint: str) -> None:
         """Connect again, and repeat the messages that may not have arrived."""
-        self._again += len(self._said)
-        self._waiting.extendleft(reversed(self._said))
-        self._waiting_octets += self._said_octets
+        self._again += len(self._sent)
+        self._waiting.extendleft(reversed(self._sent))
+        self._waiting_octets += self._sent_octets
         self._forget()
-        if self._line is not None and self._line.pipe is not None:
-            self._line.pipe.reset()
-        self._line = None
+        if self._dealer is not None and self._dealer.pipe is not None:
+            self._dealer.pipe.reset()
+        self._dealer = None
         self._is_up = self._was_up = False
         self.turn_to(endpoint)
 
     @property
     def undelivered(self) -> int:
         """Number of the application's whispers and shouts that were not sent yet."""
-        pipe = self._line.pipe if self._line is not None and self._is_up else None
-        taken = islice(reversed(self._said), pipe.unsent if pipe is not None else 0)
+        pipe = self._dealer.pipe if self._dealer is not None and self._is_up else None
+        taken = islice(reversed(self._sent), pipe.unsent if pipe is not None else 0)
         waiting = chain(taken, islice(self._waiting, self._again, None))
         return sum(len(frames) > 1 and is_of_application(frames[1:2]) for frames in waiting)
 
@@ -243,46 +243,46 @@ class OutgoingConnection:
         """Whether messages with content wait for a connection."""
         return not self._is_up and any(len(frames) > 1 for frames in islice(self._waiting, self._again, None))
 
-    def close(self, seconds: float = _LAST_WORDS) -> None:
+    def close(self, seconds: float = _LINGER) -> None:
         """End `run`; an established connection has some seconds to send queued messages."""
         self._closed = True
         self._linger = seconds
-        self._roomy.set()
-        self._turned.set()
+        self._has_room.set()
+        self._must_reconnect.set()
 
     async def run(self) -> None:
         """Connect, and stay connected until `close`. If it fails, it can be called again, and loses nothing.
 
         Cancel: closes at once.
         """
-        if self._line is not None:
+        if self._dealer is not None:
             self.redial(self.endpoint)
         while not self._closed:
-            self._turned.clear()
-            line = _Line(
+            self._must_reconnect.clear()
+            dealer = _PeerDealer(
                 self,
                 self._on_event,
                 security=self._security,
                 routing_id=self._routing_id,
                 sndhwm=QUEUE_LIMIT,
-                sndhwm_bytes=_LINE_OCTETS,
+                sndhwm_bytes=_DEALER_OCTETS,
                 linger=0,
                 reconnect_ivl_max=1000,
                 connect_timeout=CONNECT_TIMEOUT,
                 handshake_ivl=_GREETING,
             )
-            async with line:
-                self._line = line
-                await line.connect(self.endpoint)
+            async with dealer:
+                self._dealer = dealer
+                await dealer.connect(self.endpoint)
                 self._watch()
-                await self._turned.wait()
+                await self._must_reconnect.wait()
                 if self._closed:
-                    line.sndhwm = line.sndhwm_bytes = 0  # it takes all that waits
+                    dealer.sndhwm = dealer.sndhwm_bytes = 0  # it takes all that waits
                     self.flush()
-                self._line = None
+                self._dealer = None
                 if self._is_up:
-                    unsent = await line.close(int(1000 * self._linger))
-                    self._waiting.extendleft([self._said.pop() for _ in range(min(unsent, len(self._said)))])
+                    unsent = await dealer.close(int(1000 * self._linger))
+                    self._waiting.extendleft([self._sent.pop() for _ in range(min(unsent, len(self._sent)))])
                     self._is_up = False
         if self._alarm is not None:
             self._alarm.cancel()
@@ -290,9 +290,9 @@ class OutgoingConnection:
     def _watch(self) -> None:
         """Start the timer for a missing connection."""
         if self._alarm is None:
-            self._alarm = asyncio.get_running_loop().call_later(self._warn_after, self._complain)
+            self._alarm = asyncio.get_running_loop().call_later(self._warn_after, self._warn)
 
-    def _complain(self) -> None:
+    def _warn(self) -> None:
         """Warn that messages wait for a peer that announces itself, but accepts no connections."""
         self._alarm = None
         if self.is_unreached:
@@ -337,7 +337,7 @@ class OutgoingConnections:
         self.undelivered = 0
         self.on_event: OnEvent | None = None
         self.way_to: Callable[[UUID, StreamTransport], StreamTransport] = lambda _uuid, usual: usual
-        self._mailboxes: dict[UUID, OutgoingConnection] = {}
+        self._connections: dict[UUID, OutgoingConnection] = {}
         self._running: set[asyncio.Task[None]] = set()
         self._changed = asyncio.Event()
 
@@ -351,87 +351,87 @@ class OutgoingConnections:
             case Redial(uuid=uuid, endpoint=endpoint):
                 self._redial(uuid, endpoint)
             case Disconnect(uuid=uuid, unconfirmed=unconfirmed):
-                if (mailbox := self._mailboxes.pop(uuid, None)) is not None:
-                    self.undelivered += max(unconfirmed, mailbox.undelivered)
-                    mailbox.close()
+                if (connection := self._connections.pop(uuid, None)) is not None:
+                    self.undelivered += max(unconfirmed, connection.undelivered)
+                    connection.close()
                     self._changed.set()
 
     def post(self, uuid: UUID, frames: list[bytes]) -> None:
         """Send a message to a peer, or queue it."""
-        mailbox = self._mailboxes.get(uuid)
-        if mailbox is not None and not mailbox.post(frames):
+        connection = self._connections.get(uuid)
+        if connection is not None and not connection.post(frames):
             self._on_stuck(uuid)
 
     def _connect(self, action: Connect) -> None:
         uuid = action.uuid
-        if (known := self._mailboxes.get(uuid)) is not None:
+        if (known := self._connections.get(uuid)) is not None:
             known.turn_to(action.endpoint)
             return
-        mailbox = OutgoingConnection(
+        connection = OutgoingConnection(
             self._routing_id,
             self._security_for(action.public_key),
             action.endpoint,
-            lambda: self._link_changed(uuid, mailbox, is_up=True),
-            lambda: self._link_changed(uuid, mailbox, is_up=False),
+            lambda: self._link_changed(uuid, connection, is_up=True),
+            lambda: self._link_changed(uuid, connection, is_up=False),
             self.on_event,
             lambda usual: self.way_to(uuid, usual),
         )
-        self._mailboxes[uuid] = mailbox
-        running = keep_running("a connection to a peer", mailbox.run)
-        task = self._tasks.create_task(running, name=f"mailbox {action.endpoint}")
+        self._connections[uuid] = connection
+        running = keep_running("a connection to a peer", connection.run)
+        task = self._tasks.create_task(running, name=f"connection to {action.endpoint}")
         self._running.add(task)
         task.add_done_callback(self._running.discard)
 
     def _redial(self, uuid: UUID, endpoint: str) -> None:
-        mailbox = self._mailboxes.get(uuid)
-        if mailbox is None:
+        connection = self._connections.get(uuid)
+        if connection is None:
             return
-        if mailbox.is_dead:
-            mailbox.redial(endpoint)
+        if connection.is_dead:
+            connection.redial(endpoint)
         else:
-            asyncio.get_running_loop().call_soon(lambda: self._link_changed(uuid, mailbox, is_up=True))
+            asyncio.get_running_loop().call_soon(lambda: self._link_changed(uuid, connection, is_up=True))
 
     def connect_again(self, uuid: UUID) -> None:
         """Connect to a peer anew, as there is a better way to it; no message is lost."""
-        if (mailbox := self._mailboxes.get(uuid)) is not None:
-            mailbox.redial(mailbox.endpoint)
+        if (connection := self._connections.get(uuid)) is not None:
+            connection.redial(connection.endpoint)
 
-    def _link_changed(self, uuid: UUID, mailbox: OutgoingConnection, *, is_up: bool) -> None:
-        # The connection of a replaced mailbox may still break; the new one does not.
-        if self._mailboxes.get(uuid) is mailbox:
+    def _link_changed(self, uuid: UUID, connection: OutgoingConnection, *, is_up: bool) -> None:
+        # A replaced connection may still break; that says nothing about the new one.
+        if self._connections.get(uuid) is connection:
             self._on_link(uuid, is_up)
             self._changed.set()
 
     def sent(self) -> dict[bytes, tuple[int, int]]:
         """Return the number of whispers, shouts and calls to each peer, by uuid, and their octets."""
         return {
-            uuid.bytes: (one.messages, one.octets) for uuid, one in self._mailboxes.items() if one.messages
+            uuid.bytes: (one.messages, one.octets) for uuid, one in self._connections.items() if one.messages
         }
 
     def has_room(self, uuid: UUID) -> bool:
         """Whether a peer's queue has room."""
-        mailbox = self._mailboxes.get(uuid)
-        return mailbox is not None and mailbox.has_room
+        connection = self._connections.get(uuid)
+        return connection is not None and connection.has_room
 
     async def wait_room(self, uuid: UUID) -> None:
         """Wait until a peer's queue has room, or the peer is gone."""
-        mailbox = self._mailboxes.get(uuid)
-        if mailbox is not None:
-            await mailbox.wait_room()
+        connection = self._connections.get(uuid)
+        if connection is not None:
+            await connection.wait_room()
 
     async def wait_reached(self, is_there: Callable[[UUID], bool]) -> None:
         """Wait for connections to peers that are there and for which whispers or shouts wait."""
-        while any(one.is_unreached and is_there(uuid) for uuid, one in self._mailboxes.items()):
+        while any(one.is_unreached and is_there(uuid) for uuid, one in self._connections.items()):
             self._changed.clear()
             await self._changed.wait()
 
-    async def close(self, seconds: float = _LAST_WORDS) -> None:
+    async def close(self, seconds: float = _LINGER) -> None:
         """Send the last messages, for at most `seconds`, and close everything."""
-        mailboxes, self._mailboxes = self._mailboxes, {}
-        for mailbox in mailboxes.values():
-            mailbox.close(seconds)
+        connections, self._connections = self._connections, {}
+        for connection in connections.values():
+            connection.close(seconds)
         if self._running:
             await asyncio.wait(self._running)
-        if unsent := sum(mailbox.undelivered for mailbox in mailboxes.values()):
+        if unsent := sum(connection.undelivered for connection in connections.values()):
             self.undelivered += unsent
             _log.warning("whispers and shouts that were not sent before this node was left: %d", unsent)

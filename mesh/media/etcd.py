@@ -11,13 +11,13 @@ from covey.discovery.medium import Announcement, DiscoverySource, SightingSink
 from covey.errors import OptionError
 
 if TYPE_CHECKING:
-    from ..medium import Medium, Sealing
+    from ..medium import MediaCodecs, Medium
 
 
 def etcd(
     store: EtcdStore,
     interfaces: Sequence[str],
-    sealing: Sealing | None,
+    sealing: MediaCodecs | None,
     mesh: str,
     *,
     host: str = "",

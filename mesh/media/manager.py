@@ -132,7 +132,7 @@ async def usual_media(discover: Discover, around: Surroundings) -> tuple[Medium,
     """
     media: list[Medium] = []
     if "beacon" in discover.media:
-        media.append(beacons(around, is_alone=not discover.asks_others))
+        media.append(beacons(around, is_only_medium=not discover.asks_others))
     if "tipc" in discover.media:
         media += await _cluster(discover, around)
     if discover.seeds or discover.gossip_bind or discover.gossip_connect:
@@ -163,7 +163,7 @@ async def _cluster(discover: Discover, around: Surroundings) -> list[Medium]:
 
         found = await asyncio.to_thread(probe)
         if not found.available:
-            if discover.has_tipc_alone:
+            if discover.has_only_tipc:
                 raise ResourceError("TIPC", found.reason)
             _log.warning("%s; only the other media find nodes", found.reason)
             return []
@@ -252,11 +252,11 @@ def is_in_cluster() -> bool:
     return bool(probe().bearers)
 
 
-def beacons(around: Surroundings, *, is_alone: bool = True) -> Medium:
+def beacons(around: Surroundings, *, is_only_medium: bool = True) -> Medium:
     """Return the medium of UDP beacons: ZRE's own, or sealed ones in a protected mesh.
 
     Args:
-        is_alone: whether there are no seeds, hubs or etcd to find nodes, too.
+        is_only_medium: whether there are no seeds, hubs or etcd to find nodes, too.
     """
 
     def make(announcement: Announcement, sink: SightingSink) -> DiscoverySource:
@@ -266,7 +266,7 @@ def beacons(around: Surroundings, *, is_alone: bool = True) -> Medium:
         )
         service.replayed = around.replayed
         service.overheard = around.overheard
-        service.is_alone = is_alone
+        service.is_only_medium = is_only_medium
         return service
 
     return make

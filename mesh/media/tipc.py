@@ -13,7 +13,7 @@ from covey.transports.tipc.availability import link_name, node_identity
 from covey.transports.tipc.topology import LinkDown, LinkUp, NodeDown, NodeUp, TopologyEvent
 
 from .. import events
-from ..medium import ClusterEndpoints, ListeningMedium, Sealing
+from ..medium import ClusterEndpoints, ListeningMedium, MediaCodecs
 
 
 class TipcCluster(ListeningMedium):
@@ -24,7 +24,7 @@ class TipcCluster(ListeningMedium):
     """
 
     def __init__(
-        self, sealing: Sealing | None, mesh: str, report: Callable[[events.ClusterEvent], None]
+        self, sealing: MediaCodecs | None, mesh: str, report: Callable[[events.ClusterEvent], None]
     ) -> None:
         self._names = ServiceNames.of(mesh) if sealing is None else sealing.tipc_names()
         self._sealing = sealing

@@ -19,7 +19,7 @@ Plain ZRE nodes answer no questions by datagram and announce nothing. They have 
 A peer also exits when it says GOODBYE, when another node uses its endpoint, when it restarts, when its key is no longer
 accepted, and when it loses messages or reads none. `connection_checks.py` finds dead connections of living peers.
 
-`_look` tells the story from the last sign of life to the exit. Probes and other members only change when it ends.
+`_look` has every step from the last sign of life to the exit. Probes and other members only change when it ends.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ _ASK_FROM = 1.15         # intervals    of silence until a peer is asked, as its
 _ASK_BEYOND_FROM = 0.7   # intervals    the same on another link, where only answers are signs of life. Each pair of
 #                                       nodes has its own time between the two, so that one node of it asks for both
 _ASK_EVERY = 0.05        # intervals    between questions, as datagrams get lost
-_PRESSING = 100          # questions    after which a peer is asked only once per interval, to save work
+_MOST_QUESTIONS = 100    # questions    after which a peer is asked only once per interval, to save work
 # Silent though asked: the peer is EVASIVE.
 _SILENT = 1.75           # intervals    of silence until a peer is evasive
 _QUESTIONS = 10          # questions    without an answer before that, so that a pause of this process does no harm
@@ -113,7 +113,7 @@ class FailureDetector:
         self._promptness = promptness or Promptness()
         self._delay = 0.0
         self._turn = 0
-        self._parted: deque[UUID] = deque(maxlen=_EARLY_GOODBYES)
+        self._early_goodbyes: deque[UUID] = deque(maxlen=_EARLY_GOODBYES)
         """Nodes whose goodbye came before they entered; the answer that proved their presence may be older."""
 
     # -- signs of life
@@ -123,7 +123,7 @@ class FailureDetector:
         record.heard_at = record.counted_from = record.beat_at = record.asked_at = now
         record.pause = self._timings.evasive / _SILENT
         self.plan(record, self._ask_at(record))
-        if record.uuid in self._parted:
+        if record.uuid in self._early_goodbyes:
             self.said_goodbye(record.uuid, now)
 
     def heard(self, record: PeerRecord, now: float) -> None:
@@ -191,7 +191,7 @@ class FailureDetector:
 
     def _ask_at(self, record: PeerRecord) -> float:
         """Return when a peer is asked if there is no sign of life before."""
-        if _is_plain(record):
+        if _has_fixed_times(record):
             return min(fixed_times(record, self._timings))
         if record.is_connected or not record.is_beyond:
             return record.counted_from + _ASK_FROM * self.unit(record) + self._delay
@@ -205,7 +205,7 @@ class FailureDetector:
         record = self._peers.records.get(uuid)
         if record is None:
             return
-        if _is_plain(record):
+        if _has_fixed_times(record):
             if found is Evidence.REFUSED and record.is_ready and record.link is LinkState.LOST:
                 self._peers.exit(record, "link lost")
             return
@@ -250,7 +250,7 @@ class FailureDetector:
     def vouched(self, uuid: UUID, heard_at: float) -> None:
         """Give an evasive peer more time if another member received a sign of life later than this node."""
         record = self._peers.records.get(uuid)
-        if record is None or not record.is_evasive or _is_plain(record):
+        if record is None or not record.is_evasive or _has_fixed_times(record):
             return
         if heard_at > max(record.heard_at, record.vouched_at) + _NEWER * self.unit(record):
             record.silent = 0
@@ -260,7 +260,7 @@ class FailureDetector:
 
     def link_lost(self, record: PeerRecord, now: float) -> None:
         """Handle a broken connection: the peer is evasive until its next sign of life."""
-        if _is_plain(record):
+        if _has_fixed_times(record):
             if not record.is_evasive:
                 self._peers.suspect(record)
             self._peers.actions.append(Probe(record.uuid, record.endpoint))
@@ -279,7 +279,7 @@ class FailureDetector:
         """
         record = self._peers.records.get(uuid)
         if record is None and not ran_out:
-            self._parted.append(uuid)
+            self._early_goodbyes.append(uuid)
         if record is None or (record.leaving_since < inf and (ran_out or record.said_goodbye)):
             return
         record.said_goodbye = not ran_out
@@ -288,7 +288,7 @@ class FailureDetector:
         self.plan(record, now)
         self._peers.actions.append(Probe(uuid, record.endpoint, _FAREWELL * self.unit(record)))
 
-    def _see_off(self, record: PeerRecord, now: float, unit: float) -> None:
+    def _check_goodbye(self, record: PeerRecord, now: float, unit: float) -> None:
         """Ask a peer that said goodbye, and report its exit if it does not answer."""
         patience = _FAREWELL * unit if record.said_goodbye else max(_FAREWELL * unit, _RAN_OUT)
         if now >= record.leaving_since + patience and not record.is_open:
@@ -325,13 +325,13 @@ class FailureDetector:
 
     def _look(self, record: PeerRecord, now: float) -> None:
         """Decide what becomes of a silent peer that is due: from its last sign of life to its exit."""
-        if _is_plain(record):
-            self._look_at_plain(record, now)
+        if _has_fixed_times(record):
+            self._look_at_fixed_times(record, now)
             return
         unit, ask_at = self.unit(record), self._ask_at(record)
         is_quiet_for_long = now >= record.counted_from + _SILENT * unit
         if record.leaving_since < inf:
-            self._see_off(record, now, unit)
+            self._check_goodbye(record, now, unit)
         # Gone: no probe, answer or member gave it more time.
         elif record.is_evasive and now >= record.deadline:
             self._peers.exit(record, "link lost" if record.link is LinkState.LOST else "expired")
@@ -361,7 +361,7 @@ class FailureDetector:
             record.counted_from = max(record.counted_from, now - _ASK_FROM * unit)
         record.asked += 1
         record.asked_at = now
-        pause = max(_ASK_EVERY * unit, self._delay) if record.asked < _PRESSING else unit
+        pause = max(_ASK_EVERY * unit, self._delay) if record.asked < _MOST_QUESTIONS else unit
         record.due = min(now + pause, record.deadline)
         record.has_news = False
         self._peers.actions.append(Ask(record.uuid))
@@ -398,7 +398,7 @@ class FailureDetector:
 
     # -- nodes with the fixed time limits of RFC 36
 
-    def _look_at_plain(self, record: PeerRecord, now: float) -> None:
+    def _look_at_fixed_times(self, record: PeerRecord, now: float) -> None:
         ping_at, evasive_at, expires_at = fixed_times(record, self._timings)
         if now >= expires_at:
             self._peers.exit(record, "link lost" if record.link is LinkState.LOST else "expired")
@@ -412,7 +412,7 @@ class FailureDetector:
         record.due = min(ping_at, evasive_at, expires_at)
 
 
-def _is_plain(record: PeerRecord) -> bool:
+def _has_fixed_times(record: PeerRecord) -> bool:
     """Whether only fixed time limits apply to a node: it is a plain ZRE peer, or not a peer yet."""
     return not record.is_ready or not record.speaks_covey
 

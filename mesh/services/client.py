@@ -105,7 +105,7 @@ class Providers:
             offering[uuid] = offering.pop(uuid)
 
 
-class _Waiting(NamedTuple):
+class _OpenCall(NamedTuple):
     """A call that waits for its answer."""
 
     service: str
@@ -142,7 +142,7 @@ class Caller:
         self._peer_of = peer_of
         self._may_offer = may_offer
         self._numbers = count(1)
-        self._waiting: dict[int, _Waiting] = {}
+        self._waiting: dict[int, _OpenCall] = {}
 
     async def call(
         self, service: str, data: bytes, peer: Peer | None, patience: float | None, encoding: int = 0
@@ -222,7 +222,7 @@ class Caller:
         if not self._post.tell(peer.uuid, replace(ask, number=number, patience=patience)):
             raise NotTaken(ProviderGone("its provider is gone", ask.service, peer.name))
         answer: asyncio.Future[Answer] = asyncio.get_running_loop().create_future()
-        self._waiting[number] = _Waiting(ask.service, peer, answer)
+        self._waiting[number] = _OpenCall(ask.service, peer, answer)
         return number, answer
 
     def cancel(self, number: int) -> None:
@@ -263,7 +263,7 @@ class Caller:
         reason = "this node's certificate does not permit it any more"
         self._fail(lambda one: not may_call(one.service), CallRefused, reason)
 
-    def _fail(self, is_meant: Callable[[_Waiting], bool], kind: type[CallFailed], reason: str) -> None:
+    def _fail(self, is_meant: Callable[[_OpenCall], bool], kind: type[CallFailed], reason: str) -> None:
         for waiting in self._waiting.values():
             if not waiting.answer.done() and is_meant(waiting):
                 waiting.answer.set_exception(kind(reason, waiting.service, waiting.peer.name))
@@ -275,7 +275,7 @@ class Caller:
                 waiting.answer.set_exception(SocketClosed("the node was left during the call"))
 
 
-def _error_of(said: Failure, waiting: _Waiting) -> Exception:
+def _error_of(said: Failure, waiting: _OpenCall) -> Exception:
     if said.code == UNKNOWN:
         return NotTaken(None)
     error = _ERRORS.get(said.code, CallFailed)(said.reason, waiting.service, waiting.peer.name)

@@ -44,7 +44,7 @@ if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=_begin_process)
 
 
-class _Epoch(Struct):
+class _OwnEpoch(Struct):
     name: bytes
     generation: Generation
     """The current generation."""
@@ -76,7 +76,7 @@ class GroupSender:
         self._members: dict[str, None] = {}
         self._outgoing: deque[tuple[str, bytes]] = deque()
         self._present = self._draw()
-        self._next: _Epoch | None = None
+        self._next: _OwnEpoch | None = None
         self._lacking: set[str] = set()
         self._switch_at = 0.0
         self._renew_at_number = EPOCH_RECORDS
@@ -225,11 +225,11 @@ class GroupSender:
 
     # -- helpers
 
-    def _draw(self) -> _Epoch:
+    def _draw(self) -> _OwnEpoch:
         generation = Generation(self._random(CHAIN_SIZE), self._cipher, self._group)
-        return _Epoch(self._random(EPOCH_SIZE), generation)
+        return _OwnEpoch(self._random(EPOCH_SIZE), generation)
 
-    def _hand(self, member: str, epoch: _Epoch) -> None:
+    def _hand(self, member: str, epoch: _OwnEpoch) -> None:
         if self._silenced is not None:
             return
         verifying_key = self._signer.public if self._signer is not None else bytes(32)

@@ -16,7 +16,7 @@ from typing import Any
 from covey.system.limits import allow_many_files, resident_memory
 
 from . import mesh
-from .spec import RateMeter, Talk, WorkerSpec, percentile
+from .spec import Talk, ThroughputMeter, WorkerSpec, percentile
 
 LOOPBACK = "tcp://127.0.0.1:*"
 Role = Callable[[Any, WorkerSpec, Talk], Any]
@@ -56,7 +56,7 @@ def payloads(spec: WorkerSpec) -> list[bytes]:
 
     Equal sizes are typical of telemetry, and implementations may be optimized for them.
     """
-    burst = RateMeter(spec).burst
+    burst = ThroughputMeter(spec).burst
     if not spec.mixed:
         return [bytes(spec.size)] * burst
     # Steps of 7, so that successive sizes differ clearly.
@@ -81,7 +81,7 @@ async def drain(sock: Any, spec: WorkerSpec) -> float:
     """Receive until the measurement is over, and return messages per second."""
     receive = sock.recv
     await receive()
-    meter = RateMeter(spec)
+    meter = ThroughputMeter(spec)
     while burst := meter.next_burst():
         if spec.implementation == "covey-batch":
             while burst > 0:
@@ -199,7 +199,7 @@ async def publish(adapter: Any, spec: WorkerSpec, talk: Talk) -> None:
     while not await adapter.hears(acks, SYNC_SECONDS):
         await pub.send(SYNC)
     await pub.send(GO)
-    payload, credit, send = bytes(spec.size), 2 * RateMeter(spec).burst, pub.send
+    payload, credit, send = bytes(spec.size), 2 * ThroughputMeter(spec).burst, pub.send
     while True:
         for _ in range(credit):
             await send(payload)
@@ -218,7 +218,7 @@ async def subscribe(adapter: Any, spec: WorkerSpec, talk: Talk) -> None:
     for sub in subs:
         while await sub.recv() != GO:
             pass
-    meter = RateMeter(spec)
+    meter = ThroughputMeter(spec)
     while burst := meter.next_burst():
         for sub in subs:
             receive = sub.recv
@@ -257,7 +257,7 @@ async def request(adapter: Any, spec: WorkerSpec, talk: Talk) -> None:
     payload, samples, clock = bytes(spec.size), list[float](), time.perf_counter
     await sock.send(payload)
     await sock.recv()
-    meter = RateMeter(spec)
+    meter = ThroughputMeter(spec)
     while burst := meter.next_burst():
         for _ in range(burst):
             begun = clock()
@@ -276,7 +276,7 @@ async def deal(adapter: Any, spec: WorkerSpec, talk: Talk) -> None:
     for _ in range(UNDER_WAY):
         await sock.send(payload)
     await sock.recv()
-    meter = RateMeter(spec)
+    meter = ThroughputMeter(spec)
     while burst := meter.next_burst():
         for _ in range(burst):
             await sock.send(payload)

@@ -15,7 +15,7 @@ from collections.abc import Callable
 from contextlib import AsyncExitStack
 from typing import TYPE_CHECKING, Any
 
-from .spec import WARM_UP_SECONDS, RateMeter, Talk, WorkerSpec, percentile
+from .spec import WARM_UP_SECONDS, Talk, ThroughputMeter, WorkerSpec, percentile
 
 if TYPE_CHECKING:
     from covey import Node
@@ -144,7 +144,7 @@ async def ask(_adapter: Any, spec: WorkerSpec, talk: Talk) -> None:
         await node.wait_subscribed(_QUESTION, timeout=60)
         await node.publish(_QUESTION, payload)
         await anext(answers)
-        meter, samples, clock = RateMeter(spec), list[float](), time.perf_counter
+        meter, samples, clock = ThroughputMeter(spec), list[float](), time.perf_counter
         while burst := meter.next_burst():
             for _ in range(burst):
                 begun = clock()
@@ -155,7 +155,7 @@ async def ask(_adapter: Any, spec: WorkerSpec, talk: Talk) -> None:
 
 
 def _measure_trips(spec: WorkerSpec, talk: Talk, trip: Callable[[], object]) -> None:
-    meter, samples, clock = RateMeter(spec), list[float](), time.perf_counter
+    meter, samples, clock = ThroughputMeter(spec), list[float](), time.perf_counter
     while burst := meter.next_burst():
         for _ in range(burst):
             begun = clock()

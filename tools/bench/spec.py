@@ -70,7 +70,7 @@ class Talk:
         sys.stdout.flush()
 
 
-class RateMeter:
+class ThroughputMeter:
     """Counts received messages, without reading the clock for each; measures after a warm-up.
 
     ::

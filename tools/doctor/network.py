@@ -64,7 +64,7 @@ async def examine_network(
     """Return the findings."""
     used = host.used
     async with BeaconListener(used, ours.codec) as listener:
-        facts = await _listen(listener, wait, is_alone=peer is None)
+        facts = await _listen(listener, wait, has_peer=peer is not None)
         findings = judge_lan(facts, {row.interface.address for row in host.candidates})
         is_open = ours.codec is None
         findings += judge_neighbours(facts, host, ours.mesh, is_open=is_open, has_keys=ours.has_keys)
@@ -76,14 +76,14 @@ async def examine_network(
         return findings + judge_visits(await visit(others, listener, used, host.mtus), [*known, *findings])
 
 
-async def _listen(listener: BeaconListener, wait: float, *, is_alone: bool) -> LanFacts:
+async def _listen(listener: BeaconListener, wait: float, *, has_peer: bool) -> LanFacts:
     """Return the observations; if there was no node, also which known hosts answer."""
     used = listener.interfaces
     with igmp_messages() as igmp, own_mac_frames(used) as mirrored:
         facts = await listener.listen(wait)
     duplicate_addresses = await asyncio.to_thread(others_with, used)
     lost = await asyncio.to_thread(strays, facts.places)
-    present = await known_answers(used) if is_alone and not facts.strangers else {}
+    present = await known_answers(used) if not has_peer and not facts.strangers else {}
     return replace(
         facts,
         queries_seen=None if igmp is None else igmp[IGMP_QUERY],

@@ -49,7 +49,7 @@ def files_of(path: str | os.PathLike[str]) -> list[RecordedFile]:
         )
     listed = _PATHS.search(description)
     if listed:
-        names = [_plain(line.partition("- ")[2].strip()) for line in listed[2].splitlines()]
+        names = [_unquoted(line.partition("- ")[2].strip()) for line in listed[2].splitlines()]
     else:
         names = sorted(filter(_MCAP.fullmatch, os.listdir(path)), key=_place)
     if not names:
@@ -58,7 +58,7 @@ def files_of(path: str | os.PathLike[str]) -> list[RecordedFile]:
     return [RecordedFile(_find(path, name), has_compressed_messages, is_listed=True) for name in names]
 
 
-def _plain(text: str) -> str:
+def _unquoted(text: str) -> str:
     """Return a text of YAML without its quotes."""
     if text[:1] == text[-1:] == "'":
         return text[1:-1].replace("''", "'")

@@ -12,7 +12,7 @@ ZSTD_MAGIC = b"\x28\xb5\x2f\xfd"
 """How a file begins that is compressed as a whole."""
 
 
-def _plain(data: bytes, _size: int) -> bytes:
+def _uncompressed(data: bytes, _size: int) -> bytes:
     return data
 
 
@@ -29,7 +29,7 @@ def _lz4(data: bytes, size: int) -> bytes:
     return cast("bytes", LZ4FrameDecompressor().decompress(data, max_length=size))
 
 
-_WAYS: dict[str, Callable[[bytes, int], bytes]] = {"": _plain, "zstd": _zstd, "lz4": _lz4}
+_WAYS: dict[str, Callable[[bytes, int], bytes]] = {"": _uncompressed, "zstd": _zstd, "lz4": _lz4}
 
 
 def decompress(name: str, data: bytes, size: int) -> bytes:

@@ -42,7 +42,7 @@ _LONGEST_SUMMARY = 32 << 20
 """In bytes. The summary is written several times a second."""
 
 
-class _Entry:
+class _IndexedChunk:
     """A chunk in the file, with its entry in the summary."""
 
     __slots__ = ("chunk", "index", "length")
@@ -110,7 +110,7 @@ class McapFile:
         self._newest: dict[int, int] = {}
         """Position of the newest message of each channel."""
         self._path = path
-        self._entries: list[_Entry] = []
+        self._entries: list[_IndexedChunk] = []
         self._content = _Content({}, {}, {})
         header = MAGIC + encode(Header("", "covey"))
         self.size = self._tail_at = len(header)
@@ -224,7 +224,9 @@ class McapFile:
         except OSError:
             pass  # the disk is full; the file is valid, but larger than necessary
 
-    def _place(self, at: int, chunk: Chunk, others: list[_Entry], content: _Content) -> list[_Entry]:
+    def _place(
+        self, at: int, chunk: Chunk, others: list[_IndexedChunk], content: _Content
+    ) -> list[_IndexedChunk]:
         """Write a chunk at a position that the summary does not use; return the new list of chunks."""
         head, indexes = chunk.head(), chunk.encoded_indexes()
         records_at = at + len(head)
@@ -235,13 +237,13 @@ class McapFile:
             self._write(self.size, _gap(self.size, further))
         begin = _GAP.size
         self._write(at + begin, head[begin:], chunk.records, indexes[0] + _gap(end, self._tail_at))
-        entries = [*others, _Entry(chunk, at, end - at, indexes)]
+        entries = [*others, _IndexedChunk(chunk, at, end - at, indexes)]
         self._replace_tail(self._tail_at, entries, content)
         self._write(at, head[:begin])  # now readers that start at the beginning find the chunk
         self._newest |= {channel: records_at + index[-1] for channel, index in chunk.indexes.items()}
         return entries
 
-    def _replace_tail(self, at: int, entries: Sequence[_Entry], content: _Content) -> None:
+    def _replace_tail(self, at: int, entries: Sequence[_IndexedChunk], content: _Content) -> None:
         """Write a new summary; if the disk has no room for it, restore the previous one."""
         tail = self._summary(at, entries, content)
         if at == self._tail_at and (shorter := len(self._tail) - len(tail)) > 0:
@@ -255,7 +257,9 @@ class McapFile:
             raise
         self._tail, self._tail_at = tail, at
 
-    def _summary(self, at: int, entries: Sequence[_Entry], content: _Content, padding: int = 0) -> bytes:
+    def _summary(
+        self, at: int, entries: Sequence[_IndexedChunk], content: _Content, padding: int = 0
+    ) -> bytes:
         """Return the part from the end of the data to the end of the file, for position `at`.
 
         Args:

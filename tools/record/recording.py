@@ -138,8 +138,8 @@ class Recording:
         problems: list[str] = []
         for file in self._files():
 
-            def open_channel(channel: Channel, file: RecordedFile = file) -> _Source | None:
-                source = _Source(channel, newest, are_compressed=file.has_compressed_messages)
+            def open_channel(channel: Channel, file: RecordedFile = file) -> _ChannelSource | None:
+                source = _ChannelSource(channel, newest, are_compressed=file.has_compressed_messages)
                 return source if source.tells_losses or is_wanted(channel.topic) else None
 
             missed = 0
@@ -241,7 +241,7 @@ def open_recording(*paths: str | os.PathLike[str] | Iterable[TopicMessage[Any]])
     return _Messages(paths[0])
 
 
-class _Source:
+class _ChannelSource:
     """The common properties of all messages of a channel.
 
     Args:

@@ -48,7 +48,7 @@ def free_path(path: Path) -> Path:
     return free
 
 
-class _Waiting(NamedTuple):
+class _UnwrittenChunk(NamedTuple):
     """A chunk that waits for the disk."""
 
     chunk: Chunk
@@ -98,7 +98,7 @@ class RecordingWriter:
         self._lock = threading.Lock()
         """Protects the builder."""
         self._chunk = min(_CHUNK, (split_size or inf) // 4)
-        self._waiting: deque[_Waiting] = deque()
+        self._waiting: deque[_UnwrittenChunk] = deque()
         self._given = self._done = 0
         """Total bytes that were passed to the thread, and that it has processed."""
         self._accepted = self._lost = self._last = self._former = 0
@@ -187,7 +187,7 @@ class RecordingWriter:
         """Pass the current chunk to the thread."""
         count = self._builder.count
         chunk = self._builder.take()
-        self._waiting.append(_Waiting(chunk, self._channels, count))
+        self._waiting.append(_UnwrittenChunk(chunk, self._channels, count))
         self._given += len(chunk.records)
         self._cut_at = time.monotonic()
         if self._channels.is_full:
@@ -228,7 +228,7 @@ class RecordingWriter:
             if self._builder.size:
                 self._cut()
 
-    def _write(self, waiting: _Waiting) -> None:
+    def _write(self, waiting: _UnwrittenChunk) -> None:
         """Write a chunk; while the disk is full, wait and try again."""
         has_told = False
         while True:
@@ -249,7 +249,7 @@ class RecordingWriter:
             self._notice("the disk has room again; recording continues")
         self.messages += waiting.messages
 
-    def _append(self, waiting: _Waiting) -> None:
+    def _append(self, waiting: _UnwrittenChunk) -> None:
         """Write a chunk; begin the next file first if it is due, or this one has no name any more."""
         is_deleted = self._file.is_deleted
         if (
@@ -276,7 +276,7 @@ class RecordingWriter:
         is_late = time.monotonic() - self._began >= (self._split_time or inf)
         return is_large or is_late or self._file.is_full
 
-    def _next(self, waiting: _Waiting) -> None:
+    def _next(self, waiting: _UnwrittenChunk) -> None:
         """Begin the next file with the values that are kept."""
         former = self._file
         kept = None

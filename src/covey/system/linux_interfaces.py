@@ -94,11 +94,11 @@ def _text(said: dict[int, bytes], kind: int) -> str:
 
 def _ask_sockets() -> Iterator[Interface]:
     """Yield the addresses of all interfaces, without their kinds."""
-    room = array.array("B", bytes(_MOST_LISTED * _REQUEST))
+    buffer = array.array("B", bytes(_MOST_LISTED * _REQUEST))
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
-        listed = fcntl.ioctl(sock, _SIOCGIFCONF, _LIST.pack(len(room), room.buffer_info()[0]))
+        listed = fcntl.ioctl(sock, _SIOCGIFCONF, _LIST.pack(len(buffer), buffer.buffer_info()[0]))
         for at in range(0, _LIST.unpack(listed)[0], _REQUEST):
-            request = room[at : at + _REQUEST].tobytes()
+            request = buffer[at : at + _REQUEST].tobytes()
             label = request[:_NAME].partition(b"\0")[0].decode("ascii", "replace")
             address = socket.inet_ntoa(request[_ADDRESS])
             mask = int.from_bytes(fcntl.ioctl(sock, _SIOCGIFNETMASK, request)[_ADDRESS])

@@ -83,8 +83,8 @@ def keep_alive(sock: socket.socket, *, count: int = -1, idle: int = -1, interval
     if sys.platform == "win32" and not hasattr(socket, _KEEPIDLE):  # before Windows 10 1709
         if idle > 0 or interval > 0:
             pause, repeat = 1000 * (idle if idle > 0 else 7200), 1000 * (interval if interval > 0 else 1)
-            plain: socket.socket = getattr(sock, "_sock", sock)  # asyncio's transports wrap their socket
-            plain.ioctl(socket.SIO_KEEPALIVE_VALS, (1, pause, repeat))
+            inner: socket.socket = getattr(sock, "_sock", sock)  # asyncio's transports wrap their socket
+            inner.ioctl(socket.SIO_KEEPALIVE_VALS, (1, pause, repeat))
         return
     for name, value in (("TCP_KEEPCNT", count), (_KEEPIDLE, idle), ("TCP_KEEPINTVL", interval)):
         if value >= 0:

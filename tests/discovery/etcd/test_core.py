@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from covey.discovery.etcd.core import EtcdCore
 from covey.discovery.etcd.records import OpenRecords, SealedRecords
-from covey.discovery.etcd.wire import REPEAT, Entry, RecordChange
+from covey.discovery.etcd.wire import REPEAT, KeyValue, RecordChange
 from covey.discovery.medium import Announcement
 from covey.discovery.record import Discard
 from covey.security.mesh_seals import RecordSealer
@@ -21,9 +21,9 @@ def core(**options: int) -> EtcdCore:
     return EtcdCore(OWN, OpenRecords("lab"), **options)
 
 
-def entry(uuid: UUID, endpoint: str | None = "tcp://10.0.0.1:1") -> Entry:
+def entry(uuid: UUID, endpoint: str | None = "tcp://10.0.0.1:1") -> KeyValue:
     value = json.dumps({"uuid": uuid.hex, "endpoint": endpoint}).encode()
-    return Entry(f"/covey/1/open/lab/{uuid.hex}".encode(), value)
+    return KeyValue(f"/covey/1/open/lab/{uuid.hex}".encode(), value)
 
 
 def sealed(name: bytes = b"a", sequence: int = 1) -> SealedRecords:

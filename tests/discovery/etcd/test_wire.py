@@ -8,7 +8,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from covey.discovery.etcd.wire import (
-    Entry,
+    KeyValue,
     RecordChange,
     decode_lease,
     decode_news,
@@ -47,7 +47,7 @@ def test_a_page_is_read() -> None:
     page = decode_page(
         {"header": {"revision": "9"}, "kvs": [{"key": b64(b"k"), "value": b64(b"v")}], "more": True}
     )
-    assert (page.entries, page.has_more, page.header.revision) == ((Entry(b"k", b"v"),), True, 9)
+    assert (page.entries, page.has_more, page.header.revision) == ((KeyValue(b"k", b"v"),), True, 9)
     assert decode_page({}).entries == ()
 
 

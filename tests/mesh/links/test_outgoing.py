@@ -1,4 +1,4 @@
-"""A peer's mailbox."""
+"""A peer's connection."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ PEER = UUID(int=1)
 
 
 class Link:
-    """Notes what a mailbox says of its connection."""
+    """Notes what a connection says of its connection."""
 
     def __init__(self) -> None:
         self.up = asyncio.Event()
@@ -38,21 +38,21 @@ async def router() -> AsyncIterator[tuple[Router, str]]:
         yield socket, await socket.bind("tcp://127.0.0.1:*")
 
 
-def mailbox_to(endpoint: str, link: Link, **options: float) -> OutgoingConnection:
+def connection_to(endpoint: str, link: Link, **options: float) -> OutgoingConnection:
     return OutgoingConnection(b"\x01me", None, endpoint, link.on_up, link.on_lost, **options)
 
 
 async def test_what_was_posted_before_the_connection_arrives_first(router: tuple[Router, str]) -> None:
     socket, endpoint = router
-    mailbox = mailbox_to(endpoint, Link())
+    connection = connection_to(endpoint, Link())
     for number in range(3):
-        assert mailbox.post([str(number).encode(), b"x"])
-    running = asyncio.create_task(mailbox.run())
+        assert connection.post([str(number).encode(), b"x"])
+    running = asyncio.create_task(connection.run())
     async with asyncio.timeout(60):
         got = [await socket.recv_multipart() for _ in range(3)]
     assert got == [[b"\x01me", str(number).encode(), b"x"] for number in range(3)]
-    mailbox.post([b"last words"])
-    mailbox.close()
+    connection.post([b"last words"])
+    connection.close()
     await running
     async with asyncio.timeout(60):
         assert await socket.recv_multipart() == [b"\x01me", b"last words"]
@@ -62,14 +62,14 @@ async def test_a_mailbox_that_never_connected_takes_its_messages_elsewhere(
     router: tuple[Router, str],
 ) -> None:
     socket, endpoint = router
-    mailbox = mailbox_to("tcp://127.0.0.1:1", Link())
-    mailbox.post([b"hello"])
-    running = asyncio.create_task(mailbox.run())
+    connection = connection_to("tcp://127.0.0.1:1", Link())
+    connection.post([b"hello"])
+    running = asyncio.create_task(connection.run())
     await asyncio.sleep(0.05)
-    mailbox.turn_to(endpoint)
+    connection.turn_to(endpoint)
     async with asyncio.timeout(60):
         assert await socket.recv_multipart() == [b"\x01me", b"hello"]
-    mailbox.close()
+    connection.close()
     await running
 
 
@@ -77,75 +77,75 @@ async def test_says_when_the_connection_breaks_and_comes_back() -> None:
     link = Link()
     async with Router(linger=0) as first:
         endpoint = await first.bind("tcp://127.0.0.1:*")
-        mailbox = mailbox_to(endpoint, link)
-        running = asyncio.create_task(mailbox.run())
+        connection = connection_to(endpoint, link)
+        running = asyncio.create_task(connection.run())
         async with asyncio.timeout(60):
             await link.up.wait()
     async with asyncio.timeout(60):
         await link.lost.wait()
     link.up.clear()
-    mailbox.post([b"are you there?"])
+    connection.post([b"are you there?"])
     async with Router(linger=0) as second, asyncio.timeout(60):
         await second.bind(endpoint)
         await link.up.wait()
         assert await second.recv_multipart() == [b"\x01me", b"are you there?"]
         assert link.changes == ["up", "lost", "up"]
-        mailbox.close()
+        connection.close()
         await running
 
 
 async def test_a_new_connection_begins_with_all_that_was_said_since_hello(router: tuple[Router, str]) -> None:
     socket, endpoint = router
-    mailbox = mailbox_to(endpoint, Link())
-    running = asyncio.create_task(mailbox.run())
+    connection = connection_to(endpoint, Link())
+    running = asyncio.create_task(connection.run())
     words = [b"ZR\x02 before", b"ZR\x01 hello", b"ZR\x02 one", b"ZR\x02 two"]
     for word in words:
-        mailbox.post([word])
+        connection.post([word])
     async with asyncio.timeout(60):
         assert [(await socket.recv_multipart())[1] for _ in words] == words
-        mailbox.redial(endpoint)
-        assert mailbox.undelivered == 0
-        mailbox.post([b"ZR\x02 three"])
+        connection.redial(endpoint)
+        assert connection.undelivered == 0
+        connection.post([b"ZR\x02 three"])
         assert [(await socket.recv_multipart())[1] for _ in words] == [*words[1:], b"ZR\x02 three"]
-    mailbox.close()
+    connection.close()
     await running
 
 
 async def test_of_much_that_was_said_the_latest_is_kept(router: tuple[Router, str]) -> None:
     socket, endpoint = router
-    mailbox = mailbox_to(endpoint, Link())
-    running = asyncio.create_task(mailbox.run())
+    connection = connection_to(endpoint, Link())
+    running = asyncio.create_task(connection.run())
     async with asyncio.timeout(60):
         for number in range(100):
-            mailbox.post([b"ZR\x02", bytes([number]) * 10_000])
+            connection.post([b"ZR\x02", bytes([number]) * 10_000])
             assert (await socket.recv_multipart())[2][0] == number
-        mailbox.redial(endpoint)
+        connection.redial(endpoint)
         again = [(await socket.recv_multipart())[2][0] for _ in range(26)]
     assert again == list(range(74, 100))
-    mailbox.close()
+    connection.close()
     await running
 
 
 async def test_a_peer_that_reads_nothing_is_first_waited_for_and_then_given_up() -> None:
-    mailbox = mailbox_to("tcp://127.0.0.1:1", Link())
+    connection = connection_to("tcp://127.0.0.1:1", Link())
     for _ in range(QUEUE_LIMIT):
-        assert mailbox.post([b""])
-    assert not mailbox.has_room
+        assert connection.post([b""])
+    assert not connection.has_room
     with pytest.raises(TimeoutError):
         async with asyncio.timeout(0.01):
-            await mailbox.wait_room()
-    answers = [mailbox.post([b""]) for _ in range(QUEUE_LIMIT)]
+            await connection.wait_room()
+    answers = [connection.post([b""]) for _ in range(QUEUE_LIMIT)]
     assert answers[0]
     assert not answers[-1]
-    mailbox.close()
-    await mailbox.wait_room()
-    await mailbox.run()
+    connection.close()
+    await connection.wait_room()
+    await connection.run()
 
 
 async def test_cancelling_closes_at_once(router: tuple[Router, str]) -> None:
     link = Link()
-    mailbox = mailbox_to(router[1], link)
-    running = asyncio.create_task(mailbox.run())
+    connection = connection_to(router[1], link)
+    running = asyncio.create_task(connection.run())
     async with asyncio.timeout(60):
         await link.up.wait()
     running.cancel()
@@ -157,11 +157,11 @@ async def test_it_is_told_that_messages_wait_for_somebody_who_takes_no_connectio
     router: tuple[Router, str], caplog: pytest.LogCaptureFixture
 ) -> None:
     for endpoint, told in ((router[1], 0), ("tcp://127.0.0.1:1", 1)):
-        mailbox = mailbox_to(endpoint, Link(), warn_after=0.1)
-        running = asyncio.create_task(mailbox.run())
-        mailbox.post([b"hello", b"content"])
+        connection = connection_to(endpoint, Link(), warn_after=0.1)
+        running = asyncio.create_task(connection.run())
+        connection.post([b"hello", b"content"])
         await asyncio.sleep(0.3)
-        mailbox.close()
+        connection.close()
         await running
         assert [record.getMessage().split(",")[0] for record in caplog.records] == told * [
             f"{endpoint} accepts no connections"

@@ -9,7 +9,7 @@ from covey.tools.bench.spec import (
     BURST_BYTES,
     BURST_MESSAGES,
     WARM_UP_SECONDS,
-    RateMeter,
+    ThroughputMeter,
     WorkerSpec,
     percentile,
 )
@@ -31,7 +31,7 @@ def spec(size: int = 32, seconds: float = 1.0, count: int = 0) -> WorkerSpec:
 
 def test_fixed_count_is_measured_exactly_after_a_warm_up(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(spec_module, "time", Clock(0.5))
-    meter = RateMeter(spec(count=1000))
+    meter = ThroughputMeter(spec(count=1000))
     bursts = list(iter(meter.next_burst, 0))
     assert sum(bursts) == 1000 + 1000 // 10 + 1
     assert meter.measured == 1000
@@ -41,7 +41,7 @@ def test_fixed_count_is_measured_exactly_after_a_warm_up(monkeypatch: pytest.Mon
 
 def test_timed_measurement_leaves_the_warm_up_out(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(spec_module, "time", Clock(WARM_UP_SECONDS / 5))
-    meter = RateMeter(spec(seconds=1.0))
+    meter = ThroughputMeter(spec(seconds=1.0))
     bursts = list(iter(meter.next_burst, 0))
     assert len(bursts) * BURST_MESSAGES - meter.measured == 5 * BURST_MESSAGES
     assert meter.rate == pytest.approx(BURST_MESSAGES / (WARM_UP_SECONDS / 5))
@@ -51,7 +51,7 @@ def test_timed_measurement_leaves_the_warm_up_out(monkeypatch: pytest.MonkeyPatc
     ("size", "burst"), [(0, BURST_MESSAGES), (32, BURST_MESSAGES), (65_536, 16), (BURST_BYTES * 64, 1)]
 )
 def test_large_messages_come_in_short_bursts(size: int, burst: int) -> None:
-    assert RateMeter(spec(size=size)).burst == burst
+    assert ThroughputMeter(spec(size=size)).burst == burst
 
 
 def test_percentiles() -> None:

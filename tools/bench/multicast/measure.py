@@ -270,9 +270,9 @@ class _Run:
         """Run the programs and return the results."""
         if self.scenario.figure != "repairs":
             return (await self._stream(1))[0]
-        _, alone = await self._stream(1)
+        _, single = await self._stream(1)
         result, costs = await self._stream(self.scenario.receivers)
-        return {**result, **costs, "growth": costs["cost"] / alone["cost"]}
+        return {**result, **costs, "growth": costs["cost"] / single["cost"]}
 
     async def _stream(self, receivers: int) -> tuple[dict[str, float], dict[str, float]]:
         """Return the receivers' results (the worst of each) and the sender's costs."""
