@@ -401,7 +401,7 @@ class Node:
             PermissionDenied: the node's certificate does not permit it.
         """
         runtime, content = self._running, frames(data)
-        uuid = runtime.links.uuid_of(peer)
+        uuid = runtime.links.table.uuid_of(peer)
         if uuid is None:
             raise NoRoute(peer)
         if runtime.authorization is not None:
@@ -657,13 +657,13 @@ class Node:
 
         def opened(watch: Subscription[Any]) -> None:
             if nodes:
-                runtime.links.watch_all(True)
+                runtime.links.publishers.watch_all(True)
             topics.open(watch)
 
         def closed(watch: Subscription[Any]) -> None:
             topics.close_one(watch)
             if nodes:
-                runtime.links.watch_all(False)
+                runtime.links.publishers.watch_all(False)
 
         flags = wants(nodes=nodes, values=values)
         return TrafficWatch(pattern, opened, closed, lambda: (self._self(), reporter), flags)
@@ -719,7 +719,9 @@ class Node:
         runtime = self._running
         try:
             async with asyncio.timeout(timeout):
-                await runtime.start_publishing().wait_for_listeners(lambda: len(runtime.links.listeners()))
+                await runtime.start_publishing().wait_for_listeners(
+                    lambda: len(runtime.links.table.subscribers())
+                )
         except TimeoutError:
             raise TimeoutError("not all peers that subscribe to topics have connected") from None
 
@@ -784,7 +786,7 @@ class Node:
         runtime = self._demand("call", service)
         target = None
         if peer is not None:
-            uuid = runtime.links.uuid_of(peer)
+            uuid = runtime.links.table.uuid_of(peer)
             target = None if uuid is None else runtime.links.peer(uuid)
             if target is None:
                 raise NoRoute(peer)

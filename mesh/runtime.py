@@ -251,7 +251,7 @@ class Runtime:
                 await publisher.wait_for_newcomers(
                     self._misses_subscribers, lambda: not self._met_at or clock() < self._met_at + _ALL_MET
                 )
-                await links.outgoing.wait_reached(links.is_alive)
+                await links.outgoing.wait_reached(links.table.is_alive)
         if publisher.table.published and self._misses_subscribers():
             _log.warning("peers that subscribe to topics did not connect in time, and miss the last messages")
         links.say_goodbye()
@@ -265,7 +265,7 @@ class Runtime:
         subscribed = [one.node for one in table.subscribers.values() if one.patterns]
         came = {*subscribed, *(one.node for one in table.away.values())}
         others = publisher.listeners() - len(subscribed)  # they do not say which node they are
-        return sum(uuid.bytes not in came for uuid in self.links.listeners()) > others
+        return sum(uuid.bytes not in came for uuid in self.links.table.subscribers()) > others
 
     async def _stop(self) -> None:
         self.ports.leave()
@@ -501,8 +501,7 @@ class Runtime:
         links = self.links
         if isinstance(event, Entered):
             self._sources.entered(event.peer)
-            if links.is_open and links.publishes(event.peer.uuid):
-                links.read_topics(event.peer)
+            links.publishers.connect(event.peer)
             if HEADER_TOPICS in event.peer.headers:
                 self._met_at = self._loop.time()
                 links.expect_newcomers()

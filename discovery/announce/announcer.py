@@ -11,6 +11,9 @@
 A node counts as present only after it echoed a token that was sent a moment ago. No datagram is accepted twice:
 sequences rise, and those of nodes that left are remembered. So a replayed announcement has no effect. Work for
 unknown nodes is bounded: questions have a rate limit, and the number of nodes being asked has a maximum.
+
+`receive` reads a datagram, and `_take` decides about it: `_challenge` asks an unknown node, `_meet` reports a proven
+one to the `AnnouncementListener`, and `_hear` handles a known one.
 """
 
 from __future__ import annotations

@@ -1,4 +1,15 @@
-"""Runs beacons on asyncio: one socket per address family, one timer, one engine."""
+"""Runs beacons on asyncio: `core.py` decides what to send and when, `sockets.py` sends and reads.
+
+Every datagram that arrives comes to `BeaconService._receive`, which tells two kinds apart:
+
+::
+
+    an announcement of a covey node ──► Announcer.receive ──► once the node is proven: its listener (`FoundNodes.met`)
+    a beacon ──► core: a sighting ──┬── of a covey node ──► Announcer.beacon_heard, which asks for an announcement
+                                    └── of a plain ZRE node, or a goodbye ──► the sink (`Runtime.sighted`)
+
+The announcer belongs to the node, and comes here in the `Announcement`. This service sends its datagrams, too.
+"""
 
 from __future__ import annotations
 

@@ -1,9 +1,15 @@
-"""Handles what media report of other nodes: asks them, checks whether they can be reached, and connects if necessary.
+"""Decides about the nodes that media report: asks them, checks that they can be reached, and connects if necessary.
 
 ::
 
-    a report by etcd, a hub, mDNS ──► is it there? (`Referrals`) ──► an announcement, or else a connection
-    an announcement               ──► does it accept connections? (`ReachChecks`) ──► Entered, or else a connection
+    met        a node echoed our token ──► does it accept connections? (`ReachChecks`) ── yes ──► Entered
+                                                                                       └─ no ───► a connection
+    sighted    etcd, a hub or mDNS names a node ──► ask it by datagram (`Referrals`) ── an answer ──► met
+                                                                                     └─ none ───────► a connection
+               a beacon of a plain ZRE node ──► a connection
+
+The announcer calls `met` and the methods after it; all other reports come to `sighted`, through `Runtime`. A node on
+this machine needs no check. A node that is connected instead enters when its HELLO arrives (`zre/core.py`).
 """
 
 from __future__ import annotations
@@ -12,7 +18,6 @@ import asyncio
 import logging
 from collections.abc import Callable
 from itertools import islice
-from math import inf
 from typing import TYPE_CHECKING
 from uuid import UUID
 
@@ -22,7 +27,7 @@ from covey.discovery.announce.announcer import AnnouncementListener
 from covey.discovery.announce.wire import Advertisement, Word
 from covey.discovery.beacon.pace import phase_of
 from covey.discovery.sighting import Place, Sighting, announces
-from covey.timers import due_at
+from covey.timers import EarliestTimer
 from covey.unexpected import contained
 
 from ..config import NodeConfig
@@ -68,13 +73,12 @@ class FoundNodes(AnnouncementListener):
         self._loop = asyncio.get_running_loop()
         self._reach_checks = ReachChecks(self._checked)
         self._referrals: Referrals | None = None
-        self._timer: asyncio.TimerHandle | None = None
+        self._timer = EarliestTimer(self._due)
 
     def close(self) -> None:
         """Ask and check no more nodes."""
         self._reach_checks.close()
-        if self._timer is not None:
-            self._timer.cancel()
+        self._timer.cancel()
 
     # -- reports of media
 
@@ -121,12 +125,13 @@ class FoundNodes(AnnouncementListener):
             self._referrals = Referrals(announcer, phase_of(self._config.uuid))
         is_asked = self._referrals.take(sighting, now)
         announcer.transmit()
-        self._set_timer(self._referrals, now)
+        self._timer.set(self._referrals.next_timeout(now))
         return is_asked
 
-    def _due(self, referrals: Referrals) -> None:
+    def _due(self) -> None:
         """Connect to the nodes that did not answer."""
-        self._timer, now = None, self._loop.time()
+        referrals, now = self._referrals, self._loop.time()
+        assert referrals is not None, "only they set the timer"
         silent: list[Sighting] = []
         with contained("nodes that others told of"):
             silent = referrals.handle_timeout(now)
@@ -135,15 +140,7 @@ class FoundNodes(AnnouncementListener):
                 self.links.sighted(sighting)
         with contained("questions to nodes that others told of"):
             self.links.announcer.transmit()
-        self._set_timer(referrals, now)
-
-    def _set_timer(self, referrals: Referrals, now: float) -> None:
-        due = referrals.next_timeout(now)
-        if self._timer is not None and due_at(self._timer) > due:
-            self._timer.cancel()
-            self._timer = None
-        if self._timer is None and due < inf:
-            self._timer = self._loop.call_at(due, self._due, referrals)
+        self._timer.set(referrals.next_timeout(now))
 
     # -- announcements
 
@@ -209,8 +206,7 @@ class FoundNodes(AnnouncementListener):
             endpoint = place.endpoint(advertisement.port)
             links.core.moved(uuid, endpoint, now)
             links.settle()
-            if links.publishes(uuid):
-                links.read_topics(replace(peer, endpoint=endpoint))
+            links.publishers.connect(replace(peer, endpoint=endpoint))
 
     def relocated(self) -> None:
         """Handle the loss of an address of this node: greet peers, whose ARP tables may be wrong for the new one."""
@@ -241,7 +237,7 @@ class FoundNodes(AnnouncementListener):
         if advertisement is not None:
             record.has_no_subscriptions = advertisement.has_no_subscriptions
             if not advertisement.is_silent:
-                links.not_silent(uuid)
+                links.publishers.not_silent(uuid)
             if not record.is_connected:
                 advertisement = self._permitted(advertisement, where)
         links.table.heard(uuid, advertisement, now)

@@ -2,13 +2,14 @@
 
 ::
 
-    a datagram       announcer → met ── accepts connections ──► Entered
-    a message        whisper → core → outgoing
-    from a peer      listener → core → events
-    silence          table.detector → actions: questions, probes ──► Evasive, Exited
+    an announcement   found.py → table.met, table.enter ──► Entered
+    a message         whisper → core → outgoing
+    from a peer       listener → core ──► Whisper, Shout, Joined ...
+    silence           table.detector → actions: questions, probes ──► Evasive, Exited
 
-`table` has a record for each peer, and `core` speaks ZRE over connections. Neither does I/O: they request actions and
-report events, which `settle` handles after each call. Messages of the application go out at once.
+`table` has a record for each peer, and `core` speaks ZRE over connections. Neither does I/O: they queue actions and
+events. After each call, `settle` does the actions and gives the events to `Runtime.happened`. Messages of the
+application go out at once.
 
 Nodes that only hear each other need no connections. All that connects is loaded and created by `open`, when there is
 something to send, or a peer connects.
@@ -32,17 +33,17 @@ from covey.bounded import BoundedTable
 from covey.discovery.announce.announcer import Announcer
 from covey.discovery.announce.wire import Advertisement, Word
 from covey.discovery.sighting import Sighting
-from covey.timers import due_at
+from covey.timers import EarliestTimer
 from covey.unexpected import contained, keep_running, note
 
 from ..config import NodeConfig, short_mesh
 from ..events import Entered, Event, Exited, Joined, Offered, Whisper, is_of_application
-from ..headers import HEADER_TOPICS
 from ..peer import ExitReason, Peer
 from ..peers.actions import Action, Ask, AskWitness, Disconnect, Evidence, Introduce, Probe
 from ..peers.record import OwnGroups
 from ..peers.table import PeerTable
 from .ports import Ports
+from .publishers import Publishers
 
 if TYPE_CHECKING:
     from covey.discovery.relay.client import RelayClient
@@ -83,6 +84,8 @@ class Links:
     Attributes:
         is_open: whether there are connections, and the attributes for them.
         settled_at: loop time until which new peers may still subscribe or offer services.
+        table: the records of the peers.
+        publishers: the peers whose topics are read.
         relays: calls peers through hubs; None before a hub is used.
         core: the protocol.
         topics: what peers publish.
@@ -123,15 +126,13 @@ class Links:
         self._happened = happened
         self._introduce = introduce
         self._loop = asyncio.get_running_loop()
-        self._timer: asyncio.TimerHandle | None = None
+        self._timer = EarliestTimer(self._due, config.timings.late)
         self._prober: Prober | None = None
         self.unanswering: BoundedTable[UUID, None] = BoundedTable(_UNANSWERING)
-        self._watchers = 0
-        self._late_at = -inf
-        """When this process was last seen to be late."""
         self.announcer = announcer
         offset = time.time() - self._loop.time()
         self.table = PeerTable(config.mesh, config.timings, self._interval, offset, announcer.promptness)
+        self.publishers = Publishers(self.table, self.open)
         announcer.update(self._advertisement())
 
     def _advertisement(self) -> Advertisement:
@@ -167,9 +168,7 @@ class Links:
                 raise
             self._ports.leave()
             self.expect_newcomers()  # peers that entered while this was loaded get as long to subscribe as new ones
-            for peer in self.peers():
-                if self.publishes(peer.uuid):
-                    self.read_topics(peer)
+            self.publishers.start(self.topics)
         return self
 
     def _create(self, listener: PeerListener, own: OwnNode) -> None:
@@ -241,8 +240,7 @@ class Links:
 
     def stop(self) -> None:
         """Stop to watch peers."""
-        if self._timer is not None:
-            self._timer.cancel()
+        self._timer.cancel()
         if self._prober is not None:
             self._prober.close()
         if self.relays is not None:
@@ -331,7 +329,7 @@ class Links:
             self.outgoing.post(uuid, frames)
         except Exception as error:
             note("a message to a peer", error)
-            self._begin_anew(uuid)
+            self._remove_failed(uuid)
 
     def shout(self, group: str, content: Sequence[bytes]) -> tuple[int, int]:
         """Send a message to the peers in a group.
@@ -368,13 +366,6 @@ class Links:
         self.open().core.sighting(sighting, self._loop.time())
         self.settle()
 
-    def read_topics(self, peer: Peer) -> None:
-        """Connect to a peer's topics, if it has any."""
-        from .own_node import topics_endpoint
-
-        if (endpoint := topics_endpoint(peer)) is not None:
-            self.topics.peer_entered(peer, endpoint)
-
     def say_goodbye(self) -> None:
         """Say goodbye to connected peers."""
         self.core.say_goodbye()
@@ -408,54 +399,10 @@ class Links:
         """Return a peer, or None."""
         return self.table.peer(uuid)
 
-    def uuid_of(self, peer: Peer | UUID | str) -> UUID | None:
-        """Return the uuid for a `Peer`, uuid or name; None if no peer, or several, have that name."""
-        if not isinstance(peer, str):
-            return peer.uuid if isinstance(peer, Peer) else peer
-        found = [one.uuid for one in self.table.ready() if peer in (one.name, str(one.uuid), one.uuid.hex)]
-        return found[0] if len(found) == 1 else None
-
     def is_connected(self, uuid: UUID) -> bool:
         """Whether there is a connection to a peer, or one is being made."""
         record = self.table.records.get(uuid)
         return record is not None and record.is_connected
-
-    def is_alive(self, uuid: UUID) -> bool:
-        """Whether a peer is there, and has not been silent for long."""
-        return self.table.last_heard(uuid) is not None
-
-    # -- what peers announce
-
-    def publishes(self, uuid: UUID) -> bool:
-        """Whether a peer has published anything. A peer that does not announce it counts as publisher.
-
-        While this node watches the mesh, all peers do, as they publish their counters.
-        """
-        record = self.table.records.get(uuid)
-        return record is None or not record.is_silent or self._watchers > 0
-
-    def watch_all(self, is_so: bool) -> None:  # noqa: FBT001 - a callback's shape
-        """Start or stop to read the counters of all nodes."""
-        self._watchers += 1 if is_so else -1
-        if is_so and self._watchers == 1:
-            for record in [one for one in self.table.ready() if one.is_silent]:
-                self.open().read_topics(self.table.value(record))
-
-    def listeners(self) -> list[UUID]:
-        """Return the peers that subscribe to topics, without silent ones; peers that do not announce it count."""
-        return [
-            record.uuid
-            for record in self.table.ready()
-            if not (record.has_no_subscriptions or record.is_evasive) and HEADER_TOPICS in record.headers
-        ]
-
-    def not_silent(self, uuid: UUID) -> None:
-        """Handle that a peer publishes, or may only say so over the connection from now on."""
-        record = self.table.records.get(uuid)
-        if record is not None and record.is_silent:
-            record.is_silent = False
-            if self.is_open and (peer := self.peer(uuid)):
-                self.read_topics(peer)
 
     # -- our announcements
 
@@ -517,24 +464,15 @@ class Links:
 
     def is_late(self) -> bool:
         """Whether this process may still read datagrams that have waited for long, as it computed or stood still."""
-        self._look_at(self._timer)
-        return self._loop.time() < self._late_at + _BACKLOG
-
-    def _look_at(self, timer: asyncio.TimerHandle | None) -> None:
-        """Note if a timer is overdue."""
-        now = self._loop.time()
-        if timer is not None and 0.0 < due_at(timer) < now - self._config.timings.late:
-            self._late_at = now
+        return self._timer.was_late(_BACKLOG)
 
     def _due(self) -> None:
-        timer, self._timer = self._timer, None
-        self._look_at(timer)
         now = self._loop.time()
         with contained("the timer of peers"):
             (self.core if self.is_open else self.table.detector).handle_timeout(now)
         with contained("actions for peers"):
             self.settle()
-        if self._timer is None:
+        if self._timer.handle is None:
             self._set_timer(now + self._config.timings.late)
 
     def settle(self) -> None:
@@ -549,7 +487,7 @@ class Links:
                 except Exception as error:
                     note("an action for a peer", error)
                     if not isinstance(action, Ask | AskWitness | Probe):
-                        self._begin_anew(action.uuid)
+                        self._remove_failed(action.uuid)
             if not self.table.events:
                 break
             event = self.table.events.popleft()
@@ -562,17 +500,17 @@ class Links:
                 if isinstance(event, Entered) or (
                     isinstance(event, Whisper) and not is_of_application(event.frames)
                 ):
-                    self._begin_anew(event.peer.uuid)
+                    self._remove_failed(event.peer.uuid)
         with contained("questions to peers"):
             self.announcer.transmit()
         self._set_timer(self._loop.time())
 
     def settle_if_needed(self) -> None:
         """Settle if there is an event, or no timer: after calls that are made for each datagram."""
-        if self.table.events or self._timer is None:
+        if self.table.events or self._timer.handle is None:
             self.settle()
 
-    def _begin_anew(self, uuid: UUID) -> None:
+    def _remove_failed(self, uuid: UUID) -> None:
         """Remove a peer with which a part of this node failed to start or to go on; its next announcement adds it
         again."""
         if (record := self.table.records.get(uuid)) is not None:
@@ -593,7 +531,7 @@ class Links:
             case Probe(uuid=uuid, endpoint=endpoint, patience=patience):
                 self._probe(uuid, endpoint, patience)
             case Introduce(uuid=uuid):
-                self.not_silent(uuid)  # from now on it may only be heard over the connection
+                self.publishers.not_silent(uuid)  # from now on it may only be heard over the connection
                 if (peer := self.peer(uuid)) is not None:
                     self._introduce(peer)
             case _:
@@ -617,9 +555,4 @@ class Links:
         wake_at = self.table.detector.wake_at
         if self.is_open:
             wake_at = self.core.next_timeout() or wake_at
-        due = max(wake_at, now)
-        if self._timer is not None and due_at(self._timer) > due:
-            self._timer.cancel()
-            self._timer = None
-        if self._timer is None and due < inf:
-            self._timer = self._loop.call_at(due, self._due)
+        self._timer.set(max(wake_at, now))

@@ -124,8 +124,8 @@ class OutgoingConnection:
         self._closed = False
         self._linger = 0.0
         self._must_reconnect = asyncio.Event()
-        self._has_room = asyncio.Event()
-        self._has_room.set()
+        self._writable = asyncio.Event()
+        self._writable.set()
 
     # -- messages
 
@@ -137,7 +137,7 @@ class OutgoingConnection:
     async def wait_room(self) -> None:
         """Wait until the queue has room, or is closed."""
         while not self.has_room and not self._closed:  # other waiting tasks may have used the room
-            await self._has_room.wait()
+            await self._writable.wait()
 
     def post(self, frames: list[bytes]) -> bool:
         """Queue a message; return False if the peer must be removed because it reads nothing."""
@@ -150,7 +150,7 @@ class OutgoingConnection:
         self._waiting.append(frames)
         self._waiting_octets += size
         if not self.has_room and not self._closed:
-            self._has_room.clear()
+            self._writable.clear()
         return len(self._waiting) < _HARD_LIMIT
 
     def flush(self) -> None:
@@ -160,7 +160,7 @@ class OutgoingConnection:
             self._waiting_octets -= message_size(waiting.popleft())
             self._again = max(0, self._again - 1)
         if self.has_room:
-            self._has_room.set()
+            self._writable.set()
 
     def _send(self, frames: list[bytes]) -> bool:
         """Give a message to the DEALER once it was connected; before that, the endpoint may still change."""
@@ -247,7 +247,7 @@ class OutgoingConnection:
         """End `run`; an established connection has some seconds to send queued messages."""
         self._closed = True
         self._linger = seconds
-        self._has_room.set()
+        self._writable.set()
         self._must_reconnect.set()
 
     async def run(self) -> None:

@@ -1,6 +1,7 @@
 """The table of peers and of nodes that covey tries to reach: one record for each, connected or not.
 
-A peer that announces itself is only connected when there is something to send; its record stays the same.
+A peer that announces itself is only connected when there is something to send; its record stays the same. `enter`
+makes a record a peer and queues `Entered`; `exit` removes it and queues `Exited`. `Links.settle` reports these events.
 """
 
 from __future__ import annotations
@@ -97,6 +98,25 @@ class PeerTable:
         """Return a `Peer` for applications; None if the node is not a peer."""
         record = self.records.get(uuid)
         return self.value(record) if record is not None and record.is_ready else None
+
+    def uuid_of(self, peer: Peer | UUID | str) -> UUID | None:
+        """Return the uuid for a `Peer`, uuid or name; None if no peer, or several, have that name."""
+        if not isinstance(peer, str):
+            return peer.uuid if isinstance(peer, Peer) else peer
+        found = [one.uuid for one in self.ready() if peer in (one.name, str(one.uuid), one.uuid.hex)]
+        return found[0] if len(found) == 1 else None
+
+    def subscribers(self) -> list[UUID]:
+        """Return the peers that subscribe to topics, without evasive ones; peers that do not announce it count."""
+        return [
+            record.uuid
+            for record in self.ready()
+            if not (record.has_no_subscriptions or record.is_evasive) and HEADER_TOPICS in record.headers
+        ]
+
+    def is_alive(self, uuid: UUID) -> bool:
+        """Whether a peer is there, and has not been silent for long."""
+        return self.last_heard(uuid) is not None
 
     def last_heard(self, uuid: UUID) -> float | None:
         """Return when a peer was last heard; None if it is evasive or not a peer. Monotonic seconds."""

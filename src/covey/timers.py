@@ -3,8 +3,57 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
+from math import inf
 
 
 def due_at(timer: asyncio.TimerHandle) -> float:
     """Return when a timer is due, in the loop's time. uvloop does not report it for timers that are due at once."""
     return timer.when() if hasattr(timer, "when") else 0.0
+
+
+class EarliestTimer:
+    """Calls back once, at the earliest of the times that were set. So a busy caller never postpones it.
+
+    Args:
+        callback: called when the timer is due; it may set the timer again.
+        tolerance: seconds after its time from which the timer counts as late.
+
+    Attributes:
+        handle: the loop's timer; None while no time is set.
+    """
+
+    def __init__(self, callback: Callable[[], None], tolerance: float = inf) -> None:
+        self.handle: asyncio.TimerHandle | None = None
+        self._callback = callback
+        self._tolerance = tolerance
+        self._loop = asyncio.get_running_loop()
+        self._late_at = -inf
+
+    def set(self, due: float) -> None:
+        """Call back at a time of the loop, unless an earlier one is set; infinite for never."""
+        if self.handle is not None and due_at(self.handle) > due:
+            self.handle.cancel()
+            self.handle = None
+        if self.handle is None and due < inf:
+            self.handle = self._loop.call_at(due, self._expire)
+
+    def cancel(self) -> None:
+        """Do not call back for the time that is set."""
+        if self.handle is not None:
+            self.handle.cancel()
+
+    def was_late(self, within: float) -> bool:
+        """Whether the timer is late, or was in the last seconds, because the process computed or stood still."""
+        self._note_if_late()
+        return self._loop.time() < self._late_at + within
+
+    def _note_if_late(self) -> None:
+        now = self._loop.time()
+        if self.handle is not None and 0.0 < due_at(self.handle) < now - self._tolerance:
+            self._late_at = now
+
+    def _expire(self) -> None:
+        self._note_if_late()
+        self.handle = None
+        self._callback()

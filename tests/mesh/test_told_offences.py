@@ -43,7 +43,7 @@ async def test_an_old_announcement_that_a_busy_program_reads_late_accuses_nobody
     node = Node("a", secret=Secret.generate(), interface=loopback)
     async with with_timings(node, late=-60.0):  # so that a timer counts as overdue
         links = node._running.links
-        links._timer = asyncio.get_running_loop().call_later(30, links._due)
+        links._timer.set(asyncio.get_running_loop().time() + 30)
         assert links.is_late()
         assert links.announcer.replayed is not None
         links.announcer.replayed(Place("10.0.0.66", 666, "eth0", 2))

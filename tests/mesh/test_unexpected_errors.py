@@ -129,9 +129,9 @@ async def test_an_event_and_a_timeout_of_the_core(enter: Factory, monkeypatch: p
     await counted(before)
     before = count()
     fail_on(monkeypatch, a._runtime.links.open().core, "handle_timeout", once())
-    a._runtime.links._due()
+    a._runtime.links._timer._expire()
     assert count() == before + 1
-    assert a._runtime.links._timer is not None
+    assert a._runtime.links._timer.handle is not None
 
 
 async def test_connections_that_could_not_be_made_the_first_time(
@@ -194,7 +194,7 @@ async def test_a_datagram_and_the_timers_of_beacons_and_peers(
     links: Links = a._runtime.links
     before = count()
     fail_on(monkeypatch, links.table.detector, "handle_timeout", once())
-    links._due()
+    links._timer._expire()
     assert count() == before + 1
     await still_talk(a, b)
 

@@ -206,8 +206,8 @@ async def test_a_busy_node_does_not_put_off_looking_after_its_peers(enter: Facto
     links = a._running.links
     links.table.detector.wake_at = loop.time() - 1.0
     links._set_timer(loop.time())
-    timer = links._timer
+    timer = links._timer.handle
     assert timer is not None
     links._set_timer(loop.time() + 1.0)
-    assert links._timer is timer
+    assert links._timer.handle is timer
     assert not timer.cancelled()

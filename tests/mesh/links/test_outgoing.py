@@ -1,4 +1,4 @@
-"""A peer's connection."""
+"""The outgoing connection to a peer."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ PEER = UUID(int=1)
 
 
 class Link:
-    """Notes what a connection says of its connection."""
+    """Notes when a connection is established or lost."""
 
     def __init__(self) -> None:
         self.up = asyncio.Event()

@@ -1,0 +1,64 @@
+"""Decides to which peers a node connects to read their topics.
+
+Most nodes never publish, and announce that they are silent. A node therefore connects only to the others, or to all
+while it watches the mesh, as all nodes publish their counters.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING
+from uuid import UUID
+
+from ..peer import Peer
+from ..peers.table import PeerTable
+
+if TYPE_CHECKING:
+    from ..topics.reader import TopicReader
+
+
+class Publishers:
+    """The peers whose topics a node reads. It connects to none before `start`.
+
+    Args:
+        table: the peers.
+        open_links: creates all that connects, which calls `start`.
+    """
+
+    def __init__(self, table: PeerTable, open_links: Callable[[], object]) -> None:
+        self._table = table
+        self._open_links = open_links
+        self._reader: TopicReader | None = None
+        self._watchers = 0
+
+    def start(self, reader: TopicReader) -> None:
+        """Connect to the present peers that publish."""
+        self._reader = reader
+        for record in list(self._table.ready()):
+            self.connect(self._table.value(record))
+
+    def connect(self, peer: Peer) -> None:
+        """Connect to the topics of a peer that entered or moved, unless it announces that it is silent."""
+        record = self._table.records.get(peer.uuid)
+        if self._reader is None or (record is not None and record.is_silent and not self._watchers):
+            return
+        from .own_node import topics_endpoint
+
+        if (endpoint := topics_endpoint(peer)) is not None:
+            self._reader.peer_entered(peer, endpoint)
+
+    def not_silent(self, uuid: UUID) -> None:
+        """Handle that a peer publishes, or may only say so over the connection from now on."""
+        record = self._table.records.get(uuid)
+        if record is not None and record.is_silent:
+            record.is_silent = False
+            if (peer := self._table.peer(uuid)) is not None:
+                self.connect(peer)
+
+    def watch_all(self, is_so: bool) -> None:  # noqa: FBT001 - a callback's shape
+        """Start or stop to read the counters of all nodes."""
+        self._watchers += 1 if is_so else -1
+        if is_so and self._watchers == 1:
+            for record in [one for one in self._table.ready() if one.is_silent]:
+                self._open_links()
+                self.connect(self._table.value(record))

@@ -1,0 +1,48 @@
+"""To which peers a node connects to read their topics."""
+
+from __future__ import annotations
+
+from typing import Any
+from uuid import UUID
+
+from covey.discovery.announce.wire import Advertisement
+from covey.discovery.sighting import Place
+from covey.mesh.links.publishers import Publishers
+from covey.mesh.peer import Peer, Timings
+from covey.mesh.peers.table import PeerTable
+
+TALKING, SILENT = UUID(int=1), UUID(int=2)
+
+
+class Reader:
+    """Notes the peers that it is told to connect to."""
+
+    def __init__(self) -> None:
+        self.connected: set[UUID] = set()
+
+    def peer_entered(self, peer: Peer, _endpoint: str) -> None:
+        self.connected.add(peer.uuid)
+
+
+def two_peers() -> PeerTable:
+    table = PeerTable("lab", Timings())
+    for uuid in (TALKING, SILENT):
+        advertisement = Advertisement("peer", 4000, 4001, "lab", is_silent=uuid == SILENT)
+        table.met(uuid, advertisement, Place(f"10.0.0.{uuid.int}", 4000, "eth0", 2), 0.0)
+    return table
+
+
+def test_a_silent_peer_is_connected_when_it_begins_to_publish() -> None:
+    reader: Any = Reader()
+    publishers = Publishers(two_peers(), lambda: None)
+    publishers.start(reader)
+    assert reader.connected == {TALKING}
+    publishers.not_silent(SILENT)
+    assert reader.connected == {TALKING, SILENT}
+
+
+def test_a_node_that_watches_the_mesh_connects_to_all() -> None:
+    reader: Any = Reader()
+    publishers: Publishers = Publishers(two_peers(), lambda: publishers.start(reader))
+    publishers.watch_all(is_so=True)
+    assert reader.connected == {TALKING, SILENT}

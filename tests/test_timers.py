@@ -1,0 +1,32 @@
+"""A timer that is never postponed."""
+
+from __future__ import annotations
+
+import asyncio
+from math import inf
+
+import pytest
+
+from covey.timers import EarliestTimer
+
+
+@pytest.mark.parametrize("delays", [(0.0, 3600.0), (3600.0, 0.0), (inf, 0.0, inf)])
+async def test_the_earliest_time_counts(delays: tuple[float, ...]) -> None:
+    called = asyncio.Event()
+    timer = EarliestTimer(called.set)
+    for delay in delays:
+        timer.set(asyncio.get_running_loop().time() + delay)
+    async with asyncio.timeout(60):
+        await called.wait()
+    assert timer.handle is None
+
+
+@pytest.mark.parametrize(("tolerance", "is_late"), [(3600.0, False), (0.5, True)])
+async def test_it_is_remembered_that_it_was_late(tolerance: float, *, is_late: bool) -> None:
+    called = asyncio.Event()
+    timer = EarliestTimer(called.set, tolerance)
+    timer.set(asyncio.get_running_loop().time() - 1.0)
+    async with asyncio.timeout(60):
+        await called.wait()
+    assert timer.was_late(within=3600.0) == is_late
+    assert not timer.was_late(within=0.0)
