@@ -21,6 +21,17 @@ async def test_clients_of_both_versions_reach_each_other(serve, connect):
     assert [await old.message() for _ in range(2)] == [("t/1", b"hello", False), ("t/2", b"there", False)]
 
 
+async def test_no_local_keeps_only_a_clients_own_messages_from_it(serve, connect):
+    port, _ = await serve()
+    one, other = await connect(port, "one", version=5), await connect(port, "other", version=5)
+    await one.subscribe("t", options=4)
+    await other.subscribe("t", options=4)
+    one.publish("t", b"question")
+    assert await other.message() == ("t", b"question", False)
+    other.publish("t", b"answer")
+    assert await one.message() == ("t", b"answer", False)
+
+
 async def test_programs_of_the_mesh_and_clients_reach_each_other(serve, connect, loopback):
     port, _ = await serve()
     client = await connect(port, "esp32")
