@@ -15,6 +15,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import lru_cache
+from io import BytesIO
 from itertools import repeat
 from struct import Struct
 from typing import cast
@@ -33,7 +34,6 @@ _EMPTY_FIRST = bytes((MORE, 0, 0))  # an empty frame, and the flags of a short l
 _LONG_SIZE = Struct(">Q")
 _SHORT_HEADERS = tuple([tuple([bytes((flags, size)) for size in range(256)]) for flags in (0, MORE)])
 _JOIN_LIMIT = 16 * 1024  # larger bodies are passed to the kernel directly, not copied into a batch
-_SMALL_PIECE = 1024  # smaller pieces of a large frame are collected in one buffer
 _RUN_BODY_MAX = 4096  # larger bodies are decoded one by one, without copying the data around them first
 _RUN_LEAST = 256  # less data is decoded one by one in the time that it takes to look for a run
 _RUN_RETRY = 128  # messages to decode one by one before looking for a run again
@@ -199,7 +199,7 @@ class FrameDecoder:
         self._data: bytes | memoryview = b""  # fed but not decoded, from _position on
         self._position = 0
         self._parts: list[bytes] | None = None  # frames of a message that is not complete
-        self._body: list[bytes | bytearray] = []  # pieces of a large frame that is not complete
+        self._body = BytesIO()  # the start of a large frame that is not complete
         self._missing = 0  # octets that this frame still needs
         self._more = 0  # its flags
         self.at_limit = False  # whether the last feed stopped at the limit of messages
@@ -212,7 +212,7 @@ class FrameDecoder:
     @property
     def buffered(self) -> int:
         """Octets stored until more arrive, or the owner accepts more messages."""
-        return len(self._data) - self._position + sum(map(len, self._body))
+        return len(self._data) - self._position + self._body.tell()
 
     def feed(self, data: bytes | memoryview, messages: list[Message], limit: int) -> None:
         """Decode stored data and `data` until `messages` has `limit` entries; store the rest.
@@ -344,37 +344,23 @@ class FrameDecoder:
     def _begin_body(self, flags: int, size: int, begin: int) -> int:
         """Store the beginning of a frame. Memory is only allocated for received data, not for the header's size."""
         self._check_sealed(flags)
-        piece = bytes(self._data[begin:])
-        self._body = [piece]
-        self._missing = size - len(piece)
+        self._missing = size - self._body.write(self._data[begin:])
         self._more = flags
         return len(self._data)
 
     def _continue_body(self, messages: list[Message]) -> bool:
         """Add data to an incomplete large frame; return False if it is still incomplete."""
         piece = self._data[: self._missing]
-        self._position = len(piece)
+        self._position = self._body.write(piece)
         self._missing -= len(piece)
         if self._missing:
-            if len(piece) >= _SMALL_PIECE:
-                self._body.append(bytes(piece))
-            else:
-                self._collect(piece)
             self._data = b""
             self._position = 0
             return False
-        body = b"".join((*self._body, piece))
-        self._body = []
+        body = self._body.getvalue()  # not a copy, so a large frame needs its memory only once
+        self._body = BytesIO()
         self._take_frame(self._more, body, messages)
         return True
-
-    def _collect(self, piece: bytes | memoryview) -> None:
-        """Store a small piece, joined with others: separate objects for each would take many times the frame's size."""
-        last = self._body[-1]
-        if isinstance(last, bytearray):
-            last += piece
-        else:
-            self._body.append(bytearray(piece))
 
     def _take_frame(self, flags: int, body: bytes, messages: list[Message]) -> None:
         """Process one frame: a command, a part of a message, or its last frame."""

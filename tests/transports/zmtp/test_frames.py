@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import tracemalloc
 from collections.abc import Iterator
 
 import pytest
@@ -167,15 +168,21 @@ def test_a_huge_announced_size_takes_no_memory() -> None:
     assert decoder.buffered == 1
 
 
-def test_a_large_frame_arrives_byte_by_byte_in_little_memory() -> None:
+@pytest.mark.parametrize("piece", [1, 4096])
+def test_a_large_frame_that_arrives_in_pieces_needs_its_memory_only_once(piece: int) -> None:
     decoder = FrameDecoder(collect)
     out: list[Message] = []
-    body = bytes(range(256)) * 12
-    for byte in encode_frame_header(len(body)) + body[:-1]:
-        decoder.feed(bytes([byte]), out, NO_LIMIT)
-    assert len(decoder._body) <= 2
-    decoder.feed(body[-1:], out, NO_LIMIT)
+    body = bytes(range(256)) * 400
+    data = encode_frame_header(len(body)) + body
+    tracemalloc.start()
+    try:
+        for at in range(0, len(data), piece):
+            decoder.feed(data[at : at + piece], out, NO_LIMIT)
+        _, peak = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
     assert out == [body]
+    assert peak < 1.7 * len(body)
 
 
 def test_a_long_header_with_a_small_size_is_accepted() -> None:
