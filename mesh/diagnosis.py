@@ -143,6 +143,8 @@ class Diagnosis:
             used = usable_interfaces(self._interfaces)
         except InterfaceError as error:
             return str(error)
+        except OSError as error:  # the process has no free descriptors
+            return f"the network interfaces cannot be read: {error.strerror}"
         names = dict.fromkeys(one.name for one in used)
         if any(one.has(Flag.RUNNING | Flag.LOOPBACK) for one in used):
             return ""
