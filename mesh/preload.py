@@ -27,6 +27,7 @@ CONNECTING = (
     "covey.mesh.topics.latest",
     "covey.mesh.topics.publisher",
     "covey.mesh.topics.reader",
+    "covey.mesh.topics.witness",
     "covey.mesh.links.callback",
     "covey.mesh.links.listener",
     "covey.mesh.links.outgoing",

@@ -368,7 +368,7 @@ class Runtime:
         if self.authorization is not None:
             self.authorization.start(self._tasks, self.links, lambda: self._dispatcher)
         self.links.listener.publisher.reporter.about_node = self._about_node
-        self.links.topics.witness = lambda *order: self.start_publishing().witness(*order)
+        self.links.topics.witness.has_news = self.start_publishing
 
     def _introduce(self, peer: Peer) -> None:
         """Send this node's services to a newly connected peer."""

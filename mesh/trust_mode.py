@@ -113,6 +113,16 @@ class Trust(MediaCodecs, ABC):
         """Return how many other members this node hears, whether they answer it or not."""
         return 0
 
+    # -- statements that others pass on
+
+    def sign(self, purpose: str, message: bytes) -> bytes:
+        """Return the proof that this node says a message; empty without lasting keys."""
+        return b""
+
+    def signer_of(self, uuid: UUID, proof: bytes, purpose: str, message: bytes) -> bytes | None:
+        """Return the public key of a node if it is a member and made this proof; else None. The node may be gone."""
+        return None
+
     # -- certificates
 
     @property

@@ -175,6 +175,7 @@ class Links:
         from covey.discovery.relay.wire import MAGIC, Target
 
         from ..topics.reader import TopicReader
+        from ..topics.witness import Witness
         from ..zre.core import ZreCore
         from .callback import Callbacks
         from .outgoing import OutgoingConnections
@@ -190,6 +191,8 @@ class Links:
             tasks, self._security_for, lambda endpoint: origin(own, endpoint), own.uuid.bytes
         )
         topics.senders_are_proven = config.has_lasting_keys
+        witness = Witness(own.uuid, config.trust if config.has_lasting_keys else None)
+        topics.witness = listener.publisher.witness = witness
         topics.deliver_own, topics.own_kept = table.deliver_own, table.kept
         topics.listening = lambda is_so: self.announce(has_no_subscriptions=not is_so)
         self.outgoing = outgoing = OutgoingConnections(

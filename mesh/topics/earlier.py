@@ -5,7 +5,6 @@ from __future__ import annotations
 import time
 from collections.abc import Callable
 from typing import Any
-from uuid import UUID
 
 from msgspec.structs import replace
 
@@ -95,11 +94,8 @@ class EarlierMessages:
             self._forget(frame[1:], newest or time.time_ns() - session.clock.shift)
         elif frame[0] == Kind.FORGOTTEN:
             self._forget(frame[9:], until)
-        elif not self._reader.senders_are_proven:
-            publisher, topic = UUID(bytes=frame[9:25]), frame[25:]
-            if publisher.int:
-                self._reader.has_forgotten(publisher, topic, until)
-            self._reader.witness(topic.decode(), publisher if publisher.int else self._peer.uuid, until)
+        else:
+            self._reader.take_statement(frame, self._peer)
 
     def _forget(self, topic: bytes, until: int) -> None:
         """Handle that the peer deleted its last words on a topic, and what it published there until a time, if any."""

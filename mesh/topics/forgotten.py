@@ -22,6 +22,11 @@ _RESERVED = 1 << 16
 _read = msgspec.json.Decoder(tuple[str, UUID, int]).decode
 
 
+def add_order(orders: Orders, topic: str, publisher: UUID, until: int) -> None:
+    """Add an order, unless there is one until a later time: they may arrive in any order."""
+    orders[topic, publisher] = max(until, orders.get((topic, publisher), 0))
+
+
 class ForgottenFile:
     """Keeps orders until they are carried out, also if the program ends before. It has a line for each order."""
 

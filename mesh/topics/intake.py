@@ -6,7 +6,7 @@ from collections.abc import Iterable, Sequence
 from typing import Any
 from uuid import UUID
 
-from .forgotten import Orders
+from .forgotten import Orders, add_order
 from .properties import join
 from .store import StoredMessage
 from .subscription import Subscription, TopicMessage
@@ -56,12 +56,11 @@ class Intake:
 
     def forget(self, topic: str, publisher: UUID, until: int) -> None:
         """Drop the messages of a publisher on a topic until a time."""
-        self._forgotten[topic, publisher] = until
+        add_order(self._forgotten, topic, publisher, until)
 
     def left(self) -> list[StoredMessage]:
         """Return the waiting messages that are still to be stored."""
-        forgotten = self._forgotten_before | self._forgotten
-        if forgotten:
+        for forgotten in filter(None, (self._forgotten_before, self._forgotten)):
             self.waiting = [
                 one for one in self.waiting if one.published > forgotten.get((one.topic, one.uuid), -1)
             ]

@@ -15,7 +15,7 @@ from uuid import UUID
 from covey.errors import ResourceError
 from covey.unexpected import keep_running
 
-from .forgotten import Orders
+from .forgotten import Orders, add_order
 from .intake import Intake
 from .pattern import TopicPattern
 from .store import MessageStore, StoredMessage
@@ -24,8 +24,6 @@ from .subscription import Subscription
 
 T = TypeVar("T")
 _log = logging.getLogger(__name__)
-_RETRY = 1.0
-"""Seconds until the next attempt to store messages after an error."""
 _CLEAN = 60.0
 """Seconds after which old messages are deleted although no new ones come."""
 _LAST_TURNS = 10
@@ -49,8 +47,11 @@ class Keeper:
         is_there: Callable[[UUID], bool],
         server: StoredMessages,
         open_store: Callable[[], MessageStore],
+        retry_after: float = 1.0,
     ) -> None:
         self.stored = 0
+        self._retry_after = retry_after
+        """Seconds until the next attempt to store messages after an error."""
         self._intakes = [Intake(one, subscriptions[:place]) for place, one in enumerate(subscriptions)]
         self._node = node
         self._is_there = is_there
@@ -158,7 +159,7 @@ class Keeper:
                 if self._leaving.is_set():
                     return
                 with suppress(TimeoutError):
-                    async with asyncio.timeout(_RETRY):
+                    async with asyncio.timeout(self._retry_after):
                         await self._leaving.wait()
                 continue
             intake.waiting = []
@@ -194,7 +195,7 @@ class Keeper:
             intake.forget(topic, publisher, until)
         if not self._orders:
             self._start("messages to forget", self._carry_out)
-        self._orders[topic, publisher] = until
+        add_order(self._orders, topic, publisher, until)
 
     async def _carry_out(self) -> None:
         """Delete what was forgotten since the last time."""

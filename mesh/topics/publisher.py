@@ -15,7 +15,6 @@ from contextlib import suppress
 from itertools import islice
 from struct import Struct, error
 from typing import TYPE_CHECKING, Any
-from uuid import UUID
 
 from covey.bounded import BoundedTable
 from covey.errors import MessageTooLarge, OptionError, ProtocolError, SocketClosed
@@ -50,6 +49,7 @@ from .wire import (
     WANTS_HISTORY,
     Kind,
 )
+from .witness import Witness
 
 if TYPE_CHECKING:
     from covey.security.trust.patterns import Patterns
@@ -96,6 +96,7 @@ class TopicPublisher(Publisher):
         denied: called with a subscription for which a subscriber has no permission at all.
         stored: serves what this node's keepers store.
         reporter: reports the counters of this node.
+        witness: holds what nodes have forgotten, for keepers that were away.
     """
 
     socket_type = "XPUB"
@@ -110,8 +111,7 @@ class TopicPublisher(Publisher):
         self._wills_octets = 0
         self._forgotten: BoundedTable[str, tuple[int, int]] = BoundedTable(_MOST_FORGOTTEN)
         """When something of a topic was forgotten, and until when its messages are meant; 0 for last words alone."""
-        self._witnessed: BoundedTable[tuple[str, UUID], int] = BoundedTable(_MOST_FORGOTTEN)
-        """Until when other nodes have forgotten topics, for keepers that were away."""
+        self.witness = Witness()
         self._since_mark: dict[Topic, int] | None = None
         """What was published since the mark of the subscriber whose requests are handled now."""
         self._backlogs: dict[Pipe, Backlog] = {}
@@ -181,7 +181,16 @@ class TopicPublisher(Publisher):
         """Delete the kept values and last words of a topic."""
         self.table.forget(self.table.topic(name))
         self.stored.forget(name)
-        self._forget_until(name, self.table.now())
+        until, topic = self.table.now(), name.encode()
+        self._forget_until(name, until)
+        statement = self.witness.state(topic, until)
+        witnesses = (
+            one
+            for one in self.table.subscribers.values()
+            if one.counts and (one.permitted is None or one.permitted.allows(topic))
+        )
+        for subscriber in islice(witnesses, _WITNESSES):
+            subscriber.tell(statement)
 
     def _forget_until(self, name: str, until: int) -> None:
         """Delete last words, and tell subscribers that what was published until a time is not kept; 0 for nothing."""
@@ -198,13 +207,6 @@ class TopicPublisher(Publisher):
                     subscriber.tell(bytes((Kind.FORGET,)) + topic.encoded)
                 elif topic.kept and isinstance(value := for_older(topic.kept[-1][1])[0], bytes):
                     subscriber.tell(bytes((Kind.WILL,)) + value)  # older nodes can only replace last words
-        witnesses = (one for one in self.table.subscribers.values() if one.counts and one.permitted is None)
-        for subscriber in islice(witnesses, _WITNESSES if until else 0):
-            subscriber.tell(_FORGOTTEN.pack(Kind.FORGOT, until) + bytes(16) + topic.encoded)
-
-    def witness(self, name: str, publisher: UUID, until: int) -> None:
-        """Remember what another node has forgotten, to tell keepers that are away."""
-        self._witnessed[name, publisher] = until
 
     def last_words(self, name: str, encoding: int, data: bytes) -> None:
         """Set a message that subscribers get if this node is lost without a goodbye.
@@ -489,13 +491,11 @@ class TopicPublisher(Publisher):
                 yield _last_words(words, subscriber)
 
     def _forgotten_since(self, begin: int, is_meant: Callable[[bytes], bool]) -> Iterator[Message]:
-        """Yield what this node has forgotten since a time, and all that it knows of others."""
+        """Yield what this node has forgotten since a time, and all statements that it holds."""
         for name, (at, until) in list(self._forgotten.items()):
             if at > begin and is_meant(name.encode()):
                 yield _FORGOTTEN.pack(Kind.FORGOTTEN, until) + name.encode()
-        for (name, publisher), until in list(self._witnessed.items()):
-            if is_meant(name.encode()):
-                yield _FORGOTTEN.pack(Kind.FORGOT, until) + publisher.bytes + name.encode()
+        yield from (one.frame for one in self.witness.statements() if is_meant(one.topic))
 
     def check_topics(self, table: SubscriptionTable[Pipe], pipe: Pipe) -> None:
         """Check the number of a plain subscriber's topics, and now and then their size.

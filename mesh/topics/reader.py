@@ -21,11 +21,10 @@ from .session import TopicSession
 from .source import OnEvent, TopicSource
 from .subscription import Subscription, TopicMessage, message_of
 from .traffic import TrafficWatch
+from .witness import Witness
 
 _MOST_FORMER = 1000
 """Sessions that are kept of peers that are gone."""
-_RESTART = 1.0
-"""Seconds after which a source that ended by an unexpected error is replaced."""
 _MOST_COUNTS = 100_000
 """Numbers in them that tell on which topics messages are lost."""
 
@@ -38,6 +37,7 @@ class TopicReader:
         security_for: returns the security of a connection for a peer's key.
         origin: returns the address of this node from which it connects to a peer's endpoint.
         uuid: of this node; sent to publishers.
+        restart_after: seconds after which a source that ended by an unexpected error is replaced.
 
     Attributes:
         may_hear: returns whether a peer may publish on a topic, and this node receive it. Call `reconsider` when its
@@ -50,8 +50,7 @@ class TopicReader:
         itself: returns this node as a sender.
         deliver_own: called with the function that takes this node's own messages, or None if no subscription wants
             them.
-        witness: called with what to pass on to keepers: a topic, who has forgotten it, and the time until which it had
-            published that.
+        witness: holds what nodes have forgotten, for keepers that come later.
         senders_are_proven: whether nodes prove who they are, by a certificate or a pinned key.
         own_kept: returns what this node keeps for a pattern: topic, data, encoding and time of publication.
     """
@@ -62,8 +61,10 @@ class TopicReader:
         security_for: Callable[[bytes | None], Security | None],
         origin: Callable[[str], str] = lambda _endpoint: "",
         uuid: bytes = b"",
+        restart_after: float = 1.0,
     ) -> None:
         self.uuid = uuid
+        self._restart_after = restart_after
         self._tasks = tasks
         self._origin = origin
         self._security_for = security_for
@@ -72,7 +73,7 @@ class TopicReader:
         self.way_to: Callable[[UUID, StreamTransport], StreamTransport] = lambda _uuid, usual: usual
         self.on_event: OnEvent | None = None
         self.listening: Callable[[bool], None] = lambda _is_so: None
-        self.witness: Callable[[str, UUID, int], None] = lambda _topic, _uuid, _until: None
+        self.witness = Witness()
         self.senders_are_proven = False
         self.by_number: dict[int, Subscription[Any]] = {}
         self.itself: Callable[[], Peer] | None = None
@@ -108,6 +109,10 @@ class TopicReader:
         if not isinstance(subscription, TrafficWatch) and not self._listens():
             self.listening(True)
         self.by_number[subscription.number] = subscription
+        if subscription.forgotten is not None:
+            for publisher, topic, until, _ in self.witness.statements():
+                if subscription.asked.fits(topic):
+                    subscription.forgotten(topic.decode(), publisher, until)
         if subscription.own:
             self.deliver_own(self._take_own)
             for kept in self.own_kept(subscription.asked):
@@ -165,6 +170,12 @@ class TopicReader:
         for subscription in self.subscriptions:
             if subscription.forgotten is not None and subscription.asked.fits(topic):
                 subscription.forgotten(topic.decode(), publisher, until)
+
+    def take_statement(self, frame: bytes, sender: Peer) -> None:
+        """Handle a frame that says what a node has forgotten; see `Witness.take`."""
+        statement = self.witness.take(frame, sender, self.may_hear)
+        if statement is not None:
+            self.has_forgotten(statement.publisher, statement.topic, statement.until)
 
     def received(self) -> int:
         """Return the number of messages from other nodes."""
@@ -298,7 +309,7 @@ class TopicReader:
         source = self._running.pop(task)
         uuid = source.peer.uuid
         if self._sources.get(uuid) is source and not self._closed:
-            asyncio.get_running_loop().call_later(_RESTART, self._replace_failed, uuid, source)
+            asyncio.get_running_loop().call_later(self._restart_after, self._replace_failed, uuid, source)
 
     def _replace_failed(self, uuid: UUID, source: TopicSource) -> None:
         if self._sources.get(uuid) is source and not self._closed:

@@ -18,7 +18,7 @@ from covey.errors import ResourceError
 from covey.values import Value
 
 from .ages import Moment
-from .forgotten import ForgottenFile, Orders
+from .forgotten import ForgottenFile, Orders, add_order
 from .store_file import explaining, open_database
 
 _log = logging.getLogger(__name__)
@@ -289,7 +289,8 @@ class MessageStore:
 
         What cannot be deleted now is not returned any more, and deleted later, also after a restart.
         """
-        self._orders |= orders
+        for (topic, publisher), until in orders.items():
+            add_order(self._orders, topic, publisher, until)
         self._carry_out()
 
     def _carry_out(self) -> None:

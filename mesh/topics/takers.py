@@ -41,7 +41,6 @@ class Subscriptions(Protocol):
     may_hear: Callable[[Peer, bytes], bool]
     may_publish: Callable[[Peer, bytes], bool]
     way_to: Callable[[UUID, StreamTransport], StreamTransport]
-    witness: Callable[[str, UUID, int], None]
     senders_are_proven: bool
 
     @property
@@ -55,6 +54,10 @@ class Subscriptions(Protocol):
 
     def has_forgotten(self, publisher: UUID, topic: bytes, until: int) -> None:
         """Tell subscriptions that a node keeps nothing of a topic any more that it published until a time."""
+        ...
+
+    def take_statement(self, frame: bytes, sender: Peer) -> None:
+        """Handle a frame that says what a node has forgotten."""
         ...
 
     def has_told(self, uuid: UUID, subscription: Subscription[Any], published: int) -> bool:

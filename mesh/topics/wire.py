@@ -21,7 +21,7 @@ nodes, get each message as two frames, topic and data, and subscribe to prefixes
     WAITING  15                                                   the publisher waits for room in the queue
     FORGET    8  topic                                            its kept values and last words are gone
     FORGOTTEN 26 until(8) topic                                   the same, with the time when it was forgotten
-    FORGOT   27  until(8) uuid(16) topic                          the same of another node (0: of this one), to pass on
+    FORGOT   27  until(8) uuid(16) [length(2) proof] topic        the same of any node, to pass on (`witness.py`)
     STORED    9  subscription(4) uuid(16) length(1) name  sent(8)  a MESSAGE     from a keeper
     RECENT   10  subscription(4)  a MESSAGE or BLOCK              published while the subscriber was connecting
     HISTORY  23  subscription(4)  MessagePack                     many from a keeper (`stored.py`)

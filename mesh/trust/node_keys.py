@@ -23,7 +23,7 @@ from covey.security.trust.key_noise import CERTIFICATE_PROPERTY, KeyNoiseClient,
 from covey.security.trust.node_ids import belongs_to, make_id
 from covey.security.trust.pinned import Pin, PinKeys, Pinned, pinned_psk
 from covey.security.trust.signed_seal import MemberAnnouncements, SealingKeys, SignedSealer, short_id
-from covey.security.trust.signing import Signer
+from covey.security.trust.signing import SIGNATURE_SIZE, Signer, is_signed
 from covey.security.z85 import encode_z85
 
 from ..peer import Timings
@@ -46,7 +46,7 @@ _PATIENCE = 0.8
 """Seconds after which a member that is heard should have answered; it is asked three times until then."""
 _LATELY = 10.0
 """Seconds after which a member that is not heard any more does not count."""
-_UUID_SIZE, _LENGTH_SIZE = 16, 2
+_UUID_SIZE, _LENGTH_SIZE, _KEY_SIZE = 16, 2, 32
 _REQUEST = b"request"
 
 
@@ -70,7 +70,8 @@ class KeyTrust(Trust):
         """When the announcements of each member to all were heard first and last, monotonic seconds."""
         self._mesh = mesh
         own = self.keys.public_bytes
-        self._sealer = SignedSealer(sealing_keys, Signer.of_member(self.keys), short_id(own))
+        self._signer = Signer.of_member(self.keys)
+        self._sealer = SignedSealer(sealing_keys, self._signer, short_id(own))
 
     @abstractmethod
     def psk_of(self, server_key: bytes) -> bytes:
@@ -143,6 +144,22 @@ class KeyTrust(Trust):
             return AuthenticationReply(400, reason)
         return AuthenticationReply(200, "OK", user_id=encode_z85(key))
 
+    # -- statements that others pass on
+
+    def sign(self, purpose: str, message: bytes) -> bytes:
+        """Return this node's public key, its signature, and its certificate if it has one."""
+        return self.keys.public_bytes + self._signer.sign(purpose, message) + self.shown_certificate()
+
+    def signer_of(self, uuid: UUID, proof: bytes, purpose: str, message: bytes) -> bytes | None:
+        key, end = proof[:_KEY_SIZE], _KEY_SIZE + SIGNATURE_SIZE
+        if len(proof) < end or not belongs_to(uuid, key):
+            return None
+        self.introduce(proof[end:])
+        known = self.sealing_keys.signer(short_id(key))
+        if known is None or known[0] != key or not self.is_member(key):
+            return None
+        return key if is_signed(known[1], proof[_KEY_SIZE:end], purpose, message) else None
+
     # -- announcements, signed and sealed
 
     def announcer(
@@ -165,10 +182,8 @@ class KeyTrust(Trust):
         return MemberAnnouncements(self.keys, self.sealing_keys, self._sealer, self)
 
     def requests(self) -> RequestSeal:
-        signer = Signer.of_member(self.keys)
-        return _SignedRequests(
-            SignedSealer(self.request_keys, signer, short_id(self.keys.public_bytes)), self
-        )
+        sealer = SignedSealer(self.request_keys, self._signer, short_id(self.keys.public_bytes))
+        return _SignedRequests(sealer, self)
 
     @property
     def request_keys(self) -> SealingKeys:

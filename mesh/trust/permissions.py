@@ -71,7 +71,7 @@ NEEDS: Final[Mapping[type | Kind, Action | str | None]] = {
     Kind.MISSED: Action.PUBLISH,
     Kind.SINCE: Action.PUBLISH,
     Kind.COUNTERS: Action.PUBLISH,
-    Kind.FORGOT: None,  # ignored where senders are proven
+    Kind.FORGOT: None,  # every member may pass it on; the node that signed it must be permitted to publish
     Kind.NODE: None,
     Kind.CURRENT: None,
     Kind.COMPLETE: None,

@@ -119,9 +119,8 @@ async def test_a_source_that_fails_is_replaced(monkeypatch: pytest.MonkeyPatch) 
         await works(source, endpoint)
 
     monkeypatch.setattr(TopicSource, "connect", connect)
-    monkeypatch.setattr("covey.mesh.topics.reader._RESTART", 0.01)
     async with ContainedTasks() as tasks, TopicPublisher(linger=0) as publisher, asyncio.timeout(20):
-        reader = TopicReader(tasks, lambda key: None)
+        reader = TopicReader(tasks, lambda key: None, restart_after=0.01)
         reader.peer_entered(PEER, await publisher.bind("tcp://127.0.0.1:*"))
         async with Subscription("t", reader.open, reader.close_one) as subscription:
             await publisher.wait_for_subscribers("t", 1)

@@ -7,6 +7,14 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+import pytest
+
+from covey.mesh import Node
+from covey.security.trust.patterns import NOTHING
+from covey.security.trust.permissions import Permissions
+from tests.mesh.key_helpers import Club, Pins
+from tests.waiting import until
+
 
 async def test_a_keeper_that_was_away_deletes_what_was_forgotten_meanwhile(
     enter: Callable[..., Any], tmp_path: Path
@@ -51,3 +59,44 @@ async def test_others_remember_it_if_the_publisher_is_gone_when_the_keeper_is_ba
         async with back.keeper("**", tmp_path / "kept"):
             while [one.topic for one in await other.get("**")] != ["open"]:  # noqa: ASYNC110
                 await asyncio.sleep(0.01)
+
+
+@pytest.mark.parametrize("mode", ["pinned", "authority"])
+async def test_the_same_holds_where_nodes_have_keys(mode: str, loopback: str, tmp_path: Path) -> None:
+    if mode == "pinned":
+        pins = Pins(tmp_path)
+        members = {name: pins.member(name) for name in ("robot", "keeper", "other")}
+    else:
+        club = Club(tmp_path)
+        members = {name: club.member(name) for name in ("robot", "keeper")}
+        members["other"] = club.member("other", Permissions(publish=NOTHING))
+
+    def node(name: str) -> Node:
+        return Node(name, trust=members[name], interface=loopback, discover="beacon")
+
+    async with asyncio.timeout(60), node("other") as other, other.subscribe("something/else"):
+        async with node("robot") as robot:
+            async with node("keeper") as keeper, keeper.keeper("**", tmp_path / "kept") as kept:
+                for topic in ("secret", "open"):
+                    await robot.wait_subscribed(topic)
+                    await robot.publish(topic, "old", keep=True)
+                await until(lambda: kept.stored == 2)
+            await robot.wait_subscribed("something/else")
+            await robot.forget("secret")
+        async with node("keeper") as keeper, keeper.keeper("**", tmp_path / "kept") as kept:
+            await until(lambda: kept.topics == 1)
+            assert [one.topic for one in await keeper.get("**", since=1)] == ["open"]
+
+
+async def test_a_keeper_deletes_what_its_own_node_forgot_while_it_was_closed(
+    enter: Callable[..., Any], tmp_path: Path
+) -> None:
+    node = await enter("one")
+    async with node.keeper("**", tmp_path / "kept") as kept:
+        for topic in ("secret", "open"):
+            await node.publish(topic, "old")
+        await until(lambda: kept.stored == 2)
+    await node.forget("secret")
+    async with node.keeper("**", tmp_path / "kept") as kept:
+        await until(lambda: kept.topics == 1)
+        assert [one.topic for one in await node.get("**", since=1)] == ["open"]

@@ -8,12 +8,14 @@ import signal
 import sys
 import time
 from collections.abc import Awaitable, Callable
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 from covey.errors import ResourceError
+from covey.mesh.topics.keeper import Keeper
 from covey.mesh.topics.source import TopicSource
 from covey.mesh.topics.store import MessageStore, StoredMessage
 from tests.lan.host import environment
@@ -229,7 +231,7 @@ class Disk:
             return add(store, messages)
 
         monkeypatch.setattr(MessageStore, "add", add_if_possible)
-        monkeypatch.setattr("covey.mesh.topics.keeper._RETRY", 0.01)
+        monkeypatch.setattr("covey.mesh.topics.keeper.Keeper", partial(Keeper, retry_after=0.01))
 
 
 @pytest.fixture
