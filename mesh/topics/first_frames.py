@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections import Counter
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Iterator, Sequence
 from math import inf
+from operator import itemgetter
 from typing import NamedTuple
 
 from covey.transports.link import Message
@@ -12,6 +14,9 @@ from covey.transports.link import Message
 from .properties import split
 from .table import Topic, TopicTable
 from .wire import BLOCK, Kind, read_block
+
+Recent = Sequence[tuple[int, Topic, Message, int, bool]]
+"""Frames as in `TopicTable.recent`."""
 
 
 class Start(NamedTuple):
@@ -29,20 +34,27 @@ class Start(NamedTuple):
     """From then on it gets messages as they are published."""
 
 
+def held_frames(table: TopicTable, earlier: Recent) -> Recent:
+    """Return the table's recent frames, after those of an earlier copy that it has released since."""
+    released = bisect_left(earlier, table.recent[0][0] if table.recent else inf, key=itemgetter(0))
+    return [*earlier[:released], *table.recent] if released else table.recent
+
+
 def first_frames(
-    table: TopicTable, prefix: bytes, is_meant: Callable[[bytes], bool], start: Start
+    table: TopicTable, recent: Recent, prefix: bytes, is_meant: Callable[[bytes], bool], start: Start
 ) -> list[tuple[Kind, Topic, Message]]:
     """Return the kind, topic and frame of each message, in the order of publication.
 
     Args:
         table: has the topics.
+        recent: the frames that can be sent again.
         prefix: of the topics.
         is_meant: returns whether the subscription gets a topic.
         start: its times.
     """
     frames: dict[tuple[int, bytes], tuple[Kind, Topic, Message]] = {}
     has_replaced = False
-    for sent_at, topic, message, _, was_kept in reversed(table.recent):
+    for sent_at, topic, message, _, was_kept in reversed(recent):
         if sent_at <= start.wanted:
             break
         if sent_at > start.end or not topic.encoded.startswith(prefix):
@@ -52,8 +64,8 @@ def first_frames(
             has_replaced |= was_kept
     replaced: dict[Topic, dict[int, Message]] = {}
     """Former kept values, which may have been current when the subscription began."""
-    for sent_at, topic, message, _, was_kept in table.recent if has_replaced else ():
-        if was_kept and sent_at <= start.wanted_kept and topic.encoded.startswith(prefix):
+    for sent_at, topic, message, _, was_kept in recent if has_replaced else ():
+        if was_kept and sent_at <= start.begin and topic.encoded.startswith(prefix):
             replaced.setdefault(topic, {})[sent_at] = message
     for topic in table.beginning_with(prefix):
         if topic.kept and topic.kept[-1][0] > start.newest and is_meant(topic.encoded):
@@ -66,15 +78,15 @@ def first_frames(
     return [frames[at] for at in sorted(frames)]
 
 
-def published_since(table: TopicTable, begin: int, topics: Collection[Topic]) -> Counter[Topic]:
+def published_since(recent: Recent, begin: int, topics: Collection[Topic]) -> Counter[Topic]:
     """Return how many messages of topics can be sent again that were published after a time."""
     found: Counter[Topic] = Counter()
-    for sent_at, topic, frame, *_ in reversed(table.recent):
+    for sent_at, topic, frame, *_ in reversed(recent):
         if sent_at <= begin:
             break
         if topic in topics:
             found[topic] += messages_in(topic, frame)
-    held_since = table.recent[0][0] if table.recent else inf
+    held_since = recent[0][0] if recent else inf
     for topic in topics:
         found[topic] += sum(begin < at < held_since for at, _ in topic.kept)
     return found

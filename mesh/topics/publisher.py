@@ -26,7 +26,15 @@ from covey.transports.stream import StreamLink
 from covey.transports.zmtp.events import PeerProperties
 
 from .backlog import Backlog
-from .first_frames import Start, first_frames, first_plain_messages, messages_in, published_since
+from .first_frames import (
+    Recent,
+    Start,
+    first_frames,
+    first_plain_messages,
+    held_frames,
+    messages_in,
+    published_since,
+)
 from .older import for_older
 from .pattern import TopicPattern
 from .permitted_table import PermittedTable
@@ -114,6 +122,9 @@ class TopicPublisher(Publisher):
         self.witness = Witness()
         self._since_mark: dict[Topic, int] | None = None
         """What was published since the mark of the subscriber whose requests are handled now."""
+        self._resent: dict[TopicSubscriber, Recent] = {}
+        """The recent frames when a subscriber came back, until it has renewed its subscriptions. Each of these has its
+        turn later than the one before, and must get the same messages, as losses are reported once for all."""
         self._backlogs: dict[Pipe, Backlog] = {}
         """Frames that wait for plain subscribers."""
         self._silent: dict[Pipe, int] = {}
@@ -378,9 +389,16 @@ class TopicPublisher(Publisher):
         has_all_kept = since if flags & (HAS_ALL_KEPT | WANTS_HISTORY) else 0
         wanted, subscriber.wants_before = begin - subscriber.wants_before, 0
         start = Start(now if subscriber.is_back else begin, wanted, begin, has_all_kept, now)
-        again = published_since(self.table, wanted, set(topics)) if topics else Counter[Topic]()
+        earlier = self._resent.get(subscriber, ())
+        again = (
+            published_since(held_frames(self.table, earlier), wanted, set(topics))
+            if topics
+            else Counter[Topic]()
+        )
         forgotten, subscriber.asks_forgotten = subscriber.asks_forgotten, None
-        subscriber.backlog.present(self._present(subscriber, number, pattern, start, forgotten, again))
+        subscriber.backlog.present(
+            self._present(subscriber, number, pattern, start, forgotten, again, earlier)
+        )
         subscriber.tell(bytes((Kind.CURRENT,)) + _ID.pack(number) + bytes((bool(self.stored.keepers),)))
         if self.stored.keepers:
             since = since if flags & WANTS_HISTORY else 0
@@ -393,6 +411,7 @@ class TopicPublisher(Publisher):
             subscriber.marks = [mark]
             return
         subscriber.is_back = False
+        self._resent.pop(subscriber, None)
         subscriber.marks = [one for one in subscriber.marks if one >= mark]
         if len(subscriber.marks) < _MOST_MARKS:
             mark = self.table.marks.make(self.table.now())
@@ -403,6 +422,7 @@ class TopicPublisher(Publisher):
 
     def _greet(self, subscriber: TopicSubscriber, session: bytes, received: int, newest: int) -> None:
         """Recognize a subscriber whose connection broke."""
+        is_first = not subscriber.session
         for other in list(self.table.subscribers.values()):
             if other.session == session and other.pipe is not None:
                 # The loss of that connection was not noticed yet.
@@ -416,6 +436,8 @@ class TopicPublisher(Publisher):
         subscriber.is_back = True
         if stated and stated[0] in former.marks:
             subscriber.marks = stated
+            if is_first:
+                self._resent[subscriber] = list(self.table.recent)
             return
         # It knows how many messages it received in all, but not of which topics.
         subscriber.counts, subscriber.marks, subscriber.lost = False, former.marks[-1:], former.lost
@@ -428,7 +450,8 @@ class TopicPublisher(Publisher):
             self._since_mark = self.table.marks.since(subscriber.marks[0])
         lost, again = subscriber.lost, Counter[Topic]()
         if subscriber.counts:
-            again = published_since(self.table, subscriber.newest, set(topics))
+            recent = held_frames(self.table, self._resent.get(subscriber, ()))
+            again = published_since(recent, subscriber.newest, set(topics))
         for topic in topics:
             count = self._since_mark.get(topic, 0) - again[topic]
             if not subscriber.counts:
@@ -461,6 +484,7 @@ class TopicPublisher(Publisher):
         start: Start,
         forgotten: int | None,
         again: Counter[Topic],
+        earlier: Recent,
     ) -> Iterator[Message]:
         """Yield the first frames for a subscription: what was forgotten, messages, and last words.
 
@@ -476,7 +500,7 @@ class TopicPublisher(Publisher):
         if forgotten is not None:
             yield from self._forgotten_since(forgotten, is_meant)
         permitted = subscriber.permitted
-        frames = first_frames(self.table, pattern.prefix, is_meant, start)
+        frames = first_frames(self.table, held_frames(self.table, earlier), pattern.prefix, is_meant, start)
         if again:
             yield from _released(again, frames)
         for kind, topic, message in frames:
@@ -612,6 +636,8 @@ class TopicPublisher(Publisher):
 
     def pipe_detached(self, pipe: Pipe) -> None:
         """Remove the subscriptions of a connection."""
+        if pipe in self.table.subscribers:
+            self._resent.pop(self.table.subscribers[pipe], None)
         self.table.remove(pipe)
         self._silent.pop(pipe, None)
         self._backlogs.pop(pipe, None)

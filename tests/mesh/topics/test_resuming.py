@@ -14,6 +14,7 @@ from covey.mesh.peer import Peer
 from covey.mesh.topics.publisher import TopicPublisher
 from covey.mesh.topics.reader import TopicReader
 from covey.mesh.topics.subscription import Subscription, TopicMessage
+from tests.waiting import until
 
 TOPICS = ("a/1", "a/2", "b")
 
@@ -70,3 +71,44 @@ async def test_published_messages_are_those_received_and_missed(
                 assert len(found) + one.missed == published(publisher, one)
                 assert all(first.published < second.published for first, second in pairwise(found))
         await reader.close()
+
+
+@pytest.mark.parametrize("is_gone", [False, True])
+async def test_each_subscription_gets_the_same_again_while_newer_messages_replace_them(
+    reader: TopicReader, publisher: TopicPublisher, monkeypatch: pytest.MonkeyPatch, *, is_gone: bool
+) -> None:
+    monkeypatch.setattr("covey.mesh.topics.table._RECENT", 40)
+    peer, endpoint = Peer(UUID(int=1), "a", ""), await publisher.bind("tcp://127.0.0.1:*")
+    reader.peer_entered(peer, endpoint)
+    heard: list[Subscription[Any]] = [Subscription(one, reader.open, reader.close_one) for one in ("", "t")]
+    requests = publisher.pipe_received
+
+    def publish(count: int) -> None:
+        for _ in range(count):
+            publisher.publish("t", bytes(200_000), keep=1)
+
+    def publish_after_requests(*arguments: Any) -> list[Any]:
+        requests(*arguments)
+        publish(5)
+        return []
+
+    async with heard[0], heard[1]:
+        for one in heard:
+            await reader.wait_complete(one)
+        publish(1)
+        found = [[await anext(one)] for one in heard]
+        if is_gone:
+            reader.peer_exited(peer.uuid, at_once=True, has_died=True)
+        cut(publisher)
+        publish(30 if is_gone else 50)
+        publisher.pipe_received = publish_after_requests  # type: ignore[method-assign]
+        reader.peer_entered(peer, endpoint)
+        await publisher.wait_for_subscribers("t", 1)
+        await until(lambda: not any(one.is_back for one in publisher.table.subscribers.values()))
+        publisher.pipe_received = requests  # type: ignore[method-assign]
+        publisher.publish("t", b"end")
+        for one, messages in zip(heard, found, strict=True):
+            while messages[-1].data != b"end":
+                messages.append(await anext(one))
+            assert all(first.published < second.published for first, second in pairwise(messages))
+            assert len(messages) + one.missed == published(publisher, one)
