@@ -515,11 +515,13 @@ class TopicPublisher(Publisher):
                 yield _last_words(words, subscriber)
 
     def _forgotten_since(self, begin: int, is_meant: Callable[[bytes], bool]) -> Iterator[Message]:
-        """Yield what this node has forgotten since a time, and all statements that it holds."""
+        """Yield what this node has forgotten since a time, and all that it knows of others."""
         for name, (at, until) in list(self._forgotten.items()):
             if at > begin and is_meant(name.encode()):
                 yield _FORGOTTEN.pack(Kind.FORGOTTEN, until) + name.encode()
-        yield from (one.frame for one in self.witness.statements() if is_meant(one.topic))
+        for statement in self.witness.statements():
+            if statement.publisher != self.witness.uuid and is_meant(statement.topic):
+                yield statement.frame
 
     def check_topics(self, table: SubscriptionTable[Pipe], pipe: Pipe) -> None:
         """Check the number of a plain subscriber's topics, and now and then their size.

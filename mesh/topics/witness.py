@@ -57,7 +57,7 @@ class Witness:
 
     def __init__(self, uuid: UUID | None = None, signatures: Signatures | None = None) -> None:
         self.has_news: Callable[[], object] = lambda: None
-        self._uuid = uuid or UUID(int=0)
+        self.uuid = uuid or UUID(int=0)
         self._signatures = signatures
         self._held: OrderedDict[tuple[UUID, bytes], Statement] = OrderedDict()
         self._octets = 0
@@ -68,11 +68,11 @@ class Witness:
 
     def state(self, topic: bytes, until: int) -> bytes:
         """Hold the statement that this node has forgotten a topic, and return its frame."""
-        head = _HEAD.pack(Kind.FORGOT, until, self._uuid.bytes)
+        head = _HEAD.pack(Kind.FORGOT, until, self.uuid.bytes)
         if self._signatures is not None:
             proof = self._signatures.sign(_PURPOSE, head + topic)
             head += _LENGTH.pack(len(proof)) + proof
-        self._hold(statement := Statement(self._uuid, topic, until, head + topic))
+        self._hold(statement := Statement(self.uuid, topic, until, head + topic))
         return statement.frame
 
     def take(self, frame: bytes, sender: Peer, may_hear: Callable[[Peer, bytes], bool]) -> Statement | None:

@@ -17,6 +17,7 @@ from covey.mesh.topics.reader import TopicReader
 from covey.mesh.topics.requests import Requests
 from covey.mesh.topics.subscription import Subscription
 from covey.mesh.topics.wire import STAMP, WANTS_COUNTERS, Kind
+from covey.mesh.topics.witness import Witness
 from covey.messaging import Sub, XPub
 
 PEER = Peer(UUID(int=1), "a", "tcp://127.0.0.1:1")
@@ -418,8 +419,14 @@ async def test_subscribers_learn_what_was_forgotten_and_until_when(
     reader: TopicReader, publisher: TopicPublisher
 ) -> None:
     told: list[tuple[str, UUID, int]] = []
+
+    def tell(*order: Any) -> None:
+        if order not in told:  # a witness hears it twice
+            told.append(order)
+
+    publisher.witness = Witness(PEER.uuid)
     heard = subscription(reader, "t")
-    heard.forgotten = lambda topic, publisher, until: told.append((topic, publisher, until))
+    heard.forgotten = tell
     publisher.forget("t/before")
     publisher.forget("other")
     async with heard:
