@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from covey.unexpected import note
 
-from .subscription import MESSAGES_LIMIT, Subscription, TopicMessage
+from .subscription import MESSAGES_LIMIT, Subscription, TopicMessage, tell_lost
 
 T = TypeVar("T")
 _SLOW = 0.002
@@ -39,7 +39,7 @@ class LatestSubscription(Subscription[T]):
         """Replace the waiting messages of the same topics; see `Subscription.put_many`."""
         del octets
         try:
-            self._replace(self._tell_lost(messages) if self._untold else messages)
+            self._replace(tell_lost(self._untold, messages) if self._untold else messages)
         except Exception as error:
             self.lose(len(messages))
             note("a subscription", error)

@@ -42,6 +42,7 @@ _OCTETS_LIMIT = 256 << 20
 _MOST_UNTOLD, _LONGEST_UNTOLD = 10_000, 1000
 """Topics whose lost messages are reported in their own next message, and letters of such a topic. For others, the next
 message of any topic reports them."""
+_Untold = dict[tuple[str, UUID | None], int]
 _numbers = count(1)
 if TYPE_CHECKING:
     import typing_extensions
@@ -143,6 +144,27 @@ def message_of(
     )
 
 
+def _note_lost(untold: _Untold, count: int, topic: str, publisher: UUID | None) -> None:
+    """Add lost messages to those that a later message must report."""
+    key = (topic, publisher)
+    if key not in untold and (len(untold) >= _MOST_UNTOLD or len(topic) > _LONGEST_UNTOLD):
+        key = ("", None)
+    untold[key] = untold.get(key, 0) + count
+
+
+def tell_lost(untold: _Untold, messages: list[TopicMessage[Any]]) -> list[TopicMessage[Any]]:
+    """Return the messages, where the next one of each topic and publisher reports what was lost."""
+    messages = messages[:]
+    for at, message in enumerate(messages):
+        if not untold:
+            break
+        uuid = message.sender.uuid
+        missed = sum([untold.pop(key, 0) for key in ((message.topic, uuid), ("", uuid), ("", None))])
+        if missed:
+            messages[at] = msgspec.structs.replace(message, missed=message.missed + missed)
+    return messages
+
+
 class Subscription(Generic[T]):
     """The messages of topics that match a pattern: `async with` it, then `async for` over it.
 
@@ -211,8 +233,10 @@ class Subscription(Generic[T]):
         """Time at which other tasks should get their turn."""
         self._stored: dict[tuple[object, ...], tuple[float, int]] = {}
         """Messages from keepers, each with its time of publication by both clocks."""
-        self._untold: dict[tuple[str, UUID | None], int] = {}
+        self._untold: _Untold = {}
         """Lost messages by topic and publisher, until the next message of both reports them."""
+        self._untold_dropped: _Untold = {}
+        """The same for dropped messages, which are older than all queued ones."""
         self._readers = ResumingQueue()
 
     # -- received messages
@@ -233,7 +257,7 @@ class Subscription(Generic[T]):
         """
         try:
             if self._untold:
-                messages = self._tell_lost(messages)
+                messages = tell_lost(self._untold, messages)
             count = len(messages)
             if octets is None:
                 octets = sum([len(message.data) for message in messages])
@@ -267,7 +291,6 @@ class Subscription(Generic[T]):
 
     def _make_room(self) -> None:
         """Drop the oldest messages until the others are within the limits."""
-        lost = 0
         while True:
             messages, octets = self._batches[0]
             count = 0
@@ -277,16 +300,15 @@ class Subscription(Generic[T]):
             ):
                 self._octets -= len(messages[count].data)
                 octets -= len(messages[count].data)
-                lost += 1 + messages[count].missed
+                one = messages[count]
+                _note_lost(self._untold_dropped, 1 + one.missed, one.topic, one.sender.uuid)
                 count += 1
             self.dropped += count
             self._waiting -= count
             if count < len(messages):
                 break
             self._batches.popleft()
-        first = messages[count]
-        rest = [msgspec.structs.replace(first, missed=first.missed + lost), *messages[count + 1 :]]
-        self._batches[0] = rest, octets
+        self._batches[0] = messages[count:], octets
 
     def put_stored(self, message: TopicMessage[Any]) -> None:
         """Queue a keeper's message, unless another keeper sent the same one, or a newer one of the topic."""
@@ -300,21 +322,7 @@ class Subscription(Generic[T]):
         """Count messages that were lost, of any topic or publisher if these are unknown."""
         if count:
             self.missed += count
-            is_one = len(self._untold) < _MOST_UNTOLD and len(topic) <= _LONGEST_UNTOLD
-            key = (topic, publisher) if is_one else ("", None)
-            self._untold[key] = self._untold.get(key, 0) + count
-
-    def _tell_lost(self, messages: list[TopicMessage[Any]]) -> list[TopicMessage[Any]]:
-        """Return the messages, where the next one of each topic and publisher reports what was lost."""
-        untold, messages = self._untold, messages[:]
-        for at, message in enumerate(messages):
-            uuid = message.sender.uuid
-            missed = sum([untold.pop(key, 0) for key in ((message.topic, uuid), ("", uuid), ("", None))])
-            if missed:
-                messages[at] = msgspec.structs.replace(message, missed=missed)
-                if not untold:
-                    break
-        return messages
+            _note_lost(self._untold, count, topic, publisher)
 
     @property
     def has_ended(self) -> bool:
@@ -399,7 +407,7 @@ class Subscription(Generic[T]):
         taken, octets = self._batches.popleft()
         self._waiting -= len(taken)
         self._octets -= octets
-        return taken
+        return tell_lost(self._untold_dropped, taken) if self._untold_dropped else taken
 
     def _read(self, message: TopicMessage[T]) -> TopicMessage[T] | None:
         """Return a message with its value in the expected type; else count and log it, and return None."""
@@ -417,7 +425,8 @@ class Subscription(Generic[T]):
 
     def take_all(self) -> list[TopicMessage[T]]:
         """Return the queued messages."""
-        taken = [*reversed(self._taken), *chain.from_iterable(messages for messages, _ in self._batches)]
+        queued = [*chain.from_iterable(messages for messages, _ in self._batches)]
+        taken = [*reversed(self._taken), *tell_lost(self._untold_dropped, queued)]
         self._clear()
         return taken
 

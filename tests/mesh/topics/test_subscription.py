@@ -59,13 +59,20 @@ async def test_all_waiting_messages_can_be_taken_together() -> None:
         assert [one.data for one in await subscription.next_many()] == [b"%d" % n for n in range(1, 30)]
 
 
-async def test_the_oldest_messages_give_way_and_are_counted() -> None:
+@pytest.mark.parametrize("is_waiting", [False, True])
+async def test_the_oldest_messages_give_way_and_are_counted_on_their_own_topic(*, is_waiting: bool) -> None:
     subscription = Record().make()
-    for number in range(MESSAGES_LIMIT + 7):
-        subscription.put(TopicMessage(str(number), b"", SENDER))
+    subscription.lose(2, "a", SENDER.uuid)
+    for topic in "aaabbac" + "d" * (MESSAGES_LIMIT - 3) + "aba":
+        subscription.put(TopicMessage(topic, b"", SENDER))
     assert subscription.dropped == 7
-    oldest = await anext(subscription)
-    assert (oldest.topic, oldest.missed) == ("7", 7)
+    found = await subscription.next_many() if is_waiting else subscription.take_all()
+    assert [(one.topic, one.missed) for one in (found[0], *found[-3:])] == [
+        ("d", 0),
+        ("a", 6),
+        ("b", 2),
+        ("a", 0),
+    ]
 
 
 async def test_the_next_message_tells_what_was_lost_before_it() -> None:
