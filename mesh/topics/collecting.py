@@ -82,7 +82,10 @@ async def collect(
                 pattern, len(collection.found), timeout,
             )  # fmt: skip
     if collection.missed:
-        _log.warning("get(%r): a keeper could not read all that it has stored", pattern)
+        _log.warning(
+            "get(%r): some values are missing: a keeper could not read all that it has stored, or memory is short",
+            pattern,
+        )
     found = collection.found.values()
     if since is None:
         return sorted(found, key=lambda one: (one.topic, one.sent))

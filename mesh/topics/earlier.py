@@ -8,11 +8,13 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from covey.transports.zmtp.frames import SKIPPED
+
 from ..peer import Peer
 from .session import TopicSession
 from .stored import read_many, read_stored
 from .subscription import Subscription, TopicMessage, message_of
-from .takers import Subscriptions
+from .takers import Subscriptions, lose_skipped
 from .wire import HEAD, STAMP, Kind, read_block
 
 AT_CONTENT = 5
@@ -55,7 +57,10 @@ class EarlierMessages:
             messages = [replace(message, kept=kind == Kind.KEPT and is_old)]
         if not subscription.asked.fits(topic) or not self._reader.may_hear(self._peer, topic):
             return
-        subscription.put_many(messages)
+        if body is SKIPPED:
+            lose_skipped([subscription], messages[0].topic, self._peer.uuid)
+        else:
+            subscription.put_many(messages)
         session.reached[subscription] = messages[-1].published  # so that they do not come again
         if kind == Kind.KEPT:
             session.newest_kept = max(session.newest_kept, messages[0].published)
@@ -111,6 +116,8 @@ class EarlierMessages:
         stamp, encoding = STAMP.unpack_from(head, end)
         data = head[end + STAMP.size :] if body is None else body
         topic = head[HEAD.size : end].decode()
+        if body is SKIPPED:  # with its properties
+            encoding = 0
         return message_of(topic, data, self._peer, stamp, self._session.clock.shift, encoding)
 
     @property

@@ -73,7 +73,7 @@ class LastWords:
             if topic in self._topics and sent >= self._newest.get(topic, (None, 0))[1]:
                 self._newest[topic] = message.sender.uuid, sent
 
-    def lose(self, count: int) -> None:
+    def lose(self, count: int, topic: str = "", publisher: UUID | None = None) -> None:
         """Do nothing, as the next message of a topic matters as much."""
 
     def remove(self, publisher: UUID, last_seen: float | None = None) -> list[TopicMessage[Any]]:

@@ -31,6 +31,7 @@ from covey.transports.link import LinkSettings, Message
 from covey.transports.nearby import NearbyTransport
 from covey.transports.shared_memory import MemoryReader
 from covey.transports.transport import StreamTransport
+from covey.transports.zmtp.frames import SKIPPED
 from covey.unexpected import note
 
 from ..headers import LARGEST_FRAME
@@ -41,7 +42,7 @@ from .properties import KEEP
 from .requests import Requests
 from .session import TopicSession
 from .subscription import SAME_TIME, Subscription, TopicMessage, message_of
-from .takers import Subscriptions, Taker
+from .takers import Subscriptions, Taker, lose_skipped
 from .traffic import TrafficWatch
 from .wire import (
     FLAGS_PROPERTY,
@@ -125,7 +126,7 @@ class _Losses:
             if subscription.asked.fits(self._topic):
                 subscription.lose(len(messages), self._topic.decode(errors="replace"), self._publisher)
 
-    def lose(self, count: int) -> None:
+    def lose(self, count: int, topic: str = "", publisher: UUID | None = None) -> None:
         """Do nothing more."""
 
 
@@ -188,9 +189,13 @@ class TopicSource(Socket):
         return self._reader.way_to(self.peer.uuid, usual)
 
     def _link_settings(self, pipe: Pipe | None = None) -> LinkSettings:
-        """Limit the size of frames, without telling the peer: it would check every message."""
+        """Limit the size of frames, without telling the peer: it would check every message.
+
+        A frame that does not fit into memory is skipped, as the peer would send it again on each new connection.
+        """
         settings = super()._link_settings(pipe)
-        return replace(settings, connection=replace(settings.connection, max_message_size=_LONGEST_FRAME))
+        connection = replace(settings.connection, max_message_size=_LONGEST_FRAME, skips_large=True)
+        return replace(settings, connection=connection)
 
     @property
     def is_broken(self) -> bool:
@@ -342,6 +347,9 @@ class TopicSource(Socket):
         for message in messages:
             if isinstance(message, list) and len(message) == 2:
                 heard = self._look_up(message[0])
+                if message[1] is SKIPPED:
+                    lose_skipped(heard.takers, heard.name, self.peer.uuid)
+                    continue
                 for taker in heard.takers:
                     taker.put_many([TopicMessage(heard.name, message[1], self.peer, shift=now)])
         # Keepers store the last one with the time when it arrived there.
@@ -377,7 +385,11 @@ class TopicSource(Socket):
                         run, takers = [], heard.takers
                     same = head[:end] if takers else _NO_TOPIC
                 published, encoding = read_stamp(head, end)
-                if takers:
+                if body is SKIPPED:
+                    _give(run, takers)
+                    run = []
+                    lose_skipped(takers, heard.name, peer.uuid)
+                elif takers:
                     data = head[end + 9 :] if body is None else body
                     make = TopicMessage if encoding < KEEP else message_of
                     run.append(make(heard.name, data, peer, published, shift, encoding))
@@ -522,6 +534,8 @@ class TopicSource(Socket):
                 # 1 if the keeper could not read all that it stores.
                 subscription.lose(min(1, len(head) - AT_CONTENT))
             self._is_current(subscription, is_complete=True)
+        elif body is SKIPPED and kind not in (Kind.KEPT, Kind.RECENT):
+            lose_skipped([subscription], "", self.peer.uuid)
         elif kind in (Kind.STORED, Kind.HISTORY):
             self._earlier.take_stored(subscription, head)
         elif kind in (Kind.COUNTERS, Kind.NODE):

@@ -8,6 +8,7 @@ from uuid import UUID
 
 from covey.messaging.waiting import WaitQueue
 from covey.transports.transport import StreamTransport
+from covey.unexpected import note
 
 from ..peer import Peer
 from .last_words import LastWords
@@ -26,9 +27,16 @@ class Taker(Protocol):
         """
         ...
 
-    def lose(self, count: int) -> None:
+    def lose(self, count: int, topic: str = "", publisher: UUID | None = None) -> None:
         """Count messages that could not be given to it."""
         ...
+
+
+def lose_skipped(takers: Iterable[Taker], topic: str, publisher: UUID) -> None:
+    """Count a message that did not fit into memory."""
+    note("a large message, which counts as missed", MemoryError(f"on topic {topic[:100]!r}"))
+    for taker in takers:
+        taker.lose(1, topic, publisher)
 
 
 class Subscriptions(Protocol):

@@ -64,6 +64,8 @@ class ConnectionConfig(Value):
     heartbeat_ttl: float = 0.0
     max_message_size: int = -1
     """Largest frame body in octets, -1 for no limit."""
+    skips_large: bool = False
+    """Whether the owner takes `frames.SKIPPED` for a frame that does not fit into memory."""
     takes_subscriptions: bool = False
     """Whether to accept SUBSCRIBE and CANCEL (PUB, XPUB), or with `by_group` JOIN and LEAVE."""
     by_group: bool = False
@@ -118,7 +120,9 @@ class Connection:
         self.state = ConnectionState.GREETING
         self._config = config
         self._use(mechanism)
-        self._decoder: FrameDecoder | V1Decoder = FrameDecoder(self._traffic_command, config.max_message_size)
+        self._decoder: FrameDecoder | V1Decoder = FrameDecoder(
+            self._traffic_command, config.max_message_size, skips=config.skips_large
+        )
         self._events: list[ConnectionEvent] = []
         self._early = b""
         self.failure: CoveyError | None = None

@@ -37,6 +37,17 @@ _JOIN_LIMIT = 16 * 1024  # larger bodies are passed to the kernel directly, not 
 _RUN_BODY_MAX = 4096  # larger bodies are decoded one by one, without copying the data around them first
 _RUN_LEAST = 256  # less data is decoded one by one in the time that it takes to look for a run
 _RUN_RETRY = 128  # messages to decode one by one before looking for a run again
+_SKIP_MIN = 1 << 20  # smaller frames are never skipped
+_SKIP_START = 16  # octets of a skipped frame that are delivered if it is the only one
+
+
+class _Skipped(bytes):
+    """An empty frame that differs from others by its identity."""
+
+
+SKIPPED: bytes = _Skipped()
+"""Stands for the last frame of a message if there was no memory for it. It follows the other frames, or the first 16
+octets of that frame if there are no others."""
 
 
 @lru_cache(1024)
@@ -171,17 +182,20 @@ class FrameDecoder:
         max_size: largest frame body in octets, -1 for no limit.
         is_sealed: each frame contains one sealed frame. Its header is not sealed, so a flag other than LONG shows
             that an attacker has changed it.
+        skips: whether to deliver `SKIPPED` for a large last frame instead of raising MemoryError.
     """
 
     __slots__ = (
         "_body",
         "_data",
         "_is_sealed",
+        "_is_skipping",
         "_missing",
         "_more",
         "_on_command",
         "_parts",
         "_position",
+        "_skips",
         "at_limit",
         "max_size",
     )
@@ -192,7 +206,10 @@ class FrameDecoder:
         max_size: int = -1,
         *,
         is_sealed: bool = False,
+        skips: bool = False,
     ) -> None:
+        self._skips = skips
+        self._is_skipping = False  # whether the rest of a large frame is discarded
         self.max_size = max_size
         self._is_sealed = is_sealed
         self._on_command = on_command
@@ -351,16 +368,37 @@ class FrameDecoder:
     def _continue_body(self, messages: list[Message]) -> bool:
         """Add data to an incomplete large frame; return False if it is still incomplete."""
         piece = self._data[: self._missing]
-        self._position = self._body.write(piece)
+        if not self._is_skipping:
+            self._collect(piece)
+        self._position = len(piece)
         self._missing -= len(piece)
         if self._missing:
             self._data = b""
             self._position = 0
             return False
-        body = self._body.getvalue()  # not a copy, so a large frame needs its memory only once
-        self._body = BytesIO()
+        # `getvalue` makes no copy, so a large frame needs its memory only once.
+        body = SKIPPED if self._is_skipping else self._body.getvalue()
+        self._body, self._is_skipping = BytesIO(), False
         self._take_frame(self._more, body, messages)
         return True
+
+    def _collect(self, piece: bytes | memoryview) -> None:
+        """Store a piece of a large frame, or begin to skip the frame."""
+        stored = self._body.tell()
+        if (
+            not self._skips
+            or self._more != LONG
+            or stored < _SKIP_START
+            or stored + self._missing < _SKIP_MIN
+        ):
+            self._body.write(piece)
+            return
+        start = bytes(self._body.getbuffer()[:_SKIP_START])  # a buffer that cannot grow loses its content
+        try:
+            self._body.write(piece)
+        except MemoryError:
+            self._body, self._is_skipping = BytesIO(), True
+            self._parts = self._parts or [start]
 
     def _take_frame(self, flags: int, body: bytes, messages: list[Message]) -> None:
         """Process one frame: a command, a part of a message, or its last frame."""

@@ -5,8 +5,11 @@ from __future__ import annotations
 import asyncio
 import random
 import sys
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from io import BytesIO
+from pathlib import Path
 from typing import Any
 from uuid import UUID
 
@@ -16,6 +19,7 @@ from covey.mesh.peer import Peer
 from covey.mesh.topics.publisher import TopicPublisher
 from covey.mesh.topics.reader import TopicReader
 from covey.mesh.topics.source import TopicSource
+from covey.mesh.topics.store import MessageStore, StoredMessage
 from covey.mesh.topics.subscription import Subscription, TopicMessage
 from covey.unexpected import ContainedTasks
 
@@ -127,3 +131,53 @@ async def test_a_source_that_fails_is_replaced(monkeypatch: pytest.MonkeyPatch) 
             publisher.publish("t", b"1")
             assert (await anext(subscription)).data == b"1"
         await reader.close()
+
+
+class LittleMemory(BytesIO):
+    """A buffer for frames that cannot grow above 3 MiB."""
+
+    def write(self, data: Any) -> int:
+        if self.tell() + len(data) > 3 << 20:
+            self.close()
+            raise MemoryError
+        return super().write(data)
+
+
+@pytest.mark.parametrize("is_kept", [False, True])
+async def test_a_message_that_does_not_fit_into_memory_is_missed_on_its_topic(
+    reader: TopicReader, publisher: TopicPublisher, monkeypatch: pytest.MonkeyPatch, *, is_kept: bool
+) -> None:
+    monkeypatch.setattr("covey.transports.zmtp.frames.BytesIO", LittleMemory)
+    publisher.table.hold_more()  # so that it would be sent again on a new connection
+    if is_kept:
+        publisher.publish("image", bytes(5 << 20), keep=1)
+    reader.peer_entered(PEER, await publisher.bind("tcp://127.0.0.1:*"))
+    async with Subscription("", reader.open, reader.close_one) as heard:
+        await reader.wait_complete(heard)
+        publisher.publish("image", b"before")
+        publisher.publish("image", bytes(5 << 20))
+        publisher.publish("number", b"1")
+        publisher.publish("image", b"after")
+        found = [await anext(heard) for _ in range(3)]
+        assert [(one.data, one.missed) for one in found] == [(b"before", is_kept), (b"1", 0), (b"after", 1)]
+        assert heard.missed == 1 + is_kept
+
+
+async def test_get_goes_on_after_a_stored_value_that_does_not_fit_into_memory(
+    enter: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    store, now = await asyncio.to_thread(MessageStore, tmp_path / "kept", 1 << 30, None), time.time_ns()
+    values = {"image": bytes(5 << 20), "number": b"1"}
+    rows = [StoredMessage(topic, PEER.uuid, "a", now, now, 0, data) for topic, data in values.items()]
+    await asyncio.to_thread(store.add, rows)
+    await asyncio.to_thread(store.close)
+    monkeypatch.setattr("covey.transports.zmtp.frames.BytesIO", LittleMemory)
+    keeper, other = await enter("keeper"), await enter("other")
+    async with (
+        keeper.keeper("", tmp_path / "kept"),
+        other.subscribe("number") as numbers,
+        asyncio.timeout(60),
+    ):
+        await anext(numbers)
+        assert [one.topic for one in await other.get(timeout=None)] == ["number"]
+    assert "some values are missing" in caplog.text
