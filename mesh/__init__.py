@@ -32,7 +32,8 @@ if TYPE_CHECKING:
     from .node import Node as Node
     from .peer import Liveness as Liveness, Peer as Peer
     from .services.server import Call as Call
-    from .topics.subscription import Subscription as Subscription, TopicMessage as TopicMessage
+    from .topics.message import TopicMessage as TopicMessage
+    from .topics.subscription import Subscription as Subscription
     from .events import Offence as Offence, Refused as Refused
 else:
     __getattr__, __dir__, __all__ = lazy_names(
@@ -45,6 +46,7 @@ else:
             ),
             ".peer": "Liveness Peer",
             ".node": "Node",
-            ".topics.subscription": "Subscription TopicMessage",
+            ".topics.message": "TopicMessage",
+            ".topics.subscription": "Subscription",
         },
     )

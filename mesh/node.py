@@ -64,7 +64,8 @@ if TYPE_CHECKING:
     from .services.server import Handler, Serving
     from .statistics import NodeStatistics
     from .topics.keeper import Keeper
-    from .topics.subscription import Subscription, TopicMessage
+    from .topics.message import TopicMessage
+    from .topics.subscription import Subscription
     from .topics.table import TopicTable
     from .topics.traffic import TrafficWatch
 

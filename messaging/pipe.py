@@ -271,25 +271,6 @@ class Pipe:
         self.open_until = 0 if is_large or self.largest else self._flush_at - 1
         return False
 
-    def send_alone(self, message: Message) -> bool:
-        """Send a small message now, past the queue; return False, without sending, if other messages are queued."""
-        link = self.link
-        if (
-            self._scheduled
-            or self.largest
-            or type(link) is not StreamLink
-            or type(message) is not bytes
-            or len(message) >= LARGE
-            or not link.transmit_alone(message)
-        ):
-            return False
-        self.sent += 1
-        self._taken += 1
-        if link.in_flight:
-            self._scheduled = True
-            self._count_room(1)
-        return True
-
     def send_encoded(self, link: StreamLink, octets: bytes, message: Message) -> None:
         """Send an encoded message past the queue, which must be empty; the link's `is_plain` must be true."""
         link.send_encoded(octets, message)

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from covey.mesh.events import Event
     from covey.mesh.node import Node
     from covey.mesh.peer import Peer
-    from covey.mesh.topics.subscription import TopicMessage
+    from covey.mesh.topics.message import TopicMessage
     from covey.mesh.topics.traffic import TopicTraffic
 
 ORDERLY = frozenset({"goodbye", "withdrawn", "restarted", "replaced"})

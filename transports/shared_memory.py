@@ -17,13 +17,9 @@ from .link import Message
 _SIZE = 8 << 20
 """Octets for frames. The reader's position follows them."""
 _MAPPED = _SIZE + mmap.PAGESIZE
-_LEAST = 16 * 1024
+LEAST_SHARED = 16 * 1024
 _MOST = _SIZE // 4
 """Least and most octets of a frame that is sent through shared memory."""
-_MOST_ALONE = 2 << 20
-"""Most octets of messages of one frame that wait to be read, as each may contain thousands of small messages."""
-LEAST_ALONE = 128 * 1024
-"""Least octets of such a message. Blocks of the smallest messages are shorter, and faster in the stream."""
 _REFERENCE = Struct("=QQ")
 """The number of octets written before the frame, and its size."""
 
@@ -33,7 +29,7 @@ class MemoryWriter:
 
     Attributes:
         descriptor: the other end opens the memory with it; -1 once it has.
-        takes_alone: whether the other end also accepts references for messages of one frame.
+        takes_blocks: whether the other end also accepts references for messages of one frame.
 
     Raises:
         OSError: the system refuses.
@@ -48,7 +44,7 @@ class MemoryWriter:
             raise
         self._read = self._view[_SIZE : _SIZE + 8].cast("Q")
         self._written = 0
-        self.takes_alone = False
+        self.takes_blocks = False
 
     def release(self) -> None:
         """Prevent further programs from opening the memory."""
@@ -60,20 +56,15 @@ class MemoryWriter:
         """Return the messages with references to their large frames; fewer than were given if the memory is full."""
         placed: list[Message] = []
         for message in messages:
-            if isinstance(message, bytes):
-                head, data, room = b"", message, _MOST_ALONE
-                fits = self.takes_alone and LEAST_ALONE <= len(data) <= _MOST
-            else:
-                head, data, room = message[0], message[-1], _SIZE
-                fits = _LEAST <= len(data) <= _MOST
-            if not fits:
+            head, data = (b"", message) if isinstance(message, bytes) else (message[0], message[-1])
+            if not LEAST_SHARED <= len(data) <= _MOST or not (head or self.takes_blocks):
                 placed.append(message)
                 continue
             begin, size = self._written, len(data)
             at = begin % _SIZE
             if at + size > _SIZE:
                 begin, at = begin + _SIZE - at, 0
-            if begin + size - self._read[0] > room:
+            if begin + size - self._read[0] > _SIZE:
                 break
             self._view[at : at + size] = data
             self._written = begin + size

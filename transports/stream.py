@@ -390,18 +390,6 @@ class StreamLink:
             self._batch = [b""] * (waiting - len(outbox))  # what was taken counts as lost
             self.fail_soon(error)
 
-    def transmit_alone(self, message: bytes) -> bool:
-        """Encode and write one message, unless data waits to be sent; return whether it was written."""
-        if self._unsent or self._closed:
-            return False
-        self._batch = [message]
-        self._written = 0
-        try:
-            self._write(self._core.encode(self._batch))
-        except BaseException as error:
-            self.fail_soon(error)
-        return True
-
     def _placed(self, memory: MemoryWriter, batch: list[Message], outbox: deque[Message]) -> list[Message]:
         """Put large frames into shared memory. If it is full, the rest goes back into the outbox for a moment."""
         placed = memory.place(batch) if not self._wants_memory else []

@@ -8,9 +8,10 @@ from collections.abc import Awaitable, Callable, Iterable
 from math import inf
 from typing import Any
 
+from .message import Messages, TopicMessage
 from .reader import TopicReader
 from .stored import ServedKeeper
-from .subscription import Subscription, TopicMessage
+from .subscription import Subscription
 from .wire import TAKES_MANY
 
 _log = logging.getLogger(__name__)
@@ -31,7 +32,7 @@ class _Collection(Subscription[Any]):
         self.found: dict[object, TopicMessage[Any]] = {}
 
     def put_many(
-        self, messages: list[TopicMessage[Any]], octets: int | None = None, *, at_once: bool = False
+        self, messages: Messages, octets: int | None = None, *, at_once: bool = False, waits: bool = False
     ) -> None:
         """Add the kept messages among these, unless they are known."""
         found = self.found

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
 from typing import Any
 
 from msgspec.structs import replace
@@ -11,9 +10,10 @@ from msgspec.structs import replace
 from covey.transports.zmtp.frames import SKIPPED
 
 from ..peer import Peer
+from .message import MessageBlock, TopicMessage, message_of
 from .session import TopicSession
 from .stored import read_many, read_stored
-from .subscription import Subscription, TopicMessage, message_of
+from .subscription import Subscription
 from .takers import Subscriptions, lose_skipped
 from .wire import HEAD, STAMP, Kind, read_block
 
@@ -28,20 +28,12 @@ class EarlierMessages:
         peer: the sender of the frames.
         session: with that peer.
         reader: has the subscriptions.
-        messages_of: returns the messages of a block, given its topic and the result of `read_block`.
     """
 
-    def __init__(
-        self,
-        peer: Peer,
-        session: TopicSession,
-        reader: Subscriptions,
-        messages_of: Callable[[str, int, int, list[int], list[bytes]], list[TopicMessage[Any]]],
-    ) -> None:
+    def __init__(self, peer: Peer, session: TopicSession, reader: Subscriptions) -> None:
         self._peer = peer
         self._session = session
         self._reader = reader
-        self._messages_of = messages_of
 
     def take_first(self, subscription: Subscription[Any], kind: int, head: bytes, body: bytes | None) -> None:
         """Give a new subscription what was kept or published before it reached the peer."""
@@ -49,7 +41,7 @@ class EarlierMessages:
         if head[AT_CONTENT] == Kind.BLOCK:
             end = AT_CONTENT + HEAD.size + HEAD.unpack_from(head, AT_CONTENT)[1]
             topic = head[AT_CONTENT + HEAD.size : end]
-            messages = self._messages_of(topic.decode(), *read_block(head, end))
+            messages = [*MessageBlock(topic.decode(), self._peer, session.clock.shift, read_block(head, end))]
         else:
             message = self._read(head[AT_CONTENT:], body)
             topic = message.topic.encode()

@@ -124,6 +124,6 @@ def first_plain_messages(
 def _data(topic: Topic, frame: Message) -> list[bytes]:
     """Return the data of the messages in a frame."""
     if isinstance(frame, bytes) and frame[0] == Kind.BLOCK:
-        encoding, _, _, contents = read_block(frame, len(topic.head))
-        return [split(encoding, one).data for one in contents]
+        block = read_block(frame, len(topic.head))
+        return [split(block.encoding, one).data for one in block.contents()]
     return [split(*topic.content(frame)).data]

@@ -7,9 +7,10 @@ from typing import Any
 from uuid import UUID
 
 from .forgotten import Orders, add_order
+from .message import TopicMessage
 from .properties import join
 from .store import StoredMessage
-from .subscription import Subscription, TopicMessage
+from .subscription import Subscription
 from .wire import LATEST
 
 

@@ -10,7 +10,7 @@ from uuid import UUID
 
 from msgspec.structs import replace
 
-from .subscription import TopicMessage
+from .message import Messages, TopicMessage
 from .wire import LONGEST_LAST_WORDS, MOST_LAST_WORDS, OCTETS_OF_LAST_WORDS
 
 _log = logging.getLogger(__name__)
@@ -64,9 +64,7 @@ class LastWords:
                 del self._topics[topic]
                 self._newest.pop(topic, None)
 
-    def put_many(
-        self, messages: list[TopicMessage[Any]], octets: int | None = None, *, at_once: bool = False
-    ) -> None:
+    def put_many(self, messages: Messages, *, at_once: bool = False, waits: bool = False) -> None:
         """Note published messages."""
         for message in messages:
             topic, sent = message.topic, message.published + message.shift

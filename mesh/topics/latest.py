@@ -10,7 +10,8 @@ from msgspec.structs import replace
 
 from covey.unexpected import note
 
-from .subscription import MESSAGES_LIMIT, Subscription, TopicMessage, tell_lost
+from .message import Messages, TopicMessage
+from .subscription import MESSAGES_LIMIT, Subscription
 
 T = TypeVar("T")
 _SLOW = 0.002
@@ -34,12 +35,11 @@ class LatestSubscription(Subscription[T]):
         self._returned_at = time.monotonic()
 
     def put_many(
-        self, messages: list[TopicMessage[Any]], octets: int | None = None, *, at_once: bool = False
+        self, messages: Messages, octets: int | None = None, *, at_once: bool = False, waits: bool = False
     ) -> None:
         """Replace the waiting messages of the same topics; see `Subscription.put_many`."""
-        del octets
         try:
-            self._replace(tell_lost(self._untold, messages) if self._untold else messages)
+            self._replace(self._lost_before_new.report(messages) if self._lost_before_new else messages)
         except Exception as error:
             self.lose(len(messages))
             note("a subscription", error)
@@ -50,7 +50,7 @@ class LatestSubscription(Subscription[T]):
         except Exception as error:
             self._stir_later(error)
 
-    def _replace(self, messages: list[TopicMessage[Any]]) -> None:
+    def _replace(self, messages: Messages) -> None:
         self._arrived += len(messages)
         newest = self._newest
         for message in messages:

@@ -17,9 +17,9 @@ def for_older(frame: Message) -> list[Message]:
         encoding, data, *_ = split(encoding, head[end + STAMP.size :] if body is None else body)
         start = head[:end] + STAMP.pack(time, encoding)
         return [start + data if body is None else [start, data]]
-    encoding, epoch, times, contents = read_block(head, end)
+    block = read_block(head, end)
     start = bytes((Kind.MESSAGE,)) + head[1:end]
     return [
-        start + STAMP.pack(epoch + time, encoding & ~FLAGS) + split(encoding, content).data
-        for time, content in zip(times, contents, strict=True)
+        start + STAMP.pack(time, block.encoding & ~FLAGS) + split(block.encoding, content).data
+        for time, content in zip(block.times(), block.contents(), strict=True)
     ]

@@ -351,7 +351,7 @@ class TopicPublisher(Publisher):
         elif kind in (Kind.ENTERING, Kind.FORGOTTEN):
             self._expect_subscription(subscriber, kind, int.from_bytes(content))
         elif kind == Kind.HAS_MEMORY:
-            subscriber.take_memory(takes_alone=bool(content))
+            subscriber.take_memory()
         elif kind == Kind.UNSUBSCRIBE:
             (number,) = _ID.unpack(content)
             if not self.reporter.unwatch(subscriber, number):

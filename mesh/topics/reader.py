@@ -16,10 +16,11 @@ from covey.transports.transport import StreamTransport
 
 from ..peer import Peer
 from .last_words import LastWords
+from .message import TopicMessage, message_of
 from .pattern import TopicPattern
 from .session import TopicSession
 from .source import OnEvent, TopicSource
-from .subscription import Subscription, TopicMessage, message_of
+from .subscription import Subscription
 from .traffic import TrafficWatch
 from .witness import Witness
 

@@ -14,6 +14,7 @@ import asyncio
 import time
 from collections.abc import Callable, Iterable
 from contextlib import suppress
+from functools import partial
 from operator import length_hint
 from struct import Struct, error
 from typing import Any
@@ -37,11 +38,12 @@ from covey.unexpected import note
 from ..headers import LARGEST_FRAME
 from ..peer import Peer
 from .earlier import AT_CONTENT, EarlierMessages
+from .message import MessageBlock, Messages, TopicMessage, message_of
 from .pattern import PatternIndex
 from .properties import KEEP
 from .requests import Requests
 from .session import TopicSession
-from .subscription import SAME_TIME, Subscription, TopicMessage, message_of
+from .subscription import SAME_TIME, Subscription
 from .takers import Subscriptions, Taker, lose_skipped
 from .traffic import TrafficWatch
 from .wire import (
@@ -109,7 +111,10 @@ class _Heard:
         self.count = 0
 
 
-class _Losses:
+_NOT_HEARD = _Heard("", ())
+
+
+class _Unmatched:
     """Counts messages of a topic whose subscriptions could not be found as lost."""
 
     def __init__(self, session: TopicSession, topic: bytes, publisher: UUID) -> None:
@@ -117,9 +122,7 @@ class _Losses:
         self._topic = topic
         self._publisher = publisher
 
-    def put_many(
-        self, messages: list[TopicMessage[Any]], octets: int | None = None, *, at_once: bool = False
-    ) -> None:
+    def put_many(self, messages: Messages, *, at_once: bool = False, waits: bool = False) -> None:
         """Count messages."""
         self._session.account(self._topic, len(messages))
         for subscription in self._session.current:
@@ -162,7 +165,7 @@ class TopicSource(Socket):
         self.endpoint = endpoint
         self._reader = reader
         self._requests = Requests(session)
-        self._earlier = EarlierMessages(peer, session, reader, self._messages_of)
+        self._earlier = EarlierMessages(peer, session, reader)
         self._is_plain = False
         """Whether the peer only supports prefixes and messages of two frames."""
         self._memory: MemoryReader | None = None
@@ -323,7 +326,7 @@ class TopicSource(Socket):
         except (error, IndexError, ValueError) as cause:
             raise ProtocolError(f"{self.peer.name} published invalid data: {cause}") from cause
         if self._is_awaiting:
-            self._read_later(pipe)
+            self._pace(pipe)
         return []
 
     def _share_memory(self, descriptor: int) -> None:
@@ -335,11 +338,15 @@ class TopicSource(Socket):
                 self._memory = MemoryReader(process, descriptor)
                 self._requests.accept_memory()
 
-    def _read_later(self, pipe: Pipe) -> None:
-        """Pause reading while a subscription has too many messages; it resumes when the application has read some."""
+    def _pace(self, pipe: Pipe) -> None:
+        """Pause reading while any subscription has too many messages, and resume when none has."""
         link, slow = pipe.link, next((one for one in self.session.current if one.is_crowded), None)
-        if slow is not None and link is not None:
-            slow.relieved.append(link.resume_reading)
+        if link is None:
+            return
+        if slow is None:
+            link.resume_reading()
+        else:
+            slow.relieved.append(partial(self._pace, pipe))
             link.pause_reading()
 
     def _read_plain(self, messages: list[Message]) -> None:
@@ -363,7 +370,7 @@ class TopicSource(Socket):
         """
         session = self.session
         read_stamp, peer, shift, stamp, others = STAMP.unpack_from, self.peer, session.clock.shift, 0, 0
-        same, end, heard = _NO_TOPIC, 0, _Heard("", ())
+        same, end, heard = _NO_TOPIC, 0, _NOT_HEARD
         run: list[TopicMessage[Any]] = []
         takers: tuple[Taker, ...] = ()
         unread, head = iter(messages), bytes((Kind.MESSAGE,))
@@ -373,20 +380,21 @@ class TopicSource(Socket):
                 if not head.startswith(same):
                     if head[0] != Kind.MESSAGE:
                         others += 1
-                        _give(run, takers)
+                        self._give(run, takers)
                         run, takers, same = [], (), _NO_TOPIC
                         self._read_other(head, body, stamp)
                         shift = session.clock.shift
                         continue
                     end = 3 + (head[1] << 8 | head[2])
                     heard = self._look_up(head[3:end])
-                    if heard.takers != takers:
-                        _give(run, takers)
-                        run, takers = [], heard.takers
+                    if run and heard.takers != takers:
+                        self._give(run, takers)
+                        run = []
+                    takers = heard.takers
                     same = head[:end] if takers else _NO_TOPIC
                 published, encoding = read_stamp(head, end)
                 if body is SKIPPED:
-                    _give(run, takers)
+                    self._give(run, takers)
                     run = []
                     lose_skipped(takers, heard.name, peer.uuid)
                 elif takers:
@@ -403,10 +411,21 @@ class TopicSource(Socket):
             if stamp > session.newest:
                 session.newest = stamp
             try:
-                _give(run, takers, at_once=True)  # last, as the application may call anything now
+                self._give(run, takers, at_once=True)  # last, as the application may call anything now
             except Exception:
                 self._take_back(run)
                 raise
+
+    def _give(self, messages: Messages, takers: tuple[Taker, ...], *, at_once: bool = False) -> None:
+        """Give messages to all takers; one that fails counts them as lost."""
+        if not messages:
+            return
+        for taker in reversed(takers):
+            try:
+                taker.put_many(messages, at_once=at_once and taker is takers[0], waits=self._is_awaiting)
+            except Exception as cause:
+                taker.lose(len(messages))
+                note("published messages", cause)
 
     def _take_back(self, messages: list[TopicMessage[Any]]) -> None:
         """Count messages that could not be handed on as not arrived."""
@@ -425,24 +444,15 @@ class TopicSource(Socket):
     def _read_block(self, frame: bytes) -> None:
         """Read messages of one topic and size that were sent together."""
         end = HEAD.size + HEAD.unpack_from(frame)[1]
-        encoding, epoch, times, data = read_block(frame, end)
-        heard = self._look_up(frame[HEAD.size : end])
-        messages = self._messages_of(heard.name, encoding, epoch, times, data) if heard.takers else []
-        heard.count += len(times)
-        self.session.count += len(times)
-        self.session.newest = min(times[-1] + epoch, LATEST)
-        _give(messages, heard.takers, len(data) * len(data[0]) if encoding < KEEP else None)
-
-    def _messages_of(
-        self, name: str, encoding: int, epoch: int, times: list[int], data: list[bytes]
-    ) -> list[TopicMessage[Any]]:
-        """Return the messages of a block."""
-        peer, shift = self.peer, self.session.clock.shift
-        make = TopicMessage if encoding < KEEP else message_of
-        return [
-            make(name, one, peer, time + epoch, shift, encoding)
-            for time, one in zip(times, data, strict=True)
-        ]
+        block, heard = read_block(frame, end), self._look_up(frame[HEAD.size : end])
+        messages: Messages = MessageBlock(heard.name, self.peer, self.session.clock.shift, block)
+        if block.encoding >= KEEP:
+            messages = [*messages]  # invalid properties end the connection, not the application's loop
+        newest = min(block.last_time, LATEST)
+        heard.count += block.count
+        self.session.count += block.count
+        self.session.newest = newest
+        self._give(messages, heard.takers)
 
     def _look_up(self, topic: bytes) -> _Heard:
         """Return the name of a topic and its subscriptions, which after an unexpected error miss the messages."""
@@ -450,7 +460,7 @@ class TopicSource(Socket):
             return self._heard.get(topic) or self._match(topic)
         except Exception as cause:
             note("a published message", cause)
-            return _Heard("", (_Losses(self.session, topic, self.peer.uuid),))
+            return _Heard("", (_Unmatched(self.session, topic, self.peer.uuid),))
 
     def _match(self, topic: bytes) -> _Heard:
         """Find the name and subscriptions of a topic, and cache them."""
@@ -543,21 +553,3 @@ class TopicSource(Socket):
                 subscription.take_report(self.peer, head, self.session.clock.shift, self._reader.may_hear)
         else:
             self._earlier.take_first(subscription, kind, head, body)
-
-
-def _give(
-    messages: list[TopicMessage[Any]],
-    takers: tuple[Taker, ...],
-    octets: int | None = None,
-    *,
-    at_once: bool = False,
-) -> None:
-    """Give messages to all takers; one that fails counts them as lost."""
-    if not messages:
-        return
-    for taker in reversed(takers):
-        try:
-            taker.put_many(messages, octets, at_once=at_once and taker is takers[0])
-        except Exception as cause:
-            taker.lose(len(messages))
-            note("published messages", cause)

@@ -20,9 +20,9 @@ from covey.transports.link import Message
 from covey.unexpected import note
 
 from ..peer import Peer
+from .message import TopicMessage, message_of
 from .pattern import TopicPattern
 from .properties import KEEP, split
-from .subscription import TopicMessage, message_of
 from .wire import HEAD, STAMP, Kind
 
 if TYPE_CHECKING:

@@ -1,4 +1,4 @@
-"""Subscriptions, which applications iterate over, and the messages that they get."""
+"""Subscriptions, which applications iterate over."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from collections.abc import Callable
 from itertools import chain, count
 from math import inf
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
+from typing import Any, Generic, Self
 from uuid import UUID
 
 import msgspec
@@ -18,11 +18,10 @@ import msgspec
 from covey.errors import InvalidValue
 from covey.messaging.waiting import ResumingQueue
 from covey.unexpected import note
-from covey.values import Value
 
-from ..peer import Peer
+from .losses import Losses
+from .message import Messages, T, TopicMessage, octets_of
 from .pattern import TopicPattern
-from .properties import read_properties, split
 from .values import decode_value, decoder
 from .wire import WANTS_HISTORY, WANTS_KEPT
 
@@ -30,7 +29,9 @@ _log = logging.getLogger(__name__)
 MESSAGES_LIMIT = 100_000
 """Messages that one subscription queues; beyond that, the oldest are dropped and counted."""
 _CROWD = MESSAGES_LIMIT // 4
-"""Queued messages from which on publishers that can wait must. One read may bring half as many as the limit."""
+"""Queued messages from which on publishers that can wait must."""
+_LIMIT_OF_WAITING = 20 * MESSAGES_LIMIT
+"""The limit for messages of such a publisher: one read may bring a million before it notices."""
 _TURN = 0.01
 """Seconds for which messages are returned without waiting before other tasks get their turn."""
 _STIR_AFTER = 0.1
@@ -39,130 +40,7 @@ SAME_TIME = 0.1
 """Seconds by which the times of one message may differ between two of its receivers."""
 _OCTETS_LIMIT = 256 << 20
 """Octets of data that one subscription queues."""
-_MOST_UNTOLD, _LONGEST_UNTOLD = 10_000, 1000
-"""Topics whose lost messages are reported in their own next message, and letters of such a topic. For others, the next
-message of any topic reports them."""
-_Untold = dict[tuple[str, UUID | None], int]
 _numbers = count(1)
-if TYPE_CHECKING:
-    import typing_extensions
-
-    T = typing_extensions.TypeVar("T", default=Any)  # `typing` supports defaults from Python 3.13 on
-else:
-    T = TypeVar("T")
-
-
-class TopicMessage(Value, Generic[T], frozen=True, eq=False, gc=False):
-    """A published message.
-
-    Attributes:
-        topic: its topic.
-        data: the encoded content.
-        sender: the node that answers for it: its publisher; but in a mesh with pinned keys or an authority, where nodes
-            prove who they are, a stored message is the keeper's.
-        kept: whether it is a kept value from before the subscription.
-        stored: whether a keeper delivered it, because its publisher is away.
-        missed: number of messages of this topic and publisher that were lost just before this one.
-        encoding: the format of `data` (`Encoding`).
-        published: time of publication by the clock of the publisher, different for each of its messages. Nanoseconds; 0
-            if unknown.
-        shift: nanoseconds to add for the clock of this machine.
-        keep: whether its publisher keeps it for later subscribers, as `publish(..., keep=True)` says.
-    """
-
-    topic: str
-    data: bytes
-    sender: Peer
-    published: int = 0
-    shift: int = 0
-    encoding: int = 0
-    kept: bool = False
-    stored: bool = False
-    missed: int = 0
-    _value: Any = msgspec.UNSET
-    _publisher: Peer | None = None
-    keep: bool = False
-    _properties: bytes = b""
-
-    @property
-    def properties(self) -> dict[str, str]:
-        """The texts by name that travelled with it, as given to `publish`."""
-        return dict(read_properties(self._properties)) if self._properties else {}
-
-    @property
-    def publisher(self) -> Peer:
-        """Who published it; for a stored message, this is what its keeper says."""
-        return self._publisher or self.sender
-
-    @property
-    def sent(self) -> float:
-        """Time of publication by the clock of this machine. Seconds since 1970."""
-        return (self.published + self.shift) / 1e9
-
-    @property
-    def value(self) -> T:
-        """The published value: bytes, a number, text, dict, list or array, or an object of the subscription's type.
-
-        Raises:
-            InvalidValue: the data is invalid.
-        """
-        if self._value is msgspec.UNSET:
-            msgspec.structs.force_setattr(self, "_value", decode_value(self.encoding, self.data))
-        value: T = self._value
-        return value
-
-    def __eq__(self, other: object) -> bool:
-        if not isinstance(other, TopicMessage):
-            return NotImplemented
-        return (self.topic, self.data, self.sender, self.sent) == (
-            other.topic,
-            other.data,
-            other.sender,
-            other.sent,
-        )
-
-    def __hash__(self) -> int:
-        return hash((self.topic, self.data, self.sent))
-
-    def __rich_repr__(self) -> list[tuple[str, Any]]:
-        content: tuple[str, Any]
-        try:
-            content = ("value", self.value)
-        except InvalidValue:
-            content = ("data", self.data)
-        rest = ("sender", "sent", "kept", "stored", "missed", *(["properties"] if self._properties else []))
-        return [("topic", self.topic), content, *((name, getattr(self, name)) for name in rest)]
-
-
-def message_of(
-    topic: str, content: bytes, sender: Peer, published: int, shift: int, encoding: int, **more: Any
-) -> TopicMessage[Any]:
-    """Return the message with this content, whose encoding may have flags (`properties.py`)."""
-    encoding, data, keep, properties = split(encoding, content)
-    return TopicMessage(
-        topic, data, sender, published, shift, encoding, keep=keep, _properties=properties, **more
-    )
-
-
-def _note_lost(untold: _Untold, count: int, topic: str, publisher: UUID | None) -> None:
-    """Add lost messages to those that a later message must report."""
-    key = (topic, publisher)
-    if key not in untold and (len(untold) >= _MOST_UNTOLD or len(topic) > _LONGEST_UNTOLD):
-        key = ("", None)
-    untold[key] = untold.get(key, 0) + count
-
-
-def tell_lost(untold: _Untold, messages: list[TopicMessage[Any]]) -> list[TopicMessage[Any]]:
-    """Return the messages, where the next one of each topic and publisher reports what was lost."""
-    messages = messages[:]
-    for at, message in enumerate(messages):
-        if not untold:
-            break
-        uuid = message.sender.uuid
-        missed = sum([untold.pop(key, 0) for key in ((message.topic, uuid), ("", uuid), ("", None))])
-        if missed:
-            messages[at] = msgspec.structs.replace(message, missed=message.missed + missed)
-    return messages
 
 
 class Subscription(Generic[T]):
@@ -221,8 +99,8 @@ class Subscription(Generic[T]):
         self._opened = opened
         self._closed = closed
         self._is_open = self._ended = False
-        self._batches: deque[tuple[list[TopicMessage[T]], int]] = deque()
-        """Lists of messages that arrived together, each with the octets of their data."""
+        self._batches: deque[tuple[Messages, int]] = deque()
+        """Messages that arrived together, each with the octets of their data."""
         self._waiting = self._octets = 0
         """Number of queued messages, and octets of their data."""
         self.relieved: list[Callable[[], None]] = []
@@ -233,10 +111,8 @@ class Subscription(Generic[T]):
         """Time at which other tasks should get their turn."""
         self._stored: dict[tuple[object, ...], tuple[float, int]] = {}
         """Messages from keepers, each with its time of publication by both clocks."""
-        self._untold: _Untold = {}
-        """Lost messages by topic and publisher, until the next message of both reports them."""
-        self._untold_dropped: _Untold = {}
-        """The same for dropped messages, which are older than all queued ones."""
+        self._lost_before_new, self._lost_before_queued = Losses(), Losses()
+        """What was lost on the way here, and what gave way in the queue."""
         self._readers = ResumingQueue()
 
     # -- received messages
@@ -246,7 +122,7 @@ class Subscription(Generic[T]):
         self.put_many([message])
 
     def put_many(
-        self, messages: list[TopicMessage[Any]], octets: int | None = None, *, at_once: bool = False
+        self, messages: Messages, octets: int | None = None, *, at_once: bool = False, waits: bool = False
     ) -> None:
         """Queue messages; without memory for that, count them as lost.
 
@@ -254,13 +130,14 @@ class Subscription(Generic[T]):
             messages: at least one.
             octets: of all their data, if the caller knows it.
             at_once: whether waiting tasks may continue before this returns.
+            waits: whether their publisher waits while this subscription is crowded.
         """
         try:
-            if self._untold:
-                messages = tell_lost(self._untold, messages)
+            if self._lost_before_new:
+                messages = self._lost_before_new.report(messages)
             count = len(messages)
             if octets is None:
-                octets = sum([len(message.data) for message in messages])
+                octets = octets_of(messages)
             self._batches.append((messages, octets))
         except Exception as error:
             self.lose(len(messages))
@@ -269,7 +146,7 @@ class Subscription(Generic[T]):
         self._waiting += count
         self._octets += octets
         if self._octets > _OCTETS_LIMIT or self._waiting > MESSAGES_LIMIT:
-            self._make_room()
+            self._make_room(_LIMIT_OF_WAITING if waits else MESSAGES_LIMIT)
         try:
             if self._readers:
                 if at_once:
@@ -289,26 +166,24 @@ class Subscription(Generic[T]):
         if self._waiting:
             self._readers.wake_all()
 
-    def _make_room(self) -> None:
-        """Drop the oldest messages until the others are within the limits."""
+    def _make_room(self, most: int) -> None:
+        """Drop the oldest messages until at most `most` wait, and their octets are within the limit."""
         while True:
             messages, octets = self._batches[0]
-            count = 0
-            while count < len(messages) and (
-                self._waiting - count > MESSAGES_LIMIT
-                or self._octets - len(messages[count].data) >= _OCTETS_LIMIT
-            ):
-                self._octets -= len(messages[count].data)
-                octets -= len(messages[count].data)
-                one = messages[count]
-                _note_lost(self._untold_dropped, 1 + one.missed, one.topic, one.sender.uuid)
-                count += 1
+            for_octets = (self._octets - _OCTETS_LIMIT) * len(messages) // max(1, octets)
+            count = min(len(messages), max(self._waiting - most, for_octets))
+            if count <= 0:
+                return
+            gone, rest = messages[:count], messages[count:]
+            freed = octets_of(gone)
+            self._lost_before_queued.add_all(gone)
             self.dropped += count
             self._waiting -= count
-            if count < len(messages):
-                break
-            self._batches.popleft()
-        self._batches[0] = messages[count:], octets
+            self._octets -= freed
+            if rest:
+                self._batches[0] = rest, octets - freed
+            else:
+                self._batches.popleft()
 
     def put_stored(self, message: TopicMessage[Any]) -> None:
         """Queue a keeper's message, unless another keeper sent the same one, or a newer one of the topic."""
@@ -322,7 +197,7 @@ class Subscription(Generic[T]):
         """Count messages that were lost, of any topic or publisher if these are unknown."""
         if count:
             self.missed += count
-            _note_lost(self._untold, count, topic, publisher)
+            self._lost_before_new.add(count, topic, publisher)
 
     @property
     def has_ended(self) -> bool:
@@ -388,13 +263,15 @@ class Subscription(Generic[T]):
 
     def _read_batch(self) -> list[TopicMessage[T]]:
         """Remove the next messages from the queue, and return those with the expected type."""
-        taken = self._next_batch()
+        batch = self._next_batch()
         try:
+            taken = [*(self._lost_before_queued.report(batch) if self._lost_before_queued else batch)]
             if self._kind is not Any:
                 taken = [typed for one in taken if (typed := self._read(one)) is not None]
-            self._relieve()
+            if self.relieved:
+                self._relieve()
         except BaseException:
-            self.lose(len(taken))
+            self.lose(len(batch))
             raise
         return taken
 
@@ -402,12 +279,12 @@ class Subscription(Generic[T]):
         """Let other tasks run once."""
         await asyncio.sleep(0)
 
-    def _next_batch(self) -> list[TopicMessage[T]]:
+    def _next_batch(self) -> Messages:
         """Remove the next messages from the queue, and return them."""
         taken, octets = self._batches.popleft()
         self._waiting -= len(taken)
         self._octets -= octets
-        return tell_lost(self._untold_dropped, taken) if self._untold_dropped else taken
+        return taken
 
     def _read(self, message: TopicMessage[T]) -> TopicMessage[T] | None:
         """Return a message with its value in the expected type; else count and log it, and return None."""
@@ -425,8 +302,8 @@ class Subscription(Generic[T]):
 
     def take_all(self) -> list[TopicMessage[T]]:
         """Return the queued messages."""
-        queued = [*chain.from_iterable(messages for messages, _ in self._batches)]
-        taken = [*reversed(self._taken), *tell_lost(self._untold_dropped, queued)]
+        queued = (self._lost_before_queued.report(messages) for messages, _ in self._batches)
+        taken = [*reversed(self._taken), *chain.from_iterable(queued)]
         self._clear()
         return taken
 

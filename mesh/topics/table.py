@@ -29,7 +29,7 @@ from covey.bounded import BoundedTable
 from covey.errors import MessageTooLarge, OptionError
 from covey.messaging.pipe import Pipe
 from covey.transports.link import Message
-from covey.transports.shared_memory import LEAST_ALONE, MemoryWriter
+from covey.transports.shared_memory import LEAST_SHARED, MemoryWriter
 from covey.transports.stream import StreamLink
 
 from ..headers import LARGEST_FRAME
@@ -229,11 +229,11 @@ class TopicSubscriber:
                 self.memory = MemoryWriter()
                 self.tell(bytes((Kind.MEMORY,)) + self.memory.descriptor.to_bytes(4))
 
-    def take_memory(self, *, takes_alone: bool) -> None:
-        """Send large frames through the shared memory from now on, with `takes_alone` also single ones."""
+    def take_memory(self) -> None:
+        """Send large frames through the shared memory from now on."""
         if self.memory is not None and self.pipe is not None and isinstance(self.pipe.link, StreamLink):
             self.memory.release()
-            self.memory.takes_alone = takes_alone
+            self.memory.takes_blocks = not self.is_older  # those would decode all blocks at once
             self.pipe.link.memory = self.memory
 
     def tell(self, frame: Message) -> None:
@@ -431,16 +431,15 @@ class TopicTable:
 
         The first frame of a turn is sent at once, as it is often the only one; further ones are sent together.
         """
-        count, is_large = 0, len(message) >= LEAST_ALONE or type(message) is list
+        count, is_large = 0, len(message) >= LEAST_SHARED or type(message) is list
         for pipe in topic.pipes if pipes is None else pipes:
             if pipe.full:
                 count += self._send_to_full(topic, pipe, message, messages, waits)
                 continue
             if is_large:
                 self.subscribers[pipe].offer_memory()
-            if not (at_once and pipe.send_alone(message)):
-                pipe.at_once = at_once
-                pipe.write(message)
+            pipe.at_once = at_once
+            pipe.write(message)
             count += 1
             if messages > 1:
                 self.subscribers[pipe].extra -= messages - 1

@@ -12,19 +12,15 @@ from covey.unexpected import note
 
 from ..peer import Peer
 from .last_words import LastWords
-from .subscription import Subscription, TopicMessage
+from .message import Messages, TopicMessage
+from .subscription import Subscription
 
 
 class Taker(Protocol):
     """A subscription, or what else gets published messages."""
 
-    def put_many(
-        self, messages: list[TopicMessage[Any]], octets: int | None = None, *, at_once: bool = False
-    ) -> None:
-        """Take messages, or count them as lost; `octets` is the size of their data, if known.
-
-        The list must not change, as others get it, too.
-        """
+    def put_many(self, messages: Messages, *, at_once: bool = False, waits: bool = False) -> None:
+        """Take messages, or count them as lost; see `Subscription.put_many`."""
         ...
 
     def lose(self, count: int, topic: str = "", publisher: UUID | None = None) -> None:

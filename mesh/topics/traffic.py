@@ -15,8 +15,9 @@ import msgspec
 from covey.values import Value
 
 from ..peer import Peer
+from .message import TopicMessage
 from .reporter import INTERVAL, Counters, NodeCounters, Reporter, Watched
-from .subscription import Subscription, TopicMessage
+from .subscription import Subscription
 from .wire import REPORT, WANTS_COUNTERS, WANTS_LARGE, WANTS_NODE, WANTS_VALUES, Kind
 
 _VALUES = {"none": 0, "small": WANTS_VALUES, "large": WANTS_VALUES | WANTS_LARGE}

@@ -38,8 +38,7 @@ nodes, get each message as two frames, topic and data, and subscribe to prefixes
     ASK_CLOCK   19  clock(8)
     MARK        24  time(8)                                       before HELLO: the newest that arrived, 0 for none;
                                                                   later, the same asks for a new one
-    HAS_MEMORY  21  alone(1)                                      frames may be in memory from now on, with `alone`
-                                                                  also those of messages with one frame
+    HAS_MEMORY  21  1                                             large frames may be in memory from now on
 """
 
 from __future__ import annotations
@@ -47,9 +46,14 @@ from __future__ import annotations
 import enum
 import sys
 from array import array
+from collections.abc import Iterator
+from itertools import repeat
+from operator import add
 from struct import Struct
 from typing import Final
 from uuid import UUID
+
+import msgspec
 
 from covey.transports.zmtp.runs import cut_bodies
 
@@ -116,6 +120,10 @@ REPORT = Struct("!BIQ")
 """Kind, subscription and time."""
 
 
+_EIGHT_OCTETS: Final = "L" if array("L").itemsize == 8 else "Q"
+"""The type of an array of times; Python converts to the first in less than half the time."""
+
+
 def nearby_name(uuid: UUID) -> str:
     """Return the endpoint at which programs on the same machine read a node's topics. Only Linux has such names."""
     return f"ipc://@covey-topics-{uuid.hex}"
@@ -123,29 +131,68 @@ def nearby_name(uuid: UUID) -> str:
 
 def encode_times(times: list[int]) -> bytes:
     """Return the times of a block."""
-    column = array("Q", times)
+    column = array(_EIGHT_OCTETS, times)
     if sys.byteorder == "little":
         column.byteswap()
     return column.tobytes()
 
 
-def read_block(frame: bytes, end: int) -> tuple[int, int, list[int], list[bytes]]:
-    """Return (encoding, begin, times, data) of the messages of a block whose topic ends at `end`.
+class Block(msgspec.Struct, frozen=True, gc=False):
+    """The messages of a BLOCK frame, or some of them in a row. `read_block` makes it.
+
+    Attributes:
+        begin: what their times in the frame are counted from. Nanoseconds since 1970.
+        size: octets of each one's content.
+        times_at, contents_at: where the time and the content of the first one are in the frame.
+    """
+
+    frame: bytes
+    encoding: int
+    begin: int
+    size: int
+    count: int
+    times_at: int
+    contents_at: int
+
+    def part(self, first: int, end: int) -> Block:
+        """Return the messages from `first` to before `end`."""
+        times_at, contents_at = self.times_at + 8 * first, self.contents_at + self.size * first
+        return Block(self.frame, self.encoding, self.begin, self.size, end - first, times_at, contents_at)
+
+    @property
+    def last_time(self) -> int:
+        """When the last one was published. Nanoseconds since 1970."""
+        end = self.times_at + 8 * self.count
+        return self.begin + int.from_bytes(self.frame[end - 8 : end])
+
+    def times(self) -> Iterator[int]:
+        """Return when each was published. Nanoseconds since 1970."""
+        column = array(_EIGHT_OCTETS, self.frame[self.times_at : self.times_at + 8 * self.count])
+        if sys.byteorder == "little":
+            column.byteswap()
+        return map(add, column, repeat(self.begin))
+
+    def contents(self) -> list[bytes]:
+        """Return the content of each."""
+        if not self.size:
+            return [b""] * self.count
+        contents = cut_bodies(self.frame, self.contents_at, 0, self.size, self.count)
+        del contents[self.count :]
+        return contents
+
+
+def read_block(frame: bytes, end: int) -> Block:
+    """Return the block in a frame whose topic ends at `end`.
 
     Raises:
         ValueError: its length does not fit the stated size of messages.
     """
-    encoding, epoch, size = BLOCK.unpack_from(frame, end)
-    begin = end + BLOCK.size
-    count = (len(frame) - begin) // (size + 8)
-    if not count or count * (size + 8) != len(frame) - begin:
+    encoding, begin, size = BLOCK.unpack_from(frame, end)
+    times_at = end + BLOCK.size
+    count, surplus = divmod(len(frame) - times_at, size + 8)
+    if not count or surplus:
         raise ValueError(f"a block of {len(frame)} octets does not fit messages of {size}")
-    middle = begin + 8 * count
-    times = array("Q", frame[begin:middle])
-    if sys.byteorder == "little":
-        times.byteswap()
-    data = cut_bodies(frame, middle, 0, size, count)[:count] if size else [b""] * count
-    return encoding, epoch, times.tolist(), data
+    return Block(frame, encoding, begin, size, count, times_at, times_at + 8 * count)
 
 
 WANTS_KEPT: Final = 1

@@ -22,23 +22,6 @@ async def test_messages_arrive_in_order() -> None:
                     assert await soon(pull.recv()) == b"%d" % expected
 
 
-async def test_messages_sent_past_the_queue_keep_their_order_with_those_in_it() -> None:
-    async with connected(Pull(), Push()) as (pull, push):
-        (pipe,) = push._pipes
-        count = 0
-        while pipe.send_alone(b"%d " % count + bytes(10_000)):  # until the kernel takes no more
-            count += 1
-        assert count > 1
-        pipe.write(b"%d " % count)
-        assert not pipe.send_alone(b"too early")
-        for number in range(count + 1):
-            assert int((await soon(pull.recv())).partition(b" ")[0]) == number
-        await soon(pipe.wait_sent())
-        assert pipe.send_alone(b"again")
-        assert await soon(pull.recv()) == b"again"
-        assert push.statistics().messages_sent == count + 2
-
-
 async def test_work_is_handed_out_in_turn() -> None:
     async with connected(Push(), Pull(), Pull(), Pull()) as (push, *pulls):
         for number in range(9):

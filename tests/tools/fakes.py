@@ -14,7 +14,7 @@ from covey.mesh.events import Event
 from covey.mesh.peer import Peer
 from covey.mesh.services.server import Handler
 from covey.mesh.statistics import NodeStatistics
-from covey.mesh.topics.subscription import TopicMessage
+from covey.mesh.topics.message import TopicMessage
 
 __all__ = ["FakeNode", "peer"]
 

@@ -24,8 +24,8 @@ from covey.mesh import (
     Whisper,
     Withdrew,
 )
+from covey.mesh.topics.message import TopicMessage
 from covey.mesh.topics.properties import encode_properties
-from covey.mesh.topics.subscription import TopicMessage
 from covey.mesh.topics.values import encode_value
 from covey.tools.reports import (
     event_fields,

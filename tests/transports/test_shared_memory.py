@@ -45,9 +45,9 @@ def test_what_finds_no_room_is_not_placed() -> None:
 def test_messages_of_one_frame_are_placed_for_those_who_accept_it() -> None:
     writer = MemoryWriter()
     reader = MemoryReader(os.getpid(), writer.descriptor)
-    messages: list[Message] = [bytes([number]) * 200_000 for number in range(20)]
+    messages: list[Message] = [bytes([number]) * 200_000 for number in range(50)]
     assert writer.place(messages) == messages
-    writer.takes_alone = True
+    writer.takes_blocks = True
     placed = writer.place(messages)
     assert 0 < len(placed) < len(messages)
     assert all(isinstance(one, list) for one in placed)

@@ -25,7 +25,7 @@ from .keep import Size
 
 if TYPE_CHECKING:
     from covey.mesh.node import Node
-    from covey.mesh.topics.subscription import TopicMessage
+    from covey.mesh.topics.message import TopicMessage
     from covey.tools.record.recorder import Recent
     from covey.tools.record.writer import RecordingWriter
 

@@ -35,7 +35,7 @@ from .properties import from_mesh, to_mesh
 
 if TYPE_CHECKING:
     from covey.mesh.node import Node
-    from covey.mesh.topics.subscription import TopicMessage
+    from covey.mesh.topics.message import TopicMessage
 
 _log = logging.getLogger(__name__)
 HEADER = "X-COVEY-BRIDGE"

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from covey.mesh.node import Node
     from covey.mesh.peer import Peer
     from covey.mesh.services.server import Call
-    from covey.mesh.topics.subscription import TopicMessage
+    from covey.mesh.topics.message import TopicMessage
 
     from .broker import Broker
 

@@ -19,7 +19,7 @@ from .session import ClientSession, Wanted
 
 if TYPE_CHECKING:
     from covey.mesh.node import Node
-    from covey.mesh.topics.subscription import TopicMessage
+    from covey.mesh.topics.message import TopicMessage
 
     from .broker import Broker
 

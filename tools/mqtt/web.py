@@ -24,7 +24,7 @@ from .packets import PacketRefused
 
 if TYPE_CHECKING:
     from covey.mesh.node import Node
-    from covey.mesh.topics.subscription import TopicMessage
+    from covey.mesh.topics.message import TopicMessage
 
     from .broker import Broker
 

@@ -22,7 +22,7 @@ from covey.mesh.topics.values import Encoding, text_encoding
 from .formats import KEPT, MESSAGE, MISSED_TOPIC, OBJECT, RAW, RECORD, name_of, pack, schema_of
 
 if TYPE_CHECKING:
-    from covey.mesh.topics.subscription import TopicMessage
+    from covey.mesh.topics.message import TopicMessage
 
 _MOST_CHANNELS = 60_000
 """Most channels in one file; the format allows 65,535."""

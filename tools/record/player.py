@@ -13,7 +13,7 @@ from covey.mesh.topics.values import Encoding, EncodingName
 
 if TYPE_CHECKING:
     from covey.mesh.node import Node
-    from covey.mesh.topics.subscription import TopicMessage
+    from covey.mesh.topics.message import TopicMessage
 
     from .recording import Recorded, Recording
 

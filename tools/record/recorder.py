@@ -19,7 +19,8 @@ from .writer import RecordingWriter, free_path
 
 if TYPE_CHECKING:
     from covey.mesh.node import Node
-    from covey.mesh.topics.subscription import Subscription, TopicMessage
+    from covey.mesh.topics.message import TopicMessage
+    from covey.mesh.topics.subscription import Subscription
 
 _OVERHEAD = 200
 """Approximate memory of a message in bytes, without its data."""

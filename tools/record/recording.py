@@ -15,9 +15,9 @@ import msgspec
 
 from covey.errors import CoveyError, InvalidValue
 from covey.mesh.peer import Peer
+from covey.mesh.topics.message import TopicMessage
 from covey.mesh.topics.pattern import TopicPattern
 from covey.mesh.topics.properties import encode_properties
-from covey.mesh.topics.subscription import TopicMessage
 from covey.mesh.topics.values import Encoding
 
 from .bag import RecordedFile, files_of

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 if TYPE_CHECKING:
     import numpy
 
-    from covey.mesh.topics.subscription import TopicMessage
+    from covey.mesh.topics.message import TopicMessage
 
 _LATEST = (1 << 63) - 1
 """The latest time that numpy can represent, in nanoseconds since 1970."""

@@ -22,7 +22,7 @@ from .clock import steady_time
 from .mcap_file import McapFile
 
 if TYPE_CHECKING:
-    from covey.mesh.topics.subscription import TopicMessage
+    from covey.mesh.topics.message import TopicMessage
 
 _INTERVAL = 0.3
 """Seconds between two writes. Earlier messages are safe if the process is killed."""

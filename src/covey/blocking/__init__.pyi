@@ -63,9 +63,10 @@ from covey.mesh.services.messages import Failure as _Failure
 from covey.mesh.services.server import Call as Call
 from covey.mesh.services.server import Handler as _Handler
 from covey.mesh.statistics import NodeStatistics as _NodeStatistics
+from covey.mesh.topics.message import Messages as _Messages
+from covey.mesh.topics.message import TopicMessage as _TopicMessage
 from covey.mesh.topics.pattern import TopicPattern as _TopicPattern
 from covey.mesh.topics.store import StoredMessage as _StoredMessage
-from covey.mesh.topics.subscription import TopicMessage as _TopicMessage
 from covey.mesh.topics.traffic import LinkTraffic as _LinkTraffic
 from covey.mesh.topics.traffic import NodeTraffic as _NodeTraffic
 from covey.mesh.topics.traffic import TopicTraffic as _TopicTraffic
@@ -105,7 +106,7 @@ def advertise(
     *,
     properties: Mapping[str, str | bytes] | None = ...,
     interfaces: str | Sequence[str] = ...,
-) -> _Advertisement: ...
+) -> _AdvertisedService: ...
 def browse(service_type: str, *, interfaces: str | Sequence[str] = ...) -> _Browser: ...
 def proxy(
     frontend: _Socket,
@@ -121,7 +122,7 @@ Item = TypeVar("Item")
 J = TypeVar("J")
 T = TypeVar("T")
 
-class _Advertisement:
+class _AdvertisedService:
     @property
     def service(self) -> _Service: ...
     def __enter__(self) -> Self: ...
@@ -426,7 +427,7 @@ class _Subscription(Generic[T]):
     def next_many(self, *, timeout: float | None = None) -> list[_TopicMessage[T]]: ...
     def put(self, message: _TopicMessage[Any]) -> None: ...
     def put_many(
-        self, messages: list[_TopicMessage[Any]], octets: int | None = ..., *, at_once: bool = ...
+        self, messages: _Messages, octets: int | None = ..., *, at_once: bool = ..., waits: bool = ...
     ) -> None: ...
     def put_stored(self, message: _TopicMessage[Any]) -> None: ...
     rejected: Any

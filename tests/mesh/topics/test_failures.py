@@ -16,17 +16,19 @@ from uuid import UUID
 import pytest
 
 from covey.mesh.peer import Peer
+from covey.mesh.topics.message import TopicMessage
 from covey.mesh.topics.publisher import TopicPublisher
 from covey.mesh.topics.reader import TopicReader
 from covey.mesh.topics.source import TopicSource
 from covey.mesh.topics.store import MessageStore, StoredMessage
-from covey.mesh.topics.subscription import Subscription, TopicMessage
+from covey.mesh.topics.subscription import Subscription
 from covey.unexpected import ContainedTasks
 
 pytestmark = pytest.mark.unexpected_errors
 PEER = Peer(UUID(int=1), "a", "tcp://127.0.0.1:1")
 READING = tuple(
-    f"mesh/topics/{name}.py" for name in ("source", "subscription", "reader", "session", "last_words")
+    f"mesh/topics/{name}.py"
+    for name in ("source", "subscription", "message", "losses", "reader", "session", "last_words")
 )
 NEED_NO_MEMORY = {"len", "length_hint", "isinstance", "popleft", "done", "pop", "startswith", "get"}
 

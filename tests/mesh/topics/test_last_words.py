@@ -14,10 +14,11 @@ import pytest
 
 from covey.mesh.peer import Peer
 from covey.mesh.topics.last_words import LastWords
+from covey.mesh.topics.message import TopicMessage
 from covey.mesh.topics.pattern import TopicPattern
 from covey.mesh.topics.publisher import TopicPublisher
 from covey.mesh.topics.reader import TopicReader
-from covey.mesh.topics.subscription import Subscription, TopicMessage
+from covey.mesh.topics.subscription import Subscription
 from covey.mesh.topics.wire import OCTETS_OF_LAST_WORDS
 
 FORMER, PRESENT = (Peer(UUID(int=number), "robot", "tcp://127.0.0.1:1") for number in (1, 2))

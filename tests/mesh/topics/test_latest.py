@@ -11,7 +11,7 @@ import pytest
 import covey
 from covey.mesh.peer import Peer
 from covey.mesh.topics.latest import LatestSubscription
-from covey.mesh.topics.subscription import TopicMessage
+from covey.mesh.topics.message import TopicMessage
 
 SENDER = Peer(UUID(int=1), "a", "tcp://10.0.0.1:1")
 

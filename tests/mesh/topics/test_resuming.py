@@ -11,9 +11,10 @@ from uuid import UUID
 import pytest
 
 from covey.mesh.peer import Peer
+from covey.mesh.topics.message import TopicMessage
 from covey.mesh.topics.publisher import TopicPublisher
 from covey.mesh.topics.reader import TopicReader
-from covey.mesh.topics.subscription import Subscription, TopicMessage
+from covey.mesh.topics.subscription import Subscription
 from tests.waiting import until
 
 TOPICS = ("a/1", "a/2", "b")

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import random
+from collections import Counter
 from dataclasses import dataclass
 from typing import Any
 from uuid import UUID
@@ -9,8 +11,10 @@ from uuid import UUID
 import pytest
 
 from covey.mesh.peer import Peer
-from covey.mesh.topics.subscription import MESSAGES_LIMIT, Subscription, TopicMessage
+from covey.mesh.topics.message import MessageBlock, TopicMessage
+from covey.mesh.topics.subscription import MESSAGES_LIMIT, Subscription
 from covey.mesh.topics.values import Encoding
+from covey.mesh.topics.wire import BLOCK, encode_times, read_block
 
 SENDER = Peer(UUID(int=1), "a", "tcp://10.0.0.1:1")
 
@@ -73,6 +77,39 @@ async def test_the_oldest_messages_give_way_and_are_counted_on_their_own_topic(*
         ("b", 2),
         ("a", 0),
     ]
+
+
+def block_of(topic: str, numbers: range) -> MessageBlock:
+    contents = b"".join(number.to_bytes(4) for number in numbers)
+    frame = BLOCK.pack(0, 1000, 4) + encode_times([*numbers]) + contents
+    return MessageBlock(topic, SENDER, 0, read_block(frame, 0))
+
+
+@pytest.mark.parametrize("seed", range(5))
+async def test_received_and_missed_add_up_for_each_topic_whatever_gives_way(seed: int) -> None:
+    chance, subscription = random.Random(seed), Record().make()
+    published, counted = Counter[str](), Counter[str]()
+
+    def count(messages: list[TopicMessage[Any]]) -> None:
+        for one in messages:
+            counted[one.topic] += one.missed
+            assert (int.from_bytes(one.data), one.published) == (
+                counted[one.topic],
+                counted[one.topic] + 1000,
+            )
+            counted[one.topic] += 1
+
+    for topic in [*chance.choices("abc", k=40), *"abc"]:
+        lost, size = chance.choice([0, 0, 5]), chance.choice([1, 17, 9000, 20_000])
+        subscription.lose(lost, topic, SENDER.uuid)
+        block = block_of(topic, range(published[topic] + lost, published[topic] + lost + size))
+        subscription.put_many(chance.choice([block, [*block]]) if size < 100 else block)
+        published[topic] += lost + size
+        if chance.random() < 0.1:
+            count([await anext(subscription)])
+    count(await subscription.next_many() if seed % 2 else subscription.take_all())
+    assert subscription.dropped
+    assert counted == published
 
 
 async def test_the_next_message_tells_what_was_lost_before_it() -> None:

@@ -54,3 +54,23 @@ async def test_a_reader_that_stops_reading_holds_the_publisher(enter: Callable[.
         assert not feeding.done()
         feeding.cancel()
         assert messages.dropped == 0
+
+
+async def test_more_tiny_messages_than_a_subscription_queues_may_arrive_at_once(
+    enter: Callable[..., Any],
+) -> None:
+    publisher, reader = await enter("a"), await enter("b")
+    count = 4 * subscription.MESSAGES_LIMIT
+    async with reader.subscribe("n") as first, reader.subscribe("n") as second, asyncio.timeout(60):
+        await publisher.wait_subscribed("n")
+        await publisher.publish("n", bytes(20_000), wait=True)  # the following ones may use shared memory
+        await anext(first), await anext(second)
+        await publisher.publish_many("n", [b"x"] * count, wait=True)
+
+        async def read(messages: Any) -> None:
+            received = 0
+            while received < count:
+                received += sum(1 + one.missed for one in await messages.next_many())
+
+        await asyncio.gather(read(first), read(second))
+        assert [(one.dropped, one.missed) for one in (first, second)] == [(0, 0), (0, 0)]

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from covey.mesh.topics.subscription import TopicMessage
+from covey.mesh.topics.message import TopicMessage
 from covey.tools.commands.sub import print_messages
 from tests.tools.fakes import FakeNode, peer
 

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
 
-from covey.mesh.topics.subscription import TopicMessage
+from covey.mesh.topics.message import TopicMessage
 from covey.mesh.topics.values import encode_value
 from covey.tools.record.chunks import Channels, ChunkBuilder
 from covey.tools.record.mcap_file import McapFile

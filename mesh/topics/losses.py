@@ -1,0 +1,50 @@
+"""Lost messages that the next message of their topic and publisher will report, in `TopicMessage.missed`."""
+
+from __future__ import annotations
+
+from uuid import UUID
+
+from msgspec.structs import replace
+
+from .message import MessageBlock, Messages
+
+_MOST_TOPICS, _LONGEST_TOPIC = 10_000, 1000
+"""Topics whose lost messages are reported in their own next message, and letters of such a topic. For others, the next
+message of any topic reports them."""
+_ANY = ("", None)
+
+
+class Losses(dict[tuple[str, UUID | None], int]):
+    """Numbers of messages by topic and publisher."""
+
+    def add(self, count: int, topic: str = "", publisher: UUID | None = None) -> None:
+        """Count messages, of any topic or publisher if these are unknown."""
+        key = topic, publisher
+        if key not in self and (len(self) >= _MOST_TOPICS or len(topic) > _LONGEST_TOPIC):
+            key = _ANY
+        self[key] = self.get(key, 0) + count
+
+    def add_all(self, messages: Messages) -> None:
+        """Count messages, and the losses that they were to report."""
+        if isinstance(messages, MessageBlock):
+            self.add(len(messages) + messages.missed, messages.topic, messages.sender.uuid)
+            return
+        for one in messages:
+            self.add(1 + one.missed, one.topic, one.sender.uuid)
+
+    def report(self, messages: Messages) -> Messages:
+        """Return the messages, where the first one of each topic and publisher reports their losses."""
+        if isinstance(messages, MessageBlock):
+            return replace(
+                messages, missed=messages.missed + self._take(messages.topic, messages.sender.uuid)
+            )
+        messages = messages[:]
+        for at, one in enumerate(messages):
+            if missed := self._take(one.topic, one.sender.uuid):
+                messages[at] = replace(one, missed=one.missed + missed)
+                if not self:
+                    break
+        return messages
+
+    def _take(self, topic: str, publisher: UUID) -> int:
+        return self.pop((topic, publisher), 0) + self.pop(("", publisher), 0) + self.pop(_ANY, 0)

@@ -1,0 +1,166 @@
+"""The messages that subscriptions return, and blocks of them that are not decoded yet."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import chain, repeat
+from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
+
+import msgspec
+from msgspec.structs import replace
+
+from covey.errors import InvalidValue
+from covey.values import Value
+
+from ..peer import Peer
+from .properties import KEEP, read_properties, split
+from .values import decode_value
+from .wire import Block
+
+if TYPE_CHECKING:
+    import typing_extensions
+
+    T = typing_extensions.TypeVar("T", default=Any)  # `typing` supports defaults from Python 3.13 on
+else:
+    T = TypeVar("T")
+
+
+class TopicMessage(Value, Generic[T], frozen=True, eq=False, gc=False):
+    """A published message.
+
+    Attributes:
+        topic: its topic.
+        data: the encoded content.
+        sender: the node that answers for it: its publisher; but in a mesh with pinned keys or an authority, where nodes
+            prove who they are, a stored message is the keeper's.
+        kept: whether it is a kept value from before the subscription.
+        stored: whether a keeper delivered it, because its publisher is away.
+        missed: number of messages of this topic and publisher that were lost just before this one.
+        encoding: the format of `data` (`Encoding`).
+        published: time of publication by the clock of the publisher, different for each of its messages. Nanoseconds; 0
+            if unknown.
+        shift: nanoseconds to add for the clock of this machine.
+        keep: whether its publisher keeps it for later subscribers, as `publish(..., keep=True)` says.
+    """
+
+    topic: str
+    data: bytes
+    sender: Peer
+    published: int = 0
+    shift: int = 0
+    encoding: int = 0
+    kept: bool = False
+    stored: bool = False
+    missed: int = 0
+    _value: Any = msgspec.UNSET
+    _publisher: Peer | None = None
+    keep: bool = False
+    _properties: bytes = b""
+
+    @property
+    def properties(self) -> dict[str, str]:
+        """The texts by name that travelled with it, as given to `publish`."""
+        return dict(read_properties(self._properties)) if self._properties else {}
+
+    @property
+    def publisher(self) -> Peer:
+        """Who published it; for a stored message, this is what its keeper says."""
+        return self._publisher or self.sender
+
+    @property
+    def sent(self) -> float:
+        """Time of publication by the clock of this machine. Seconds since 1970."""
+        return (self.published + self.shift) / 1e9
+
+    @property
+    def value(self) -> T:
+        """The published value: bytes, a number, text, dict, list or array, or an object of the subscription's type.
+
+        Raises:
+            InvalidValue: the data is invalid.
+        """
+        if self._value is msgspec.UNSET:
+            msgspec.structs.force_setattr(self, "_value", decode_value(self.encoding, self.data))
+        value: T = self._value
+        return value
+
+    def __eq__(self, other: object) -> bool:
+        if not isinstance(other, TopicMessage):
+            return NotImplemented
+        return (self.topic, self.data, self.sender, self.sent) == (
+            other.topic,
+            other.data,
+            other.sender,
+            other.sent,
+        )
+
+    def __hash__(self) -> int:
+        return hash((self.topic, self.data, self.sent))
+
+    def __rich_repr__(self) -> list[tuple[str, Any]]:
+        content: tuple[str, Any]
+        try:
+            content = ("value", self.value)
+        except InvalidValue:
+            content = ("data", self.data)
+        rest = ("sender", "sent", "kept", "stored", "missed", *(["properties"] if self._properties else []))
+        return [("topic", self.topic), content, *((name, getattr(self, name)) for name in rest)]
+
+
+def message_of(
+    topic: str, content: bytes, sender: Peer, published: int, shift: int, encoding: int, **more: Any
+) -> TopicMessage[Any]:
+    """Return the message with this content, whose encoding may have flags (`properties.py`)."""
+    encoding, data, keep, properties = split(encoding, content)
+    return TopicMessage(
+        topic, data, sender, published, shift, encoding, keep=keep, _properties=properties, **more
+    )
+
+
+class MessageBlock(msgspec.Struct, frozen=True, gc=False):
+    """Messages that arrived in one block. Iterating makes their objects, so they cost little while they wait.
+
+    Attributes:
+        block: their times and data.
+        missed: as in `TopicMessage`, of the first message.
+    """
+
+    topic: str
+    sender: Peer
+    shift: int
+    block: Block
+    missed: int = 0
+
+    def __len__(self) -> int:
+        return self.block.count
+
+    def __getitem__(self, part: slice) -> Self:
+        begin, end, _ = part.indices(len(self))
+        return replace(self, block=self.block.part(begin, end), missed=0 if begin else self.missed)
+
+    def __iter__(self) -> Iterator[TopicMessage[Any]]:
+        block = self.block
+        messages = map(
+            TopicMessage if block.encoding < KEEP else message_of,
+            repeat(self.topic),
+            block.contents(),
+            repeat(self.sender),
+            block.times(),
+            repeat(self.shift),
+            repeat(block.encoding),
+        )
+        return chain([replace(next(messages), missed=self.missed)], messages) if self.missed else messages
+
+
+Messages = list[TopicMessage[Any]] | MessageBlock
+"""Messages that arrived together, at least one. They must not change, as several subscriptions get them."""
+
+
+def octets_of(messages: Messages) -> int:
+    """Return the size of their data."""
+    if type(messages) is MessageBlock:
+        return messages.block.count * messages.block.size
+    octets = 0
+    for message in messages:
+        octets += len(message.data)
+    return octets
