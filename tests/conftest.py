@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import faulthandler
 import os
 import shutil
 import signal
@@ -28,6 +29,8 @@ settings.load_profile("covey")
 
 _why_not_isolated = pytest.StashKey[str]()
 _state = pytest.StashKey[str]()
+_errors = pytest.StashKey[int]()
+_LONGEST_TEARDOWN = 120
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -37,6 +40,7 @@ def pytest_configure(config: pytest.Config) -> None:
     """
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
     sys.dont_write_bytecode = False
+    config.stash[_errors] = os.dup(2)  # tests run with another one, which pytest captures
     # Shells have programs in the background ignore Ctrl-C.
     signal.signal(signal.SIGINT, signal.default_int_handler)
     # What covey keeps for its user is the tests' own, too.
@@ -77,6 +81,16 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
     """Keep tests that broadcast, or need hosts, off the machine's real interfaces."""
     if item.get_closest_marker("lan") is not None and not is_isolated():
         missing(item.config.stash[_why_not_isolated])
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_teardown(item: pytest.Item) -> Iterator[None]:
+    """End this process, and show why, if cleaning up hangs: pytest's own timeout is over once a test has failed."""
+    faulthandler.dump_traceback_later(_LONGEST_TEARDOWN, exit=True, file=item.config.stash[_errors])
+    try:
+        return (yield)
+    finally:
+        faulthandler.cancel_dump_traceback_later()
 
 
 def missing(reason: str) -> None:
