@@ -171,7 +171,7 @@ class Router(Probing, Greeting, AddressedSender, Receiver[list[bytes]]):
         """Keep the connection open, as libzmq does: a peer that is disconnected would return and take the id again."""
         pipe.identity = b""
         pipe.state = _DISOWNED
-        self._monitor.emit(Disconnected(pipe.endpoint, pipe.address, _HANDED_OVER))
+        self._connections.monitor.emit(Disconnected(pipe.endpoint, pipe.address, _HANDED_OVER))
 
     def _make_identity(self) -> bytes:
         self._next_identity = (self._next_identity + 1) & 0xFFFFFFFF

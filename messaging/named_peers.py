@@ -9,14 +9,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING
 
 from covey.transports.connector import Connector
 from covey.transports.names import BoundSocket, NameService
 
-if TYPE_CHECKING:
-    from .endpoints import Endpoints
-    from .pipe import Pipe
+from .connections import Connections
+from .pipe import Pipe
 
 _FIRST_PAUSE, _LONGEST_PAUSE = 0.1, 10.0
 """Seconds before the next attempt to connect to a socket that is announced but does not answer, while others do."""
@@ -27,13 +25,13 @@ class NamedPeers:
     """The connections of one socket to one name.
 
     Args:
-        socket: the connecting socket.
+        connections: of the connecting socket.
         endpoint: the name, as an endpoint.
     """
 
-    def __init__(self, socket: Endpoints, endpoint: str) -> None:
+    def __init__(self, connections: Connections, endpoint: str) -> None:
         self.endpoint = endpoint
-        self.socket = socket
+        self.connections = connections
         self.dialers: dict[Pipe, NamedDialer] = {}
         self._loop = asyncio.get_running_loop()
         self._bound: dict[str, BoundSocket] = {}
@@ -57,7 +55,8 @@ class NamedPeers:
 
     def _found(self, bound: Sequence[BoundSocket]) -> None:
         """Replace the list of bound sockets; leave out those of incompatible types."""
-        self._bound = {one.key: one for one in bound if one.socket_type in self.socket.peer_types}
+        types = self.connections.socket.peer_types
+        self._bound = {one.key: one for one in bound if one.socket_type in types}
         self.look_soon()
 
     def look_soon(self) -> None:
@@ -82,28 +81,28 @@ class NamedPeers:
                 dialer.turn_to(free.pop(0))
             elif connected:
                 self._spare(dialer, connected[0])
-        if not self.socket.closed:
+        if not self.connections.closed:
             for bound in free:
                 self._add(bound)
 
     def _add(self, bound: BoundSocket) -> None:
         """Connect to one more socket."""
-        socket = self.socket
-        pipe = socket._new_pipe(self.endpoint, connecting=True)
+        connections, socket = self.connections, self.connections.socket
+        pipe = connections.new_pipe(self.endpoint, connecting=True)
         if not socket.refusal(pipe):
             socket.pipe_dialling(pipe)
-            socket._dialers[pipe] = dialer = self.dialer(pipe)
+            connections.dialers[pipe] = dialer = self.dialer(pipe)
             dialer.turn_to(bound)
 
     def _spare(self, dialer: NamedDialer, other: BoundSocket) -> None:
         """Remove a pipe without a socket; `other` gets its unsent messages if the socket type allows any receiver."""
-        pipe, socket = dialer.pipe, self.socket
+        pipe, socket = dialer.pipe, self.connections.socket
         if not pipe.unsent or not socket.sends_in_turn:
-            socket._forget(pipe, _GONE)
+            self.connections.forget(pipe, _GONE)
             return
         dialer.turn_to(other)
         if not pipe.leaving and not socket.awaits(pipe):
-            socket._part(pipe, _GONE, -1)
+            self.connections.part(pipe, _GONE, -1)
 
     # -- what happens to connections
 
@@ -119,7 +118,7 @@ class NamedPeers:
         if target.key in self._bound and not any(
             pipe.link is not None for pipe in self.dialers if pipe is not dialer.pipe
         ):
-            return self.socket._retry(dialer.pipe, error, delay)
+            return self.connections.retry(dialer.pipe, error, delay)
         if target.key in self._bound and target.key not in self._left_alone:
             pause = self._pauses.get(target.key, _FIRST_PAUSE)
             self._pauses[target.key] = min(2 * pause, _LONGEST_PAUSE)
@@ -163,7 +162,7 @@ class NamedDialer:
     @property
     def is_busy(self) -> bool:
         """Whether the pipe is connected or in a handshake."""
-        return self.pipe.link is not None or self.pipe in self._peers.socket._handshakes.waiting
+        return self.pipe.link is not None or self.pipe in self._peers.connections.handshakes.waiting
 
     def start(self) -> None:
         """Connect as soon as a socket is found."""
@@ -177,7 +176,7 @@ class NamedDialer:
         self.target = target
         if target is not None:
             self.pipe.security = target.security
-            self._connector = self._peers.socket._connector(
+            self._connector = self._peers.connections.connector(
                 target.endpoint, self.pipe, lambda error, delay: self._peers.may_retry(self, error, delay)
             )
             self._connector.start()

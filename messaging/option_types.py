@@ -82,3 +82,4 @@ class Arguments(Options, total=False):
 
     security: Security | None
     node: object
+    linger_warning: int

@@ -31,7 +31,7 @@ class Pair(BalancedSender, Receiver[Any]):
     def pipe_detached(self, pipe: Pipe) -> None:
         """Use the next endpoint, if there is one."""
         super().pipe_detached(pipe)
-        if self._dialers and not self.closed and not self.immediate:
-            waiting, dialer = next(iter(self._dialers.items()))
-            self._attach(waiting)
+        if self._connections.dialers and not self.closed and not self.immediate:
+            waiting, dialer = next(iter(self._connections.dialers.items()))
+            self._connections.attach(waiting)
             dialer.start()

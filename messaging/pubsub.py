@@ -91,7 +91,7 @@ class Publisher(AddressedSender):
         """Send a message that cannot join the current run; after a full run, let other tasks run first."""
         if next(self._turns) or self._run.is_used_up:
             await asyncio.sleep(0)
-        if self._closing:
+        if self._connections.closed:
             self._check_open()
         while not self._distribute(message):
             await self._wait(self._writers)

@@ -55,7 +55,7 @@ class _PeerDealer(Dealer):
         self.pipe: Pipe | None = None
         self._owner = owner
         if on_event is not None:
-            self._monitor.call(on_event)
+            self.report_to(on_event)
 
     def transport_to(self, endpoint: str) -> StreamTransport:
         return self._owner.way(super().transport_to(endpoint))

@@ -145,10 +145,10 @@ class TopicPublisher(Publisher):
 
     def _publish_plainly(self, topic: bytes, data: bytes) -> int:
         """Send a message of two frames to plain subscribers; return their number."""
-        wanted, missed = len(self._table.match(topic)), self._dropped
+        wanted, missed = len(self._table.match(topic)), self._connections.dropped
         if wanted:
             self.send_multipart_nowait([topic, data])
-        return wanted - (self._dropped - missed)
+        return wanted - (self._connections.dropped - missed)
 
     def _missed(self, topic: Topic, pipe: Pipe, count: int) -> None:
         subscriber = self.table.subscribers[pipe]
@@ -626,7 +626,7 @@ class TopicPublisher(Publisher):
             if count:
                 subscriber.tell(_COUNT.pack(Kind.MISSED, count) + (b"" if topic is None else topic.encoded))
 
-    def _forget(self, pipe: Pipe, reason: str) -> None:
+    def pipe_closing(self, pipe: Pipe) -> None:
         """Keep a subscriber whose connection broke, to report missed messages when it is back."""
         self.give_out()
         subscriber = self.table.subscribers.get(pipe)
@@ -634,7 +634,6 @@ class TopicPublisher(Publisher):
             waited = subscriber.backlog.written
             subscriber.written += pipe.sent + len(pipe.outbox) - waited - subscriber.extra
             self.table.part(subscriber)
-        super()._forget(pipe, reason)
 
     def pipe_detached(self, pipe: Pipe) -> None:
         """Remove the subscriptions of a connection."""

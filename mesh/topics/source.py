@@ -22,16 +22,17 @@ from uuid import UUID
 
 from msgspec.structs import replace
 
-from covey.errors import ProtocolError
+from covey.errors import ProtocolError, SocketClosed
 from covey.messaging.events import SocketEvent
 from covey.messaging.pipe import Pipe
 from covey.messaging.socket import Socket
 from covey.security.mechanism import Security
 from covey.system.unix_sockets import HAS_ABSTRACT_NAMES
-from covey.transports.link import LinkSettings, Message
+from covey.transports.link import Message
 from covey.transports.nearby import NearbyTransport
 from covey.transports.shared_memory import MemoryReader
 from covey.transports.transport import StreamTransport
+from covey.transports.zmtp.connection import ConnectionConfig
 from covey.transports.zmtp.frames import SKIPPED
 from covey.unexpected import note
 
@@ -160,7 +161,7 @@ class TopicSource(Socket):
             metadata={PROPERTY: PROTOCOL, NODE_PROPERTY: reader.uuid, FLAGS_PROPERTY: b"1"},
         )
         if on_event is not None:
-            self._monitor.call(on_event)
+            self.report_to(on_event)
         self.peer = peer
         self.endpoint = endpoint
         self._reader = reader
@@ -191,14 +192,12 @@ class TopicSource(Socket):
         usual = NearbyTransport(nearby_name(self.peer.uuid)) if is_tcp else super().transport_to(endpoint)
         return self._reader.way_to(self.peer.uuid, usual)
 
-    def _link_settings(self, pipe: Pipe | None = None) -> LinkSettings:
+    def connection_config(self, usual: ConnectionConfig) -> ConnectionConfig:
         """Limit the size of frames, without telling the peer: it would check every message.
 
         A frame that does not fit into memory is skipped, as the peer would send it again on each new connection.
         """
-        settings = super()._link_settings(pipe)
-        connection = replace(settings.connection, max_message_size=_LONGEST_FRAME, skips_large=True)
-        return replace(settings, connection=connection)
+        return replace(usual, max_message_size=_LONGEST_FRAME, skips_large=True)
 
     @property
     def is_broken(self) -> bool:
@@ -263,6 +262,10 @@ class TopicSource(Socket):
         self._requests.pipe = None
         self._leave_off()
         self._lost.set()
+
+    def socket_closed(self, error: SocketClosed) -> None:
+        """Release the peer's shared memory now; the garbage collector may come much later."""
+        self._memory = None
 
     def _leave_off(self) -> None:
         self._count()

@@ -22,9 +22,8 @@ from typing import Any, TypeVar
 
 import covey
 from covey.blocking import api
-from covey.messaging.endpoints import Endpoints
 from covey.messaging.option_types import Options
-from covey.messaging.socket import _CALLS
+from covey.messaging.socket import _CALLS, Socket
 
 FILE = Path(covey.__file__).parent / "blocking" / "__init__.pyi"
 _HEAD = '''"""Types of `covey.blocking`, written by `python -m tests.blocking.stubs`."""
@@ -132,11 +131,11 @@ class Stubs:
             or api._is_asynchronous(typing.get_origin(base) or base)
         ]
         inherited = [base for base in kind.__bases__ if api._is_asynchronous(base)]
-        is_made_by_users = issubclass(kind, Endpoints) or not self.classes[kind].startswith("_")
+        is_made_by_users = issubclass(kind, Socket) or not self.classes[kind].startswith("_")
         has_arguments = "__init__" in vars(kind) and is_made_by_users
         body = [self.function(kind.__init__, "    ")] if has_arguments else []  # type: ignore[misc]
         for name in dir(kind):
-            is_offered = not issubclass(kind, Endpoints) or name in _CALLS or name in Options.__annotations__
+            is_offered = not issubclass(kind, Socket) or name in _CALLS or name in Options.__annotations__
             is_known = any(hasattr(base, name) for base in inherited) and name not in vars(kind)
             if not name.startswith("_") and is_offered and not is_known:
                 body.append(self._member(kind, name))

@@ -153,7 +153,7 @@ async def test_who_fails_too_often_is_closed_at_accept_and_that_is_told(
 ) -> None:
     """The first says how large a frame it will send, more than any handshake has, and is not awaited."""
     router, where = guarded
-    mechanism = cast("Security", router._security).mechanism
+    mechanism = cast("Security", router._connections.security).mechanism
     oversized = Greeting(mechanism).encode() + b"\x06" + (2**40).to_bytes(8, "big")
     async with asyncio.timeout(60), router.events() as events:
         for start in (oversized, b"GET / HTTP/1.1\r\n\r\n" + bytes(64), b""):

@@ -27,7 +27,7 @@ async def outcome(pull: Pull, security: Any) -> str:
     """Connect a PUSH and return the user id that it got, or why it was refused."""
     events = pull.events()
     async with Push(security=security, linger=0) as push:
-        await push.connect(next(iter(pull._bindings)))
+        await push.connect(next(iter(pull._endpoints.bindings)))
         async with asyncio.timeout(60):
             async for event in events:
                 if isinstance(event, HandshakeSucceeded):
@@ -148,7 +148,7 @@ async def test_a_received_message_knows_its_sender() -> None:
     async with bound(PlainServer(Passwords({"ann": "word"})), peer_info=True) as pull:
         metadata = {"X-Room": b"7"}
         async with Push(security=PlainClient("ann", "word"), metadata=metadata) as push:
-            await push.connect(next(iter(pull._bindings)))
+            await push.connect(next(iter(pull._endpoints.bindings)))
             await push.send_many([b"a", [b"b", b"c"], b"d", b"e"])
             message = await soon(pull.recv_message())
             assert (message.frames, message.user_id) == ([b"a"], "ann")

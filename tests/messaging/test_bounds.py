@@ -71,7 +71,9 @@ async def test_a_stalled_subscriber_costs_a_publisher_no_more_than_the_limit() -
         events = sub.events()
         for _ in range(200 - dropped):
             assert len(await soon(sub.recv())) == MIB
-        assert await soon(anext(events)) == Missed(next(iter(sub._dialers.values())).endpoint, dropped)
+        assert await soon(anext(events)) == Missed(
+            next(iter(sub._connections.dialers.values())).endpoint, dropped
+        )
         assert sub.statistics().missed == dropped
 
 

@@ -29,16 +29,13 @@ async def test_a_cancelled_block_ends_although_messages_wait_for_ever() -> None:
     assert working.cancelled()
 
 
-async def test_what_ended_a_block_is_told_while_messages_wait(
-    caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_what_ended_a_block_is_told_while_messages_wait(caplog: pytest.LogCaptureFixture) -> None:
     async def fail() -> None:
-        async with Push(linger=100) as push:
+        async with Push(linger=100, linger_warning=0) as push:
             await push.connect(NOBODY)
             await push.send(b"nobody takes it")
             raise LookupError("a bug")
 
-    monkeypatch.setattr("covey.messaging.socket._LINGER_WARNING", 0.0)
     with pytest.raises(LookupError, match="a bug"):
         await fail()
     assert "LookupError: a bug" in caplog.text

@@ -137,5 +137,5 @@ async def test_what_arrived_before_disconnecting_stays() -> None:
         async with asyncio.timeout(60):
             while not pull.statistics().messages_received:  # noqa: ASYNC110
                 await asyncio.sleep(0.01)
-        await pull.disconnect(next(iter(push._bindings)))
+        await pull.disconnect(next(iter(push._endpoints.bindings)))
         assert await soon(pull.recv()) == b"x"

@@ -89,8 +89,8 @@ async def test_connecting_twice_is_connecting_once(kind: type[Sub | Dealer | Pub
         for _ in range(2):
             await one.connect("tcp://127.0.0.1:9")
             await other.connect("tcp://127.0.0.1:9")
-        assert len(one._dialers) == 1
-        assert len(other._dialers) == 2
+        assert len(one._connections.dialers) == 1
+        assert len(other._connections.dialers) == 2
 
 
 async def test_who_lost_its_routing_id_stays_connected_and_does_not_take_it_back() -> None:
@@ -98,7 +98,7 @@ async def test_who_lost_its_routing_id_stays_connected_and_does_not_take_it_back
     async with connected(router, Dealer(routing_id=b"x", reconnect_ivl=1)) as (_, old):
         events, theirs = router.events(), old.events()
         async with Dealer(routing_id=b"x", linger=0) as new:
-            await new.connect(next(iter(router._bindings)))
+            await new.connect(next(iter(router._endpoints.bindings)))
             await new.send(b"new")
             assert await soon(router.recv_multipart()) == [b"x", b"new"]
             await old.send(b"old")

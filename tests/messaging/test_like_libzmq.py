@@ -34,7 +34,7 @@ async def test_a_connecting_publisher_queues_while_its_subscriber_restarts() -> 
         await soon(pub.wait_subscribed())
         await sub.close()
         while pub.connected_count():
-            await soon(pub._changed.wait())
+            await soon(pub._connections.changed.wait())
         for number in range(15):
             await pub.send(b"%d" % number)
         assert pub.statistics().dropped == 5

@@ -87,7 +87,7 @@ async def test_senders_that_come_and_go_are_events(endpoint: str) -> None:
 async def test_what_was_lost_is_an_event_and_counted() -> None:
     async with Sub() as sub:
         events = sub.events()
-        sub._reported("epgm://x", LostReport("10.0.0.1 00.1", 7, 3))
+        sub._connections.reported("epgm://x", LostReport("10.0.0.1 00.1", 7, 3))
         assert await soon(anext(events)) == Lost("epgm://x", "10.0.0.1 00.1", 7, 3)
         assert sub.statistics().lost == 3
 

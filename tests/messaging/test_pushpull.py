@@ -79,7 +79,7 @@ async def test_without_a_mark_sending_gives_the_loop_its_turn() -> None:
 async def test_a_peer_that_comes_has_its_share_from_then_on() -> None:
     async with connected(Push(), Pull()) as (push, first), Pull() as second:
         await push.send(b"alone")
-        await second.connect(next(iter(push._bindings)))
+        await second.connect(next(iter(push._endpoints.bindings)))
         await soon(second.wait_connected())
         await soon(push.wait_connected(2))
         for _ in range(10):

@@ -65,7 +65,7 @@ async def pull() -> AsyncIterator[Pull]:
 
 
 def where(pull: Pull) -> str:
-    return next(iter(pull._bindings))
+    return next(iter(pull._endpoints.bindings))
 
 
 async def still_serves(pull: Pull) -> None:
@@ -197,7 +197,7 @@ async def test_a_flood_of_unfinished_handshakes_is_bounded() -> None:
             one.setblocking(False)
             await soon(loop.sock_connect(one, (host, int(port))))
         await still_serves(pull)
-        assert len(pull._handshakes.waiting) <= 512
+        assert len(pull._connections.handshakes.waiting) <= 512
         for one in flood:
             one.close()
 

@@ -36,7 +36,7 @@ async def test_who_is_bound_again_is_found_again() -> None:
                 await push.send(b"x")
                 assert await soon(pull.recv()) == b"x"
             while push.connected_count():
-                await soon(push._changed.wait())
+                await soon(push._connections.changed.wait())
 
 
 async def test_a_name_is_bound_once() -> None:

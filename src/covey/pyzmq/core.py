@@ -166,8 +166,8 @@ class Core(BlockingSocket[Any]):
     @property
     def unsent(self) -> int:
         """How many messages were accepted, and not yet wholly taken by the kernel."""
-        pipes = [*self.socket._pipes, *self.socket._leaving]
-        return len(self.gathered) + sum(pipe.unsent for pipe in pipes)
+        queued: int = self.socket.unsent_count()
+        return len(self.gathered) + queued
 
     @property
     def state(self) -> int:
@@ -227,7 +227,7 @@ class Core(BlockingSocket[Any]):
         self.check()
         is_inproc = endpoint.startswith(_INPROC)  # which libzmq does not protect, whatever the options say
         security = Null() if is_inproc else self.credentials.security(self.socket)
-        self.socket._security = security
+        self.socket.use_security(security)
         if security.authenticator is not None:
             self.socket.peer_info = True
 

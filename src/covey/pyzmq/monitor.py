@@ -46,7 +46,7 @@ class Monitor:
         with self._pair.loop:
             self._sending = self._pair.loop.create_task(self._send())
         self._of[core] = self
-        core.socket._monitor.call(self._happened)
+        core.socket.report_to(self._happened)
 
     @classmethod
     def stop(cls, core: Core) -> None:

@@ -1,0 +1,439 @@
+"""A socket's connections: a pipe for each peer, from the first attempt to connect until its last message is sent.
+
+::
+
+    new_pipe ──> dialers (if this end connects) ──> handshakes ──> pipes ──> leaving ──> forgotten
+
+A pipe that connects stays in `dialers`, and goes through a handshake again after each loss. Without the option
+`immediate`, it is in `pipes` from the start, so that messages can wait in it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import socket as system
+from collections.abc import Callable
+from contextlib import suppress
+from typing import TYPE_CHECKING, cast
+
+from covey.errors import CoveyError, HandshakeFailed, SocketClosed
+from covey.security.mechanism import Security
+from covey.security.null import Null
+from covey.transports.authentication import with_authenticator
+from covey.transports.connector import Backoff, Connector, jitter
+from covey.transports.link import AppearedReport, LinkReport, LinkSettings, LostReport, MalformedReport
+from covey.transports.memory import shared_room
+from covey.transports.stream import StreamLink
+from covey.transports.transport import Dialer, StreamTransport
+from covey.transports.zmtp.connection import ConnectionConfig
+from covey.transports.zmtp.events import PeerProperties
+
+from . import events as happened
+from .admission import Handshakes
+from .events import Monitor, PipeStatistics, SocketStatistics
+from .pipe import LARGEST_FRAME, ConflatingPipe, Pipe, PipeHost
+from .socket_type import SocketType
+from .waiting import TaskSet, WaitQueue
+
+if TYPE_CHECKING:
+    from covey.transports.transport import GroupLink
+
+_STOP_REFUSED, _STOP_HANDSHAKE, _STOP_LEAVING = 1, 2, 4  # bits of reconnect_stop
+_CLOSED = "the socket was closed"
+
+
+class Connections:
+    """Makes, holds and ends the connections of one socket, and counts what happens on them.
+
+    Args:
+        socket: has the options, and is told when pipes come and go.
+        host: gets the calls of the pipes. It is the same socket, so that messages do not pass through this class.
+        security: of connections that have none of their own.
+
+    Attributes:
+        pipes: those that the socket may use, in the order of their arrival.
+        dialers: of the pipes that this end connects.
+        leaving: pipes that the socket has parted with, but that still have messages to send.
+        handshakes: those that are not finished.
+        monitor: gets the socket's events.
+        changed: wakes tasks when a peer has come or gone.
+        closed: whether the socket has begun to close.
+        dropped: number of messages that will never arrive.
+        missed: number of messages that publishers dropped because the socket was too slow.
+    """
+
+    def __init__(self, socket: SocketType, host: PipeHost, security: Security | None) -> None:
+        self.socket = socket
+        self._host = host
+        self.security = security
+        self.pipes: dict[Pipe, None] = {}
+        self.dialers: dict[Pipe, Dialer] = {}
+        self.leaving: dict[Pipe, Dialer | None] = {}
+        self.monitor = Monitor()
+        guarded = security is not None and security.mechanism != "NULL"
+        self.handshakes = Handshakes(self.monitor, guarded=guarded)
+        self.tasks = TaskSet()
+        self.changed = WaitQueue()
+        self.closed = self._needs_handler = False
+        self.dropped = self.missed = self._handshakes_failed = self._lost_packets = self._malformed = 0
+        self._past_sent = self._past_received = 0
+        """Messages of the pipes that are gone."""
+
+    # -- connecting and accepting -------------------------------------------------------------------------
+
+    def new_pipe(self, endpoint: str, *, connecting: bool) -> Pipe:
+        """Return a pipe that has no link yet."""
+        socket = self.socket
+        kind = ConflatingPipe if socket.conflates() else Pipe
+        pipe = kind(self._host, endpoint, connecting=connecting, limits=socket.limits)
+        pipe.tells_peer = socket.peer_info
+        pipe.at_once = socket.sends_at_once
+        return pipe
+
+    def dial(self, pipe: Pipe, dialer: Dialer) -> None:
+        """Start to connect a new pipe, unless the socket refuses another peer."""
+        self.socket.pipe_dialling(pipe)
+        self.dialers[pipe] = dialer
+        if reason := self.socket.refusal(pipe):
+            self.monitor.emit(happened.Disconnected(pipe.endpoint, "", reason))
+            return
+        if not self.socket.immediate:
+            self.attach(pipe)
+        dialer.start()
+
+    def connector(
+        self, endpoint: str, pipe: Pipe, retry: Callable[[Exception, float], bool] | None = None
+    ) -> Connector:
+        """Return what connects a pipe to a stream endpoint, and again after each loss as long as `retry` agrees."""
+        transport = self.socket.transport_to(endpoint)
+        return Connector(
+            endpoint,
+            transport,
+            self.socket.stream_options(),
+            Backoff(max(self.socket.reconnect_ivl, 1) / 1000, self.socket.reconnect_ivl_max / 1000, jitter),
+            lambda sock: self._connected(pipe, transport, sock),
+            retry or (lambda error, delay: self.retry(pipe, error, delay)),
+            self.tasks.spawn,
+        )
+
+    def retry(self, pipe: Pipe, error: Exception, delay: float) -> bool:
+        """Return whether to try a connection again, and report it."""
+        stops = _STOP_REFUSED | (_STOP_LEAVING if pipe.leaving else 0)
+        refused = isinstance(error, ConnectionRefusedError) and self.socket.reconnect_stop & stops
+        failed = isinstance(error, HandshakeFailed) and self.socket.reconnect_stop & _STOP_HANDSHAKE
+        if self.socket.reconnect_ivl < 0 or refused or failed:
+            self.monitor.emit(happened.GivenUp(pipe.endpoint, str(error)))
+            self.forget(pipe, f"given up: {error}")
+            return False
+        self.monitor.emit(happened.Retried(pipe.endpoint, str(error), delay))
+        return True
+
+    def _connected(self, pipe: Pipe, transport: StreamTransport, sock: system.socket) -> None:
+        address = transport.peer_address(sock)
+        self.monitor.emit(happened.Connected(pipe.endpoint, address))
+        self._start_link(pipe, sock, address)
+
+    def acceptor(
+        self, transport: StreamTransport, endpoint: str, security: Security | None = None
+    ) -> Callable[[system.socket], bool]:
+        """Return the function that takes the connections to an endpoint; it returns False if it refuses one."""
+
+        def begin(sock: system.socket) -> None:
+            address = transport.peer_address(sock)
+            try:
+                transport.prepare(sock, self.socket.stream_options())
+            except OSError as error:
+                sock.close()
+                self.monitor.emit(happened.AcceptFailed(endpoint, str(error)))
+                return
+            self.monitor.emit(happened.Accepted(endpoint, address))
+            pipe = self.new_pipe(endpoint, connecting=False)
+            pipe.security = security
+            self._start_link(pipe, sock, address)
+
+        start: Callable[[system.socket], None] = begin
+        if self.socket.shares_port is not None:
+            from covey.transports.first_octets import by_first_octets
+
+            start = by_first_octets(*self.socket.shares_port, begin)
+
+        def accepted(sock: system.socket) -> bool:
+            if not self.handshakes.admits(endpoint, transport.peer_address(sock)):
+                sock.close()
+                return False
+            start(sock)
+            return True
+
+        return accepted
+
+    def _start_link(self, pipe: Pipe, sock: system.socket, address: str) -> None:
+        pipe.address = address
+        if not pipe.connecting and (surplus := self.handshakes.surplus()) is not None:
+            self.lost(surplus, CoveyError("too many unfinished handshakes"), 0)
+        link = StreamLink(sock, self.link_settings(pipe), pipe, self.tasks.spawn, address)
+        self.handshakes.begin(pipe, link)
+        link.start()
+
+    def link_settings(self, pipe: Pipe | None = None) -> LinkSettings:
+        """Return the settings for a new link, with the security of `pipe` if that has its own."""
+        socket = self.socket
+        if self.security is None:
+            self.security = Null()
+        own = pipe.security if pipe is not None else None
+        security = self._authenticating(own or self.security)
+        metadata = {"Socket-Type": socket.socket_type.encode()}
+        if socket.sends_identity:
+            metadata["Identity"] = socket.routing_id
+        if socket.maxmsgsize >= 0:
+            metadata[LARGEST_FRAME] = socket.maxmsgsize.to_bytes(8)
+        metadata.update(socket.metadata)
+        interval = socket.heartbeat_ivl / 1000
+        timeout = socket.heartbeat_timeout / 1000 if socket.heartbeat_timeout >= 0 else interval
+        config = ConnectionConfig(
+            socket_type=socket.socket_type,
+            peer_types=socket.peer_types,
+            handshake_timeout=socket.handshake_ivl / 1000,
+            heartbeat_interval=interval,
+            heartbeat_timeout=timeout,
+            heartbeat_ttl=socket.heartbeat_ttl / 1000,
+            max_message_size=socket.maxmsgsize,
+            takes_subscriptions=socket.takes_subscriptions,
+            by_group=socket.by_group,
+            metadata=metadata,
+            encode=socket.encode_messages,
+            room=shared_room,
+        )
+        config = socket.connection_config(config)
+        return LinkSettings(
+            config, security, socket.zap_domain, socket.routing_id, socket.speaks_raw, self.reported
+        )
+
+    def _authenticating(self, security: Security) -> Security:
+        """Return `security` with the ZAP handler as its authenticator, if one is needed and no other is set.
+
+        Once a socket has used a handler, it always needs one: when the handler is gone, every peer is refused. A server
+        with a `zap_domain` needs one from the start. As in libzmq, NULL needs one only with a `zap_domain`, and only if
+        there is a handler or `zap_enforce_domain` is set.
+        """
+        socket = self.socket
+        is_null = security.mechanism == "NULL"
+        domain_counts = is_null or socket.zap_enforce_domain
+        if security.authenticator is not None or not (is_null or security.as_server):
+            return security
+        if domain_counts and not socket.zap_domain:
+            return security
+        from covey.transports.zap import ask_handler, handler_is_bound
+
+        self._needs_handler |= (
+            handler_is_bound() or socket.zap_enforce_domain or bool(socket.zap_domain and not is_null)
+        )
+        return with_authenticator(security, ask_handler) if self._needs_handler else security
+
+    # -- what happens to links ----------------------------------------------------------------------------
+
+    def ready(self, pipe: Pipe) -> None:
+        """Add a peer whose handshake is over."""
+        self.handshakes.succeeded(pipe)
+        dialer = self.dialers.get(pipe) or self.leaving.get(pipe)
+        if dialer is not None:
+            dialer.succeeded()
+        assert pipe.properties is not None
+        self.monitor.emit(happened.HandshakeSucceeded(pipe.endpoint, pipe.properties))
+        if pipe.leaving:
+            return
+        if reason := self.socket.refusal(pipe):
+            self.refuse(pipe, reason)
+            return
+        self.attach(pipe)
+        if pipe.link is not None:
+            self.socket.pipe_opened(pipe)
+        self.changed.wake_all()
+
+    def attach(self, pipe: Pipe) -> None:
+        """Let the socket use a pipe."""
+        if pipe not in self.pipes:
+            self.pipes[pipe] = None
+            self.socket.pipe_attached(pipe)
+
+    def lost(self, pipe: Pipe, error: Exception | None, lost: int) -> None:
+        """Report a lost connection, and connect again if this end had connected."""
+        reason = str(error) if error is not None else "the peer closed the connection"
+        unfinished = self.handshakes.end(pipe)
+        stood = unfinished is None and not isinstance(error, HandshakeFailed)
+        if not stood:
+            if unfinished is not None:
+                unfinished.close()
+            self.handshakes.failed(pipe)
+            self._handshakes_failed += 1
+            cause = error or CoveyError("the peer closed the connection during the handshake")
+            self.monitor.emit(happened.HandshakeFailure(pipe.endpoint, pipe.address, str(cause), cause))
+        else:
+            self.monitor.emit(happened.Disconnected(pipe.endpoint, pipe.address, reason, error))
+        self.count_dropped(pipe, lost, f"being sent when the connection broke: {reason}")
+        if pipe.leaving:
+            dialer = self.leaving.get(pipe)
+            if dialer is None or not pipe.unsent:
+                self.forget(pipe, reason)
+            else:
+                dialer.lost(error or CoveyError(reason))
+            return
+        dialer = self.dialers.get(pipe)
+        if dialer is None:
+            self.forget(pipe, reason)
+        else:
+            if self.socket.immediate:
+                self._drop(pipe, reason)
+            if stood:
+                self.socket.pipe_interrupted(pipe)
+            dialer.lost(error or CoveyError(reason))
+        self.changed.wake_all()
+
+    def reported(self, endpoint: str, report: LinkReport) -> None:
+        """Turn a multicast link's report into an event."""
+        if isinstance(report, LostReport):
+            self._lost_packets += report.count
+            self.monitor.emit(happened.Lost(endpoint, report.sender, report.first, report.count))
+        elif isinstance(report, MalformedReport):
+            self._malformed += report.count
+            self.monitor.emit(happened.Malformed(endpoint, report.count))
+        elif isinstance(report, AppearedReport):
+            self.monitor.emit(happened.SenderAppeared(endpoint, report.sender))
+        else:
+            self.monitor.emit(happened.SenderVanished(endpoint, report.sender, report.reason))
+
+    # -- parting ------------------------------------------------------------------------------------------
+
+    def refuse(self, pipe: Pipe, reason: str) -> None:
+        """Close the connection to a peer, and report the reason; connect again if this end had connected."""
+        self.monitor.emit(happened.Disconnected(pipe.endpoint, pipe.address, reason))
+        dialer = self.dialers.get(pipe)
+        if dialer is None:
+            self.forget(pipe, reason)
+            return
+        pipe.close()
+        self.socket.pipe_interrupted(pipe)
+        dialer.lost(CoveyError(reason))
+
+    def refuse_peers(self, is_meant: Callable[[PeerProperties], bool], reason: str) -> int:
+        """Disconnect the peers that `is_meant` selects, drop their queued messages, and return their number."""
+        meant = [pipe for pipe in self.pipes if pipe.properties is not None and is_meant(pipe.properties)]
+        for pipe in meant:
+            self.refuse(pipe, reason)
+        return len(meant)
+
+    def part(self, pipe: Pipe, reason: str, linger: int) -> None:
+        """Remove a pipe from the socket, and go on sending its queued messages for at most `linger` milliseconds."""
+        dialer = self.dialers.get(pipe)
+        if linger == 0 or (pipe.link is None and not (dialer is not None and pipe.unsent)):
+            self.forget(pipe, reason)
+            return
+        self.dialers.pop(pipe, None)
+        self.leaving[pipe] = dialer
+        pipe.leave()
+        self._detach(pipe)
+        self.tasks.spawn(self._see_off(pipe, reason, linger), f"finish {pipe.endpoint}")
+
+    async def _see_off(self, pipe: Pipe, reason: str, linger: int) -> None:
+        """Send the queued messages, then close the connection so that the peer receives all of them."""
+        try:
+            async with asyncio.timeout(linger / 1000 if linger > 0 else None):
+                await pipe.wait_sent()
+                if pipe.link is not None:
+                    await pipe.link.finish()
+        except TimeoutError:
+            return
+        finally:
+            self.forget(pipe, reason)
+
+    def forget(self, pipe: Pipe, reason: str) -> None:
+        """Remove a pipe from the socket, stop connecting it, and drop its queued messages."""
+        self.socket.pipe_closing(pipe)
+        dialer = self.dialers.pop(pipe, None) or self.leaving.get(pipe)
+        if dialer is not None:
+            dialer.stop()
+        self._drop(pipe, reason)
+        if self.leaving.pop(pipe, self) is not self and not self.leaving:
+            self.changed.wake_all()
+
+    def _drop(self, pipe: Pipe, reason: str) -> None:
+        """Close a pipe's connection and remove the pipe; drop and count its unsent messages."""
+        self.socket.give_out()
+        pending = self.handshakes.end(pipe)
+        if pending is not None:
+            pending.close()
+        unsent = pipe.unsent
+        pipe.close()
+        pipe.reset()
+        self.count_dropped(pipe, unsent, f"not sent: {reason}")
+        self._detach(pipe)
+        self._past_sent += pipe.sent
+        self._past_received += pipe.received
+        pipe.sent = pipe.received = pipe.dropped = 0
+
+    def _detach(self, pipe: Pipe) -> None:
+        if pipe in self.pipes:
+            del self.pipes[pipe]
+            self.socket.pipe_detached(pipe)
+
+    async def part_with_all(self, linger: int) -> None:
+        """Part with every pipe, and wait until their messages are sent; at most `linger` milliseconds, if positive."""
+        for pipe in dict.fromkeys([*self.handshakes.waiting, *self.pipes]):  # some are in both
+            self.part(pipe, _CLOSED, linger)
+        with suppress(TimeoutError, SocketClosed):  # closed meanwhile by another call
+            async with asyncio.timeout(linger / 1000 if linger > 0 else None):
+                while self.leaving:
+                    await self.changed.wait()
+
+    def forget_all(self) -> None:
+        """Close every connection now."""
+        for pipe in [*self.handshakes.waiting, *self.pipes, *self.leaving, *self.dialers]:
+            self.forget(pipe, _CLOSED)
+
+    # -- counters -----------------------------------------------------------------------------------------
+
+    def count_dropped(self, pipe: Pipe, count: int, reason: str) -> None:
+        """Count and report messages that will never arrive."""
+        if count > 0:
+            pipe.dropped += count
+            pipe.missed += count
+            self.dropped += count
+            self.monitor.emit(happened.Dropped(pipe.endpoint, count, reason))
+
+    def statistics(self) -> SocketStatistics:
+        """Return the counters."""
+        connections = tuple(_pipe_statistics(pipe) for pipe in [*self.pipes, *self.leaving])
+        return SocketStatistics(
+            messages_sent=self._past_sent + sum(one.messages_sent for one in connections),
+            messages_received=self._past_received + sum(one.messages_received for one in connections),
+            dropped=self.dropped,
+            handshakes_failed=self._handshakes_failed,
+            connections=connections,
+            lost=self._lost_packets,
+            malformed=self._malformed,
+            missed=self.missed,
+            refused=self.handshakes.refused,
+        )
+
+
+def _group_statistics(pipe: Pipe) -> object:
+    """Return the counters of a multicast link, None for other links."""
+    if pipe.properties is None or pipe.link is None or not pipe.properties.everybody:
+        return None
+    return cast("GroupLink", pipe.link).statistics()
+
+
+def _pipe_statistics(pipe: Pipe) -> PipeStatistics:
+    link = pipe.link if isinstance(pipe.link, StreamLink) else None
+    return PipeStatistics(
+        endpoint=pipe.endpoint,
+        peer_address=pipe.address,
+        connected=pipe.link is not None,
+        messages_sent=pipe.sent,
+        messages_received=pipe.received,
+        bytes_sent=link.sent if link else 0,
+        bytes_received=link.received if link else 0,
+        dropped=pipe.dropped,
+        outbox=len(pipe.outbox),
+        inbox=len(pipe.inbox),
+        multicast=_group_statistics(pipe),
+    )

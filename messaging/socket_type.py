@@ -1,0 +1,102 @@
+"""What a socket type can define: how it appears to peers, and what it does when pipes come and go."""
+
+from __future__ import annotations
+
+import socket as system
+from collections.abc import Callable, Sequence
+from typing import Any, ClassVar
+
+from covey.errors import SocketClosed
+from covey.transports.link import Message
+from covey.transports.registry import stream_transport
+from covey.transports.transport import StreamTransport
+from covey.transports.zmtp.connection import ConnectionConfig
+from covey.transports.zmtp.frames import encode_messages
+
+from .pipe import Pipe
+from .socket_options import SocketOptions
+
+
+class SocketType(SocketOptions):
+    """All that `Connections` and `Endpoints` know of their socket. Socket types override these defaults."""
+
+    socket_type: ClassVar[str]
+    """The name on the wire: PUSH, PULL, ..."""
+    peer_types: ClassVar[frozenset[str]]
+    """Socket types that it can connect to."""
+    sends_identity: ClassVar[bool] = False
+    takes_subscriptions: ClassVar[bool] = False
+    by_group: ClassVar[bool] = False
+    """Whether its messages belong to groups (RADIO, DISH)."""
+    speaks_raw: ClassVar[bool] = False
+    """Whether its connections carry raw bytes, without ZMTP."""
+    sends_at_once: ClassVar[bool] = False
+    """Whether each message is sent at once. REQ and REP do: no other message can follow to share the system call."""
+    sends_in_turn: ClassVar[bool] = False
+    """Whether a message that was queued for one peer may be sent to another."""
+    connects_once: ClassVar[bool] = False
+    """Whether a second `connect` to the same endpoint does nothing, as in libzmq; for inproc it always connects."""
+
+    shares_port: tuple[bytes, Callable[[system.socket], None]] | None = None
+    """First octets of connections that are not ZMTP, and the function that takes them; None if there are none."""
+    encode_messages: Callable[[Sequence[Message]], list[bytes]] = staticmethod(encode_messages)
+
+    # -- how it connects ----------------------------------------------------------------------------------
+
+    def connection_config(self, usual: ConnectionConfig) -> ConnectionConfig:
+        """Return the configuration of a new connection, given the one that follows from the options."""
+        return usual
+
+    def transport_to(self, endpoint: str) -> StreamTransport:
+        """Return the transport that connects to an endpoint."""
+        return stream_transport(endpoint)
+
+    def conflates(self) -> bool:
+        """Return whether queues keep only their newest message."""
+        return False
+
+    def refusal(self, pipe: Pipe) -> str:
+        """Return the reason to refuse another peer beside the present ones; empty to accept it."""
+        return ""
+
+    def awaits(self, pipe: Pipe) -> bool:
+        """Return whether an answer is expected from this very peer."""
+        return False
+
+    # -- the life of a pipe, in order ---------------------------------------------------------------------
+
+    def pipe_dialling(self, pipe: Pipe) -> None:
+        """A pipe is about to connect."""
+
+    def pipe_attached(self, pipe: Pipe) -> None:
+        """A pipe was added; messages may be written to it from now on."""
+
+    def pipe_opened(self, pipe: Pipe) -> None:
+        """A pipe's link is ready, for the first time or again."""
+
+    def pipe_interrupted(self, pipe: Pipe) -> None:
+        """A connecting pipe lost a link that was ready, and will connect again."""
+
+    def pipe_closing(self, pipe: Pipe) -> None:
+        """A pipe is about to be closed; it still has its counters and its unsent messages."""
+
+    def pipe_detached(self, pipe: Pipe) -> None:
+        """A pipe was removed."""
+
+    def socket_closed(self, error: SocketClosed) -> None:
+        """Raise `error` in all calls that wait in the socket type's own queues."""
+
+    # -- messages -----------------------------------------------------------------------------------------
+
+    def pipe_received(self, pipe: Pipe, messages: list[Message]) -> list[Any]:
+        """Return the entries for the inbox; the default drops all messages, for types that do not receive."""
+        return []
+
+    def pipe_readable(self, pipe: Pipe) -> None:
+        """An inbox is no longer empty."""
+
+    def pipe_writable(self, pipe: Pipe) -> None:
+        """An outbox is no longer full."""
+
+    def give_out(self) -> None:
+        """Move messages that the socket type still holds into its pipes."""
