@@ -693,9 +693,9 @@ class Node:
         """
         publisher = self._demand("publish", topic).start_publishing()
         if data is None:
-            publisher.take_back_last_words(topic)
+            publisher.notices.take_back_last_words(topic)
             return
-        publisher.last_words(topic, *_message(data, encoding, properties))
+        publisher.notices.last_words(topic, *_message(data, encoding, properties))
 
     async def wait_subscribed(self, topic: str, count: int = 1, *, timeout: float | None = None) -> None:
         """Wait until a topic has at least `count` subscribers.

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Sequence
 from itertools import islice
 from typing import TYPE_CHECKING, Any
 
-from covey.errors import ProtocolError, SocketClosed, StateError, WouldBlock
+from covey.errors import SocketClosed, StateError, WouldBlock
 from covey.options import Option
 from covey.transports.link import Message
 from covey.transports.zmtp.shared_encoder import SharedEncoder
@@ -25,7 +25,6 @@ if TYPE_CHECKING:
 
     from .option_types import Arguments
 
-_TOPICS_PER_PEER = 1_000_000  # enough for applications, too few to fill the memory
 _CHUNK = 1024  # messages of a batch call before other tasks can run
 
 
@@ -264,8 +263,7 @@ class Publisher(AddressedSender):
         Raises:
             ProtocolError: it has too many.
         """
-        if table.topics_of(pipe) >= _TOPICS_PER_PEER:
-            raise ProtocolError(f"more than {_TOPICS_PER_PEER} subscriptions from one peer")
+        table.check_count(pipe)
 
     def pipe_detached(self, pipe: Pipe) -> None:
         """Remove a peer's subscriptions."""

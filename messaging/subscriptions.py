@@ -5,10 +5,13 @@ from __future__ import annotations
 from collections import Counter
 from typing import Generic, TypeVar
 
+from covey.errors import ProtocolError
+
 P = TypeVar("P")
 Topic = bytes | bytearray | memoryview | str
 _CACHE_LIMIT = 4096
 _FEW_PREFIXES = 16
+_TOPICS_PER_PEER = 1_000_000  # enough for applications, too few to fill the memory
 
 
 def as_topic(topic: Topic) -> bytes:
@@ -93,6 +96,15 @@ class SubscriptionTable(Generic[P]):
     def topics_of(self, peer: P) -> int:
         """Return the number of a peer's topics."""
         return len(self._topics.get(peer, ()))
+
+    def check_count(self, peer: P) -> None:
+        """Check that a peer may add another topic.
+
+        Raises:
+            ProtocolError: it has too many.
+        """
+        if self.topics_of(peer) >= _TOPICS_PER_PEER:
+            raise ProtocolError(f"more than {_TOPICS_PER_PEER} subscriptions from one peer")
 
     def _reorder(self) -> None:
         self._cache.clear()

@@ -6,7 +6,7 @@ import asyncio
 from collections import deque
 from collections.abc import Iterator
 
-from covey.errors import MessageTooLarge
+from covey.errors import MessageTooLarge, ProtocolError
 from covey.messaging.pipe import Pipe
 from covey.transports.link import Message, message_size
 
@@ -16,6 +16,8 @@ _FEW = 100
 """Frames that the connection may still have to send then."""
 _MOST_MESSAGES = 10_000
 """Messages that wait behind kept values; the queue of a subscriber has as many."""
+_MOST_WAITING = 50_000
+"""Frames that may wait for a subscriber, with answers to its requests; it is cut off if it does not read them."""
 
 
 class Backlog:
@@ -38,8 +40,14 @@ class Backlog:
         self._messages = self.written = 0
         self.is_behind = self._is_feeding = False
 
-    def __len__(self) -> int:
-        return len(self._frames)
+    def check_length(self, queued: int = 0) -> None:
+        """Check the number of frames that wait, together with `queued` others.
+
+        Raises:
+            ProtocolError: they are too many.
+        """
+        if len(self._frames) + queued > _MOST_WAITING:
+            raise ProtocolError("a subscriber does not read what it asks for")
 
     def present(self, frames: Iterator[Message]) -> None:
         """Send kept values."""

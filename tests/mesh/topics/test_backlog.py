@@ -88,7 +88,7 @@ async def test_plain_subscribers_get_the_same_order(publisher: TopicPublisher) -
     async with Sub() as sub, asyncio.timeout(60):
         await sub.connect(await publisher.bind("tcp://127.0.0.1:*"))
         sub.subscribe(b"")
-        await publisher.wait_subscribed(b"live")
+        await publisher.wait_for_subscribers("live", 1)
         for number in range(1000):
             assert publisher.publish("live", b"%d" % number) == 1
         found = [await sub.recv_multipart() for _ in range(KEPT + 1000)]

@@ -120,7 +120,7 @@ async def test_a_plain_subscriber_gets_what_was_published_while_it_connected() -
                 sub.subscribe(b"a/")
                 sub.subscribe(b"a/b")
                 await sub.connect(endpoint)
-                await publisher.wait_subscribed(b"a/b", 1 + (sub is later))
+                await publisher.wait_for_subscribers("a/b", 1 + (sub is later))
                 assert publisher.publish("a/b", b"next") == 1 + (sub is later)
             assert [await late.recv_multipart() for _ in range(5)] == [
                 [b"a/b", data] for data in (b"\0", b"\1", b"\2", b"next", b"next")

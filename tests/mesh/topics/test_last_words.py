@@ -93,7 +93,7 @@ async def test_last_words_can_be_taken_back_while_the_kept_value_stays(
     publisher.forget("state")
     publisher.publish("state", b"online", keep=1)
     for topic in ("state", "other"):
-        publisher.last_words(topic, 0, b"offline")
+        publisher.notices.last_words(topic, 0, b"offline")
     reader.peer_entered(FORMER, await publisher.bind("tcp://127.0.0.1:*"))
     async with Subscription("", reader.open, reader.close_one) as heard:
         forgotten: list[str] = []
@@ -101,7 +101,7 @@ async def test_last_words_can_be_taken_back_while_the_kept_value_stays(
         assert (await anext(heard)).data == b"online"
         await reader.wait_complete(heard)
         forgotten.clear()
-        publisher.take_back_last_words("state")
+        publisher.notices.take_back_last_words("state")
         publisher.publish("end", b"")
         await anext(heard)
         reader.peer_exited(FORMER.uuid, has_died=True)
@@ -113,7 +113,7 @@ async def test_last_words_can_be_taken_back_while_the_kept_value_stays(
 async def test_who_was_away_learns_that_last_words_were_taken_back(
     reader: TopicReader, publisher: TopicPublisher
 ) -> None:
-    publisher.last_words("state", 0, b"offline")
+    publisher.notices.last_words("state", 0, b"offline")
     endpoint = await publisher.bind("tcp://127.0.0.1:*")
     reader.peer_entered(FORMER, endpoint)
     async with Subscription("", reader.open, reader.close_one) as heard:
@@ -122,6 +122,6 @@ async def test_who_was_away_learns_that_last_words_were_taken_back(
             await asyncio.sleep(0.01)
         (pipe,) = publisher.table.subscribers
         publisher.pipe_refused(pipe, "a test")
-        publisher.take_back_last_words("state")
+        publisher.notices.take_back_last_words("state")
         while reader.last_words.concern("state"):  # noqa: ASYNC110
             await asyncio.sleep(0.01)

@@ -298,8 +298,8 @@ async def test_last_words_are_delivered_when_a_peer_dies_and_not_when_it_leaves(
 ) -> None:
     endpoint = await meet(reader, publisher)
     async with subscription(reader, "state/*") as states:
-        publisher.last_words("state/a", 1, b"offline")
-        publisher.last_words("other", 1, b"unheard")
+        publisher.notices.last_words("state/a", 1, b"offline")
+        publisher.notices.last_words("other", 1, b"unheard")
         await reader.wait_complete(states)
         reader.peer_exited(PEER.uuid)
         reader.peer_entered(PEER, endpoint)
@@ -361,7 +361,7 @@ async def test_little_is_kept_of_peers_that_are_gone(
     endpoint = await meet(reader, publisher)
     async with subscription(reader, "") as everything:
         for number in range(20):
-            publisher.last_words(f"t/{number}", 0, bytes(10_000))
+            publisher.notices.last_words(f"t/{number}", 0, bytes(10_000))
         await reader.wait_complete(everything)
         for number in range(20):
             publisher.publish(f"t/{number}", b"")
@@ -424,7 +424,7 @@ async def test_subscribers_learn_what_was_forgotten_and_until_when(
         if order not in told:  # a witness hears it twice
             told.append(order)
 
-    publisher.witness = Witness(PEER.uuid)
+    publisher.notices.witness = Witness(PEER.uuid)
     heard = subscription(reader, "t")
     heard.forgotten = tell
     publisher.forget("t/before")
