@@ -91,6 +91,7 @@ _FOR_ONE = frozenset(
     (Kind.KEPT, Kind.RECENT, Kind.CURRENT, Kind.STORED, Kind.HISTORY, Kind.COMPLETE, Kind.COUNTERS, Kind.NODE)
 )
 _OF_CONNECTION = frozenset((Kind.CLOCK, Kind.WAITING, Kind.MEMORY, Kind.MARK))
+_MESSAGE = bytes((Kind.MESSAGE,))
 _NO_TOPIC = b"\0"
 """No frame begins with this."""
 
@@ -376,12 +377,12 @@ class TopicSource(Socket):
         same, end, heard = _NO_TOPIC, 0, _NOT_HEARD
         run: list[TopicMessage[Any]] = []
         takers: tuple[Taker, ...] = ()
-        unread, head = iter(messages), bytes((Kind.MESSAGE,))
+        unread, head = iter(messages), _MESSAGE
         try:
             for message in unread:
                 head, body = (message, None) if isinstance(message, bytes) else message
                 if not head.startswith(same):
-                    if head[0] != Kind.MESSAGE:
+                    if head[:1] != _MESSAGE:
                         others += 1
                         self._give(run, takers)
                         run, takers, same = [], (), _NO_TOPIC
@@ -407,7 +408,7 @@ class TopicSource(Socket):
                 heard.count += 1
                 stamp = published
         except BaseException:
-            others += head[0] == Kind.MESSAGE  # this one is lost
+            others += head[:1] == _MESSAGE  # this one is lost
             raise
         finally:
             session.count += len(messages) - length_hint(unread) - others

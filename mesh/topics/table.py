@@ -25,6 +25,8 @@ from operator import itemgetter
 from time import monotonic_ns
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+import msgspec
+
 from covey.bounded import BoundedTable
 from covey.errors import MessageTooLarge, OptionError
 from covey.messaging.pipe import Pipe
@@ -261,16 +263,16 @@ class Absence(NamedTuple):
     lost: dict[Topic | None, int]
 
 
-class _Block:
+class _Block(msgspec.Struct):
     """Messages of one topic, size and encoding that were published in a row and are sent together."""
 
-    __slots__ = ("data", "encoding", "name", "receivers", "size", "times", "topic")
-
-    def __init__(self, topic: Topic, size: int, encoding: int, receivers: int) -> None:
-        self.topic, self.name = topic, topic.name
-        self.size, self.encoding, self.receivers = size, encoding, receivers
-        self.data: list[bytes] = []
-        self.times: list[int] = []
+    topic: Topic
+    name: str
+    size: int
+    encoding: int
+    receivers: int
+    data: list[bytes]
+    times: list[int]
 
 
 class TopicTable:
@@ -395,7 +397,7 @@ class TopicTable:
         if self.hear_own is not None:
             self.hear_own(name, data, encoding, now)
         if size < LARGE and topic.is_simple and not keep:
-            self._block = _Block(topic, size, flags, count)
+            self._block = _Block(topic, name, size, flags, count, [], [])
         return ~count if self._is_turn(size) else count
 
     def _send_flagged(
