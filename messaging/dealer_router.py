@@ -15,7 +15,7 @@ from .events import Disconnected
 from .pipe import Pipe
 from .receiving import Receiver
 from .sending import AddressedSender, BalancedSender, Payload, as_message
-from .shared_options import Conflating, Greeting, Hiccup, Probing
+from .shared_options import Conflating, Hiccup, Probing, SendsHello
 
 if TYPE_CHECKING:
     from typing import Unpack
@@ -27,7 +27,7 @@ _HANDED_OVER = "its routing id was handed over to a newer connection"
 _DISOWNED = object()  # marks a pipe whose routing id now belongs to a newer connection
 
 
-class Dealer(Conflating, Probing, Hiccup, Greeting, BalancedSender, Receiver[list[bytes]]):
+class Dealer(Conflating, Probing, Hiccup, SendsHello, BalancedSender, Receiver[list[bytes]]):
     """Sends to its peers in turn and receives from all of them, in no particular order.
 
     ::
@@ -44,7 +44,7 @@ class Dealer(Conflating, Probing, Hiccup, Greeting, BalancedSender, Receiver[lis
     iterates_multipart = True
 
 
-class Router(Probing, Greeting, AddressedSender, Receiver[list[bytes]]):
+class Router(Probing, SendsHello, AddressedSender, Receiver[list[bytes]]):
     """Addresses its peers by routing id, the first frame of each message received and sent.
 
     A peer chooses its routing id with the option `routing_id`. Without one, the ROUTER gives it an id of five bytes

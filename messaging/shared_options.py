@@ -35,7 +35,7 @@ class Probing(Socket):
         super().pipe_opened(pipe)
 
 
-class Greeting(Socket):
+class SendsHello(Socket):
     """A socket that can send a fixed message to each new peer."""
 
     hello_msg = Option(b"", "Sent to each new peer as an ordinary message.", number=110)

@@ -16,7 +16,7 @@ from .pair import Pair
 from .pipe import Pipe
 from .receiving import Receiver
 from .sending import AddressedSender, BalancedSender, Payload, as_payload
-from .shared_options import Greeting, Hiccup
+from .shared_options import Hiccup, SendsHello
 from .socket import Socket
 
 if TYPE_CHECKING:
@@ -117,7 +117,7 @@ class Channel(SingleFrameSender, SingleFrameReceiver, Pair):
     peer_types = frozenset(("CHANNEL",))
 
 
-class NumberedPeers(Greeting, AddressedSender, Receiver[tuple[int, bytes]]):
+class NumberedPeers(SendsHello, AddressedSender, Receiver[tuple[int, bytes]]):
     """Receives `(routing_id, data)` and sends `data` to a routing id."""
 
     disconnect_msg = Option(b"", "Received as a message of the peer when it disconnects.", number=111)
@@ -209,7 +209,7 @@ class NumberedPeers(Greeting, AddressedSender, Receiver[tuple[int, bytes]]):
         return [[pipe.identity, message] for message in keep_single(self, pipe, messages)]
 
 
-class Client(Hiccup, Greeting, SingleFrameSender, SingleFrameReceiver):
+class Client(Hiccup, SendsHello, SingleFrameSender, SingleFrameReceiver):
     """Sends to its SERVER peers in turn and receives from all of them.
 
     ::

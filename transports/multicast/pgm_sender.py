@@ -31,7 +31,7 @@ from .sockets import open_listening_sockets, open_sending_socket, socket_address
 from .timer import Alarm
 
 
-def knock(sock: socket.socket, interface: Interface, receivers: Iterable[str]) -> None:
+def probe_receivers(sock: socket.socket, interface: Interface, receivers: Iterable[str]) -> None:
     """Send an empty datagram to each receiver, given as `ADDRESS PORT`, to check whether its port is still open.
 
     From then on the kernel stores refusals, and `refused_by` must be called whenever the socket is readable.
@@ -100,8 +100,8 @@ class PgmSenderLink(BaseGroupLink):
         self._owner_waits = False
         self._owner_has_more = False
         self._done: asyncio.Future[None] | None = None
-        self._has_knocked = False
-        """Whether `knock` was called: from then on there may be refusals to read."""
+        self._has_probed = False
+        """Whether `probe_receivers` was called: from then on there may be refusals to read."""
 
     def start(self) -> None:
         """Announce the session, and tell the owner that it may send."""
@@ -200,7 +200,7 @@ class PgmSenderLink(BaseGroupLink):
             source = f"{where[0]} {where[1]}"
             if self.endpoint.raw or not self._siblings.forward(data, source):
                 self._core.receive_datagram(data, source, now)
-        if self._has_knocked:
+        if self._has_probed:
             for source in refused_by(sock):
                 self._core.receiver_gone(source)
         self._pump()
@@ -228,8 +228,8 @@ class PgmSenderLink(BaseGroupLink):
     def _on_time(self) -> None:
         self._core.handle_timer(self._loop.time())
         if (doubtful := self._core.take_doubtful()) and not self.endpoint.raw:
-            self._has_knocked = True
-            knock(self._listening[0], self.endpoint.interface, doubtful)
+            self._has_probed = True
+            probe_receivers(self._listening[0], self.endpoint.interface, doubtful)
         self._pump()
 
     def _pump(self) -> None:

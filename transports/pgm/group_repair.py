@@ -39,7 +39,7 @@ class ParityPlan(Struct):
     singly: list[int] = []
 
 
-class _Group(Struct):
+class _ReceivedGroup(Struct):
     data: dict[int, bytes] = {}
     parity: dict[int, bytes] = {}
     varying: bool | None = None
@@ -64,7 +64,7 @@ class GroupRepair:
         self.tag = tag
         self._detector = detector
         self._floor = -(-first // self.group_size) * self.group_size
-        self._groups: dict[int, _Group] = {}
+        self._groups: dict[int, _ReceivedGroup] = {}
         self.octets = 0
         """Octets of the stored parity packets."""
         self._pace = 0.0
@@ -80,10 +80,10 @@ class GroupRepair:
         """Return the last sequence of a group."""
         return group + self.group_size - 1
 
-    def _at(self, group: int) -> _Group:
+    def _at(self, group: int) -> _ReceivedGroup:
         found = self._groups.get(group)
         if found is None:
-            found = self._groups[group] = _Group()
+            found = self._groups[group] = _ReceivedGroup()
         return found
 
     def keep(self, sequence: int, tsdu: bytes) -> None:

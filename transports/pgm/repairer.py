@@ -73,7 +73,7 @@ class RepairQueue:
             del recent[oldest]
 
 
-class _Group(Struct):
+class _RequestedGroup(Struct):
     sent: int
     """Parity packets sent so far."""
     wanted: int
@@ -101,8 +101,8 @@ class ParityQueue:
         self._spare = spare
         self._size = size
         self._first = first
-        self._pending: dict[int, _Group] = {}
-        self._groups: dict[int, _Group] = {}
+        self._pending: dict[int, _RequestedGroup] = {}
+        self._groups: dict[int, _RequestedGroup] = {}
         """The groups without queued packets, oldest first."""
 
     def __len__(self) -> int:
@@ -112,7 +112,7 @@ class ParityQueue:
         """Queue `count` parity packets of `group` after the first `seen`; return False if they are queued or sent."""
         known = self._pending.get(group) or self._groups.get(group)
         if known is None:
-            known = _Group(self._first, self._first, self._first + self._size, self._linger, now)
+            known = _RequestedGroup(self._first, self._first, self._first + self._size, self._linger, now)
         wanted = self._total(known, count, now, seen)
         if wanted > known.limit and now >= known.opened_at + known.linger:
             known.limit = known.sent + self._size
@@ -126,7 +126,7 @@ class ParityQueue:
         self._pending[group] = known
         return True
 
-    def _total(self, known: _Group, count: int, now: float, seen: int | None) -> int:
+    def _total(self, known: _RequestedGroup, count: int, now: float, seen: int | None) -> int:
         """Return how many parity packets are needed, counted from the group's first."""
         if seen is not None and known.sent < self._spare:
             return min(seen, known.sent) + count

@@ -550,11 +550,11 @@ class _BalancedSender(_Socket):
 class _Conflating(_Socket):
     conflate: bool
 
-class _Greeting(_Socket):
-    hello_msg: bytes | str
-
 class _Probing(_Socket):
     probe_router: bool
+
+class _SendsHello(_Socket):
+    hello_msg: bytes | str
 
 class _Publisher(_AddressedSender):
     def __init__(self, **options: Unpack[_Arguments]) -> None: ...
@@ -669,7 +669,7 @@ class XSub(_Subscriber):
     def unsubscribe(self, topic: _Topic = ...) -> None: ...
     xsub_verbose_unsubscribe: bool
 
-class _NumberedPeers(_Greeting, _AddressedSender, _Receiver[tuple[int, bytes]]):
+class _NumberedPeers(_SendsHello, _AddressedSender, _Receiver[tuple[int, bytes]]):
     def __init__(self, **options: Unpack[_Arguments]) -> None: ...
     disconnect_msg: bytes | str
     def recv(self, *, timeout: float | None = None) -> bytes: ...
@@ -704,7 +704,7 @@ class Req(_Probing, _BalancedSender, _Lockstep):
     req_relaxed: bool
     def send(self, data: _Payload, *, timeout: float | None = None) -> None: ...
 
-class Router(_Probing, _Greeting, _AddressedSender, _Receiver[list[bytes]]):
+class Router(_Probing, _SendsHello, _AddressedSender, _Receiver[list[bytes]]):
     def __init__(self, **options: Unpack[_Arguments]) -> None: ...
     connect_routing_id: bytes | str
     disconnect_msg: bytes | str
@@ -726,5 +726,5 @@ class Peer(_Hiccup, _NumberedPeers):
         self, endpoint: str, *, security: _Security | None = ..., timeout: float | None = None
     ) -> int: ...
 
-class Client(_Hiccup, _Greeting, _SingleFrameSender, _SingleFrameReceiver): ...
-class Dealer(_Conflating, _Probing, _Hiccup, _Greeting, _BalancedSender, _Receiver[list[bytes]]): ...
+class Client(_Hiccup, _SendsHello, _SingleFrameSender, _SingleFrameReceiver): ...
+class Dealer(_Conflating, _Probing, _Hiccup, _SendsHello, _BalancedSender, _Receiver[list[bytes]]): ...

@@ -67,7 +67,7 @@ def test_a_killed_peer_is_gone_as_soon_as_its_port_is_found_closed() -> None:
     a, b, _c, net = three()
     net.dead.add(b.uuid)
     a.core.link_lost(b.uuid, net.now)
-    assert [(one.uuid, one.endpoint) for one in knocks(actions(a))] == [(b.uuid, b.endpoint)]
+    assert [(one.uuid, one.endpoint) for one in probes(actions(a))] == [(b.uuid, b.endpoint)]
     assert happened(a) == [("Evasive", "b")]
     a.core.evidence(b.uuid, Evidence.REFUSED, net.now)
     assert happened(a) == [("Exited", "b")]
@@ -169,7 +169,7 @@ def test_a_peer_that_is_heard_seldom_is_given_its_time_and_not_asked() -> None:
     assert happened(a) == []
 
 
-def knocks(done: list[object]) -> list[Probe]:
+def probes(done: list[object]) -> list[Probe]:
     return [one for one in done if isinstance(one, Probe)]
 
 
@@ -194,9 +194,9 @@ def test_a_connected_peer_whose_machine_is_gone_is_found_out_in_little_more_than
         if net.now >= heard_at:
             heard_at = inf
             a.core.evidence(b.uuid, Evidence.SILENT, net.now)
-        for knock in knocks(actions(a)):
-            if knock.uuid == b.uuid:
-                heard_at = net.now + knock.patience
+        for probe in probes(actions(a)):
+            if probe.uuid == b.uuid:
+                heard_at = net.now + probe.patience
     assert 3.3 < net.now - last <= 3.7
     assert happened(a)[-1] == ("Exited", "b")
 
@@ -224,7 +224,7 @@ def test_a_plain_peer_whose_port_is_closed_is_gone_at_once() -> None:
     a, b, _c, net = three()
     a.core.table.records[b.uuid].headers = {}
     a.core.link_lost(b.uuid, net.now)
-    assert [one.uuid for one in knocks(actions(a))] == [b.uuid]
+    assert [one.uuid for one in probes(actions(a))] == [b.uuid]
     a.core.evidence(b.uuid, Evidence.ACCEPTS, net.now)
     assert happened(a) == [("Evasive", "b")]
     a.core.evidence(b.uuid, Evidence.REFUSED, net.now)

@@ -30,9 +30,9 @@ class Watch:
         self.detector = self.table.detector
         self.asked = 0
         self.machine: tuple[Evidence, float] | None = None
-        """What comes of a knock, and after how long."""
-        self.knocks: list[float] = []
-        self.knocked: list[float] = []
+        """What comes of a probe, and after how long."""
+        self.probes: list[float] = []
+        self.probed: list[float] = []
         self.witnesses: list[UUID] = []
         self.happened: list[tuple[float, str]] = []
         self.beats: dict[UUID, float] = {}
@@ -49,9 +49,9 @@ class Watch:
         while self.table.actions:
             action = self.table.actions.popleft()
             if isinstance(action, Probe):
-                self.knocked.append(self.now)
+                self.probed.append(self.now)
                 if self.machine is not None:
-                    self.knocks.append(self.now + min(self.machine[1], action.patience))
+                    self.probes.append(self.now + min(self.machine[1], action.patience))
             elif isinstance(action, AskWitness):
                 self.witnesses.append(action.witness)
             else:
@@ -61,8 +61,8 @@ class Watch:
         end = self.now + seconds
         while self.now < end:
             self.now += 0.01
-            if self.machine is not None and self.knocks and self.now >= self.knocks[0]:
-                self.knocks.pop(0)
+            if self.machine is not None and self.probes and self.now >= self.probes[0]:
+                self.probes.pop(0)
                 self.detector.evidence(ONE, self.machine[0], self.now)
             for uuid, interval in self.beats.items():
                 known = self.table.records.get(uuid)
@@ -121,7 +121,7 @@ def test_a_killed_peer_is_evasive_and_gone_within_three_intervals() -> None:
     watch.pass_time(1.9)
     assert watch.names() == ["Entered", "Evasive"]
     assert watch.asked >= 10
-    assert len(watch.knocked) == 1
+    assert len(watch.probed) == 1
     watch.detector.evidence(ONE, Evidence.REFUSED, watch.now)
     watch.drain()
     assert watch.names()[-1] == "Exited link lost"
@@ -136,10 +136,10 @@ def test_a_machine_that_is_gone_is_found_out_in_little_more_than_three_intervals
     assert watch.names() == ["Entered", "Evasive"]
     watch.pass_time(0.2)
     assert watch.names() == ["Entered", "Evasive", "Exited expired"]
-    assert (len(watch.knocked), watch.asked > 24) == (3, True)
+    assert (len(watch.probed), watch.asked > 24) == (3, True)
 
 
-def test_knocks_in_vain_do_not_decide_before_enough_was_asked() -> None:
+def test_probes_in_vain_do_not_decide_before_enough_was_asked() -> None:
     watch = Watch()
     watch.meet(ONE)
     watch.machine = (Evidence.SILENT, 0.01)
@@ -164,7 +164,7 @@ def test_a_stopped_peer_has_time_and_comes_back() -> None:
     watch.machine = (Evidence.ACCEPTS, 0.01)
     watch.pass_time(50.0)
     assert watch.names() == ["Entered", "Evasive"]
-    assert len(watch.knocked) == 1
+    assert len(watch.probed) == 1
     watch.table.heard(ONE, None, watch.now)
     watch.beats[ONE] = 1.0
     watch.pass_time(60.0)
@@ -185,13 +185,13 @@ def test_a_stopped_peer_whose_machine_goes_is_found_out() -> None:
     assert watch.names()[-1] == "Exited expired"
 
 
-def test_a_peer_that_greets_is_kept_and_knocked_at_again_however_little_is_heard() -> None:
+def test_a_peer_that_greets_is_kept_and_probed_at_again_however_little_is_heard() -> None:
     watch = Watch()
     watch.meet(ONE)
     watch.machine = (Evidence.GREETS, 0.01)
     watch.pass_time(200.0)
     assert watch.names() == ["Entered", "Evasive"]
-    assert 60 < len(watch.knocked) < 110
+    assert 60 < len(watch.probed) < 110
     watch.machine = (Evidence.SILENT, 9.0)
     watch.pass_time(4.0)
     assert watch.names()[-1] == "Exited expired"
@@ -360,7 +360,7 @@ def test_a_forged_goodbye_does_not_remove_a_peer_that_answers() -> None:
         watch.detector.said_goodbye(ONE, watch.now)
         watch.pass_time(0.5, lambda: True)
     assert watch.names() == ["Entered"]
-    assert len(watch.knocked) == 20
+    assert len(watch.probed) == 20
 
 
 def test_who_said_goodbye_is_gone_when_its_port_is_closed() -> None:
@@ -391,7 +391,7 @@ def test_who_said_goodbye_and_is_not_heard_of_any_more_is_gone() -> None:
     assert watch.names() == ["Entered", "Exited goodbye"]
 
 
-def test_a_mailbox_that_is_just_closing_is_knocked_at_again() -> None:
+def test_a_mailbox_that_is_just_closing_is_probed_at_again() -> None:
     watch = Watch()
     watch.meet(ONE)
     watch.machine = (Evidence.GREETS, 0.01)
@@ -400,7 +400,7 @@ def test_a_mailbox_that_is_just_closing_is_knocked_at_again() -> None:
     watch.machine = (Evidence.REFUSED, 0.01)
     watch.pass_time(0.15)
     assert watch.names() == ["Entered", "Exited goodbye"]
-    assert len(watch.knocked) > 2
+    assert len(watch.probed) > 2
 
 
 def test_a_forged_goodbye_does_not_remove_a_stopped_peer() -> None:
@@ -518,11 +518,11 @@ def test_where_answers_take_seconds_questions_wait() -> None:
     assert watch.names() == ["Entered"]
 
 
-def test_a_machine_that_is_gone_has_time_for_three_knocks_in_a_crowd() -> None:
+def test_a_machine_that_is_gone_has_time_for_three_probes_in_a_crowd() -> None:
     watch = Watch(interval=40.0)
     watch.machine = (Evidence.SILENT, inf)
     watch.meet(ONE, replace(ADVERTISEMENT, interval=40.0))
     watch.pass_time(160.0)
-    assert len(watch.knocked) == 3
+    assert len(watch.probed) == 3
     assert watch.names() == ["Entered", "Evasive", "Exited expired"]
     assert watch.happened[-1][0] - 100.0 == pytest.approx(3.55 * 40, abs=1.0)

@@ -1,4 +1,4 @@
-"""Knocking at mailboxes, and what the kernel says where no process does."""
+"""Probeing at mailboxes, and what the kernel says where no process does."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from covey.messaging import Router
 
 
 class Visit:
-    """A knock under way at a port that listens and, like a stopped process, does no more."""
+    """A probe under way at a port that listens and, like a stopped process, does no more."""
 
     def __init__(self) -> None:
         self.silent = socket.create_server(("127.0.0.1", 0))
@@ -49,10 +49,10 @@ async def test_a_port_that_nobody_has_refuses(visit: Visit) -> None:
 
 async def test_a_stopped_process_accepts_and_its_end_is_told_at_once(visit: Visit) -> None:
     async with asyncio.TaskGroup() as tasks:
-        knocking = tasks.create_task(visit.probe())
+        probing = tasks.create_task(visit.probe())
         await visit.accepted.wait()
         visit.silent.close()
-        assert await knocking is Evidence.REFUSED
+        assert await probing is Evidence.REFUSED
 
 
 async def test_a_process_that_ends_before_it_is_asked_refuses(visit: Visit) -> None:
@@ -68,12 +68,12 @@ async def test_a_process_that_ends_before_it_is_asked_refuses(visit: Visit) -> N
 
 async def test_a_process_that_goes_on_greets(visit: Visit) -> None:
     async with asyncio.TaskGroup() as tasks:
-        knocking = tasks.create_task(visit.probe())
+        probing = tasks.create_task(visit.probe())
         await visit.accepted.wait()
         line, _ = visit.silent.accept()
         with line:
             line.send(b"\xff")
-            assert await knocking is Evidence.GREETS
+            assert await probing is Evidence.GREETS
 
 
 async def test_one_that_turns_everybody_away_is_there_all_the_same(visit: Visit) -> None:

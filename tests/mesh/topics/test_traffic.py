@@ -112,7 +112,9 @@ async def test_a_publisher_that_does_not_report_any_more_sends_nothing(
         while not traffic.links():
             await publisher.publish("t", bytes(1000))
             await asyncio.sleep(0.05)
-        monkeypatch.setattr("covey.mesh.topics.reporter.INTERVAL", 1000)  # as if it were frozen
+        monkeypatch.setattr(
+            "covey.mesh.topics.reporter.Reporter._report_all", lambda _: None
+        )  # as if it were frozen
         while traffic.links() or traffic.topics()[0].messages_per_second:
             await traffic.wait_change(0.1)
 
