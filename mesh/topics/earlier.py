@@ -49,11 +49,14 @@ class EarlierMessages:
             messages = [replace(message, kept=kind == Kind.KEPT and is_old)]
         if not subscription.asked.fits(topic) or not self._reader.may_hear(self._peer, topic):
             return
+        published, reached = messages[-1].published, session.reached.get(subscription, 0)
         if body is SKIPPED:
             lose_skipped([subscription], messages[0].topic, self._peer.uuid)
         else:
             subscription.put_many(messages)
-        session.reached[subscription] = messages[-1].published  # so that they do not come again
+        if published > reached:
+            session.reached[subscription] = published  # so that they do not come again
+            session.came_again(subscription, topic, len(messages), published)
         if kind == Kind.KEPT:
             session.newest_kept = max(session.newest_kept, messages[0].published)
             self._reader.last_words.put_many(messages)

@@ -57,6 +57,7 @@ class TopicSession:
         count: number of received messages.
         mark: the newest mark of the peer that arrived; 0 for none (`marks.py`).
         since_mark: number of messages since then that arrived, or are known to be lost, by the hash of their topic.
+            Those that only one subscription got are counted by the hash of its number and their topic.
         marked: subscriptions that were current then.
         newest: time of publication of the newest message.
         newest_kept: the same for messages that were sent for a new subscription.
@@ -141,13 +142,35 @@ class TopicSession:
         self.since_mark.clear()
 
     def arrived(self, topic: bytes, count: int) -> None:
-        """Note messages of a topic that arrived, but not while the peer sends some again: it leaves all these out."""
+        """Note new messages of a topic. While the peer sends some again, only attached subscriptions get them."""
         if not self.resumes_from:
             self.account(topic, count)
+            return
+        for subscription in self.attached:
+            if subscription.asked.fits(topic):
+                self._add((subscription.number, topic), count)
+
+    def came_again(self, subscription: Subscription[Any], topic: bytes, count: int, published: int) -> None:
+        """Note messages of a topic that are new to one subscription; the last was published at this time."""
+        if 0 < self.resumes_from < published:
+            self._add((subscription.number, topic), count)
+
+    def lost_by(self, subscription: Subscription[Any], topic: bytes, count: int) -> int:
+        """Return how many of the next messages of a topic, which the peer no longer holds, a subscription lacks.
+
+        It may have got some before, on a connection that broke while the peer sent them again.
+        """
+        had = min(count, self.since_mark.get(hash((subscription.number, topic)), 0))
+        if had:
+            self._add((subscription.number, topic), -had)
+        return count - had
 
     def account(self, topic: bytes, count: int) -> None:
         """Note messages of a topic that arrived, or are known to be lost."""
-        self.since_mark[hash(topic)] += count
+        self._add(topic, count)
+
+    def _add(self, key: bytes | tuple[int, bytes], count: int) -> None:
+        self.since_mark[hash(key)] += count
         if len(self.since_mark) > _MOST_COUNTED:
             self.set_mark(0)
 

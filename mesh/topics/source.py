@@ -299,6 +299,7 @@ class TopicSource(Socket):
         self._requests.unsubscribe(subscription, self._reader.subscriptions)
 
     def _is_current(self, subscription: Subscription[Any], *, is_complete: bool) -> None:
+        self._count()
         self.session.current.add(subscription)
         self.session.attached.add(subscription)
         self._index.add(subscription, subscription.asked)
@@ -525,7 +526,8 @@ class TopicSource(Socket):
         count = session.believe(count)
         session.account(topic, count)
         for subscription in losers:
-            subscription.lose(count, topic.decode(errors="replace"), self.peer.uuid)
+            lost = session.lost_by(subscription, topic, count) if kind == Kind.SINCE else count
+            subscription.lose(lost, topic.decode(errors="replace"), self.peer.uuid)
 
     def _note(self, kind: int, content: bytes) -> None:
         """Handle a frame about the connection."""

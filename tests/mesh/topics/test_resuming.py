@@ -113,3 +113,27 @@ async def test_each_subscription_gets_the_same_again_while_newer_messages_replac
                 messages.append(await anext(one))
             assert all(first.published < second.published for first, second in pairwise(messages))
             assert len(messages) + one.missed == published(publisher, one)
+
+
+async def test_what_came_again_before_a_second_cut_is_not_counted_as_missed(
+    reader: TopicReader, publisher: TopicPublisher, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("covey.mesh.topics.table._RECENT", 100)
+    reader.peer_entered(Peer(UUID(int=1), "a", ""), await publisher.bind("tcp://127.0.0.1:*"))
+    heard: list[Subscription[Any]] = [Subscription(one, reader.open, reader.close_one) for one in ("", "t")]
+    async with heard[0], heard[1]:
+        for one in heard:
+            await reader.wait_complete(one)
+        publisher.publish("t", b"first")
+        found = [[await anext(one)] for one in heard]
+        for _ in range(2):
+            cut(publisher)
+            for _ in range(120):
+                publisher.publish("t", bytes(200_000))
+            found[0] += await heard[0].next_many()  # the first of those that are sent again
+        await publisher.wait_for_subscribers("t", 1)
+        publisher.publish("t", b"end")
+        for one, messages in zip(heard, found, strict=True):
+            while messages[-1].data != b"end":
+                messages.append(await anext(one))
+            assert len(messages) + one.missed == published(publisher, one)
