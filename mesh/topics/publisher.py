@@ -230,7 +230,7 @@ class TopicPublisher(Socket):
                 if self._silent[pipe]:
                     self.table.hold_more()
                 if self._silent[pipe] >= _MOST_SILENT:
-                    _drop_unsent(pipe.link.direct_descriptor())
+                    _drop_unsent(pipe)
                     self.pipe_refused(pipe, "its machine acknowledges no data")
         if self._silent:
             self._look = asyncio.get_running_loop().call_later(_LOOK_AFTER, self._look_after)
@@ -239,6 +239,7 @@ class TopicPublisher(Socket):
         """Close the connections of a peer that is gone, so that nobody waits for it."""
         for pipe, subscriber in list(self.table.subscribers.items()):
             if subscriber.node == node:
+                _drop_unsent(pipe)
                 self.pipe_refused(pipe, "the peer is gone")
 
     def pipe_received(self, pipe: Pipe, messages: list[Message]) -> list[Any]:
@@ -315,10 +316,11 @@ class TopicPublisher(Socket):
             self._look.cancel()
 
 
-def _drop_unsent(descriptor: int) -> None:
+def _drop_unsent(pipe: Pipe) -> None:
     """Let the system forget a connection as soon as it is closed, so that the other end learns it with its next packet.
 
     Otherwise the system would go on to send what is left, and the subscriber would wait for that.
     """
+    descriptor = pipe.link.direct_descriptor() if isinstance(pipe.link, StreamLink) else -1
     with suppress(OSError), socket.fromfd(descriptor, socket.AF_INET, socket.SOCK_STREAM) as connection:
         connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _NO_LINGER)

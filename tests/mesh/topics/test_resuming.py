@@ -15,6 +15,7 @@ from covey.mesh.topics.message import TopicMessage
 from covey.mesh.topics.publisher import TopicPublisher
 from covey.mesh.topics.reader import TopicReader
 from covey.mesh.topics.subscription import Subscription
+from covey.messaging.events import Disconnected
 from tests.waiting import until
 
 TOPICS = ("a/1", "a/2", "b")
@@ -137,3 +138,15 @@ async def test_what_came_again_before_a_second_cut_is_not_counted_as_missed(
             while messages[-1].data != b"end":
                 messages.append(await anext(one))
             assert len(messages) + one.missed == published(publisher, one)
+
+
+async def test_the_connection_of_a_lost_peer_is_reset(reader: TopicReader, publisher: TopicPublisher) -> None:
+    """After a usual close, the peer would wait until the system sends the rest again, at growing intervals."""
+    events: list[Any] = []
+    reader.uuid, reader.on_event = b"x" * 16, events.append
+    reader.peer_entered(Peer(UUID(int=1), "a", ""), await publisher.bind("tcp://127.0.0.1:*"))
+    async with Subscription("", reader.open, reader.close_one) as heard:
+        await reader.wait_complete(heard)
+        publisher.peer_lost(reader.uuid)
+        ended = await until(lambda: [one for one in events if isinstance(one, Disconnected)])
+        assert isinstance(ended[0].error, ConnectionResetError)
