@@ -193,7 +193,7 @@ class Links:
         topics.senders_are_proven = config.has_lasting_keys
         witness = Witness(own.uuid, config.trust if config.has_lasting_keys else None)
         topics.witness = listener.publisher.notices.witness = witness
-        topics.deliver_own, topics.own_kept = table.deliver_own, table.kept
+        topics.deliver_own, topics.own_kept, topics.own_time = table.deliver_own, table.kept, table.now
         topics.listening = lambda is_so: self.announce(has_no_subscriptions=not is_so)
         self.outgoing = outgoing = OutgoingConnections(
             tasks, own.routing_id, self._security_for, self._link_changed, core.abandon

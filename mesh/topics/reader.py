@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Callable, Iterable
 from typing import Any
 from uuid import UUID
@@ -20,7 +21,7 @@ from .message import TopicMessage, message_of
 from .pattern import TopicPattern
 from .session import TopicSession
 from .source import OnEvent, TopicSource
-from .subscription import Subscription
+from .subscription import SAME_TIME, Subscription
 from .traffic import TrafficWatch
 from .witness import Witness
 
@@ -54,6 +55,7 @@ class TopicReader:
         witness: holds what nodes have forgotten, for keepers that come later.
         senders_are_proven: whether nodes prove who they are, by a certificate or a pinned key.
         own_kept: returns what this node keeps for a pattern: topic, data, encoding and time of publication.
+        own_time: returns the time of publication for a message of this node; it does not follow when the clock is set.
     """
 
     def __init__(
@@ -80,6 +82,7 @@ class TopicReader:
         self.itself: Callable[[], Peer] | None = None
         self.deliver_own: Callable[[Callable[[str, bytes, int, int], None] | None], None] = lambda _take: None
         self.own_kept: Callable[[TopicPattern], Iterable[tuple[str, bytes, int, int]]] = lambda _pattern: ()
+        self.own_time: Callable[[], int] = time.time_ns
         self.changed = WaitQueue()
         self.last_words = LastWords()
         self._peers: dict[UUID, tuple[Peer, str]] = {}
@@ -320,7 +323,9 @@ class TopicReader:
 
     def _own_message(self, topic: str, data: bytes, encoding: int, published: int) -> TopicMessage[Any]:
         assert self.itself is not None
-        return message_of(topic, data, self.itself(), published, 0, encoding)
+        shift = time.time_ns() - self.own_time()
+        shift = shift if abs(shift) > SAME_TIME * 1e9 else 0
+        return message_of(topic, data, self.itself(), published, shift, encoding)
 
     def _take_own(self, topic: str, data: bytes, encoding: int, published: int) -> None:
         """Give a message of this node to its own subscriptions that want it."""

@@ -37,6 +37,8 @@ class PublisherClock:
         trip = now - asked
         if theirs >= LATEST or abs(trip) >= LATEST:
             raise ValueError("the time of its clock is invalid")
+        if trip < 0:  # our clock was set back meanwhile
+            return
         if not self._is_known or trip <= 2 * self._trip:
             shift = (asked + now) // 2 - theirs
             self.shift = shift if abs(shift) > trip // 2 else 0  # a smaller value does not prove a difference
