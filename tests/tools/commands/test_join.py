@@ -376,6 +376,7 @@ def test_no_keys_are_locked_without_a_word(covey: Covey, lab: Path, monkeypatch:
     assert f"m/key {told}" in covey("join", "request", "--dir", "m").errors
     assert told not in covey("join", "request", "--dir", "m").errors  # which has its keys already
     assert f"k {told}" in covey("keys", "new", "k").errors
+    assert f"other.authority {told}" in covey("authority", "new", "other").errors
     for arguments in (("join", "request", "--dir", "n"), ("keys", "new", "l")):
         assert told not in covey(*arguments, "--keyring").errors  # what is typed goes before the environment
     covey("authority", "new", "open", "--no-passphrase")
