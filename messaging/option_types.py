@@ -82,4 +82,3 @@ class Arguments(Options, total=False):
 
     security: Security | None
     node: object
-    linger_warning: int

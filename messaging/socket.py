@@ -53,7 +53,6 @@ class Socket(SocketType):
     Args:
         security: `CurveServer(...)`, `CurveClient(...)`, ...; None for NULL, which does not protect.
         node: the `covey.Node` whose mesh resolves `mesh://` endpoints; None for the mesh that the environment sets.
-        linger_warning: milliseconds after which a `close` that waits for unsent messages logs a warning.
         options: see the table in docs/options.md.
 
     Raises:
@@ -62,6 +61,8 @@ class Socket(SocketType):
 
     warns_of_unsent = True
     """Whether `close` logs the number of unsent messages."""
+    warns_after = 5.0
+    """Seconds after which a `close` that still waits for them logs the reason."""
 
     _loop: asyncio.AbstractEventLoop | None = None
     _failure: BaseException | None = None
@@ -71,18 +72,12 @@ class Socket(SocketType):
     """Messages dropped before `close` was called."""
 
     def __init__(
-        self,
-        *,
-        security: Security | None = None,
-        node: object = None,
-        linger_warning: int = 5000,
-        **options: Unpack[Options],
+        self, *, security: Security | None = None, node: object = None, **options: Unpack[Options]
     ) -> None:
         super().__init__(**options)
         self._connections = Connections(self, self, checked_security(security))
         self._endpoints = Endpoints(self._connections, node)
         self._pipes = self._connections.pipes
-        self._linger_warning = linger_warning
 
     def __dir__(self) -> list[str]:
         offered = _CALLS | {option.name for option in self.declared_options()}
@@ -313,7 +308,7 @@ class Socket(SocketType):
         return abandoned
 
     async def _linger(self, limit: int) -> None:
-        warning = asyncio.get_running_loop().call_later(self._linger_warning / 1000, self._warn_of_lingering)
+        warning = asyncio.get_running_loop().call_later(self.warns_after, self._warn_of_lingering)
         try:
             await self._connections.part_with_all(limit)
         finally:

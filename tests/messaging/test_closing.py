@@ -30,8 +30,11 @@ async def test_a_cancelled_block_ends_although_messages_wait_for_ever() -> None:
 
 
 async def test_what_ended_a_block_is_told_while_messages_wait(caplog: pytest.LogCaptureFixture) -> None:
+    class ImpatientPush(Push):
+        warns_after = 0.0
+
     async def fail() -> None:
-        async with Push(linger=100, linger_warning=0) as push:
+        async with ImpatientPush(linger=100) as push:
             await push.connect(NOBODY)
             await push.send(b"nobody takes it")
             raise LookupError("a bug")

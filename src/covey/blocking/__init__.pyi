@@ -464,12 +464,7 @@ class _TrafficWatch(_Subscription[Any]):
 
 class _Socket:
     def __init__(
-        self,
-        *,
-        security: _Security | None = ...,
-        node: object = ...,
-        linger_warning: int = ...,
-        **options: Unpack[_Options],
+        self, *, security: _Security | None = ..., node: object = ..., **options: Unpack[_Options]
     ) -> None: ...
     backlog: int
     def bind(self, endpoint: str, *, timeout: float | None = None) -> str: ...
