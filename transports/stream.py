@@ -193,6 +193,11 @@ class StreamLink:
         """Whether the other machine does not acknowledge the data sent to it."""
         return is_unheard(self._sock)
 
+    @property
+    def is_receiving(self) -> bool:
+        """Whether a part of a message has arrived."""
+        return isinstance(self._core, Connection) and self._core.buffered > 0
+
     # -- reading ------------------------------------------------------------------------------------------
 
     def direct_descriptor(self) -> int:

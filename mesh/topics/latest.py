@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import time
+from collections.abc import Callable
 from typing import Any, TypeVar
+from uuid import UUID
 
 from msgspec.structs import replace
 
@@ -12,26 +14,37 @@ from covey.unexpected import note
 
 from .message import Messages, TopicMessage
 from .subscription import MESSAGES_LIMIT, Subscription
+from .wire import LARGE
 
 T = TypeVar("T")
 _SLOW = 0.002
 """Seconds without a call after which newer messages may wait in the connections."""
 _QUIET = 4
 """Turns of the event loop without a message after which none waits there; reading one takes up to three."""
-_PATIENCE = 0.5
-"""Seconds after which a message is returned even if newer ones still arrive."""
+_NEXT_READ = 0.001
+"""Seconds after which to look again while a large message arrives."""
 
 
 class LatestSubscription(Subscription[T]):
-    """Keeps one message for each topic until the application takes it."""
+    """Keeps one message for each topic until the application takes it.
+
+    Args:
+        patience: seconds after which a message is returned even if newer ones still arrive.
+
+    Attributes:
+        is_receiving: returns whether a part of a message from a peer has arrived.
+    """
 
     latest = True
 
-    def __init__(self, *args: Any, **options: Any) -> None:
+    def __init__(self, *args: Any, patience: float = 0.5, **options: Any) -> None:
         super().__init__(*args, **options)
+        self._patience = patience
         self._newest: dict[str, TopicMessage[T]] = {}
         """By topic; the topic that has waited longest comes first."""
+        self.is_receiving: Callable[[UUID], bool] = lambda _uuid: False
         self._arrived = 0
+        self._called_at = 0.0
         self._returned_at = time.monotonic()
 
     def put_many(
@@ -71,7 +84,13 @@ class LatestSubscription(Subscription[T]):
         return [message]
 
     async def _take(self) -> list[TopicMessage[T]]:
+        self._called_at = time.time()
         if time.monotonic() > self._returned_at + _SLOW:
+            self._open()
+            if not (
+                self._waiting or self._taken or self._ended
+            ):  # the loop may not have run since the last call
+                await self._readers.wait()
             self._turn_at = 0.0  # look for newer messages first
         taken = await super()._take()
         self._returned_at = time.monotonic()
@@ -79,14 +98,20 @@ class LatestSubscription(Subscription[T]):
 
     async def _give_turn(self) -> None:
         """Let everything arrive that was sent before this call."""
-        began, quiet = time.time(), 0
-        deadline = time.monotonic() + _PATIENCE
+        quiet, deadline = 0, time.monotonic() + self._patience
         while quiet < _QUIET and time.monotonic() < deadline:
-            before = self._arrived
-            await asyncio.sleep(0)
-            quiet = quiet + 1 if self._arrived == before else 0
-            if not quiet and all(one.sent >= began for one in self._newest.values()):
+            before, is_arriving = self._arrived, self._may_be_replaced()
+            await asyncio.sleep(_NEXT_READ if is_arriving else 0)
+            quiet = quiet + 1 if self._arrived == before and not is_arriving else 0
+            if not quiet and all(one.sent >= self._called_at for one in self._newest.values()):
                 break
+
+    def _may_be_replaced(self) -> bool:
+        """Whether the next message is large and another one is arriving from its sender, which takes many reads."""
+        first = next(iter(self._newest.values()), None)
+        if first is None or len(first.data) < LARGE or first.sent >= self._called_at:
+            return False
+        return self.is_receiving(first.sender.uuid)
 
     def take_all(self) -> list[TopicMessage[T]]:
         """Return the waiting messages."""

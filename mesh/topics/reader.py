@@ -17,6 +17,7 @@ from covey.transports.transport import StreamTransport
 
 from ..peer import Peer
 from .last_words import LastWords
+from .latest import LatestSubscription
 from .message import TopicMessage, message_of
 from .pattern import TopicPattern
 from .session import TopicSession
@@ -113,10 +114,9 @@ class TopicReader:
         if not isinstance(subscription, TrafficWatch) and not self._listens():
             self.listening(True)
         self.by_number[subscription.number] = subscription
-        if subscription.forgotten is not None:
-            for publisher, topic, until, _ in self.witness.statements():
-                if subscription.asked.fits(topic):
-                    subscription.forgotten(topic.decode(), publisher, until)
+        if isinstance(subscription, LatestSubscription):
+            subscription.is_receiving = self._is_receiving
+        self._tell_forgotten(subscription)
         if subscription.own:
             self.deliver_own(self._take_own)
             for kept in self.own_kept(subscription.asked):
@@ -125,6 +125,16 @@ class TopicReader:
             source.ask(subscription)
         for uuid in self._peers:
             self._connect(uuid)
+
+    def _is_receiving(self, uuid: UUID) -> bool:
+        return uuid in self._sources and self._sources[uuid].is_receiving
+
+    def _tell_forgotten(self, subscription: Subscription[Any]) -> None:
+        """Tell a new subscription of a keeper what this node knows to be forgotten."""
+        if subscription.forgotten is not None:
+            for publisher, topic, until, _ in self.witness.statements():
+                if subscription.asked.fits(topic):
+                    subscription.forgotten(topic.decode(), publisher, until)
 
     def close_one(self, subscription: Subscription[Any]) -> None:
         """Stop to deliver to a subscription."""

@@ -31,6 +31,7 @@ from covey.system.unix_sockets import HAS_ABSTRACT_NAMES
 from covey.transports.link import Message
 from covey.transports.nearby import NearbyTransport
 from covey.transports.shared_memory import MemoryReader
+from covey.transports.stream import StreamLink
 from covey.transports.transport import StreamTransport
 from covey.transports.zmtp.connection import ConnectionConfig
 from covey.transports.zmtp.frames import SKIPPED
@@ -204,6 +205,12 @@ class TopicSource(Socket):
     def is_broken(self) -> bool:
         """Whether the connection was lost, which shows at once that a program was killed."""
         return self._lost.is_set()
+
+    @property
+    def is_receiving(self) -> bool:
+        """Whether a part of a message has arrived."""
+        pipe = self._requests.pipe
+        return pipe is not None and isinstance(pipe.link, StreamLink) and pipe.link.is_receiving
 
     @property
     def received(self) -> int:

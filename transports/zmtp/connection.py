@@ -408,6 +408,11 @@ class Connection:
         return self._has_plain_frames and not self._early and decoder.is_between_messages
 
     @property
+    def buffered(self) -> int:
+        """Octets of messages that were received and are not returned yet."""
+        return self._decoder.buffered
+
+    @property
     def holds_messages(self) -> bool:
         """Whether `receive_data` stopped at its limit, so that calling it with zero octets may return more messages."""
         return self._decoder.at_limit

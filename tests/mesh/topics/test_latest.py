@@ -69,3 +69,18 @@ async def test_a_reader_that_blocks_its_loop_gets_what_was_published_last(loopba
         while (last := await anext(frames)).value != 499:
             assert last.value < 499
         assert frames.skipped > 400
+
+
+async def test_an_old_large_message_waits_for_the_one_that_is_arriving():
+    frames, looks = LatestSubscription("", lambda _: None, lambda _: None, patience=60), 0
+
+    def is_receiving(uuid):
+        nonlocal looks
+        looks += 1
+        if looks == 6:  # later than a small message would arrive
+            frames.put(message("a", 2))
+        return uuid == SENDER.uuid and looks < 6
+
+    frames.is_receiving = is_receiving
+    frames.put(TopicMessage("a", bytes(1 << 20), SENDER, published=1))
+    assert (await anext(frames)).data == b"2"
