@@ -70,7 +70,10 @@ def test_progress_is_replaced_and_gives_way_to_lines(monkeypatch: pytest.MonkeyP
         write_notice("it is over")
         write_progress("")
         lines = ["recording 9", r"\x1b[2Jdone", "x" * 19, " " * 19, "covey: it is over", "\n"]
-        assert shown.read(1000).decode() == "\r" + "\r".join(lines)
+        output = b""
+        while not output.endswith(b"\n"):  # the system passes it on in pieces
+            output += shown.read(1000)
+        assert output.decode() == "\r" + "\r".join(lines)
 
 
 def test_progress_is_not_for_files_and_not_for_jobs_in_the_background(
