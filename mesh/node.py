@@ -493,18 +493,15 @@ class Node:
             MessageTooLarge: the message is larger than receivers accept.
             TypeError: the value cannot be encoded.
         """
-        if type(data) is bytes and self._table is not None and not (keep or wait or encoding or properties):
-            count = self._table.publish(topic, data)
+        table = self._table or self._table_for(topic)
+        if type(data) is bytes and not (keep or wait or encoding or properties):
+            count = table.publish(topic, data)
         else:
-            runtime = self._demand("publish", topic)
-            publisher = runtime.start_publishing()
-            if runtime.is_unrestricted:
-                self._table = publisher.table
             kind, message = _message(data, encoding, properties)
             if wait:
-                await publisher.wait_for_room(topic)
+                await self._running.start_publishing().wait_for_room(topic)
                 kind |= WAITED
-            count = publisher.table.publish(topic, message, kind, int(keep))
+            count = table.publish(topic, message, kind, int(keep))
         if count < 0:
             await asyncio.sleep(0)
             return ~count
@@ -572,7 +569,7 @@ class Node:
         """
         if sent is not None and not 0 < sent < inf:
             raise OptionError("sent", f"must be seconds since 1970; got {sent}")
-        table = self._demand("publish", topic).start_publishing().table
+        table = self._table_for(topic)
         kind, message = _message(data, encoding, properties)
         table.keep(topic, message, kind, time.time_ns() if sent is None else int(sent * 1e9))
 
@@ -861,6 +858,14 @@ class Node:
             runtime.authorization.permissions.demand(action, subject)
         return runtime
 
+    def _table_for(self, topic: str) -> TopicTable:
+        """Return this node's topics, if it may publish on one of them."""
+        runtime = self._demand("publish", topic)
+        table = runtime.start_publishing().table
+        if runtime.is_unrestricted:
+            self._table = table
+        return table
+
     def _demand_pattern(self, action: str, pattern: str) -> Runtime:
         return self._demand(action, checked_pattern(pattern).partition("*")[0])
 
@@ -884,4 +889,5 @@ def _message(
 ) -> tuple[int, bytes]:
     """Return encoding and content of a message."""
     kind, encoded = encode_value(data, encoding)
-    return join(kind, content(encoded), encode_properties(properties))
+    payload = content(encoded)
+    return join(kind, payload, encode_properties(properties)) if properties else (kind, payload)

@@ -50,6 +50,9 @@ class Encoding(enum.IntEnum):
     """What the reader finds: JSON if it is valid, else text, else bytes."""
 
 
+_BY_NAME = {one.name: one.value for one in Encoding}
+
+
 def encode_value(value: object, encoding: str | None = None) -> tuple[int, bytes]:
     """Return a value as (encoding, data).
 
@@ -62,9 +65,10 @@ def encode_value(value: object, encoding: str | None = None) -> tuple[int, bytes
         OptionError: the encoding is unknown.
     """
     if encoding:
-        if encoding.upper() not in Encoding.__members__:
+        number = _BY_NAME.get(encoding.upper())
+        if number is None:
             raise OptionError("encoding", f"must be bytes, text, json, msgpack or any, not {encoding!r}")
-        return Encoding[encoding.upper()], value.encode() if isinstance(value, str) else cast("bytes", value)
+        return number, value.encode() if isinstance(value, str) else cast("bytes", value)
     if isinstance(value, (bytes, bytearray, memoryview)):
         return 0, bytes(value)
     try:

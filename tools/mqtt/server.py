@@ -10,6 +10,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self
 
 from covey.errors import ResourceError
+from covey.transports.memory import keep_freed_memory
 from covey.unexpected import stop_task
 
 from .access import Access
@@ -58,6 +59,7 @@ class MqttServer:
         Raises:
             ResourceError: the store cannot be used.
         """
+        keep_freed_memory()  # asyncio asks for 256 KiB at each read
         async with AsyncExitStack() as stack:
             if self._file is not None:
                 stored = await self._file.open()
