@@ -385,15 +385,19 @@ class StreamLink:
                 if self.memory is not None and not (batch := self._placed(self.memory, batch, outbox)):
                     return
                 buffers = self._core.encode(batch)
-                size = sum(map(len, buffers)) or 1
-                most = _SEALED_BATCH_BYTES if self._core.seals_stream else _BATCH_BYTES
-                self._batch_limit = max(1, min(_BATCH_MESSAGES, self._batch_limit * 8, most * count // size))
                 self._batch = batch
                 self._written = 0
                 self._write(buffers)
+                if outbox or count > 1:
+                    self._adapt_batches(count, sum(map(len, buffers)) or 1)
         except BaseException as error:
             self._batch = [b""] * (waiting - len(outbox))  # what was taken counts as lost
             self.fail_soon(error)
+
+    def _adapt_batches(self, count: int, size: int) -> None:
+        """Choose how many messages the next batch has, given the messages and octets of the last one."""
+        most = _SEALED_BATCH_BYTES if self._core.seals_stream else _BATCH_BYTES
+        self._batch_limit = max(1, min(_BATCH_MESSAGES, self._batch_limit * 8, most * count // size))
 
     def _placed(self, memory: MemoryWriter, batch: list[Message], outbox: deque[Message]) -> list[Message]:
         """Put large frames into shared memory. If it is full, the rest goes back into the outbox for a moment."""

@@ -148,11 +148,10 @@ class Subscription(Generic[T]):
         if self._octets > _OCTETS_LIMIT or self._waiting > MESSAGES_LIMIT:
             self._make_room(_LIMIT_OF_WAITING if waits else MESSAGES_LIMIT)
         try:
-            if self._readers:
-                if at_once:
-                    self._readers.resume(count)
-                else:
-                    self._readers.wake(count)
+            if at_once:
+                self._readers.resume(count)
+            else:
+                self._readers.wake(count)
         except Exception as error:
             self._stir_later(error)
 
