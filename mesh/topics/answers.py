@@ -19,7 +19,9 @@ from .older import for_older
 from .pattern import TopicPattern
 from .reporter import Reporter
 from .stored import StoredMessages
-from .table import Topic, TopicSubscriber, TopicTable
+from .subscriber import TopicSubscriber
+from .table import TopicTable
+from .topic import Topic
 from .wire import HAS_ALL_KEPT, IS_EARLY, TAKES_MANY, WANTS_COUNTERS, WANTS_HISTORY, Kind
 
 _MOST_SUBSCRIPTIONS = 10_000

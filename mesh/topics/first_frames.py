@@ -12,7 +12,8 @@ from typing import NamedTuple
 from covey.transports.link import Message
 
 from .properties import split
-from .table import Topic, TopicTable
+from .table import TopicTable
+from .topic import Topic
 from .wire import BLOCK, Kind, read_block
 
 Recent = Sequence[tuple[int, Topic, Message, int, bool]]

@@ -64,7 +64,7 @@ class TopicMessage(Value, Generic[T], frozen=True, eq=False, gc=False):
 
     @property
     def publisher(self) -> Peer:
-        """Who published it; for a stored message, this is what its keeper says."""
+        """The node that published it; for a stored message, this is what its keeper says."""
         return self._publisher or self.sender
 
     @property

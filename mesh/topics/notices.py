@@ -11,7 +11,8 @@ from covey.errors import MessageTooLarge, OptionError
 from covey.transports.link import Message
 
 from .older import for_older
-from .table import TopicSubscriber, TopicTable
+from .subscriber import TopicSubscriber
+from .table import TopicTable
 from .wire import LONGEST_LAST_WORDS, MOST_LAST_WORDS, OCTETS_OF_LAST_WORDS, STAMP, Kind
 from .witness import Witness
 

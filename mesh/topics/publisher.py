@@ -35,7 +35,9 @@ from .notices import Notices
 from .plain_subscribers import PlainSubscribers
 from .reporter import Reporter
 from .stored import StoredMessages
-from .table import Topic, TopicSubscriber, TopicTable
+from .subscriber import TopicSubscriber
+from .table import TopicTable
+from .topic import Topic
 from .wire import FLAGS_PROPERTY, NODE_PROPERTY, PROPERTY, PROTOCOL, Kind
 
 if TYPE_CHECKING:

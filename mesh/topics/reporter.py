@@ -14,7 +14,9 @@ from covey.errors import InvalidValue
 
 from .pattern import TopicPattern
 from .properties import split
-from .table import Topic, TopicSubscriber, TopicTable
+from .subscriber import TopicSubscriber
+from .table import TopicTable
+from .topic import Topic
 from .values import Encoding, decode_value, encode_value
 from .wire import BEGIN, LARGE, LATEST, REPORT, WANTS_LARGE, WANTS_NODE, WANTS_VALUES, Kind
 

@@ -27,8 +27,9 @@ from .wire import HEAD, STAMP, Kind
 
 if TYPE_CHECKING:
     from .store import StoredMessage
+    from .subscriber import TopicSubscriber
     from .subscription import Subscription
-    from .table import TopicSubscriber, TopicTable
+    from .table import TopicTable
 
 _log = logging.getLogger(__name__)
 _ID = Struct("!I")

@@ -20,10 +20,9 @@ import time
 from bisect import bisect_left, insort
 from collections import OrderedDict, deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import suppress
 from operator import itemgetter
 from time import monotonic_ns
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final
 
 import msgspec
 
@@ -31,19 +30,16 @@ from covey.bounded import BoundedTable
 from covey.errors import MessageTooLarge, OptionError
 from covey.messaging.pipe import Pipe
 from covey.transports.link import Message
-from covey.transports.shared_memory import LEAST_SHARED, MemoryWriter
-from covey.transports.stream import StreamLink
+from covey.transports.shared_memory import LEAST_SHARED
 
 from ..headers import LARGEST_FRAME
-from .backlog import Backlog
 from .marks import Marks
 from .older import for_older
-from .pattern import LONGEST_TOPIC, PatternIndex, TopicPattern
+from .pattern import LONGEST_TOPIC, TopicPattern
 from .properties import KEEP, WAITED, split
-from .wire import BEGIN, BLOCK, HEAD, LARGE, STAMP, Kind, encode_times
-
-if TYPE_CHECKING:
-    from covey.security.trust.patterns import Patterns
+from .subscriber import Absence, TopicSubscriber
+from .topic import Topic
+from .wire import BLOCK, LARGE, encode_times
 
 _MOST_TOPICS = 100_000
 """Topics whose counters and subscribers are stored; beyond that, the oldest one without a kept value is removed."""
@@ -65,202 +61,6 @@ _SHORT_TURN: Final = 250_000
 of subscribers."""
 _LARGEST_BLOCK = 256 * 1024
 """Octets of a block."""
-
-
-class Topic:
-    """One topic of this node.
-
-    Attributes:
-        pipes: connections of covey subscribers. Use `send_to` to change them.
-        is_simple: whether there are no other subscribers, so that messages can be sent in blocks.
-        mark: the newest mark when the last message was published.
-        kept: messages as they were sent, the oldest first.
-        last: time, encoding, size and data of the newest message; only the start of large data.
-        is_shown: whether a node views this topic, so that `last` also has all data of large messages.
-    """
-
-    __slots__ = (
-        "block_head",
-        "dropped",
-        "encoded",
-        "head",
-        "is_shown",
-        "is_simple",
-        "kept",
-        "last",
-        "mark",
-        "messages",
-        "name",
-        "octets",
-        "pipes",
-    )
-
-    def __init__(self, name: str, encoded: bytes) -> None:
-        self.name = name
-        self.encoded = encoded
-        self.head = HEAD.pack(Kind.MESSAGE, len(encoded)) + encoded
-        self.block_head = HEAD.pack(Kind.BLOCK, len(encoded)) + encoded
-        self.pipes: tuple[Pipe, ...] = ()
-        self.is_simple = self.is_shown = False
-        self.kept: Sequence[tuple[int, Message]] = ()
-        self.last: tuple[int, int, int, bytes] = (0, 0, 0, b"")
-        self.messages = self.octets = self.dropped = self.mark = 0
-
-    def keep(self, now: int, message: Message, most: int) -> None:
-        """Keep a message, and of those before it as many that the latest `most` are kept."""
-        if most == 1:
-            self.kept = ((now, message),)  # takes much less memory than a deque
-            return
-        kept = self.kept if isinstance(self.kept, deque) else deque(self.kept)
-        kept.append((now, message))
-        while len(kept) > most:
-            kept.popleft()
-        self.kept = kept
-
-    def note_last(self, now: int, encoding: int, content: bytes) -> None:
-        """Remember the newest message for reports."""
-        if encoding >= KEEP:
-            encoding, content, *_ = split(encoding, content)
-        size = len(content)
-        self.last = now, encoding, size, content if size < LARGE or self.is_shown else content[:BEGIN]
-
-    def frame(self, now: int, encoding: int, content: bytes) -> Message:
-        """Return a message of this topic."""
-        head = self.head + STAMP.pack(now, encoding)
-        return head + content if len(content) < LARGE else [head, content]
-
-    def content(self, message: Message) -> tuple[int, bytes]:
-        """Return encoding and content of a message of this topic."""
-        head, data = (message, None) if isinstance(message, bytes) else message
-        end = len(self.head) + STAMP.size
-        return head[end - 1], head[end:] if data is None else data
-
-
-class TopicSubscriber:
-    """One connected covey node that subscribes.
-
-    Attributes:
-        pipe: its connection; None when that is gone.
-        backlog: frames that wait for their turn.
-        session: goes on from one connection to the next; empty if the node said goodbye.
-        counts: whether it counts the messages of each topic since marks; older versions do not.
-        marks: those that it may refer to when it connects again, the oldest first.
-        is_back: whether it goes on with a session, and has not renewed all its subscriptions yet.
-        newest: time of the newest message that it had when it came back.
-        permitted: topics that it may receive; None for all.
-        lost: number of messages that it missed and was not told of yet, by topic; None if the topic is unknown.
-        dropped: number of messages that were dropped because its queue was full, by topic.
-        octets: memory that its patterns take, about.
-        node: its uuid as it claims, 16 octets; empty if unknown.
-        is_older: whether it does not understand flags in the encoding of messages.
-        written: messages of the session that were written on former connections, or arrived.
-        extra: frames on this connection minus the messages in them.
-        memory: shared memory for large frames, if it is on this machine and got any.
-        wants_before: nanoseconds before its next subscription from which on that also gets messages.
-        asks_forgotten: time since which its next subscription wants to know what was forgotten; None for not at all.
-        is_waited_for: whether it was told that the publisher waits while its queue is full.
-    """
-
-    __slots__ = (
-        "_index",
-        "asks_forgotten",
-        "backlog",
-        "counts",
-        "dropped",
-        "extra",
-        "is_back",
-        "is_older",
-        "is_waited_for",
-        "lost",
-        "marks",
-        "memory",
-        "newest",
-        "node",
-        "octets",
-        "patterns",
-        "permitted",
-        "pipe",
-        "session",
-        "wants_before",
-        "written",
-    )
-
-    def __init__(
-        self, pipe: Pipe, permitted: Patterns | None, node: bytes = b"", *, is_older: bool = False
-    ) -> None:
-        self.pipe: Pipe | None = pipe
-        self.backlog = Backlog(pipe)
-        self.session = b""
-        self.permitted = permitted
-        self.patterns: dict[int, TopicPattern] = {}
-        self._index: PatternIndex[int] = PatternIndex()
-        self.lost: dict[Topic | None, int] = {}
-        self.dropped: dict[Topic, int] = {}
-        self.node = node
-        self.is_older = is_older
-        self.marks: list[int] = []
-        self.asks_forgotten: int | None = None
-        self.written = self.extra = self.wants_before = self.newest = self.octets = 0
-        self.is_waited_for = self.is_back = self.counts = False
-        self.memory: MemoryWriter | None = None
-
-    def wants(self, topic: bytes) -> bool:
-        """Whether it subscribes to a topic, and may receive it."""
-        wanted = next(self._index.find(topic), None) is not None
-        return wanted and (self.permitted is None or self.permitted.allows(topic))
-
-    def ask(self, number: int, pattern: TopicPattern) -> None:
-        """Add a pattern, instead of an earlier one with the same number."""
-        self.ask_no_more(number)
-        self.patterns[number] = pattern
-        self.octets += pattern.size
-        self._index.add(number, pattern)
-
-    def ask_no_more(self, number: int) -> TopicPattern | None:
-        """Remove a pattern, and return it."""
-        pattern = self.patterns.pop(number, None)
-        if pattern is not None:
-            self.octets -= pattern.size
-            self._index.remove(number, pattern)
-        return pattern
-
-    def offer_memory(self) -> None:
-        """Offer shared memory for large frames to a node on this machine."""
-        if self.memory is None and self.pipe is not None and self.pipe.endpoint.startswith("ipc:"):
-            with suppress(OSError):
-                self.memory = MemoryWriter()
-                self.tell(bytes((Kind.MEMORY,)) + self.memory.descriptor.to_bytes(4))
-
-    def take_memory(self) -> None:
-        """Send large frames through the shared memory from now on."""
-        if self.memory is not None and self.pipe is not None and isinstance(self.pipe.link, StreamLink):
-            self.memory.release()
-            self.memory.takes_blocks = not self.is_older  # those would decode all blocks at once
-            self.pipe.link.memory = self.memory
-
-    def tell(self, frame: Message) -> None:
-        """Write a frame that does not count as a message."""
-        if self.backlog.is_behind:
-            self.backlog.add(frame)
-        elif self.pipe is not None:
-            self.extra += 1
-            self.pipe.write(frame)
-
-
-class Absence(NamedTuple):
-    """What is known of a subscriber whose connection broke.
-
-    Attributes:
-        node: its uuid as it claims, 16 octets; empty if unknown.
-        marks: those that it may refer to, and that of the moment when its connection was gone.
-        written: messages that were written to it.
-        lost: those that it missed before and was not told of, by topic.
-    """
-
-    node: bytes
-    marks: list[int]
-    written: int
-    lost: dict[Topic | None, int]
 
 
 class _Block(msgspec.Struct):

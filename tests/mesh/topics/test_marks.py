@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from covey.mesh.topics.marks import Marks
-from covey.mesh.topics.table import Topic
+from covey.mesh.topics.topic import Topic
 
 
 class Publisher:
