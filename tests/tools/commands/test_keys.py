@@ -7,6 +7,7 @@ import json
 import os
 import subprocess
 import termios
+import time
 from pathlib import Path
 
 import pytest
@@ -172,6 +173,9 @@ def test_a_passphrase_is_typed_at_the_terminal_though_the_input_is_a_pipe(
         shown = b""
         while b"Passphrase of" not in shown:
             shown += os.read(terminal, 1000)
+        # Turning the echo off discards what was typed, and some versions of click show the prompt before that.
+        while termios.tcgetattr(inside)[3] & termios.ECHO:
+            time.sleep(0.01)
         os.write(terminal, PASSPHRASE.encode() + b"\n")
         output, _ = command.communicate(timeout=PATIENCE)
     os.close(terminal)
