@@ -24,4 +24,4 @@ class SharedEncoder:
         if messages != self._messages:
             self._messages = list(messages)
             self._buffers = encode_messages(messages)
-        return self._buffers
+        return list(self._buffers)
