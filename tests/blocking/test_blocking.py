@@ -291,7 +291,11 @@ def test_ctrl_c_ends_the_waits_of_all_threads() -> None:
     output = run(
         """
         import os, threading, time
+        from covey.mesh import preload
         import covey.blocking as covey
+        # Python exits with 1 instead of SIGINT if another thread imports at that moment, so the node must not.
+        for name in preload.CONNECTING + preload.PROTECTED + preload.MDNS:
+            __import__(name)
         node = covey.Node("a", secret=covey.Secret.generate(), interface="lo").open()
         pull = covey.Pull()
         begun = threading.Barrier(3)
