@@ -22,7 +22,7 @@ from .stored import StoredMessages
 from .subscriber import TopicSubscriber
 from .table import TopicTable
 from .topic import Topic
-from .wire import HAS_ALL_KEPT, IS_EARLY, TAKES_MANY, WANTS_COUNTERS, WANTS_HISTORY, Kind
+from .wire import HAS_ALL_KEPT, IS_EARLY, TAKES_MANY, WANTS_COUNTERS, WANTS_HISTORY, Kind, marked
 
 _MOST_SUBSCRIPTIONS = 10_000
 """Subscriptions of one subscriber."""
@@ -262,7 +262,7 @@ class Answers:
             if subscriber.permitted is permitted or is_meant(topic.encoded):
                 # The permissions may have changed since the frames were chosen.
                 for one in for_older(message) if subscriber.is_older else (message,):
-                    yield _marked(kind, mark, one)
+                    yield marked(kind, mark, one)
         yield from self._notices.wills_for(subscriber, is_meant)
 
 
@@ -282,10 +282,3 @@ def _released(again: Counter[Topic], frames: list[tuple[Kind, Topic, Message]]) 
     for topic, count in again.items():
         if count > 0:
             yield _COUNT.pack(Kind.MISSED, count) + topic.encoded
-
-
-def _marked(kind: Kind, mark: bytes, message: Message) -> Message:
-    """Return the frame or frames of a message for one subscription."""
-    if isinstance(message, bytes):
-        return bytes((kind,)) + mark + message
-    return [bytes((kind,)) + mark + message[0], message[1]]

@@ -13,7 +13,7 @@ from covey.transports.link import Message
 from .older import for_older
 from .subscriber import TopicSubscriber
 from .table import TopicTable
-from .wire import LONGEST_LAST_WORDS, MOST_LAST_WORDS, OCTETS_OF_LAST_WORDS, STAMP, Kind
+from .wire import LONGEST_LAST_WORDS, MOST_LAST_WORDS, OCTETS_OF_LAST_WORDS, STAMP, Kind, marked
 from .witness import Witness
 
 _MOST_FORGOTTEN = 10_000
@@ -115,6 +115,4 @@ class Notices:
 
 
 def _last_words(message: bytes, subscriber: TopicSubscriber) -> Message:
-    words = for_older(message)[0] if subscriber.is_older else message
-    kind = bytes((Kind.WILL,))
-    return kind + words if isinstance(words, bytes) else [kind + words[0], words[1]]
+    return marked(Kind.WILL, b"", for_older(message)[0] if subscriber.is_older else message)

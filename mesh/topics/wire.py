@@ -55,6 +55,7 @@ from uuid import UUID
 
 import msgspec
 
+from covey.transports.zmtp.frames import Message
 from covey.transports.zmtp.runs import cut_bodies
 
 PROPERTY: Final = "X-Covey-Topics"
@@ -127,6 +128,13 @@ _EIGHT_OCTETS: Final = "L" if array("L").itemsize == 8 else "Q"
 def nearby_name(uuid: UUID) -> str:
     """Return the endpoint at which programs on the same machine read a node's topics. Only Linux has such names."""
     return f"ipc://@covey-topics-{uuid.hex}"
+
+
+def marked(kind: Kind, mark: bytes, message: Message) -> Message:
+    """Return a message as a frame of another kind; `mark` is the number of its subscription, or empty."""
+    if isinstance(message, bytes):
+        return bytes((kind,)) + mark + message
+    return [bytes((kind,)) + mark + message[0], message[1]]
 
 
 def encode_times(times: list[int]) -> bytes:
