@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from struct import Struct
 from typing import Any
 
 from covey.errors import SocketClosed, UsageError, WouldBlock
+from covey.unexpected import run_until_one_ends
 from covey.values import Value
 
 from .socket import Socket
@@ -103,20 +104,8 @@ class Proxy:
             ways.append(self._pass_on(self._backend, self._frontend, "back", "front"))
         if control is not None:
             ways.append(self._obey(control))
-        tasks: list[asyncio.Future[Any]] = [asyncio.ensure_future(way) for way in ways]
-        stopped = asyncio.ensure_future(self._stopped.wait())
-        try:
-            await asyncio.wait([*tasks, stopped], return_when=asyncio.FIRST_COMPLETED)
-            for task in tasks:
-                if task.done():
-                    await task
-        except SocketClosed:
-            return
-        finally:
-            waiters: list[asyncio.Future[Any]] = [*tasks, stopped]
-            for task in waiters:
-                task.cancel()
-            await asyncio.gather(*waiters, return_exceptions=True)
+        with suppress(SocketClosed):
+            await run_until_one_ends(*ways, self._stopped.wait())
 
     async def _pass_on(self, source: Any, target: Any, came_from: str, goes_to: str) -> None:
         if not _can_pass(source, target):

@@ -17,8 +17,9 @@ import time
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from types import TracebackType
-from typing import Any
+from typing import Any, TypeVar
 
+T = TypeVar("T")
 _log = logging.getLogger(__name__)
 _PAUSE = 60.0
 """Seconds between two log entries about errors of the same type and place."""
@@ -106,8 +107,8 @@ async def stop_task(task: asyncio.Task[Any]) -> None:
         note(task.get_name(), error)
 
 
-async def run_until_one_ends(*works: Coroutine[Any, Any, None]) -> None:
-    """Run coroutines side by side until one of them ends; then cancel the others, and raise its error, if any.
+async def run_until_one_ends(*works: Coroutine[Any, Any, T]) -> T:
+    """Run coroutines side by side until one of them ends; then cancel the others, and return its result.
 
     Use this instead of a `TaskGroup` where the caller tries again after an error. A group that is cancelled while one
     of its tasks fails raises only that error, so the caller would go on for ever.
@@ -119,9 +120,8 @@ async def run_until_one_ends(*works: Coroutine[Any, Any, None]) -> None:
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
-    for task in tasks:
-        if task in done:
-            task.result()
+    results = [task.result() for task in tasks if task in done]  # raises the error of any that has ended
+    return results[0]
 
 
 class ContainedTasks(asyncio.TaskGroup):

@@ -13,6 +13,7 @@ from typing import Any
 
 from covey.errors import CoveyError
 from covey.tools import children
+from covey.unexpected import run_until_one_ends
 
 from .plan import Plan
 from .report import Summary, summarise
@@ -101,11 +102,4 @@ async def _start(spec: WorkerSpec, stack: AsyncExitStack) -> Process:
 
 async def _first_result(workers: list[Process]) -> dict[str, Any]:
     """Return the first result of a worker; fail if a worker ends before."""
-    hearing = [asyncio.create_task(children.hear(worker, "result"), name="hear") for worker in workers]
-    try:
-        done, _ = await asyncio.wait(hearing, return_when=asyncio.FIRST_COMPLETED)
-        return done.pop().result()
-    finally:
-        for task in hearing:
-            task.cancel()
-        await asyncio.gather(*hearing, return_exceptions=True)
+    return await run_until_one_ends(*(children.hear(worker, "result") for worker in workers))
