@@ -2,7 +2,7 @@
 
 ::
 
-    readable ──► _read_some ──► core.receive_data ──► owner.link_messages     no room there: pause_reading
+    readable ──► read ──► _feed ──► core.receive_data ──► owner.link_messages     no room there: pause_reading
     outbox ──► transmit ──► core.encode ──► _write ──► the kernel             full: _unsent, until _on_writable
 
 What the protocol itself has to say, such as a handshake or a PONG, goes through `_write_control`.
@@ -183,7 +183,7 @@ class StreamLink:
     def start(self) -> None:
         """Send the greeting and begin to read."""
         close_in_children(self._sock)
-        self._watcher.add_reader(self._sock.fileno(), self._on_readable)
+        self._watcher.add_reader(self._sock.fileno(), self.read)
         self._write_control()
         self._arm_timer()
         self._follow_handshake()
@@ -248,41 +248,35 @@ class StreamLink:
     def deliver(self, octets: memoryview | None) -> None:
         """Process the data from `read_answer` that was not a body."""
         if octets is None:
-            self._on_readable()  # gets the end of the connection or the error again
+            self.read()  # gets the end of the connection or the error again
         else:
             self.received += len(octets)
             self._feed(octets)
 
     def read(self) -> None:
-        """Read what has arrived, as the event loop would do soon."""
-        self._on_readable()
-
-    def _on_readable(self) -> None:
+        """Read and deliver what has arrived. The event loop calls this; a thread that waits may do so earlier."""
         try:
-            self._read_some()
+            view = _receive_buffer()
+            try:
+                count = self._sock.recv_into(view, _USUAL_READ)
+            except (BlockingIOError, InterruptedError):
+                return
+            except OSError as error:
+                self._lost(error)
+                return
+            if count == 0:
+                self._lost(None)
+                return
+            if self._has_large and count >= _LARGE:
+                count += self._read_on(view[count:])
+            self.received += count
+            self._feed(view[:count])
+            if not self._ready:
+                self._read_less()
         except BaseException as error:  # as `_reads` does, but without its call
             self._fail(error)
             if not isinstance(error, Exception):
                 raise
-
-    def _read_some(self) -> None:
-        view = _receive_buffer()
-        try:
-            count = self._sock.recv_into(view, _USUAL_READ)
-        except (BlockingIOError, InterruptedError):
-            return
-        except OSError as error:
-            self._lost(error)
-            return
-        if count == 0:
-            self._lost(None)
-            return
-        if self._has_large and count >= _LARGE:
-            count += self._read_on(view[count:])
-        self.received += count
-        self._feed(view[:count])
-        if not self._ready:
-            self._read_less()
 
     def _read_on(self, view: memoryview) -> int:
         """Read further data, so that fewer large messages are split, and more are delivered together."""
@@ -303,28 +297,27 @@ class StreamLink:
 
     def _feed(self, data: bytes | memoryview) -> None:
         """Decode and deliver messages, until none is complete or the owner accepts no more."""
-        core = self._core
-        self._deliver(data)
-        while core.holds_messages and not self._paused and not self._closed:
-            self._deliver(b"")
-
-    def _deliver(self, data: bytes | memoryview) -> None:
         core, owner = self._core, self._owner
-        messages = core.receive_data(data, self._loop.time(), owner.link_room() if self._ready else 1)
-        self._has_large = len(data) >= _LARGE * len(messages)
-        if not self._ready:
-            self._follow_handshake()
-        if core.out:  # before the owner can write: data must be sent in the order in which it was sealed
-            self._write_control()
-        if messages and not self._closed:
-            owner.link_messages(self, messages)
-        if core.missed:
-            missed, core.missed = core.missed, 0
-            self._owner.link_missed(missed)
-        if core.failure is not None:
-            raise core.failure
-        if owner.link_room() <= 0:
-            self.pause_reading()
+        while True:
+            messages = core.receive_data(data, self._loop.time(), owner.link_room() if self._ready else 1)
+            if not self._ready:
+                self._follow_handshake()
+            if core.out:  # before the owner can write: data must be sent in the order in which it was sealed
+                self._write_control()
+            count = len(messages)
+            if count and not self._closed:
+                owner.link_messages(self, messages)
+            self._has_large = len(data) >= _LARGE * count
+            if core.missed:
+                missed, core.missed = core.missed, 0
+                owner.link_missed(missed)
+            if core.failure is not None:
+                raise core.failure
+            if owner.link_room() <= 0:
+                self.pause_reading()
+            if not core.holds_messages or self._paused or self._closed:
+                return
+            data = b""
 
     def _follow_handshake(self) -> None:
         while not self._closed and (event := self._core.next_event()) is not None:
@@ -359,7 +352,7 @@ class StreamLink:
     @_reads
     def _go_on_reading(self) -> None:
         self._paused = False
-        self._watcher.add_reader(self._sock.fileno(), self._on_readable)
+        self._watcher.add_reader(self._sock.fileno(), self.read)
         if self._core.holds_messages:
             self._feed(b"")
 
@@ -375,21 +368,19 @@ class StreamLink:
         waiting = 0
         try:
             while outbox and not self._unsent and not self._closed:
-                waiting = count = len(outbox)
-                if count <= self._batch_limit:
-                    batch = list(outbox)
+                waiting = len(outbox)
+                if waiting <= self._batch_limit:
+                    batch = [*outbox]
                     outbox.clear()
                 else:
                     batch = [*map(deque.popleft, repeat(outbox, self._batch_limit))]
-                    count = len(batch)
                 if self.memory is not None and not (batch := self._placed(self.memory, batch, outbox)):
                     return
                 buffers = self._core.encode(batch)
-                self._batch = batch
-                self._written = 0
+                self._batch, self._written = batch, 0
                 self._write(buffers)
-                if outbox or count > 1:
-                    self._adapt_batches(count, sum(map(len, buffers)) or 1)
+                if waiting > 1:
+                    self._adapt_batches(len(batch), sum(map(len, buffers)) or 1)
         except BaseException as error:
             self._batch = [b""] * (waiting - len(outbox))  # what was taken counts as lost
             self.fail_soon(error)
@@ -561,7 +552,7 @@ class StreamLink:
         for _ in range(_LAST_READS):
             if self._closed or self._paused:
                 break
-            self._on_readable()
+            self.read()
         self._lost(error)
 
     def _lost(self, error: Exception | None) -> None:

@@ -90,6 +90,10 @@ class ConnectionState(enum.Enum):
     CLOSED = "closed"
 
 
+_TRAFFIC, _UNSEALED, _SEALED_STREAM = ConnectionState.TRAFFIC, Sealing.NONE, Sealing.STREAM
+"""For each read and write: Python 3.11 takes as long to look up a member of an enum as to call a function."""
+
+
 class Connection:
     """The protocol of one connection; the module's docstring explains its use."""
 
@@ -164,9 +168,9 @@ class Connection:
             ProtocolError: the peer violated ZMTP (HandshakeFailed during the handshake).
             AuthenticationFailed, PeerRefused: we refuse the peer, or it refuses us.
         """
-        if len(data):
+        if data:
             self._heartbeat.heard(now)
-        if self.state is ConnectionState.TRAFFIC and not self._early:
+        if self.state is _TRAFFIC and not self._early:
             return self._receive_traffic(data, limit)
         self._early += bytes(data)
         self._advance_handshake(now)
@@ -330,9 +334,9 @@ class Connection:
         messages: list[Message] = []
         try:
             sealing = self._mechanism.sealing
-            if sealing is Sealing.NONE:
+            if sealing is _UNSEALED:
                 self._decoder.feed(data, messages, limit)
-            elif sealing is Sealing.STREAM:
+            elif sealing is _SEALED_STREAM:
                 self._stream.receive(data, self._decoder, messages, limit)
             else:
                 self._receive_sealed(data, messages, limit)
@@ -372,9 +376,9 @@ class Connection:
     def encode(self, messages: Sequence[Message]) -> Buffers:
         """Return buffers with `messages`, framed and sealed, in order. TRAFFIC only."""
         sealing = self._mechanism.sealing
-        if sealing is Sealing.NONE:
+        if sealing is _UNSEALED:
             return self._encode(messages)
-        if sealing is Sealing.STREAM:
+        if sealing is _SEALED_STREAM:
             return self._stream.seal(encode_messages(messages))
         return seal_messages(self._mechanism, messages)
 

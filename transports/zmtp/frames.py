@@ -75,8 +75,8 @@ def encode_messages(messages: Sequence[Message]) -> list[bytes]:
     Small frames are joined in one buffer; large bodies are not copied.
     """
     first = messages[0]
-    if len(messages) == 1 and type(first) is bytes and len(first) < _JOIN_LIMIT:
-        return [encode_frame_header(len(first)) + first]
+    if len(messages) == 1 and type(first) is bytes and (size := len(first)) < _JOIN_LIMIT:
+        return [(_SHORT_HEADERS[0][size] if size <= SHORT_FRAME_MAX else encode_frame_header(size)) + first]
     if len(messages) < RUN_MIN:
         return _join_small(_encode_singly(messages))
     if type(first) is bytes and len(first) < _JOIN_LIMIT and len({*map(len, messages)}) == 1:
