@@ -107,6 +107,8 @@ class Subscription(Generic[T]):
         """Functions to call once when `is_crowded` becomes false."""
         self._taken: list[TopicMessage[T]] = []
         """The next messages, in reverse."""
+        self._is_expected = False
+        """Whether a task waits and nothing is queued, so that the next messages need not pass the queue."""
         self._turn_at = 0.0
         """Time at which other tasks should get their turn."""
         self._stored: dict[tuple[object, ...], tuple[float, int]] = {}
@@ -132,21 +134,19 @@ class Subscription(Generic[T]):
             at_once: whether waiting tasks may continue before this returns.
             waits: whether their publisher waits while this subscription is crowded.
         """
+        is_expected, self._is_expected = self._is_expected, False
         try:
             if self._lost_before_new:
                 messages = self._lost_before_new.report(messages)
             count = len(messages)
-            if octets is None:
-                octets = octets_of(messages)
-            self._batches.append((messages, octets))
+            if is_expected and at_once:
+                self._taken = [*messages][::-1]
+            else:
+                self._queue(messages, octets or octets_of(messages), waits=waits)
         except Exception as error:
             self.lose(len(messages))
             note("a subscription", error)
             return
-        self._waiting += count
-        self._octets += octets
-        if self._octets > _OCTETS_LIMIT or self._waiting > MESSAGES_LIMIT:
-            self._make_room(_LIMIT_OF_WAITING if waits else MESSAGES_LIMIT)
         try:
             if at_once:
                 self._readers.resume(count)
@@ -155,6 +155,14 @@ class Subscription(Generic[T]):
         except Exception as error:
             self._stir_later(error)
 
+    def _queue(self, messages: Messages, octets: int, *, waits: bool) -> None:
+        waiting = self._waiting + len(messages)
+        self._batches.append((messages, octets))
+        self._waiting = waiting
+        self._octets += octets
+        if self._octets > _OCTETS_LIMIT or waiting > MESSAGES_LIMIT:
+            self._make_room(_LIMIT_OF_WAITING if waits else MESSAGES_LIMIT)
+
     def _stir_later(self, error: Exception) -> None:
         """Try again soon to wake waiting tasks."""
         asyncio.get_running_loop().call_later(_STIR_AFTER, self.stir)
@@ -162,7 +170,7 @@ class Subscription(Generic[T]):
 
     def stir(self) -> None:
         """Wake waiting tasks if there are messages, as an error may have prevented it."""
-        if self._waiting:
+        if self._waiting or self._taken:
             self._readers.wake_all()
 
     def _make_room(self, most: int) -> None:
@@ -256,7 +264,11 @@ class Subscription(Generic[T]):
                 self._open()
                 if self._ended:
                     raise StopAsyncIteration
-                await self._readers.wait()
+                self._is_expected = self._kind is Any and not self._lost_before_queued
+                try:
+                    await self._readers.wait()
+                finally:
+                    self._is_expected = False
                 self._turn_at = time.monotonic() + _TURN
         return self._taken
 

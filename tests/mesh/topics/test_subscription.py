@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import random
 from collections import Counter
 from dataclasses import dataclass
@@ -133,3 +134,42 @@ async def test_values_of_another_type_are_left_out_and_counted(caplog: pytest.Lo
     assert (await anext(subscription)).value == Pose(2.0)
     assert subscription.rejected == 2
     assert len(caplog.records) == 1
+
+
+async def test_a_waiting_task_gets_messages_at_once_and_later_ones_after_them() -> None:
+    subscription, found = Record().make(), []
+
+    async def read() -> None:
+        found.append(await anext(subscription))
+
+    def arrive() -> None:
+        subscription.lose(2)
+        for both in (b"ab", b"cd"):
+            subscription.put_many([TopicMessage("t", bytes([one]), SENDER) for one in both], at_once=True)
+        found.append("returned")
+
+    reading = asyncio.create_task(read())
+    asyncio.get_running_loop().call_soon(arrive)
+    await reading
+    assert [(found[0].data, found[0].missed), found[1]] == [(b"a", 2), "returned"]
+    assert [one.data for one in await subscription.next_many()] == [b"b", b"c", b"d"]
+
+
+async def test_the_oldest_message_gives_way_also_after_a_wait_that_timed_out() -> None:
+    subscription = Record().make()
+    with pytest.raises(TimeoutError):
+        await asyncio.wait_for(anext(subscription), 0.001)
+    subscription.put_many([TopicMessage("t", b"oldest", SENDER)], at_once=True)
+    subscription.put_many([TopicMessage("t", b"", SENDER)] * MESSAGES_LIMIT, at_once=True)
+    assert (await anext(subscription)).missed == subscription.dropped == 1
+
+
+async def test_a_message_for_a_task_that_was_just_cancelled_is_not_lost() -> None:
+    subscription = Record().make()
+    reading = asyncio.ensure_future(anext(subscription))
+    await asyncio.sleep(0)
+    reading.cancel()
+    subscription.put_many([TopicMessage("t", b"x", SENDER)], at_once=True)
+    await asyncio.wait([reading])
+    assert reading.cancelled()
+    assert (await anext(subscription)).data == b"x"
