@@ -465,9 +465,9 @@ class Node:
         self,
         topic: str,
         data: object,
-        *,
-        keep: bool | int = False,
-        wait: bool = False,
+        # No `*`: looking up the defaults of keyword-only arguments would make each call a seventh slower.
+        keep: bool | int = False,  # noqa: FBT001, FBT002
+        wait: bool = False,  # noqa: FBT001, FBT002
         encoding: EncodingName | None = None,
         properties: Mapping[str, str] | None = None,
     ) -> int:

@@ -298,7 +298,7 @@ class Runtime:
             counters = replace(
                 counters,
                 published=table.published,
-                published_to=table.copies,
+                published_to=table.writer.copies,
                 publish_dropped=publisher.dropped,
                 received=links.topics.received(),
                 received_dropped=links.topics.dropped(),

@@ -302,10 +302,18 @@ class Pipe:
         self.outbox.appendleft(message)
         self._taken -= 1
 
-    def write_many(self, messages: list[Message]) -> None:
-        """Queue messages and flush, unless a flush is scheduled. There must be room for them, and none may be large."""
-        self.outbox.extend(self.acceptable(messages))
-        if not self._scheduled or self.room <= 0:
+    def write_many(self, messages: list[Message], *, has_large: bool = False) -> None:
+        """Queue messages and flush, unless a flush is scheduled. There must be room for them.
+
+        Args:
+            messages: in order.
+            has_large: whether one of them may have `LARGE` bytes or more.
+        """
+        messages = self.acceptable(messages)
+        self.outbox.extend(messages)
+        if has_large:
+            self._count_large(messages)
+        if not self._scheduled or self.room <= 0 or self._large_bytes >= self._limits.sent_bytes:
             self.flush()
             self.full = self.room <= 0
 

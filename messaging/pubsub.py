@@ -53,7 +53,7 @@ class Publisher(AddressedSender):
         self._chooses = self.chooses()
         self._waits_for_room = self.xpub_nodrop
         self._run = FanOut(self._table)
-        self.encode_messages = SharedEncoder()
+        self.encode_messages = SharedEncoder().encode
 
     def chooses(self) -> bool:
         """Return whether an option changes the receivers of messages."""

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import mmap
 import os
+from collections.abc import Iterator
 from struct import Struct
 
 from covey.system.memory import create_memory, open_memory
@@ -38,11 +39,11 @@ class MemoryWriter:
     def __init__(self) -> None:
         self.descriptor = create_memory(_MAPPED)
         try:
-            self._view = memoryview(mmap.mmap(self.descriptor, _MAPPED))
+            self._memory = mmap.mmap(self.descriptor, _MAPPED)
         except BaseException:
             self.release()
             raise
-        self._read = self._view[_SIZE : _SIZE + 8].cast("Q")
+        self._read = memoryview(self._memory)[_SIZE : _SIZE + 8].cast("Q")
         self._written = 0
         self.takes_blocks = False
 
@@ -53,21 +54,27 @@ class MemoryWriter:
             self.descriptor = -1
 
     def place(self, messages: list[Message]) -> list[Message]:
-        """Return the messages with references to their large frames; fewer than were given if the memory is full."""
+        """Return the messages with references to their large frames; fewer than were given if the memory is full.
+
+        A message that begins with an empty frame stands for one frame, given in pieces. It must be large enough.
+        """
         placed: list[Message] = []
         for message in messages:
-            head, data = (b"", message) if isinstance(message, bytes) else (message[0], message[-1])
-            if not LEAST_SHARED <= len(data) <= _MOST or not (head or self.takes_blocks):
+            if isinstance(message, bytes):
+                head, pieces, size = b"", [message], len(message) * self.takes_blocks
+            else:
+                head, pieces, size = message[0], message[1:], sum(map(len, message)) - len(message[0])
+            if not LEAST_SHARED <= size <= _MOST:
                 placed.append(message)
                 continue
-            begin, size = self._written, len(data)
+            begin = self._written
             at = begin % _SIZE
             if at + size > _SIZE:
                 begin, at = begin + _SIZE - at, 0
             if begin + size - self._read[0] > _SIZE:
                 break
-            self._view[at : at + size] = data
-            self._written = begin + size
+            self._memory.seek(at)
+            self._written = begin + sum(map(self._memory.write, pieces))
             placed.append([head, _REFERENCE.pack(begin, size)])
         return placed
 
@@ -91,18 +98,22 @@ class MemoryReader:
             os.close(own)
         self._read = self._view[_SIZE : _SIZE + 8].cast("Q")
 
-    def restore(self, message: Message) -> Message:
-        """Return a message with its reference replaced by the frame.
+    def restore(self, messages: list[Message]) -> Iterator[Message | memoryview]:
+        """Yield the messages with their references replaced by the frames.
+
+        A message of one frame is not copied. Its view is valid until the next message is asked for.
 
         Raises:
-            ValueError: the reference is invalid.
+            ValueError: a reference is invalid.
         """
-        if isinstance(message, bytes) or len(message[-1]) != _REFERENCE.size:
-            return message
-        begin, size = _REFERENCE.unpack(message[-1])
-        at = begin % _SIZE
-        if at + size > _SIZE:
-            raise ValueError(f"a frame of {size} octets at {at} of the shared memory")
-        data = bytes(self._view[at : at + size])
-        self._read[0] = begin + size
-        return [message[0], data] if message[0] else data
+        for message in messages:
+            if isinstance(message, bytes) or len(message[-1]) != _REFERENCE.size:
+                yield message
+                continue
+            begin, size = _REFERENCE.unpack(message[-1])
+            at = begin % _SIZE
+            if at + size > _SIZE or not size:
+                raise ValueError(f"a frame of {size} octets at {at} of the shared memory")
+            view = self._view[at : at + size]
+            yield [message[0], bytes(view)] if message[0] else view
+            self._read[0] = begin + size

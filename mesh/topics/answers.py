@@ -22,7 +22,19 @@ from .stored import StoredMessages
 from .subscriber import TopicSubscriber
 from .table import TopicTable
 from .topic import Topic
-from .wire import HAS_ALL_KEPT, IS_EARLY, TAKES_MANY, WANTS_COUNTERS, WANTS_HISTORY, Kind, marked
+from .wire import (
+    CLOCK,
+    HAS_ALL_KEPT,
+    HELLO,
+    IS_EARLY,
+    SUBSCRIBE,
+    TAKES_MANY,
+    WANTS_COUNTERS,
+    WANTS_HISTORY,
+    WITH_LONG_NUMBER,
+    Kind,
+    marked,
+)
 
 _MOST_SUBSCRIPTIONS = 10_000
 """Subscriptions of one subscriber."""
@@ -32,12 +44,7 @@ OCTETS_OF_PATTERNS = 64 << 20
 """Octets of memory that the patterns of one subscriber may take."""
 _MOST_MARKS = 16
 """Marks of one subscriber that it has not confirmed."""
-_HELLO = Struct("!16sQQQ")
-_SUBSCRIBE = Struct("!IBQI")
 _ID = Struct("!I")
-_CLOCK = Struct("!QQ")
-_COUNT = Struct("!BQ")
-_MARK = Struct("!BQ")
 
 
 class Answers:
@@ -95,11 +102,11 @@ class Answers:
     def _obey(self, subscriber: TopicSubscriber, message: bytes) -> None:
         kind, content = message[0], message[1:]
         if kind == Kind.HELLO:
-            session, received, asked, newest = _HELLO.unpack(content)
+            session, received, asked, newest = HELLO.unpack(content)
             self._greet(subscriber, session, received, newest)
-            subscriber.tell(bytes((Kind.CLOCK,)) + _CLOCK.pack(asked, self._table.now()))
+            subscriber.tell(bytes((Kind.CLOCK,)) + CLOCK.pack(asked, self._table.now()))
         elif kind == Kind.ASK_CLOCK:
-            subscriber.tell(bytes((Kind.CLOCK,)) + _CLOCK.pack(int.from_bytes(content), self._table.now()))
+            subscriber.tell(bytes((Kind.CLOCK,)) + CLOCK.pack(int.from_bytes(content), self._table.now()))
         elif kind == Kind.MARK:
             self._mark(subscriber, int.from_bytes(content))
         elif kind == Kind.SUBSCRIBE:
@@ -123,8 +130,8 @@ class Answers:
             subscriber.asks_forgotten = time
 
     def _add_subscription(self, subscriber: TopicSubscriber, content: bytes) -> None:
-        number, flags, since, age = _SUBSCRIBE.unpack_from(content)
-        pattern = TopicPattern(content[_SUBSCRIBE.size :].decode())
+        number, flags, since, age = SUBSCRIBE.unpack_from(content)
+        pattern = TopicPattern(content[SUBSCRIBE.size :].decode())
         if len(subscriber.patterns) >= _MOST_SUBSCRIPTIONS:
             raise ProtocolError(f"more than {_MOST_SUBSCRIPTIONS} subscriptions of one node")
         if subscriber.octets + pattern.size > OCTETS_OF_PATTERNS:
@@ -170,7 +177,7 @@ class Answers:
             mark = self._table.marks.make(self._table.now())
             if mark not in subscriber.marks:
                 subscriber.marks.append(mark)
-            subscriber.tell(_MARK.pack(Kind.MARK, mark))
+            subscriber.tell(WITH_LONG_NUMBER.pack(Kind.MARK, mark))
         self._table.forget_marks()
 
     def _greet(self, subscriber: TopicSubscriber, session: bytes, received: int, newest: int) -> None:
@@ -190,7 +197,7 @@ class Answers:
         if stated and stated[0] in former.marks:
             subscriber.marks = stated
             if is_first:
-                self._resent[subscriber] = list(self._table.recent)
+                self._resent[subscriber] = list(self._table.recent.frames)
             return
         # It knows how many messages it received in all, but not of which topics.
         subscriber.counts, subscriber.marks, subscriber.lost = False, former.marks[-1:], former.lost
@@ -214,7 +221,7 @@ class Answers:
                 lost[topic] = max(0, count)
                 lost[None] = max(0, lost.get(None, 0) + min(0, count))
             elif count > 0:
-                subscriber.tell(_COUNT.pack(Kind.SINCE, count) + topic.encoded)
+                subscriber.tell(WITH_LONG_NUMBER.pack(Kind.SINCE, count) + topic.encoded)
 
     def _subscribe(self, subscriber: TopicSubscriber, number: int, pattern: TopicPattern) -> list[Topic]:
         """Add a subscription; return the topics of which messages are sent again for it."""
@@ -271,7 +278,9 @@ def tell_lost(subscriber: TopicSubscriber) -> None:
     lost, subscriber.lost = subscriber.lost, {}
     for topic, count in lost.items():
         if count:
-            subscriber.tell(_COUNT.pack(Kind.MISSED, count) + (b"" if topic is None else topic.encoded))
+            subscriber.tell(
+                WITH_LONG_NUMBER.pack(Kind.MISSED, count) + (b"" if topic is None else topic.encoded)
+            )
 
 
 def _released(again: Counter[Topic], frames: list[tuple[Kind, Topic, Message]]) -> Iterator[Message]:
@@ -281,4 +290,4 @@ def _released(again: Counter[Topic], frames: list[tuple[Kind, Topic, Message]]) 
             again[topic] -= messages_in(topic, frame)
     for topic, count in again.items():
         if count > 0:
-            yield _COUNT.pack(Kind.MISSED, count) + topic.encoded
+            yield WITH_LONG_NUMBER.pack(Kind.MISSED, count) + topic.encoded

@@ -12,12 +12,12 @@ from typing import NamedTuple
 from covey.transports.link import Message
 
 from .properties import split
+from .recent import HeldFrame
 from .table import TopicTable
 from .topic import Topic
 from .wire import BLOCK, Kind, read_block
 
-Recent = Sequence[tuple[int, Topic, Message, int, bool]]
-"""Frames as in `TopicTable.recent`."""
+Recent = Sequence[HeldFrame]
 
 
 class Start(NamedTuple):
@@ -37,8 +37,9 @@ class Start(NamedTuple):
 
 def held_frames(table: TopicTable, earlier: Recent) -> Recent:
     """Return the table's recent frames, after those of an earlier copy that it has released since."""
-    released = bisect_left(earlier, table.recent[0][0] if table.recent else inf, key=itemgetter(0))
-    return [*earlier[:released], *table.recent] if released else table.recent
+    held = table.recent.frames
+    released = bisect_left(earlier, held[0][0] if held else inf, key=itemgetter(0))
+    return [*earlier[:released], *held] if released else held
 
 
 def first_frames(
@@ -113,7 +114,9 @@ def first_plain_messages(
     table: TopicTable, topics: Collection[Topic], begin: int, end: int
 ) -> Iterator[Message]:
     """Yield topic and data of kept values, and then of messages between two times, as plain subscribers get them."""
-    recent = [(sent_at, topic, one) for sent_at, topic, one, *_ in table.recent if begin < sent_at <= end]
+    recent = [
+        (sent_at, topic, one) for sent_at, topic, one, *_ in table.recent.frames if begin < sent_at <= end
+    ]
     recent = [entry for entry in recent if entry[1] in topics]
     times = {sent_at for sent_at, _, _ in recent}
     kept = [(at, topic, one) for topic in topics for at, one in topic.kept if at <= end and at not in times]

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from itertools import chain, repeat
+from itertools import chain, repeat, starmap
 from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
 
 import msgspec
@@ -140,8 +140,7 @@ class MessageBlock(msgspec.Struct, frozen=True, gc=False):
 
     def __iter__(self) -> Iterator[TopicMessage[Any]]:
         block = self.block
-        messages = map(
-            TopicMessage if block.encoding < KEEP else message_of,
+        fields = zip(
             repeat(self.topic),
             block.contents(),
             repeat(self.sender),
@@ -149,6 +148,7 @@ class MessageBlock(msgspec.Struct, frozen=True, gc=False):
             repeat(self.shift),
             repeat(block.encoding),
         )
+        messages = starmap(TopicMessage if block.encoding < KEEP else message_of, fields)  # faster than `map`
         return chain([replace(next(messages), missed=self.missed)], messages) if self.missed else messages
 
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from itertools import islice
-from struct import Struct
 
 from covey.bounded import BoundedTable
 from covey.errors import MessageTooLarge, OptionError
@@ -13,14 +12,21 @@ from covey.transports.link import Message
 from .older import for_older
 from .subscriber import TopicSubscriber
 from .table import TopicTable
-from .wire import LONGEST_LAST_WORDS, MOST_LAST_WORDS, OCTETS_OF_LAST_WORDS, STAMP, Kind, marked
+from .wire import (
+    LONGEST_LAST_WORDS,
+    MOST_LAST_WORDS,
+    OCTETS_OF_LAST_WORDS,
+    STAMP,
+    WITH_LONG_NUMBER,
+    Kind,
+    marked,
+)
 from .witness import Witness
 
 _MOST_FORGOTTEN = 10_000
 """Forgotten topics of which subscribers learn that were away."""
 _WITNESSES = 8
 """Subscribers that also tell keepers what was forgotten, in case this node is gone when these come back."""
-_FORGOTTEN = Struct("!BQ")
 
 
 class Notices:
@@ -98,7 +104,7 @@ class Notices:
         for subscriber in self._table.subscribers.values():
             if subscriber.wants(topic.encoded):
                 if not subscriber.is_older:
-                    subscriber.tell(_FORGOTTEN.pack(Kind.FORGOTTEN, until) + topic.encoded)
+                    subscriber.tell(WITH_LONG_NUMBER.pack(Kind.FORGOTTEN, until) + topic.encoded)
                 elif until:
                     subscriber.tell(bytes((Kind.FORGET,)) + topic.encoded)
                 elif topic.kept and isinstance(value := for_older(topic.kept[-1][1])[0], bytes):
@@ -108,7 +114,7 @@ class Notices:
         """Yield what this node has forgotten since a time, and all that it knows of others."""
         for name, (at, until) in list(self._forgotten.items()):
             if at > begin and is_meant(name.encode()):
-                yield _FORGOTTEN.pack(Kind.FORGOTTEN, until) + name.encode()
+                yield WITH_LONG_NUMBER.pack(Kind.FORGOTTEN, until) + name.encode()
         for statement in self.witness.statements():
             if statement.publisher != self.witness.uuid and is_meant(statement.topic):
                 yield statement.frame

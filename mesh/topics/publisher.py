@@ -2,7 +2,8 @@
 
 | module | job |
 | --- | --- |
-| `table.py` | has the topics with their kept values, and writes messages to covey nodes |
+| `table.py` | has the topics with their kept values, and publishes |
+| `writer.py` | writes messages to covey nodes |
 | `answers.py` | handles the requests of covey nodes, which subscribe by patterns (`wire.py`) |
 | `plain_subscribers.py` | serves SUB sockets of libzmq and of older nodes |
 | `notices.py` | has last words and forgotten topics |
@@ -78,7 +79,7 @@ class TopicPublisher(Socket):
         self._look: asyncio.TimerHandle | None = None
         self._changed = WaitQueue()
         """Wakes tasks when subscriptions have changed, or a queue has room again."""
-        self.encode_messages = SharedEncoder()
+        self.encode_messages = SharedEncoder().encode
         self.table = TopicTable(self._missed, self._publish_plainly)
         self._plain = PlainSubscribers(self, self.table, self._check_prefix)
         self.notices = Notices(self.table)
@@ -161,7 +162,7 @@ class TopicPublisher(Socket):
             may_come: returns whether further peers may still enter.
         """
         table, clock = self.table, asyncio.get_running_loop().time
-        patience = clock() + _PATIENCE if table.recent and table.newcomers_have > 0 else 0.0
+        patience = clock() + _PATIENCE if table.recent.frames and table.newcomers_have > 0 else 0.0
         while clock() < patience and (is_missing() or (table.newcomers_have > 0 and may_come())):
             await self._wait_subscription()
 
@@ -230,7 +231,7 @@ class TopicPublisher(Socket):
             if isinstance(pipe.link, StreamLink):
                 self._silent[pipe] = count + 1 if pipe.link.is_unheard else 0
                 if self._silent[pipe]:
-                    self.table.hold_more()
+                    self.table.recent.hold_more()
                 if self._silent[pipe] >= _MOST_SILENT:
                     _drop_unsent(pipe)
                     self.pipe_refused(pipe, "its machine acknowledges no data")
@@ -313,7 +314,7 @@ class TopicPublisher(Socket):
     def socket_closed(self, error: SocketClosed) -> None:
         """End the calls that wait, and stop to look after connections."""
         self._changed.fail(error)
-        self.table.close()
+        self.table.recent.close()
         if self._look is not None:
             self._look.cancel()
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import time
 from collections.abc import Iterable
 from math import inf
-from struct import Struct
 from typing import Any
 
 from covey.messaging.pipe import Pipe
@@ -13,7 +12,7 @@ from covey.messaging.pipe import Pipe
 from .session import TopicSession
 from .subscription import Subscription
 from .traffic import TrafficWatch
-from .wire import HAS_ALL_KEPT, IS_EARLY, Kind
+from .wire import HAS_ALL_KEPT, HELLO, IS_EARLY, SUBSCRIBE, WITH_LONG_NUMBER, WITH_NUMBER, Kind
 
 _LONGEST_AGE = 10_000
 """Milliseconds; older messages are not requested again."""
@@ -21,13 +20,6 @@ _EVER = (1 << 32) - 1
 """An age that includes all that a peer still has."""
 _MARGIN = 10
 """Milliseconds that a request may take to reach the publisher."""
-_HELLO = Struct("!B16sQQQ")
-_SUBSCRIBE = Struct("!BIBQI")
-_ENTERING = Struct("!BI")
-_UNSUBSCRIBE = Struct("!BI")
-_ASK = Struct("!BQ")
-_MARK = Struct("!BQ")
-_FORGOTTEN = Struct("!BQ")
 
 
 class Requests:
@@ -48,15 +40,15 @@ class Requests:
         if not is_plain:
             self.ask_mark()
             newest = session.resume()
-            pipe.write(_HELLO.pack(Kind.HELLO, session.id, session.count, time.time_ns(), newest))
+            pipe.write(bytes((Kind.HELLO,)) + HELLO.pack(session.id, session.count, time.time_ns(), newest))
 
     def ask_mark(self) -> None:
         """State the newest mark, and ask for another one (before HELLO, only state it)."""
-        self._write(_MARK.pack(Kind.MARK, self._session.mark))
+        self._write(WITH_LONG_NUMBER.pack(Kind.MARK, self._session.mark))
 
     def ask_clock(self) -> None:
         """Ask for the peer's time."""
-        self._write(_ASK.pack(Kind.ASK_CLOCK, time.time_ns()))
+        self._write(WITH_LONG_NUMBER.pack(Kind.ASK_CLOCK, time.time_ns()))
 
     def accept_memory(self) -> None:
         """Tell the peer that it may send large frames through its shared memory."""
@@ -81,19 +73,21 @@ class Requests:
             age = _EVER if resumes and session.mark else 0
         else:
             if subscription.looks_back and not flags & HAS_ALL_KEPT:
-                self._write(_ENTERING.pack(Kind.ENTERING, int(1e6 * subscription.looks_back)))
+                self._write(WITH_NUMBER.pack(Kind.ENTERING, int(1e6 * subscription.looks_back)))
             flags |= IS_EARLY * is_early
             since = since or max(1, int(subscription.began * 1e9) - session.clock.shift)
             session.reached.setdefault(subscription, 0)
         if is_known or subscription.forgotten is not None:
-            self._write(_FORGOTTEN.pack(Kind.FORGOTTEN, session.newest if is_known else 0))
+            self._write(WITH_LONG_NUMBER.pack(Kind.FORGOTTEN, session.newest if is_known else 0))
         pattern = subscription.pattern.encode()
-        self._write(_SUBSCRIBE.pack(Kind.SUBSCRIBE, subscription.number, flags, since, age) + pattern)
+        self._write(
+            bytes((Kind.SUBSCRIBE,)) + SUBSCRIBE.pack(subscription.number, flags, since, age) + pattern
+        )
 
     def unsubscribe(self, subscription: Subscription[Any], others: Iterable[Subscription[Any]]) -> None:
         """Cancel a subscription; at a plain peer only if none of the `others` has the same prefix."""
         if not self._is_plain:
-            self._write(_UNSUBSCRIBE.pack(Kind.UNSUBSCRIBE, subscription.number))
+            self._write(WITH_NUMBER.pack(Kind.UNSUBSCRIBE, subscription.number))
         elif all(subscription.asked.prefix != other.asked.prefix for other in others):
             self._tell_prefix(subscription.asked.prefix, subscribe=False)
 

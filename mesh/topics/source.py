@@ -4,21 +4,17 @@ On each new connection, `TopicSource` states its session (`session.py`) and all 
 tells how many messages of each topic were published since the last connection, sends kept values for each subscription
 (`earlier.py`), and then CURRENT: from there on the subscription gets new messages.
 
-Nearly all frames are new messages. `_read_all` looks up once for each topic who takes them, and hands on those that
-arrived together in one list. `_obey` handles the other frames.
+Nearly all frames are new messages, which `new_messages.py` reads. `_obey` handles the other frames.
 """
 
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from functools import partial
-from operator import length_hint
-from struct import Struct, error
+from struct import error
 from typing import Any
-from uuid import UUID
 
 from msgspec.structs import replace
 
@@ -35,30 +31,25 @@ from covey.transports.stream import StreamLink
 from covey.transports.transport import StreamTransport
 from covey.transports.zmtp.connection import ConnectionConfig
 from covey.transports.zmtp.frames import SKIPPED
-from covey.unexpected import note
 
 from ..headers import LARGEST_FRAME
 from ..peer import Peer
 from .earlier import AT_CONTENT, EarlierMessages
-from .message import MessageBlock, Messages, TopicMessage, message_of
+from .new_messages import NewMessages
 from .pattern import PatternIndex
-from .properties import KEEP
 from .requests import Requests
 from .session import TopicSession
-from .subscription import SAME_TIME, Subscription
-from .takers import Subscriptions, Taker, lose_skipped
+from .subscription import Subscription
+from .takers import Subscriptions, lose_skipped
 from .traffic import TrafficWatch
 from .wire import (
+    CLOCK,
     FLAGS_PROPERTY,
-    HEAD,
-    LATEST,
     NODE_PROPERTY,
     PROPERTY,
     PROTOCOL,
-    STAMP,
     Kind,
     nearby_name,
-    read_block,
 )
 
 OnEvent = Callable[[SocketEvent], None]
@@ -82,58 +73,12 @@ _LONGEST_FRAME = LARGEST_FRAME + (1 << 17)
 """Octets of a frame; messages of up to 16 KiB also have their topic in it."""
 _QUEUE_LIMIT = 10_000
 """Messages of one peer that its socket queues."""
-_OCTETS_OF_TOPICS = 16 << 20
-_FOR_TOPIC = 300
-"""Octets of one peer's topics whose subscriptions are cached, and what each takes besides its name."""
 _ASK_CLOCK = 30.0
 """Seconds between two comparisons of clocks, and between two marks."""
-_CLOCK = Struct("!QQ")
 _FOR_ONE = frozenset(
     (Kind.KEPT, Kind.RECENT, Kind.CURRENT, Kind.STORED, Kind.HISTORY, Kind.COMPLETE, Kind.COUNTERS, Kind.NODE)
 )
 _OF_CONNECTION = frozenset((Kind.CLOCK, Kind.WAITING, Kind.MEMORY, Kind.MARK))
-_MESSAGE = bytes((Kind.MESSAGE,))
-_NO_TOPIC = b"\0"
-"""No frame begins with this."""
-
-
-class _Heard:
-    """A topic of the peer, looked up once.
-
-    Attributes:
-        name: the topic.
-        takers: who gets its messages.
-        count: messages since the newest mark that are not in `TopicSession.since_mark` yet.
-    """
-
-    __slots__ = ("count", "name", "takers")
-
-    def __init__(self, name: str, takers: tuple[Taker, ...]) -> None:
-        self.name = name
-        self.takers = takers
-        self.count = 0
-
-
-_NOT_HEARD = _Heard("", ())
-
-
-class _Unmatched:
-    """Counts messages of a topic whose subscriptions could not be found as lost."""
-
-    def __init__(self, session: TopicSession, topic: bytes, publisher: UUID) -> None:
-        self._session = session
-        self._topic = topic
-        self._publisher = publisher
-
-    def put_many(self, messages: Messages, *, at_once: bool = False, waits: bool = False) -> None:
-        """Count messages."""
-        self._session.account(self._topic, len(messages))
-        for subscription in self._session.current:
-            if subscription.asked.fits(self._topic):
-                subscription.lose(len(messages), self._topic.decode(errors="replace"), self._publisher)
-
-    def lose(self, count: int, topic: str = "", publisher: UUID | None = None) -> None:
-        """Do nothing more."""
 
 
 class TopicSource(Socket):
@@ -173,20 +118,13 @@ class TopicSource(Socket):
         """Whether the peer only supports prefixes and messages of two frames."""
         self._memory: MemoryReader | None = None
         """Shared memory of the peer, if it is on this machine and sent large messages."""
-        self._is_awaiting = False
-        """Whether the peer waits when this node does not read."""
         self._lost = asyncio.Event()
         self._retired = asyncio.Event()
         self._is_cut = False
         self.session = session
         self._counted = session.count
         """The session's number of messages when this source began."""
-        self._index: PatternIndex[Subscription[Any]] = PatternIndex()
-        """Patterns of the subscriptions that get new messages."""
-        for subscription in session.current:
-            self._index.add(subscription, subscription.asked)
-        self._heard: dict[bytes, _Heard] = {}
-        self._octets_heard = 0
+        self._new = NewMessages(peer, session, reader, self._obey)
 
     def transport_to(self, endpoint: str) -> StreamTransport:
         """Use a local connection if the peer is on this machine."""
@@ -247,7 +185,7 @@ class TopicSource(Socket):
         if at_once:
             self._leave_off()
         else:
-            self._count()
+            self._new.count()
         self._retired.set()
 
     def pipe_opened(self, pipe: Pipe) -> None:
@@ -261,7 +199,7 @@ class TopicSource(Socket):
         self._requests.begin(pipe, is_plain=self._is_plain)
         if self.session.mark and not self._is_plain:
             # Until a subscription is current again, it gets messages of its own.
-            self._index = PatternIndex()
+            self._new.index = PatternIndex()
             self.reconsider()
         self._ask(self._reader.subscriptions, is_early=True)
 
@@ -276,7 +214,7 @@ class TopicSource(Socket):
         self._memory = None
 
     def _leave_off(self) -> None:
-        self._count()
+        self._new.count()
         self.session.leave_off()
 
     # -- subscriptions
@@ -301,15 +239,15 @@ class TopicSource(Socket):
     def ask_no_more(self, subscription: Subscription[Any]) -> None:
         """Cancel a subscription at the peer."""
         self.session.drop(subscription)
-        self._index.remove(subscription, subscription.asked)
+        self._new.index.remove(subscription, subscription.asked)
         self.reconsider()
         self._requests.unsubscribe(subscription, self._reader.subscriptions)
 
     def _is_current(self, subscription: Subscription[Any], *, is_complete: bool) -> None:
-        self._count()
+        self._new.count()
         self.session.current.add(subscription)
         self.session.attached.add(subscription)
-        self._index.add(subscription, subscription.asked)
+        self._new.index.add(subscription, subscription.asked)
         if is_complete:
             self.session.complete.add(subscription)
         self.reconsider()
@@ -318,9 +256,7 @@ class TopicSource(Socket):
 
     def reconsider(self) -> None:
         """Clear the cache of subscriptions by topic."""
-        self._count()
-        self._heard.clear()
-        self._octets_heard = 0
+        self._new.reconsider()
 
     # -- received messages
 
@@ -328,16 +264,15 @@ class TopicSource(Socket):
         """Give messages to the subscriptions that want them."""
         if self._is_cut:
             return []
+        new = self._new
         try:
             if self._is_plain:
-                self._read_plain(messages)
-            elif self._memory is not None:
-                self._read_all([*map(self._memory.restore, messages)])
-            else:
-                self._read_all(messages)
+                new.read_plain(messages)
+            elif len(messages) != 1 or not new.read_alone(messages[0]):
+                new.read(messages, self._memory)
         except (error, IndexError, ValueError) as cause:
             raise ProtocolError(f"{self.peer.name} published invalid data: {cause}") from cause
-        if self._is_awaiting:
+        if new.waits:
             self._pace(pipe)
         return []
 
@@ -361,142 +296,8 @@ class TopicSource(Socket):
             slow.relieved.append(partial(self._pace, pipe))
             link.pause_reading()
 
-    def _read_plain(self, messages: list[Message]) -> None:
-        now = time.time_ns()
-        for message in messages:
-            if isinstance(message, list) and len(message) == 2:
-                heard = self._look_up(message[0])
-                if message[1] is SKIPPED:
-                    lose_skipped(heard.takers, heard.name, self.peer.uuid)
-                    continue
-                for taker in heard.takers:
-                    taker.put_many([TopicMessage(heard.name, message[1], self.peer, shift=now)])
-        # Keepers store the last one with the time when it arrived there.
-        self.session.newest = now + int(SAME_TIME * 1e9)
-
-    def _read_all(self, messages: list[Message]) -> None:
-        """Read frames. Consecutive ones often have the same topic, which is looked up once, or the same takers.
-
-        After an error, those before it are handed on and counted. The connection then ends, and the publisher tells on
-        the next one how many were lost.
-        """
-        session = self.session
-        read_stamp, peer, shift, stamp, others = STAMP.unpack_from, self.peer, session.clock.shift, 0, 0
-        same, end, heard = _NO_TOPIC, 0, _NOT_HEARD
-        run: list[TopicMessage[Any]] = []
-        takers: tuple[Taker, ...] = ()
-        unread, head = iter(messages), _MESSAGE
-        try:
-            for message in unread:
-                head, body = (message, None) if isinstance(message, bytes) else message
-                if not head.startswith(same):
-                    if head[:1] != _MESSAGE:
-                        others += 1
-                        self._give(run, takers)
-                        run, takers, same = [], (), _NO_TOPIC
-                        self._read_other(head, body, stamp)
-                        shift = session.clock.shift
-                        continue
-                    end = 3 + (head[1] << 8 | head[2])
-                    heard = self._look_up(head[3:end])
-                    if run and heard.takers != takers:
-                        self._give(run, takers)
-                        run = []
-                    takers = heard.takers
-                    same = head[:end] if takers else _NO_TOPIC
-                published, encoding = read_stamp(head, end)
-                if body is SKIPPED:
-                    self._give(run, takers)
-                    run = []
-                    lose_skipped(takers, heard.name, peer.uuid)
-                elif takers:
-                    data = head[end + 9 :] if body is None else body
-                    make = TopicMessage if encoding < KEEP else message_of
-                    run.append(make(heard.name, data, peer, published, shift, encoding))
-                heard.count += 1
-                stamp = published
-        except BaseException:
-            others += head[:1] == _MESSAGE  # this one is lost
-            raise
-        finally:
-            session.count += len(messages) - length_hint(unread) - others
-            if stamp > session.newest:
-                session.newest = stamp
-            try:
-                self._give(run, takers, at_once=True)  # last, as the application may call anything now
-            except Exception:
-                self._take_back(run)
-                raise
-
-    def _give(self, messages: Messages, takers: tuple[Taker, ...], *, at_once: bool = False) -> None:
-        """Give messages to all takers; one that fails counts them as lost."""
-        if not messages:
-            return
-        for taker in reversed(takers):
-            try:
-                taker.put_many(messages, at_once=at_once and taker is takers[0], waits=self._is_awaiting)
-            except Exception as cause:
-                taker.lose(len(messages))
-                note("published messages", cause)
-
-    def _take_back(self, messages: list[TopicMessage[Any]]) -> None:
-        """Count messages that could not be handed on as not arrived."""
-        self.session.count -= len(messages)
-        for one in messages:
-            self.session.arrived(one.topic.encode(), -1)
-
-    def _read_other(self, head: bytes, body: bytes | None, stamp: int) -> None:
-        """Read a frame that is no single message; `stamp` is the time of the last one."""
-        if head[0] == Kind.BLOCK:
-            self._read_block(head)
-        else:
-            self.session.newest = max(self.session.newest, stamp)
-            self._obey(head, body)
-
-    def _read_block(self, frame: bytes) -> None:
-        """Read messages of one topic and size that were sent together."""
-        end = HEAD.size + HEAD.unpack_from(frame)[1]
-        block, heard = read_block(frame, end), self._look_up(frame[HEAD.size : end])
-        messages: Messages = MessageBlock(heard.name, self.peer, self.session.clock.shift, block)
-        if block.encoding >= KEEP:
-            messages = [*messages]  # invalid properties end the connection, not the application's loop
-        newest = min(block.last_time, LATEST)
-        heard.count += block.count
-        self.session.count += block.count
-        self.session.newest = newest
-        self._give(messages, heard.takers)
-
-    def _look_up(self, topic: bytes) -> _Heard:
-        """Return the name of a topic and its subscriptions, which after an unexpected error miss the messages."""
-        try:
-            return self._heard.get(topic) or self._match(topic)
-        except Exception as cause:
-            note("a published message", cause)
-            return _Heard("", (_Unmatched(self.session, topic, self.peer.uuid),))
-
-    def _match(self, topic: bytes) -> _Heard:
-        """Find the name and subscriptions of a topic, and cache them."""
-        name = topic.decode(errors="replace")
-        if not self._reader.may_hear(self.peer, topic):
-            return _Heard(name, ())  # not cached, as each refusal is counted
-        takers: tuple[Taker, ...] = tuple(self._index.find(topic))
-        if self._reader.last_words.concern(name):
-            takers = (*takers, self._reader.last_words)
-        self._octets_heard += _FOR_TOPIC + 2 * len(topic)
-        if self._octets_heard > _OCTETS_OF_TOPICS:
-            self.reconsider()
-        self._heard[topic] = heard = _Heard(name, takers)
-        return heard
-
-    def _count(self) -> None:
-        """Add up the messages of each topic since the newest mark in the session."""
-        for topic, heard in self._heard.items():
-            if heard.count:
-                self.session.arrived(topic, heard.count)
-                heard.count = 0
-
     def _obey(self, head: bytes, body: bytes | None) -> None:
-        """Handle a frame that is not a new message."""
+        """Handle a frame that has no new messages."""
         kind = head[0]
         if kind in _FOR_ONE:
             subscription = self._reader.by_number.get(int.from_bytes(head[1:AT_CONTENT]))
@@ -517,7 +318,7 @@ class TopicSource(Socket):
         SINCE tells how many it published since a mark, and we know how many arrived. Earlier versions also report
         losses without a topic.
         """
-        session, heard = self.session, self._heard.get(topic)
+        session = self.session
         losers = session.marked if kind == Kind.SINCE else session.current | session.former
         if topic:
             losers = {one for one in losers if one.asked.fits(topic)}
@@ -525,9 +326,7 @@ class TopicSource(Socket):
                 return
         else:
             losers = {one for one in losers if self._reader.may_publish(self.peer, one.asked.prefix)}
-        if heard is not None:
-            session.arrived(topic, heard.count)
-            heard.count = 0
+        self._new.count_topic(topic)
         if kind == Kind.SINCE:
             count -= session.since_mark[hash(topic)]
         count = session.believe(count)
@@ -539,12 +338,12 @@ class TopicSource(Socket):
     def _note(self, kind: int, content: bytes) -> None:
         """Handle a frame about the connection."""
         if kind == Kind.CLOCK:
-            self.session.clock.compare(*_CLOCK.unpack(content))
+            self.session.clock.compare(*CLOCK.unpack(content))
         elif kind == Kind.MARK:
-            self._count()
+            self._new.count()
             self.session.set_mark(int.from_bytes(content))
         elif kind == Kind.WAITING:
-            self._is_awaiting = True
+            self._new.waits = True
         else:
             self._share_memory(int.from_bytes(content))
 

@@ -1,16 +1,9 @@
 """The topics of this node, with their kept values and subscribers.
 
 A topic knows the connections that get it (`Topic.pipes`); they change only with subscriptions. `TopicTable.publish`
-writes the first message of a turn of the event loop to each of them at once. Those that follow with the same topic,
-size and encoding are collected, and `flush` sends them as one block.
-
-| subscribers | get a message |
-| --- | --- |
-| with room in their queue | at once |
-| without | not; they are told how many they missed |
-| that are still getting kept values | after these (`backlog.py`) |
-| that are only connecting | with their subscription, from `recent` (`first_frames.py`) |
-| whose connection broke | not; when they are back, `marks` tell how many they missed |
+writes the first message of a turn of the event loop to each of them at once (`writer.py`), as it is often the only one.
+Those that follow with the same topic and encoding are collected (`batch.py`), and `flush` sends them together. After a
+millisecond or 2 MiB, the caller must let the event loop run.
 """
 
 from __future__ import annotations
@@ -18,28 +11,25 @@ from __future__ import annotations
 import asyncio
 import time
 from bisect import bisect_left, insort
-from collections import OrderedDict, deque
+from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from operator import itemgetter
 from time import monotonic_ns
 from typing import Final
 
-import msgspec
-
 from covey.bounded import BoundedTable
 from covey.errors import MessageTooLarge, OptionError
 from covey.messaging.pipe import Pipe
-from covey.transports.link import Message
-from covey.transports.shared_memory import LEAST_SHARED
 
 from ..headers import LARGEST_FRAME
+from .batch import HAS_COARSE_CLOCK, UNEVEN, TopicBatch
 from .marks import Marks
-from .older import for_older
 from .pattern import LONGEST_TOPIC, TopicPattern
 from .properties import KEEP, WAITED, split
+from .recent import RecentFrames
 from .subscriber import Absence, TopicSubscriber
 from .topic import Topic
-from .wire import BLOCK, LARGE, encode_times
+from .writer import TopicWriter
 
 _MOST_TOPICS = 100_000
 """Topics whose counters and subscribers are stored; beyond that, the oldest one without a kept value is removed."""
@@ -49,30 +39,16 @@ _MOST_AWAY = 1000
 """Subscribers that are remembered after their connection broke."""
 _MOST_COUNTS = 300_000
 """Numbers that are stored to know what they miss; beyond that, those who left first are forgotten."""
-_RECENT = 10_000
-_RECENT_OCTETS, _MORE_OCTETS = 2 << 20, 32 << 20
-"""The latest frames, for subscribers that are new or were away, and their octets: more while somebody is expected. Else
-they fit into a processor's cache, as each message would take a fifth more time."""
-_HELD = 30.0
-"""Seconds after which these are released."""
 _TURN: Final = 1_000_000
-_SHORT_TURN: Final = 250_000
-"""Nanoseconds of publishing after which the event loop should run; less for large messages, which soon fill the queues
-of subscribers."""
-_LARGEST_BLOCK = 256 * 1024
-"""Octets of a block."""
-
-
-class _Block(msgspec.Struct):
-    """Messages of one topic, size and encoding that were published in a row and are sent together."""
-
-    topic: Topic
-    name: str
-    size: int
-    encoding: int
-    receivers: int
-    data: list[bytes]
-    times: list[int]
+_OCTETS_OF_TURN: Final = 2 << 20
+"""Nanoseconds of publishing, or published octets, after which the event loop should run."""
+_FEW, _OCTETS_OF_SHORT_TURN = 50, 32 << 10
+"""The same while more than a few frames wait for a subscriber. Queueing takes less time than sending, so a publisher
+would otherwise get faster as soon as a subscriber falls behind, and fill its queue."""
+_UNCOUNTED = 2048
+"""Size below which the octets of equal messages need no count, as the time ends first."""
+_WORTH_SENDING = 8
+"""Messages of a batch that are sent at once even if the turn goes on."""
 
 
 class TopicTable:
@@ -83,7 +59,8 @@ class TopicTable:
         publish_plainly: sends topic and data to plain SUB sockets; returns their number.
 
     Attributes:
-        copies: number of queued messages, counted for each subscriber.
+        recent: the latest frames.
+        writer: writes frames to subscribers, and counts them.
     """
 
     def __init__(
@@ -99,25 +76,22 @@ class TopicTable:
         self.away: BoundedTable[bytes, Absence] = BoundedTable(_MOST_AWAY)
         """Subscribers whose connection broke, by session."""
         self.marks: Marks[Topic] = Marks()
-        self.recent: deque[tuple[int, Topic, Message, int, bool]] = deque()
-        """The latest frames, each with the time of its last message, its octets, and whether it was kept."""
-        self._release: asyncio.TimerHandle | None = None
-        self._most_octets = _RECENT_OCTETS
-        """How many octets `recent` may have now."""
+        self.recent = RecentFrames(self.now)
+        self.writer = TopicWriter(self.subscribers, self.recent, missed)
         self.has_plain = False
         """Whether there are subscribers that only support prefixes and messages of two frames."""
         self.hear_own: Callable[[str, bytes, int, int], None] | None = None
         """Takes topic, data, encoding and time of this node's messages for its own subscriptions. Use `deliver_own`."""
-        self.copies = 0
-        self._missed = missed
         self._publish_plainly = publish_plainly
         self._loop = asyncio.get_running_loop()
         self._epoch = time.time_ns() - time.monotonic_ns()
-        self._last = self._expected_until = self._recent_octets = self._published = 0
-        self._block: _Block | None = None
+        self._last = self._expected_until = self._published = 0
+        self._batch: TopicBatch | None = None
         """The messages that are being collected."""
         self._turn_at = 0
         """Time at which the event loop should run, so that published messages are sent. Nanoseconds."""
+        self._room = _OCTETS_OF_TURN
+        """Octets that may be published until then."""
 
     @property
     def published(self) -> int:
@@ -127,7 +101,8 @@ class TopicTable:
 
     def now(self) -> int:
         """Return the time for a message in nanoseconds; each call returns a later one."""
-        self._last = now = max(monotonic_ns(), self._last + 1)
+        now = monotonic_ns()
+        self._last = now = now if now > self._last else self._last + 1
         return now + self._epoch
 
     def publish(self, name: str, data: bytes, encoding: int = 0, keep: int = 0) -> int:
@@ -145,30 +120,41 @@ class TopicTable:
         Raises:
             MessageTooLarge: the message is larger than receivers accept.
         """
-        block = self._block
-        if block is not None:
-            if name == block.name and len(data) == block.size and encoding == block.encoding and not keep:
-                block.data.append(data)
-                block.times.append(now := monotonic_ns())
-                return block.receivers if now < self._turn_at else ~block.receivers
+        batch = self._batch
+        if batch is not None:
+            if name == batch.name and encoding == batch.flags and not keep:  # noqa: SIM102
+                if len(data) == batch.size or self._has_room(batch, len(data)):
+                    batch.data.append(data)
+                    batch.times.append(now := monotonic_ns())
+                    return batch.receivers if now < self._turn_at else ~batch.receivers
             self.flush()
         return self._publish_singly(name, data, encoding, keep)
 
     def publish_many(self, name: str, data: Sequence[bytes], encoding: int = 0) -> int:
         """Queue messages of one topic in one step; see `publish`. There must be at least one."""
         count = self.publish(name, data[0], encoding)
-        rest, size = data[1:], len(data[0])
-        if not rest:
-            return count
-        is_even = set(map(len, rest)) == {size}
-        if (block := self._block) is not None and is_even:
+        rest, batch = data[1:], self._batch
+        if batch is not None and set(map(len, rest)) == {batch.size}:
             now = monotonic_ns()
-            block.data += rest
-            block.times += range(now, now + len(rest))
-            return block.receivers if now < self._turn_at else ~block.receivers
+            batch.data += rest
+            batch.times += range(now, now + len(rest))
+            return batch.receivers if now < self._turn_at else ~batch.receivers
         for one in rest:
             count = self.publish(name, one, encoding)
         return count
+
+    def is_collecting(self, name: str) -> bool:
+        """Whether messages of a topic are being collected, and the event loop need not run yet."""
+        batch = self._batch
+        return batch is not None and name == batch.name and monotonic_ns() < self._turn_at
+
+    def collect(self, name: str, data: bytes, encoding: int) -> int | None:
+        """Publish a message if it can join the collected ones, which needs no running loop; else return None."""
+        batch = self._batch
+        if batch is None or name != batch.name or encoding != batch.flags or len(data) >= self._room:
+            return None
+        count = self.publish(name, data, encoding)
+        return count if count >= 0 else ~count
 
     def _publish_singly(self, name: str, data: bytes, flags: int, keep: int) -> int:
         topic, now, size = self.topics.get(name) or self.topic(name), self.now(), len(data)
@@ -176,12 +162,11 @@ class TopicTable:
             raise MessageTooLarge(size, LARGEST_FRAME, "a message between nodes")
         if keep < 0:
             raise OptionError("keep", f"must be at least 0; got {keep}")
-        encoding, waits = flags & ~WAITED, flags >= WAITED
         if keep:
-            encoding |= KEEP
+            flags |= KEEP
+        encoding = flags & ~WAITED
         message = topic.frame(now, encoding, data)
-        send = self._send if encoding < KEEP else self._send_flagged
-        count = send(topic, message, 1, waits, at_once=not self._turn_at)
+        count = self.writer.write(topic, topic.pipes, message, 1, flags, at_once=not self._turn_at)
         if topic.mark != self.marks.newest:
             self.marks.note(topic)
         topic.messages += 1
@@ -191,158 +176,65 @@ class TopicTable:
         if keep:
             self._unkept.pop(name, None)
             topic.keep(now, message, keep)
-        self._remember(now, topic, message, size, is_kept=bool(keep))
+        self.recent.add([(now, topic, message, size, bool(keep))], size)
         if self.has_plain:
             count += self._publish_plainly(topic.encoded, split(encoding, data).data)
         if self.hear_own is not None:
             self.hear_own(name, data, encoding, now)
-        if size < LARGE and topic.is_simple and not keep:
-            self._block = _Block(topic, name, size, flags, count, [], [])
-        return ~count if self._is_turn(size) else count
+        if topic.is_simple and not keep:
+            self._batch = TopicBatch(topic, name, flags, count, size if size < _UNCOUNTED else UNEVEN)
+        return ~count if self._is_turn(topic, size) else count
 
-    def _send_flagged(
-        self,
-        topic: Topic,
-        message: Message,
-        messages: int,
-        waits: bool,  # noqa: FBT001
-        *,
-        at_once: bool,
-    ) -> int:
-        """Write a frame whose encoding has flags, which older subscribers get without."""
-        older = [pipe for pipe in topic.pipes if self.subscribers[pipe].is_older]
-        if not older:
-            return self._send(topic, message, messages, waits, at_once=at_once)
-        others = [pipe for pipe in topic.pipes if pipe not in older]
-        count = self._send(topic, message, messages, waits, at_once=at_once, pipes=others)
-        for one in for_older(message):
-            received = self._send(topic, one, 1, waits, at_once=False, pipes=older)
-        return count + received
+    # -- turns and batches
 
-    def _send(
-        self,
-        topic: Topic,
-        message: Message,
-        messages: int,
-        waits: bool,  # noqa: FBT001
-        *,
-        at_once: bool,
-        pipes: Sequence[Pipe] | None = None,
-    ) -> int:
-        """Write a frame to all subscribers, without `waits` only to those with room; return their number.
-
-        The first frame of a turn is sent at once, as it is often the only one; further ones are sent together.
-        """
-        count, is_large = 0, len(message) >= LEAST_SHARED or type(message) is list
-        for pipe in topic.pipes if pipes is None else pipes:
-            if pipe.full:
-                count += self._send_to_full(topic, pipe, message, messages, waits)
-                continue
-            if is_large:
-                self.subscribers[pipe].offer_memory()
-            pipe.at_once = at_once
-            pipe.write(message)
-            count += 1
-            if messages > 1:
-                self.subscribers[pipe].extra -= messages - 1
-        self.copies += count * messages
-        return count
-
-    def _send_to_full(self, topic: Topic, pipe: Pipe, message: Message, messages: int, waits: bool) -> bool:  # noqa: FBT001
-        """Send a frame to a subscriber without room, if it is still getting kept values or the publisher waited."""
-        subscriber = self.subscribers[pipe]
-        if subscriber.backlog.is_behind and subscriber.backlog.add(message, messages, always=waits):
-            subscriber.extra -= messages
-            return True
-        if waits:
-            pipe.write(message)
-            subscriber.extra -= messages - 1
-            return True
-        self._missed(topic, pipe, messages)
-        return False
-
-    # -- turns and blocks
-
-    def _is_turn(self, size: int) -> bool:
+    def _is_turn(self, topic: Topic, size: int) -> bool:
         """Whether the event loop should run, as messages were published for a while without it."""
         if not self._turn_at:
-            self._turn_at = self._last + _TURN
+            is_behind = any(len(pipe.outbox) > _FEW and not pipe.full for pipe in topic.pipes)
+            self._room = _OCTETS_OF_SHORT_TURN if is_behind else _OCTETS_OF_TURN
+            self._turn_at = monotonic_ns() + _TURN  # from now, as the first message may have gone to many
             self._loop.call_soon(self._turned)
-        if size >= LARGE:
-            self._turn_at = min(self._turn_at, self._last + _SHORT_TURN)
-        return self._last >= self._turn_at
+            return False
+        self._room -= size
+        return self._last >= self._turn_at or self._room <= 0
+
+    def _has_room(self, batch: TopicBatch, size: int) -> bool:
+        """Count a message whose size is not that of a batch; return whether it may still join it."""
+        batch.size = UNEVEN
+        self._room -= size
+        return self._room > 0
 
     def _turned(self) -> None:
-        self.flush()
         self._turn_at = 0
+        self.flush()
 
     def flush(self) -> None:
-        """Send the collected messages."""
-        block, self._block = self._block, None
-        if block is None or not block.times:
+        """Count and send the collected messages."""
+        batch, self._batch = self._batch, None
+        if batch is None or not batch.times:
             return
-        topic, times, data, size = block.topic, block.times, block.data, block.size
-        encoding, waits = block.encoding & ~WAITED, block.encoding >= WAITED
-        self._last = times[-1]
+        if HAS_COARSE_CLOCK:
+            batch.separate_times(self._last)
+        topic, count, self._last = batch.topic, len(batch.data), batch.times[-1]
         if topic.mark != self.marks.newest:
             self.marks.note(topic)
-        topic.messages += len(times)
-        self._published += len(times)
-        topic.octets += size * len(times)
-        topic.note_last(times[-1] + self._epoch, encoding, data[-1])
-        send = self._send if encoding < KEEP else self._send_flagged
-        most = max(1, _LARGEST_BLOCK // (size + 8))
-        for begin in range(0, len(times), most):
-            some = times[begin : begin + most]
-            head = BLOCK.pack(encoding, self._epoch, size) + encode_times(some)
-            frame = b"".join((topic.block_head, head, *data[begin : begin + most]))
-            self._remember(some[-1] + self._epoch, topic, frame, len(frame))
-            send(topic, frame, len(some), waits, at_once=True)
+        topic.messages += count
+        self._published += count
+        topic.note_last(self._last + self._epoch, batch.encoding, batch.data[-1])
+        for part in batch.parts():
+            self.writer.write_part(part, self._epoch, at_once=not self._turn_at or count >= _WORTH_SENDING)
 
     # -- new subscribers
 
     def expect_newcomers(self, seconds: float) -> None:
         """Expect new subscribers from now on, for which a leaving node waits."""
         self._expected_until = max(self._expected_until, monotonic_ns() + int(seconds * 1e9))
-        self.hold_more()
+        self.recent.hold_more()
 
     @property
     def newcomers_have(self) -> float:
         """Seconds for which new subscribers may still be connecting."""
         return (self._expected_until - monotonic_ns()) / 1e9
-
-    def _remember(self, last: int, topic: Topic, frame: Message, size: int, *, is_kept: bool = False) -> None:
-        """Hold a frame of about `size` octets for subscribers that are new or were away."""
-        recent = self.recent
-        recent.append((last, topic, frame, size, is_kept))
-        self._recent_octets += size
-        if self._recent_octets > self._most_octets or len(recent) > _RECENT:
-            self._recent_octets -= recent.popleft()[3]
-            while self._recent_octets > self._most_octets:
-                self._recent_octets -= recent.popleft()[3]
-        elif self._release is None:
-            self._release = self._loop.call_later(_HELD, self._release_old)
-
-    def hold_more(self) -> None:
-        """Hold more frames for a while, as a subscriber is connecting, or does not answer."""
-        self._most_octets = _MORE_OCTETS
-        if self._release is not None:
-            self._release.cancel()
-        self._release = self._loop.call_later(_HELD, self._release_old)
-
-    def _release_old(self) -> None:
-        """Release frames that no subscriber wants any more."""
-        self._most_octets = _RECENT_OCTETS
-        recent, old = self.recent, self.now() - int(_HELD * 1e9)
-        while recent and (recent[0][0] < old or self._recent_octets > self._most_octets):
-            self._recent_octets -= recent.popleft()[3]
-        self._release = self._loop.call_later(_HELD, self._release_old) if recent else None
-
-    def close(self) -> None:
-        """Release all frames."""
-        self.recent.clear()
-        if self._release is not None:
-            self._release.cancel()
 
     # -- topics and subscribers
 
@@ -451,7 +343,7 @@ class TopicTable:
         """Remember a subscriber whose connection broke, so that it learns what it missed when it is back."""
         marks = [*subscriber.marks, self.marks.make(self.now())]
         lost = {} if subscriber.counts else subscriber.lost
-        self.hold_more()
+        self.recent.hold_more()
         self.away[subscriber.session] = Absence(subscriber.node, marks, subscriber.written, lost)
         self.forget_marks()
 

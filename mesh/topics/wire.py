@@ -115,10 +115,15 @@ STAMP = Struct("!QB")
 """Time and encoding."""
 BLOCK = Struct("!BQI")
 """Encoding, begin and size of a block."""
-
-
 REPORT = Struct("!BIQ")
 """Kind, subscription and time."""
+WITH_NUMBER = Struct("!BI")
+WITH_LONG_NUMBER = Struct("!BQ")
+"""Kind, and a subscription or a short time; kind, and a time or a count."""
+CLOCK = Struct("!QQ")
+HELLO = Struct("!16sQQQ")
+SUBSCRIBE = Struct("!IBQI")
+"""What follows the kind in these frames."""
 
 
 _EIGHT_OCTETS: Final = "L" if array("L").itemsize == 8 else "Q"
@@ -154,7 +159,7 @@ class Block(msgspec.Struct, frozen=True, gc=False):
         times_at, contents_at: where the time and the content of the first one are in the frame.
     """
 
-    frame: bytes
+    frame: bytes | memoryview
     encoding: int
     begin: int
     size: int
@@ -175,7 +180,8 @@ class Block(msgspec.Struct, frozen=True, gc=False):
 
     def times(self) -> Iterator[int]:
         """Return when each was published. Nanoseconds since 1970."""
-        column = array(_EIGHT_OCTETS, self.frame[self.times_at : self.times_at + 8 * self.count])
+        column = array(_EIGHT_OCTETS)
+        column.frombytes(self.frame[self.times_at : self.times_at + 8 * self.count])
         if sys.byteorder == "little":
             column.byteswap()
         return map(add, column, repeat(self.begin))
@@ -184,12 +190,17 @@ class Block(msgspec.Struct, frozen=True, gc=False):
         """Return the content of each."""
         if not self.size:
             return [b""] * self.count
-        contents = cut_bodies(self.frame, self.contents_at, 0, self.size, self.count)
-        del contents[self.count :]
-        return contents
+        return cut_bodies(self.frame, self.contents_at, 0, self.size, self.count)
 
 
-def read_block(frame: bytes, end: int) -> Block:
+def size_in_block(frame: bytes | memoryview) -> int:
+    """Return the size of each message in a BLOCK frame; 0 for another frame."""
+    kind, length = HEAD.unpack_from(frame)
+    size: int = BLOCK.unpack_from(frame, HEAD.size + length)[2] if kind == Kind.BLOCK else 0
+    return size
+
+
+def read_block(frame: bytes | memoryview, end: int) -> Block:
     """Return the block in a frame whose topic ends at `end`.
 
     Raises:

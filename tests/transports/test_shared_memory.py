@@ -12,6 +12,10 @@ from covey.transports.link import Message
 from covey.transports.shared_memory import MemoryReader, MemoryWriter
 
 
+def restored(reader: MemoryReader, messages: list[Message]) -> list[Message]:
+    return [bytes(one) if isinstance(one, memoryview) else one for one in reader.restore(messages)]
+
+
 def test_frames_of_all_sizes_come_out_as_they_went_in() -> None:
     writer = MemoryWriter()
     reader = MemoryReader(os.getpid(), writer.descriptor)
@@ -24,10 +28,10 @@ def test_frames_of_all_sizes_come_out_as_they_went_in() -> None:
         placed = writer.place([message])
         while not placed:
             original, sent = waiting.pop(0)
-            assert reader.restore(sent) == original
+            assert restored(reader, [sent]) == [original]
             placed = writer.place([message])
         waiting.append((message, placed[0]))
-    assert all(reader.restore(sent) == original for original, sent in waiting)
+    assert all(restored(reader, [sent]) == [original] for original, sent in waiting)
 
 
 def test_what_finds_no_room_is_not_placed() -> None:
@@ -37,7 +41,7 @@ def test_what_finds_no_room_is_not_placed() -> None:
     first = writer.place(messages)
     assert 0 < len(first) < len(messages)
     assert writer.place(messages[len(first) :]) == []
-    assert [reader.restore(one) for one in first] == messages[: len(first)]
+    assert restored(reader, first) == messages[: len(first)]
     assert writer.place(messages[len(first) :])
     writer.release()
 
@@ -51,8 +55,21 @@ def test_messages_of_one_frame_are_placed_for_those_who_accept_it() -> None:
     placed = writer.place(messages)
     assert 0 < len(placed) < len(messages)
     assert all(isinstance(one, list) for one in placed)
-    assert [reader.restore(one) for one in placed] == messages[: len(placed)]
+    assert restored(reader, placed) == messages[: len(placed)]
     writer.release()
+
+
+def test_pieces_become_one_frame_which_is_not_overwritten_while_it_is_read() -> None:
+    writer = MemoryWriter()
+    reader = MemoryReader(os.getpid(), writer.descriptor)
+    writer.release()
+    pieces = [b"", b"head", *(bytes([number]) * 100_000 for number in range(10))]
+    frames = reader.restore(writer.place([pieces] * 20))
+    first = next(frames)
+    assert writer.place([[b"head", bytes(1_000_000)]]) == []
+    assert first == b"".join(pieces)
+    next(frames)
+    assert writer.place([[b"head", bytes(1_000_000)]])
 
 
 def test_only_memory_for_frames_is_opened() -> None:
@@ -67,4 +84,4 @@ def test_a_reference_to_nothing_is_refused() -> None:
     reader = MemoryReader(os.getpid(), writer.descriptor)
     writer.release()
     with pytest.raises(ValueError, match="shared memory"):
-        reader.restore([b"head", b"\xff" * 16])
+        restored(reader, [[b"head", b"\xff" * 16]])

@@ -78,15 +78,13 @@ def cut_run(
     return cut_bodies(data, position, *layout[0], count)
 
 
-def cut_bodies(data: bytes, position: int, header: int, size: int, count: int) -> list[bytes]:
+def cut_bodies(data: bytes | memoryview, position: int, header: int, size: int, count: int) -> list[bytes]:
     """Return the bodies of `count` frames of one size that begin at `position`."""
     stride = header + size
     grouped = position + count // _GROUP * _GROUP * stride
-    groups = _cutter(((header, size),), _GROUP).iter_unpack(memoryview(data)[position:grouped])
-    bodies = [*chain.from_iterable(groups)]
-    # An empty body begins at the very end of its frame: hence the 1.
-    end = position + count * stride + 1
-    return bodies + [data[at : at + size] for at in range(grouped + header, end, stride)]
+    view, layout = memoryview(data), ((header, size),)
+    groups = _cutter(layout, _GROUP).iter_unpack(view[position:grouped])
+    return [*chain.from_iterable(groups), *_cutter(layout, count % _GROUP).unpack_from(view, grouped)]
 
 
 def cut_short(data: bytes, position: int, messages: list[bytes | list[bytes]], most: int) -> int:
@@ -117,6 +115,6 @@ def cut_short(data: bytes, position: int, messages: list[bytes | list[bytes]], m
     return position
 
 
-@lru_cache(64)
+@lru_cache(512)
 def _cutter(layout: Layout, count: int = 1) -> Struct:
     return Struct("".join([f"{header}x{size}s" for header, size in layout]) * count)

@@ -19,7 +19,7 @@ class SharedEncoder:
         self._messages: list[Message] = []
         self._buffers: list[bytes] = []
 
-    def __call__(self, messages: Sequence[Message]) -> list[bytes]:
+    def encode(self, messages: Sequence[Message]) -> list[bytes]:
         """Return buffers with the frames of `messages`, as `encode_messages` does."""
         if messages != self._messages:
             self._messages = list(messages)

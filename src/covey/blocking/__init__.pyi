@@ -299,11 +299,11 @@ class Node:
         self,
         topic: str,
         data: object,
-        *,
         keep: bool | int = ...,
         wait: bool = ...,
         encoding: _EncodingName | None = ...,
         properties: Mapping[str, str] | None = ...,
+        *,
         timeout: float | None = None,
     ) -> int: ...
     def publish_many(

@@ -28,7 +28,16 @@ pytestmark = pytest.mark.unexpected_errors
 PEER = Peer(UUID(int=1), "a", "tcp://127.0.0.1:1")
 READING = tuple(
     f"mesh/topics/{name}.py"
-    for name in ("source", "subscription", "message", "losses", "reader", "session", "last_words")
+    for name in (
+        "source",
+        "new_messages",
+        "subscription",
+        "message",
+        "losses",
+        "reader",
+        "session",
+        "last_words",
+    )
 )
 NEED_NO_MEMORY = {"len", "length_hint", "isinstance", "popleft", "done", "pop", "startswith", "get"}
 
@@ -150,7 +159,7 @@ async def test_a_message_that_does_not_fit_into_memory_is_missed_on_its_topic(
     reader: TopicReader, publisher: TopicPublisher, monkeypatch: pytest.MonkeyPatch, *, is_kept: bool
 ) -> None:
     monkeypatch.setattr("covey.transports.zmtp.frames.BytesIO", LittleMemory)
-    publisher.table.hold_more()  # so that it would be sent again on a new connection
+    publisher.table.recent.hold_more()  # so that it would be sent again on a new connection
     if is_kept:
         publisher.publish("image", bytes(5 << 20), keep=1)
     reader.peer_entered(PEER, await publisher.bind("tcp://127.0.0.1:*"))

@@ -145,7 +145,7 @@ async def test_a_subscription_can_look_back(reader: TopicReader, publisher: Topi
 async def test_what_a_broken_connection_lost_comes_again_as_far_as_it_is_held_and_the_rest_is_counted(
     reader: TopicReader, publisher: TopicPublisher, monkeypatch: pytest.MonkeyPatch, held: int
 ) -> None:
-    monkeypatch.setattr("covey.mesh.topics.table._RECENT", held)
+    monkeypatch.setattr("covey.mesh.topics.recent._MOST_FRAMES", held)
     async with subscription(reader, "t") as heard, subscription(reader, "**") as everything:
         await meet(reader, publisher)
         await publisher.wait_for_subscribers("t", 1)
@@ -234,7 +234,7 @@ async def test_messages_arrive_or_are_counted_as_missed_on_their_own_topic(
 async def test_messages_in_a_row_are_counted_for_those_who_are_away_until_they_say_goodbye(
     reader: TopicReader, publisher: TopicPublisher, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("covey.mesh.topics.table._RECENT", 0)
+    monkeypatch.setattr("covey.mesh.topics.recent._MOST_FRAMES", 0)
     async with asyncio.TaskGroup() as tasks:
         other = TopicReader(tasks, lambda key: None, uuid=b"x" * 16)
         async with subscription(reader, "t"), subscription(other, "t") as heard:
@@ -383,7 +383,7 @@ async def test_little_is_kept_of_peers_that_are_gone(
 async def test_names_of_topics_are_cached_up_to_a_limit(
     reader: TopicReader, publisher: TopicPublisher, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("covey.mesh.topics.source._OCTETS_OF_TOPICS", 1 << 20)
+    monkeypatch.setattr("covey.mesh.topics.new_messages._OCTETS_OF_TOPICS", 1 << 20)
     await meet(reader, publisher)
     async with subscription(reader, "t") as heard:
         await publisher.wait_for_subscribers("t", 1)
@@ -391,7 +391,7 @@ async def test_names_of_topics_are_cached_up_to_a_limit(
             publisher.publish(f"t/{number}/" + "x" * 60_000, b"")
         assert len(await take(heard, 100)) == 100
         (source,) = reader._sources.values()
-        assert sum(map(len, source._heard)) < 1 << 20
+        assert sum(map(len, source._new._heard)) < 1 << 20
 
 
 @pytest.mark.parametrize(
