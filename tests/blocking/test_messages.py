@@ -20,3 +20,23 @@ from covey.blocking import messages
 )
 def test_the_methods_that_programs_call_most_often_take_the_shorter_way(kind: type, names: list[str]) -> None:
     assert {getattr(kind, name).__code__.co_filename for name in names} == {messages.__file__}
+
+
+def test_values_that_are_published_without_a_pause_arrive_in_order(
+    loopback: str,
+) -> None:
+    values = [
+        one for number in range(300) for one in (*[number] * 20, *["x" * number] * 20, bytes(number * 100))
+    ]
+    with (
+        covey.Node("a", mesh="lab", interface=loopback) as publisher,
+        covey.Node("b", mesh="lab", interface=loopback) as reader,
+        reader.subscribe("t") as heard,
+    ):
+        publisher.wait_subscribed("t", timeout=60)
+        assert {publisher.publish("t", data=value) for value in values} == {1}
+        with pytest.raises(TypeError):
+            publisher.publish("t", object())
+        assert [heard.next(timeout=60).value for _ in values] == values
+    with pytest.raises(covey.StateError):
+        publisher.publish("t", b"")

@@ -97,9 +97,18 @@ def _in_time(self: Any, function: Callable[[], T], timeout: float | None) -> T:
 
 
 def _publishes() -> Callable[..., int]:
-    def publish(self: Any, *arguments: Any, timeout: float | None = None, **options: Any) -> int:
-        method = self._inner.publish
-        return self._program.call_quickly(lambda: method(*arguments, **options), timeout)  # type: ignore[no-any-return]
+    from covey.mesh.topics.values import encode_value  # programs with only sockets do not need it
+
+    def publish(
+        self: Any, topic: str, data: object, *more: Any, timeout: float | None = None, **options: Any
+    ) -> int:
+        node, program, count = self._inner, self._program, None
+        if not (more or options) and (table := node._table) is not None and table.is_collecting(topic):
+            encoding, content = encode_value(data)
+            count = program.call_without_loop(table.collect, topic, content, encoding)
+        if count is None:
+            count = program.call_quickly(lambda: node.publish(topic, data, *more, **options), timeout)
+        return count  # type: ignore[no-any-return]
 
     return publish
 

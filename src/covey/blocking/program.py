@@ -218,6 +218,17 @@ class Program(Loop):
             self._called = monotonic()
         return results[0]
 
+    def call_without_loop(
+        self, function: Callable[[*_Arguments], _Result], *arguments: *_Arguments
+    ) -> _Result:
+        """Return what a function returns that only adds to work that is scheduled already, so needs no running loop."""
+        self.check()
+        with self.lock:
+            self.uses += 1
+            self.waits += 1
+            self._called = monotonic()
+            return function(*arguments)
+
     def check(self) -> None:
         """Raise an error if the loop cannot be used any more."""
         if self.is_usable:
