@@ -38,6 +38,11 @@ def _meeting(spec: WorkerSpec) -> dict[str, str]:
     }
 
 
+def _warm_up(spec: WorkerSpec) -> float:
+    """Return the seconds of a stream that are not measured. A node loads modules in its first second."""
+    return max(WARM_UP_SECONDS, min(1.0, spec.seconds))
+
+
 class _Count:
     """Counts the messages of several receivers."""
 
@@ -70,7 +75,7 @@ async def hear(_adapter: Any, spec: WorkerSpec, talk: Talk) -> None:
             tasks.create_task(listen(node))
         talk.met(**meeting)
         await asyncio.to_thread(_wait_until, lambda: count.messages >= spec.peers)
-        await asyncio.sleep(WARM_UP_SECONDS)
+        await asyncio.sleep(_warm_up(spec))
         before = time.perf_counter(), count.messages
         await asyncio.sleep(spec.seconds)
         talk.result(count.rate_since(before))
@@ -107,7 +112,7 @@ def _hear_zenoh(spec: WorkerSpec, talk: Talk) -> None:
         threading.Thread(target=listen, args=(session.declare_subscriber(_STREAM),), daemon=True).start()
     talk.met(endpoint=endpoint)
     _wait_until(lambda: count.messages >= spec.peers)
-    time.sleep(WARM_UP_SECONDS)
+    time.sleep(_warm_up(spec))
     before = time.perf_counter(), count.messages
     time.sleep(spec.seconds)
     talk.result(count.rate_since(before))
