@@ -190,7 +190,9 @@ class Block(msgspec.Struct, frozen=True, gc=False):
         """Return the content of each."""
         if not self.size:
             return [b""] * self.count
-        return cut_bodies(self.frame, self.contents_at, 0, self.size, self.count)
+        contents = cut_bodies(self.frame, self.contents_at, 0, self.size, self.count)
+        del contents[self.count :]
+        return contents
 
 
 def size_in_block(frame: bytes | memoryview) -> int:

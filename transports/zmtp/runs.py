@@ -82,9 +82,11 @@ def cut_bodies(data: bytes | memoryview, position: int, header: int, size: int, 
     """Return the bodies of `count` frames of one size that begin at `position`."""
     stride = header + size
     grouped = position + count // _GROUP * _GROUP * stride
-    view, layout = memoryview(data), ((header, size),)
-    groups = _cutter(layout, _GROUP).iter_unpack(view[position:grouped])
-    return [*chain.from_iterable(groups), *_cutter(layout, count % _GROUP).unpack_from(view, grouped)]
+    groups = _cutter(((header, size),), _GROUP).iter_unpack(memoryview(data)[position:grouped])
+    bodies = [*chain.from_iterable(groups)]
+    # An empty body begins at the very end of its frame: hence the 1.
+    end = position + count * stride + 1
+    return bodies + [bytes(data[at : at + size]) for at in range(grouped + header, end, stride)]
 
 
 def cut_short(data: bytes, position: int, messages: list[bytes | list[bytes]], most: int) -> int:
@@ -115,6 +117,6 @@ def cut_short(data: bytes, position: int, messages: list[bytes | list[bytes]], m
     return position
 
 
-@lru_cache(512)
+@lru_cache(64)
 def _cutter(layout: Layout, count: int = 1) -> Struct:
     return Struct("".join([f"{header}x{size}s" for header, size in layout]) * count)
