@@ -6,7 +6,7 @@
 | several messages | `_read_messages` | a list of those in a row that have the same takers |
 | a block | `_read_block` | the block, which they decode when the application takes it |
 
-Who takes a topic is looked up once. A task that waits for the last single messages of a read continues at once.
+`NewMessages` caches the takers of each topic. After the last single message of a read, a waiting task runs at once.
 """
 
 from __future__ import annotations
