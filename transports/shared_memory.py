@@ -61,7 +61,7 @@ class MemoryWriter:
         placed: list[Message] = []
         for message in messages:
             if isinstance(message, bytes):
-                head, pieces, size = b"", [message], len(message) * self.takes_blocks
+                head, pieces, size = b"", [message], len(message) if self.takes_blocks else 0
             else:
                 head, pieces, size = message[0], message[1:], sum(map(len, message)) - len(message[0])
             if not LEAST_SHARED <= size <= _MOST:

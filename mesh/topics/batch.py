@@ -14,7 +14,7 @@ from covey.transports.link import Message
 
 from .properties import WAITED
 from .topic import Topic
-from .wire import BLOCK, LARGE, STAMP, encode_times
+from .wire import BLOCK, encode_times
 
 UNEVEN: Final = -1
 """The size of messages whose sizes may differ."""
@@ -81,9 +81,6 @@ class TopicBatch(msgspec.Struct):
         return [b"", head + encode_times(self.times), *self.data]
 
     def frames(self, times: list[int]) -> list[Message]:
-        """Return a MESSAGE frame for each message, as `Topic.frame` does."""
-        head, stamp, encoding = self.topic.head, STAMP.pack, self.encoding
-        return [
-            head + stamp(at, encoding) + data if len(data) < LARGE else [head + stamp(at, encoding), data]
-            for at, data in zip(times, self.data, strict=True)
-        ]
+        """Return a MESSAGE frame for each message."""
+        frame, encoding = self.topic.frame, self.encoding
+        return [frame(at, encoding, data) for at, data in zip(times, self.data, strict=True)]

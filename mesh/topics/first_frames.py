@@ -15,7 +15,7 @@ from .properties import split
 from .recent import HeldFrame
 from .table import TopicTable
 from .topic import Topic
-from .wire import BLOCK, Kind, read_block
+from .wire import Kind, read_block
 
 Recent = Sequence[HeldFrame]
 
@@ -98,9 +98,7 @@ def messages_in(topic: Topic, frame: Message) -> int:
     """Return the number of messages in a frame."""
     if isinstance(frame, list) or frame[0] != Kind.BLOCK:
         return 1
-    begin = len(topic.block_head)
-    size: int = BLOCK.unpack_from(frame, begin)[2]
-    return (len(frame) - begin - BLOCK.size) // (size + 8)
+    return read_block(frame, len(topic.block_head)).count
 
 
 def _kept_since(begin: int, topic: Topic, replaced: dict[int, Message]) -> dict[int, Message]:

@@ -39,7 +39,6 @@ class TopicSubscriber:
         written: messages of the session that were written on former connections, or arrived.
         extra: frames on this connection minus the messages in them.
         memory: shared memory for large frames, if it is on this machine and got any.
-        shares_blocks: whether it reads blocks from that memory.
         wants_before: nanoseconds before its next subscription from which on that also gets messages.
         asks_forgotten: time since which its next subscription wants to know what was forgotten; None for not at all.
         is_waited_for: whether it was told that the publisher waits while its queue is full.
@@ -65,7 +64,6 @@ class TopicSubscriber:
         "permitted",
         "pipe",
         "session",
-        "shares_blocks",
         "wants_before",
         "written",
     )
@@ -86,7 +84,7 @@ class TopicSubscriber:
         self.marks: list[int] = []
         self.asks_forgotten: int | None = None
         self.written = self.extra = self.wants_before = self.newest = self.octets = 0
-        self.is_waited_for = self.is_back = self.counts = self.shares_blocks = False
+        self.is_waited_for = self.is_back = self.counts = False
         self.memory: MemoryWriter | None = None
 
     def wants(self, topic: bytes) -> bool:
@@ -120,10 +118,13 @@ class TopicSubscriber:
         """Send large frames through the shared memory from now on."""
         if self.memory is not None and self.pipe is not None and isinstance(self.pipe.link, StreamLink):
             self.memory.release()
-            self.shares_blocks = (
-                self.memory.takes_blocks
-            ) = not self.is_older  # those would decode all blocks at once
+            self.memory.takes_blocks = not self.is_older  # those would decode all blocks at once
             self.pipe.link.memory = self.memory
+
+    @property
+    def shares_blocks(self) -> bool:
+        """Whether it reads blocks from shared memory."""
+        return self.memory is not None and self.memory.takes_blocks
 
     def tell(self, frame: Message) -> None:
         """Write a frame that does not count as a message."""
