@@ -1,0 +1,99 @@
+"""How stored messages are sent to subscribers, and who answers for them."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import AsyncIterator
+from uuid import UUID
+
+import pytest
+
+from covey.mesh import Node
+from covey.mesh.peer import Peer
+from covey.mesh.topics.pattern import TopicPattern
+from covey.mesh.topics.publishing.publisher import TopicPublisher
+from covey.mesh.topics.storage.store import MessageStore, StoredMessage
+from covey.mesh.topics.subscribing.reader import TopicReader
+from covey.mesh.topics.subscription import MESSAGES_LIMIT, Subscription
+from covey.security.secret import Secret
+from tests.mesh.key_helpers import Club
+
+BOSS = UUID(int=7)
+PAGE = 5000
+PAGES = 2 * MESSAGES_LIMIT // PAGE
+
+
+@pytest.fixture
+def forged(tmp_path):
+    """Return the path of a keeper's file with a message that `boss` never published."""
+    now = time.time_ns()
+    store = MessageStore(tmp_path / "forged.db", 1 << 20, None)
+    store.add([StoredMessage("temp/limit", BOSS, "boss", now, now, 1, b"forged")])
+    store.close()
+    return tmp_path / "forged.db"
+
+
+async def read(node):
+    """Return the senders and publishers of what a keeper serves, both ways to read it."""
+    async with asyncio.timeout(60), node.subscribe("temp/**") as messages:
+        found = [await anext(messages), *await node.get("temp/**", since=1)]
+    return {(one.sender.name, one.publisher.name, one.publisher.uuid) for one in found}
+
+
+async def test_where_senders_are_proven_a_keeper_cannot_speak_as_another_member(tmp_path, loopback, forged):
+    club = Club(tmp_path)
+    options = {"interface": loopback, "discover": "beacon"}
+    async with (
+        Node("keeper", trust=club.member("keeper"), **options) as keeper,
+        Node("reader", trust=club.member("reader"), **options) as reader,
+        keeper.keeper("temp/**", forged),
+    ):
+        await reader.wait_for_peers(1, timeout=60)
+        assert await read(reader) == {("keeper", "boss", BOSS)}
+
+
+async def test_elsewhere_the_sender_is_the_publisher(loopback, forged):
+    secret = Secret.generate()
+    async with (
+        Node("keeper", secret=secret, interface=loopback) as keeper,
+        Node("reader", secret=secret, interface=loopback) as reader,
+        keeper.keeper("temp/**", forged),
+    ):
+        await reader.wait_for_peers(1, timeout=60)
+        assert await read(reader) == {("boss", "boss", BOSS)}
+
+
+class FakeKeeper:
+    """Has twice as many topics as a subscription queues messages."""
+
+    def __init__(self) -> None:
+        self.read = 0
+
+    async def find(
+        self, _pattern: TopicPattern, _since: int, _publisher: UUID | None = None
+    ) -> AsyncIterator[list[StoredMessage]]:
+        while self.read < PAGES:
+            begin = 1 + self.read * PAGE
+            self.read += 1
+            yield [
+                StoredMessage(f"t/{n}", UUID(int=1), "a", n * 10**9, n * 10**9, 0, b"x" * 100)
+                for n in range(begin, begin + PAGE)
+            ]
+
+
+async def test_a_slow_subscriber_gets_everything_and_the_keeper_reads_no_faster() -> None:
+    keeper = FakeKeeper()
+    async with TopicPublisher(linger=0) as publisher, asyncio.timeout(60), asyncio.TaskGroup() as tasks:
+        publisher.stored.add(keeper)
+        reader = TopicReader(tasks, lambda _key: None)
+        reader.peer_entered(Peer(UUID(int=2), "b", ""), await publisher.bind("tcp://127.0.0.1:*"))
+        async with Subscription("", reader.open, reader.close_one) as heard:
+            while not heard.is_crowded:  # noqa: ASYNC110 - there is no event for what is tested
+                await asyncio.sleep(0.01)
+            count = keeper.read
+            assert count < PAGES / 2
+            found = [int((await anext(heard)).topic[2:]) for _ in range(PAGES * PAGE)]
+            assert found == [*range(1, PAGES * PAGE + 1)]
+            assert heard.dropped == 0
+        await reader.close()

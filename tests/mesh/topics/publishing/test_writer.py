@@ -1,0 +1,120 @@
+"""Messages of any sizes in a row reach every kind of subscriber once and in order, or are counted as missed."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack, asynccontextmanager
+from itertools import pairwise
+from random import Random
+from typing import Any
+from uuid import UUID
+
+import pytest
+
+import covey.mesh.topics.subscribing.source as source
+from covey.errors import MessageTooLarge
+from covey.mesh.headers import LARGEST_FRAME
+from covey.mesh.peer import Peer
+from covey.mesh.topics.properties import join
+from covey.mesh.topics.publishing.publisher import TopicPublisher
+from covey.mesh.topics.subscribing.reader import TopicReader
+from covey.mesh.topics.subscription import Subscription
+from covey.mesh.topics.wire import nearby_name
+from tests.waiting import until
+
+SIZES = (4, 5, 300, 2048, 16_380, 16_384, 65_536, 300_000)
+
+
+@asynccontextmanager
+async def near_and_far(publisher: TopicPublisher) -> AsyncIterator[list[Subscription[Any]]]:
+    """Yield a subscription that reads shared memory, and one that reads TCP."""
+    async with asyncio.TaskGroup() as tasks, asyncio.timeout(120), AsyncExitStack() as stack:
+        endpoint, heard = await publisher.bind("tcp://127.0.0.1:*"), []
+        await publisher.bind(nearby_name(UUID(int=1)))
+        for number in (1, 2):
+            reader = TopicReader(tasks, lambda key: None)
+            stack.push_async_callback(reader.close)
+            reader.peer_entered(Peer(UUID(int=number), "a", ""), endpoint)
+            heard.append(await stack.enter_async_context(Subscription("t", reader.open, reader.close_one)))
+            await reader.wait_complete(heard[-1])
+        publisher.publish("t", bytes(20_000))  # the memory is offered before the first large message
+        for one in heard:
+            await anext(one)
+        await until(lambda: any(pipe.link.memory for pipe in publisher.table.subscribers))
+        yield heard
+
+
+def numbered(random: Random) -> list[bytes]:
+    sizes = [size for _ in range(25) for size in [random.choice(SIZES)] * random.choice([1, 1, 3, 4, 20, 70])]
+    return [number.to_bytes(4).ljust(size, b"x") for number, size in enumerate(sizes)]
+
+
+@pytest.mark.parametrize("has_flags", [False, True])
+@pytest.mark.parametrize("is_older", [False, True])
+@pytest.mark.parametrize("seed", range(2))
+async def test_all_messages_arrive(
+    monkeypatch: pytest.MonkeyPatch, seed: int, *, is_older: bool, has_flags: bool
+) -> None:
+    if is_older:  # earlier releases do not state that they understand the flags
+        monkeypatch.setattr(source, "FLAGS_PROPERTY", "X-Other")
+    sent = numbered(Random(seed))
+    async with TopicPublisher(sndhwm=10_000, linger=0) as publisher, near_and_far(publisher) as heard:
+        for data in sent:
+            flags, content = join(0, data, b"", keep=has_flags)
+            if publisher.table.publish("t", content, flags) < 0:
+                await asyncio.sleep(0)
+        for subscription in heard:
+            found = [await anext(subscription) for _ in sent]
+            assert all(one.data == data for one, data in zip(found, sent, strict=True))
+            assert {(one.missed, one.keep) for one in found} == {(0, has_flags and not is_older)}
+            assert all(earlier.published < later.published for earlier, later in pairwise(found))
+        topic = publisher.table.topics["t"]
+        assert (topic.messages, topic.octets) == (1 + len(sent), 20_000 + sum(map(len, sent)))
+        assert publisher.table.writer.copies == 2 * topic.messages
+
+
+@pytest.mark.parametrize("is_cut", [False, True])
+@pytest.mark.parametrize("seed", range(3))
+async def test_what_does_not_arrive_is_counted_in_its_place(seed: int, *, is_cut: bool) -> None:
+    random = Random(seed)
+    sent = numbered(random)
+    async with (
+        TopicPublisher(sndhwm=30, sndhwm_bytes=1 << 20, linger=0) as publisher,
+        near_and_far(publisher) as heard,
+    ):
+        for data in sent:
+            publisher.table.publish("t", data)
+            if random.random() < 0.005:
+                await asyncio.sleep(0)
+                if is_cut:
+                    publisher.refuse_peers(lambda peer: True, "a test")
+        await asyncio.sleep(0)
+        await until(lambda: sum(not one.full for one in publisher.table.topics["t"].pipes) == len(heard))
+        publisher.publish("t", len(sent).to_bytes(4))
+        for subscription in heard:
+            numbers: list[int] = []
+            while numbers[-1:] != [len(sent)]:
+                numbers.append(int.from_bytes((await anext(subscription)).data[:4]))
+            assert numbers == sorted({*numbers})
+            assert len(numbers) + subscription.missed == len(sent) + 1
+        assert is_cut or publisher.statistics().dropped == sum(one.missed for one in heard) > 0
+
+
+@pytest.mark.parametrize("size", [3000, 16_000, 65_536, 1 << 20])
+async def test_the_event_loop_must_run_after_two_mebibytes(size: int) -> None:
+    async with TopicPublisher(linger=0) as publisher:
+        data, count = bytes(size), 1
+        while publisher.table.publish("t", data) >= 0:
+            count += 1
+        assert count * size <= (2 << 20) + 2 * size  # the first and the last one are sent singly
+
+
+async def test_a_message_that_is_too_large_is_refused_between_others() -> None:
+    async with TopicPublisher(linger=0) as publisher:
+        for data in (b"1", b"22"):
+            publisher.table.publish("t", data)
+        with pytest.raises(MessageTooLarge):
+            publisher.table.publish("t", bytes(LARGEST_FRAME + 1))
+        publisher.table.publish("t", b"3")
+        assert publisher.table.published == 3

@@ -1,0 +1,325 @@
+"""Keepers: what they store, and whom they serve."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import signal
+import sys
+import time
+from collections.abc import Awaitable, Callable
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from covey.errors import ResourceError
+from covey.mesh.topics.storage.keeper import Keeper
+from covey.mesh.topics.storage.store import MessageStore, StoredMessage
+from covey.mesh.topics.subscribing.source import TopicSource
+from tests.lan.host import environment
+from tests.waiting import until
+
+Factory = Callable[..., Awaitable[Any]]
+
+
+async def test_stored_values_outlive_their_publisher(enter: Factory, tmp_path: Path) -> None:
+    reader, publisher, first, second = [await enter(name) for name in ("reader", "sensor", "one", "two")]
+    await publisher.publish("temp/a", 20.5, keep=True)
+    async with (
+        first.keeper("temp/**", tmp_path / "1.db") as one,
+        second.keeper(["temp/*"], tmp_path / "2.db") as two,
+        asyncio.timeout(60),
+    ):
+        await publisher.wait_subscribed("temp/a", 2)
+        published = time.time()
+        await publisher.publish("temp/b", {"x": 1})
+        await until(lambda: min(one.stored, two.stored) == 2)
+        (kept,) = await reader.get("temp/*")
+        assert (kept.value, kept.stored) == (20.5, False)
+        await publisher.__aexit__(None, None, None)
+        await until(lambda: max(len(node.peers()) for node in (reader, first, second)) == 2)
+        found = await reader.get("temp/*")
+        assert [(each.topic, each.value, each.stored, each.sender.name) for each in found] == [
+            ("temp/a", 20.5, True, "sensor"),
+            ("temp/b", {"x": 1}, True, "sensor"),
+        ]
+        assert abs(found[1].sent - published) < 1
+        history = await reader.get("temp/*", since=published - 5)
+        assert [each.topic for each in history] == ["temp/a", "temp/b"]
+        assert await reader.get("temp/*", since=time.time() + 5) == []
+
+
+async def test_a_keeper_stores_the_values_of_its_own_node_and_serves_it(
+    enter: Factory, tmp_path: Path
+) -> None:
+    both, sensor = await enter("both"), await enter("sensor")
+    await both.publish("own", 1, keep=True)
+    async with both.keeper("", tmp_path / "a.db") as keeper, asyncio.timeout(20):
+        await both.publish("own", 2, keep=True)
+        await both.publish("forgotten", 3, keep=True)
+        await sensor.publish("other", 4)
+        await until(lambda: keeper.stored == 4)
+        await both.forget("forgotten")
+        await sensor.__aexit__(None, None, None)
+        await until(lambda: not both.peers())
+        assert [(one.value, one.stored) for one in await both.get()] == [(4, True), (2, False)]
+        async with both.subscribe("o", own=True) as heard:
+            assert [(await anext(heard)).value for _ in range(2)] == [2, 4]
+    await both.__aexit__(None, None, None)
+    new = await enter("new")
+    async with new.keeper("", tmp_path / "a.db"):
+        assert [(one.value, one.sender.name) for one in await new.get()] == [(4, "sensor"), (2, "both")]
+
+
+async def test_subscribers_that_were_there_before_a_keeper_get_what_is_new_to_them(
+    enter: Factory, tmp_path: Path
+) -> None:
+    early, sensor, storing = [await enter(name) for name in ("early", "sensor", "storing")]
+    await sensor.publish("kept", 1, keep=True)
+    async with early.subscribe("") as heard, asyncio.timeout(60):
+        async with storing.keeper("", tmp_path / "a.db") as keeper:
+            await sensor.wait_subscribed("new", 2)
+            await sensor.publish("new", 2)
+            await until(lambda: keeper.stored == 2)
+            await sensor.__aexit__(None, None, None)
+            await until(lambda: len(early.peers()) == len(storing.peers()) == 1)
+        assert [one.stored for one in heard.take_all()] == [False, False]
+        late = await enter("late")
+        async with late.subscribe("") as news:
+            await storing.wait_subscribed("new", 2)
+            async with storing.keeper("", tmp_path / "a.db"):
+                assert [(await anext(news)).value for _ in range(2)] == [1, 2]
+                await storing.publish("end", b"")
+                assert [(await anext(heard)).topic] == ["end"]
+
+
+_KEEPER = """
+import asyncio, covey, sys
+
+async def main():
+    async with covey.Node("keeper", mesh="lab", interface="lo") as node:
+        async with node.keeper("", sys.argv[1]) as keeper:
+            while True:
+                print(keeper.stored, flush=True)
+                await asyncio.sleep(0.01)
+
+asyncio.run(main())
+"""
+
+
+def read_all(path: Path) -> list[StoredMessage]:
+    store = MessageStore(path, 1 << 20, None)
+    try:
+        return store.history(0, None)
+    finally:
+        store.close()
+
+
+async def test_what_was_confirmed_survives_the_death_of_the_keeper(enter: Factory, tmp_path: Path) -> None:
+    path = tmp_path / "a.db"
+    publisher = await enter("sensor", secret=None)
+    command = (sys.executable, "-c", _KEEPER, str(path))
+    keeper = await asyncio.create_subprocess_exec(*command, env=environment(), stdout=asyncio.subprocess.PIPE)
+    assert keeper.stdout is not None
+    async with asyncio.timeout(60):
+        await publisher.wait_subscribed("t")
+        confirmed, sent = 0, 0
+        while confirmed < 500:
+            for _ in range(20):
+                await publisher.publish("t", sent)
+                sent += 1
+            confirmed = int(await keeper.stdout.readline())
+        os.kill(keeper.pid, signal.SIGKILL)
+        while line := await keeper.stdout.readline():
+            confirmed = int(line)
+        await keeper.wait()
+    stored = await asyncio.to_thread(read_all, path)
+    assert len(stored) >= confirmed
+    assert [one.published for one in stored] == sorted({one.published for one in stored})
+
+
+_SENSOR = """
+import asyncio, covey
+
+async def main():
+    async with covey.Node("sensor", mesh="lab", interface="lo") as node:
+        await node.last_words("state", "offline")
+        await node.publish("state", "online", keep=True)
+        await node.publish("temp", 20, keep=True)
+        await asyncio.Event().wait()
+
+asyncio.run(main())
+"""
+
+
+@pytest.mark.parametrize("shows_at_once", [True, False])
+async def test_keepers_stand_in_for_a_killed_publisher_and_store_its_last_words(
+    enter: Factory, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, *, shows_at_once: bool
+) -> None:
+    if not shows_at_once:  # as if its machine had lost power
+        monkeypatch.setattr(TopicSource, "is_broken", False)
+    nodes = [await enter(name, secret=None) for name in ("one", "two")]
+    async with (
+        nodes[0].keeper("**", tmp_path / "1.db") as one,
+        nodes[1].keeper("**", tmp_path / "2.db") as two,
+        asyncio.timeout(20),
+    ):
+        sensor = await asyncio.create_subprocess_exec(sys.executable, "-c", _SENSOR, env=environment())
+        await until(lambda: min(one.stored, two.stored) == 2)
+        sensor.kill()
+        await sensor.wait()
+        late = await enter("late", secret=None)
+        async with late.subscribe("**") as heard:
+            found = []
+            while "offline" not in found or 20 not in found:
+                message = await anext(heard)
+                assert message.stored
+                found.append(message.value)
+            assert [value for value in found if value != 20] in (["online", "offline"], ["offline"])
+            assert found.count(20) == 1
+            await until(lambda: min(one.stored, two.stored) == 3)
+            assert [message.value for message in await late.get("**")] == ["offline", 20]
+            assert heard.take_all() == []
+
+
+async def test_a_new_node_looks_for_peers_before_it_says_what_is_kept(enter: Factory) -> None:
+    sensor = await enter("sensor")
+    await sensor.publish("t", 1, keep=True)
+    late = await enter("late")
+    await late.publish("t", 2, keep=True)
+    assert [(one.value, one.sender.name) for one in await late.get("t")] == [(1, "sensor"), (2, "late")]
+
+
+# -- forgetting, and errors
+
+
+async def test_what_is_forgotten_as_soon_as_it_was_published_is_not_stored(
+    enter: Factory, tmp_path: Path
+) -> None:
+    robot, keeping, other = await enter("robot"), await enter("keeper"), await enter("other")
+    async with keeping.keeper("", tmp_path / "a.db") as keeper, asyncio.timeout(60):
+        await robot.wait_subscribed("t")
+        await other.publish("state/1", "mine", keep=True)
+        await until(lambda: keeper.stored == 1)
+        for number in range(5):
+            await robot.publish(f"state/{number}", "secret", keep=True)
+            await robot.forget(f"state/{number}")
+        await robot.publish("state/2", "open", keep=True)
+        await robot.publish("end", 0)
+        await until(lambda: keeper.topics == 3)
+        for node in (robot, other):
+            await node.__aexit__(None, None, None)
+        await until(lambda: not keeping.peers())
+        late = await enter("late")
+        assert [one.value for one in await late.get("state/", since=1)] == ["mine", "open"]
+
+
+class Disk:
+    """Lets keepers fail to store messages."""
+
+    def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
+        self.error: Exception | None = None
+        self.attempts = 0
+        add = MessageStore.add
+
+        def add_if_possible(store: MessageStore, messages: list[StoredMessage]) -> int:
+            self.attempts += 1
+            if self.error is not None:
+                raise self.error
+            return add(store, messages)
+
+        monkeypatch.setattr(MessageStore, "add", add_if_possible)
+        monkeypatch.setattr("covey.mesh.topics.storage.keeper.Keeper", partial(Keeper, retry_after=0.01))
+
+
+@pytest.fixture
+def disk(monkeypatch: pytest.MonkeyPatch) -> Disk:
+    return Disk(monkeypatch)
+
+
+@pytest.mark.parametrize("error", [ResourceError("a.db", "database or disk is full"), MemoryError()])
+async def test_messages_wait_until_they_can_be_stored(
+    enter: Factory, tmp_path: Path, disk: Disk, caplog: pytest.LogCaptureFixture, error: Exception
+) -> None:
+    node = await enter("one")
+    async with node.keeper("", tmp_path / "a.db") as keeper, asyncio.timeout(60):
+        disk.error = error
+        for number in range(3):
+            await node.publish("t", number)
+            await until(lambda count=disk.attempts: disk.attempts > count)
+        await node.publish("secret", 4)
+        await node.forget("secret")
+        assert keeper.stored == 0
+        disk.error = None
+        await until(lambda: keeper.stored == 3)
+    assert [one.levelname for one in caplog.records if "stored" in one.message] == ["WARNING", "WARNING"]
+    async with node.keeper("", tmp_path / "a.db"):
+        assert [one.value for one in await node.get(since=1)] == [0, 1, 2]
+
+
+async def test_a_keeper_that_could_not_store_messages_says_how_many(
+    enter: Factory, tmp_path: Path, disk: Disk
+) -> None:
+    node = await enter("one")
+    keeper = node.keeper("", tmp_path / "a.db")
+
+    async def keep() -> None:
+        async with keeper, asyncio.timeout(60):
+            disk.error = ResourceError("a.db", "the disk is full")
+            await node.publish("t", 0)
+            await until(lambda: disk.attempts > 2)
+            for number in range(4):
+                await node.publish("t", number)
+
+    with pytest.raises(ResourceError, match=r"a\.db: 5 messages could not be stored: the disk is full"):
+        await keep()
+    assert keeper.missed == 5
+
+
+async def test_another_error_is_not_hidden_by_messages_that_could_not_be_stored(
+    enter: Factory, tmp_path: Path, disk: Disk, caplog: pytest.LogCaptureFixture
+) -> None:
+    node = await enter("one")
+
+    async def keep() -> None:
+        async with node.keeper("", tmp_path / "a.db"):
+            disk.error = ResourceError("a.db", "the disk is full")
+            await node.publish("t", 0)
+            raise ZeroDivisionError
+
+    with pytest.raises(ZeroDivisionError):
+        await keep()
+    assert "1 message could not be stored" in caplog.text
+
+
+@pytest.mark.unexpected_errors
+async def test_an_unexpected_error_costs_only_the_messages_that_caused_it(
+    enter: Factory, tmp_path: Path, disk: Disk
+) -> None:
+    node = await enter("one")
+
+    async def keep() -> None:
+        async with node.keeper("", tmp_path / "a.db") as keeper, asyncio.timeout(60):
+            disk.error = ZeroDivisionError()
+            await node.publish("t", 0)
+            await until(lambda: disk.attempts > 0)
+            disk.error = None
+            await node.publish("t", 1)
+            await until(lambda: keeper.stored == 1)
+            assert keeper.missed == 1
+
+    with pytest.raises(ResourceError, match="1 message could not be stored"):
+        await keep()
+
+
+async def test_a_message_that_fits_several_patterns_is_stored_once(enter: Factory, tmp_path: Path) -> None:
+    node = await enter("one")
+    async with node.keeper(["t/**", "t/1", ""], tmp_path / "a.db") as keeper, asyncio.timeout(60):
+        for topic in ("t/1", "t/2", "u", "t/1"):
+            await node.publish(topic, 0)
+        await until(lambda: keeper.stored == 4)
+    async with node.keeper([], tmp_path / "a.db") as keeper:  # only serves
+        assert keeper.topics == 3
+        assert [one.topic for one in await node.get(since=1)] == ["t/1", "t/2", "u", "t/1"]

@@ -1,0 +1,358 @@
+"""The file of a keeper: what it stores, deletes and returns."""
+
+from __future__ import annotations
+
+import os
+import resource
+import sqlite3
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+from uuid import UUID
+
+import pytest
+
+import covey.mesh.topics.storage.ages as ages
+from covey.errors import ResourceError
+from covey.mesh.topics.storage.store import MessageStore, StoredMessage
+
+PUBLISHER = UUID(int=1)
+DAY = 86400
+
+
+@contextmanager
+def opened(path: Path, max_size: int = 1 << 30, max_age: float | None = None) -> Iterator[MessageStore]:
+    store = MessageStore(path, max_size, max_age)
+    try:
+        yield store
+    finally:
+        store.close()
+
+
+def message(topic: str, number: int, data: bytes = b"x", **others: Any) -> StoredMessage:
+    about = {"uuid": PUBLISHER, "name": "a", "published": number, "sent": time.time_ns(), "encoding": 0}
+    return StoredMessage(topic=topic, data=data, **(about | others))
+
+
+def stored(store: MessageStore, since: int = 0, fits: Callable[[str], bool] | None = None) -> list[int]:
+    """Return the numbers of all messages."""
+    found: list[StoredMessage] = []
+    while page := store.history(since, fits, found[-1].id if found else 0):
+        found += page
+    return [one.published for one in found]
+
+
+def newest(store: MessageStore, prefix: bytes = b"") -> dict[str, int]:
+    """Return the number of the newest message of each topic."""
+    return {
+        one.topic: one.published for page in store.newest(prefix, lambda _topic, _uuid: True) for one in page
+    }
+
+
+@contextmanager
+def full_disk(size: int = 0) -> Iterator[None]:
+    """Let no file grow beyond a size."""
+    limits = resource.getrlimit(resource.RLIMIT_FSIZE)
+    resource.setrlimit(resource.RLIMIT_FSIZE, (size, limits[1]))
+    try:
+        yield
+    finally:
+        resource.setrlimit(resource.RLIMIT_FSIZE, limits)
+
+
+# -- size
+
+
+def test_the_newest_message_of_each_topic_stays_longest(tmp_path: Path) -> None:
+    with opened(tmp_path / "a.db", 100_000) as store:
+        store.add([message("rare", 1)])
+        for number in range(50):
+            store.add([message(f"t/{number % 5}", number, bytes(10_000))])
+        assert newest(store) == {"rare": 1} | {f"t/{n}": 45 + n for n in range(5)}
+        assert store.topics == 6
+
+
+def test_the_file_stays_within_its_size_and_uses_it(tmp_path: Path) -> None:
+    path = tmp_path / "a.db"
+    with opened(path, 1_000_000) as store:
+        for begin in range(0, 30_000, 500):
+            store.add([message(f"a topic with a long name/{n}", n) for n in range(begin, begin + 500)])
+        left = stored(store)
+        assert left == [*range(left[0], 30_000)]
+        assert store.topics == len(left)
+    assert 900_000 < path.stat().st_size < 1_200_000
+    with sqlite3.connect(path) as file:
+        assert file.execute("SELECT count(*) FROM series").fetchone() == (len(left),)
+    file.close()
+
+
+def test_publishers_without_messages_leave_nothing_behind(tmp_path: Path) -> None:
+    path = tmp_path / "a.db"
+    with opened(path, 50_000) as store:
+        for number in range(100):
+            store.add([message("t", number, bytes(1000), uuid=UUID(int=number))])
+        left = len(stored(store))
+    with sqlite3.connect(path) as file:
+        assert file.execute("SELECT count(*) FROM publishers").fetchone() == (left,)
+    file.close()
+
+
+# -- age
+
+
+class Clocks:
+    """The clock of a machine and its uptime, in seconds."""
+
+    def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
+        self.time, self.uptime = 1.8e9, 1000.0
+        readings = SimpleNamespace(
+            time_ns=lambda: int(self.time * 1e9), monotonic_ns=lambda: int(self.uptime * 1e9)
+        )
+        monkeypatch.setattr(ages, "time", readings)
+
+    def run(self, seconds: float) -> None:
+        self.time += seconds
+        self.uptime += seconds
+
+
+@pytest.fixture
+def clocks(monkeypatch: pytest.MonkeyPatch) -> Clocks:
+    return Clocks(monkeypatch)
+
+
+def test_old_messages_are_gone_after_their_time_also_over_a_restart(tmp_path: Path, clocks: Clocks) -> None:
+    with opened(tmp_path / "a.db", max_age=DAY) as store:
+        store.add([message("old", 1)])
+        clocks.run(DAY / 2)
+        store.add([message("new", 2)])
+    clocks.run(DAY / 2 + 1)
+    with opened(tmp_path / "a.db", max_age=DAY) as store:
+        assert stored(store) == [2]
+        assert newest(store) == {"new": 2}
+        store.add([])
+        assert store.topics == 1
+        clocks.run(DAY / 2)
+        assert stored(store) == []
+
+
+@pytest.mark.parametrize("wrong", [10 * 365 * DAY, -10 * 365 * DAY, -1.8e9])
+def test_a_start_with_a_wrong_clock_deletes_nothing(tmp_path: Path, clocks: Clocks, wrong: float) -> None:
+    with opened(tmp_path / "a.db", max_age=DAY) as store:
+        store.add([message("t", 1)])
+    clocks.uptime = 20
+    clocks.time += wrong
+    with opened(tmp_path / "a.db", max_age=DAY) as store:
+        store.add([message("t", 2)])
+        clocks.run(100)
+        clocks.time -= wrong  # it is set right
+        store.add([message("t", 3)])
+        clocks.run(DAY - 200)
+        assert stored(store) == [1, 2, 3]
+    with opened(tmp_path / "a.db", max_age=DAY) as store:
+        assert stored(store) == [1, 2, 3]
+        clocks.run(150)
+        assert stored(store) == [3]
+
+
+def test_a_file_may_move_to_a_machine_that_has_run_for_years(tmp_path: Path, clocks: Clocks) -> None:
+    with opened(tmp_path / "a.db", max_age=DAY) as store:
+        store.add([message("t", 1)])
+    clocks.uptime += 1000 * DAY
+    clocks.time += 60
+    with opened(tmp_path / "a.db", max_age=DAY) as store:
+        assert stored(store) == [1]
+
+
+# -- forgetting
+
+
+def test_only_what_its_publisher_has_forgotten_is_deleted(tmp_path: Path) -> None:
+    other = UUID(int=2)
+    with opened(tmp_path / "a.db") as store:
+        store.add(
+            [message("t", 1), message("t", 2, uuid=other), message("t", 3), message("u", 4), message("t", 5)]
+        )
+        store.forget({("t", PUBLISHER): 3, ("u", other): 9, ("unknown", other): 9})
+        assert stored(store) == [2, 4, 5]
+        store.forget({("t", PUBLISHER): 9, ("u", PUBLISHER): 9})
+        assert stored(store) == [2]
+        assert newest(store) == {"t": 2}
+        store.add([message("t", 10)])
+        assert newest(store) == {"t": 10}
+
+
+def test_what_was_forgotten_on_a_full_disk_is_not_seen_again(tmp_path: Path) -> None:
+    path = tmp_path / "a.db"
+    with opened(path) as store:
+        store.add([message("secret/é", 1), message("t", 2)])
+        with full_disk():
+            store.forget({("secret/é", PUBLISHER): 1})
+            assert (stored(store), newest(store)) == ([2], {"t": 2})
+            with suppress(ResourceError):
+                store.close()
+    with full_disk(), opened(path) as store:
+        assert stored(store) == [2]
+    with opened(path) as store:
+        assert stored(store) == [2]
+        store.add([message("secret/é", 3)])
+        assert newest(store) == {"secret/é": 3, "t": 2}
+    with sqlite3.connect(path) as file:
+        assert file.execute("SELECT published FROM messages").fetchall() == [(2,), (3,)]
+    file.close()
+
+
+# -- reading
+
+
+def test_kept_messages_that_come_again_are_stored_once(tmp_path: Path) -> None:
+    with opened(tmp_path / "a.db") as store:
+        assert store.add([message("t", 1), message("t", 5), message("u", 2)]) == 3
+        again = [message("t", n, kept=True) for n in (1, 5, 6)] + [message("v", 3, kept=True)]
+        assert store.add(again) == 2
+    with opened(tmp_path / "a.db") as store:
+        assert store.add(again) == 0
+        assert stored(store) == [1, 5, 2, 6, 3]
+
+
+def test_reading_takes_as_many_steps_as_there_are_messages_to_return(tmp_path: Path) -> None:
+    def steps(count: int) -> int:
+        taken = 0
+
+        def count_one() -> None:
+            nonlocal taken
+            taken += 1
+
+        with opened(tmp_path / f"{count}.db") as store:
+            store.add([message("t", number, sent=number) for number in range(1, count + 1)])
+            store._database.set_progress_handler(count_one, 10)
+            assert len(stored(store, count - 99)) == 100
+            store._database.set_progress_handler(None, 0)
+        return taken
+
+    assert steps(20_000) < 2 * steps(200)
+
+
+def test_topics_are_chosen_by_pattern(tmp_path: Path) -> None:
+    with opened(tmp_path / "a.db") as store:
+        topics = ["", "a", "a/\0", "a/b", "a/\U0010ffff", "b", "é"]
+        store.add([message(topic, number) for number, topic in enumerate(topics)])
+        assert [one.topic for one in store.history(0, lambda _: True, prefix=b"a/")] == topics[2:5]
+        assert newest(store, b"a") == {
+            topic: number for number, topic in enumerate(topics) if topic[:1] == "a"
+        }
+        assert stored(store, fits="é".__eq__) == [6]
+
+
+# -- files
+
+
+def test_files_that_cannot_be_used_say_why(tmp_path: Path) -> None:
+    path = tmp_path / "a.db"
+    with opened(path), pytest.raises(ResourceError, match="another keeper"):
+        MessageStore(path, 1, None)
+    (tmp_path / "text").write_bytes(b"no database" * 100)
+    with pytest.raises(ResourceError, match="not a database"):
+        MessageStore(tmp_path / "text", 1, None)
+    with sqlite3.connect(tmp_path / "other.db") as other:
+        other.execute("CREATE TABLE t (x)")
+    other.close()
+    with pytest.raises(ResourceError, match="another program"):
+        MessageStore(tmp_path / "other.db", 1, None)
+    with sqlite3.connect(path) as newer:
+        newer.execute("PRAGMA user_version = 99")
+    newer.close()
+    with pytest.raises(ResourceError, match="newer covey"):
+        MessageStore(path, 1, None)
+    with pytest.raises(ResourceError, match="No such file"):
+        MessageStore(tmp_path / "missing/a.db", 1, None)
+
+
+def test_a_damaged_file_is_told(tmp_path: Path) -> None:
+    path = tmp_path / "a.db"
+    with opened(path) as store:
+        store.add([message("t", number, bytes(10_000)) for number in range(50)])
+    with path.open("r+b") as file:
+        file.seek(3 * 4096)
+        file.write(b"\xff" * 100_000)
+    with pytest.raises(ResourceError, match="malformed"):
+        MessageStore(path, 1 << 20, None)
+
+
+def test_what_did_not_fit_on_the_disk_costs_no_other_messages(tmp_path: Path) -> None:
+    with opened(tmp_path / "a.db") as store:
+        store.add([message("t", 1)])
+        with full_disk(300_000):
+            for _ in range(5):
+                with pytest.raises(ResourceError, match="disk"):
+                    store.add([message("t", 2, bytes(500_000)), message("new", 2)])
+        store.add([message("t", 3), message("new", 4)])
+        assert stored(store) == [1, 3, 4]
+        assert store.topics == 2
+
+
+@pytest.mark.parametrize("umask", [0o000, 0o022, 0o777])
+def test_only_its_owner_can_read_a_file(tmp_path: Path, umask: int) -> None:
+    former = os.umask(umask)
+    try:
+        with opened(tmp_path / "a.db") as store:
+            store.add([message("t", 1)])
+            assert {path.name: path.stat().st_mode & 0o777 for path in tmp_path.iterdir()} == {
+                "a.db": 0o600,
+                "a.db-wal": 0o600,
+                "a.db-forgotten": 0o600,
+            }
+        for path in tmp_path.iterdir():
+            path.chmod(0o666)
+        (tmp_path / "a.db-wal").touch()
+        with opened(tmp_path / "a.db"):
+            assert {path.stat().st_mode & 0o777 for path in tmp_path.iterdir()} == {0o600}
+    finally:
+        os.umask(former)
+
+
+_VERSION_1 = """
+CREATE TABLE messages (id INTEGER PRIMARY KEY, topic TEXT NOT NULL, uuid BLOB NOT NULL, name TEXT NOT NULL,
+    published INTEGER NOT NULL, sent INTEGER NOT NULL, encoding INTEGER NOT NULL, data BLOB NOT NULL);
+CREATE INDEX by_time ON messages (sent);
+CREATE TABLE newest (topic TEXT PRIMARY KEY, id INTEGER NOT NULL UNIQUE) WITHOUT ROWID;
+CREATE TRIGGER added AFTER INSERT ON messages BEGIN INSERT OR REPLACE INTO newest VALUES (NEW.topic, NEW.id); END;
+CREATE TRIGGER deleted AFTER DELETE ON messages BEGIN DELETE FROM newest WHERE id = OLD.id; END;
+PRAGMA application_id = 1668249209; PRAGMA user_version = 1;
+"""
+
+
+def test_a_file_of_version_1_opens_completely_also_after_an_interruption(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    path = tmp_path / "a.db"
+    with sqlite3.connect(path) as former:
+        former.executescript(_VERSION_1)
+        rows = [(f"t/{n % 7}", UUID(int=n % 3).bytes, "a", n, n, 1, bytes([n % 256])) for n in range(12_000)]
+        columns = "topic, uuid, name, published, sent, encoding, data"
+        former.executemany(f"INSERT INTO messages ({columns}) VALUES (?, ?, ?, ?, ?, ?, ?)", rows)
+    former.close()
+    convert, parts = MessageStore._convert, []
+
+    def stop_after_the_first(store: MessageStore) -> bool:
+        if parts:
+            raise KeyboardInterrupt
+        parts.append(convert(store))
+        return True
+
+    monkeypatch.setattr(MessageStore, "_convert", stop_after_the_first)
+    with pytest.raises(KeyboardInterrupt):
+        MessageStore(path, 1 << 30, 60)
+    monkeypatch.undo()
+    with opened(path, max_age=60) as store:
+        found, after = [], 0
+        while page := store.history(0, None, after):
+            found += [
+                (one.topic, one.uuid.bytes, one.name, one.published, one.sent, one.encoding, one.data)
+                for one in page
+            ]
+            after = page[-1].id
+        assert found == rows
+        assert newest(store) == {f"t/{n % 7}": n for n in range(11_993, 12_000)}

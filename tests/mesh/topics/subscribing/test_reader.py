@@ -1,0 +1,636 @@
+"""Reading other nodes' topics, from real publishers."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections import Counter
+from struct import Struct
+from typing import Any
+from uuid import UUID
+
+import pytest
+
+from covey.mesh.peer import Peer
+from covey.mesh.topics.publishing.publisher import TopicPublisher
+from covey.mesh.topics.subscribing.reader import TopicReader
+from covey.mesh.topics.subscribing.requests import Requests
+from covey.mesh.topics.subscription import Subscription
+from covey.mesh.topics.tombstones import Witness
+from covey.mesh.topics.wire import STAMP, WANTS_COUNTERS, Kind
+from covey.messaging import Sub, XPub
+
+PEER = Peer(UUID(int=1), "a", "tcp://127.0.0.1:1")
+
+
+def subscription(reader: TopicReader, pattern: str, **options: Any) -> Subscription[Any]:
+    return Subscription(pattern, reader.open, reader.close_one, **options)
+
+
+async def take(source: Subscription[Any], count: int) -> list[bytes]:
+    return [(await anext(source)).data for _ in range(count)]
+
+
+def publish_each(publisher: TopicPublisher, topics: str, data: bytes = b"") -> None:
+    for topic in topics:
+        publisher.publish(topic, data)
+
+
+async def meet(reader: TopicReader, publisher: TopicPublisher | XPub) -> str:
+    endpoint = await publisher.bind("tcp://127.0.0.1:*")
+    reader.peer_entered(PEER, endpoint)
+    return endpoint
+
+
+async def test_messages_go_to_the_subscriptions_that_match(
+    reader: TopicReader, publisher: TopicPublisher
+) -> None:
+    async with (
+        subscription(reader, "a") as first,
+        subscription(reader, "ab/*/x") as second,
+        subscription(reader, "q"),
+    ):
+        await meet(reader, publisher)
+        await publisher.wait_for_subscribers("qq", 1)
+        assert publisher.publish("ab/1/x", b"1") == 1
+        assert publisher.publish("ac", b"2") == 1
+        assert publisher.publish("z", b"3") == 0
+        assert await take(first, 2) == [b"1", b"2"]
+        message = await anext(second)
+        assert (message.topic, message.sender, message.kept) == ("ab/1/x", PEER, False)
+        assert abs(message.sent - time.time()) < 5
+    assert reader.received() == 2
+
+
+async def test_nothing_is_sent_to_a_subscription_that_was_closed(
+    reader: TopicReader, publisher: TopicPublisher
+) -> None:
+    await meet(reader, publisher)
+    async with subscription(reader, "a"):
+        await publisher.wait_for_subscribers("a", 1)
+    while publisher.publish("a", b""):  # noqa: ASYNC110
+        await asyncio.sleep(0.01)
+
+
+@pytest.mark.parametrize("size", [1, 100_000])
+async def test_kept_values_come_first_and_once(
+    reader: TopicReader, publisher: TopicPublisher, size: int
+) -> None:
+    for number in range(5):
+        publisher.publish("kept", bytes((number,)) * size, keep=3)
+    publisher.publish("fleeting", b"x")
+    await meet(reader, publisher)
+    async with subscription(reader, "") as everything:
+        await reader.wait_complete(everything)
+        publisher.publish("kept", b"new", keep=3)
+        found = [await anext(everything) for _ in range(4)]
+        assert [message.data[:1] for message in found] == [b"\x02", b"\x03", b"\x04", b"n"]
+        assert [message.kept for message in found] == [True, True, True, False]
+        async with subscription(reader, "ke*") as second:
+            await reader.wait_complete(second)
+            assert [message.data[:1] for message in second.take_all()] == [b"\x03", b"\x04", b"n"]
+        assert everything.take_all() == []
+        publisher.forget("kept")
+        async with subscription(reader, "") as third:
+            await reader.wait_complete(third)
+            assert third.take_all() == []
+
+
+async def test_what_is_published_while_a_newcomer_is_on_its_way_reaches_it(
+    reader: TopicReader, publisher: TopicPublisher
+) -> None:
+    publisher.publish("t", b"too old", keep=1)
+    publisher.publish("t", b"before", keep=1)
+    publisher.publish("t", b"fleeting")
+    async with subscription(reader, "t") as waiting:
+        publisher.publish("t", b"early", keep=1)
+        publisher.publish("t", b"second")
+        await meet(reader, publisher)
+        await reader.wait_complete(waiting)
+        publisher.publish("t", b"late")
+        found = [await anext(waiting) for _ in range(4)]
+        assert [(message.data, message.kept) for message in found] == [
+            (b"before", True),
+            (b"early", False),
+            (b"second", False),
+            (b"late", False),
+        ]
+
+
+async def test_a_subscription_can_look_back(reader: TopicReader, publisher: TopicPublisher) -> None:
+    publisher.publish("t", b"early")
+    publisher.publish("t", b"replaced", keep=1)
+    publisher.publish("t", b"kept", keep=1)
+    new, late = subscription(reader, "t"), subscription(reader, "t")
+    new.looks_back = 5.0
+    async with new, late:
+        await meet(reader, publisher)
+        await reader.wait_complete(late)
+        publisher.publish("t", b"new")
+        assert await take(new, 3) == [b"early", b"kept", b"new"]
+        assert await take(late, 2) == [b"kept", b"new"]
+        third = subscription(reader, "t")
+        third.looks_back = 5.0
+        async with third:
+            assert await take(third, 3) == [b"early", b"kept", b"new"]
+            await reader.wait_complete(third)
+            assert third.take_all() == []
+        publisher.refuse_peers(lambda peer: True, "a test")
+        await publisher.wait_for_subscribers("t", 1)
+        publisher.publish("t", b"end")
+        assert await take(new, 1) == [b"end"]
+
+
+@pytest.mark.parametrize("held", [10, 3])
+async def test_what_a_broken_connection_lost_comes_again_as_far_as_it_is_held_and_the_rest_is_counted(
+    reader: TopicReader, publisher: TopicPublisher, monkeypatch: pytest.MonkeyPatch, held: int
+) -> None:
+    monkeypatch.setattr("covey.mesh.topics.publishing.replay_buffer._MOST_FRAMES", held)
+    async with subscription(reader, "t") as heard, subscription(reader, "**") as everything:
+        await meet(reader, publisher)
+        await publisher.wait_for_subscribers("t", 1)
+        publisher.publish("t", b"kept", keep=1)
+        assert await take(heard, 1) == [b"kept"]
+        for turn in range(3):
+            publisher.refuse_peers(lambda peer: True, "a test")
+            for number in range(5):
+                publisher.publish("t", b"%d" % number)
+            publisher.publish("t", b"current", keep=1)
+            await publisher.wait_for_subscribers("t", 1)
+            publisher.publish("t", b"next")
+            expected = [b"0", b"1", b"2", b"3", b"4", b"current", b"next"]
+            lost = max(0, 6 - held)
+            first = await anext(heard)
+            assert (first.data, first.kept, first.missed) == (expected[lost], False, lost)
+            assert await take(heard, 6 - lost) == expected[lost + 1 :]
+            assert heard.missed == everything.missed == lost * (turn + 1)
+        assert len(everything.take_all()) + everything.missed == publisher.table.published
+
+
+@pytest.mark.parametrize("is_replaced", [False, True])
+async def test_a_peer_that_is_back_sends_again_what_was_missed(
+    reader: TopicReader, publisher: TopicPublisher, is_replaced: bool
+) -> None:
+    async with subscription(reader, "t") as heard:
+        endpoint = await meet(reader, publisher)
+        await publisher.wait_for_subscribers("t", 1)
+        publisher.publish("t", b"kept", keep=1)
+        publisher.publish("t", b"1")
+        assert await take(heard, 2) == [b"kept", b"1"]
+        reader.peer_exited(PEER.uuid, at_once=True, has_died=True)
+        while publisher.connected_count():  # noqa: ASYNC110 - nobody tells when there is none
+            await asyncio.sleep(0.01)
+        for _ in range(5):
+            publisher.publish("t", b"lost")
+        if is_replaced:
+            publisher.publish("t", b"other", keep=1)
+        reader.peer_entered(PEER, endpoint)
+        await reader.wait_complete(heard)
+        publisher.publish("t", b"back")
+        found = [(one.data, one.kept) for one in [await anext(heard) for _ in range(7)]]
+        lost = [(b"lost", False)] * 5
+        assert found[:-1] == ([*lost, (b"other", False)] if is_replaced else [(b"kept", True), *lost])
+        assert (found[-1], heard.missed) == ((b"back", False), 0)
+
+
+@pytest.mark.parametrize("is_gone", [False, True])
+@pytest.mark.parametrize("counts", [True, False])
+async def test_messages_arrive_or_are_counted_as_missed_on_their_own_topic(
+    reader: TopicReader,
+    publisher: TopicPublisher,
+    monkeypatch: pytest.MonkeyPatch,
+    is_gone: bool,
+    counts: bool,
+) -> None:
+    if not counts:  # as nodes of earlier versions, which know only how many messages they got in all
+        monkeypatch.setattr(Requests, "ask_mark", lambda requests: None)
+    async with subscription(reader, "**") as everything, subscription(reader, "b") as one:
+        endpoint = await meet(reader, publisher)
+        await reader.wait_complete(everything)
+        await reader.wait_complete(one)
+        publish_each(publisher, "aaab")
+        found = [await anext(everything) for _ in range(4)]
+        publish_each(publisher, "aabbbb")  # most of these are on their way when the connection breaks
+        if is_gone:
+            reader.peer_exited(PEER.uuid, at_once=True, has_died=True)
+        publisher.refuse_peers(lambda peer: True, "a test")
+        publish_each(publisher, "abbbc")
+        if is_gone:
+            reader.peer_entered(PEER, endpoint)
+        await publisher.wait_for_subscribers("a", 1)
+        publish_each(publisher, "abc", b"end")
+        while sum(message.data == b"end" for message in found) < 3:
+            found.append(await anext(everything))
+        accounted = Counter[str]()
+        for message in found:
+            accounted[message.topic] += 1 + message.missed
+        assert accounted.total() == publisher.table.published
+        assert len(found) + everything.missed == publisher.table.published
+        if counts:
+            assert accounted == {"a": 7, "b": 9, "c": 2}
+            assert len(one.take_all()) + one.missed == 9
+
+
+async def test_messages_in_a_row_are_counted_for_those_who_are_away_until_they_say_goodbye(
+    reader: TopicReader, publisher: TopicPublisher, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("covey.mesh.topics.publishing.replay_buffer._MOST_FRAMES", 0)
+    async with asyncio.TaskGroup() as tasks:
+        other = TopicReader(tasks, lambda key: None, uuid=b"x" * 16)
+        async with subscription(reader, "t"), subscription(other, "t") as heard:
+            endpoint = await meet(reader, publisher)
+            other.peer_entered(PEER, endpoint)
+            await publisher.wait_for_subscribers("t", 2)
+            await other.wait_complete(heard)
+            other.peer_exited(PEER.uuid, at_once=True, has_died=True)
+            while publisher.connected_count() > 1:  # noqa: ASYNC110 - nobody tells when there is one
+                await asyncio.sleep(0.01)
+            for _ in range(1000):
+                publisher.table.publish("t", b"lost")
+            other.peer_entered(PEER, endpoint)
+            await other.wait_complete(heard)
+            assert heard.missed == 1000
+            publisher.table.dismiss(b"x" * 16)
+        await other.close()
+        while publisher.connected_count():  # noqa: ASYNC110
+            await asyncio.sleep(0.01)
+        assert [one.node for one in publisher.table.away.values()] == [reader.uuid]
+
+
+async def test_a_slow_subscriber_is_told_what_it_missed(reader: TopicReader) -> None:
+    async with TopicPublisher(linger=0, sndhwm=2) as publisher, subscription(reader, "t") as heard:
+        await meet(reader, publisher)
+        await publisher.wait_for_subscribers("t", 1)
+        large, sent = bytes(4 << 20), 0
+        for _ in range(20):
+            sent += publisher.publish("t", large)
+        assert sent < 20
+        for _ in range(sent):
+            await anext(heard)
+        await publisher.wait_for_room("t")
+        publisher.publish("t", b"end")
+        message = await anext(heard)
+        assert (message.data, message.missed) == (b"end", 20 - sent)
+        assert publisher.statistics().dropped == 20 - sent
+
+
+async def test_nobody_waits_for_a_subscriber_that_is_gone(
+    reader: TopicReader, publisher: TopicPublisher
+) -> None:
+    async with subscription(reader, "t"):
+        await meet(reader, publisher)
+        await publisher.wait_for_subscribers("t", 1)
+        (source,) = reader._sources.values()
+        assert source._requests.pipe is not None
+        assert source._requests.pipe.link is not None
+        source._requests.pipe.link.pause_reading()  # as a stopped process
+        while not next(iter(publisher.table.subscribers)).full:
+            publisher.publish("t", bytes(4 << 20))
+        waiting = asyncio.create_task(publisher.wait_for_room("t"))
+        await asyncio.sleep(0)
+        assert not waiting.done()
+        publisher.peer_lost(reader.uuid)
+        await waiting
+
+
+async def test_last_words_are_delivered_when_a_peer_dies_and_not_when_it_leaves(
+    reader: TopicReader, publisher: TopicPublisher
+) -> None:
+    endpoint = await meet(reader, publisher)
+    async with subscription(reader, "state/*") as states:
+        publisher.notices.last_words("state/a", 1, b"offline")
+        publisher.notices.last_words("other", 1, b"unheard")
+        await reader.wait_complete(states)
+        reader.peer_exited(PEER.uuid)
+        reader.peer_entered(PEER, endpoint)
+        await publisher.wait_for_subscribers("state/a", 1)
+        await reader.wait_complete(states)
+        reader.peer_exited(PEER.uuid, has_died=True)
+        assert [(message.topic, message.value) for message in states.take_all()] == [("state/a", "offline")]
+
+
+async def test_a_peer_with_too_long_last_words_is_refused(
+    reader: TopicReader, publisher: TopicPublisher
+) -> None:
+    await meet(reader, publisher)
+    async with subscription(reader, "t") as heard:
+        await reader.wait_complete(heard)
+        (subscriber,) = publisher.table.subscribers.values()
+        topic = publisher.table.topic("t")
+        subscriber.tell(bytes((Kind.WILL,)) + topic.head + STAMP.pack(0, 0) + bytes(65_537))
+        while publisher.connected_count():  # noqa: ASYNC110 - nobody tells when there is none
+            await asyncio.sleep(0.01)
+
+
+async def test_a_peer_can_report_no_more_losses_than_it_can_have_published(
+    reader: TopicReader, publisher: TopicPublisher
+) -> None:
+    reader.may_publish = lambda peer, prefix: prefix == b"t"
+    began = time.monotonic()
+    async with subscription(reader, "t") as heard, subscription(reader, "other") as other:
+        await meet(reader, publisher)
+        await reader.wait_complete(heard)
+        (subscriber,) = publisher.table.subscribers.values()
+        for topic in (b"", b"t", b"t/2") * 10:
+            subscriber.tell(Struct("!BQ").pack(Kind.MISSED, 10**18) + topic)
+            subscriber.tell(Struct("!BQ").pack(Kind.SINCE, 10**18) + topic)
+        publisher.publish("t", b"end")
+        assert await take(heard, 1) == [b"end"]
+        assert heard.missed < 10_000_000 * (time.monotonic() - began)
+        assert other.missed == 0
+
+
+@pytest.mark.parametrize("theirs", [2**63, 2**64 - 1])
+async def test_a_peer_whose_clock_is_impossible_is_refused(
+    reader: TopicReader, publisher: TopicPublisher, theirs: int
+) -> None:
+    async with subscription(reader, "t") as heard:
+        await meet(reader, publisher)
+        await reader.wait_complete(heard)
+        (subscriber,) = publisher.table.subscribers.values()
+        subscriber.tell(Struct("!BQQ").pack(Kind.CLOCK, time.time_ns(), theirs))
+        while publisher.table.subscribers.get(subscriber.pipe) is subscriber:  # noqa: ASYNC110
+            await asyncio.sleep(0.01)
+        async with subscription(reader, "t") as another:
+            await reader.wait_complete(another)
+
+
+async def test_little_is_kept_of_peers_that_are_gone(
+    reader: TopicReader, publisher: TopicPublisher, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    endpoint = await meet(reader, publisher)
+    async with subscription(reader, "") as everything:
+        for number in range(20):
+            publisher.notices.last_words(f"t/{number}", 0, bytes(10_000))
+        await reader.wait_complete(everything)
+        for number in range(20):
+            publisher.publish(f"t/{number}", b"")
+        await take(everything, 20)
+        monkeypatch.setattr("covey.mesh.topics.subscribing.reader._MOST_COUNTS", 15)
+        for has_died in (True, False):
+            reader.peer_exited(PEER.uuid, at_once=True, has_died=has_died)
+            (session,) = reader._former.values()
+            assert not session.since_mark
+            assert not reader.last_words.concern("t/0")
+            reader.peer_entered(PEER, endpoint)
+            await reader.wait_complete(everything)
+            publisher.publish("t", b"new")
+            while (await anext(everything)).data != b"new":
+                pass
+        assert everything.missed == 0
+
+
+async def test_names_of_topics_are_cached_up_to_a_limit(
+    reader: TopicReader, publisher: TopicPublisher, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("covey.mesh.topics.subscribing.live._OCTETS_OF_TOPICS", 1 << 20)
+    await meet(reader, publisher)
+    async with subscription(reader, "t") as heard:
+        await publisher.wait_for_subscribers("t", 1)
+        for number in range(100):
+            publisher.publish(f"t/{number}/" + "x" * 60_000, b"")
+        assert len(await take(heard, 100)) == 100
+        (source,) = reader._sources.values()
+        assert sum(map(len, source._new._heard)) < 1 << 20
+
+
+@pytest.mark.parametrize(
+    ("patterns", "flags", "count"),
+    [("a*/" * 1000, 0, 1000), ("x" * 65_000, 0, 1000), ("t", WANTS_COUNTERS, 200)],
+)
+async def test_a_subscriber_that_asks_for_too_much_is_refused(
+    reader: TopicReader, publisher: TopicPublisher, patterns: str, flags: int, count: int
+) -> None:
+    await meet(reader, publisher)
+    async with subscription(reader, "t") as heard:
+        await reader.wait_complete(heard)
+        (source,) = reader._sources.values()
+        request = Struct("!BIBQI")
+        assert source._requests.pipe is not None
+        for number in range(count):
+            source._requests.pipe.write(
+                request.pack(Kind.SUBSCRIBE, number + 10_000, flags, 0, 0) + patterns.encode()
+            )
+        while publisher.connected_count():  # noqa: ASYNC110 - nobody tells when there is none
+            await asyncio.sleep(0.01)
+
+
+async def test_subscribers_learn_what_was_forgotten_and_until_when(
+    reader: TopicReader, publisher: TopicPublisher
+) -> None:
+    told: list[tuple[str, UUID, int]] = []
+
+    def tell(*order: Any) -> None:
+        if order not in told:  # a witness hears it twice
+            told.append(order)
+
+    publisher.notices.witness = Witness(PEER.uuid)
+    heard = subscription(reader, "t")
+    heard.forgotten = tell
+    publisher.forget("t/before")
+    publisher.forget("other")
+    async with heard:
+        await meet(reader, publisher)
+        await reader.wait_complete(heard)
+        assert [topic for topic, *_ in told] == ["t/before"]
+        for _ in range(3):  # all this arrives together
+            publisher.publish("t", b"old")
+        publisher.forget("t")
+        publisher.publish("t", b"new")
+        found = [await anext(heard) for _ in range(4)]
+        assert told[1:] == [("t", PEER.uuid, told[1][2])]
+        assert found[2].published < told[1][2] < found[3].published
+        publisher.refuse_peers(lambda peer: True, "a test")
+        publisher.forget("t/while away")
+        publisher.publish("t", b"after", keep=1)
+        assert (await anext(heard)).data == b"after"
+        assert [topic for topic, *_ in told] == ["t/before", "t", "t/while away"]
+        again = subscription(reader, "t")  # as a keeper that starts again
+        again.forgotten = heard.forgotten
+        told.clear()
+        async with again:
+            await reader.wait_complete(again)
+            assert {topic for topic, *_ in told} == {"t/before", "t", "t/while away"}
+
+
+async def test_a_plain_publisher_is_read_by_prefixes(reader: TopicReader) -> None:
+    async with XPub(linger=0) as publisher:
+        await meet(reader, publisher)
+        async with subscription(reader, "a/*/c") as heard, subscription(reader, "a/b/c"):
+            assert {await publisher.recv(), await publisher.recv()} == {b"\x01a/", b"\x01a/b/c"}
+            for message in (["a/b"], ["a/b/d", "1"], ["a/b/c", "2", "3"], ["a/b/c", "4"]):
+                await publisher.send_multipart([part.encode() for part in message])
+            message = await anext(heard)
+            assert (message.topic, message.data) == ("a/b/c", b"4")
+        assert {await publisher.recv(), await publisher.recv()} == {b"\x00a/", b"\x00a/b/c"}
+
+
+async def test_what_a_plain_publisher_sent_before_it_left_is_known(reader: TopicReader) -> None:
+    async with XPub(linger=0) as publisher, subscription(reader, "t") as heard:
+        await meet(reader, publisher)
+        await publisher.recv()
+        await publisher.send_multipart([b"t", b"1"])
+        assert await take(heard, 1) == [b"1"]
+        arrived = time.time_ns()
+        reader.peer_exited(PEER.uuid)
+        assert reader.has_told(PEER.uuid, heard, arrived)
+        assert not reader.has_told(PEER.uuid, heard, arrived + 10**9)
+
+
+async def test_a_plain_subscriber_gets_two_frames_and_what_is_kept(publisher: TopicPublisher) -> None:
+    publisher.publish("temp/a", b"kept", keep=1)
+    publisher.publish("temp/b", bytes(100_000), keep=1)
+    async with Sub() as sub, asyncio.timeout(60):
+        await sub.connect(await publisher.bind("tcp://127.0.0.1:*"))
+        sub.subscribe(b"temp/")
+        await publisher.wait_for_subscribers("temp/a", 1)
+        publisher.publish("temp/a", b"new")
+        found = [await sub.recv_multipart() for _ in range(3)]
+        assert found == [[b"temp/a", b"kept"], [b"temp/b", bytes(100_000)], [b"temp/a", b"new"]]
+
+
+@pytest.mark.parametrize("size", [0, 1, 33, 5000])
+async def test_messages_of_one_turn_arrive_in_order(
+    reader: TopicReader, publisher: TopicPublisher, size: int
+) -> None:
+    await meet(reader, publisher)
+    async with subscription(reader, "") as heard:
+        await publisher.wait_for_subscribers("t", 1)
+        publish, sent = publisher.table.publish, []
+        for number in range(1000):
+            data = number.to_bytes(2) * size
+            publish("t" if number % 300 else "u", data)
+            sent.append(data)
+        publish("t", b"end")
+        found = [await anext(heard) for _ in range(1001)]
+        assert [message.data for message in found] == [*sent, b"end"]
+        assert [message.published for message in found] == sorted({message.published for message in found})
+        assert publisher.table.published == reader.received() == 1001
+
+
+async def test_nobody_is_connected_to_while_nothing_is_subscribed(
+    reader: TopicReader, publisher: TopicPublisher
+) -> None:
+    await meet(reader, publisher)
+    await asyncio.sleep(0.05)
+    assert publisher.connected_count() == 0
+    async with subscription(reader, "a"):
+        await publisher.wait_for_subscribers("a", 1)
+
+
+async def test_what_a_leaving_peer_published_last_is_still_read(reader: TopicReader) -> None:
+    publisher = TopicPublisher()
+    await meet(reader, publisher)
+    async with subscription(reader, "") as everything:
+        await publisher.wait_for_subscribers("t", 1)
+        for number in range(1000):
+            publisher.publish("t", str(number).encode())
+        reader.peer_exited(PEER.uuid)
+        await publisher.close()
+        assert await take(everything, 1000) == [str(number).encode() for number in range(1000)]
+
+
+async def test_peers_reached_from_an_address_that_is_gone_are_connected_to_anew() -> None:
+    one, other = TopicPublisher(linger=0), TopicPublisher(linger=0)
+    async with one, other, asyncio.TaskGroup() as tasks, asyncio.timeout(60):
+        origins = {await each.bind("tcp://127.0.0.1:*"): "10.0.0.1" for each in (one, other)}
+        reader = TopicReader(tasks, lambda key: None, lambda endpoint: origins[endpoint])
+        for number, endpoint in enumerate(origins):
+            reader.peer_entered(Peer(UUID(int=number), "", endpoint), endpoint)
+        async with subscription(reader, "t") as heard:
+            await one.wait_for_subscribers("t", 1)
+            await other.wait_for_subscribers("t", 1)
+            one.publish("t", b"kept", keep=1)
+            assert await take(heard, 1) == [b"kept"]
+            (former,) = one.table.subscribers
+            origins[next(iter(origins))] = "10.0.0.2"
+            reader.relocated()
+            sent, found = 0, heard.take_all()
+            while former in one.table.subscribers or not found:
+                one.publish("t", b"new")
+                sent += 1
+                await asyncio.sleep(0.01)
+                found += heard.take_all()
+            # What is kept does not come again, and what was lost meanwhile is counted.
+            assert {message.data for message in found} == {b"new"}
+            assert sum(1 + message.missed for message in found) == sent
+            assert other.connected_count() == 1
+        await reader.close()
+
+
+async def test_nothing_comes_twice_or_uncounted_if_this_node_moves_again_before_it_is_connected() -> None:
+    origins = {"now": "10.0.0.1"}
+    async with (
+        TopicPublisher(linger=0) as publisher,
+        asyncio.TaskGroup() as tasks,
+        asyncio.timeout(60),
+    ):
+        reader = TopicReader(tasks, lambda key: None, lambda endpoint: origins["now"])
+        async with subscription(reader, "t") as heard:
+            await meet(reader, publisher)
+            await reader.wait_complete(heard)
+            publisher.publish("t", b"kept", keep=1)
+            publisher.publish("t", b"1")
+            assert await take(heard, 2) == [b"kept", b"1"]
+            for number in range(3):
+                origins["now"] = f"10.0.0.{number}"
+                reader.relocated()
+            for _ in range(5):
+                publisher.publish("t", b"away")
+            await reader.wait_complete(heard)
+            publisher.publish("t", b"end")
+            assert await take(heard, 6) == [*[b"away"] * 5, b"end"]
+            assert heard.missed == 0
+        await reader.close()
+
+
+async def test_own_messages_go_to_those_who_ask_for_them(
+    reader: TopicReader, publisher: TopicPublisher
+) -> None:
+    reader.itself = lambda: PEER
+    reader.deliver_own, reader.own_kept = publisher.table.deliver_own, publisher.table.kept
+    for data in (b"replaced", b"kept", bytes(100_000)):
+        publisher.publish("topic", data, keep=2)
+    async with subscription(reader, "t", own=True) as own, subscription(reader, "t") as others:
+        publisher.publish("topic", b"x")
+        publisher.publish("other", b"y")
+        found = [await anext(own) for _ in range(3)]
+        assert [(one.data, one.kept) for one in found] == [
+            (b"kept", True),
+            (bytes(100_000), True),
+            (b"x", False),
+        ]
+        assert [*own.take_all(), *others.take_all()] == []
+    assert publisher.table.hear_own is None
+
+
+async def test_a_closed_reader_ends_subscriptions_old_and_new(reader: TopicReader) -> None:
+    async with subscription(reader, "") as old:
+        await reader.close()
+        assert [message async for message in old] == []
+    async with subscription(reader, "") as new:
+        assert [message async for message in new] == []
+    assert reader.dropped() == 0
+
+
+@pytest.mark.parametrize("size", [10, 1000])
+async def test_an_application_may_close_a_subscription_amid_what_came_together(
+    reader: TopicReader, publisher: TopicPublisher, size: int
+) -> None:
+    await meet(reader, publisher)
+    async with subscription(reader, "t") as whole:
+        part = aiter(subscription(reader, "t"))
+
+        async def take_one() -> bytes:
+            async with part:
+                return (await anext(part)).data
+
+        first = asyncio.create_task(take_one())
+        await publisher.wait_for_subscribers("t", 1)
+        for one in (whole, part):
+            await reader.wait_complete(one)
+        for number in range(300):
+            publisher.publish("t", number.to_bytes(size))
+        assert await first == bytes(size)
+        assert await take(whole, 300) == [number.to_bytes(size) for number in range(300)]
+        assert part.take_all() == []

@@ -1,0 +1,68 @@
+"""What `Node.get` returns."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Awaitable, Callable
+from pathlib import Path
+from typing import Any
+from uuid import UUID
+
+import pytest
+
+from covey.errors import ResourceError
+from covey.mesh.topics.storage.store import MessageStore, StoredMessage
+
+Factory = Callable[..., Awaitable[Any]]
+
+
+def fill(path: Path, times: range) -> None:
+    """Store a message for each of these times, of two publishers on 9 topics."""
+    store = MessageStore(path, 1 << 30, None)
+    store.add([StoredMessage(f"t/{at % 9}", UUID(int=at % 2), "a", at, at, 0, b"x") for at in times])
+    store.close()
+
+
+async def test_everything_that_is_stored_comes_in_order_and_once(enter: Factory, tmp_path: Path) -> None:
+    now = time.time_ns()
+    times = range(now - 110_000, now)
+    await asyncio.gather(*(asyncio.to_thread(fill, tmp_path / name, times) for name in ("1.db", "2.db")))
+    first, second, reader = await enter("first"), await enter("second"), await enter("reader")
+    async with first.keeper("", tmp_path / "1.db"), second.keeper("", tmp_path / "2.db"):
+        found = await reader.get("t/", since=1, timeout=60)
+        assert [one.published for one in found] == [*times]
+        assert {(one.topic, one.sender.uuid.int) for one in found} == {
+            (f"t/{n}", m) for n in range(9) for m in range(2)
+        }
+        assert len(await second.get("t/*", since=now / 1e9 - 1, timeout=60)) == 110_000
+
+
+async def test_a_timeout_holds_while_a_keeper_sends(
+    enter: Factory, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    await asyncio.to_thread(fill, tmp_path / "a.db", range(1, 9))
+    keeping, reader = await enter("keeping"), await enter("reader")
+    history = MessageStore.history
+
+    def endless(store: MessageStore, since: int, *_others: object) -> list[StoredMessage]:
+        return history(store, 1, None)
+
+    monkeypatch.setattr(MessageStore, "history", endless)
+    async with keeping.keeper("", tmp_path / "a.db"):
+        found = await reader.get("t/", since=1, timeout=3)
+        assert [one.published for one in found] == [*range(1, 9)]
+        assert "8 values came within 3 s" in caplog.text
+
+
+async def test_a_keeper_that_cannot_read_its_file_says_so(
+    enter: Factory, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    def fail(*_arguments: object) -> None:
+        raise ResourceError("a.db", "disk I/O error")
+
+    keeping, reader = await enter("keeping"), await enter("reader")
+    async with keeping.keeper("", tmp_path / "a.db"), asyncio.timeout(60):
+        monkeypatch.setattr(MessageStore, "history", fail)
+        assert await reader.get("t/", since=1, timeout=None) == []
+        assert "a keeper could not read all" in caplog.text

@@ -1,0 +1,127 @@
+"""Last words, which never replace a newer value."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+from uuid import UUID
+
+import pytest
+
+from covey.mesh.peer import Peer
+from covey.mesh.topics.message import TopicMessage
+from covey.mesh.topics.pattern import TopicPattern
+from covey.mesh.topics.publishing.publisher import TopicPublisher
+from covey.mesh.topics.subscribing.reader import TopicReader
+from covey.mesh.topics.subscribing.wills import LastWords
+from covey.mesh.topics.subscription import Subscription
+from covey.mesh.topics.wire import OCTETS_OF_LAST_WORDS
+
+FORMER, PRESENT = (Peer(UUID(int=number), "robot", "tcp://127.0.0.1:1") for number in (1, 2))
+
+
+def message(sender: Peer, data: bytes, ago: float) -> TopicMessage[Any]:
+    return TopicMessage("state", data, sender, time.time_ns() - int(ago * 1e9))
+
+
+def test_a_value_that_another_node_published_after_the_last_sign_of_life_stays() -> None:
+    for ago, expected in ((20, [b"offline"]), (40, [])):
+        words = LastWords()
+        words.take(message(FORMER, b"offline", 100))
+        words.put_many([message(FORMER, b"online", 50), message(PRESENT, b"online", 30)])
+        found = words.remove(FORMER.uuid, last_seen=time.time() - ago)
+        assert [one.data for one in found] == expected
+        assert all(abs(one.sent - time.time()) < 10 for one in found)
+
+
+def test_the_last_sign_of_life_may_be_unknown() -> None:
+    words = LastWords()
+    for ago, expected in ((30, [b"offline"]), (2, [])):
+        words.take(message(FORMER, b"offline", 100))
+        words.put_many([message(PRESENT, b"online", ago)])
+        assert [one.data for one in words.remove(FORMER.uuid)] == expected
+
+
+def test_what_is_stored_goes_with_the_peer_and_is_limited(caplog: pytest.LogCaptureFixture) -> None:
+    words = LastWords()
+    for number in range(300):
+        words.take(TopicMessage(f"t/{number}", bytes(60_000), FORMER, 1))
+    assert "has too many last words" in caplog.text
+    kept = sum(words.concern(f"t/{number}") for number in range(300))
+    assert kept == OCTETS_OF_LAST_WORDS // 60_005
+    words.forget(FORMER.uuid, "t/0")
+    words.take(TopicMessage("t/300", bytes(60_000), FORMER, 1))
+    assert len(words.remove(FORMER.uuid)) == kept
+    assert not words.concern("t/1")
+
+
+@pytest.mark.parametrize("comes_first", [True, False])
+async def test_a_node_that_was_only_thought_to_be_dead_has_its_value_back_in_keepers(
+    enter: Callable[..., Any], tmp_path: Path, caplog: pytest.LogCaptureFixture, comes_first: bool
+) -> None:
+    caplog.set_level(logging.ERROR)
+    home, robot = await enter("keeper"), await enter("robot")
+    async with home.subscribe("state") as states, home.keeper("**", tmp_path / "kept"), asyncio.timeout(60):
+        await robot.wait_subscribed("state")
+        if comes_first:
+            await robot.last_words("state", "offline")
+        await robot.publish("state", "online", keep=True)
+        if not comes_first:
+            await robot.last_words("state", "offline")
+        await robot.publish("end", "")
+        assert (await anext(states)).value == "online"
+        topics = home._runtime.links.topics
+        while not topics.last_words.concern("state"):  # noqa: ASYNC110 - nobody tells
+            await asyncio.sleep(0.01)
+        peer, endpoint = topics._peers[robot.uuid]
+        topics.peer_exited(robot.uuid, has_died=True)
+        topics.peer_entered(peer, endpoint)
+        assert [(await anext(states)).value for _ in range(2)] == ["offline", "online"]
+        await robot.__aexit__(None, None, None)
+        while [one.stored for one in await home.get("state")] != [True]:  # noqa: ASYNC110
+            await asyncio.sleep(0.01)
+        assert [one.value for one in await home.get("state")] == ["online"]
+
+
+async def test_last_words_can_be_taken_back_while_the_kept_value_stays(
+    reader: TopicReader, publisher: TopicPublisher
+) -> None:
+    publisher.forget("state")
+    publisher.publish("state", b"online", keep=1)
+    for topic in ("state", "other"):
+        publisher.notices.last_words(topic, 0, b"offline")
+    reader.peer_entered(FORMER, await publisher.bind("tcp://127.0.0.1:*"))
+    async with Subscription("", reader.open, reader.close_one) as heard:
+        forgotten: list[str] = []
+        heard.forgotten = lambda topic, _publisher, _until: forgotten.append(topic)
+        assert (await anext(heard)).data == b"online"
+        await reader.wait_complete(heard)
+        forgotten.clear()
+        publisher.notices.take_back_last_words("state")
+        publisher.publish("end", b"")
+        await anext(heard)
+        reader.peer_exited(FORMER.uuid, has_died=True)
+        assert [(one.topic, one.data) for one in heard.take_all()] == [("other", b"offline")]
+        assert not forgotten
+    assert [data for _, data, _, _ in publisher.table.kept(TopicPattern("state"))] == [b"online"]
+
+
+async def test_who_was_away_learns_that_last_words_were_taken_back(
+    reader: TopicReader, publisher: TopicPublisher
+) -> None:
+    publisher.notices.last_words("state", 0, b"offline")
+    endpoint = await publisher.bind("tcp://127.0.0.1:*")
+    reader.peer_entered(FORMER, endpoint)
+    async with Subscription("", reader.open, reader.close_one) as heard:
+        await reader.wait_complete(heard)
+        while not reader.last_words.concern("state"):  # noqa: ASYNC110 - nobody tells
+            await asyncio.sleep(0.01)
+        (pipe,) = publisher.table.subscribers
+        publisher.pipe_refused(pipe, "a test")
+        publisher.notices.take_back_last_words("state")
+        while reader.last_words.concern("state"):  # noqa: ASYNC110
+            await asyncio.sleep(0.01)
