@@ -113,7 +113,7 @@ if TYPE_CHECKING:
     from covey.security.secret import Secret as Secret
     from covey.security.trust.authority import Authority as Authority
     from covey.security.trust.pinned import Pinned as Pinned
-    from covey.tools.record.recording import open_recording as open_recording
+    from covey.recording.recording import open_recording as open_recording
 else:
     __getattr__, __dir__, __all__ = lazy_names(
         __name__,
@@ -148,7 +148,7 @@ else:
             ".mesh.trust.secret": "Secret",  # loads everything that a node in a secret mesh needs
             ".security.trust.authority": "Authority",
             ".security.trust.pinned": "Pinned",
-            ".tools.record.recording": "open_recording",
+            ".recording.recording": "open_recording",
         },
     )
     __all__.append("__version__")

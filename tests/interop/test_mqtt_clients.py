@@ -12,9 +12,9 @@ from pathlib import Path
 import pytest
 
 import covey
-from covey.tools.mqtt.access import Everybody
-from covey.tools.mqtt.broker import ClientLimits
-from covey.tools.mqtt.server import MqttServer
+from covey.mqtt.access import Everybody
+from covey.mqtt.broker import ClientLimits
+from covey.mqtt.server import MqttServer
 from tests.conftest import missing
 
 pytestmark = pytest.mark.interop

@@ -10,11 +10,11 @@ from pathlib import Path
 import pytest
 
 import covey
-from covey.tools.record.chunks import Channels, ChunkBuilder
-from covey.tools.record.mcap_file import McapFile
+from covey.recording.chunks import Channels, ChunkBuilder
+from covey.recording.mcap_file import McapFile
 from tests.conftest import missing
 from tests.interop.test_topics_js import MODULES
-from tests.tools.record.messages import message, write
+from tests.recording.messages import message, write
 
 
 @pytest.fixture

@@ -30,7 +30,7 @@ from covey.tools.signals import run_interruptible
 
 if TYPE_CHECKING:
     from covey.mesh.node import Node
-    from covey.tools.mqtt.server import MqttServer
+    from covey.mqtt.server import MqttServer
     from covey.tools.web.server import StatusPage
 
 
@@ -108,7 +108,7 @@ def command(
             if mqtt or api:
                 server = await _mqtt_server(stack, node, options, listens=mqtt)
                 if api and page is not None:
-                    from covey.tools.mqtt.web import WebApi
+                    from covey.mqtt.web import WebApi
 
                     WebApi(node, server.broker, origins).add_to(page.application)
             if page is not None:
@@ -130,10 +130,10 @@ async def _mqtt_server(
     stack: AsyncExitStack, node: Node, options: MeshOptions, *, listens: bool
 ) -> MqttServer:
     """Start a broker on a running node; it accepts connections by TCP if it `listens`."""
+    from covey.mqtt.broker import ClientLimits
+    from covey.mqtt.server import MqttServer
     from covey.tools.commands.mqtt import PORT, TLS_PORT
-    from covey.tools.mqtt.broker import ClientLimits
-    from covey.tools.mqtt.server import MqttServer
-    from covey.tools.mqtt.serving import access_of, listen
+    from covey.tools.mqtt_serving import access_of, listen
 
     server = await stack.enter_async_context(MqttServer(node, access_of(node, options), ClientLimits()))
     if listens:

@@ -174,8 +174,8 @@ def admit(
     """
     password = ""
     if client is not None and file is None:
+        from covey.mqtt.access import key_of, new_password
         from covey.security.sodium import public_key_of
-        from covey.tools.mqtt.access import key_of, new_password
 
         password, name = new_password(), client
         key = public_key_of(key_of(password.encode()))

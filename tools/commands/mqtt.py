@@ -117,9 +117,9 @@ def command(context: click.Context, /, options: MeshOptions, **given: Any) -> No
 
 
 async def _serve(options: MeshOptions, given: dict[str, Any]) -> None:
-    from covey.tools.mqtt.broker import ClientLimits
-    from covey.tools.mqtt.server import MqttServer
-    from covey.tools.mqtt.serving import access_of, listen
+    from covey.mqtt.broker import ClientLimits
+    from covey.mqtt.server import MqttServer
+    from covey.tools.mqtt_serving import access_of, listen
 
     limits = ClientLimits(
         largest=given["max_packet"],
@@ -139,7 +139,7 @@ async def _serve(options: MeshOptions, given: dict[str, Any]) -> None:
 async def _join(options: MeshOptions, given: dict[str, Any]) -> None:
     """Join a broker until stopped."""
     try:
-        from covey.tools.mqtt.bridge import HEADER, Bridge, BrokerAddress
+        from covey.mqtt.bridge import HEADER, Bridge, BrokerAddress
     except ModuleNotFoundError:
         raise OptionError("broker", "needs paho-mqtt: pip install 'covey[mqtt]'") from None
     address = BrokerAddress.read(given["broker"], os.environ.get("COVEY_MQTT_PASSWORD"))
@@ -153,8 +153,8 @@ async def _join(options: MeshOptions, given: dict[str, Any]) -> None:
 @mesh_options
 def password(client: str, options: MeshOptions) -> None:
     """Print the password of the client with the name CLIENT, which every member of the mesh accepts."""
+    from covey.mqtt.access import password_of
     from covey.security.secret import Secret
-    from covey.tools.mqtt.access import password_of
 
     if options.trust.chosen_mode() == "open":
         raise click.UsageError("an open mesh has no passwords: every client can connect")

@@ -22,7 +22,7 @@ from .pub import wait_for_subscribers
 
 if TYPE_CHECKING:
     from covey.mesh.node import Node
-    from covey.tools.record.player import Player
+    from covey.recording.player import Player
 
 _MESH = "playback"
 """The default mesh for playing, so that no robot moves because of a recording."""
@@ -76,8 +76,8 @@ def command(
         raise click.UsageError("--pause needs a terminal, where the space bar continues")
     node = _open(options)
 
-    from covey.tools.record.player import PlaybackClock, Player
-    from covey.tools.record.recording import open_recording
+    from covey.recording.player import PlaybackClock, Player
+    from covey.recording.recording import open_recording
 
     async def play() -> int:
         player = Player(open_recording(*file), PlaybackClock(rate), topics, begin, end, rename)
@@ -123,7 +123,7 @@ def _open(options: MeshOptions) -> Node:
 def _view(player: Player, title: str) -> AbstractAsyncContextManager[None]:
     if not on_terminal():
         return nullcontext()
-    from covey.tools.record.play_view import play_view
+    from covey.tools.play_view import play_view
 
     return play_view(player, title)
 

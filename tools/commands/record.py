@@ -26,8 +26,8 @@ from .keep import Size
 if TYPE_CHECKING:
     from covey.mesh.node import Node
     from covey.mesh.topics.message import TopicMessage
-    from covey.tools.record.recorder import Recent
-    from covey.tools.record.writer import RecordingWriter
+    from covey.recording.recorder import Recent
+    from covey.recording.writer import RecordingWriter
 
 _REPORT = 1.0
 """Seconds between two reports."""
@@ -93,7 +93,7 @@ def command(
     if not last and os.path.lexists(output):
         raise click.UsageError(f"{output} exists; choose another name, or remove it first")
     try:
-        from covey.tools.record.writer import RecordingWriter
+        from covey.recording.writer import RecordingWriter
     except ModuleNotFoundError as error:
         raise click.UsageError(f"recordings need {error.name}: pip install 'covey[record]'") from None
     node = open_node(options)
@@ -122,7 +122,7 @@ def command(
 
 async def _record(node: Node, patterns: tuple[str, ...], writer: RecordingWriter, *, as_json: bool) -> int:
     """Record until the command is interrupted, or an error ends the recording."""
-    from covey.tools.record.recorder import Recorder
+    from covey.recording.recorder import Recorder
 
     write_notice(f"recording to {printable(str(writer.paths[0]))}; press Ctrl-C to stop")
     status = 0
@@ -199,7 +199,7 @@ async def _record_last(
     failed: list[Path],
 ) -> int:
     """Keep the last messages in memory, and write them on request; add files that are not whole to `failed`."""
-    from covey.tools.record.recorder import Recent, Recorder
+    from covey.recording.recorder import Recent, Recorder
 
     recent = Recent(seconds, memory)
     is_asked = asyncio.Event()

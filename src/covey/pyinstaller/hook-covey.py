@@ -1,8 +1,5 @@
-"""What every program with covey may load: all but the command line, and what replaces libzmq for pyzmq."""
+"""What every program with covey may load: all but the commands, the MQTT broker and the pyzmq backend."""
 
 from covey.pyinstaller import modules_in
 
-hiddenimports = [
-    *modules_in("covey", without=("covey.pyinstaller", "covey.pyzmq", "covey.tools")),
-    *modules_in("covey.tools.record"),
-]
+hiddenimports = modules_in("covey", without=("covey.mqtt", "covey.pyinstaller", "covey.pyzmq", "covey.tools"))

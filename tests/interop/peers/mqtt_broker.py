@@ -6,9 +6,9 @@ import asyncio
 import sys
 
 import covey
-from covey.tools.mqtt.access import Everybody, Guest
-from covey.tools.mqtt.broker import ClientLimits
-from covey.tools.mqtt.server import MqttServer
+from covey.mqtt.access import Everybody, Guest
+from covey.mqtt.broker import ClientLimits
+from covey.mqtt.server import MqttServer
 
 
 class _Visitor(Guest):

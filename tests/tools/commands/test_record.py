@@ -12,9 +12,9 @@ from pathlib import Path
 
 import covey
 from covey import blocking
+from tests.recording.messages import message, write
 from tests.tools.cli import PATIENCE, run_covey
 from tests.tools.commands.test_on_loopback import Running, options, start
-from tests.tools.record.messages import message, write
 
 __all__ = ["options", "start"]  # fixtures
 Start = Callable[..., Running]

@@ -9,9 +9,9 @@ import pytest
 
 import covey
 from covey.mesh.topics.subscription import Subscription
-from covey.tools.record.clock import steady_time
-from covey.tools.record.recorder import Recent, Recorder
-from tests.tools.record.messages import message
+from covey.recording.clock import steady_time
+from covey.recording.recorder import Recent, Recorder
+from tests.recording.messages import message
 
 
 async def test_the_last_messages_come_after_the_values_that_are_kept(tmp_path: Path) -> None:

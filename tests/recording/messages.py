@@ -8,8 +8,8 @@ from typing import Any
 
 from covey.mesh.topics.message import TopicMessage
 from covey.mesh.topics.values import encode_value
-from covey.tools.record.chunks import Channels, ChunkBuilder
-from covey.tools.record.mcap_file import McapFile
+from covey.recording.chunks import Channels, ChunkBuilder
+from covey.recording.mcap_file import McapFile
 from tests.tools.fakes import peer
 
 __all__ = ["BEGIN", "message", "write"]

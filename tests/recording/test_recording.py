@@ -14,8 +14,8 @@ import covey
 from covey.errors import InvalidValue
 from covey.mesh.topics.properties import encode_properties
 from covey.mesh.topics.values import Encoding
+from tests.recording.messages import BEGIN, message, write
 from tests.tools.fakes import peer
-from tests.tools.record.messages import BEGIN, message, write
 
 HOSTILE = "<img src=x onerror=alert(1)>/\x1b[2J\x00\u202e" + "x" * 10_000
 

@@ -7,8 +7,8 @@ import time
 import pytest
 
 import covey
-from covey.tools.mqtt.messages import Batch
-from covey.tools.mqtt.packets import (
+from covey.mqtt.messages import Batch
+from covey.mqtt.packets import (
     CONTENT_TYPE,
     CORRELATION,
     EXPIRY,
@@ -19,7 +19,7 @@ from covey.tools.mqtt.packets import (
     read_properties,
     varint,
 )
-from covey.tools.mqtt.properties import from_mesh, to_mesh
+from covey.mqtt.properties import from_mesh, to_mesh
 
 ALL = {FORMAT: 1, CONTENT_TYPE: "text/plain", RESPONSE_TOPIC: "a/b", CORRELATION: b"\0\xff"}
 

@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as some
 
 from covey.mesh.topics.values import Encoding, encode_value
-from covey.tools.record.formats import RAW, pack, schema_of, unpack
+from covey.recording.formats import RAW, pack, schema_of, unpack
 
 leaves = (
     some.none()

@@ -14,7 +14,7 @@ from paho.mqtt.properties import Properties
 
 import covey
 from covey.errors import OptionError
-from covey.tools.mqtt.bridge import HEADER, Bridge, BrokerAddress
+from covey.mqtt.bridge import HEADER, Bridge, BrokerAddress
 from covey.unexpected import stop_task
 from tests.conftest import missing
 from tests.interop.test_mqtt import accepts

@@ -10,18 +10,16 @@ from uuid import UUID
 from covey.discovery.mdns import advertise
 from covey.errors import CoveyError, OptionError
 from covey.mesh.peer import Peer
+from covey.mqtt.access import CertifiedGuests, Everybody, SecretPasswords
 from covey.security.member_files import member_folder
 from covey.security.secret import Secret
 
-from .access import CertifiedGuests, Everybody, SecretPasswords
-
 if TYPE_CHECKING:
     from covey.mesh.node import Node
+    from covey.mqtt.access import Access
+    from covey.mqtt.server import MqttServer
     from covey.security.trust.permissions import Permissions
     from covey.tools.options import MeshOptions
-
-    from .access import Access
-    from .server import MqttServer
 
 _log = logging.getLogger(__name__)
 _TYPE = "_mqtt._tcp"
@@ -88,7 +86,7 @@ async def listen(
         if announce or (announce is None and is_open and uses_mdns):
             server.run(_announce(options, port), "mDNS announcement of the MQTT broker")
         return f"MQTT clients can connect to port {port}"
-    from .tls import fingerprint, own_certificate, server_context
+    from covey.mqtt.tls import fingerprint, own_certificate, server_context
 
     port = await server.listen("localhost", port)
     if certificate is None:

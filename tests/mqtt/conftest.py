@@ -7,9 +7,9 @@ from contextlib import AsyncExitStack
 import pytest
 
 import covey
-from covey.tools.mqtt.access import Everybody
-from covey.tools.mqtt.broker import ClientLimits
-from covey.tools.mqtt.server import MqttServer
+from covey.mqtt.access import Everybody
+from covey.mqtt.broker import ClientLimits
+from covey.mqtt.server import MqttServer
 
 from .helpers import Client
 

@@ -7,7 +7,7 @@ import random
 
 import pytest
 
-from covey.tools.mqtt.packets import encode_properties, field, packet
+from covey.mqtt.packets import encode_properties, field, packet
 
 MESSAGES = 1000
 

@@ -13,8 +13,8 @@ from hypothesis import strategies as some
 from mcap.opcode import Opcode
 from mcap.writer import CompressionType, IndexType, Writer
 
-from covey.tools.record.mcap_reader import Damage, McapReader
-from tests.tools.record.messages import message, write
+from covey.recording.mcap_reader import Damage, McapReader
+from tests.recording.messages import message, write
 
 Message = tuple[int, int, str, bytes]
 BEGIN = 10**18

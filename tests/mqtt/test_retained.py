@@ -6,10 +6,10 @@ import time
 from unittest.mock import Mock
 from uuid import UUID
 
-from covey.tools.mqtt.access import Everybody
-from covey.tools.mqtt.broker import Broker, ClientLimits
-from covey.tools.mqtt.messages import Batch
-from covey.tools.mqtt.retained import RetainedMessages
+from covey.mqtt.access import Everybody
+from covey.mqtt.broker import Broker, ClientLimits
+from covey.mqtt.messages import Batch
+from covey.mqtt.retained import RetainedMessages
 
 HERE = UUID(int=1)
 

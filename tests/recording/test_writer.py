@@ -10,12 +10,12 @@ from pathlib import Path
 import pytest
 
 import covey
-from covey.tools.record.chunks import Chunk
-from covey.tools.record.mcap_file import McapFile
-from covey.tools.record.writer import RecordingWriter
+from covey.recording.chunks import Chunk
+from covey.recording.mcap_file import McapFile
+from covey.recording.writer import RecordingWriter
+from tests.recording.doctor import complaints
+from tests.recording.messages import BEGIN, message
 from tests.tools.fakes import peer
-from tests.tools.record.doctor import complaints
-from tests.tools.record.messages import BEGIN, message
 
 NOW = BEGIN * 10**9
 
@@ -189,7 +189,7 @@ def test_a_recorder_without_memory_keeps_what_it_has(tmp_path: Path, monkeypatch
         raise MemoryError
 
     with monkeypatch.context() as patch:
-        patch.setattr("covey.tools.record.chunks.pack", pack)
+        patch.setattr("covey.recording.chunks.pack", pack)
         with pytest.raises(MemoryError):
             writer.put([message("a", {"x": 2})], NOW)
     writer.put([message("a", {"x": 3})], NOW)

@@ -6,8 +6,8 @@ import random
 
 import pytest
 
-from covey.tools.mqtt.packets import PacketRefused, encode_properties, field, packet
-from covey.tools.mqtt.reader import Acknowledged, OtherPacket, PacketReader, Published
+from covey.mqtt.packets import PacketRefused, encode_properties, field, packet
+from covey.mqtt.reader import Acknowledged, OtherPacket, PacketReader, Published
 
 
 def reader_of(version, largest=1 << 20):

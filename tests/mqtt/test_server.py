@@ -5,9 +5,9 @@ from __future__ import annotations
 import asyncio
 
 import covey
-from covey.tools.mqtt import broker
-from covey.tools.mqtt.access import Guest, SecretPasswords, password_of
-from covey.tools.mqtt.broker import ClientLimits
+from covey.mqtt import broker
+from covey.mqtt.access import Guest, SecretPasswords, password_of
+from covey.mqtt.broker import ClientLimits
 
 
 async def test_clients_of_both_versions_reach_each_other(serve, connect):

@@ -9,7 +9,7 @@ from mcap.writer import Writer
 
 import covey
 from covey.errors import InvalidValue
-from tests.tools.record.messages import message, write
+from tests.recording.messages import message, write
 
 BY_ROS = """rosbag2_bagfile_information:
   version: 9

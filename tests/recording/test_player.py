@@ -8,10 +8,10 @@ import pytest
 from rich.console import Console
 
 from covey.errors import MessageTooLarge
-from covey.tools.record.play_view import render
-from covey.tools.record.player import PlaybackClock, Player
-from covey.tools.record.recording import open_recording
-from tests.tools.record.messages import message, write
+from covey.recording.player import PlaybackClock, Player
+from covey.recording.recording import open_recording
+from covey.tools.play_view import render
+from tests.recording.messages import message, write
 
 
 class Publisher:

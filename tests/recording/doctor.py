@@ -13,7 +13,7 @@ from mcap.data_stream import ReadDataStream
 from mcap.opcode import Opcode
 from mcap.records import Channel, Chunk, ChunkIndex, Message, Schema, Statistics
 
-from covey.tools.record.formats import MAGIC, RECORD
+from covey.recording.formats import MAGIC, RECORD
 
 __all__ = ["complaints"]
 _PARSED: dict[int, Any] = {

@@ -14,10 +14,9 @@ from rich.console import Group
 from rich.progress_bar import ProgressBar
 from rich.table import Table
 
+from covey.recording.player import Player
 from covey.tools.advice import printable
 from covey.tools.screen import full_screen, line_of
-
-from .player import Player
 
 _REDRAW = 0.1
 """Seconds between two drawings."""

@@ -7,8 +7,8 @@ import random
 import pytest
 
 from covey.mesh.topics.pattern import TopicPattern
-from covey.tools.mqtt.filters import LevelTree, check_filter, check_topic, fits, pattern_of, split_share
-from covey.tools.mqtt.packets import PacketRefused
+from covey.mqtt.filters import LevelTree, check_filter, check_topic, fits, pattern_of, split_share
+from covey.mqtt.packets import PacketRefused
 
 
 @pytest.mark.parametrize(

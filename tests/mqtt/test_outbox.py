@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 
 from covey.errors import OptionError
-from covey.tools.mqtt import outbox
-from covey.tools.mqtt.outbox import Outbox
+from covey.mqtt import outbox
+from covey.mqtt.outbox import Outbox
 
 
 async def test_work_is_done_in_order_and_at_once_where_nothing_waits():

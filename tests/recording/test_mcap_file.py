@@ -10,17 +10,17 @@ from pathlib import Path
 import pytest
 from mcap.reader import NonSeekingReader, make_reader
 
-from covey.tools.record.chunks import Channels, ChunkBuilder
-from covey.tools.record.mcap_file import McapFile
+from covey.recording.chunks import Channels, ChunkBuilder
+from covey.recording.mcap_file import McapFile
+from tests.recording.doctor import complaints
+from tests.recording.messages import message
 from tests.tools.cli import covey_environment
-from tests.tools.record.doctor import complaints
-from tests.tools.record.messages import message
 
 _WRITE_FOR_EVER = """
 import sys
-from covey.tools.record.chunks import Channels, ChunkBuilder
-from covey.tools.record.mcap_file import McapFile
-from tests.tools.record.messages import message
+from covey.recording.chunks import Channels, ChunkBuilder
+from covey.recording.mcap_file import McapFile
+from tests.recording.messages import message
 
 channels = Channels()
 file, builder = McapFile(sys.argv[1], channels), ChunkBuilder(channels)

@@ -13,15 +13,15 @@ from aiohttp import ClientSession, web
 from paho.mqtt import client as paho
 
 import covey
-from covey.tools.mqtt.access import Everybody, SecretPasswords, password_of
-from covey.tools.mqtt.broker import ClientLimits
-from covey.tools.mqtt.server import MqttServer
-from covey.tools.mqtt.web import WebApi
+from covey.mqtt.access import Everybody, SecretPasswords, password_of
+from covey.mqtt.broker import ClientLimits
+from covey.mqtt.server import MqttServer
+from covey.mqtt.web import WebApi
 from tests.conftest import missing
 from tests.tools.web.browser import Browser
 
 DASHBOARD = "https://dash.example.org"
-EXAMPLE = Path(__file__).parents[3] / "examples/live.html"
+EXAMPLE = Path(__file__).parents[2] / "examples/live.html"
 
 
 @pytest.fixture
@@ -176,7 +176,7 @@ for (const options of [{}, {mode: "no-cors", method: "POST", body: "forged"}, {m
 
 
 async def test_a_page_speaks_mqtt_with_its_usual_library(http):
-    library = Path(__file__).parents[3] / "build/js/node_modules/mqtt/dist/mqtt.min.js"
+    library = Path(__file__).parents[2] / "build/js/node_modules/mqtt/dist/mqtt.min.js"
     if not await asyncio.to_thread(library.exists):
         missing("npm's mqtt; .ci/run installs it")
     script = await asyncio.to_thread(library.read_text)
