@@ -70,11 +70,15 @@ def pytest_report_header(config: pytest.Config) -> str:
     return f"network: the machine's own, loopback only, no test LANs: {config.stash[_why_not_isolated]}"
 
 
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Give tests with real programs or hosts a second try; the report counts it."""
+@pytest.hookimpl(wrapper=True)
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> Iterator[None]:
+    """Put tests with hosts or third-party programs into the integration tier, and retry only the latter."""
     for item in items:
-        if item.get_closest_marker("lan") is not None or item.get_closest_marker("interop") is not None:
+        if any(item.get_closest_marker(name) for name in ("interop", "lan", "slow")):
+            item.add_marker(pytest.mark.integration)
+        if item.get_closest_marker("interop") and config.pluginmanager.hasplugin("rerunfailures"):
             item.add_marker(pytest.mark.flaky(reruns=1))
+    return (yield)
 
 
 def pytest_runtest_setup(item: pytest.Item) -> None:

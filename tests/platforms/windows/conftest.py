@@ -22,12 +22,14 @@ _WITH_PIPES = 'exec "$@" 2> >(exec cat >&2)'
 """Python does not start there if one of its streams is a file."""
 
 
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+@pytest.hookimpl(wrapper=True, tryfirst=True)
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> Iterator[None]:
     """Run these tests in one process: they share a Windows."""
     for item in items:
         if item.path.is_relative_to(Path(__file__).parent):
             item.add_marker(pytest.mark.xdist_group("windows"))
             item.add_marker(pytest.mark.interop)
+    return (yield)
 
 
 @pytest.fixture
