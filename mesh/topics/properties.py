@@ -1,6 +1,6 @@
 """What a message has besides its data: properties, and whether its publisher keeps it.
 
-Two flags in the octet of the encoding say so, and the properties precede the data (`docs/wire/topics.md`). Such octets
+Two flags in the encoding byte say so, and the properties precede the data (`docs/wire/topics.md`). Both together
 are called *content* here. Most messages have no flags, and their content is their data.
 """
 
@@ -23,7 +23,9 @@ WAITED: Final = 0x100
 """A flag for `TopicTable` alone: the publisher waited until all queues had room, so the message must not be dropped."""
 _LENGTH = Struct("!H")
 _LONGEST: Final = 4096
-"""Octets of the properties of one message."""
+"""Bytes of the properties of one message. Senders and receivers both enforce it."""
+_MAX_CACHED_SIZE: Final = 256
+"""A publisher often repeats its properties, so short ones are cached. The cache then stays below 10 MiB."""
 _decode = msgspec.msgpack.Decoder(dict[str, str]).decode
 
 
@@ -64,7 +66,7 @@ def encode_properties(properties: Mapping[str, str] | None) -> bytes:
     """Return properties for `join`.
 
     Raises:
-        TypeError: they are no texts, or cannot be encoded.
+        TypeError: they are not strings, or cannot be encoded.
         OptionError: they are too long.
     """
     if not properties:
@@ -78,18 +80,28 @@ def encode_properties(properties: Mapping[str, str] | None) -> bytes:
     except ValueError as error:
         raise TypeError(f"properties: {error}") from error
     if len(encoded) > _LONGEST:
-        raise OptionError("properties", f"must have at most {_LONGEST} octets together; got {len(encoded)}")
+        raise OptionError("properties", f"must have at most {_LONGEST} bytes together; got {len(encoded)}")
     return encoded
 
 
-@lru_cache(1000)
 def read_properties(encoded: bytes) -> Mapping[str, str]:
-    """Return encoded properties. Messages of one publisher often have the same.
+    """Decode properties.
 
     Raises:
-        ValueError: they are invalid.
+        ValueError: they are invalid or too long.
     """
+    if len(encoded) <= _MAX_CACHED_SIZE:
+        return _parse_cached(encoded)
+    if len(encoded) > _LONGEST:
+        raise ValueError(f"properties of {len(encoded)} bytes; the limit is {_LONGEST}")
+    return _parse(encoded)
+
+
+def _parse(encoded: bytes) -> Mapping[str, str]:
     try:
         return _decode(encoded)
     except msgspec.MsgspecError as error:
         raise ValueError(f"invalid properties: {error}") from error
+
+
+_parse_cached = lru_cache(1000)(_parse)

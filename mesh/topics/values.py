@@ -23,9 +23,12 @@ EncodingName: TypeAlias = Literal["bytes", "text", "json", "msgpack", "any"]
 _ARRAY, _STRUCTURES = 1, 2
 """The extension types of arrays."""
 _LARGE = 1 << 16
-"""Octets of an array above which covey encodes it itself, to avoid copies in the encoder."""
+"""Arrays of more bytes bypass the encoder, which would copy them."""
+_MAX_EMPTY_ITEMS = 1 << 20
+"""Rows and fields without content that an array may have. They cost the sender nothing, but a reader iterates them."""
+_MAX_DIMENSIONS = 64
 _ELEMENTS = re.compile(r"[<>|][biufcSUMmV][0-9]{1,9}(\[([1-9][0-9]*)?[A-Za-z]{1,2}\])?")
-"""Types of array elements that are accepted: numbers, texts, times and octets of a fixed size, no Python objects.
+"""Types of array elements that are accepted: numbers, strings, times and bytes of a fixed size, no Python objects.
 
 A unit of time that is 0 seconds long would end the program, because numpy divides by it."""
 _PLAIN = (bool, int, float, str, bytes)
@@ -95,15 +98,10 @@ def text_encoding(text: bytes) -> EncodingName:
 
 
 def as_json(encoding: int, data: bytes) -> bytes:
-    """Return a value for programs that read only bytes: bytes, text and JSON as they are, everything else as JSON."""
-    if encoding != Encoding.MSGPACK:
-        return data
-    return msgspec.json.encode(decode_value(encoding, data), enc_hook=_as_list)
+    """The former name of `json_values.to_payload`."""
+    from .json_values import to_payload
 
-
-def _as_list(value: Any) -> Any:
-    """Convert an array or one of its elements to lists and numbers."""
-    return value.tolist()
+    return to_payload(encoding, data)
 
 
 def decode_value(encoding: int, data: bytes, kind: Any = Any) -> Any:
@@ -202,8 +200,22 @@ def _decode_extension(code: int, data: memoryview) -> Any:
         raise ValueError("the value is an array; install numpy to read it") from None
     dtype = numpy.lib.format.descr_to_dtype(about)
     if prod(shape) * dtype.itemsize != len(elements):
-        raise ValueError(f"an array of shape {shape} cannot have {len(elements)} octets")
+        raise ValueError(f"an array of shape {shape} cannot have {len(elements)} bytes")
+    if array_items(shape, dtype) > _MAX_EMPTY_ITEMS + _MAX_DIMENSIONS * len(elements):
+        raise ValueError(f"an array of shape {shape} has too many empty parts")
     return numpy.frombuffer(elements, dtype).reshape(shape)
+
+
+def array_items(shape: tuple[int, ...], dtype: Any) -> int:
+    """Return the number of Python objects that an array expands to: its elements, their fields, and all rows."""
+    rows, count = 0, 1
+    for size in shape:
+        rows += count
+        count *= size
+    if dtype.names is None:
+        return rows + count
+    fields = (dtype[name] for name in dtype.names)
+    return rows + count * (1 + sum(array_items(field.shape, field.base) for field in fields))
 
 
 def _checked(about: Any) -> Any:

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import sys
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
 import click
 
-from covey.errors import CallFailed, NoRoute
+from covey.errors import CallFailed, InvalidValue, NoRoute
 from covey.tools.input import messages_from
 from covey.tools.nodes import alone_text, find_peer, open_node
 from covey.tools.options import MeshCommand, MeshOptions, json_option, mesh_options, wait_option
@@ -54,8 +55,9 @@ def command(
     r"""Call SERVICE with DATA and print the answer.
 
     DATA is text; `-` makes one call for each line of standard input. Each answer is one line; bytes that are not text
-    are shown as \xNN. With --json, data that is not UTF-8 is in `data_base64`. The exit status is 1 if a call failed;
-    standard error says why.
+    are shown as \xNN, and numbers, lists and dicts as JSON. With --json, the answer is in `data`, or in `data_base64`
+    if it is not UTF-8; numbers, lists and dicts are also in `value`. The exit status is 1 if a call failed; standard
+    error says why.
     """
     node = open_node(options, explains_itself=True)
 
@@ -98,15 +100,19 @@ async def is_answered(
     node: Node, service: str, data: bytes, peer: UUID | None, timeout: float, *, as_json: bool
 ) -> bool:
     """Call once, print the answer or the error, and return whether there was an answer."""
+    from covey.mesh.topics.json_values import value_payload
+
     try:
         answer = await node.call(service, data, peer=peer, timeout=timeout)
-    except (CallFailed, NoRoute) as error:
+    except (CallFailed, InvalidValue, NoRoute) as error:
         report_failure(service, error, alone_text(node) or str(error), as_json=as_json)
         return False
+    payload = value_payload(answer)
     if as_json:
-        write_json({"service": service, **data_fields(answer)})
+        value = {} if isinstance(answer, bytes | str) else {"value": json.loads(payload)}
+        write_json({"service": service, **value, **data_fields(payload)})
     else:
-        write_line(data_text(answer))
+        write_line(data_text(payload))
     return True
 
 

@@ -72,24 +72,19 @@ async def run(node: Node, service: str, *, retry: bool, timeout: float | None, a
 
 def show(result: JobResult[bytes], *, as_json: bool) -> None:
     """Print the answer to a job, or why it failed."""
+    from covey.mesh.topics.json_values import value_payload
+
     job = data_text(result.job)
     if as_json:
         about: dict[str, Any] = {**data_fields(result.job, "job"), "worker": result.worker}
         if result.error is None:
-            write_json({**about, **data_fields(_octets(result.value))})
+            write_json({**about, **data_fields(value_payload(result.value))})
         else:
             write_json({**about, "error": type(result.error).__name__, "reason": str(result.error)})
     elif result.error is None:
-        write_line(f"{job}\t{data_text(_octets(result.value))}")
+        write_line(f"{job}\t{data_text(value_payload(result.value))}")
     if result.error is not None:
         write_notice(f"{job}: {result.error}")
-
-
-def _octets(value: object) -> bytes:
-    """Return an answer as bytes; values of other types as JSON."""
-    from covey.mesh.topics.values import as_json, encode_value
-
-    return value if isinstance(value, bytes) else as_json(*encode_value(value))
 
 
 class _Progress:

@@ -1,0 +1,168 @@
+"""Converts values to JSON for readers outside Python: MQTT, HTTP, the status page and the commands.
+
+Values come from other nodes, so the conversion is bounded, and no value makes `to_json` or `to_payload` raise:
+
+- Arrays become lists. One that is too large becomes a description such as `"array of 1080x1920x3 uint8"`.
+- Complex numbers, and keys that are not strings, become strings. Nested bytes become base64; NaN becomes `null`.
+- A value that is invalid or too large becomes `{"error": "no JSON form: REASON"}`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any, Final
+
+import msgspec
+
+from covey.errors import InvalidValue
+
+from .values import Encoding, array_items, decode_value
+
+MAX_SIZE: Final = 32 << 20
+"""Bytes of JSON that a MessagePack value may expand to."""
+MAX_ITEMS: Final = 1 << 21
+"""Numbers, strings and containers in one value. Each becomes a Python object, however few bytes encode it."""
+
+# MessagePack's type bytes: the size of a body of fixed length, or of the length field and what else precedes the body.
+_FIXED_BODY: Final = {0xCA: 4, 0xCB: 8} | {
+    first + power: (1 << power) + extra
+    for first, powers, extra in ((0xCC, 4, 0), (0xD0, 4, 0), (0xD4, 5, 1))
+    for power in range(powers)
+}
+_SIZED_BODY: Final = {
+    first + power: (1 << power, extra)
+    for first, extra in ((0xC4, 0), (0xC7, 1), (0xD9, 0))
+    for power in range(3)
+}
+_CONTAINER_LENGTH: Final = {0xDC: 2, 0xDD: 4, 0xDE: 2, 0xDF: 4}
+
+
+def to_json(encoding: int, data: bytes) -> bytes | None:
+    """Return an encoded value as one line of valid JSON, or None for binary data that is not UTF-8.
+
+    Data that only claims to be JSON becomes a string.
+    """
+    if encoding == Encoding.MSGPACK:
+        return _serialize(lambda: to_builtins(encoding, data))
+    if encoding in (Encoding.JSON, Encoding.ANY) and (compact := compact_json(data)) is not None:
+        return compact
+    try:
+        return msgspec.json.encode(data.decode())
+    except UnicodeDecodeError:
+        return None
+
+
+def to_payload(encoding: int, data: bytes) -> bytes:
+    """Return an encoded value for a reader of plain bytes: bytes, text and JSON unchanged, anything else as JSON."""
+    return _serialize(lambda: to_builtins(encoding, data)) if encoding == Encoding.MSGPACK else data
+
+
+def value_payload(value: object) -> bytes:
+    """Like `to_payload`, for a value that is already decoded, such as the answer of a service."""
+    if isinstance(value, bytes):
+        return value
+    if isinstance(value, str):
+        return value.encode(errors="backslashreplace")
+    return _serialize(lambda: _convert(value, MAX_ITEMS))
+
+
+def compact_json(data: bytes) -> bytes | None:
+    """Return JSON without whitespace, or None if it is invalid. Numbers and strings keep their spelling."""
+    try:
+        return msgspec.json.format(data.decode(), indent=-1).encode()
+    except (ValueError, RecursionError):
+        return None
+
+
+def to_builtins(encoding: int, data: bytes, max_array: int = MAX_ITEMS) -> Any:
+    """Decode a value into the types that JSON has. Binary data stays `bytes`.
+
+    Args:
+        encoding: an `Encoding`.
+        data: the encoded value.
+        max_array: arrays with more elements become a description.
+
+    Raises:
+        InvalidValue: the data is invalid, or has more than `MAX_ITEMS` items.
+    """
+    if len(data) > MAX_ITEMS and _has_too_many_items(encoding, data):
+        raise InvalidValue(f"the value has more than {MAX_ITEMS} items")
+    value = decode_value(encoding, data)
+    return _convert(value, max_array) if encoding == Encoding.MSGPACK else value
+
+
+def _serialize(builtins: Callable[[], object]) -> bytes:
+    try:
+        text = msgspec.json.encode(builtins())
+        if len(text) <= MAX_SIZE:
+            return text
+        reason = f"it would have more than {MAX_SIZE} bytes"
+    except (InvalidValue, ValueError, RecursionError, MemoryError) as error:
+        reason = ascii(str(error)[:200])[1:-1]
+    return msgspec.json.encode({"error": f"no JSON form: {reason}"})
+
+
+def _convert(value: object, max_array: int) -> Any:
+    def attempt(value: object) -> Any:
+        return msgspec.to_builtins(value, enc_hook=_ArrayConverter(max_array), str_keys=True)
+
+    try:
+        with suppress(TypeError):
+            return attempt(value)
+        return attempt(_with_string_keys(value))
+    except Exception as error:
+        # numpy raises many kinds of error for invalid elements, even SystemError.
+        raise InvalidValue(str(error)) from error
+
+
+class _ArrayConverter:
+    """Converts the arrays of one value, which share a budget of `MAX_ITEMS`. Other unknown types become strings."""
+
+    def __init__(self, max_array: int) -> None:
+        self._max_array = max_array
+        self._budget = MAX_ITEMS
+
+    def __call__(self, value: Any) -> object:
+        if type(value).__name__ != "ndarray":
+            return str(value)
+        items = array_items(value.shape, value.dtype)
+        if value.size > self._max_array or items > self._budget:
+            dtype = "structures" if value.dtype.names else value.dtype
+            return f"array of {'x'.join(map(str, value.shape))} {dtype}"
+        self._budget -= items
+        return value.tolist()
+
+
+def _with_string_keys(value: object) -> object:
+    """Replace keys such as `(0, 1)` or `None` by their JSON."""
+    if isinstance(value, dict):
+        return {_string_key(key): _with_string_keys(item) for key, item in value.items()}
+    return [_with_string_keys(item) for item in value] if isinstance(value, list) else value
+
+
+def _string_key(key: object) -> str:
+    plain = msgspec.to_builtins(key)
+    return plain if isinstance(plain, str) else msgspec.json.encode(plain).decode()
+
+
+def _has_too_many_items(encoding: int, data: bytes) -> bool:
+    """Count the items of a large value without creating them."""
+    if encoding in (Encoding.JSON, Encoding.ANY):
+        return sum(map(data.count, (b",", b"[", b"{"))) > MAX_ITEMS
+    if encoding != Encoding.MSGPACK:
+        return False
+    position = 0
+    for _ in range(MAX_ITEMS):
+        kind = data[position]
+        position += 1
+        if 0xA0 <= kind < 0xC0:
+            position += kind - 0xA0
+        elif kind in _SIZED_BODY:
+            width, extra = _SIZED_BODY[kind]
+            position += width + extra + int.from_bytes(data[position : position + width])
+        else:
+            position += _FIXED_BODY.get(kind) or _CONTAINER_LENGTH.get(kind, 0)
+        if position >= len(data):
+            return False
+    return True
