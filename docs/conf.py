@@ -1,28 +1,72 @@
-"""The documentation site: `sphinx-build docs build/site` makes it, and `.ci/run` checks it."""
+"""Sphinx configuration. `sphinx-build -n -W docs build/site` builds the site, and `.ci/run` checks it."""
 
+import builtins
 import re
-from typing import Any
+import sys
+
+from sphinx.ext.napoleon import GoogleDocstring
 
 import covey
 
 project = "covey"
 release = covey.__version__
 
-extensions = ["myst_parser", "sphinx.ext.autodoc", "sphinx.ext.napoleon"]
+extensions = ["myst_parser", "sphinx.ext.autodoc"]
 root_doc = "index"
 html_theme = "furo"
 html_title = "covey"
+nitpicky = True
+# `Peer` names both a node's peer and a socket type. Annotations mean the former, which Sphinx finds first.
+suppress_warnings = ["ref.python"]
 
 myst_heading_anchors = 3
-autodoc_default_options = {"members": True, "member-order": "bysource"}
-autodoc_typehints = "none"
+autodoc_member_order = "bysource"
+autodoc_typehints = "signature"
+autodoc_preserve_defaults = True
+maximum_signature_line_length = 100
+python_use_unqualified_type_names = True
+
+_EXTERNAL_PACKAGES = {*sys.stdlib_module_names, "msgspec", "numpy", "UUID"}
+
+# Signatures show these type variables, aliases and interfaces by name; the docstrings say what they accept.
+_UNDOCUMENTED_TYPES = """
+    T J Arguments Payload MediumName TrustChoice Handler Options PassphraseSource
+    Authenticator Medium Security Serving EventStream ChangeStream Pin Papers AdvertisedService
+"""
+nitpick_ignore_regex = [("py:.*", rf"(.*\.)?{name}") for name in _UNDOCUMENTED_TYPES.split()]
 
 
-def mark_code(_app: Any, _what: str, _name: str, _object: Any, _options: Any, lines: list[str]) -> None:
-    """Write code as reStructuredText does; docstrings have single backticks, as the pages."""
+def convert_docstring(_app, what, _name, _object, _options, lines):
+    """Convert a docstring's Markdown code spans and Google-style sections to reStructuredText."""
     lines[:] = [re.sub(r"(?<![`:])`([^`]+)`(?!`)", r"``\1``", line) for line in lines]
+    # Napoleon would take the text before a colon in an attribute's docstring for its type.
+    if what not in ("attribute", "property", "data"):
+        lines[:] = GoogleDocstring("\n".join(lines)).lines()
 
 
-def setup(app: Any) -> None:
-    """Connect the above ahead of napoleon, which takes colons outside code for the end of a name."""
-    app.connect("autodoc-process-docstring", mark_code, priority=400)
+def resolve_type(app, env, node, content):
+    """Link a type that an annotation names without its module, and leave types of other packages as plain text.
+
+    The site is built offline, so it cannot link to other projects' documentation.
+    """
+    if node["refdomain"] != "py":
+        return None
+    target = node["reftarget"]
+    root = re.split(r"\W", target)[0]
+    if root in _EXTERNAL_PACKAGES or hasattr(builtins, root):
+        return content
+    name = target.rpartition(".")[2]
+    domain = env.get_domain("py")
+    for module in ("covey.mesh", "covey", "covey.errors"):
+        if f"{module}.{name}" in domain.objects:
+            return domain.resolve_xref(
+                env, node["refdoc"], app.builder, "obj", f"{module}.{name}", node, content
+            )
+    node["refspecific"] = True
+    return domain.resolve_xref(env, node["refdoc"], app.builder, "obj", name, node, content)
+
+
+def setup(app):
+    """Connect the handlers to Sphinx's events."""
+    app.connect("autodoc-process-docstring", convert_docstring)
+    app.connect("missing-reference", resolve_type)
