@@ -33,6 +33,8 @@ if TYPE_CHECKING:
     from .peer import Liveness as Liveness, Peer as Peer
     from .services.server import Call as Call
     from .topics.message import TopicMessage as TopicMessage
+    from .topics.storage.keeper import Keeper as Keeper
+    from .topics.subscribing.traffic import TrafficWatch as TrafficWatch
     from .topics.subscription import Subscription as Subscription
     from .events import Offence as Offence, Refused as Refused
 else:
@@ -47,6 +49,8 @@ else:
             ".peer": "Liveness Peer",
             ".node": "Node",
             ".topics.message": "TopicMessage",
+            ".topics.storage.keeper": "Keeper",
+            ".topics.subscribing.traffic": "TrafficWatch",
             ".topics.subscription": "Subscription",
         },
     )

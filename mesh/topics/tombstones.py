@@ -50,17 +50,25 @@ class Witness:
     Args:
         uuid: of the node.
         signatures: None if nodes have no keys of their own.
-
-    Attributes:
-        has_news: called when a statement of another node is held, so that keepers must connect to this one.
+        on_foreign: called when the statement of another node is added.
     """
 
-    def __init__(self, uuid: UUID | None = None, signatures: Signatures | None = None) -> None:
-        self.has_news: Callable[[], object] = lambda: None
+    def __init__(
+        self,
+        uuid: UUID | None = None,
+        signatures: Signatures | None = None,
+        on_foreign: Callable[[], object] = lambda: None,
+    ) -> None:
+        self._on_foreign = on_foreign
         self.uuid = uuid or UUID(int=0)
         self._signatures = signatures
         self._held: OrderedDict[tuple[UUID, bytes], Statement] = OrderedDict()
         self._octets = 0
+
+    @property
+    def is_signed(self) -> bool:
+        """Whether nodes prove their identity, with a certificate or a pinned key."""
+        return self._signatures is not None
 
     def statements(self) -> list[Statement]:
         """Return the statements that are held, the oldest first."""
@@ -100,7 +108,7 @@ class Witness:
                 return None
         topic.decode()  # else every node that gets it later would close its connection to this one
         self._hold(statement := Statement(publisher, topic, until, frame))
-        self.has_news()
+        self._on_foreign()
         return statement
 
     def _hold(self, statement: Statement) -> None:

@@ -31,6 +31,7 @@ from ..headers import SERVICE_WORD
 from ..peer import ExitReason, Peer, Timings
 from ..services.messages import Offers
 from ..streams import EventHub
+from ..topics.host import UNRESTRICTED, AccessPolicy
 from ..zre.messages import Join
 from .audit import Audit
 from .key_checks import HEADER_MACHINE, Copies, Exclusion
@@ -77,9 +78,10 @@ class Authorization:
     def set_endpoint(self, listener: PeerListener) -> None:
         """Watch the connections of a listener; called before it accepts any."""
         self._streams = [listener.router.events(), listener.publisher.events()]
-        if self.trust.restricts:
-            listener.publisher.permitted_to = self._may_hear_of_us
-            listener.publisher.denied = self._subscription_denied
+
+    def topic_access(self) -> AccessPolicy:
+        """Return the policy that enforces certificates on topics."""
+        return _CertifiedAccess(self.trust, self.permissions) if self.trust.restricts else UNRESTRICTED
 
     def protect(self, own: OwnNode) -> OwnNode:
         """Return a copy of `own` that checks permissions of peers; its headers are kept up to date."""
@@ -105,10 +107,8 @@ class Authorization:
         def whisper(uuid: UUID, frames: list[bytes]) -> None:
             links.send(uuid, frames)
 
-        links.outgoing.on_event = links.topics.on_event = self._dialled
+        links.outgoing.on_event = self._dialled
         if trust.restricts:
-            links.topics.may_hear = self.permissions.may_hear
-            links.topics.may_publish = self.permissions.may_publish
             self._renewals = Renewals(self.permissions, links, dispatcher, say)
         if trust.shares_list:
             self._exchange = RevocationExchange(trust, links.peers, whisper, say, self._bad_list)
@@ -117,7 +117,7 @@ class Authorization:
         def expel(public_key: bytes, reason: ExitReason) -> None:
             for peer in links.peers():
                 if peer.public_key == public_key:
-                    links.topics.peer_exited(peer.uuid, at_once=True)
+                    links.topics.peer_expelled(peer.uuid)
             links.expel(public_key, reason)
 
         self._workers = [
@@ -138,13 +138,6 @@ class Authorization:
             worker.cancel()
         for stream in self._streams:
             stream.close()
-
-    def _may_hear_of_us(self, subscriber: PeerProperties) -> Patterns:
-        return self.trust.permissions_of(_key_of(subscriber)).subscribe
-
-    def _subscription_denied(self, subscriber: PeerProperties, topic: bytes) -> None:
-        who = self.trust.name_of(_key_of(subscriber))
-        self.permissions.denied(Action.SUBSCRIBE, topic.decode(errors="replace"), subscriber.address, who)
 
     # -- revocations
 
@@ -278,6 +271,27 @@ class Authorization:
             source = event.peer_address or event.endpoint
             offence, who = _offence_in(getattr(event.error, "verdict", ""))
             self.note(offence, source, who, event.reason)
+
+
+class _CertifiedAccess(AccessPolicy):
+    """Limits each node to the topics that its certificate permits."""
+
+    def __init__(self, trust: Trust, permissions: PermissionChecks) -> None:
+        self._trust = trust
+        self._permissions = permissions
+
+    def may_receive(self, publisher: Peer, topic: bytes) -> bool:
+        return self._permissions.may_hear(publisher, topic)
+
+    def may_publish(self, publisher: Peer, prefix: bytes) -> bool:
+        return self._permissions.may_publish(publisher, prefix)
+
+    def topics_permitted_to(self, subscriber: PeerProperties) -> Patterns:
+        return self._trust.permissions_of(_key_of(subscriber)).subscribe
+
+    def on_subscription_denied(self, subscriber: PeerProperties, prefix: bytes) -> None:
+        who = self._trust.name_of(_key_of(subscriber))
+        self._permissions.denied(Action.SUBSCRIBE, prefix.decode(errors="replace"), subscriber.address, who)
 
 
 async def _look_regularly(trust: Trust, peers: Callable[[], Sequence[Peer]], every: float) -> None:

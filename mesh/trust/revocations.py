@@ -233,8 +233,7 @@ class Renewals:
     def _theirs(self, public_key: bytes) -> None:
         """Stop what the owner of a key may no longer do."""
         links = self._links
-        links.listener.publisher.reconsider()
-        links.topics.reconsider()
+        links.topics.permissions_changed()
         permissions = self._trust.permissions_of(public_key)
         dispatcher = self._dispatcher()
         for peer in [peer for peer in links.peers() if peer.public_key == public_key]:

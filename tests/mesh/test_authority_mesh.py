@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from covey.errors import CallRefused, KeyFileError, NoService, OptionError, PermissionDenied, ProviderGone
 from covey.mesh import Call, Entered, Exited, Joined, Node, Offence, Offered, Refused, Whisper
+from covey.mesh.topics.host import UNRESTRICTED
 from covey.mesh.trust.authority import AuthorityTrust
 from covey.mesh.trust.directory_watch import DirectoryWatch
 from covey.mesh.trust.revocations import WORD
@@ -259,7 +260,7 @@ async def test_last_words_need_permission_too(
         await cheat.wait_subscribed("temp/kitchen", timeout=60)
         await cheat.publish("temp/kitchen", "online")
         assert [one.value for one in await take(heard)] == ["online"]
-        a._runtime.links.topics.peer_exited(cheat.uuid, has_died=True)
+        a._runtime.topics._reader.peer_exited(cheat.uuid, has_died=True)
         assert [one.topic for one in heard.take_all()] == ["temp/kitchen"]
 
 
@@ -306,7 +307,7 @@ async def test_a_receiver_holds_itself_back_too(club: Club, enter: Factory) -> N
     quiet = Permissions(subscribe=Patterns(("temp/*",)))
     a, listener = await enter(club.member("a")), await enter(club.member("listener", quiet))
     await meet(a, listener)
-    a._runtime.links.open().listener.publisher.permitted_to = None
+    a._runtime.topics.publisher._access = UNRESTRICTED
     async with listener.subscribe("") as everything:
         await a.wait_subscribed("temp/x", timeout=60)
         await a.publish("secret", b"")

@@ -492,7 +492,7 @@ async def test_leaving_waits_for_nobody_who_has_left(enter: Factory, count: int)
     events = b.events()
     await a.__aexit__(None, None, None)
     await event_of(events, Exited)
-    assert not b._runtime._misses_subscribers()
+    assert not (b._runtime.links.is_open and b._runtime.topics.lacks_subscribers())
     b._runtime._met_at -= 1
     await b.publish("t", "to nobody")
     turns = 0

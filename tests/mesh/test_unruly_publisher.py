@@ -18,14 +18,14 @@ async def test_it_reports_losses_and_answers_only_for_what_it_may_publish(club, 
     async with reader.subscribe("robot/**") as heard, reader.subscribe("x") as others, asyncio.timeout(30):
         await unruly.publish("x", b"1", keep=True)
         assert (await anext(others)).data == b"1"
-        (subscriber,) = unruly._runtime.start_publishing().table.subscribers.values()
+        (subscriber,) = unruly._runtime.topics.start_publishing().subscribers.values()
         number = next(
             one for one, asked in subscriber.patterns.items() if asked.fits(b"robot/pose")
         ).to_bytes(4)
         subscriber.tell(struct.pack("!BQ", Kind.MISSED, 10**15) + b"robot/pose")
         for _ in range(9):
             subscriber.tell(bytes((Kind.COMPLETE,)) + number + b"\1" * 1000)
-        now = unruly._runtime.start_publishing().table.now()
+        now = unruly._runtime.topics.start_publishing().now()
         frame = HEAD.pack(Kind.MESSAGE, 1) + b"x" + STAMP.pack(now, 0) + b"stop"
         subscriber.tell(bytes((Kind.RECENT,)) + number + frame)
         await unruly.publish("x", b"2")

@@ -7,12 +7,13 @@ from uuid import UUID
 
 from covey.mesh.links.listener import PeerListener
 from covey.mesh.links.ports import Ports
+from covey.messaging import XPub
 
 
 async def test_serves_the_ports_that_were_taken() -> None:
     ports = Ports(["127.0.0.1"])
     numbers = ports.port, ports.topics_port
-    listener = PeerListener(UUID(int=1), None)
+    listener = PeerListener(UUID(int=1), None, XPub())
     await listener.open(ports)
     ports.close()
     for port in numbers:

@@ -33,7 +33,7 @@ async def near_and_far(publisher: TopicPublisher) -> AsyncIterator[list[Subscrip
         endpoint, heard = await publisher.bind("tcp://127.0.0.1:*"), []
         await publisher.bind(nearby_name(UUID(int=1)))
         for number in (1, 2):
-            reader = TopicReader(tasks, lambda key: None)
+            reader = TopicReader(tasks)
             stack.push_async_callback(reader.close)
             reader.peer_entered(Peer(UUID(int=number), "a", ""), endpoint)
             heard.append(await stack.enter_async_context(Subscription("t", reader.open, reader.close_one)))

@@ -12,7 +12,9 @@ from uuid import UUID
 import pytest
 
 from covey.mesh.peer import Peer
+from covey.mesh.topics.host import AccessPolicy, TopicHost
 from covey.mesh.topics.publishing.publisher import TopicPublisher
+from covey.mesh.topics.subscribing.local import LocalDelivery
 from covey.mesh.topics.subscribing.reader import TopicReader
 from covey.mesh.topics.subscribing.requests import Requests
 from covey.mesh.topics.subscription import Subscription
@@ -236,7 +238,7 @@ async def test_messages_in_a_row_are_counted_for_those_who_are_away_until_they_s
 ) -> None:
     monkeypatch.setattr("covey.mesh.topics.publishing.replay_buffer._MOST_FRAMES", 0)
     async with asyncio.TaskGroup() as tasks:
-        other = TopicReader(tasks, lambda key: None, uuid=b"x" * 16)
+        other = TopicReader(tasks, TopicHost(UUID(bytes=b"x" * 16)))
         async with subscription(reader, "t"), subscription(other, "t") as heard:
             endpoint = await meet(reader, publisher)
             other.peer_entered(PEER, endpoint)
@@ -254,7 +256,7 @@ async def test_messages_in_a_row_are_counted_for_those_who_are_away_until_they_s
         await other.close()
         while publisher.connected_count():  # noqa: ASYNC110
             await asyncio.sleep(0.01)
-        assert [one.node for one in publisher.table.away.values()] == [reader.uuid]
+        assert [one.node for one in publisher.table.away.values()] == [reader.host.uuid.bytes]
 
 
 async def test_a_slow_subscriber_is_told_what_it_missed(reader: TopicReader) -> None:
@@ -289,7 +291,7 @@ async def test_nobody_waits_for_a_subscriber_that_is_gone(
         waiting = asyncio.create_task(publisher.wait_for_room("t"))
         await asyncio.sleep(0)
         assert not waiting.done()
-        publisher.peer_lost(reader.uuid)
+        publisher.peer_lost(reader.host.uuid.bytes)
         await waiting
 
 
@@ -325,7 +327,8 @@ async def test_a_peer_with_too_long_last_words_is_refused(
 async def test_a_peer_can_report_no_more_losses_than_it_can_have_published(
     reader: TopicReader, publisher: TopicPublisher
 ) -> None:
-    reader.may_publish = lambda peer, prefix: prefix == b"t"
+    reader.access = AccessPolicy()
+    reader.access.may_publish = lambda peer, prefix: prefix == b"t"
     began = time.monotonic()
     async with subscription(reader, "t") as heard, subscription(reader, "other") as other:
         await meet(reader, publisher)
@@ -534,7 +537,8 @@ async def test_peers_reached_from_an_address_that_is_gone_are_connected_to_anew(
     one, other = TopicPublisher(linger=0), TopicPublisher(linger=0)
     async with one, other, asyncio.TaskGroup() as tasks, asyncio.timeout(60):
         origins = {await each.bind("tcp://127.0.0.1:*"): "10.0.0.1" for each in (one, other)}
-        reader = TopicReader(tasks, lambda key: None, lambda endpoint: origins[endpoint])
+        reader = TopicReader(tasks)
+        reader.host.local_address = lambda endpoint: origins[endpoint]
         for number, endpoint in enumerate(origins):
             reader.peer_entered(Peer(UUID(int=number), "", endpoint), endpoint)
         async with subscription(reader, "t") as heard:
@@ -565,7 +569,8 @@ async def test_nothing_comes_twice_or_uncounted_if_this_node_moves_again_before_
         asyncio.TaskGroup() as tasks,
         asyncio.timeout(60),
     ):
-        reader = TopicReader(tasks, lambda key: None, lambda endpoint: origins["now"])
+        reader = TopicReader(tasks)
+        reader.host.local_address = lambda endpoint: origins["now"]
         async with subscription(reader, "t") as heard:
             await meet(reader, publisher)
             await reader.wait_complete(heard)
@@ -587,11 +592,13 @@ async def test_nothing_comes_twice_or_uncounted_if_this_node_moves_again_before_
 async def test_own_messages_go_to_those_who_ask_for_them(
     reader: TopicReader, publisher: TopicPublisher
 ) -> None:
-    reader.itself = lambda: PEER
-    reader.deliver_own, reader.own_kept = publisher.table.deliver_own, publisher.table.kept
+    local = LocalDelivery(publisher.table, reader.last_words, reader.host)
     for data in (b"replaced", b"kept", bytes(100_000)):
         publisher.publish("topic", data, keep=2)
-    async with subscription(reader, "t", own=True) as own, subscription(reader, "t") as others:
+    async with (
+        Subscription("t", local.add, local.remove, own=True) as own,
+        subscription(reader, "t") as others,
+    ):
         publisher.publish("topic", b"x")
         publisher.publish("other", b"y")
         found = [await anext(own) for _ in range(3)]

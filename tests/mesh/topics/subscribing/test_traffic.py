@@ -145,7 +145,7 @@ async def test_who_loses_messages_is_told_by_those_who_send_them(enter: Factory)
         await publisher.publish("t", b"")
         while not traffic.topics():
             await traffic.wait_change()
-        table = publisher._running.start_publishing().table
+        table = publisher._running.topics.start_publishing()
         for number in range(30_000):  # nobody can read meanwhile
             table.publish("t", bytes(2000 + number % 2))
         while not (lossy := [one for one in traffic.links() if one.missed_per_second]):

@@ -74,7 +74,7 @@ async def test_a_node_that_was_only_thought_to_be_dead_has_its_value_back_in_kee
             await robot.last_words("state", "offline")
         await robot.publish("end", "")
         assert (await anext(states)).value == "online"
-        topics = home._runtime.links.topics
+        topics = home._runtime.topics._reader
         while not topics.last_words.concern("state"):  # noqa: ASYNC110 - nobody tells
             await asyncio.sleep(0.01)
         peer, endpoint = topics._peers[robot.uuid]

@@ -1,0 +1,93 @@
+"""Gives a node's topics access to its network and identity."""
+
+from __future__ import annotations
+
+import socket
+import time
+from collections.abc import Awaitable, Callable, Collection
+from typing import TYPE_CHECKING
+from uuid import UUID
+
+from covey.discovery.relay.wire import Target
+
+from ..config import NodeConfig
+from ..peer import Peer
+from ..topics.host import NodeCounters, ServiceCounters, TopicHost
+from .links import Links
+
+if TYPE_CHECKING:
+    from covey.messaging.events import SocketEvent
+    from covey.security.mechanism import Security
+    from covey.transports.transport import StreamTransport
+
+
+class NodeTopicHost(TopicHost):
+    """The `TopicHost` of a running node; the base class documents the methods.
+
+    Args:
+        config: the node's options.
+        links: its peers and connections.
+        port: the port of its mailbox.
+        entered_at: returns when the node entered the mesh.
+        wait_for_discovery: waits until a new node has found its peers.
+        service_counters: returns the counters of the node's services.
+    """
+
+    def __init__(
+        self,
+        config: NodeConfig,
+        links: Links,
+        port: int,
+        *,
+        entered_at: Callable[[], float],
+        wait_for_discovery: Callable[[], Awaitable[None]],
+        service_counters: Callable[[], list[ServiceCounters]],
+    ) -> None:
+        super().__init__(config.uuid)
+        self._config = config
+        self._links = links
+        self._loopback = f"tcp://127.0.0.1:{port}"
+        self._entered_at = entered_at
+        self._wait_for_discovery = wait_for_discovery
+        self._service_counters = service_counters
+
+    # ruff: noqa: D102
+
+    def as_peer(self) -> Peer:
+        config, groups = self._config, frozenset(self._links.membership.groups)
+        return Peer(self.uuid, config.name, self._loopback, config.headers, groups, "self", time.time())
+
+    def entered_at(self) -> float:
+        return self._entered_at()
+
+    async def wait_for_discovery(self) -> None:
+        await self._wait_for_discovery()
+
+    def subscribing_peers(self) -> Collection[UUID]:
+        return self._links.table.subscribers()
+
+    def announce_publishing(self) -> None:
+        self._links.announce(is_silent=False)
+
+    def announce_subscribing(self, *, subscribes: bool) -> None:
+        self._links.announce(has_no_subscriptions=not subscribes)
+
+    def watch_silent_peers(self, *, enabled: bool) -> None:
+        self._links.publishers.watch_all(enabled=enabled)
+
+    def client_security(self, public_key: bytes | None) -> Security | None:
+        return self._links.client_security(public_key)
+
+    def local_address(self, endpoint: str) -> str:
+        return self._links.local_address(endpoint)
+
+    def transport_to(self, peer: UUID, direct: StreamTransport) -> StreamTransport:
+        return self._links.ways.transport(peer, Target.TOPICS, direct)
+
+    def on_connection_event(self, event: SocketEvent) -> None:
+        if (on_event := self._links.outgoing.on_event) is not None:
+            on_event(event)
+
+    def node_counters(self) -> NodeCounters:
+        sent = self._links.outgoing.sent()
+        return NodeCounters(socket.gethostname(), sent=sent, services=self._service_counters())

@@ -1,0 +1,122 @@
+"""The interfaces through which topics use the node around them: its network, its identity and its permissions."""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Collection
+from typing import TYPE_CHECKING, Annotated
+from uuid import UUID
+
+import msgspec
+
+from ..peer import Peer
+from .wire import LATEST
+
+if TYPE_CHECKING:
+    from covey.messaging.events import SocketEvent
+    from covey.security.mechanism import Security
+    from covey.security.trust.patterns import Patterns
+    from covey.transports.transport import StreamTransport
+    from covey.transports.zmtp.events import PeerProperties
+
+Count = Annotated[int, msgspec.Meta(ge=0, le=LATEST)]
+"""A counter in a traffic report. A peer that sends a value outside this range is disconnected."""
+
+
+class ServiceCounters(msgspec.Struct, array_like=True, frozen=True):
+    """The counters of one service in a traffic report."""
+
+    name: str
+    calls: Count
+    failed: Count
+    """Number of failed calls, including refused ones."""
+    median: float
+    """Median duration of the most recent calls in seconds; 0 if there were none."""
+
+
+class NodeCounters(msgspec.Struct, array_like=True, frozen=True):
+    """The counters in a traffic report that describe the node as a whole."""
+
+    machine: str
+    discarded: Count = 0
+    """Topic messages that were dropped because the application read too slowly."""
+    sent: dict[bytes, tuple[Count, Count]] = {}
+    """Messages and bytes of whispers, shouts and calls, by the UUID of their receiver."""
+    services: list[ServiceCounters] = []
+
+
+class TopicHost:
+    """What topics need from their node. This base class describes a node outside any mesh.
+
+    Args:
+        uuid: identifies the node to publishers and subscribers.
+    """
+
+    def __init__(self, uuid: UUID | None = None) -> None:
+        self.uuid = uuid or UUID(int=0)
+
+    def as_peer(self) -> Peer:
+        """Return this node as the sender of its own messages."""
+        return Peer(self.uuid, "", "")
+
+    def entered_at(self) -> float:
+        """Return the monotonic time at which the node entered the mesh."""
+        return 0.0
+
+    async def wait_for_discovery(self) -> None:
+        """Wait until a new node has had time to find its peers."""
+
+    def subscribing_peers(self) -> Collection[UUID]:
+        """Return the peers that announce at least one subscription."""
+        return ()
+
+    def announce_publishing(self) -> None:
+        """Announce that this node publishes, so that subscribers connect to it."""
+
+    def announce_subscribing(self, *, subscribes: bool) -> None:
+        """Announce whether this node has subscriptions, so that leaving publishers know to wait for it."""
+
+    def watch_silent_peers(self, *, enabled: bool) -> None:
+        """Start or stop connecting to peers that publish nothing. Calls nest."""
+
+    def client_security(self, public_key: bytes | None) -> Security | None:
+        """Return the security settings for a connection to the owner of a key."""
+        return None
+
+    def local_address(self, endpoint: str) -> str:
+        """Return the address of this node from which it reaches an endpoint."""
+        return ""
+
+    def transport_to(self, peer: UUID, direct: StreamTransport) -> StreamTransport:
+        """Return the transport that reaches a peer, which may fall back to a relay."""
+        return direct
+
+    def on_connection_event(self, event: SocketEvent) -> None:
+        """Handle an event of a connection to a publisher."""
+
+    def node_counters(self) -> NodeCounters:
+        """Return the node's counters for traffic reports."""
+        return NodeCounters(socket.gethostname())
+
+
+class AccessPolicy:
+    """Decides who may publish and receive which topics. This base class allows everything."""
+
+    def may_receive(self, publisher: Peer, topic: bytes) -> bool:
+        """Return whether a peer may publish on a topic and this node may receive it."""
+        return True
+
+    def may_publish(self, publisher: Peer, prefix: bytes) -> bool:
+        """Return whether a peer may publish on any topic that starts with a prefix."""
+        return True
+
+    def topics_permitted_to(self, subscriber: PeerProperties) -> Patterns | None:
+        """Return the topics that a subscriber may receive, or None if it may receive all."""
+        return None
+
+    def on_subscription_denied(self, subscriber: PeerProperties, prefix: bytes) -> None:
+        """Report a subscription that matches none of the subscriber's permitted topics."""
+
+
+UNRESTRICTED = AccessPolicy()
+"""The policy of a mesh without certificates."""

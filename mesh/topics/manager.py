@@ -1,0 +1,283 @@
+"""`Topics`, the single entry point to publishing, subscribing and storage for one node."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import TYPE_CHECKING, Any, NamedTuple
+from uuid import UUID
+
+from msgspec.structs import replace
+
+from covey.security.mechanism import Security
+
+from ..peer import Peer
+from .host import AccessPolicy, NodeCounters, TopicHost
+from .latest import LatestSubscription
+from .message import TopicMessage
+from .publishing.publisher import TopicPublisher
+from .publishing.table import TopicTable
+from .subscribing.local import LocalDelivery
+from .subscribing.reader import TopicReader
+from .subscribing.snapshot import collect
+from .subscribing.traffic import TrafficWatch, wants
+from .subscription import Subscription
+from .tombstones import Signatures, Witness
+
+if TYPE_CHECKING:
+    from .storage.keeper import Keeper
+
+_LOOKBACK = 2.0
+"""A subscription made within this many seconds of entering also gets what was published as many seconds before the node
+entered. Programs that start together thus get each other's first messages, even on a busy machine."""
+_FIRST_MESSAGE_GRACE = 1.0
+"""Seconds after its first message during which a leaving node waits for subscribers to connect."""
+_MAX_REQUEST_BYTES = 1 << 17
+"""Largest frame that a subscriber may send. A pattern is at most half as long."""
+_SUBSCRIBER_QUEUE_LENGTH = 10_000
+"""Frames that are queued for one subscriber before it starts to miss messages."""
+
+
+class TopicCounters(NamedTuple):
+    """The topic fields of `NodeStatistics`."""
+
+    published: int
+    published_to: int
+    publish_dropped: int
+    received: int
+    received_dropped: int
+
+
+class Topics:
+    """Owns the publisher, the reader and the tombstones of one node, and connects them.
+
+    Args:
+        tasks: runs the connections to publishers.
+        host: the node's network and identity.
+        access: who may publish and receive what.
+        signatures: signs and verifies tombstones; None unless nodes have keys of their own.
+        security: protects the publishing socket; None in an open mesh.
+        settle: how long new peers may take to subscribe, in seconds.
+        socket_options: further options of the publishing socket.
+
+    Attributes:
+        publisher: the socket that subscribers connect to. The node's listener binds and closes it.
+    """
+
+    def __init__(
+        self,
+        tasks: asyncio.TaskGroup,
+        host: TopicHost,
+        access: AccessPolicy,
+        *,
+        signatures: Signatures | None,
+        security: Security | None,
+        settle: float,
+        **socket_options: Any,
+    ) -> None:
+        self._tasks = tasks
+        self._host = host
+        self._settle = settle
+        self._is_publishing = False
+        # Keepers must connect to a node that holds another node's tombstone, even if it publishes nothing.
+        tombstones = Witness(host.uuid, signatures, on_foreign=self.start_publishing)
+        self.publisher = TopicPublisher(
+            access,
+            tombstones,
+            self._node_counters,
+            security=security,
+            sndhwm=_SUBSCRIBER_QUEUE_LENGTH,
+            maxmsgsize=_MAX_REQUEST_BYTES,
+            linger=0,
+            **socket_options,
+        )
+        self._reader = TopicReader(tasks, host, access, tombstones)
+        self._local = LocalDelivery(self.publisher.table, self._reader.last_words, host)
+
+    # -- publishing
+
+    def start_publishing(self) -> TopicTable:
+        """Return the table on which messages are published. The first call tells subscribers to connect."""
+        if not self._is_publishing:
+            self._is_publishing = True
+            self._host.announce_publishing()
+            if self._settle:
+                self.publisher.table.expect_newcomers(max(self._settle, _FIRST_MESSAGE_GRACE))
+        return self.publisher.table
+
+    async def wait_for_room(self, topic: str) -> None:
+        """Wait until every subscriber of a topic can take another message."""
+        await self.publisher.wait_for_room(topic)
+
+    def forget(self, topic: str) -> None:
+        """Delete the kept values and the last words of a topic."""
+        self.start_publishing()
+        self.publisher.forget(topic)
+
+    def set_will(self, topic: str, message: tuple[int, bytes] | None) -> None:
+        """Set the last words of a topic, given as encoding and content, or withdraw them."""
+        self.start_publishing()
+        if message is None:
+            self.publisher.notices.take_back_last_words(topic)
+        else:
+            self.publisher.notices.last_words(topic, *message)
+
+    def publish_wills(self) -> None:
+        """Publish all last words now, because the program is ending with an error."""
+        self.publisher.publish_last_words()
+
+    async def wait_subscribed(self, topic: str, count: int, timeout: float | None) -> None:
+        """Implement `Node.wait_subscribed`."""
+        self.start_publishing()
+        try:
+            async with asyncio.timeout(timeout):
+                await self.publisher.wait_for_subscribers(topic, count)
+        except TimeoutError:
+            raise TimeoutError(f"fewer than {count} subscribed to {topic!r}") from None
+
+    async def wait_for_listeners(self, timeout: float | None) -> None:
+        """Implement `Node.wait_for_listeners`."""
+        self.start_publishing()
+        try:
+            async with asyncio.timeout(timeout):
+                await self.publisher.wait_for_listeners(lambda: len(self._host.subscribing_peers()))
+        except TimeoutError:
+            raise TimeoutError("not all peers that subscribe to topics have connected") from None
+
+    def expect_newcomers(self) -> None:
+        """Hold recent messages for peers that have just entered and may be about to subscribe."""
+        self.publisher.table.expect_newcomers(self._settle)
+
+    async def wait_for_newcomers(self, may_come: Callable[[], bool]) -> None:
+        """Before leaving, wait for subscribers that are still connecting; `may_come` says whether more may enter."""
+        await self.publisher.wait_for_newcomers(self.lacks_subscribers, may_come)
+
+    def lacks_subscribers(self) -> bool:
+        """Return whether a peer announces subscriptions but has not connected yet."""
+        table = self.publisher.table
+        subscribed = [one.node for one in table.subscribers.values() if one.patterns]
+        known = {*subscribed, *(one.node for one in table.away.values())}
+        anonymous = self.publisher.listeners() - len(subscribed)
+        return sum(uuid.bytes not in known for uuid in self._host.subscribing_peers()) > anonymous
+
+    # -- subscribing
+
+    def subscribe(
+        self, pattern: str, *, own: bool, latest: bool = False, kind: Any = Any, requested_at: float
+    ) -> Subscription[Any]:
+        """Implement `Node.subscribe`, which was called at the monotonic time `requested_at`."""
+
+        def start(subscription: Subscription[Any]) -> None:
+            entered_at = self._host.entered_at()
+            if requested_at < entered_at + _LOOKBACK:
+                subscription.looks_back = subscription.opened_at - entered_at + _LOOKBACK
+            self._open(subscription)
+            for keeper in self.publisher.stored.keepers if own else ():
+                self._tasks.create_task(keeper.tell(subscription), name="stored values")
+
+        return (LatestSubscription if latest else Subscription)(
+            pattern, start, self._close, own=own, kind=kind
+        )
+
+    def _open(self, subscription: Subscription[Any]) -> None:
+        self._reader.open(subscription)
+        if subscription.own and not subscription.has_ended:
+            self._local.add(subscription)
+
+    def _close(self, subscription: Subscription[Any]) -> None:
+        self._local.remove(subscription)
+        self._reader.close_one(subscription)
+
+    async def get(self, pattern: str, since: float | None, timeout: float | None) -> list[TopicMessage[Any]]:
+        """Implement `Node.get`."""
+
+        async def fill(snapshot: Subscription[Any]) -> None:
+            await self._host.wait_for_discovery()
+            for keeper in self.publisher.stored.keepers:
+                await keeper.tell(snapshot)
+            await self._reader.wait_complete(snapshot)
+
+        return await collect(pattern, self._open, self._close, fill, since=since, timeout=timeout)
+
+    def traffic(self, pattern: str, *, nodes: bool, values: str) -> TrafficWatch:
+        """Implement `Node.traffic`."""
+
+        def start(watch: Subscription[Any]) -> None:
+            if nodes:
+                self._host.watch_silent_peers(enabled=True)
+            self._open(watch)
+
+        def stop(watch: Subscription[Any]) -> None:
+            self._close(watch)
+            if nodes:
+                self._host.watch_silent_peers(enabled=False)
+
+        flags = wants(nodes=nodes, values=values)
+        return TrafficWatch(
+            pattern, start, stop, lambda: (self._host.as_peer(), self.publisher.reporter), flags
+        )
+
+    def keeper(
+        self,
+        subscriptions: Sequence[Subscription[Any]],
+        path: str | os.PathLike[str],
+        max_size: int,
+        max_age: float | None,
+    ) -> Keeper:
+        """Implement `Node.keeper`."""
+        from .storage.keeper import Keeper
+        from .storage.store import MessageStore
+
+        self.start_publishing()
+        open_store = partial(MessageStore, path, max_size, max_age)
+        return Keeper(subscriptions, self._host.uuid, self._reader.knows, self.publisher.stored, open_store)
+
+    # -- changes in the mesh
+
+    def peer_entered(self, peer: Peer, endpoint: str) -> None:
+        """Read the topics of a peer that entered or moved."""
+        self._reader.peer_entered(peer, endpoint)
+
+    def peer_exited(self, peer: Peer, *, has_died: bool) -> None:
+        """Stop exchanging messages with a peer. Subscriptions get its last words if it did not say goodbye."""
+        if has_died:
+            self.publisher.peer_lost(peer.uuid.bytes)
+        else:
+            self.publisher.table.dismiss(peer.uuid.bytes)
+        self._reader.peer_exited(peer.uuid, has_died=has_died, last_seen=peer.last_seen or None)
+
+    def peer_expelled(self, uuid: UUID) -> None:
+        """Stop reading from a peer that is no longer trusted, and discard its last words."""
+        self._reader.peer_exited(uuid, at_once=True)
+
+    def connect_again(self, uuid: UUID) -> None:
+        """Replace the connection to a publisher, because there is a better route to it."""
+        self._reader.connect_again(uuid)
+
+    def relocated(self) -> None:
+        """Replace the connections that use an address which this node may have lost."""
+        self._reader.relocated()
+
+    def permissions_changed(self) -> None:
+        """Apply the access policy again to all connections."""
+        self.publisher.reconsider()
+        self._reader.reconsider()
+
+    # -- counters and shutdown
+
+    def counters(self) -> TopicCounters:
+        """Return the numbers of messages so far."""
+        table, reader = self.publisher.table, self._reader
+        dropped = self.publisher.statistics().dropped
+        return TopicCounters(
+            table.published, table.writer.copies, dropped, reader.received(), reader.dropped()
+        )
+
+    def _node_counters(self) -> NodeCounters:
+        return replace(self._host.node_counters(), discarded=self._reader.dropped())
+
+    async def close(self) -> None:
+        """End all subscriptions, and disconnect from their publishers."""
+        await self._reader.close()

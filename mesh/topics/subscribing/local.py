@@ -1,0 +1,55 @@
+"""Delivers a node's own messages to its subscriptions with `own=True`, without a connection."""
+
+from __future__ import annotations
+
+import time
+from typing import Any
+
+from msgspec.structs import replace
+
+from ..host import TopicHost
+from ..message import TopicMessage, message_of
+from ..publishing.table import TopicTable
+from ..subscription import SAME_TIME, Subscription
+from .wills import LastWords
+
+
+class LocalDelivery:
+    """Listens to the node's topic table for as long as at least one subscription wants its messages.
+
+    Args:
+        table: the topics that this node publishes.
+        wills: the last words of peers, which a newer message of this node supersedes.
+        host: names this node as the sender.
+    """
+
+    def __init__(self, table: TopicTable, wills: LastWords, host: TopicHost) -> None:
+        self._table = table
+        self._wills = wills
+        self._host = host
+        self._subscriptions: dict[int, Subscription[Any]] = {}
+
+    def add(self, subscription: Subscription[Any]) -> None:
+        """Deliver the kept values to a subscription, and new messages from now on."""
+        self._subscriptions[subscription.number] = subscription
+        self._table.deliver_own(self._deliver)
+        for kept in self._table.kept(subscription.asked):
+            subscription.put(replace(self._message(*kept), kept=True))
+
+    def remove(self, subscription: Subscription[Any]) -> None:
+        """Stop delivering to a subscription."""
+        if self._subscriptions.pop(subscription.number, None) is not None and not self._subscriptions:
+            self._table.deliver_own(None)
+
+    def _message(self, topic: str, data: bytes, encoding: int, published: int) -> TopicMessage[Any]:
+        # The table's clock does not follow when the system clock is set.
+        shift = time.time_ns() - self._table.now()
+        shift = shift if abs(shift) > SAME_TIME * 1e9 else 0
+        return message_of(topic, data, self._host.as_peer(), published, shift, encoding)
+
+    def _deliver(self, topic: str, data: bytes, encoding: int, published: int) -> None:
+        message, encoded = self._message(topic, data, encoding, published), topic.encode()
+        self._wills.put_many([message])
+        for subscription in self._subscriptions.values():
+            if subscription.asked.fits(encoded):
+                subscription.put(message)
