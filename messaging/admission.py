@@ -13,6 +13,7 @@ import asyncio
 import logging
 from collections import Counter
 from collections.abc import Iterator
+from typing import Generic, TypeVar
 
 import msgspec
 
@@ -139,9 +140,11 @@ class Admission:
 
 MAX_HALF_OPEN = 512
 """Accepted connections of a socket that may be in their handshake at a time."""
+P = TypeVar("P")
+L = TypeVar("L")
 
 
-class HalfOpen:
+class HalfOpen(Generic[P, L]):
     """Connections with an unfinished handshake, with a limit for accepted ones.
 
     Args:
@@ -152,24 +155,24 @@ class HalfOpen:
 
     def __init__(self, most: int = MAX_HALF_OPEN) -> None:
         self._most = most
-        self._links: dict[Pipe, tuple[StreamLink, str | None]] = {}
+        self._links: dict[P, tuple[L, str | None]] = {}
         self._counts: Counter[str] = Counter()
         self._total = 0
 
     def __len__(self) -> int:
         return len(self._links)
 
-    def __iter__(self) -> Iterator[Pipe]:
+    def __iter__(self) -> Iterator[P]:
         return iter(self._links)
 
-    def add(self, pipe: Pipe, link: StreamLink, source: str | None) -> None:
+    def add(self, pipe: P, link: L, source: str | None) -> None:
         """Add a link whose handshake begins; `source` is None if this end connected."""
         self._links[pipe] = link, source
         if source is not None:
             self._counts[source] += 1
             self._total += 1
 
-    def pop(self, pipe: Pipe) -> StreamLink | None:
+    def pop(self, pipe: P) -> L | None:
         """Remove a pipe whose handshake is over; return its link, None if the pipe is not in the list."""
         link, source = self._links.pop(pipe, (None, None))
         if source is not None:
@@ -179,7 +182,7 @@ class HalfOpen:
                 del self._counts[source]
         return link
 
-    def surplus(self) -> Pipe | None:
+    def surplus(self) -> P | None:
         """Return the pipe to close before another is accepted: the oldest one of the source with the most."""
         if self._total < self._most:
             return None
@@ -205,7 +208,7 @@ class Handshakes:
         self._monitor = monitor
         self._guarded = guarded
         self._admission = Admission()
-        self._half_open = HalfOpen()
+        self._half_open: HalfOpen[Pipe, StreamLink] = HalfOpen()
 
     @property
     def refused(self) -> int:

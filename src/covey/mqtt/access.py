@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 import hmac
 import os
+import re
 import time
 from collections.abc import Callable
 from typing import Protocol
@@ -15,46 +16,51 @@ from covey.security.sodium import public_key_of
 from covey.security.trust.permissions import UNRESTRICTED, Permissions
 from covey.values import Value
 
-from .filters import ANSWER, ERROR, OWN_TOPICS, SERVE, STATUS
+from .filters import ANSWER, ERROR, INTERNAL, RESERVED, SERVE, STATUS
 
 PASSWORD_SIZE = 24
-"""Characters of a password. Clients for small devices limit CONNECT to 128 octets."""
-_OCTETS = PASSWORD_SIZE * 5 // 8
+"""Characters of a password. Clients for small devices limit CONNECT to 128 bytes."""
+_PASSWORD_BYTES = PASSWORD_SIZE * 5 // 8
 _PURPOSE = "mqtt password"
+_PLAIN_NAME = re.compile(r"\w[\w.@-]{0,63}", re.ASCII)
 _FORMER_PASSWORDS = 30 * 86400
 """Seconds for which passwords of a replaced secret are still accepted."""
 
 
 class Guest(Value):
-    """A client that was let in."""
+    """A client that has authenticated."""
 
     name: str
-    """As in its password; empty if none was asked for."""
+    """The user name; empty if no password was required."""
     permissions: Permissions = UNRESTRICTED
     key: bytes = b""
     """The public key that its password stands for, if it has a certificate."""
+    address: str = ""
+    """Where it connected from, for reports."""
 
-    def may_publish(self, topic: str) -> bool:
-        """Whether it may publish on a topic."""
-        return self.permissions is UNRESTRICTED or self.permissions.publish.allows(topic)
+    @property
+    def identity(self) -> bytes:
+        """What its password proves: its key, or else its name. Empty in an open mesh."""
+        return self.key or self.name.encode()
 
     def may_subscribe(self, name: str) -> bool:
         """Whether it may read some topic that matches a filter, or offer the service that the filter stands for."""
-        if self.permissions is UNRESTRICTED or name.startswith((ANSWER, ERROR, STATUS)):
-            return True
         if name.startswith(SERVE):
-            return self.permissions.offer.allows(name.removeprefix(SERVE).removesuffix("/+"))
+            return self._may_offer(name.removeprefix(SERVE).removesuffix("/+"))
+        if name.startswith(RESERVED):
+            return name.startswith((ANSWER, ERROR, STATUS))
         return self.permissions.subscribe.overlaps(name.partition("+")[0].partition("#")[0])
 
     def may_read(self, topic: str) -> bool:
-        """Whether it may read a topic to which it subscribes."""
-        if self.permissions is UNRESTRICTED or topic.startswith(OWN_TOPICS):
-            return True
-        return self.permissions.subscribe.allows(topic)
+        """Whether it may receive a message. Every message to a client passes this check, whatever its source."""
+        if not topic.startswith(RESERVED):
+            return self.permissions.subscribe.allows(topic)
+        if topic.startswith(SERVE):
+            return self._may_offer(topic.removeprefix(SERVE).rpartition("/")[0])
+        return topic.startswith((ANSWER, ERROR, STATUS))
 
-    def may_call(self, service: str) -> bool:
-        """Whether it may call a service."""
-        return self.permissions is UNRESTRICTED or self.permissions.call.allows(service)
+    def _may_offer(self, service: str) -> bool:
+        return not service.startswith(INTERNAL) and self.permissions.offer.allows(service)
 
 
 class Access(Protocol):
@@ -73,9 +79,9 @@ class Everybody:
     """Lets in every client, as an open mesh lets in every node."""
 
     def admit(self, name: str, password: bytes) -> Guest | str:
-        """Return the client."""
-        del password
-        return Guest(name)
+        """Return an anonymous client, as a name without a password proves nothing."""
+        del name, password
+        return Guest("")
 
     def still_admits(self, guest: Guest) -> bool:
         """Return True."""
@@ -107,11 +113,11 @@ class SecretPasswords:
                 if one != secrets[0]:
                     self._note_former(name)
                 return Guest(name)
-        return (
-            f"its password is wrong; `covey mqtt password {name}` prints the right one"
-            if name
-            else "it sent no name and password; `covey mqtt password NAME` prints one"
-        )
+        if not name:
+            return "it sent no name and password; `covey mqtt password NAME` prints one"
+        # The client chose the name, and a user may paste the advice into a shell.
+        shown = name if _PLAIN_NAME.fullmatch(name) else "NAME"
+        return f"its password is wrong; `covey mqtt password {shown}` prints the right one"
 
     def still_admits(self, guest: Guest) -> bool:
         """Return True: a new secret counts for new connections."""
@@ -122,7 +128,7 @@ class CertifiedGuests:
     """Lets in clients whose password stands for a key that is pinned or certified as a guest's.
 
     Args:
-        permissions_of: returns the permissions of a guest by its public key, 32 octets; None if there is no such guest.
+        permissions_of: returns the permissions of a guest by its public key, 32 bytes; None if there is no such guest.
     """
 
     def __init__(self, permissions_of: Callable[[bytes], Permissions | None]) -> None:
@@ -142,12 +148,12 @@ class CertifiedGuests:
 def password_of(secret: Secret, mesh: str, name: str) -> str:
     """Return the password of a client in a mesh with a secret."""
     key = hmac.digest(secret.derive(_PURPOSE, mesh), name.encode(), "sha256")
-    return base64.b32encode(key[:_OCTETS]).decode().lower()
+    return base64.b32encode(key[:_PASSWORD_BYTES]).decode().lower()
 
 
 def new_password() -> str:
     """Return a random password for a guest of an authority, or one that is pinned."""
-    return base64.b32encode(os.urandom(_OCTETS)).decode().lower()
+    return base64.b32encode(os.urandom(_PASSWORD_BYTES)).decode().lower()
 
 
 def key_of(password: bytes) -> bytes:

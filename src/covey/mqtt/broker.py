@@ -7,15 +7,18 @@ import logging
 import math
 import time
 from collections import Counter
-from collections.abc import Iterable
-from typing import Protocol
+from collections.abc import AsyncIterator, Iterable
+from contextlib import asynccontextmanager
+from typing import Any, Protocol
 from uuid import UUID
 
 from covey.bounded import BoundedTable
 from covey.values import Value
 
-from .access import Access
+from .access import Access, Guest
+from .admission import ClientAdmission
 from .filters import ANSWER, CALL, ERROR, OWN_TOPICS, STATUS, split_share
+from .gate import Gate
 from .messages import Batch
 from .packets import (
     GRANTED,
@@ -203,6 +206,7 @@ class Broker:
         traffic: of all clients.
     """
 
+    node: Any
     services: ServiceCalls
     cluster: OtherBrokers
     status: StatusReports
@@ -212,6 +216,9 @@ class Broker:
         self.mesh = mesh
         self.access = access
         self.limits = limits
+        self.admission = ClientAdmission(access)
+        self.gate = Gate(limits.largest, self.admission.denied)
+        self._requests: dict[asyncio.Timeout, Guest] = {}
         self.router = SubscriptionIndex()
         self.retained = RetainedMessages(limits.retain_for)
         self.sessions: dict[str, ClientSession] = {}
@@ -526,6 +533,45 @@ class Broker:
             self.retained.clear(topic, at)
             self.cluster.retain(one.batch.with_payloads([b""]), at)
 
+    # -- HTTP
+
+    async def put(self, guest: Guest, topic: str, data: bytes, *, keep: bool, encoding: Any) -> int:
+        """Publish a message of an HTTP client; return to how many connections of the mesh it goes."""
+        batch = Batch(topic, [data], 1, retain=keep)
+        self.gate.check_publication(guest, batch)
+        if not self.share(batch):
+            raise PacketRefused(QUOTA, "there is no room for more retained messages")
+        self.write()
+        return int(await self.node.publish(topic, data, keep=keep, encoding=encoding))
+
+    def forget(self, guest: Guest, topic: str) -> None:
+        """Delete the retained message of a topic for an HTTP client."""
+        batch = Batch(topic, [b""], 1, retain=True)
+        self.gate.check_publication(guest, batch)
+        self.share(batch)
+        self.mesh.forget(topic)
+        self.write()
+
+    async def call(self, guest: Guest, service: str, data: bytes) -> Any:
+        """Call a service for an HTTP client, and return the answer as `Node.call` does."""
+        self.gate.check_message(guest, Batch(f"{CALL}{service}/", [data]))
+        return await self.node.call(service, data)
+
+    @asynccontextmanager
+    async def while_admitted(self, guest: Guest) -> AsyncIterator[None]:
+        """Interrupt the body with PacketRefused if the guest is revoked, or its certificate expires."""
+        try:
+            async with asyncio.timeout(None) as interruption:
+                self._requests[interruption] = guest
+                try:
+                    yield
+                finally:
+                    self._requests.pop(interruption, None)
+        except TimeoutError:
+            if not interruption.expired():
+                raise
+            raise PacketRefused(NOT_AUTHORIZED, "the guest was revoked, or has expired") from None
+
     # -- life
 
     async def watch(self) -> None:
@@ -533,6 +579,10 @@ class Broker:
         while True:
             await asyncio.sleep(_LOOK)
             self._end_retained()
+            for interruption, guest in list(self._requests.items()):
+                if not self.access.still_admits(guest):
+                    del self._requests[interruption]
+                    interruption.reschedule(0)
             now = time.monotonic()
             for one in list(self.connections):
                 limit = one.patience if one.session is not None else _CONNECT_PATIENCE

@@ -120,6 +120,11 @@ class ClientConnection(asyncio.Protocol):
         self._version = 0
         """As in CONNECT; 0 before."""
 
+    @property
+    def is_authenticated(self) -> bool:
+        """Whether CONNECT was accepted. Until then, packets have at most `MAX_CONNECT` bytes."""
+        return self.session is not None or self._connecting is not None
+
     # -- the transport
 
     def connection_made(self, transport: Any) -> None:
@@ -301,8 +306,8 @@ class ClientConnection(asyncio.Protocol):
         if not request.client and (request.version == 3 or (request.version == 4 and not request.is_clean)):
             raise PacketRefused(BAD_CLIENT, "it has no client identifier")
         will = request.will
-        if will is not None and not guest.may_publish(will.message.topic):
-            raise PacketRefused(NOT_AUTHORIZED, f"it may not publish its will on {will.message.topic[:80]!r}")
+        if will is not None:
+            self._broker.gate.check_publication(guest, will.message)
         self._connecting = asyncio.create_task(self._enter(request, guest), name="MQTT client")
 
     async def _enter(self, request: ConnectRequest, guest: Guest) -> None:
@@ -391,8 +396,10 @@ class ClientConnection(asyncio.Protocol):
 
     def _pass_on(self, session: ClientSession, batch: Batch) -> int:
         """Publish messages; return the reason for the acknowledgement."""
-        if not session.guest.may_publish(batch.topic):
-            return NOT_AUTHORIZED
+        try:
+            self._broker.gate.check_message(session.guest, batch)
+        except PacketRefused as error:
+            return error.reason
         batch.sender = session.client
         return self._broker.publish(batch, session)
 

@@ -5,34 +5,52 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final, Generic, TypeVar
 
-from .packets import BAD_FILTER, BAD_TOPIC, PROTOCOL_ERROR, PacketRefused
+from .packets import BAD_FILTER, BAD_TOPIC, FORBIDDEN_CHARACTERS, PROTOCOL_ERROR, PacketRefused
 
 CALL: Final = "$call/"
 ANSWER: Final = "$answer/"
 ERROR: Final = "$error/"
 SERVE: Final = "$serve/"
 STATUS: Final = "$SYS/"
-OWN_TOPICS: Final = (CALL, ANSWER, ERROR, SERVE, STATUS, "$share/", "$covey/")
-"""Begin the topics that have a meaning here, and do not reach the mesh."""
-_SHARE = "$share/"
+INTERNAL: Final = "$covey/"
+"""The prefix of the topics and services that members use among themselves. They are not for clients."""
+_SHARE: Final = "$share/"
+RESERVED: Final = (CALL, ANSWER, ERROR, SERVE, STATUS, _SHARE, INTERNAL)
+"""Prefixes of topics that have a meaning to the broker, and do not pass between clients and the mesh."""
+OWN_TOPICS: Final = RESERVED
 _LONGEST_PATTERN = 4096
 """Octets of a covey pattern."""
-_MOST_LEVELS = 1000
+MAX_LEVELS = 200
 """Levels of a topic or filter."""
+_MAX_TOPIC = 0xFFFF
+"""Bytes of a topic."""
 T = TypeVar("T")
 
 
+def check_name(name: str) -> None:
+    """Raise PacketRefused unless a client may use a name as a topic of the mesh, where + and # are not special."""
+    if not name or name.count("/") >= MAX_LEVELS:
+        raise PacketRefused(
+            BAD_TOPIC, f"the topic {name[:80]!r} is empty, or has more than {MAX_LEVELS} levels"
+        )
+    if not name.isprintable() and FORBIDDEN_CHARACTERS.search(name):
+        raise PacketRefused(BAD_TOPIC, f"the topic {name[:80]!r} has a control character")
+    if len(name) > _MAX_TOPIC // 4 and len(name.encode()) > _MAX_TOPIC:
+        raise PacketRefused(BAD_TOPIC, f"the topic {name[:80]!r} has more than {_MAX_TOPIC} bytes")
+
+
 def check_topic(name: str) -> None:
-    """Raise PacketRefused unless messages can be published on a topic."""
-    if not name or "+" in name or "#" in name or name.count("/") >= _MOST_LEVELS:
-        raise PacketRefused(BAD_TOPIC, f"{name[:80]!r} is no topic: it is empty, too deep, or has a wildcard")
+    """Raise PacketRefused unless a name is a valid topic in MQTT."""
+    check_name(name)
+    if "+" in name or "#" in name:
+        raise PacketRefused(BAD_TOPIC, f"the topic {name[:80]!r} has a wildcard")
 
 
 def check_filter(name: str) -> None:
     """Raise PacketRefused unless a filter is valid."""
     levels = name.split("/")
     wrong = any(len(one) > 1 and ("+" in one or "#" in one) for one in levels)
-    if not name or wrong or "#" in levels[:-1] or len(levels) > _MOST_LEVELS:
+    if not name or wrong or "#" in levels[:-1] or len(levels) > MAX_LEVELS:
         raise PacketRefused(BAD_FILTER, f"{name[:80]!r} is no topic filter")
 
 

@@ -7,7 +7,7 @@ from collections.abc import Coroutine, Iterable
 from typing import TYPE_CHECKING, Any
 from uuid import UUID
 
-from covey.mesh.topics.values import as_json
+from covey.mesh.topics.json_values import to_payload
 
 from .filters import LevelTree, check_topic, pattern_of
 from .messages import Batch
@@ -245,4 +245,4 @@ def _batch(message: TopicMessage[Any]) -> Batch:
 
 def readable(message: TopicMessage[Any]) -> bytes:
     """Return a value as MQTT clients understand it."""
-    return as_json(message.encoding, message.data)
+    return to_payload(message.encoding, message.data)

@@ -37,6 +37,7 @@ class Batch:
         "_size",
         "expires",
         "origin",
+        "payload_size",
         "payloads",
         "properties",
         "qos",
@@ -70,6 +71,7 @@ class Batch:
         sizes = set(map(len, payloads))
         self._size = sizes.pop() if len(sizes) == 1 else -1
         """The size of every message; -1 if they differ."""
+        self.payload_size = self._size * len(payloads) if self._size >= 0 else sum(map(len, payloads))
 
     def with_payloads(self, payloads: list[bytes]) -> Batch:
         """Return other messages that have the same in common."""

@@ -114,7 +114,7 @@ DISCONNECT_CODES: Final = frozenset(
     (0, 4, 0x80, 0x81, 0x82, 0x83, 0x90, 0x93, 0x94, 0x95, 0x96, 0x97, 0x98, 0x99)
 )
 """The reasons that a client may give."""
-_FORBIDDEN: Final = re.compile("[\0-\x1f\x7f-\x9f\ufdd0-\ufdef\ufffe\uffff]")
+FORBIDDEN_CHARACTERS: Final = re.compile("[\0-\x1f\x7f-\x9f\ud800-\udfff\ufdd0-\ufdef\ufffe\uffff]")
 """NUL must not be in texts of MQTT, the others should not (1.5.4)."""
 U16: Final = Struct("!H")
 _U32: Final = Struct("!I")
@@ -168,7 +168,7 @@ def read_text(data: bytes, wrong: int = MALFORMED) -> str:
         decoded = data.decode()
     except UnicodeDecodeError:
         raise PacketRefused(wrong, "a text is not UTF-8") from None
-    if _FORBIDDEN.search(decoded):
+    if FORBIDDEN_CHARACTERS.search(decoded):
         raise PacketRefused(wrong, "a text has a control character")
     return decoded
 

@@ -12,6 +12,9 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any, Final
 
+from covey.errors import OptionError
+from covey.mesh.topics.properties import encode_properties
+
 from .filters import check_topic
 from .messages import Batch
 from .packets import (
@@ -38,6 +41,19 @@ _EXPIRY: Final = "message-expiry"
 _ENCODED: Final = "mqtt"
 """All properties in MQTT's encoding, as base64, where names stand twice or mean something else here."""
 _OWN: Final = {*_NAMES, _EXPIRY, _ENCODED}
+MAX_PROPERTIES: Final = 4096
+"""Bytes of the properties of a message in the mesh."""
+
+
+def fits_mesh(batch: Batch) -> bool:
+    """Whether the mesh can carry the properties of messages."""
+    if len(batch.properties) <= MAX_PROPERTIES // 4:  # No conversion makes them four times as long.
+        return True
+    try:
+        encode_properties(to_mesh(batch))
+    except OptionError:
+        return False
+    return True
 
 
 def to_mesh(batch: Batch) -> dict[str, str] | None:

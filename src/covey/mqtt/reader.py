@@ -34,7 +34,7 @@ _PUBACK: Final = bytes((PUBACK << 4, 2))
 """Start of a PUBACK without a reason."""
 _CACHED_TOPIC = 256
 """Octets of the longest topic whose name is cached."""
-LARGEST_CONNECT = 256 << 10
+MAX_CONNECT = 256 << 10
 """Octets of the first packet."""
 
 
@@ -70,7 +70,7 @@ class PacketReader:
 
     def __init__(self) -> None:
         self.version = 0
-        self.largest = LARGEST_CONNECT
+        self.largest = MAX_CONNECT
         self.most_aliases = 0
         self._aliases: dict[int, str] = {}
         self._parts: list[bytes] = []

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import ssl
-from collections.abc import Coroutine
+from collections.abc import Coroutine, Sequence
 from contextlib import AsyncExitStack
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self
@@ -45,6 +45,7 @@ class MqttServer:
     def __init__(self, node: Node, access: Access, limits: ClientLimits, store: str = "") -> None:
         link = MeshLink(node)
         self.broker = link.broker = Broker(node.uuid, link, access, limits)
+        self.broker.node = node
         self.broker.services = self._services = Services(node, self.broker)
         self.broker.cluster = self._cluster = Cluster(node, self.broker)
         self.broker.router.serves = self._cluster.serves
@@ -101,7 +102,9 @@ class MqttServer:
         task = asyncio.create_task(work, name=name)
         self._stack.push_async_callback(stop_task, task)
 
-    async def listen(self, host: str | None, port: int, encryption: ssl.SSLContext | None = None) -> int:
+    async def listen(
+        self, host: str | Sequence[str] | None, port: int, encryption: ssl.SSLContext | None = None
+    ) -> int:
         """Accept clients at a port; return its number.
 
         Args:

@@ -158,6 +158,8 @@ class ClientSession:
             ids: identifiers of its subscriptions.
             retain: whether they are marked as retained.
         """
+        if not self.guest.may_read(batch.topic):
+            return
         first = PUBLISH << 4 | qos << 1 | (RETAIN if retain else 0)
         outlet, count = self.outlet, len(batch.payloads)
         if qos == 0:

@@ -13,14 +13,12 @@ import msgspec
 from aiohttp import WSMsgType, web
 
 from covey.errors import CallFailed, CoveyError, MessageTooLarge, NoService, PermissionDenied
+from covey.mesh.topics.json_values import to_payload, value_payload
 from covey.mesh.topics.values import Encoding, text_encoding
 
 from .access import Guest
 from .connection import ClientConnection
-from .filters import check_topic
-from .mesh import readable
-from .messages import Batch
-from .packets import PacketRefused
+from .packets import BAD_PASSWORD, NOT_AUTHORIZED, QUOTA, TOO_LARGE, PacketRefused
 
 if TYPE_CHECKING:
     from covey.mesh.node import Node
@@ -35,6 +33,7 @@ _FORM = "application/x-www-form-urlencoded"
 _MOST_STREAMS = 100
 """Requests that follow topics at a time."""
 _NAME = "covey"
+_STATUS = {NOT_AUTHORIZED: 403, TOO_LARGE: 413, QUOTA: 507}
 
 
 class _WebSocketTransport:
@@ -133,7 +132,13 @@ class WebApi:
 
     def _for_guests(self, handler: Callable[[web.Request, Guest], Awaitable[web.StreamResponse]]) -> Handler:
         """Refuse clients without a password, too."""
-        return self._guarded(lambda request: handler(request, self._guest(request)))
+
+        async def for_guests(request: web.Request) -> web.StreamResponse:
+            guest = self._guest(request)
+            async with self._broker.while_admitted(guest):
+                return await handler(request, guest)
+
+        return self._guarded(for_guests)
 
     def _guarded(self, handler: Handler) -> Handler:
         """Refuse pages of other sites, which browsers let connect to any address."""
@@ -143,6 +148,10 @@ class WebApi:
                 raise web.HTTPForbidden(text="Pages of other sites may not connect; see --allow-origin.\n")
             try:
                 return await handler(request)
+            except PacketRefused as error:
+                if request.writer.output_size and request.transport is not None:
+                    request.transport.close()  # A stream has begun, so no other response can follow.
+                return web.Response(status=_STATUS.get(error.reason, 400), text=f"{error}\n")
             except NoService as error:
                 raise web.HTTPNotFound(text=f"{error}\n") from None
             except PermissionDenied as error:
@@ -172,11 +181,13 @@ class WebApi:
             with suppress(ValueError):
                 user, _, password = b64decode(given, validate=True).partition(b":")
                 name = user.decode()
-        guest = self._broker.access.admit(name, password)
-        if isinstance(guest, str):
+        try:
+            return self._broker.admission.authenticate(name, password, request.remote or "")
+        except PacketRefused as error:
+            if error.reason != BAD_PASSWORD:
+                raise web.HTTPTooManyRequests(text=f"Access denied: {error}.\n") from None
             headers = {"WWW-Authenticate": f'Basic realm="{_NAME}", charset="UTF-8"'}
-            raise web.HTTPUnauthorized(text=f"Access denied: {guest}.\n", headers=headers)
-        return guest
+            raise web.HTTPUnauthorized(text=f"Access denied: {error}.\n", headers=headers) from None
 
     # -- WebSocket
 
@@ -209,14 +220,11 @@ class WebApi:
 
     async def _publish(self, request: web.Request, guest: Guest) -> web.StreamResponse:
         topic, data, kind = request.match_info["topic"], await request.read(), request.content_type
-        if not guest.may_publish(topic):
-            raise web.HTTPForbidden(text=f"You may not publish on {topic}.\n")
         encoding: Any = "json" if "json" in kind else "text" if kind.startswith("text/") else "bytes"
         if kind == _FORM:
             encoding = text_encoding(data)
         keep = request.query.get("keep", "0").lower() not in ("0", "no", "false", "")
-        count = await self._node.publish(topic, data, keep=keep, encoding=encoding)
-        self._share(Batch(topic, [data], 1, retain=keep))
+        count = await self._broker.put(guest, topic, data, keep=keep, encoding=encoding)
         return web.json_response({"received_by": count})
 
     async def _read(self, request: web.Request, guest: Guest) -> web.StreamResponse:
@@ -227,7 +235,7 @@ class WebApi:
         exact = [one for one in found if one.topic == pattern]
         if exact:
             newest = max(exact, key=lambda one: one.sent)
-            data = readable(newest)
+            data = to_payload(newest.encoding, newest.data)
             kind = _TYPES.get(_encoding(newest, data), "application/octet-stream")
             return web.Response(body=data, headers={"Content-Type": kind})
         if pattern and "*" not in pattern and not pattern.endswith("/"):
@@ -255,25 +263,12 @@ class WebApi:
             self._streams -= 1
 
     async def _forget(self, request: web.Request, guest: Guest) -> web.StreamResponse:
-        topic = request.match_info["topic"]
-        if not guest.may_publish(topic):
-            raise web.HTTPForbidden(text=f"You may not publish on {topic}.\n")
-        await self._node.forget(topic)
-        self._share(Batch(topic, [b""], 1, retain=True))
+        self._broker.forget(guest, request.match_info["topic"])
         return web.Response(status=204)
-
-    def _share(self, batch: Batch) -> None:
-        """Give a message to the MQTT clients of this node, if MQTT has such a topic."""
-        with suppress(PacketRefused):
-            check_topic(batch.topic)
-            self._broker.share(batch)
-            self._broker.write()
 
     async def _call(self, request: web.Request, guest: Guest) -> web.StreamResponse:
         name = request.match_info["name"]
-        if not guest.may_call(name):
-            raise web.HTTPForbidden(text=f"You may not call {name}.\n")
-        return web.Response(body=await self._node.call(name, await request.read()))
+        return web.Response(body=value_payload(await self._broker.call(guest, name, await request.read())))
 
 
 async def _permit(_request: web.Request) -> web.StreamResponse:
@@ -303,7 +298,7 @@ def _fields(message: TopicMessage[Any]) -> dict[str, object]:
     }
     if message.properties:
         about["properties"] = message.properties
-    data = readable(message)
+    data = to_payload(message.encoding, message.data)
     if _encoding(message, data) == "json":
         return {"value": msgspec.Raw(data), **about}
     try:
