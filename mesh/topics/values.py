@@ -97,13 +97,6 @@ def text_encoding(text: bytes) -> EncodingName:
     return "bytes"
 
 
-def as_json(encoding: int, data: bytes) -> bytes:
-    """The former name of `json_values.to_payload`."""
-    from .json_values import to_payload
-
-    return to_payload(encoding, data)
-
-
 def decode_value(encoding: int, data: bytes, kind: Any = Any) -> Any:
     """Return the value in `data`.
 
