@@ -42,6 +42,18 @@ async def test_the_last_messages_are_there_after_the_clock_was_set(
     assert abs(read[0].time - now + year) < 10**9, "the file has the time of the machine"
 
 
+@pytest.mark.parametrize("sent", [-3, 2**64 // 10**9 + 1])
+async def test_a_time_that_mcap_cannot_hold_does_not_stop_the_recording(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, sent: int
+) -> None:
+    recent = Recent(60, 1 << 20)
+    recent.put([message("pose", 1, shift=sent * 10**9), message("pose", 2, shift=10**9)], steady_time())
+    monkeypatch.setattr(time, "time_ns", lambda: 2 * 10**9)
+    writer = await recent.save(tmp_path / "run.mcap", [message("map", 0, shift=sent * 10**9)], print)
+    assert writer.failure is None
+    assert [one.value async for one in covey.open_recording(*writer.paths)] == [0, 1, 2]
+
+
 async def test_a_recorder_that_fails_ends_its_block() -> None:
     class Full:
         def put(self, _messages: object, _received: int) -> None:

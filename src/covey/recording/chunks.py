@@ -28,6 +28,8 @@ _MOST_CHANNELS = 60_000
 """Most channels in one file; the format allows 65,535."""
 _SMALL = 500
 """MessagePack of fewer bytes is always converted to JSON."""
+_UNKNOWN_TIME, _MAX_TIME = 0, (1 << 64) - 1
+"""Times in MCAP are unsigned nanoseconds."""
 _ANY = int(Encoding.ANY)
 _MESSAGE_HEAD = MESSAGE.size - RECORD.size
 _CHUNK = Struct("<BQQQQIIQ")
@@ -200,7 +202,12 @@ class ChunkBuilder:
                 if number is None:
                     number = self._open(key, message, encoding, form, data)
             length = len(data) + _MESSAGE_HEAD
-            parts.append(MESSAGE.pack(5, length, number, 0, received, int(message.sent * 1e9)))
+            published = int(message.sent * 1e9)
+            if (
+                not 0 <= published <= _MAX_TIME
+            ):  # For example a kept value, while this machine's clock is in 1970.
+                published = _UNKNOWN_TIME
+            parts.append(MESSAGE.pack(5, length, number, 0, received, published))
             parts.append(data)
             index = indexes.get(number)
             if index is None:

@@ -221,7 +221,7 @@ class _Messages(Recording):
     ) -> Iterator[Recorded]:
         self.missed = 0
         for message in self._messages:
-            sent = int(message.sent * 1e9)
+            sent = max(0, int(message.sent * 1e9))
             if is_wanted(message.topic) and (begin or 0) <= sent < (inf if end is None else end):
                 self.missed += message.missed
                 yield Recorded(sent, message)
