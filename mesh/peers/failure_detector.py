@@ -10,8 +10,9 @@ A silent peer is asked for a sign of life: by datagrams if it announces itself, 
 silent, it is evasive. Then covey probes its TCP port and asks other members whether they received anything from it
 later than this node. The peer is gone when its machine refuses connections at the port, or when its machine does not
 answer: three probes, of several connections each, and two dozen questions without an answer, which takes 3.55 intervals
-of silence. A stopped process gets more time, as its kernel still accepts connections. A peer is never gone by time
-alone, only after unanswered questions, so a pause of this process does no harm.
+of silence. A stopped process gets more time, as its kernel still accepts connections, and unlimited time while calls
+of services are open: it may be computing. A peer is never gone by time alone, only after unanswered questions, so a
+pause of this process does no harm.
 
 Plain ZRE nodes answer no questions by datagram and announce nothing. They have the fixed time limits of RFC 36
 (`fixed_times`).
@@ -55,6 +56,7 @@ _PROBE = 0.6             # intervals    that a probe may take; an unanswered one
 _WITNESSES = 3           # members      that are asked whether they heard the peer
 _NEWER = 0.1             # intervals    by which their last sign of life must be newer than ours to count
 _AFTER_GREETING = 2.0    # intervals    until a peer that greeted is probed again, if it sent no sign of life
+_BUSY_PROBE = 30.0       # seconds      at most between two probes of a busy peer with open calls
 # Gone: its port is closed, or its machine does not answer.
 _PROBES = 3              # probes       without an answer, as a bad link loses packets of probes, too
 _ENOUGH = 24             # questions    without an answer before a silent machine counts as gone
@@ -101,12 +103,14 @@ class FailureDetector:
 
     Attributes:
         wake_at: when `handle_timeout` is due.
+        has_calls: returns whether calls of services from or to a peer are open.
     """
 
     def __init__(
         self, peers: Peers, timings: Timings, interval: Callable[[], float], promptness: Promptness | None
     ) -> None:
         self.wake_at = inf
+        self.has_calls: Callable[[UUID], bool] = lambda _uuid: False
         self._peers = peers
         self._timings = timings
         self._own_interval = interval
@@ -332,6 +336,11 @@ class FailureDetector:
         is_quiet_for_long = now >= record.counted_from + _SILENT * unit
         if record.leaving_since < inf:
             self._check_goodbye(record, now, unit)
+        # Busy, not dead: its machine accepted the last probe, and calls are open.
+        elif record.is_evasive and now >= record.deadline and record.is_open and self.has_calls(record.uuid):
+            record.is_open = False
+            record.deadline = now + min(self._timings.expired, _BUSY_PROBE)
+            self._investigate(record)
         # Gone: no probe, answer or member gave it more time.
         elif record.is_evasive and now >= record.deadline:
             self._peers.exit(record, "link lost" if record.link is LinkState.LOST else "expired")

@@ -50,12 +50,19 @@ _KEEPALIVE = {"idle": 1, "interval": 1, "count": 4}
 """Seconds, seconds, number: how long a machine may be silent after it accepted a connection."""
 
 
-async def probe(endpoint: str, patience: float, accepted: Callable[[], None]) -> Evidence:
+async def probe(
+    endpoint: str,
+    patience: float,
+    accepted: Callable[[], None],
+    is_renewed: Callable[[], bool] = lambda: False,
+) -> Evidence:
     """Connect to an endpoint and return the final result: REFUSED, SILENT, GREETS or ACCEPTS.
 
     Args:
         patience: time limit for the connection. Seconds.
         accepted: called when there is a connection, before the result is known.
+        is_renewed: returns whether to keep a silent connection for another period. New connections would fill the
+            listen backlog of a process that is busy for hours.
 
     Cancel: closes the connections.
     """
@@ -72,6 +79,8 @@ async def probe(endpoint: str, patience: float, accepted: Callable[[], None]) ->
                 return found
             accepted()
             said = await _listen(found)
+            while said is Evidence.ACCEPTS and is_renewed():
+                said = await _listen(found)
         if said is not None:
             return said
     return Evidence.ACCEPTS
@@ -176,6 +185,8 @@ class Prober:
         self._running: dict[UUID, asyncio.Task[None]] = {}
         self._accepted: set[UUID] = set()
         """Peers with an open connection on which nothing has arrived yet."""
+        self._renewed: set[UUID] = set()
+        """Those of them for which another probe was requested in this period."""
         self._waiting: OrderedDict[UUID, tuple[str, float]] = OrderedDict()
 
     def probe(self, uuid: UUID, endpoint: str, patience: float) -> None:
@@ -188,6 +199,7 @@ class Prober:
             return
         if uuid in self._running:
             if uuid in self._accepted:
+                self._renewed.add(uuid)
                 asyncio.get_running_loop().call_soon(self._report, uuid, Evidence.ACCEPTS)
             return
         if len(self._running) >= _AT_ONCE:
@@ -209,6 +221,11 @@ class Prober:
         self._accepted.add(uuid)
         self._report(uuid, Evidence.ACCEPTS)
 
+    def _is_renewed(self, uuid: UUID) -> bool:
+        is_renewed = uuid in self._renewed
+        self._renewed.discard(uuid)
+        return is_renewed
+
     def _done(self, uuid: UUID, task: asyncio.Task[None]) -> None:
         if self._running.get(uuid) is task:  # else the report started another probe
             self._forget(uuid)
@@ -221,7 +238,9 @@ class Prober:
         with contained("a probe of a peer"):
             while True:
                 try:
-                    found = await probe(endpoint, patience, lambda: self._take_accepted(uuid))
+                    found = await probe(
+                        endpoint, patience, lambda: self._take_accepted(uuid), lambda: self._is_renewed(uuid)
+                    )
                     break
                 except OSError:
                     await asyncio.sleep(_NO_DESCRIPTORS)
@@ -231,3 +250,4 @@ class Prober:
     def _forget(self, uuid: UUID) -> None:
         self._running.pop(uuid, None)
         self._accepted.discard(uuid)
+        self._renewed.discard(uuid)

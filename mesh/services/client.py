@@ -24,6 +24,8 @@ from ..links.links import Links
 from ..peer import Liveness, Peer
 from .messages import (
     BUSY,
+    CALLER_LOST,
+    CANCELLED,
     FAILED,
     NOT_PERMITTED,
     UNKNOWN,
@@ -31,8 +33,9 @@ from .messages import (
     Answer,
     Failure,
     Forget,
+    Offers,
     Question,
-    Said,
+    ServiceMessage,
     encode,
 )
 
@@ -41,6 +44,7 @@ _ERRORS: dict[int, type[CallFailed]] = {
     NOT_PERMITTED: CallRefused,
     BUSY: CallRefused,
     WITHDRAWN: ProviderGone,
+    CANCELLED: ProviderGone,
 }
 
 
@@ -59,9 +63,9 @@ class Post:
         """Connect to a peer if necessary, and wait until its queue has room, or it is gone."""
         await self._links.wait_room(uuid)
 
-    def tell(self, uuid: UUID, said: Said) -> bool:
+    def send(self, uuid: UUID, message: ServiceMessage) -> bool:
         """Send a message to a peer; return False if it is not there."""
-        return self.whisper(uuid, encode(said))
+        return self.whisper(uuid, encode(message))
 
     def whisper(self, uuid: UUID, frames: Sequence[bytes]) -> bool:
         """Send frames to a peer; return False if it is not there."""
@@ -73,6 +77,8 @@ class Providers:
 
     def __init__(self) -> None:
         self._by_service: dict[str, dict[UUID, None]] = {}
+        self.capacities: dict[UUID, dict[str, int]] = {}
+        """By service, for the peers that have sent their offers over a connection; empty for older nodes."""
 
     def offered(self, uuid: UUID, service: str) -> None:
         """Add a provider of a service."""
@@ -87,6 +93,7 @@ class Providers:
 
     def exited(self, uuid: UUID) -> None:
         """Remove a provider from all services."""
+        self.capacities.pop(uuid, None)
         for service in list(self._by_service):
             self.withdrew(uuid, service)
 
@@ -98,7 +105,7 @@ class Providers:
         """Return all services that have a provider."""
         return tuple(sorted(self._by_service))
 
-    def took_turn(self, uuid: UUID, service: str) -> None:
+    def rotate(self, uuid: UUID, service: str) -> None:
         """Move a provider to the end of the order."""
         offering = self._by_service.get(service, {})
         if uuid in offering:
@@ -111,6 +118,7 @@ class _OpenCall(NamedTuple):
     service: str
     peer: Peer
     answer: asyncio.Future[Answer]
+    on_start: Callable[[], None] | None
 
 
 class NotTaken(Exception):
@@ -128,6 +136,7 @@ class Caller:
         made: number of calls.
         failed: number of calls without an answer.
         late: number of answers that came after their call had ended.
+        observers: functions to call when a peer has reported its capacities, and on `close`.
     """
 
     def __init__(
@@ -138,6 +147,8 @@ class Caller:
     ) -> None:
         self.providers = Providers()
         self.made = self.failed = self.late = 0
+        self.is_closed = False
+        self.observers: set[Callable[[], None]] = set()
         self._post = post
         self._peer_of = peer_of
         self._may_offer = may_offer
@@ -145,7 +156,7 @@ class Caller:
         self._waiting: dict[int, _OpenCall] = {}
 
     async def call(
-        self, service: str, data: bytes, peer: Peer | None, patience: float | None, encoding: int = 0
+        self, service: str, data: bytes, peer: Peer | None, timeout: float | None, encoding: int = 0
     ) -> Answer:
         """Call a service of `peer`, or of the provider whose turn it is, and return the answer.
 
@@ -157,30 +168,28 @@ class Caller:
         """
         self.made += 1
         try:
-            async with asyncio.timeout(patience) as time:
-                return await self._call(Question(0, service, 0.0, data, encoding), peer, time)
+            async with asyncio.timeout(timeout) as deadline:
+                return await self._call(Question(0, service, 0.0, data, encoding), peer, deadline)
         except TimeoutError:
             self.failed += 1
-            raise CallTimeout(
-                f"no answer within {patience:g} s", service, peer.name if peer else ""
-            ) from None
+            raise CallTimeout(f"no answer within {timeout:g} s", service, peer.name if peer else "") from None
         except BaseException:
             self.failed += 1
             raise
 
-    async def _call(self, ask: Question, peer: Peer | None, time: asyncio.Timeout) -> Answer:
+    async def _call(self, question: Question, peer: Peer | None, deadline: asyncio.Timeout) -> Answer:
         refusal: CallFailed | None = None
-        for one in self.candidates(ask.service, peer):
+        for one in self.candidates(question.service, peer):
             try:
-                return await self._ask(one, ask, time)
+                return await self._call_provider(one, question, deadline)
             except NotTaken as refused:
                 refusal = refused.error or refusal
         if refusal is None:
-            raise NoService(ask.service, peer.name if peer is not None else "")
+            raise NoService(question.service, peer.name if peer is not None else "")
         raise refusal
 
     def candidates(self, service: str, peer: Peer | None = None) -> Iterator[Peer]:
-        """Yield the providers to ask, evasive ones last."""
+        """Yield the providers to question, evasive ones last."""
         if peer is not None:
             yield peer
             return
@@ -195,13 +204,13 @@ class Caller:
                 evasive.append(one)
         yield from evasive
 
-    async def _ask(self, peer: Peer, ask: Question, time: asyncio.Timeout) -> Answer:
-        self.providers.took_turn(peer.uuid, ask.service)
+    async def _call_provider(self, peer: Peer, question: Question, deadline: asyncio.Timeout) -> Answer:
+        self.providers.rotate(peer.uuid, question.service)
         if not self._post.has_room(peer.uuid):
             await self._post.wait_room(peer.uuid)
-        ends = time.when()
-        patience = max(ends - asyncio.get_running_loop().time(), 0.001) if ends is not None else 0.0
-        number, answer = self.send(peer, ask, patience)
+        ends = deadline.when()
+        timeout = max(ends - asyncio.get_running_loop().time(), 0.001) if ends is not None else 0.0
+        number, answer = self.send(peer, question, timeout)
         try:
             return await answer
         except asyncio.CancelledError:
@@ -210,24 +219,43 @@ class Caller:
         finally:
             self.end(number)
             if answer.done() and not answer.cancelled():
-                answer.exception()  # marks an error as read that came during a cancellation
+                answer.exception()  # An error that came during a cancellation must not be logged as unread.
 
-    def send(self, peer: Peer, ask: Question, patience: float) -> tuple[int, asyncio.Future[Answer]]:
-        """Send a call to a provider; return its number and the answer. Call `end` with the number at last.
+    def connect(self, peer: Peer) -> None:
+        """Connect to a provider, which then reports its capacities."""
+        self._post.has_room(peer.uuid)
+
+    def send(
+        self, peer: Peer, question: Question, timeout: float, on_start: Callable[[], None] | None = None
+    ) -> tuple[int, asyncio.Future[Answer]]:
+        """Send a call to a provider; return its number and the answer. Finally, call `end` with the number.
+
+        Args:
+            on_start: called when the provider reports that the handler of a tracked call starts.
 
         Raises:
             NotTaken: the provider is gone.
         """
         number = next(self._numbers)
-        if not self._post.tell(peer.uuid, replace(ask, number=number, patience=patience)):
-            raise NotTaken(ProviderGone("its provider is gone", ask.service, peer.name))
+        if not self._post.send(peer.uuid, replace(question, number=number, timeout=timeout)):
+            raise NotTaken(ProviderGone("its provider is gone", question.service, peer.name))
+        return number, self.expect(number, peer, question.service, on_start)
+
+    def expect(
+        self, number: int, peer: Peer, service: str, on_start: Callable[[], None] | None = None
+    ) -> asyncio.Future[Answer]:
+        """Return a new future for the answer to a call that was sent, even if it has failed since."""
         answer: asyncio.Future[Answer] = asyncio.get_running_loop().create_future()
-        self._waiting[number] = _OpenCall(ask.service, peer, answer)
-        return number, answer
+        self._waiting[number] = _OpenCall(service, peer, answer, on_start)
+        return answer
+
+    def is_calling(self, uuid: UUID) -> bool:
+        """Whether a call waits for a peer."""
+        return any(one.peer.uuid == uuid for one in self._waiting.values())
 
     def cancel(self, number: int) -> None:
         """Tell a provider that nobody waits for its answer any more."""
-        self._post.tell(self._waiting[number].peer.uuid, Forget(number))
+        self._post.send(self._waiting[number].peer.uuid, Forget(number))
 
     def end(self, number: int) -> None:
         """Forget a call."""
@@ -235,15 +263,31 @@ class Caller:
 
     # -- answers
 
-    def answered(self, peer: Peer, said: Answer | Failure) -> None:
+    def handle_offers(self, peer: Peer, offers: Offers) -> None:
+        """Store the capacities of a provider."""
+        self.providers.capacities[peer.uuid] = dict(zip(offers.services, offers.capacities, strict=False))
+        for callback in self.observers:
+            callback()
+
+    def handle_started(self, peer: Peer, number: int) -> None:
+        """Handle the start of a tracked call; ignore it unless it comes from the called peer."""
+        waiting = self._waiting.get(number)
+        if waiting is not None and waiting.peer.uuid == peer.uuid and waiting.on_start is not None:
+            waiting.on_start()
+
+    def handle_answer(self, peer: Peer, message: Answer | Failure) -> None:
         """Handle an answer; ignore it unless it comes from the called peer."""
-        waiting = self._waiting.get(said.number)
-        if waiting is None or waiting.peer.uuid != peer.uuid or waiting.answer.done():
+        waiting = self._waiting.get(message.number)
+        if isinstance(message, Failure) and message.code == CALLER_LOST:
+            for number, one in self._waiting.items():
+                if number <= message.number and one.peer.uuid == peer.uuid and not one.answer.done():
+                    one.answer.set_exception(ProviderGone(message.reason, one.service, one.peer.name))
+        elif waiting is None or waiting.peer.uuid != peer.uuid or waiting.answer.done():
             self.late += 1
-        elif isinstance(said, Answer):
-            waiting.answer.set_result(said)
+        elif isinstance(message, Answer):
+            waiting.answer.set_result(message)
         else:
-            waiting.answer.set_exception(_error_of(said, waiting))
+            waiting.answer.set_exception(_error_of(message, waiting))
 
     def exited(self, uuid: UUID) -> None:
         """Handle the exit of a peer."""
@@ -263,20 +307,23 @@ class Caller:
         reason = "this node's certificate does not permit it any more"
         self._fail(lambda one: not may_call(one.service), CallRefused, reason)
 
-    def _fail(self, is_meant: Callable[[_OpenCall], bool], kind: type[CallFailed], reason: str) -> None:
+    def _fail(self, matches: Callable[[_OpenCall], bool], kind: type[CallFailed], reason: str) -> None:
         for waiting in self._waiting.values():
-            if not waiting.answer.done() and is_meant(waiting):
+            if not waiting.answer.done() and matches(waiting):
                 waiting.answer.set_exception(kind(reason, waiting.service, waiting.peer.name))
 
     def close(self) -> None:
         """End all calls."""
+        self.is_closed = True
+        for callback in self.observers:
+            callback()
         for waiting in self._waiting.values():
             if not waiting.answer.done():
                 waiting.answer.set_exception(SocketClosed("the node was left during the call"))
 
 
-def _error_of(said: Failure, waiting: _OpenCall) -> Exception:
-    if said.code == UNKNOWN:
+def _error_of(message: Failure, waiting: _OpenCall) -> Exception:
+    if message.code == UNKNOWN:
         return NotTaken(None)
-    error = _ERRORS.get(said.code, CallFailed)(said.reason, waiting.service, waiting.peer.name)
-    return NotTaken(error) if said.code == BUSY else error
+    error = _ERRORS.get(message.code, CallFailed)(message.reason, waiting.service, waiting.peer.name)
+    return NotTaken(error) if message.code == BUSY else error

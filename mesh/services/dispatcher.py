@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Coroutine
 from typing import Any
+from uuid import UUID
 
 from covey.errors import CallRefused, NoService, ProtocolError
 
@@ -14,7 +15,7 @@ from ..links.links import Links
 from ..peer import Peer
 from ..streams import EventHub
 from .client import Caller, Post
-from .messages import Answer, Failure, Forget, Offers, Question, decode, encode
+from .messages import Answer, Failure, Forget, Offers, Question, Started, decode, encode
 from .server import Handler, Provider, Serving
 
 
@@ -42,14 +43,22 @@ class ServiceDispatcher:
         self._may_offer = may_offer
         self.caller = Caller(post, links.peer, self._may_offer)
         self.provider = Provider(
-            post, self._spawn, lambda peer, service: permits(peer, Question, service), self._changed
+            post,
+            self._spawn,
+            lambda peer, service: permits(peer, Question, service),
+            self._changed,
+            self._send_offers,
         )
+        links.table.detector.has_calls = self._has_calls
         for peer in links.peers():
             for service in peer.services:
                 self.caller.providers.offered(peer.uuid, service)
 
     def _spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         return self._tasks.create_task(work, name="a call of a service")
+
+    def _has_calls(self, uuid: UUID) -> bool:
+        return self.caller.is_calling(uuid) or self.provider.is_serving(uuid)
 
     async def close(self) -> None:
         """Stop all handlers and end all calls."""
@@ -58,12 +67,12 @@ class ServiceDispatcher:
 
     # -- for the application
 
-    def serve(self, name: str, handler: Handler, limit: int) -> Serving:
+    def serve(self, name: str, handler: Handler, limit: int, *, thread: bool = False) -> Serving:
         """Return a service that is not offered yet."""
-        return Serving(self.provider, name, handler, limit)
+        return Serving(self.provider, name, handler, limit, thread=thread)
 
     async def call(
-        self, service: str, data: bytes, peer: Peer | None, patience: float | None, encoding: int = 0
+        self, service: str, data: bytes, peer: Peer | None, timeout: float | None, encoding: int = 0
     ) -> Answer:
         """Call a service; see `Node.call`."""
         if peer is None:
@@ -72,7 +81,7 @@ class ServiceDispatcher:
             raise NoService(service, peer.name)
         elif not self._may_offer(peer, service):
             raise CallRefused("its provider may not offer it", service, peer.name)
-        return await self.caller.call(service, data, peer, patience, encoding)
+        return await self.caller.call(service, data, peer, timeout, encoding)
 
     async def _settle(self, service: str) -> None:
         """While peers are new, wait for a provider of a service."""
@@ -99,12 +108,12 @@ class ServiceDispatcher:
             self.caller.providers.withdrew(event.peer.uuid, event.service)
         elif isinstance(event, Exited):
             self.caller.exited(event.peer.uuid)
-            self.provider.forget(event.peer.uuid)
+            self.provider.exited(event.peer.uuid)
 
     def introduce(self, peer: Peer) -> None:
         """Send this node's services to a newly connected peer."""
         if self.provider.has_offered and HEADER_MESH in peer.headers:
-            self._post.tell(peer.uuid, self.provider.offers)
+            self.provider.introduce(peer.uuid)
 
     def reconsider(self, peer: Peer) -> None:
         """End the calls from and to a peer that its new certificate does not permit."""
@@ -123,10 +132,12 @@ class ServiceDispatcher:
 
     def _changed(self) -> None:
         """Send this node's present services to connected peers, and announce them to the others."""
-        offers = self.provider.offers
-        self._links.announce(services=offers.services)
+        self._links.announce(services=self.provider.offers.services)
+        self._send_offers()
+
+    def _send_offers(self) -> None:
         if self._links.is_open:
-            frames = encode(offers)
+            frames = encode(self.provider.offers)
             for peer in self._links.core.peers():
                 if HEADER_MESH in peer.headers:
                     self._post.whisper(peer.uuid, frames)
@@ -135,16 +146,19 @@ class ServiceDispatcher:
         """Handle a peer's message about services."""
         peer, core = event.peer, self._links.core
         try:
-            said = decode(event.frames)
+            message = decode(event.frames)
         except ProtocolError:
             core.malformed += 1
             return
-        match said:
+        match message:
             case Offers(services=services):
                 core.offered(peer.uuid, [one for one in services if self._permits(peer, Offers, one)])
+                self.caller.handle_offers(peer, message)
             case Question():
-                self.provider.asked(peer, said)
+                self.provider.handle_call(peer, message)
             case Answer() | Failure():
-                self.caller.answered(peer, said)
+                self.caller.handle_answer(peer, message)
             case Forget(number=number):
                 self.provider.forget(peer.uuid, number)
+            case Started(number=number):
+                self.caller.handle_started(peer, number)

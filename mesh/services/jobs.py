@@ -1,4 +1,14 @@
-"""Gives jobs to all nodes that offer a service, and returns the results as they come."""
+"""Distributes jobs over all nodes that offer a service, and returns the results as they come.
+
+::
+
+    source ──► queue ──► attempt at a worker with a free slot ──► result
+                 ▲                      │
+                 └── refused, or the worker is lost and attempts are left
+
+A worker keeps its jobs as long as it is a peer. The failure detector keeps a silent peer with open calls while its
+machine answers, so a busy worker is never replaced.
+"""
 
 from __future__ import annotations
 
@@ -6,105 +16,133 @@ import asyncio
 import logging
 from collections import deque
 from collections.abc import AsyncIterable, AsyncIterator, Iterable, Iterator
-from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
+from functools import partial
+from math import inf
+from types import GenericAlias
+from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypeVar
 from uuid import UUID
 
-from covey.errors import CallFailed, CallTimeout, InvalidValue, ProviderGone
+from covey.errors import CallTimeout, InvalidValue, ProviderGone, StateError
+from covey.system.threads import ThreadedIterator
 from covey.values import Value
 
 from ..config import content
-from ..events import Event
+from ..events import Event, Exited, Offered, Withdrew
 from ..peer import Liveness, Peer
 from ..streams import EventHub
 from ..topics.values import decode_value, encode_value
 from .client import Caller, NotTaken
 from .messages import Answer, Question
 
+J = TypeVar("J")
 if TYPE_CHECKING:
+    import typing_extensions
+
     from .dispatcher import ServiceDispatcher
 
+    R = typing_extensions.TypeVar("R", default=Any)
+else:
+    R = TypeVar("R")
+
 _log = logging.getLogger(__name__)
-_IN_ADVANCE = 0.02
-"""Seconds of work that a worker gets in advance, so that it need not wait for the next job to arrive."""
-_MOST_IN_ADVANCE = 64
-"""Jobs that it gets in advance at the most."""
-_BUSY = 0.1
-"""Seconds until a worker that was too busy gets jobs again."""
-_COMPLAIN = 5.0
-"""Seconds without any worker after which that is logged."""
-J = TypeVar("J")
+DEFAULT_ATTEMPTS: Final = 3
+_POLL = 0.1
+"""Seconds between two checks of workers that are silent or refused a job; no event reports their recovery."""
+_OFFERS_TIMEOUT = 3.0
+"""Seconds after which a worker that has not reported its capacity gets one job anyway."""
+_WARN_AFTER = 5.0
+"""Seconds without any worker until that is logged."""
 
 
-class JobResult(Value, Generic[J], frozen=True):
-    """What became of a job."""
+class JobResult(Value, Generic[J, R], frozen=True):
+    """The outcome of one job of `Node.map`."""
 
     job: J
-    """As it was given."""
-    value: Any = None
+    """The job, as the source yielded it."""
+    value: R = None  # type: ignore[assignment]
     """The answer; None if the job failed."""
     error: Exception | None = None
     """Why it failed: what the worker's handler raised (`ServiceError`), or what kept it from answering."""
     worker: str = ""
-    """The name of the node that did it."""
+    """The name of the node that ran it."""
+
+    __class_getitem__ = classmethod(GenericAlias)  # type: ignore[var-annotated]  # `R` may be omitted.
 
 
-class _Job(Generic[J]):
+class _Job:
     """A job that has no result yet.
 
     Attributes:
-        workers: those that do it now; several if the first one fell silent.
-        is_queued: whether it is to be given to a worker next.
-        is_done: whether it has a result.
+        attempts: the call that is running, and earlier ones whose lost workers may still answer.
+        losses: how often its worker was lost.
     """
 
-    __slots__ = ("content", "encoding", "given", "is_done", "is_queued", "workers")
+    __slots__ = ("attempts", "content", "encoding", "losses", "request")
 
-    def __init__(self, given: J) -> None:
-        self.given = given
-        self.encoding, data = encode_value(given)
+    def __init__(self, request: object) -> None:
+        self.request = request
+        self.encoding, data = encode_value(request)
         self.content = content(data)
-        self.workers: list[_Worker] = []
-        self.is_queued = self.is_done = False
+        self.attempts: list[_Attempt] = []
+        self.losses = 0
+
+
+class _Attempt:
+    """One call for a job."""
+
+    __slots__ = ("answer", "is_tracked", "job", "number", "timer", "worker")
+    number: int
+    answer: asyncio.Future[Answer]
+
+    def __init__(self, job: _Job, worker: _Worker, *, is_tracked: bool) -> None:
+        self.job = job
+        self.worker = worker
+        self.is_tracked = is_tracked
+        self.timer: asyncio.TimerHandle | None = None
+
+    def stop_timer(self) -> None:
+        if self.timer is not None:
+            self.timer.cancel()
 
 
 class _Worker:
-    """A node that offers the service."""
+    """A node that offers the service.
 
-    def __init__(self, peer: Peer) -> None:
-        self.peer = peer
-        self.limit = 1
-        """Jobs that it does at the same time."""
-        self.pause = 1.0
-        """Average seconds between two of its answers while it is busy."""
-        self.answered_at = 0.0
-        self.rests_until = 0.0
-        self.calls: dict[int, _Job[Any]] = {}
-        """Its jobs by the number of their calls."""
-
-    def has_room(self, now: float) -> bool:
-        """Whether it should get a job now."""
-        in_advance = min(_MOST_IN_ADVANCE, int(_IN_ADVANCE / self.pause)) if self.pause else _MOST_IN_ADVANCE
-        return now >= self.rests_until and len(self.calls) < self.limit + in_advance
-
-    def answered(self, answer: Answer, now: float) -> None:
-        """Learn from an answer how many jobs it can take."""
-        self.limit = max(1, answer.limit)
-        self.pause += (min(now - self.answered_at, 1.0) - self.pause) / 4
-        self.answered_at = now
-
-
-class Jobs(Generic[J]):
-    """The results of jobs as they come: `async for result in node.map(...)`.
-
-    Args:
-        services: of the node.
-        hub: has the node's events.
-        service: its name.
-        jobs: values, each of which is a request.
-        retry: whether a job is given to another worker if the first one dies or falls silent.
-        timeout: seconds for each job; None for no limit.
-        kind: expected type of the answers.
+    Attributes:
+        offered: the capacity in its offers; None before they arrive, and for older nodes.
+        capacity: the latest one that it reported, in its offers or in an answer.
+        running: the attempts that occupy its slots.
+        paused_until: loop time before which it gets no jobs.
     """
+
+    def __init__(self, peer: Peer, now: float) -> None:
+        self.peer = peer
+        self.offered: int | None = None
+        self.capacity = 1
+        self.running: set[_Attempt] = set()
+        self.paused_until = 0.0
+        self._offers_due = now + _OFFERS_TIMEOUT
+
+    def update(self, peer: Peer, capacities: dict[str, int] | None, service: str) -> None:
+        """Take over what is known of the node now."""
+        self.peer = peer
+        if capacities is not None:
+            self._offers_due = 0.0
+            offered = capacities.get(service)
+            if offered != self.offered:
+                self.offered, self.capacity = offered, offered or 1
+
+    def is_available(self, now: float) -> bool:
+        return self.peer.liveness is Liveness.ALIVE and now >= max(self.paused_until, self._offers_due)
+
+
+class Jobs(Generic[J, R]):
+    """The results of `Node.map` as they come: `async for result in node.map(...)`.
+
+    The jobs start with the first request for a result. Leaving its `async with` cancels those that are running.
+    """
+
+    __class_getitem__ = classmethod(GenericAlias)  # type: ignore[var-annotated]  # `R` may be omitted.
 
     def __init__(
         self,
@@ -113,244 +151,341 @@ class Jobs(Generic[J]):
         service: str,
         jobs: Iterable[J] | AsyncIterable[J],
         *,
-        retry: bool,
+        attempts: int,
         timeout: float | None,
         kind: Any,
     ) -> None:
         self._caller: Caller = services.caller
         self._hub = hub
         self._service = service
-        self._retry = retry
+        self._max_attempts = attempts
         self._timeout = timeout
         self._kind = kind
-        self._source: Iterator[J] | None = None if isinstance(jobs, AsyncIterable) else iter(jobs)
-        self._stream: AsyncIterator[J] | None = aiter(jobs) if isinstance(jobs, AsyncIterable) else None
-        self._reading: asyncio.Task[None] | None = None
-        self._ready: deque[_Job[J]] = deque()
-        """Jobs that are to be given to a worker next."""
+        self._source: Iterator[J] | AsyncIterator[J] | None = (
+            aiter(jobs) if isinstance(jobs, AsyncIterable) else iter(jobs)
+        )
+        """None when it is exhausted."""
+        self._source_error: BaseException | None = None
+        self._reader: asyncio.Task[None] | None = None
+        self._wanted = 0
+        """Jobs that should be in the queue, so that all free slots can be filled."""
+        self._has_demand = asyncio.Event()
+        self._queue: deque[_Job] = deque()
+        self._last_tries: deque[_Job] = deque()
+        """Queued jobs that have lost workers, and have one attempt left."""
+        self._open: set[_Job] = set()
+        self._attempts: set[_Attempt] = set()
         self._workers: dict[UUID, _Worker] = {}
-        self._results: deque[JobResult[J]] = deque()
-        self._open = 0
-        """Number of jobs without a result."""
-        self._wake = asyncio.Event()
-        self._clock = asyncio.get_running_loop().time
-        self._idle_since: float | None = self._clock()
-        self._is_closed = False
-        hub.divert(self._happened)
+        self._results: deque[JobResult[J, R]] = deque()
+        self._changed = asyncio.Event()
+        self._loop = asyncio.get_running_loop()
+        self._soon: asyncio.Handle | None = None
+        self._poll: asyncio.TimerHandle | None = None
+        self._warn_at = self._loop.time() + _WARN_AFTER
+        self._is_started = self._is_closed = False
 
     # -- for the application
 
     def __aiter__(self) -> Self:
         return self
 
-    async def __anext__(self) -> JobResult[J]:
+    async def __anext__(self) -> JobResult[J, R]:
         """Return the next result.
 
         Cancel: no result is lost.
+
+        Raises:
+            StateError: the node was left.
+            Exception: what the source of the jobs raised, after the results of the jobs before that.
         """
+        if not (self._is_started or self._is_closed):
+            self._start()
         while not self._results:
-            if self._is_closed or self._is_finished():
-                await self.aclose()
+            if self._is_closed:
                 raise StopAsyncIteration
-            self._hand_out()
-            if not self._results and not self._is_finished():
-                await self._wait()
+            if self._source is None and not self._open:
+                self._close()
+                raise self._source_error or StopAsyncIteration
+            if self._caller.is_closed:
+                self._close()
+                raise StateError("the node was left before all jobs were done")
+            self._changed.clear()
+            await self._changed.wait()
+        self._schedule()
         return self._results.popleft()
 
     async def aclose(self) -> None:
-        """Give no more jobs, and cancel those that are under way."""
-        self._is_closed = True
-        self._hub.undivert(self._happened)
-        if self._reading is not None:
-            self._reading.cancel()
-        for worker in self._workers.values():
-            for number in list(worker.calls):
-                self._caller.cancel(number)
-                self._caller.end(number)
-            worker.calls.clear()
+        """Start no more jobs, and cancel those that are running."""
+        self._close()
 
     async def __aenter__(self) -> Self:
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        await self.aclose()
+        self._close()
 
-    # -- jobs
+    def _start(self) -> None:
+        self._is_started = True
+        self._hub.divert(self._handle_event)
+        self._caller.observers.add(self._schedule)
+        if isinstance(self._source, AsyncIterator):
+            self._reader = self._loop.create_task(self._read(self._source), name=f"jobs for {self._service}")
+        self._schedule()
 
-    def _is_finished(self) -> bool:
-        return self._source is None and self._stream is None and not self._open
+    def _close(self) -> None:
+        if self._is_started and not self._is_closed:
+            self._hub.undivert(self._handle_event)
+            self._caller.observers.discard(self._schedule)
+        self._is_closed = True
+        self._changed.set()
+        self._stop_background()
+        for attempt in list(self._attempts):
+            self._cancel(attempt)
 
-    def _next_job(self) -> _Job[J] | None:
-        """Return the next job to give; None if there is none now."""
-        while self._ready:
-            job = self._ready.popleft()
-            job.is_queued = False
-            if not job.is_done:
-                return job
-        if self._source is not None:
-            for given in self._source:
-                if (job_or_none := self._prepare(given)) is not None:
-                    return job_or_none
-            self._source = None
-        elif self._stream is not None and self._reading is None:
-            self._reading = asyncio.create_task(self._read(self._stream), name=f"jobs for {self._service}")
-        return None
+    def _stop_background(self) -> None:
+        for pending in (self._reader, self._soon, self._poll):
+            if pending is not None:
+                pending.cancel()
 
-    def _queue(self, job: _Job[J]) -> None:
-        """Give a job to a worker soon, before new ones."""
-        if not job.is_queued:
-            job.is_queued = True
-            self._ready.append(job)
+    # -- the source
 
-    def _prepare(self, given: J) -> _Job[J] | None:
-        """Return a job, or add its result if it cannot be sent."""
+    def _read_ahead(self) -> None:
+        """Queue as many jobs as are wanted, now or by the reader task."""
+        if self._reader is not None:
+            self._has_demand.set()
+            return
+        while self._needs_job() and isinstance(self._source, Iterator):
+            try:
+                self._add(next(self._source))
+            except StopIteration:
+                self._end_source(None)
+            except Exception as error:
+                self._end_source(error)
+
+    async def _read(self, source: AsyncIterator[J]) -> None:
         try:
-            job = _Job(given)
-        except Exception as error:
-            self._results.append(JobResult(given, error=error))
-            return None
-        self._open += 1
-        return job
-
-    async def _read(self, stream: AsyncIterator[J]) -> None:
-        """Read one job of an asynchronous source."""
-        try:
-            job = self._prepare(await anext(stream))
-            if job is not None:
-                self._queue(job)
+            while True:
+                while not self._needs_job():
+                    self._has_demand.clear()
+                    await self._has_demand.wait()
+                self._add(await anext(source))
+                self._schedule()
         except StopAsyncIteration:
-            self._stream = None
+            self._end_source(None)
+        except Exception as error:
+            self._end_source(error)
+        except asyncio.CancelledError:
+            self._end_source(StateError("the source of the jobs was cancelled"))
+            raise
         finally:
-            self._reading = None
-            self._wake.set()
+            if isinstance(source, ThreadedIterator):
+                source.close()
 
-    # -- workers
+    def _needs_job(self) -> bool:
+        return len(self._queue) < self._wanted
 
-    def _happened(self, _event: Event) -> bool:
-        self._wake.set()
+    def _end_source(self, error: BaseException | None) -> None:
+        self._source, self._source_error = None, error
+        self._changed.set()
+
+    def _add(self, request: J) -> None:
+        """Queue a job, or report that it cannot be sent."""
+        try:
+            job = _Job(request)
+        except Exception as error:
+            self._results.append(JobResult(request, error=error))
+            self._changed.set()
+            self._wanted -= 1  # Otherwise an endless source of such jobs would be read without a pause.
+        else:
+            self._open.add(job)
+            self._queue.append(job)
+
+    # -- scheduling
+
+    def _handle_event(self, event: Event) -> bool:
+        if isinstance(event, Offered | Withdrew | Exited):
+            self._schedule()
         return False
 
-    def _hand_out(self) -> None:
-        """Give jobs to workers that have room."""
-        now = self._clock()
+    def _schedule(self) -> None:
+        if self._soon is None and not self._is_closed:
+            self._soon = self._loop.call_soon(self._dispatch)
+
+    def _dispatch(self) -> None:
+        """Fill the free slots of all workers, unless the application is behind with the results."""
+        self._soon = None
+        if self._poll is not None:
+            self._poll.cancel()
+        if self._caller.is_closed:
+            self._stop_background()
+            self._changed.set()
+            return
+        now = self._loop.time()
+        self._update_workers(now)
+        available = [one for one in self._workers.values() if one.is_available(now)]
+        if len(available) < len(self._workers):
+            self._poll = self._loop.call_later(_POLL, self._schedule)
+        elif not self._workers and self._warn_at < inf:
+            self._poll = self._loop.call_at(self._warn_at, self._schedule)
+        if len(self._results) > sum(one.capacity for one in available):
+            return
+        self._wanted = _free_slots(available) + 1  # The extra one finds the end of the source early.
+        self._read_ahead()
+        while free := [one for one in available if len(one.running) < one.capacity and one.is_available(now)]:
+            if not sum(self._assign(one) for one in sorted(free, key=lambda one: len(one.running))):
+                break
+        self._wanted = min(self._wanted, _free_slots(available) + 1)
+
+    def _update_workers(self, now: float) -> None:
         present = {peer.uuid: peer for peer in self._caller.candidates(self._service)}
         for uuid in self._workers.keys() - present.keys():
-            self._lose(self._workers.pop(uuid))
+            del self._workers[uuid]  # Its calls fail by themselves.
         for uuid, peer in present.items():
-            worker = self._workers.setdefault(uuid, _Worker(peer))
-            worker.peer = peer
-            if self._retry and peer.liveness is not Liveness.ALIVE:
-                self._give_again(worker)
-        alive = [one for one in self._workers.values() if one.peer.liveness is Liveness.ALIVE]
-        while free := [one for one in alive if one.has_room(now)]:
-            for worker in sorted(free, key=lambda one: len(one.calls)):
-                job = self._next_job()
-                if job is None:
-                    return
-                self._give(job, worker, now)
-        self._complain(now, is_idle=not alive)
-
-    def _complain(self, now: float, *, is_idle: bool) -> None:
-        """Log once that no node offers the service."""
-        if not is_idle:
-            self._idle_since = None
-        elif self._idle_since is None:
-            self._idle_since = now
-        elif 0 < self._idle_since < now - _COMPLAIN:
-            self._idle_since = 0.0
+            if uuid not in self._workers:
+                self._workers[uuid] = _Worker(peer, now)
+                self._caller.connect(peer)
+            self._workers[uuid].update(peer, self._caller.providers.capacities.get(uuid), self._service)
+        if self._workers:
+            self._warn_at = inf
+        elif now >= self._warn_at:
+            self._warn_at = inf
             _log.warning("no node offers the service %r; its jobs wait for one", self._service)
 
-    def _give(self, job: _Job[J], worker: _Worker, now: float) -> None:
-        ask = Question(0, self._service, 0.0, job.content, job.encoding)
+    def _assign(self, worker: _Worker) -> bool:
+        """Send the next job to a worker; return whether there was one for it."""
+        # Jobs that lost their workers together must not share the last attempt: one of them may be what crashes.
+        if self._last_tries and not any(one.job.losses for one in worker.running):
+            job = self._last_tries.popleft()
+        elif self._queue and not (self._queue[0].losses and self._has_last_try(worker)):
+            job = self._queue.popleft()
+        else:
+            return False
+        attempt = _Attempt(job, worker, is_tracked=self._timeout is not None and worker.offered is not None)
+        question = Question(0, self._service, 0.0, job.content, job.encoding, attempt.is_tracked)
         try:
-            number, answer = self._caller.send(worker.peer, ask, self._timeout or 0.0)
+            attempt.number, answer = self._caller.send(
+                worker.peer, question, 0.0, partial(self._start_timer, attempt)
+            )
         except NotTaken:
-            self._queue(job)
-            worker.rests_until = now + _BUSY
+            self._refused(job, worker)
+            return False
+        self._attempts.add(attempt)
+        worker.running.add(attempt)
+        job.attempts.append(attempt)
+        self._await_answer(attempt, answer)
+        if not attempt.is_tracked:
+            self._start_timer(attempt)
+        return True
+
+    def _has_last_try(self, worker: _Worker) -> bool:
+        return any(self._is_last_try(one.job) for one in worker.running)
+
+    def _is_last_try(self, job: _Job) -> bool:
+        return 0 < job.losses == self._max_attempts - 1
+
+    def _requeue(self, job: _Job) -> None:
+        (self._last_tries if self._is_last_try(job) else self._queue).appendleft(job)
+
+    def _refused(self, job: _Job, worker: _Worker) -> None:
+        worker.paused_until = self._loop.time() + _POLL
+        self._requeue(job)
+        self._schedule()
+
+    # -- attempts
+
+    def _await_answer(self, attempt: _Attempt, answer: asyncio.Future[Answer]) -> None:
+        attempt.answer = answer
+        answer.add_done_callback(partial(self._handle_outcome, attempt))
+
+    def _start_timer(self, attempt: _Attempt) -> None:
+        if self._timeout is not None and attempt.timer is None:
+            attempt.timer = self._loop.call_later(self._timeout, self._handle_timeout, attempt)
+
+    def _handle_timeout(self, attempt: _Attempt) -> None:
+        if attempt.answer.done() or attempt.job not in self._open:
             return
-        if not worker.calls:
-            worker.answered_at = now
-        worker.calls[number] = job
-        job.workers.append(worker)
-        answer.add_done_callback(lambda done: self._answered(worker, number, done))
-        if self._timeout is not None:
-            asyncio.get_running_loop().call_later(self._timeout, self._time_out, worker, number)
+        if attempt.is_tracked:
+            # The slot stays occupied until the worker confirms, as a handler may be unable to stop.
+            attempt.job.attempts.remove(attempt)
+            self._caller.cancel(attempt.number)
+        name = attempt.worker.peer.name
+        self._finish(attempt, error=CallTimeout(f"no answer within {self._timeout:g} s", self._service, name))
 
-    def _give_again(self, worker: _Worker) -> None:
-        """Let others do the jobs of a worker that fell silent; the first answer counts."""
-        for job in worker.calls.values():
-            if not job.is_done and all(one.peer.liveness is not Liveness.ALIVE for one in job.workers):
-                self._queue(job)
-
-    def _lose(self, worker: _Worker) -> None:
-        """Handle the end of a worker whose calls have not failed yet."""
-        for number in list(worker.calls):
-            self._failed(worker, number, ProviderGone("it left", self._service, worker.peer.name))
-
-    # -- answers
-
-    def _answered(self, worker: _Worker, number: int, done: asyncio.Future[Answer]) -> None:
-        if done.cancelled() or number not in worker.calls:
+    def _handle_outcome(self, attempt: _Attempt, answer: asyncio.Future[Answer]) -> None:
+        error = answer.exception()
+        if attempt not in self._attempts:
             return
-        error = done.exception()
+        job, worker = attempt.job, attempt.worker
+        was_lost = attempt not in worker.running
+        self._release(attempt)
+        self._schedule()
+        if job not in self._open:
+            return
         if error is None:
-            worker.answered(done.result(), self._clock())
-            self._finish(worker, number, done.result())
+            self._handle_answer(attempt, answer.result())
+        elif was_lost:
+            return  # The attempt that replaced this one decides.
+        elif isinstance(error, NotTaken):
+            self._refused(job, worker)
+        elif isinstance(error, ProviderGone):
+            self._handle_loss(attempt, error)
         else:
-            self._failed(worker, number, error)
+            assert isinstance(error, Exception)
+            self._finish(attempt, error=error)
 
-    def _time_out(self, worker: _Worker, number: int) -> None:
-        if number in worker.calls:
-            self._caller.cancel(number)
-            reason = f"no answer within {self._timeout:g} s"
-            self._failed(worker, number, CallTimeout(reason, self._service, worker.peer.name))
-
-    def _failed(self, worker: _Worker, number: int, error: BaseException) -> None:
-        """Give a job again if that makes sense, or report why it failed."""
-        job = self._end(worker, number)
-        is_untouched = isinstance(error, NotTaken)
-        if is_untouched:
-            worker.rests_until = self._clock() + _BUSY
-        if job.is_done or job.workers or job.is_queued:
-            return  # another worker decides
-        if is_untouched or (self._retry and isinstance(error, ProviderGone)):
-            self._queue(job)
-        else:
-            failure = error if isinstance(error, Exception) else CallFailed(str(error), self._service)
-            self._report(job, JobResult(job.given, error=failure, worker=worker.peer.name))
-
-    def _finish(self, worker: _Worker, number: int, answer: Answer) -> None:
-        job = self._end(worker, number)
-        if job.is_done:
-            return
+    def _handle_answer(self, attempt: _Attempt, answer: Answer) -> None:
+        attempt.worker.capacity = max(1, answer.capacity)
         try:
             value = decode_value(answer.encoding, answer.data, self._kind)
-            result = JobResult(job.given, value, worker=worker.peer.name)
         except InvalidValue as error:
-            result = JobResult(job.given, error=error, worker=worker.peer.name)
-        self._report(job, result)
+            self._finish(attempt, error=error)
+        else:
+            self._finish(attempt, value)
 
-    def _end(self, worker: _Worker, number: int) -> _Job[J]:
-        job = worker.calls.pop(number)
-        job.workers.remove(worker)
-        self._caller.end(number)
-        self._wake.set()
-        return job
+    def _handle_loss(self, attempt: _Attempt, error: ProviderGone) -> None:
+        job = attempt.job
+        job.losses += 1
+        if job.losses >= self._max_attempts:
+            if job.losses > 1:
+                error = ProviderGone(
+                    f"{error.reason}; gave up after {job.losses} attempts", error.service, error.peer
+                )
+            self._finish(attempt, error=error)
+            return
+        self._requeue(job)
+        # The worker may come back with the answer, which counts if it is the first one.
+        self._attempts.add(attempt)
+        job.attempts.append(attempt)
+        self._await_answer(attempt, self._caller.expect(attempt.number, attempt.worker.peer, self._service))
 
-    def _report(self, job: _Job[J], result: JobResult[J]) -> None:
-        job.is_done = True
-        self._open -= 1
-        self._results.append(result)
+    def _finish(self, attempt: _Attempt, value: Any = None, error: Exception | None = None) -> None:
+        """Report the result of a job, and cancel its other attempts."""
+        job = attempt.job
+        self._open.remove(job)
+        if job.losses:
+            for queue in (self._queue, self._last_tries):
+                if job in queue:
+                    queue.remove(job)
+        for other in list(job.attempts):
+            self._cancel(other)
+        request: Any = job.request
+        self._results.append(JobResult(request, value, error, attempt.worker.peer.name))
+        self._changed.set()
+        self._schedule()
 
-    async def _wait(self) -> None:
-        """Wait until a worker answers, comes or goes, or has rested."""
-        self._wake.clear()
-        try:
-            async with asyncio.timeout(_BUSY if self._is_waiting_for_rest() else _COMPLAIN):
-                await self._wake.wait()
-        except TimeoutError:
-            pass
+    def _cancel(self, attempt: _Attempt) -> None:
+        if not self._caller.is_closed:
+            self._caller.cancel(attempt.number)
+        self._release(attempt)
 
-    def _is_waiting_for_rest(self) -> bool:
-        now = self._clock()
-        return any(one.rests_until > now for one in self._workers.values())
+    def _release(self, attempt: _Attempt) -> None:
+        attempt.stop_timer()
+        self._attempts.remove(attempt)
+        attempt.worker.running.discard(attempt)
+        if attempt in attempt.job.attempts:
+            attempt.job.attempts.remove(attempt)
+        self._caller.end(attempt.number)
+
+
+def _free_slots(workers: Iterable[_Worker]) -> int:
+    return sum(max(0, one.capacity - len(one.running)) for one in workers)

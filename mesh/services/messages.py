@@ -1,18 +1,19 @@
-"""Encodes and decodes the messages about services, which nodes send as whispers (`docs/wire/services.md`).
+"""Encodes and decodes the service messages, which nodes send as whispers (`docs/wire/services.md`).
 
 ::
 
-    frame 1   WORD
+    frame 1   SERVICE_WORD
     frame 2   kind(1), and by kind
-                offers   1   count(2) names: each length(1) UTF-8
-                call     2   id(8) patience(4) name encoding(1)
-                answer   3   id(8) encoding(1) limit(2)
+                offers   1   count(2) names: each length(1) UTF-8   [flags(1) capacities: each (2)]
+                call     2   id(8) timeout(4) name   [encoding(1) [flags(1)]]
+                answer   3   id(8)   [encoding(1) capacity(2)]
                 failure  4   id(8) code(1) reason
                 forget   5   id(8)
-    frame 3   of a call and an answer: the data; of a failure: the whole reason if frame 2 has only its start
+                started  6   id(8)
+    frame 3   call and answer: the data; failure: the whole reason if frame 2 has only its start
 
-Numbers are in network order; patience is milliseconds, 0 for no limit. Encodings are those of topics; older nodes send
-neither them nor the limit.
+Numbers are in network order; the timeout is in milliseconds, 0 for none. Encodings are those of topics. Older nodes
+omit the fields in brackets.
 """
 
 from __future__ import annotations
@@ -34,43 +35,52 @@ UNKNOWN: Final = 1
 NOT_PERMITTED: Final = 2
 """Failure: the call is not permitted. The handler did not run."""
 BUSY: Final = 3
-"""Failure: too many calls wait already. The handler did not run."""
+"""Failure: too many calls are waiting. The handler did not run."""
 FAILED: Final = 4
 """Failure: the handler failed."""
 WITHDRAWN: Final = 5
-"""Failure: the service ended while the handler ran."""
+"""Failure: the service was withdrawn during the call."""
+CANCELLED: Final = 6
+"""Failure: a tracked call was cancelled, and its handler has stopped."""
+CALLER_LOST: Final = 7
+"""Failure: the provider lost the caller for a while. This call and all earlier ones will not be answered."""
 
-_OFFERS, _CALL, _ANSWER, _FAILURE, _FORGET = range(1, 6)
-_KIND = Struct("!B")
-_COUNT = Struct("!BH")
-_NUMBER = Struct("!BQ")
-_ASK = Struct("!BQI")
-_WRONG = Struct("!BQB")
-_VALUE = Struct("!BQBH")
-_LONGEST_TEXT = 255
-_LONGEST_REASON = 65_536
-"""Bytes of the reason of a failure; a longer one is cut and ends in …."""
-_CUT: Final = "…".encode()
-_LONGEST_PATIENCE = 0xFFFFFFFF
+_OFFERS, _CALL, _ANSWER, _FAILURE, _FORGET, _STARTED = range(1, 7)
+_HAS_CAPACITIES = _TRACKED = 0x01
+_KIND_AND_COUNT = Struct("!BH")
+_KIND_AND_ID = Struct("!BQ")
+_CALL_HEAD = Struct("!BQI")
+_FAILURE_HEAD = Struct("!BQB")
+_ANSWER_HEAD = Struct("!BQBH")
+_MAX_TEXT = 255
+_MAX_REASON = 65_536
+"""Bytes in the reason of a failure; a longer one is truncated."""
+_ELLIPSIS: Final = "…".encode()
+_MAX_TIMEOUT = 0xFFFFFFFF
+_MAX_CAPACITY = 0xFFFF
 
 
 class Offers(Value):
     """All services of the sender."""
 
     services: tuple[str, ...]
+    capacities: tuple[int, ...] = ()
+    """How many calls of each service run at once. A provider that reports this also supports tracked calls."""
 
 
 class Question(Value):
     """A call."""
 
     number: int
-    """The number of the call, unique for its sender."""
+    """The id of the call; its sender counts upward."""
     service: str
-    patience: float
-    """How long the caller waits; 0 for no limit. Seconds."""
+    timeout: float
+    """How long the caller waits, in seconds; 0 for no limit."""
     data: bytes
     encoding: int | None = 0
-    """Of the data (`Encoding`); None if the caller understands bytes only."""
+    """The `Encoding` of the data; None if the caller supports only bytes."""
+    is_tracked: bool = False
+    """Whether the provider reports when the handler starts, and when it stops after `Forget`."""
 
 
 class Answer(Value):
@@ -79,8 +89,8 @@ class Answer(Value):
     number: int
     data: bytes
     encoding: int = 0
-    limit: int = 1
-    """Calls that the provider handles at the same time."""
+    capacity: int = 1
+    """How many calls the provider wants at once."""
 
 
 class Failure(Value):
@@ -97,30 +107,48 @@ class Forget(Value):
     number: int
 
 
-Said: TypeAlias = "Offers | Question | Answer | Failure | Forget"
+class Started(Value):
+    """The handler of a tracked call starts now."""
+
+    number: int
 
 
-def encode(said: Said) -> list[bytes]:
+ServiceMessage: TypeAlias = "Offers | Question | Answer | Failure | Forget | Started"
+
+
+def encode(message: ServiceMessage) -> list[bytes]:
     """Return the frames of a whisper. Raises ValueError if the name of a service has more than 255 bytes."""
-    match said:
-        case Offers(services=services):
-            return [SERVICE_WORD, _COUNT.pack(_OFFERS, len(services)) + b"".join(map(_text, services))]
-        case Question(number=number, service=service, patience=patience, data=data, encoding=encoding):
-            milliseconds = min(max(round(1000 * patience), patience > 0), _LONGEST_PATIENCE)
-            head = _ASK.pack(_CALL, number, milliseconds) + _text(service)
-            return [SERVICE_WORD, head if encoding is None else head + bytes((encoding,)), data]
-        case Answer(number=number, data=data, encoding=encoding, limit=limit):
-            return [SERVICE_WORD, _VALUE.pack(_ANSWER, number, encoding, min(limit, 0xFFFF)), data]
+    match message:
+        case Offers(services=services, capacities=capacities):
+            head = _KIND_AND_COUNT.pack(_OFFERS, len(services)) + b"".join(map(_name, services))
+            if capacities:
+                head += bytes((_HAS_CAPACITIES,))
+                head += b"".join(min(one, _MAX_CAPACITY).to_bytes(2) for one in capacities)
+            return [SERVICE_WORD, head]
+        case Question(number=number, service=service, timeout=timeout, data=data, encoding=encoding):
+            milliseconds = min(max(round(1000 * timeout), timeout > 0), _MAX_TIMEOUT)
+            head = _CALL_HEAD.pack(_CALL, number, milliseconds) + _name(service)
+            if encoding is not None:
+                head += bytes((encoding, _TRACKED) if message.is_tracked else (encoding,))
+            return [SERVICE_WORD, head, data]
+        case Answer(number=number, data=data, encoding=encoding, capacity=capacity):
+            return [
+                SERVICE_WORD,
+                _ANSWER_HEAD.pack(_ANSWER, number, encoding, min(capacity, _MAX_CAPACITY)),
+                data,
+            ]
         case Failure(number=number, code=code, reason=reason):
             whole = reason.encode("utf-8", "replace")
-            head = _WRONG.pack(_FAILURE, number, code) + _counted(_shortened(whole, _LONGEST_TEXT))
-            rest = [_shortened(whole, _LONGEST_REASON)] if len(whole) > _LONGEST_TEXT else []
+            head = _FAILURE_HEAD.pack(_FAILURE, number, code) + _with_length(_truncated(whole, _MAX_TEXT))
+            rest = [_truncated(whole, _MAX_REASON)] if len(whole) > _MAX_TEXT else []
             return [SERVICE_WORD, head, *rest]
         case Forget(number=number):
-            return [SERVICE_WORD, _NUMBER.pack(_FORGET, number)]
+            return [SERVICE_WORD, _KIND_AND_ID.pack(_FORGET, number)]
+        case Started(number=number):
+            return [SERVICE_WORD, _KIND_AND_ID.pack(_STARTED, number)]
 
 
-def decode(frames: Sequence[bytes]) -> Said:
+def decode(frames: Sequence[bytes]) -> ServiceMessage:
     """Return the message in a whisper that begins with `SERVICE_WORD`; data after its fields is ignored.
 
     Raises:
@@ -130,34 +158,43 @@ def decode(frames: Sequence[bytes]) -> Said:
     data = bytes(frames[2]) if len(frames) > 2 else b""
     kind = head.number(1)
     if kind == _OFFERS:
-        return Offers(tuple([head.text() for _ in range(head.count(2, MAX_SERVICES))]))
-    if not _OFFERS < kind <= _FORGET:
+        services = tuple([head.text() for _ in range(head.count(2, MAX_SERVICES))])
+        has_capacities = _flags(head) & _HAS_CAPACITIES
+        return Offers(services, tuple([head.number(2) for _ in services]) if has_capacities else ())
+    if not _OFFERS < kind <= _STARTED:
         raise ProtocolError(f"a message about services of unknown kind {kind}")
     number = head.number(8)
     if kind == _CALL:
-        patience, service = head.number(4) / 1000, head.text()
-        return Question(number, service, patience, data, head.number(1) if head.left else None)
+        timeout, service = head.number(4) / 1000, head.text()
+        encoding = head.number(1) if head.left else None
+        return Question(number, service, timeout, data, encoding, bool(_flags(head) & _TRACKED))
     if kind == _ANSWER:
         return Answer(number, data, *((head.number(1), head.number(2)) if head.left >= 3 else ()))
     if kind == _FORGET:
         return Forget(number)
+    if kind == _STARTED:
+        return Started(number)
     code, reason = head.number(1), head.text()
-    return Failure(number, code, data[:_LONGEST_REASON].decode("utf-8", "replace") or reason)
+    return Failure(number, code, data[:_MAX_REASON].decode("utf-8", "replace") or reason)
 
 
-def _text(text: str) -> bytes:
-    encoded = text.encode("utf-8", "replace")
-    if len(encoded) > _LONGEST_TEXT:
-        raise ValueError(f"the name of a service must have at most {_LONGEST_TEXT} bytes; got {len(encoded)}")
-    return _counted(encoded)
+def _flags(head: Fields) -> int:
+    return head.number(1) if head.left else 0
 
 
-def _counted(encoded: bytes) -> bytes:
-    return _KIND.pack(len(encoded)) + encoded
+def _name(service: str) -> bytes:
+    encoded = service.encode("utf-8", "replace")
+    if len(encoded) > _MAX_TEXT:
+        raise ValueError(f"the name of a service must have at most {_MAX_TEXT} bytes; got {len(encoded)}")
+    return _with_length(encoded)
 
 
-def _shortened(encoded: bytes, longest: int) -> bytes:
-    """Return UTF-8 of at most `longest` bytes; a longer text is cut and ends in …."""
-    if len(encoded) <= longest:
+def _with_length(encoded: bytes) -> bytes:
+    return bytes((len(encoded),)) + encoded
+
+
+def _truncated(encoded: bytes, size: int) -> bytes:
+    """Return UTF-8 of at most `size` bytes; a longer text ends in an ellipsis."""
+    if len(encoded) <= size:
         return encoded
-    return encoded[: longest - len(_CUT)].decode("utf-8", "ignore").encode() + _CUT
+    return encoded[: size - len(_ELLIPSIS)].decode("utf-8", "ignore").encode() + _ELLIPSIS

@@ -72,7 +72,10 @@ if TYPE_CHECKING:
         Withdrew as Withdrew,
     )
     from covey.mesh.node import Node as Node
-    from covey.mesh.services.server import Call as Call
+    from covey.mesh.services.jobs import JobResult as JobResult, Jobs as Jobs
+    from covey.mesh.services.server import Call as Call, Serving as Serving
+    from covey.mesh.topics.storage.keeper import Keeper as Keeper
+    from covey.mesh.topics.subscription import Subscription as Subscription
     from covey.mesh.events import Refused as Refused
     from covey.messaging import (
         Channel as Channel,
@@ -131,7 +134,10 @@ else:
                 "NodeUp Offered Refused Shout Whisper Withdrew"
             ),
             ".mesh.node": "Node",
-            ".mesh.services.server": "Call",
+            ".mesh.services.jobs": "JobResult Jobs",
+            ".mesh.services.server": "Call Serving",
+            ".mesh.topics.storage.keeper": "Keeper",
+            ".mesh.topics.subscription": "Subscription",
             ".messaging": """
                 Channel Client Dealer Dgram Dish Gather Pair Peer Pub Pull Push Radio Rep Req Router Scatter
                 Server Stream Sub XPub XSub

@@ -8,7 +8,17 @@ from hypothesis import strategies as st
 
 from covey.errors import ProtocolError
 from covey.mesh.headers import SERVICE_WORD
-from covey.mesh.services.messages import Answer, Failure, Forget, Offers, Question, Said, decode, encode
+from covey.mesh.services.messages import (
+    Answer,
+    Failure,
+    Forget,
+    Offers,
+    Question,
+    ServiceMessage,
+    Started,
+    decode,
+    encode,
+)
 
 texts = st.text(max_size=60)
 numbers = st.integers(0, 2**64 - 1)
@@ -18,11 +28,12 @@ said = st.one_of(
     st.builds(Answer, numbers, st.binary()),
     st.builds(Failure, numbers, st.integers(0, 255), texts),
     st.builds(Forget, numbers),
+    st.builds(Started, numbers),
 )
 
 
 @given(said)
-def test_what_is_said_survives(one: Said) -> None:
+def test_what_is_said_survives(one: ServiceMessage) -> None:
     frames = encode(one)
     assert frames[0] == SERVICE_WORD
     assert decode(frames) == one
@@ -38,7 +49,7 @@ def test_anything_is_something_or_a_protocol_error(head: bytes, data: bytes) -> 
 
 
 @given(said, st.data())
-def test_what_is_cut_off_is_refused(one: Said, data: st.DataObject) -> None:
+def test_what_is_cut_off_is_refused(one: ServiceMessage, data: st.DataObject) -> None:
     frames = encode(one)
     omitted_by_older_nodes = 3 if isinstance(one, Answer) else isinstance(one, Question)
     end = len(frames[1]) - omitted_by_older_nodes
@@ -72,7 +83,7 @@ def test_a_very_long_reason_ends_in_an_ellipsis() -> None:
 
 
 @pytest.mark.parametrize("one", [Offers(("a", "x" * 256)), Question(1, "x" * 256, 1.0, b"")])
-def test_a_service_name_is_never_cut(one: Said) -> None:
+def test_a_service_name_is_never_cut(one: ServiceMessage) -> None:
     with pytest.raises(ValueError, match="at most 255 bytes; got 256"):
         encode(one)
 
@@ -86,4 +97,11 @@ def test_a_message_without_a_head_is_refused(frames: list[bytes]) -> None:
 def test_the_shortest_patience_is_a_millisecond() -> None:
     ask = decode(encode(Question(1, "s", 0.0001, b"")))
     assert isinstance(ask, Question)
-    assert ask.patience == 0.001
+    assert ask.timeout == 0.001
+
+
+def test_capacities_and_tracking_follow_the_fields_that_older_nodes_read() -> None:
+    offers, question = Offers(("a", "b"), (1, 16)), Question(1, "echo", 30.0, b"hi", is_tracked=True)
+    assert encode(offers)[1] == encode(Offers(("a", "b")))[1] + bytes.fromhex("01 0001 0010")
+    assert encode(question)[1] == encode(Question(1, "echo", 30.0, b"hi"))[1] + b"\1"
+    assert [decode(encode(one)) for one in (offers, question)] == [offers, question]
