@@ -29,8 +29,21 @@ FILE = Path(covey.__file__).parent / "blocking" / "__init__.pyi"
 _HEAD = '''"""Types of `covey.blocking`, written by `python -m tests.blocking.stubs`."""
 
 from types import TracebackType
-from typing import Any, Generic, Self, TypeVar, overload
+from typing import Any, Generic, Self, overload
+
+from typing_extensions import TypeVar
 '''
+_RETURNED = {"Jobs", "Keeper", "Serving", "Subscription", "TrafficWatch"}
+"""Public classes whose objects only a node creates."""
+_INTERNAL = {
+    "DropQueue": "clear end get_nowait put wait widen",
+    "EventStream": "end has_reader put",
+    "Keeper": "find forget tell",
+    "Serving": "capacity end is_full run",
+    "Subscription": "end has_ended is_crowded lose put put_many put_stored stir take_all",
+    "TrafficWatch": "forget_publisher take_report",
+}
+"""Members that only covey itself uses."""
 _CONTEXT = """
     def __enter__(self) -> Self: ...
     def __exit__(
@@ -131,11 +144,14 @@ class Stubs:
             or api._is_asynchronous(typing.get_origin(base) or base)
         ]
         inherited = [base for base in kind.__bases__ if api._is_asynchronous(base)]
-        is_made_by_users = issubclass(kind, Socket) or not self.classes[kind].startswith("_")
+        is_made_by_users = issubclass(kind, Socket) or not (
+            self.classes[kind].startswith("_") or kind.__name__ in _RETURNED
+        )
         has_arguments = "__init__" in vars(kind) and is_made_by_users
         body = [self.function(kind.__init__, "    ")] if has_arguments else []  # type: ignore[misc]
         for name in dir(kind):
             is_offered = not issubclass(kind, Socket) or name in _CALLS or name in Options.__annotations__
+            is_offered &= name not in _INTERNAL.get(kind.__name__, "").split()
             is_known = any(hasattr(base, name) for base in inherited) and name not in vars(kind)
             if not name.startswith("_") and is_offered and not is_known:
                 body.append(self._member(kind, name))
@@ -228,7 +244,9 @@ def stubs() -> str:
     while missing := [kind for kind in found.classes if kind not in written]:
         for kind in missing:
             written[kind] = found.blocking_class(kind)
-    variables = "".join(f'{name} = TypeVar("{name}")\n' for name in sorted(found.variables))
+    variables = "".join(
+        f'{name} = TypeVar("{name}"{", default=Any" * (name == "R")})\n' for name in sorted(found.variables)
+    )
     imports = "\n".join(sorted(found.imports))
     ordered = sorted(written, key=lambda kind: (len(kind.__mro__), kind.__name__))
     text = "\n".join(

@@ -1,4 +1,4 @@
-"""The shorter ways for sending and receiving."""
+"""The fast paths for sending and receiving."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from covey.blocking import messages
         (covey.Node, ["publish"]),
     ],
 )
-def test_the_methods_that_programs_call_most_often_take_the_shorter_way(kind: type, names: list[str]) -> None:
+def test_the_methods_that_programs_call_most_often_take_the_fast_path(kind: type, names: list[str]) -> None:
     assert {getattr(kind, name).__code__.co_filename for name in names} == {messages.__file__}
 
 

@@ -9,17 +9,19 @@ from __future__ import annotations
 import functools
 import inspect
 from collections import deque
-from collections.abc import Callable, Coroutine, Iterable, Sequence
-from types import TracebackType
+from collections.abc import AsyncIterable, Callable, Coroutine, Iterable
+from types import GenericAlias, TracebackType
 from typing import Any, NoReturn, Self
 
 from covey.errors import ResourceError, StateError, WouldBlock
 from covey.messaging.authenticators import Asking
 from covey.messaging.receiving import Receiver
 from covey.messaging.socket import Socket
+from covey.system.threads import ThreadedIterator
 from covey.transports.authentication import with_authenticator
 
-from .messages import SHORTER, next_item
+from .iterators import Reader
+from .messages import FAST_PATHS, next_item
 from .program import Program, in_threads, program
 from .socket import BlockingSocket
 
@@ -31,7 +33,8 @@ _AUTHENTICATIONS = 16
 """Most simultaneous calls of an authenticator."""
 _LAST_LINGER = 1000
 """Most milliseconds for sending queued messages after an interruption."""
-_END = object()
+_IN_MEMORY = (list, tuple, range, set, frozenset, dict)
+"""Sources of jobs that never block."""
 
 
 def blocking(value: Any) -> Any:
@@ -57,18 +60,23 @@ class Blocking:
     _label: tuple[object, ...] | None = None
     """What a notebook's cell makes again when it runs again: the call that made this, and the name that it got."""
     _fast: BlockingSocket[Any] | None = None
-    """The way around asyncio, if this is a socket."""
+    """The fast path around asyncio, if this is a socket."""
+    _reader: Reader | None = None
+    """The source of items, if this is any other iterator."""
+
+    __class_getitem__ = classmethod(GenericAlias)  # type: ignore[var-annotated]
 
     def _hold(self, inner: Any, kept: object) -> Self:
         self._program = program()
         self._kept = kept
         self._unclaimed: dict[str, deque[Any]] = {}
-        self._ahead: deque[Any] = deque()
         self._inner = inner
         if isinstance(inner, Socket):
             self._fast = BlockingSocket(self._program, lambda: inner)
             self._received = self._fast.received
             self._program.opened(inner, self._fast)
+        if hasattr(inner, "__anext__"):
+            self._reader = Reader(self._program, inner)
         return self
 
     def _call(self, name: str, arguments: Iterable[Any], options: dict[str, Any]) -> Any:
@@ -103,10 +111,11 @@ class Blocking:
         try:
             return unclaimed.popleft()
         except IndexError:
-            return self._program.wait_for(method, timeout, unclaimed.appendleft)
+            pass
+        return self._program.wait_for(method, timeout, unclaimed.appendleft)
 
     def _settle(self, timeout: float | None = 0) -> None:
-        """Let the asynchronous object go on where the shorter ways have stopped."""
+        """Let the asynchronous object continue where the fast paths have stopped."""
         fast = self._fast
         if fast is not None and (fast.gathered or fast.received):
             try:
@@ -164,7 +173,9 @@ class Blocking:
             self._drop_waiting()
 
     def _drop_waiting(self) -> None:
-        for messages in [self._ahead, *self._unclaimed.values()]:
+        if self._reader is not None:
+            self._reader.buffer.clear()
+        for messages in self._unclaimed.values():
             messages.clear()
 
     # -- attributes and special methods
@@ -318,17 +329,25 @@ def _blocking_class(kind: type) -> type[Blocking]:
         else:
             members[name] = _Attribute(kind, name, original)
     members["__init__"] = _constructor(kind)
+    return type(kind.__name__, bases, members | _protocol_methods(kind))
+
+
+def _protocol_methods(kind: type) -> dict[str, Any]:
+    """Return the methods that replace `async for` and `async with`."""
+    members: dict[str, Any] = {}
     if getattr(kind, "__anext__", None) is Receiver.__anext__:
         members |= {"__next__": next_item, "next": next_item}
     elif hasattr(kind, "__anext__"):
         members |= {"__next__": _next, "next": _next}
+    if hasattr(kind, "next_many"):
+        members["next_many"] = _next_many
     if hasattr(kind, "__aiter__"):
         members["__iter__"] = _iterator
     if hasattr(kind, "__aenter__"):
         members["open"] = _open
         if not hasattr(kind, "close"):
             members["close"] = _close
-    return type(kind.__name__, bases, members)
+    return members
 
 
 def _maker(method: Callable[..., Any]) -> Callable[..., Any]:
@@ -359,15 +378,17 @@ def _method(original: Callable[..., Any]) -> Callable[..., Any]:
     name, signature = original.__name__, inspect.signature(original)
     can_wait = inspect.iscoroutinefunction(original)
     adds_timeout = can_wait and "timeout" not in signature.parameters
-    if original.__qualname__ in SHORTER:
-        shorter = functools.wraps(original)(SHORTER[original.__qualname__]())
-        return _described(shorter, original, signature, adds_timeout=True)
+    if original.__qualname__ in FAST_PATHS:
+        fast = functools.wraps(original)(FAST_PATHS[original.__qualname__]())
+        return _described(fast, original, signature, adds_timeout=True)
+
+    adapt = _ADAPTERS.get(original.__qualname__)
 
     @functools.wraps(original)
     def method(self: Blocking, /, *arguments: Any, **options: Any) -> Any:
         timeout = options.pop("timeout", None) if adds_timeout else None
-        if "handler" in signature.parameters:
-            arguments, options = _with_handler(signature, arguments, options)
+        if adapt is not None:
+            arguments, options = _adapted(adapt, signature, arguments, options)
         if can_wait:
             return self._wait(name, arguments, options, timeout)
         return self._call(name, arguments, options)
@@ -375,26 +396,36 @@ def _method(original: Callable[..., Any]) -> Callable[..., Any]:
     return _described(method, original, signature, adds_timeout=adds_timeout)
 
 
-def _with_handler(
-    signature: inspect.Signature, arguments: tuple[Any, ...], options: dict[str, Any]
+def _adapted(
+    adapt: Callable[[dict[str, Any]], None],
+    signature: inspect.Signature,
+    arguments: tuple[Any, ...],
+    options: dict[str, Any],
 ) -> tuple[tuple[Any, ...], dict[str, Any]]:
-    """Return the arguments of `Node.serve`, with the handler moved to threads so that it may block."""
+    """Return the arguments of a method after `adapt` has changed them by name."""
     try:
         bound = signature.bind(None, *arguments, **options)
     except TypeError:
-        return arguments, options  # the method itself reports the error
-    handler, limit = (
-        bound.arguments["handler"],
-        bound.arguments.get("limit", signature.parameters["limit"].default),
-    )
-    if (
-        callable(handler)
-        and not inspect.iscoroutinefunction(handler)
-        and isinstance(limit, int)
-        and limit > 0
-    ):
-        bound.arguments["handler"] = in_threads(handler, limit)
+        return arguments, options  # The method itself reports the error.
+    adapt(bound.arguments)
     return bound.args[1:], bound.kwargs
+
+
+def _serve_in_threads(arguments: dict[str, Any]) -> None:
+    from covey.mesh.services.server import is_async
+
+    if callable(arguments["handler"]) and not is_async(arguments["handler"]):
+        arguments["thread"] = True
+
+
+def _read_jobs_in_thread(arguments: dict[str, Any]) -> None:
+    jobs = arguments["jobs"]
+    if not isinstance(jobs, AsyncIterable) and type(jobs) not in _IN_MEMORY:
+        arguments["jobs"] = ThreadedIterator(iter(jobs), "covey jobs")
+
+
+_ADAPTERS = {"Node.serve": _serve_in_threads, "Node.map": _read_jobs_in_thread}
+"""These move the application's code out of the event loop, as it may block or call this API."""
 
 
 def _blocking_function(original: Callable[..., Any]) -> Callable[..., Any]:
@@ -470,28 +501,18 @@ def _next(self: Blocking, *, timeout: float | None = None) -> Any:
         TimeoutError: no item came in time.
         StopIteration: there are no more items.
     """
-    try:
-        item = self._ahead.popleft()
-    except IndexError:
-        ahead, inner = self._ahead, self._inner
-        item, *more = self._program.call_quickly(
-            lambda: _following(inner), timeout, lambda items: ahead.extendleft(reversed(items))
-        )
-        ahead.extend(more)
-    if item is _END:
-        raise StopIteration
-    kind: Any = type(item)
-    return self._wrap(item) if _is_asynchronous(kind) else item
+    reader: Reader = self._reader  # type: ignore[assignment]
+    return reader.read(timeout)
 
 
-async def _following(inner: Any) -> Sequence[Any]:
-    """Return the next items of an async iterator, several at a time if none may become outdated meanwhile."""
-    try:
-        if hasattr(inner, "next_many") and not inner.latest:
-            return await inner.next_many()  # type: ignore[no-any-return]
-        return [await inner.__anext__()]
-    except StopAsyncIteration:
-        return [_END]
+def _next_many(self: Blocking, *, timeout: float | None = None) -> list[Any]:
+    """Wait for a message, and return it with all others that have arrived, in order.
+
+    Raises:
+        TimeoutError: no message came in time.
+    """
+    reader: Reader = self._reader  # type: ignore[assignment]
+    return reader.read_many(timeout)
 
 
 def _open(self: Blocking, *, timeout: float | None = None) -> Blocking:

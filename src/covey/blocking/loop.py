@@ -135,7 +135,7 @@ class Loop(asyncio.SelectorEventLoop):
         _step_back(self._outer.pop())
         can_wait, self.can_wait = self.can_wait, False
         try:
-            if can_wait:
+            if can_wait and not self.has_waiter:  # The helper keeps out while a thread waits.
                 self.waits += 1
                 self.leave()
             elif self._leader:

@@ -1,4 +1,4 @@
-"""Shorter ways for the methods of sockets that programs call most often.
+"""Fast paths for the methods that programs call most often.
 
 Each has the arguments, results and errors of the asynchronous method that it stands for.
 """
@@ -44,7 +44,9 @@ def _receives() -> Callable[..., bytes]:
             return body  # type: ignore[no-any-return]
         try:
             message = self._received.popleft()
-        except IndexError:  # there is none, or another thread took it
+        except IndexError:  # There is none, or another thread took it.
+            message = None
+        if message is None:
             if self._inner.wraps_entries():
                 return self._wait("recv", (), {}, timeout)  # type: ignore[no-any-return]
             message = _next_message(self, timeout)
@@ -73,10 +75,16 @@ def next_item(self: Any, *, timeout: float | None = None) -> Message:
         TimeoutError: no message came in time.
         StopIteration: the socket was closed.
     """
+    message: Message | None
     try:
-        message: Message = self._received.popleft() if self._received else _next_message(self, timeout)
-    except SocketClosed:
-        raise StopIteration from None
+        message = self._received.popleft()
+    except IndexError:
+        message = None
+    if message is None:
+        try:
+            message = _next_message(self, timeout)
+        except SocketClosed:
+            raise StopIteration from None
     return [message] if isinstance(message, bytes) and self._inner.iterates_multipart else message
 
 
@@ -113,7 +121,7 @@ def _publishes() -> Callable[..., int]:
     return publish
 
 
-SHORTER = {
+FAST_PATHS = {
     "BalancedSender.send": _sends,
     "Node.publish": _publishes,
     "Receiver.recv": _receives,
@@ -125,4 +133,4 @@ SHORTER = {
     "Req.recv_multipart": _receives_frames,
     "Req.send": _sends,
 }
-"""Functions that make the shorter ways, by the names of the asynchronous methods."""
+"""Functions that create the fast paths, by the names of the asynchronous methods."""

@@ -16,6 +16,7 @@ from time import monotonic
 from typing import Any, Final, TypeVar, TypeVarTuple
 
 from covey.errors import ResourceError, StateError
+from covey.system.threads import run_in_thread
 from covey.unexpected import note
 
 from .loop import Loop
@@ -156,6 +157,11 @@ class Program(Loop):
             self._has_posts = True
             self.call_soon_threadsafe(function)
 
+    def post(self, function: Callable[[*_Arguments], object], *arguments: *_Arguments) -> None:
+        """Call a function in the loop soon, unless the program is exiting."""
+        if self.is_usable:
+            super().post(function, *arguments)
+
     def call(self, function: Callable[[], Any]) -> Any:
         """Call a function that does not wait, and return its result."""
         self.check()
@@ -187,19 +193,16 @@ class Program(Loop):
             self.check()
 
     def call_quickly(
-        self,
-        function: Callable[[], Coroutine[Any, Any, Any]],
-        timeout: float | None = None,
-        unclaimed: Callable[[Any], object] = lambda _: None,
+        self, function: Callable[[], Coroutine[Any, Any, Any]], timeout: float | None = None
     ) -> Any:
-        """Return what a coroutine function returns that seldom waits. Its first step is made without a task.
+        """Return the result of a coroutine function that seldom waits. This is the fast path of `Node.publish`.
 
-        If a program makes many such calls without a pause, what they send leaves in groups.
+        Its first step runs without a task, so it must not use `asyncio.timeout` before it first waits. If a program
+        makes many such calls without a pause, what they send leaves in batches.
         """
         self.check()
         has_paused = monotonic() > self._called + _WITHOUT_PAUSE
         self._run_of_calls = self._run_of_calls // 2 if has_paused else self._run_of_calls + 1
-        results: list[Any] = []
         try:
             with self:
                 self.can_wait = self._run_of_calls > _LONG_RUN
@@ -207,16 +210,10 @@ class Program(Loop):
                 try:
                     awaited = coroutine.send(None)
                 except StopIteration as ended:
-                    results.append(ended.value)
-            if not results:
-                results.append(self.wait_for(lambda: _go_on(coroutine, awaited), timeout, unclaimed))
-        except BaseException:  # Ctrl-C
-            for result in results:
-                unclaimed(result)
-            raise
+                    return ended.value
+            return self.wait_for(lambda: _go_on(coroutine, awaited), timeout)
         finally:
             self._called = monotonic()
-        return results[0]
 
     def call_without_loop(
         self, function: Callable[[*_Arguments], _Result], *arguments: *_Arguments
@@ -264,45 +261,21 @@ async def _go_on(coroutine: Coroutine[Any, Any, Any], awaited: Any) -> Any:
 def in_threads(function: Callable[[Any], Any], limit: int) -> Callable[[Any], Awaitable[Any]]:
     """Return a coroutine function that calls `function` in a new thread, so that it may block.
 
-    There is no thread pool, as calls that wait for each other could exhaust it.
-
     Args:
         function: a function with one argument.
         limit: most simultaneous calls. A call counts until it returns, even if its caller no longer waits.
     """
-    places = asyncio.Semaphore(limit)
+    slots = asyncio.Semaphore(limit)
 
     async def call(argument: Any) -> Any:
-        await places.acquire()
-        running = program()
-        answer: asyncio.Future[Any] = running.create_future()
-
-        def finish(result: Any, error: BaseException | None) -> None:
-            places.release()
-            if answer.done():  # the caller no longer waits
-                return
-            if error is None:
-                answer.set_result(result)
-            elif isinstance(error, Exception) and not isinstance(error, StopIteration):
-                answer.set_exception(error)
-            else:
-                answer.set_exception(RuntimeError(f"{type(error).__name__} in a function that covey called"))
-
-        def work() -> None:
-            result = error = None
-            try:
-                result = function(argument)
-            except BaseException as caught:
-                error = caught
-            if running.is_usable:
-                running.post(finish, result, error)
-
+        await slots.acquire()
         try:
-            threading.Thread(target=work, name=f"covey calls {function!r:.60}", daemon=True).start()
+            running = run_in_thread(partial(function, argument), f"covey calls {function!r:.60}")
         except BaseException:
-            places.release()
+            slots.release()
             raise
-        result = await answer
+        running.add_done_callback(lambda _: slots.release())
+        result = await asyncio.shield(running)
         return await result if inspect.isawaitable(result) else result
 
     return call

@@ -1,0 +1,93 @@
+"""Blocking reads from an async iterator, such as a subscription, that several threads may share."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from contextlib import suppress
+from functools import partial
+from time import monotonic
+from typing import Any
+
+from .program import Program
+
+_TOP_UP = 0.001
+"""Seconds that `read_many` waits for further messages if it already has some."""
+
+
+class Reader:
+    """The only way from an async iterator to the threads that read it.
+
+    Items move into `buffer` inside the event loop, and threads pop them without a lock. That keeps the order across all
+    methods, lets every thread see the whole of a burst, and loses no item when Ctrl-C interrupts a wait.
+    """
+
+    def __init__(self, program: Program, source: Any) -> None:
+        self.buffer: deque[Any] = deque()
+        self._program = program
+        self._source = source
+        self._filling = asyncio.Lock()
+        """Only its holder waits for the source, so that the other threads wake up as soon as there are items."""
+        # With `latest`, messages that waited in the buffer would become outdated.
+        self._reads_ahead = hasattr(source, "next_many") and not source.latest
+
+    def read(self, timeout: float | None) -> Any:
+        """Return the next item. Raises TimeoutError, and StopIteration at the end."""
+        deadline = None if timeout is None else monotonic() + timeout
+        while True:
+            try:
+                return self.buffer.popleft()
+            except IndexError:
+                pass
+            if not self._wait(timeout, deadline, many=self._reads_ahead):
+                raise StopIteration
+
+    def read_many(self, timeout: float | None) -> list[Any]:
+        """Return all messages that have arrived, at least one.
+
+        Raises TimeoutError, and StopAsyncIteration at the end.
+        """
+        deadline = None if timeout is None else monotonic() + timeout
+        if self.buffer:
+            self._program.wait_for(self._top_up)
+        while not (items := self._drain()):
+            if not self._wait(timeout, deadline, many=True):
+                raise StopAsyncIteration
+        return items
+
+    def _drain(self) -> list[Any]:
+        items: list[Any] = []
+        try:
+            with suppress(IndexError):  # Another thread took some.
+                # Signal handlers cannot run inside this call, which consists of C functions only.
+                items.extend(map(deque.popleft, [self.buffer] * len(self.buffer)))
+        except BaseException:  # Ctrl-C
+            self.buffer.extendleft(reversed(items))
+            raise
+        return items
+
+    def _wait(self, timeout: float | None, deadline: float | None, *, many: bool) -> bool:
+        """Wait until the buffer has had items; return False if the source has ended."""
+        left = None if deadline is None else max(0.0, deadline - monotonic())
+        try:
+            return bool(self._program.wait_for(partial(self._fill, many=many), left))
+        except TimeoutError as error:
+            if deadline is None or monotonic() < deadline:
+                raise  # The source itself raised it.
+            raise TimeoutError(f"nothing arrived within {timeout:g} seconds") from error.__cause__
+
+    async def _fill(self, *, many: bool) -> bool:
+        async with self._filling:
+            try:
+                if not self.buffer:
+                    self.buffer.extend(
+                        await self._source.next_many() if many else [await anext(self._source)]
+                    )
+            except StopAsyncIteration:
+                return False
+        return True
+
+    async def _top_up(self) -> None:
+        with suppress(TimeoutError, StopAsyncIteration):
+            async with asyncio.timeout(_TOP_UP), self._filling:
+                self.buffer.extend(await self._source.next_many())
