@@ -8,7 +8,7 @@ import os
 import signal
 import subprocess
 import sys
-from asyncio.subprocess import PIPE, Process
+from asyncio.subprocess import DEVNULL, PIPE, Process
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -22,8 +22,10 @@ APART: dict[str, Any] = {"creationflags": _NEW_GROUP} if _NEW_GROUP else {"start
 """Keeps Ctrl-C on the terminal from ending the child; this process ends it."""
 IS_FROZEN: bool = getattr(sys, "frozen", False)
 """Whether this program has no Python beside it, as PyInstaller makes them. The `covey` command then runs modules."""
+_PIPES_CLOSED = 2.0
+"""Seconds to wait for the pipes of a killed child: a daemon that left the group may keep them open."""
 LINE_LIMIT = 1 << 20
-"""Longest line that a child may print, octets."""
+"""Longest line that a child may print, in bytes."""
 
 
 async def start(module: str) -> Process:
@@ -73,6 +75,20 @@ async def end(process: Process) -> None:
     """Kill the child if it still runs, and wait for its end."""
     _signal(process, _KILL)
     await process.wait()
+
+
+async def kill_group(process: Process) -> None:
+    """Kill a child that was started with `APART` and all processes that it started, even if it has exited itself."""
+    if sys.platform == "win32":
+        command = ("taskkill", "/F", "/T", "/PID", str(process.pid))
+        with suppress(OSError):
+            await (await asyncio.create_subprocess_exec(*command, stdout=DEVNULL, stderr=DEVNULL)).wait()
+    else:
+        with suppress(ProcessLookupError, PermissionError):
+            os.killpg(process.pid, _KILL)
+    with suppress(TimeoutError):
+        async with asyncio.timeout(_PIPES_CLOSED):
+            await end(process)
 
 
 async def end_gently(process: Process, seconds: float) -> None:

@@ -2,8 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
+import logging
+import os
+import stat
 import sys
-from typing import TYPE_CHECKING, Any
+from collections import deque
+from contextlib import asynccontextmanager
+from typing import TYPE_CHECKING, Any, Self, TextIO
 
 import click
 
@@ -19,6 +25,16 @@ if TYPE_CHECKING:
     from covey.mesh.node import Node
     from covey.mesh.services.jobs import JobResult
 
+_READ_AHEAD = 16 << 20
+"""Bytes of input that are read ahead, so that the progress bar knows the total."""
+_OVERHEAD = 64
+"""Approximate memory of a line without its data, in bytes."""
+_REDRAW = 0.1
+"""Seconds between two updates of the progress bar."""
+_PIPE_DELAY = 0.03
+"""Seconds that the next program in a pipeline has to print a result before the progress bar is drawn again."""
+_BAR_WIDTH = 20
+
 
 @click.command(cls=MeshCommand, short_help="Let all nodes that offer a service do jobs.")
 @click.argument("service")
@@ -27,47 +43,71 @@ if TYPE_CHECKING:
     "--timeout",
     type=click.FloatRange(min=0, min_open=True),
     metavar="SECONDS",
-    help="How long each job may take. Default: no limit.",
+    help="How long each job may take, from its start at the worker. Default: no limit.",
 )
 @click.option(
     "--retry/--no-retry",
     default=True,
     show_default=True,
-    help="Whether a job is given to another node if its first one dies or falls silent. It may then be done twice.",
+    help="Whether a job is given to another node if its worker is lost. It may then run twice.",
+)
+@click.option(
+    "--attempts",
+    type=click.IntRange(min=1),
+    metavar="COUNT",
+    help="How many workers a job may lose before it fails. Default: 3.",
 )
 @json_option
-def command(service: str, options: MeshOptions, timeout: float | None, *, retry: bool, as_json: bool) -> int:
+def command(
+    service: str,
+    options: MeshOptions,
+    timeout: float | None,
+    attempts: int | None,
+    *,
+    retry: bool,
+    as_json: bool,
+) -> int:
     """Call SERVICE with each line of standard input, at all nodes that offer it, and print the answers as they come.
 
     Each line of output has the job and its answer, with a tab between them. Nodes that offer the service later get
     jobs, too. The exit status is 1 if a job failed; standard error says why.
 
+    A worker gets the line without its line end; see `covey serve --newline`.
+
     Example: ls *.blend | covey map render
     """
+    if attempts is not None and not retry:
+        raise click.UsageError("--attempts and --no-retry exclude each other")
     node = open_node(options)
 
     async def work() -> int:
         async with node:
-            return await run(node, service, retry=retry, timeout=timeout, as_json=as_json)
+            return await run(node, service, retry=retry, attempts=attempts, timeout=timeout, as_json=as_json)
 
     return run_interruptible(work)
 
 
-async def run(node: Node, service: str, *, retry: bool, timeout: float | None, as_json: bool) -> int:
+async def run(
+    node: Node,
+    service: str,
+    *,
+    retry: bool,
+    timeout: float | None,
+    as_json: bool,
+    attempts: int | None = None,
+) -> int:
     """Do the jobs on standard input; return the exit status."""
-    progress = _Progress()
-    failed = 0
-    jobs = progress.count(messages_from("-", sys.stdin))
-    progress.show(failed)
-    try:
-        async for one in node.map(service, jobs, retry=retry, timeout=timeout):
-            failed += one.error is not None
-            show(one, as_json=as_json)
-            progress.done += 1
-            progress.show(failed)
-    finally:
-        write_progress("")
-    return min(failed, 1)
+    jobs = _Input(messages_from("-", sys.stdin))
+    progress = _Progress(jobs)
+    async with (
+        jobs.reading(),
+        progress.shown(),
+        node.map(service, jobs, retry=retry, attempts=attempts, timeout=timeout) as results,
+    ):
+        async for result in results:
+            async with progress.counting(has_failed=result.error is not None):
+                show(result, as_json=as_json)
+    return min(progress.failed, 1)
 
 
 def show(result: JobResult[bytes], *, as_json: bool) -> None:
@@ -84,31 +124,123 @@ def show(result: JobResult[bytes], *, as_json: bool) -> None:
     elif result.error is None:
         write_line(f"{job}\t{data_text(value_payload(result.value))}")
     if result.error is not None:
-        write_notice(f"{job}: {result.error}")
+        for line in str(result.error).splitlines() or [""]:
+            write_notice(f"{job}: {line}")
+
+
+class _Input:
+    """The jobs, read ahead of the workers.
+
+    Attributes:
+        total: the number of jobs; None until the input has ended.
+    """
+
+    def __init__(self, lines: AsyncIterator[bytes]) -> None:
+        self.total: int | None = None
+        self._source = lines
+        self._lines: deque[bytes] = deque()
+        self._size = 0
+        self._added, self._removed = asyncio.Event(), asyncio.Event()
+
+    @asynccontextmanager
+    async def reading(self) -> AsyncIterator[None]:
+        """Read the input in the background."""
+        self._reader = asyncio.create_task(self._read(), name="read jobs")
+        self._reader.add_done_callback(lambda _: self._added.set())
+        try:
+            yield
+        finally:
+            self._reader.cancel()
+            await asyncio.gather(self._reader, return_exceptions=True)
+
+    async def _read(self) -> None:
+        count = 0
+        async for line in self._source:
+            count += 1
+            self._lines.append(line)
+            self._size += len(line) + _OVERHEAD
+            self._added.set()
+            while self._size > _READ_AHEAD:
+                self._removed.clear()
+                await self._removed.wait()
+        self.total = count
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> bytes:
+        while not self._lines:
+            if self._reader.done():
+                raise self._reader.exception() or StopAsyncIteration
+            self._added.clear()
+            await self._added.wait()
+        line = self._lines.popleft()
+        self._size -= len(line) + _OVERHEAD
+        self._removed.set()
+        return line
 
 
 class _Progress:
-    """Shows how many jobs are done.
+    """The progress bar, which other output must never share a line with."""
 
-    Attributes:
-        done: number of jobs that have a result.
-    """
+    def __init__(self, jobs: _Input) -> None:
+        self.done = self.failed = 0
+        self._jobs = jobs
+        self._is_piped = _is_pipe(sys.stdout)
+        self._terminal = asyncio.Lock()
 
-    def __init__(self) -> None:
-        self.done = self._read = 0
-        self._has_all = False
+    @asynccontextmanager
+    async def shown(self) -> AsyncIterator[None]:
+        """Keep the bar up to date if standard error is a terminal, and remove it before each log message."""
+        if not sys.stderr.isatty():
+            yield
+            return
+        handlers = logging.getLogger().handlers[:]
+        for handler in handlers:
+            handler.addFilter(_remove_bar)
+        drawing = asyncio.create_task(self._redraw(), name="progress bar")
+        try:
+            yield
+        finally:
+            drawing.cancel()
+            for handler in handlers:
+                handler.removeFilter(_remove_bar)
+            write_progress("")
 
-    async def count(self, jobs: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
-        """Pass on jobs, and count them."""
-        async for one in jobs:
-            self._read += 1
-            yield one
-        self._has_all = True
+    @asynccontextmanager
+    async def counting(self, *, has_failed: bool) -> AsyncIterator[None]:
+        """Count the result that the block prints."""
+        async with self._terminal:
+            yield
+            self.done += 1
+            self.failed += has_failed
+            if not self._is_piped:
+                write_progress(self._text())
 
-    def show(self, failed: int) -> None:
-        """Show the present numbers."""
-        width = 20
-        filled = width * self.done // max(1, self._read) if self._has_all else 0
-        of_all = f" of {self._read}" if self._has_all else ""
-        failures = f", {failed} failed" if failed else ""
-        write_progress(f"[{'#' * filled}{'.' * (width - filled)}] {self.done}{of_all} done{failures}")
+    async def _redraw(self) -> None:
+        while True:
+            async with self._terminal:
+                if self._is_piped:
+                    await asyncio.sleep(_PIPE_DELAY)
+                write_progress(self._text())
+            await asyncio.sleep(_REDRAW)
+
+    def _text(self) -> str:
+        total = self._jobs.total
+        failures = f", {self.failed} failed" if self.failed else ""
+        if total is None:
+            return f"{self.done} done{failures}"
+        filled = _BAR_WIDTH * self.done // max(1, total)
+        return f"[{'#' * filled:.<{_BAR_WIDTH}}] {self.done} of {total} done{failures}"
+
+
+def _remove_bar(_record: logging.LogRecord) -> bool:
+    write_progress("")
+    return True
+
+
+def _is_pipe(stream: TextIO) -> bool:
+    try:
+        return stat.S_ISFIFO(os.fstat(stream.fileno()).st_mode)
+    except (OSError, ValueError):
+        return False

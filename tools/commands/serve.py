@@ -5,18 +5,26 @@ from __future__ import annotations
 import asyncio
 import os
 import shutil
-from asyncio.subprocess import PIPE
+import sys
+from asyncio.subprocess import PIPE, Process
+from contextlib import suppress
 
 import click
 
 from covey.errors import ServiceError
 from covey.mesh.services.server import Call, Handler
+from covey.system.threads import run_in_thread
 from covey.tools import nodes
 from covey.tools.advice import printable
-from covey.tools.children import APART, end
+from covey.tools.children import APART, kill_group
 from covey.tools.options import MeshCommand, MeshOptions, json_option, mesh_options
 from covey.tools.output import data_fields, data_text, write_json, write_line
 from covey.tools.signals import run_interruptible
+
+_STDERR_TAIL = 4096
+"""Bytes at the end of a failed program's standard error that its caller gets."""
+_STDERR_CLOSED = 1.0
+"""Seconds to wait for the rest of it: processes that the program left running may keep it open."""
 
 
 @click.command(cls=MeshCommand, short_help="Offer a service that a program answers.")
@@ -30,15 +38,21 @@ from covey.tools.signals import run_interruptible
     show_default=True,
     help="Number of calls that are answered at the same time; 1000 more can wait.",
 )
+@click.option(
+    "--newline",
+    is_flag=True,
+    help="End the input of COMMAND with a newline if it has none, as the shell's `read` needs.",
+)
 @json_option
 def command(
-    service: str, program: tuple[str, ...], options: MeshOptions, limit: int, *, as_json: bool
+    service: str, program: tuple[str, ...], options: MeshOptions, limit: int, *, newline: bool, as_json: bool
 ) -> int:
     """Offer SERVICE to a mesh, and run COMMAND for each call, until Ctrl-C or SIGTERM.
 
     COMMAND gets the data of the call on standard input. Its output is the answer, without the last line end. An exit
-    status other than 0 tells the caller that the call failed. The variables COVEY_CALLER and COVEY_CALLER_UUID name the
-    node that calls; a node can choose its name freely. If the caller stops waiting, COMMAND is killed.
+    status other than 0 fails the call, and the caller gets the last 4 KiB of standard error. The variables COVEY_CALLER
+    and COVEY_CALLER_UUID name the node that calls; a node can choose its name freely. If the caller stops waiting,
+    COMMAND is killed with the processes that it started.
 
     Example: covey serve upper -- tr a-z A-Z
     """
@@ -51,7 +65,10 @@ def command(
     node = nodes.open_node(options)
 
     async def stay() -> int:
-        async with node, node.serve(service, answering(program, as_json=as_json), limit=limit):
+        async with (
+            node,
+            node.serve(service, answering(program, newline=newline, as_json=as_json), limit=limit),
+        ):
             if as_json:
                 write_json({"event": "serving", "service": service, "name": node.name, "mesh": node.mesh})
             else:
@@ -64,47 +81,82 @@ def command(
     return run_interruptible(stay, stopped=0)
 
 
-def answering(program: tuple[str, ...], *, as_json: bool) -> Handler:
+def answering(program: tuple[str, ...], *, as_json: bool, newline: bool = False) -> Handler:
     """Return a handler that runs a program for each call, and prints the call."""
 
     async def handle(call: Call) -> bytes:
         try:
-            answer = await run(program, call)
+            answer = await run(program, call, newline=newline)
         except ServiceError as error:
-            _tell(call, {"error": error.reason}, f"failed: {error.reason}", as_json=as_json)
+            summary = error.reason.partition("\n")[0]  # Its standard error has already been shown.
+            _print_call(call, {"error": summary}, f"failed: {summary}", as_json=as_json)
             raise
-        _tell(call, data_fields(answer, "answer"), data_text(answer), as_json=as_json)
+        _print_call(call, data_fields(answer, "answer"), data_text(answer), as_json=as_json)
         return answer
 
     return handle
 
 
-async def run(program: tuple[str, ...], call: Call) -> bytes:
-    """Run a program on the data of a call and return what it printed.
+async def run(program: tuple[str, ...], call: Call, *, newline: bool = False) -> bytes:
+    """Run a program on the data of a call and return its output.
 
-    Cancel: it is killed.
+    Cancel: its process group is killed.
 
     Raises:
         ServiceError: the program failed, or could not be started.
     """
-    caller = {"COVEY_CALLER": call.peer.name.replace("\0", ""), "COVEY_CALLER_UUID": str(call.peer.uuid)}
+    data = call.data + b"\n" if newline and not call.data.endswith(b"\n") else call.data
+    errors = bytearray()
     try:
-        process = await asyncio.create_subprocess_exec(
-            *program, stdin=PIPE, stdout=PIPE, env={**os.environ, **caller}, **APART
-        )
+        reader, writer = os.pipe()
+        try:
+            copying = run_in_thread(lambda: _copy_stderr(reader, errors), "standard error of a program")
+            process = await _start(program, call, writer)
+        finally:
+            os.close(writer)
     except OSError as error:
         raise ServiceError(f"cannot start its program: {error.strerror}") from error
     try:
-        printed, _ = await process.communicate(call.data)
-    finally:
-        await end(process)
+        output, _ = await process.communicate(data)
+    except BaseException:
+        await kill_group(process)
+        raise
     if process.returncode:
-        raise ServiceError(f"its program ended with status {process.returncode}")
-    newline = os.linesep.encode()
-    return printed.removesuffix(newline if printed.endswith(newline) else b"\n")
+        await asyncio.wait([copying], timeout=_STDERR_CLOSED)
+        details = bytes(errors).decode(errors="replace").rstrip()
+        raise ServiceError(f"its program ended with status {process.returncode}\n{details}".rstrip())
+    line_end = os.linesep.encode()
+    return output.removesuffix(line_end if output.endswith(line_end) else b"\n")
 
 
-def _tell(call: Call, fields: dict[str, str], text: str, *, as_json: bool) -> None:
+async def _start(program: tuple[str, ...], call: Call, stderr: int) -> Process:
+    """Start a program. If asyncio itself were cancelled meanwhile, it would kill only the first process."""
+    caller = {"COVEY_CALLER": call.peer.name.replace("\0", ""), "COVEY_CALLER_UUID": str(call.peer.uuid)}
+    starting = asyncio.ensure_future(
+        asyncio.create_subprocess_exec(
+            *program, stdin=PIPE, stdout=PIPE, stderr=stderr, env=os.environ | caller, **APART
+        )
+    )
+    try:
+        return await asyncio.shield(starting)
+    except asyncio.CancelledError:
+        with suppress(OSError):
+            await kill_group(await starting)
+        raise
+
+
+def _copy_stderr(descriptor: int, tail: bytearray) -> None:
+    """Copy a pipe to this process's standard error until it is closed, and keep its last bytes."""
+    with open(descriptor, "rb", buffering=0) as pipe:
+        while chunk := pipe.read(1 << 16):
+            tail += chunk
+            del tail[:-_STDERR_TAIL]
+            with suppress(OSError, ValueError):  # Our own standard error is closed.
+                while chunk:
+                    chunk = chunk[os.write(sys.stderr.fileno(), chunk) :]
+
+
+def _print_call(call: Call, fields: dict[str, str], text: str, *, as_json: bool) -> None:
     if as_json:
         who = {"caller": call.peer.name, "uuid": str(call.peer.uuid)}
         write_json({"event": "call", "service": call.service, **who, **data_fields(call.data), **fields})
