@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import socket
 import subprocess
@@ -157,6 +158,11 @@ class Host:
             self._lan.yard.run(f"ip link set {link.port} down")
         else:
             link.lose(self._lan.yard, "both", "", "")
+
+    async def interrupt(self, seconds: float, *, interface: str = "eth0") -> None:
+        """Cut the cable silently for a time. The kernel ends the outage, so a busy machine does not prolong it."""
+        self.links[interface].lose_for(self._lan.yard, seconds)
+        await asyncio.sleep(seconds)
 
     def heal(self, *, interface: str = "eth0") -> None:
         """Mend the cable, and forget all `cut`, `drop` and `drop_every`; a delay stays."""

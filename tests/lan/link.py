@@ -38,6 +38,10 @@ class Link:
         """The interface that is enslaved to the bridge: the port, or what stands behind the delay."""
         return f"{self.port}.b" if self.forwarder else self.port
 
+    @property
+    def _name(self) -> str:
+        return self.port.replace("-", "_").replace(".", "_")
+
     def lose(self, yard: Holder, direction: Direction, match: str, chance: str) -> None:
         """Drop frames that `match` (an nftables expression, empty for all) by `chance` (likewise)."""
         self.rules.append((direction, f"{match} {chance} drop"))
@@ -52,9 +56,19 @@ class Link:
         """Drop each nth of the matching frames, the first n - 1 passing."""
         self.lose(yard, direction, match, f"numgen inc mod {nth} == {nth - 1}")
 
+    def lose_for(self, yard: Holder, seconds: float) -> None:
+        """Drop all frames until the kernel expires the only element of a set, which every frame matches."""
+        element = f"0 timeout {round(seconds * 1000)}ms"
+        script = [f"table netdev outage_{self._name} {{"]
+        script.append(f"set marks {{ type mark; flags timeout; elements = {{ {element} }}; }}")
+        for hook in ("ingress", "egress"):
+            chain = f'type filter hook {hook} device "{self.bridge_side}" priority 0; meta mark @marks drop;'
+            script.append(f"chain on_{hook} {{ {chain} }}")
+        yard.run("nft -f - <<'RULES'\n" + "\n".join(script) + "\n}\nRULES")
+
     def apply_rules(self, yard: Holder) -> None:
         """Bring the kernel's rules in line with `rules`."""
-        table = f"netdev {self.port.replace('-', '_').replace('.', '_')}"
+        table = f"netdev {self._name}"
         script = [f"table {table}", f"delete table {table}"]
         if self.rules:
             script.append(f"table {table} {{")

@@ -20,6 +20,7 @@ from tests.lan.capture import Capture
 from tests.lan.routed import two_lans
 from tests.mesh.conftest import RemoteFactory, remote
 from tests.mesh.key_helpers import Club
+from tests.waiting import until
 
 __all__ = ["remote"]
 
@@ -53,11 +54,12 @@ def announced(capture: Capture) -> list[bytes]:
 
 async def several(capture: Capture, can_read: Callable[[bytes], bool]) -> list[bytes]:
     """Wait until several datagrams that can be read were captured; return them."""
-    said: list[bytes] = []
-    while len(said) < 4:
-        await asyncio.sleep(0.1)
-        said = [datagram for datagram in announced(capture) if can_read(datagram)]
-    return said
+
+    def readable() -> list[bytes]:
+        return [datagram for datagram in announced(capture) if can_read(datagram)]
+
+    await until(lambda: len(readable()) >= 4, interval=0.1)
+    return readable()
 
 
 async def until_unreadable(network: Lan, can_read: Callable[[bytes], bool]) -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import AsyncIterator
 from pathlib import Path
 
@@ -17,6 +16,7 @@ from tests.lan.test_changes import talk, until_at
 from tests.mesh.conftest import RemoteFactory, remote
 from tests.mesh.key_helpers import Club, Pins
 from tests.mesh.remote import RemoteNode
+from tests.waiting import until
 
 __all__ = ["remote"]
 
@@ -118,9 +118,7 @@ async def until_connected(left: Host) -> None:
 
     The one that is opened in answer may come after the first message.
     """
-    async with asyncio.timeout(60):
-        while connections_to(RIGHT, left) != 2:  # noqa: ASYNC110 - the kernel's table tells nobody that it changed
-            await asyncio.sleep(0.05)
+    await until(lambda: connections_to(RIGHT, left) == 2, interval=0.05)
 
 
 async def liveness(*nodes: RemoteNode) -> set[str]:
@@ -141,9 +139,11 @@ async def test_where_a_firewall_drops_datagrams_members_connect_and_stay_connect
     for node, other in ((a, "d"), (b, "c"), (c, "d"), (d, "c")):
         await node.wait_event("Entered", name=other)
     router.drop(100, match="ip protocol udp", interface="eth1")
-    async with asyncio.timeout(60):
-        while await liveness(a, b, c, d) != {"alive"} or connections_to(RIGHT, left) < 8:  # noqa: ASYNC110
-            await asyncio.sleep(0.1)
+
+    async def are_alive_and_connected() -> bool:
+        return await liveness(a, b, c, d) == {"alive"} and connections_to(RIGHT, left) >= 8
+
+    await until(are_alive_and_connected, interval=0.1)
     for node in (a, b, c, d):
         events = [node.driver.events.get_nowait() for _ in range(node.driver.events.qsize())]
         assert "Exited" not in {event["event"] for event in events}

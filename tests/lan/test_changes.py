@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-from contextlib import suppress
 
 import pytest
 
 from tests.conftest import LanFactory
 from tests.mesh.conftest import RemoteFactory, remote
 from tests.mesh.remote import RemoteNode
+from tests.waiting import until
 
 __all__ = ["remote"]
 
@@ -25,19 +25,13 @@ async def talk(one: RemoteNode, other: RemoteNode, word: str) -> None:
 
 async def until_at(node: RemoteNode, address: str) -> None:
     """Wait until its one peer is at an address."""
-    places: list[str] = []
-    try:
-        async with asyncio.timeout(60):
-            while True:
-                places = [peer["endpoint"] for peer in await node.ask("peers")]
-                if [place.startswith(f"tcp://{address}:") for place in places] == [True]:
-                    return
-                # a peer that is known by announcements alone moves without a word
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(0.1):
-                        await node.driver.events.get()
-    except TimeoutError:
-        raise AssertionError(f"not at {address}: {places}") from None
+
+    async def has_moved() -> bool:
+        return [peer["endpoint"].rpartition(":")[0] for peer in await node.ask("peers")] == [
+            f"tcp://{address}"
+        ]
+
+    await until(has_moved, interval=0.1)
 
 
 async def test_a_new_address_is_followed(remote: RemoteFactory, lan: LanFactory, options: list[str]) -> None:

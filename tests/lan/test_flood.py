@@ -53,6 +53,6 @@ async def test_forged_goodbyes_remove_nobody(remote: RemoteFactory, lan: LanFact
     await asyncio.sleep(1.0)
     events = [a.driver.events.get_nowait()["event"] for _ in range(a.driver.events.qsize())]
     assert "Exited" not in events
-    assert [peer["liveness"] for peer in await a.ask("peers")] == ["alive"]
+    await a.wait_alive("b")
     b.driver.program.send_signal(signal.SIGTERM)
     assert (await a.wait_event("Exited"))["reason"] == "goodbye"

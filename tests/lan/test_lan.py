@@ -1,5 +1,6 @@
 from __future__ import annotations
 
+import asyncio
 import os
 import select
 import signal
@@ -13,6 +14,7 @@ import pytest
 
 from tests.conftest import LanFactory
 from tests.lan import Host, LanError, ProgramFailed, is_isolated
+from tests.waiting import until
 
 pytestmark = pytest.mark.lan
 
@@ -92,6 +94,20 @@ async def test_a_silent_cut_stops_both_ways_until_healed(lan: LanFactory) -> Non
         here.sendto(b"after", (second.address, 9))
         there.sendto(b"after", (first.address, 9))
         assert here.recv(99) == there.recv(99) == b"after"
+
+
+async def test_an_interruption_ends_by_itself(lan: LanFactory) -> None:
+    first, second = lan(hosts=2).hosts
+    with _udp(first, 9) as here, _udp(second, 9) as there:
+        await second.interrupt(0.01)
+        await until(lambda: here.sendto(b"after", (second.address, 9)) and _queued(there))
+        outage = asyncio.create_task(first.interrupt(600))
+        await asyncio.sleep(0)
+        here.sendto(b"lost", (second.address, 9))
+        there.sendto(b"lost", (first.address, 9))
+        await asyncio.sleep(0.1)
+        assert b"lost" not in _queued(here) + _queued(there)
+        outage.cancel()
 
 
 async def test_a_cut_carrier_is_seen_by_the_host(lan: LanFactory) -> None:

@@ -56,9 +56,7 @@ async def test_a_machine_that_vanishes_is_found_out_and_a_cable_out_for_a_moment
             await node.wait_event("Entered")
     for node in watching:
         await connect(node, vanishing[1])
-    hosts[2].cut()
-    await asyncio.sleep(1.5)
-    hosts[2].heal()
+    await hosts[2].interrupt(1.5)
     await asyncio.sleep(2.0)
     for node in (*watching, *vanishing):
         assert exits(node) == []
@@ -88,9 +86,9 @@ async def test_a_host_that_is_frozen_and_thawed_loses_nobody_and_is_not_lost(
         node.driver.program.send_signal(signal.SIGCONT)
     await connect(asleep[1], awake[1])
     await asyncio.sleep(2.0)
-    for node in nodes:
+    for name, node in zip("abcd", nodes, strict=True):
+        await node.wait_alive(*set("abcd") - {name})
         assert exits(node) == []
-        assert [peer["liveness"] for peer in await node.ask("peers")] == ["alive"] * 3
 
 
 async def test_an_overloaded_machine_accuses_nobody(remote: RemoteFactory, lan: LanFactory) -> None:

@@ -59,12 +59,13 @@ async def test_nodes_survive_a_short_cut_of_the_cable(
     b = await remote("b", hosts[1], *options)
     await a.wait_event("Entered", name="b")
     await b.wait_event("Entered", name="a")
-    hosts[1].cut()
-    await asyncio.sleep(2.0)
-    hosts[1].heal()
+    await hosts[1].interrupt(2.0)
     await a.ask("whisper", uuid=b.uuid, frames=["hello again"])
     assert (await b.wait_event("Whisper"))["frames"] == ["hello again"]
-    assert [peer["liveness"] for peer in await a.ask("peers")] == ["alive"]
+    # The whisper proves only that b hears a. For a, b is evasive until its next sign of life.
+    await a.wait_alive("b")
+    await b.wait_alive("a")
+    assert "Exited" not in {event["event"] for event in _queued(a) + _queued(b)}
 
 
 async def test_ten_nodes_on_four_hosts_form_a_full_mesh(
@@ -112,14 +113,13 @@ async def test_replayed_beacons_and_departures_disturb_nobody_in_a_secret_mesh(
     assert {(await a.wait_event("Entered"))["name"] for _ in range(2)} == {"b", "short"}
     short.driver.program.terminate()
     await a.wait_event("Exited", name="short")
-    await asyncio.sleep(1.2)
-    recorded: list[bytes] = []
+    async with asyncio.timeout(60):
+        recorded = [await loop.sock_recv(ear[0], 2048) for _ in range(6)]
     while True:
         try:
             recorded.append(ear[0].recv(2048))
         except BlockingIOError:
             break
-    assert len(recorded) >= 6
     assert all(a.uuid not in datagram.hex() and b.uuid not in datagram.hex() for datagram in recorded)
     for datagram in recorded * 3:
         await loop.sock_sendto(ear[0], datagram, ("10.77.0.255", 5670))

@@ -11,6 +11,7 @@ from tests.conftest import LanFactory
 from tests.lan import Host
 from tests.lan.chronicle import Chronicle, all_met
 from tests.mesh.conftest import RemoteFactory, remote
+from tests.waiting import until
 
 __all__ = ["remote"]
 
@@ -126,17 +127,17 @@ async def test_groups_that_changed_while_a_cable_was_out_are_known_after(
 ) -> None:
     hosts = lan(3).hosts
     nodes = await crowd(hosts)
-    hosts[1].cut()
+    outage = asyncio.create_task(hosts[1].interrupt(1.5))
+    await asyncio.sleep(0)
     await nodes[1].node.ask("leave", group="g")
     await nodes[1].node.ask("join", group="new")
     await nodes[0].node.ask("join", group="also new")
-    await asyncio.sleep(1.5)
-    hosts[1].heal()
+    await outage
     wanted = {"n0": ["also new", "g"], "n1": ["new"], "n2": ["g"]}
-    known: list[dict[str, list[str]]] = []
-    async with asyncio.timeout(60):
-        while not known or any({**wanted, **groups} != wanted for groups in known):
-            await asyncio.sleep(0.05)
-            lists = [await one.node.ask("peers") for one in nodes]
-            known = [{peer["name"]: peer["groups"] for peer in peers} for peers in lists]
+
+    async def groups_are_known() -> bool:
+        peers = [peer for one in nodes for peer in await one.node.ask("peers")]
+        return all(peer["groups"] == wanted[peer["name"]] for peer in peers)
+
+    await until(groups_are_known, interval=0.05)
     assert_calm(nodes)

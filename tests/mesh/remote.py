@@ -10,6 +10,7 @@ from typing import Any
 
 from tests.interop.driver import Driver
 from tests.lan import Host
+from tests.waiting import until
 
 __all__ = ["RemoteNode"]
 
@@ -50,6 +51,17 @@ class RemoteNode:
                 found = await self.driver.events.get()
                 if found["event"] == event and all(found[key] == value for key, value in wanted.items()):
                     return found
+
+    async def wait_alive(self, *names: str) -> None:
+        """Wait until exactly these are its peers, and all of them are alive."""
+
+        async def are_alive() -> bool:
+            peers = await self.ask("peers")
+            return sorted((peer["name"], peer["liveness"]) for peer in peers) == [
+                (name, "alive") for name in sorted(names)
+            ]
+
+        await until(are_alive, interval=0.05)
 
     async def close(self) -> None:
         """End the process."""

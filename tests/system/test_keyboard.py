@@ -7,13 +7,13 @@ import pty
 import signal
 import subprocess
 import sys
-import time
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 from tests.lan.host import environment
+from tests.waiting import blocking_until
 
 PROGRAM = """
 import asyncio, os, signal, sys
@@ -61,8 +61,8 @@ class Shell:
 
     def wait_for(self, state: str) -> None:
         """Wait until the program is stopped (T) or waits for something (S)."""
-        while Path(f"/proc/{self.program}/stat").read_text().rpartition(")")[2].split()[0] != state:
-            time.sleep(0.01)
+        stat = Path(f"/proc/{self.program}/stat")
+        blocking_until(lambda: stat.read_text().rpartition(")")[2].split()[0] == state)
 
     def is_alive(self) -> bool:
         """Whether the program runs, and told nothing else since."""

@@ -46,8 +46,7 @@ async def test_who_was_found_by_gossip_and_lost_is_tried_again_everywhere(
     book: PeerDirectory, met: list[Sighting]
 ) -> None:
     await lose(book, "gossip", "link lost")
-    while {one.endpoint for one in met} != {HOME, AWAY}:  # noqa: ASYNC110 - it is a plain list
-        await asyncio.sleep(0.01)
+    await until(lambda: {one.endpoint for one in met} == {HOME, AWAY})
     book.happened(Entered(PEER), asyncio.get_running_loop().time())
     tried = len(met)
     await asyncio.sleep(0.1)

@@ -23,8 +23,19 @@ async def test_waits_until_everybody_found_is_subscribed() -> None:
     await waiting
 
 
-async def test_a_peer_that_never_subscribes_holds_it_up_no_longer_than_asked() -> None:
-    await wait_for_subscribers(FakeNode([peer()]), 0.01, settle=0.0)
+async def test_a_peer_that_never_subscribes_holds_it_up_no_longer_than_asked(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    waiting = asyncio.create_task(wait_for_subscribers(FakeNode([peer()]), 1000, settle=0.0))
+    loop = asyncio.get_running_loop()
+    clock, skipped = loop.time, 0
+    monkeypatch.setattr(loop, "time", lambda: clock() + skipped)
+    await asyncio.sleep(0)
+    skipped = 900
+    assert not (await asyncio.wait([waiting], timeout=0.01))[0]
+    skipped = 1000
+    assert (await asyncio.wait([waiting], timeout=10))[0]
+    waiting.result()
 
 
 async def test_somebody_who_turns_up_meanwhile_is_waited_for(monkeypatch: pytest.MonkeyPatch) -> None:
