@@ -1,38 +1,78 @@
-"""The certificate by which clients recognise a broker: the user's own, or one that is made here."""
+"""TLS settings of the broker, the HTTP API and the bridge, and the certificate that a machine makes for itself."""
 
 from __future__ import annotations
 
+import logging
 import os
 import socket
 import ssl
+from collections.abc import Sequence
+from contextlib import suppress
 from datetime import UTC, datetime, timedelta
+from ipaddress import ip_address
+from typing import NoReturn
 
+from cryptography import x509
+from cryptography.hazmat.primitives import serialization
+from cryptography.hazmat.primitives.asymmetric import rsa
+from cryptography.hazmat.primitives.hashes import SHA256
+from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
+
+from covey.discovery.interfaces import routable_addresses
 from covey.errors import KeyFileError
 from covey.security.key_file import write_key_file
+from covey.system.interfaces import interface_addresses
 
-_YEARS = 10
+_log = logging.getLogger(__name__)
+_VALIDITY = timedelta(days=3650)
+_RSA_BITS = 2048
+"""Many devices, such as those with Tasmota, support RSA only."""
+_MAX_FILE_SIZE = 1 << 20
 
 
-def server_context(certificate: str, key: str) -> ssl.SSLContext:
-    """Return the TLS settings of a broker.
+def server_context(certificate: str, key: str | None = None) -> ssl.SSLContext:
+    """Return the TLS settings of a server. Without `key`, the key is in the certificate's file.
 
     Raises:
-        KeyFileError: a file cannot be read, or they do not belong together.
+        KeyFileError: a file cannot be used. The error names that file.
     """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
-    try:
-        context.load_cert_chain(certificate, key)
-    except (OSError, ssl.SSLError) as error:
-        raise KeyFileError(certificate, getattr(error, "reason", None) or str(error)) from error
+    context.options |= ssl.OP_NO_RENEGOTIATION
+    _load_identity(context, certificate, key)
     return context
 
 
-def own_certificate(folder: str) -> tuple[str, str]:
-    """Return the files of this machine's certificate and its key, which are made on the first call.
+def client_context(ca_file: str | None, certificate: str | None, key: str | None) -> ssl.SSLContext:
+    """Return the TLS settings of a client.
+
+    Args:
+        ca_file: the only certificates to trust; None for the system's authorities.
+        certificate: the client's own, if the server asks for one.
+        key: its key, unless that is in the same file.
 
     Raises:
-        KeyFileError: they cannot be written.
+        KeyFileError: a file cannot be used.
+    """
+    if ca_file is not None:
+        _read_certificate(ca_file)
+    context = ssl.create_default_context(cafile=ca_file)
+    if certificate is not None:
+        _load_identity(context, certificate, key)
+    return context
+
+
+def own_certificate(folder: str, host_names: Sequence[str] = ()) -> tuple[str, str]:
+    """Return the files of this machine's certificate and key, which the first call creates.
+
+    An existing certificate is never replaced, because devices have pinned it. A warning says if it is unfit.
+
+    Args:
+        folder: where the files are.
+        host_names: further names under which clients reach this machine.
+
+    Raises:
+        KeyFileError: the files cannot be written, or the certificate cannot be read.
     """
     certificate, key = (os.path.join(folder, name) for name in ("mqtt-certificate.pem", "mqtt-key.pem"))
     if not os.path.exists(certificate):
@@ -40,46 +80,114 @@ def own_certificate(folder: str) -> tuple[str, str]:
             os.makedirs(folder, mode=0o700, exist_ok=True)
         except OSError as error:
             raise KeyFileError(folder, (error.strerror or str(error)).lower()) from error
-        made, secret = _make()
-        write_key_file(key, secret, secret=True, overwrite=True)
-        write_key_file(certificate, made, secret=False, overwrite=True)
+        public, private = _generate(
+            [*host_names, *(one.address for one in interface_addresses() if not one.is_link_local)]
+        )
+        write_key_file(key, private, secret=True, overwrite=True)
+        write_key_file(certificate, public, secret=False, overwrite=True)
+    # IPv6 addresses change daily, and clients hardly ever connect by them.
+    addresses = [one for one in routable_addresses()[0] if ":" not in one]
+    if flaw := _flaw(_read_certificate(certificate), [*host_names, *addresses]):
+        _log.warning(
+            "the certificate %s %s; delete it to get a new one, and give that to the clients",
+            certificate,
+            flaw,
+        )
     return certificate, key
 
 
 def fingerprint(certificate: str) -> str:
-    """Return the SHA-256 fingerprint of a certificate's file, as clients show it."""
-    from cryptography import x509
-    from cryptography.hazmat.primitives.hashes import SHA256
-
-    with open(certificate, "rb") as file:
-        return x509.load_pem_x509_certificate(file.read()).fingerprint(SHA256()).hex(":")
+    """Return the SHA-256 fingerprint of the first certificate in a file, as clients show it."""
+    return _read_certificate(certificate).fingerprint(SHA256()).hex(":")
 
 
-def _make() -> tuple[str, str]:
-    """Return a new certificate for this machine's name, signed by itself, and its key."""
-    from cryptography import x509
-    from cryptography.hazmat.primitives import serialization
-    from cryptography.hazmat.primitives.asymmetric import ec
-    from cryptography.hazmat.primitives.hashes import SHA256
-    from cryptography.x509.oid import NameOID
+def _load_identity(context: ssl.SSLContext, certificate: str, key: str | None) -> None:
+    """Load a certificate and its key. OpenSSL's errors do not say which file is wrong, so both are checked first."""
+    _read_certificate(certificate)
+    key_file = key or certificate
+    if b"PRIVATE KEY-----" not in _read(key_file):
+        advice = "" if key else "name the key's file with --certificate-key"
+        raise KeyFileError(key_file, "contains no private key in PEM format", advice)
 
-    key = ec.generate_private_key(ec.SECP256R1())
+    def refuse_passphrase() -> NoReturn:
+        raise KeyFileError(key_file, "the key is encrypted", "decrypt it with `openssl pkey`")
+
+    try:
+        context.load_cert_chain(certificate, key_file, refuse_passphrase)
+    except OSError as error:
+        reason = getattr(error, "reason", None) or "INVALID_KEY"
+        if "MISMATCH" in reason or reason == "NO_CERTIFICATE_ASSIGNED":
+            raise KeyFileError(
+                key_file, f"this key does not belong to the certificate {certificate}"
+            ) from error
+        raise KeyFileError(key_file, f"cannot be used: {reason.lower().replace('_', ' ')}") from error
+
+
+def _read(path: str) -> bytes:
+    try:
+        if os.path.exists(path) and not os.path.isfile(path):
+            raise KeyFileError(path, "not a regular file")
+        with open(path, "rb") as file:
+            return file.read(_MAX_FILE_SIZE)
+    except OSError as error:
+        raise KeyFileError(path, (error.strerror or str(error)).lower()) from error
+
+
+def _read_certificate(path: str) -> x509.Certificate:
+    content = _read(path)
+    try:
+        return x509.load_pem_x509_certificate(content)
+    except ValueError:
+        raise KeyFileError(path, "contains no certificate in PEM format") from None
+
+
+def _flaw(certificate: x509.Certificate, hosts: Sequence[str]) -> str:
+    """Return why some clients will refuse a certificate; empty if there is no reason."""
+    if certificate.not_valid_after_utc < datetime.now(UTC):
+        return "has expired"
+    names: list[x509.GeneralName] = []
+    for extension in certificate.extensions:
+        if isinstance(extension.value, x509.BasicConstraints) and extension.value.ca:
+            return "is marked as a certificate authority, so whoever trusts it trusts its key for every site"
+        if isinstance(extension.value, x509.SubjectAlternativeName):
+            names = list(extension.value)
+    missing = [host for host in hosts if not set(_subject_names([host])) <= set(names)]
+    return f"is not valid for {', '.join(missing)}" if missing else ""
+
+
+def _subject_names(hosts: Sequence[str]) -> list[x509.GeneralName]:
+    names: list[x509.GeneralName] = []
+    for host in dict.fromkeys(hosts):
+        try:
+            names.append(x509.IPAddress(ip_address(host)))
+        except ValueError:
+            with suppress(ValueError):  # A machine's name need not be a valid DNS name.
+                names.append(x509.DNSName(host.encode("idna").decode()))
+    return names
+
+
+def _generate(hosts: Sequence[str]) -> tuple[str, str]:
+    """Return a new self-signed certificate for this machine, and its key."""
+    key = rsa.generate_private_key(65537, _RSA_BITS)
     host, now = socket.gethostname(), datetime.now(UTC)
-    name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, host[:64])])
-    names = x509.SubjectAlternativeName([x509.DNSName(one) for one in (host, f"{host}.local", "localhost")])
-    made = (
+    subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, host.encode()[:64].decode(errors="ignore"))])
+    names = _subject_names([host, f"{host.partition('.')[0]}.local", "localhost", "127.0.0.1", "::1", *hosts])
+    certificate = (
         x509.CertificateBuilder()
-        .subject_name(name)
-        .issuer_name(name)
+        .subject_name(subject)
+        .issuer_name(subject)
         .public_key(key.public_key())
         .serial_number(x509.random_serial_number())
         .not_valid_before(now - timedelta(days=1))
-        .not_valid_after(now + timedelta(days=365 * _YEARS))
-        .add_extension(names, critical=False)
-        .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
+        .not_valid_after(now + _VALIDITY)
+        .add_extension(x509.SubjectAlternativeName(names), critical=False)
+        .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
+        .add_extension(x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH]), critical=False)
+        .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
+        .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(key.public_key()), critical=False)
         .sign(key, SHA256())
     )
-    secret = key.private_bytes(
+    private = key.private_bytes(
         serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
     )
-    return made.public_bytes(serialization.Encoding.PEM).decode(), secret.decode()
+    return certificate.public_bytes(serialization.Encoding.PEM).decode(), private.decode()

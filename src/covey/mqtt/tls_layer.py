@@ -1,0 +1,171 @@
+"""Server-side TLS between an asyncio transport and a protocol.
+
+asyncio's own TLS allocates 256 KiB for each connection, and does the handshake before a protocol can refuse the
+address or learn why it failed.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import ssl
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any
+
+_RECORD_SIZE = 16 << 10
+_WRITE_SIZE = 4 * _RECORD_SIZE
+"""OpenSSL never shrinks the memory buffer of a connection, so data passes it in small pieces."""
+
+
+class TlsLayer(asyncio.Protocol):
+    """The protocol of a TCP transport, and the transport of another protocol.
+
+    The inner protocol's `connection_made` is called before the handshake, so that it can refuse the address and set a
+    deadline. It must not write before it has received data.
+
+    Args:
+        context: the server's TLS settings.
+        inner: gets the decrypted data.
+        on_failure: called with a readable reason when the handshake fails, before the connection is closed.
+        charge: called with the size of the handshake's data; the connection is aborted if it returns False.
+    """
+
+    def __init__(
+        self,
+        context: ssl.SSLContext,
+        inner: asyncio.Protocol,
+        on_failure: Callable[[str], None],
+        charge: Callable[[int], bool] = lambda _size: True,
+    ) -> None:
+        self._context = context
+        self._inner = inner
+        self._on_failure = on_failure
+        self._charge = charge
+        self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+        self._tls: ssl.SSLObject | None = None
+        self._is_established = False
+        self._transport: Any = None
+
+    # -- as a protocol
+
+    def connection_made(self, transport: Any) -> None:
+        """Start the inner protocol."""
+        self._transport = transport
+        self._inner.connection_made(self)  # type: ignore[arg-type]
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        """Pass on the end of the connection."""
+        self._tls = None
+        self._inner.connection_lost(exc)
+
+    def eof_received(self) -> None:
+        """Pass on the end of the input. TLS has no half-open connections, so the transport closes."""
+        self._inner.eof_received()
+
+    def pause_writing(self) -> None:
+        """Pass on backpressure."""
+        self._inner.pause_writing()
+
+    def resume_writing(self) -> None:
+        """Pass on the end of backpressure."""
+        self._inner.resume_writing()
+
+    def data_received(self, data: bytes) -> None:
+        """Decrypt data for the inner protocol."""
+        if not self._is_established and not self._charge(min(len(data), _RECORD_SIZE)):
+            self.abort()
+            return
+        if self._tls is None:
+            self._tls = self._context.wrap_bio(self._incoming, self._outgoing, server_side=True)
+        parts: list[bytes] = []
+        is_open = all(
+            self._decrypt(self._tls, data[start : start + _RECORD_SIZE], parts)
+            for start in range(0, len(data), _RECORD_SIZE)
+        )
+        self._flush()
+        if parts:
+            self._inner.data_received(b"".join(parts))
+        if not is_open:
+            self._inner.eof_received()
+            self.close()
+
+    def _decrypt(self, tls: ssl.SSLObject, data: bytes, parts: list[bytes]) -> bool:
+        """Append the plain text of complete records; return whether the connection stays open."""
+        self._incoming.write(data)
+        try:
+            if not self._is_established:
+                tls.do_handshake()
+                self._is_established = True
+            while part := tls.read(_RECORD_SIZE):
+                parts.append(part)
+                if not self._incoming.pending:
+                    return True
+        except ssl.SSLWantReadError:
+            return True
+        except ssl.SSLError as error:
+            if not self._is_established:
+                self._on_failure(f"the TLS handshake failed: {_explain(error)}")
+        return False
+
+    # -- as a transport
+
+    def write(self, data: bytes) -> None:
+        """Encrypt and send data."""
+        if self._tls is None or self._transport.is_closing():
+            return
+        view, records = memoryview(data), []
+        try:
+            for start in range(0, len(view), _WRITE_SIZE):
+                self._tls.write(view[start : start + _WRITE_SIZE])
+                records.append(self._outgoing.read())
+        except ssl.SSLError:
+            self.abort()
+            return
+        self._transport.write(b"".join(records))
+
+    def writelines(self, parts: list[bytes]) -> None:
+        """Encrypt and send several pieces of data."""
+        self.write(b"".join(parts))
+
+    def can_write_eof(self) -> bool:
+        """Return False."""
+        return False
+
+    def close(self) -> None:
+        """Send what is buffered and close, without waiting for the client's close_notify."""
+        if self._tls is not None and self._is_established and not self._transport.is_closing():
+            with suppress(ssl.SSLError):
+                self._tls.unwrap()
+            self._flush()
+        self._transport.close()
+
+    def abort(self) -> None:
+        """Close at once."""
+        self._transport.abort()
+
+    def get_protocol(self) -> asyncio.Protocol:
+        """Return the inner protocol."""
+        return self._inner
+
+    def get_extra_info(self, name: str, default: Any = None) -> Any:
+        """Return what the TCP transport knows, or the `sslcontext`."""
+        return self._context if name == "sslcontext" else self._transport.get_extra_info(name, default)
+
+    def __getattr__(self, name: str) -> Any:
+        """Flow control and `is_closing` are those of the TCP transport."""
+        return getattr(self._transport, name)
+
+    def _flush(self) -> None:
+        if self._outgoing.pending and not self._transport.is_closing():
+            self._transport.write(self._outgoing.read())
+
+
+def _explain(error: ssl.SSLError) -> str:
+    reason = getattr(error, "reason", None) or "UNKNOWN_ERROR"
+    if "UNKNOWN_CA" in reason or "CERTIFICATE" in reason:
+        return "the client does not accept this machine's certificate; check its CA file and the host name it uses"
+    if reason in ("WRONG_VERSION_NUMBER", "HTTP_REQUEST", "RECORD_LAYER_FAILURE", "PACKET_LENGTH_TOO_LONG"):
+        return "the client does not use TLS"
+    if reason in ("UNSUPPORTED_PROTOCOL", "VERSION_TOO_LOW"):
+        return "the client does not support TLS 1.2"
+    return reason.lower().replace("_", " ")

@@ -1,0 +1,113 @@
+"""Certificates, their errors, and the TLS layer against OpenSSL's client."""
+
+import asyncio
+import os
+import ssl
+from contextlib import asynccontextmanager
+from pathlib import Path
+
+import pytest
+from cryptography import x509
+from cryptography.hazmat.primitives import serialization
+
+from covey.errors import KeyFileError
+from covey.mqtt.tls import client_context, own_certificate, server_context
+from covey.mqtt.tls_layer import TlsLayer
+from tests.waiting import until
+
+
+@pytest.fixture(scope="module")
+def files(tmp_path_factory):
+    return own_certificate(str(tmp_path_factory.mktemp("tls")), ["kitchen.lan"])
+
+
+class Echo(asyncio.Protocol):
+    def connection_made(self, transport):
+        self.data_received = transport.write
+
+
+@asynccontextmanager
+async def echo_server(files, **options):
+    context, failures = await asyncio.to_thread(server_context, *files), []
+    loop = asyncio.get_running_loop()
+    server = await loop.create_server(
+        lambda: TlsLayer(context, Echo(), failures.append, **options), "127.0.0.1", 0
+    )
+    try:
+        yield server.sockets[0].getsockname()[1], failures
+    finally:
+        server.close()
+
+
+@pytest.mark.parametrize("host", ["127.0.0.1", "localhost", "kitchen.lan"])
+@pytest.mark.parametrize("cipher", ["", "ECDHE-RSA-AES128-GCM-SHA256"])
+async def test_devices_connect_by_name_or_address_and_with_rsa(files, host, cipher):
+    context, data = await asyncio.to_thread(client_context, files[0], None, None), os.urandom(1_000_000)
+    context.verify_flags |= ssl.VERIFY_X509_STRICT
+    if cipher:
+        context.maximum_version = ssl.TLSVersion.TLSv1_2
+        context.set_ciphers(cipher)
+    async with echo_server(files) as (port, failures):
+        reader, writer = await asyncio.open_connection("127.0.0.1", port, ssl=context, server_hostname=host)
+        writer.write(data)
+        assert await reader.readexactly(len(data)) == data
+        writer.close()
+        await writer.wait_closed()
+    assert failures == []
+
+
+async def test_a_failed_handshake_is_reported_with_its_cause(files):
+    async with echo_server(files) as (port, failures):
+        reader, writer = await asyncio.open_connection("127.0.0.1", port)
+        writer.write(b"\x10\x0c\0\x04MQTT\x04\x02\0\0\0\0")
+        await reader.read()
+        writer.close()
+        await until(lambda: failures)
+    assert failures == ["the TLS handshake failed: the client does not use TLS"]
+
+
+async def test_a_handshake_beyond_its_budget_is_aborted(files):
+    async with echo_server(files, charge=lambda _: False) as (port, _):
+        with pytest.raises(ConnectionError):
+            await asyncio.open_connection(
+                "127.0.0.1", port, ssl=await asyncio.to_thread(client_context, files[0], None, None)
+            )
+
+
+def test_the_certificate_is_not_an_authority(files):
+    certificate = x509.load_pem_x509_certificate(Path(files[0]).read_bytes())
+    assert not certificate.extensions.get_extension_for_class(x509.BasicConstraints).value.ca
+
+
+def test_an_unfit_certificate_is_kept_with_a_warning(files, caplog):
+    before = Path(files[0]).read_bytes()
+    own_certificate(os.path.dirname(files[0]), ["cellar.lan"])
+    assert "is not valid for cellar.lan" in caplog.text
+    assert Path(files[0]).read_bytes() == before
+
+
+def test_errors_name_the_file_that_is_wrong(files, tmp_path):
+    certificate, key = files
+    other_key, missing, encrypted = (
+        own_certificate(str(tmp_path))[1],
+        str(tmp_path / "none"),
+        tmp_path / "locked",
+    )
+    encrypted.write_bytes(
+        serialization.load_pem_private_key(Path(key).read_bytes(), None).private_bytes(
+            serialization.Encoding.PEM,
+            serialization.PrivateFormat.PKCS8,
+            serialization.BestAvailableEncryption(b"x"),
+        )
+    )
+    for given, path, reason in [
+        ((missing, key), missing, "no such file"),
+        ((certificate, missing), missing, "no such file"),
+        ((certificate, None), certificate, "--certificate-key"),
+        ((key, certificate), key, "no certificate"),
+        ((certificate, other_key), other_key, "does not belong"),
+        ((certificate, str(encrypted)), str(encrypted), "is encrypted"),
+    ]:
+        with pytest.raises(KeyFileError, match=reason) as raised:
+            server_context(*given)
+        assert raised.value.path == path
