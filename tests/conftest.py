@@ -1,16 +1,25 @@
-"""What every test stands on: a network that is not the machine's, and hosts where a test asks for them."""
+"""What all tests share: the tiers, a network and a home folder that are not the developer's, and the test LAN.
+
+CONTRIBUTING.md describes the tiers.
+"""
 
 from __future__ import annotations
 
 import faulthandler
+import gc
+import itertools
 import os
 import shutil
 import signal
+import site
 import subprocess
 import sys
 import tempfile
-import time
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from importlib import import_module
+from importlib.util import find_spec
+from pathlib import Path
+from types import ModuleType
 
 import pytest
 from blockbuster import blockbuster_ctx
@@ -18,79 +27,172 @@ from hypothesis import settings
 
 from covey import unexpected
 from tests.lan import Lan, LanUnavailable, is_isolated, isolate
+from tests.network_guard import NO_SUBPROCESSES, NetworkGuard
+from tests.waiting import blocking_until
 
 __all__: list[str] = []
 
 REQUIRE_PEERS = os.environ.get("COVEY_REQUIRE_PEERS") == "1"
-"""Set by `.ci/run`: whatever a test needs and does not find is a failure, not a skip."""
+"""Whether a test fails, instead of being skipped, if something that it needs is missing. `.ci/run` sets it in CI."""
 
 settings.register_profile("covey", deadline=None, derandomize=True)
-settings.load_profile("covey")
+settings.register_profile("covey-quick", settings.get_profile("covey"), max_examples=25)
+
+_TESTS = Path(__file__).parent
+_INTEGRATION_FOLDERS = tuple(_TESTS / name for name in ("interop", "lan", "platforms", "pyzmq", "tipc"))
+"""The unit tier does not even import these."""
+_INTEGRATION_MARKERS = frozenset({"integration", "interop", "lan", "slow"})
+_INTEGRATION_FIXTURES = frozenset({"lan", "mount_read_only", "remote", "small_disk"})
+
+_OWN_VARIABLES = frozenset({"COVEY_REQUIRE_PEERS", "COVEY_TEST_KERNEL", "COVEY_TEST_NETWORK"})
+_FOREIGN_VARIABLES = frozenset(
+    {
+        "COLUMNS",
+        "DBUS_SESSION_BUS_ADDRESS",
+        "FORCE_COLOR",
+        "NO_COLOR",
+        "NOTIFY_SOCKET",
+        "PYZMQ_BACKEND",
+        "STATE_DIRECTORY",
+        "SUDO_UID",
+        "XDG_STATE_HOME",
+    }
+)
+_TEARDOWN_TIMEOUT = 120
 
 _why_not_isolated = pytest.StashKey[str]()
-_state = pytest.StashKey[str]()
-_errors = pytest.StashKey[int]()
-_LONGEST_TEARDOWN = 120
+_home = pytest.StashKey[Path]()
+_stderr = pytest.StashKey[int]()
+_guard = pytest.StashKey[NetworkGuard]()
+_test_numbers = itertools.count()
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--all-tiers", action="store_true", help="run the integration tests, too")
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Leave the machine's network before any test or program is started, and let bytecode be kept.
-
-    Where a variable forbids that, each of the programs that tests start would compile covey anew.
-    """
+    """Leave the machine's network before any test module is imported."""
+    # Without cached bytecode, every program that a test starts would compile covey again.
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
     sys.dont_write_bytecode = False
-    config.stash[_errors] = os.dup(2)  # tests run with another one, which pytest captures
-    # Shells have programs in the background ignore Ctrl-C.
+    config.stash[_stderr] = os.dup(2)  # pytest captures descriptor 2 while tests run.
+    # Shells make background jobs ignore Ctrl-C.
     signal.signal(signal.SIGINT, signal.default_int_handler)
-    # What covey keeps for its user is the tests' own, too.
-    os.environ["COVEY_STATE_DIR"] = config.stash[_state] = tempfile.mkdtemp(prefix="covey-state-")
+    settings.load_profile("covey-quick" if _runs_unit_tier(config) else "covey")
+    guard = config.stash[_guard] = NetworkGuard()
+    guard.install()
     try:
-        isolate()
+        isolate(again=hasattr(config, "workerinput"))  # Each worker of pytest-xdist gets its own network.
     except LanUnavailable as error:
         config.stash[_why_not_isolated] = str(error)
-        os.environ["COVEY_INTERFACE"] = "lo"  # for the commands that tests start
-
-
-def pytest_unconfigure(config: pytest.Config) -> None:
-    """Remove what the tests' programs kept."""
-    shutil.rmtree(config.stash.get(_state, ""), ignore_errors=True)
+        guard.replace_namespace()
+        # Workers would share one loopback interface, and their nodes would find each other.
+        config.option.dist, config.option.tx = "no", []
 
 
 def pytest_sessionstart(session: pytest.Session) -> None:
-    """Give each of several processes that share the tests (pytest-xdist) a network apart from the others'."""
-    if is_isolated() and hasattr(session.config, "workerinput"):
-        isolate(again=True)
+    """Hide the developer's settings, memberships and proxies from the tests."""
+    for name in list(os.environ):
+        is_setting = name.startswith("COVEY_") and name not in _OWN_VARIABLES
+        if is_setting or name in _FOREIGN_VARIABLES or name.lower().endswith("_proxy"):
+            del os.environ[name]
+    home = session.config.stash[_home] = Path(tempfile.mkdtemp(prefix="covey-home-"))
+    session.config.add_cleanup(lambda: shutil.rmtree(home, ignore_errors=True))
+    os.environ["PYTHONUSERBASE"] = site.getuserbase()
+    os.environ["HOME"] = os.environ["USERPROFILE"] = str(home)
+    os.environ["XDG_CONFIG_HOME"] = str(home / ".config")
+    os.environ["COVEY_STATE_DIR"] = tempfile.mkdtemp(prefix="state-", dir=home)
+    os.umask(0o022)  # covey refuses keys in folders that the group can write to.
 
 
-def pytest_report_header(config: pytest.Config) -> str:
-    """Say what network the tests have."""
+def pytest_report_header(config: pytest.Config) -> list[str]:
     if is_isolated():
-        return "network: a namespace of its own with loopback; test LANs are available"
-    return f"network: the machine's own, loopback only, no test LANs: {config.stash[_why_not_isolated]}"
+        lines = ["network: a private namespace"]
+    else:
+        lines = [f"network: loopback only, one process; {config.stash[_why_not_isolated]}"]
+    if _runs_unit_tier(config):
+        lines.append("tier: unit; for more, name a file or folder, or use `-m integration` or `--all-tiers`")
+    return lines
+
+
+def _runs_unit_tier(config: pytest.Config) -> bool:
+    """Return whether the command line leaves the choice of tests to the default."""
+    if config.option.all_tiers or config.option.markexpr or getattr(config.option, "lf", False):
+        return False
+    folder = config.invocation_params.dir
+    return all(_TESTS.is_relative_to((folder / argument).resolve()) for argument in config.args)
+
+
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    return (collection_path in _INTEGRATION_FOLDERS and _runs_unit_tier(config)) or None
 
 
 @pytest.hookimpl(wrapper=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> Iterator[None]:
-    """Put tests with hosts or third-party programs into the integration tier, and retry only the latter."""
+    """Assign tiers before `-m` selects tests, and retry only tests that start third-party programs."""
+    selected, deselected = [], []
+    unit_only = _runs_unit_tier(config)
     for item in items:
-        if any(item.get_closest_marker(name) for name in ("interop", "lan", "slow")):
+        markers = {marker.name for marker in item.iter_markers()}
+        is_integration = (
+            markers & _INTEGRATION_MARKERS
+            or _INTEGRATION_FIXTURES.intersection(getattr(item, "fixturenames", ()))
+            or _TESTS / item.path.relative_to(_TESTS).parts[0] in _INTEGRATION_FOLDERS
+        )
+        if is_integration:
             item.add_marker(pytest.mark.integration)
-        if item.get_closest_marker("interop") and config.pluginmanager.hasplugin("rerunfailures"):
+        if "interop" in markers and config.pluginmanager.hasplugin("rerunfailures"):
             item.add_marker(pytest.mark.flaky(reruns=1))
+        (deselected if is_integration and unit_only else selected).append(item)
+    config.hook.pytest_deselected(items=deselected)
+    # Slow tests start first, so that no worker is left with one of them at the end.
+    items[:] = sorted(selected, key=lambda item: item.get_closest_marker("slow") is None)
     return (yield)
 
 
+def pytest_collection_finish() -> None:
+    """Exempt the collected tests from garbage collection, which would otherwise pause tests for seconds."""
+    gc.freeze()
+
+
+@pytest.hookimpl(tryfirst=True)
 def pytest_runtest_setup(item: pytest.Item) -> None:
-    """Keep tests that broadcast, or need hosts, off the machine's real interfaces."""
-    if item.get_closest_marker("lan") is not None and not is_isolated():
+    """Guard unit tests in a namespace too, so that CI notices a test that is unsafe without one."""
+    item.config.stash[_guard].is_active = not (is_isolated() and item.get_closest_marker("integration"))
+    if not is_isolated() and (item.get_closest_marker("lan") or item.get_closest_marker("interop")):
         missing(item.config.stash[_why_not_isolated])
+    # A membership that one test stores would otherwise apply to the nodes of later tests.
+    os.environ["XDG_CONFIG_HOME"] = str(item.config.stash[_home] / f"config-{next(_test_numbers)}")
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport(item: pytest.Item) -> Iterator[pytest.TestReport]:
+    """Report what the network guard refused, even if the code under test handled the error."""
+    report = yield
+    guard = item.config.stash[_guard]
+    violations, guard.violations = ", ".join(sorted(set(guard.violations))), []
+    refused_process, guard.refused_process = guard.refused_process, False
+    if violations and not item.get_closest_marker("integration"):
+        report.outcome = "failed"
+        report.longrepr = (
+            f"A unit test must stay on loopback, but it tried {violations}. Mark it `integration`."
+        )
+    elif violations or refused_process:
+        reason = (
+            NO_SUBPROCESSES
+            if refused_process
+            else "leaves loopback, which is only safe in a network namespace"
+        )
+        report.outcome = "failed" if REQUIRE_PEERS else "skipped"
+        report.longrepr = reason if REQUIRE_PEERS else (__file__, 0, f"Skipped: {reason}")
+    return report
 
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_teardown(item: pytest.Item) -> Iterator[None]:
-    """End this process, and show why, if cleaning up hangs: pytest's own timeout is over once a test has failed."""
-    faulthandler.dump_traceback_later(_LONGEST_TEARDOWN, exit=True, file=item.config.stash[_errors])
+    """Exit with a traceback if the teardown hangs, because pytest-timeout stops watching once a test has failed."""
+    faulthandler.dump_traceback_later(_TEARDOWN_TIMEOUT, exit=True, file=item.config.stash[_stderr])
     try:
         return (yield)
     finally:
@@ -98,10 +200,18 @@ def pytest_runtest_teardown(item: pytest.Item) -> Iterator[None]:
 
 
 def missing(reason: str) -> None:
-    """Skip the test for want of something; fail it where everything must be present."""
+    """Skip the test because something is missing, or fail it where everything must be installed."""
     if REQUIRE_PEERS:
         pytest.fail(reason, pytrace=False)
-    pytest.skip(reason)
+    pytest.skip(reason, allow_module_level=True)
+
+
+def require_package(name: str) -> ModuleType:
+    """Import a module that the dependency group `test` lacks; call `missing` if it is not installed."""
+    package = name.partition(".")[0]
+    if find_spec(package) is None:
+        missing(f"needs {package} from the dependency group `dev`")
+    return import_module(name)
 
 
 @pytest.fixture(autouse=True)
@@ -143,10 +253,7 @@ def no_node_is_left() -> Iterator[None]:
         return
     before = _beacon_sockets()
     yield
-    deadline = time.monotonic() + 5
-    while _beacon_sockets() - before:
-        assert time.monotonic() < deadline, "a node or program of this test is still there"
-        time.sleep(0.05)
+    blocking_until(lambda: _beacon_sockets() <= before)
 
 
 LanFactory = Callable[..., Lan]

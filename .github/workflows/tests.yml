@@ -21,6 +21,17 @@ jobs:
       - uses: actions/checkout@v7
       - run: .ci/run
 
+  unit:
+    name: Unit tests without root
+    runs-on: ubuntu-latest
+    timeout-minutes: 10
+    steps:
+      - uses: actions/checkout@v7
+      - uses: actions/setup-python@v7
+        with: {python-version: "3.11"}
+      - run: python -m pip install --upgrade pip && pip install --editable . --group test
+      - run: pytest
+
   # Covers nodes and sockets. Other tests make network namespaces or read /proc, and those left out below need `ipc://`,
   # `fork`, or a system that says at once that nobody listens.
   other-systems:
@@ -53,5 +64,5 @@ jobs:
           test -f src/covey/mesh/node.py
       - name: Test
         run: |
-          pip install aiohttp blockbuster hypothesis pytest pytest-asyncio pytest-rerunfailures pytest-timeout
+          pip install --group test
           pytest tests/mesh/test_node.py tests/messaging -k 'not ipc and not forked and not closing_waits'

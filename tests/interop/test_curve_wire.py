@@ -6,9 +6,6 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
-import zmq
-import zmq.auth.thread
-import zmq.utils.monitor
 
 from covey.errors import AuthenticationFailed, PeerRefused
 from covey.security.curve.keys import CurveKeys
@@ -16,9 +13,14 @@ from covey.security.curve.security import CurveClient, CurveServer
 from covey.security.mechanism import AuthenticationReply, AuthenticationRequest, Security
 from covey.security.null import Null
 from covey.security.plain import PlainClient, PlainServer
+from tests.conftest import require_package
 from tests.interop.zmtp_shim import ShimConnection, ShimListener, connect
 
 pytestmark = pytest.mark.interop
+
+zmq = require_package("zmq")
+require_package("zmq.auth.thread")
+require_package("zmq.utils.monitor")
 
 SERVER = CurveKeys.generate()
 CLIENT = CurveKeys.generate()

@@ -68,6 +68,7 @@ def isolate(*, again: bool = False) -> None:
     wanted = _NEW_NETWORK | _NEW_MOUNTS | _NEW_HOSTNAME
     user, group = os.geteuid(), os.getegid()
     if user != 0 or _libc.unshare(wanted) != 0:
+        _probe_user_namespace()
         if _libc.unshare(wanted | _NEW_USER) != 0:
             reason = os.strerror(ctypes.get_errno())
             raise LanUnavailable(f"this machine allows no network namespaces ({reason})")
@@ -101,6 +102,14 @@ def inside(pid: int) -> Iterator[None]:
             _check(_libc.setns(home, _NEW_NETWORK), "setns")
     finally:
         os.close(home)
+
+
+def _probe_user_namespace() -> None:
+    """Try it in a child first: Ubuntu grants the namespace but no rights in it, and there is no way back."""
+    command = ["unshare", "--map-root-user", "--net", "--uts", "ip", "link", "set", "lo", "up"]
+    probe = subprocess.run(command, capture_output=True, text=True, check=False)
+    if probe.returncode != 0:
+        raise LanUnavailable(f"this machine allows no network namespaces ({probe.stderr.strip()})")
 
 
 def _network_identity() -> str:

@@ -5,12 +5,12 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-import zmq
 
 from covey.errors import OptionError
 from covey.messaging import Push, Router, Sub
 from covey.messaging.option_table import all_options, render
 from covey.messaging.socket_options import ABSENT
+from tests.conftest import require_package
 
 PAGE = Path(__file__).parents[2] / "docs" / "options.md"
 
@@ -19,7 +19,9 @@ def test_the_page_is_current() -> None:
     assert PAGE.read_text() == render(), "run python -m covey.messaging.option_table > docs/options.md"
 
 
+@pytest.mark.integration
 def test_every_option_of_libzmq_is_there_or_explained() -> None:
+    zmq = require_package("zmq")
     ours = {option.name for option, _ in all_options()}
     explained = [pattern.strip() for names in ABSENT for pattern in names.split(",")]
     missing = []
@@ -33,7 +35,9 @@ def test_every_option_of_libzmq_is_there_or_explained() -> None:
     assert missing == []
 
 
+@pytest.mark.integration
 def test_numbers_are_libzmqs() -> None:
+    zmq = require_package("zmq")
     for option, _ in all_options():
         theirs = getattr(zmq.SocketOption, option.name.upper(), None)
         if theirs is not None:

@@ -14,19 +14,18 @@ import covey
 from covey.messaging import Pub, Pull, Push, Rep, Req, Sub
 from covey.security.curve.keys import CurveKeys
 from covey.security.curve.security import CurveClient, CurveServer
-from tests.conftest import missing
+from tests.conftest import require_package
 from tests.messaging.delivery import Delivery
 from tests.messaging.helpers import connected, soon
+
+pytestmark = pytest.mark.lan  # The network guard cannot see the sockets of libuv.
 
 Run = Callable[[Coroutine[Any, Any, None]], None]
 
 
 @pytest.fixture
 def on_uvloop() -> Run:
-    try:
-        import uvloop
-    except ImportError:
-        missing("uvloop is not installed")
+    uvloop = require_package("uvloop")
 
     def run(main: Coroutine[Any, Any, None]) -> None:
         with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:

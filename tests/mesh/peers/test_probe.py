@@ -85,6 +85,7 @@ async def test_one_that_turns_everybody_away_is_there_all_the_same(visit: Visit)
         loop.remove_reader(visit.silent.fileno())
 
 
+@pytest.mark.integration
 async def test_a_machine_that_is_not_there_is_silent(monkeypatch: pytest.MonkeyPatch, visit: Visit) -> None:
     # 203.0.113.0/24 is nobody's, and in the tests' network there is no way to it.
     visit.endpoint = "tcp://203.0.113.1:7000"
