@@ -65,6 +65,7 @@ def _imports(path: Path) -> Iterator[tuple[int, str]]:
             yield node.lineno, node.module.partition(".")[0]
 
 
+@pytest.mark.integration
 def test_imports_point_down_the_layers() -> None:
     check = "import sys; from importlinter.cli import lint_imports_command; lint_imports_command()"
     command = [sys.executable, "-c", check, "--no-cache", "--no-logo"]
@@ -72,6 +73,7 @@ def test_imports_point_down_the_layers() -> None:
     assert done.returncode == 0, done.stdout + done.stderr
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("name", sorted(filter(_is_core, modules())))
 def test_a_core_does_no_input_output_and_knows_no_clock(name: str) -> None:
     path = modules()[name]

@@ -15,6 +15,8 @@ import covey.messaging
 from tests.architecture.tree import module_names, modules
 from tests.lan.host import environment
 
+pytestmark = pytest.mark.integration
+
 # What many modules import from elsewhere is there before: it takes most of the time.
 _IMPORT_EACH_ALONE = """
 import asyncio, importlib, json, os, sys

@@ -39,6 +39,7 @@ def _wheel(built: Path) -> Path:
     return wheel
 
 
+@pytest.mark.integration
 def test_the_wheel_holds_the_package_and_nothing_else(built: Path) -> None:
     names = zipfile.ZipFile(_wheel(built)).namelist()
     assert _wheel(built).name.endswith("-py3-none-any.whl")

@@ -6,6 +6,8 @@ import ast
 import re
 from itertools import takewhile
 
+import pytest
+
 from tests.architecture.tree import ROOT
 
 GUIDE = ROOT / "docs" / "promises.md"
@@ -27,6 +29,7 @@ def test_every_promise_names_its_test() -> None:
     assert [row for row in promises() if not _NAMED.search(row)] == []
 
 
+@pytest.mark.integration
 def test_the_tests_that_are_named_exist() -> None:
     named = _NAMED.findall(GUIDE.read_text())
     missing = []

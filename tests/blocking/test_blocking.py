@@ -120,6 +120,7 @@ def test_handlers_may_call_the_same_api() -> None:
             assert b.call("outer", b"hello", timeout=60) == b"hello inner outer"
 
 
+@pytest.mark.integration
 def test_a_handler_with_a_limit_of_one_never_runs_twice_at_once() -> None:
     running = most = 0
 
@@ -158,6 +159,7 @@ def test_an_authenticator_may_call_the_same_api() -> None:
             assert pull.recv(timeout=60) == b"me"
 
 
+@pytest.mark.integration
 def test_closed_sockets_leave_nothing_behind() -> None:
     gc.collect()
     before = program().call(lambda: len(program()._open))
@@ -193,6 +195,7 @@ def test_a_forgotten_socket_sends_what_waits_and_is_closed() -> None:
         assert pull.recv(timeout=60) == b"last"
 
 
+@pytest.mark.integration
 def test_ctrl_c_interrupts_a_wait_and_loses_no_message() -> None:
     output = run(
         """
@@ -211,6 +214,7 @@ def test_ctrl_c_interrupts_a_wait_and_loses_no_message() -> None:
     assert output == "ready\nafter\n"
 
 
+@pytest.mark.integration
 def test_no_message_is_lost_when_ctrl_c_comes_again_and_again() -> None:
     output = run(
         """
@@ -253,6 +257,7 @@ def test_no_message_is_lost_when_ctrl_c_comes_again_and_again() -> None:
     assert output == "all\n"
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize(
     "wait",
     [
@@ -287,6 +292,7 @@ def test_ctrl_c_interrupts_every_wait(wait: str) -> None:
     assert output == "ready\ninterrupted\n"
 
 
+@pytest.mark.integration
 def test_ctrl_c_ends_the_waits_of_all_threads() -> None:
     output = run(
         """
@@ -319,6 +325,7 @@ def test_ctrl_c_ends_the_waits_of_all_threads() -> None:
     assert output == "ready\nended\nended\n"
 
 
+@pytest.mark.integration
 def test_a_program_ends_quietly_while_a_daemon_thread_waits() -> None:
     run(
         """
@@ -330,6 +337,7 @@ def test_a_program_ends_quietly_while_a_daemon_thread_waits() -> None:
     )
 
 
+@pytest.mark.integration
 def test_a_program_ends_quietly_if_its_objects_outlive_covey() -> None:
     """As in programs frozen by PyInstaller, and under debuggers: something else refers to the main module."""
     run(
@@ -345,6 +353,7 @@ def test_a_program_ends_quietly_if_its_objects_outlive_covey() -> None:
     )
 
 
+@pytest.mark.integration
 def test_a_program_ends_quietly_before_its_node_has_loaded_all() -> None:
     """What a node loads later starts threads, which Python refuses by then."""
     run(
@@ -356,6 +365,7 @@ def test_a_program_ends_quietly_before_its_node_has_loaded_all() -> None:
     )
 
 
+@pytest.mark.integration
 def test_without_descriptors_there_is_an_error_and_later_a_socket() -> None:
     output = run(
         """
@@ -382,6 +392,7 @@ def test_without_descriptors_there_is_an_error_and_later_a_socket() -> None:
     assert "Too many open files" in output
 
 
+@pytest.mark.integration
 def test_it_works_where_an_event_loop_runs() -> None:
     """As in a notebook, whose cells run inside one."""
     output = run(
@@ -404,6 +415,7 @@ def test_it_works_where_an_event_loop_runs() -> None:
     assert output == "1\nhello b\n"
 
 
+@pytest.mark.integration
 def test_the_interactive_prompt_waits_until_ctrl_c_and_goes_on() -> None:
     lines = [
         "import covey.blocking as covey",
@@ -427,6 +439,7 @@ def test_the_interactive_prompt_waits_until_ctrl_c_and_goes_on() -> None:
     assert "1020\n" in done.stdout
 
 
+@pytest.mark.integration
 def test_a_program_that_ends_without_closing_says_goodbye_and_sends_what_waits() -> None:
     with covey.Pull() as pull:
         endpoint = pull.bind("tcp://127.0.0.1:*")
@@ -450,6 +463,7 @@ def test_a_program_that_ends_without_closing_says_goodbye_and_sends_what_waits()
             assert reasons == ["goodbye"]
 
 
+@pytest.mark.integration
 def test_a_program_that_computes_stays_in_its_mesh() -> None:
     secret = covey.Secret.generate()
     options = {"secret": secret, "interface": "lo", "evasive": 0.5, "expired": 1.0}
@@ -464,6 +478,7 @@ def test_a_program_that_computes_stays_in_its_mesh() -> None:
         assert not isinstance(events.next(timeout=60), covey.Exited)
 
 
+@pytest.mark.integration
 def test_a_forked_process_begins_anew() -> None:
     with covey.Pull() as pull:
         endpoint = pull.bind("tcp://127.0.0.1:*")
@@ -490,5 +505,6 @@ def test_an_async_handler_is_told_to_be_a_plain_one() -> None:
         program().wait_for(handler)
 
 
+@pytest.mark.integration
 def test_type_checkers_know_todays_classes() -> None:
     assert stubs.FILE.read_text() == stubs.stubs(), "write them anew: python -m tests.blocking.stubs"

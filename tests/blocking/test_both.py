@@ -213,6 +213,7 @@ async def wrong_use(covey: Any, _: Path) -> None:
             await push.send()
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("run", [on_asyncio, on_blocking])
 @pytest.mark.parametrize("scenario", SCENARIOS, ids=lambda one: one.__name__)
 def test_both(run: Callable[..., None], scenario: Callable[..., Any], tmp_path: Path) -> None:

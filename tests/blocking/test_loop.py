@@ -138,6 +138,7 @@ def _in_child(results: multiprocessing.Queue) -> None:  # type: ignore[type-arg]
     results.put(made.run(_after(0.01, "from the child")))
 
 
+@pytest.mark.integration
 def test_a_forked_process_has_a_helper_of_its_own(loop: Loop) -> None:
     loop.run(_after(0, None))
     context = multiprocessing.get_context("fork")
@@ -148,6 +149,7 @@ def test_a_forked_process_has_a_helper_of_its_own(loop: Loop) -> None:
     child.join(60)
 
 
+@pytest.mark.integration
 def test_a_coroutine_may_turn_another_loop_where_each_thread_has_one_task() -> None:
     """As from Python 3.14 on, which refuses to run a task of one loop inside a task of another."""
     program = """

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from tests.blocking.test_blocking import run
 
 WINDOWS = """
@@ -17,6 +19,7 @@ selectors.DefaultSelector = Limited
 """
 
 
+@pytest.mark.integration
 def test_more_than_512_sockets_are_served() -> None:
     program = f"""{WINDOWS}
 import subprocess, sys

@@ -107,6 +107,7 @@ def test_handlers_that_a_program_replaces_and_restores_between_two_calls_are_its
         signal.raise_signal(signal.SIGUSR1)
 
 
+@pytest.mark.integration
 def test_handlers_may_use_the_api_and_end_a_wait() -> None:
     program = """
         import os, signal, threading

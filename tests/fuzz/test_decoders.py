@@ -14,6 +14,7 @@ _INPUTS = 200
 """Changed inputs for each target."""
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("name", TARGETS)
 def test_any_input_is_read_or_refused_as_documented(name: str) -> None:
     target, rng = TARGETS[name], random.Random(name)
@@ -24,6 +25,7 @@ def test_any_input_is_read_or_refused_as_documented(name: str) -> None:
             pytest.fail(f"{name} with {data.hex()}: {type(error).__name__}: {error}")
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("growth", GROWTHS, ids=lambda growth: growth.name)
 def test_time_grows_no_faster_than_the_input(growth: Growth) -> None:
     small, medium, large = (steps(growth.read, growth.make(size)) for size in (200, 2_000, 20_000))

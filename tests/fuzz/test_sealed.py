@@ -19,6 +19,7 @@ def _flip(direction: int, place: int) -> Change:
     return change
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("seal", SEALS)
 def test_each_changed_octet_is_noticed_or_has_no_effect(seal: str) -> None:
     for direction, size in enumerate(conversation_size(seal)):

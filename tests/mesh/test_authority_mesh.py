@@ -30,6 +30,8 @@ from tests.mesh.timings import with_timings
 from tests.security.trust.helpers import next_list
 from tests.waiting import event_of, until
 
+pytestmark = pytest.mark.integration
+
 Factory = Callable[..., Any]
 SENSOR = Permissions(Patterns(("temp/**",)), Patterns(("temp/*", "alarm")), Patterns(("sensors",)))
 

@@ -27,6 +27,7 @@ async def told_by(first: Node, *others: Node) -> str:
         return str(await until(first.why_alone))
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize(
     ("ours", "theirs", "words"),
     [
@@ -45,6 +46,7 @@ async def test_a_node_says_who_is_nearby(
     assert words in await told_by(first, second)
 
 
+@pytest.mark.integration
 async def test_it_is_logged_once(loopback: str, caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.WARNING, "covey.mesh.diagnosis")
     async with Node("a", interface=loopback, secret=OURS), Node("b", interface=loopback, secret=THEIRS):
@@ -64,6 +66,7 @@ async def test_a_member_that_announces_thousands_of_nodes_fills_neither_log_nor_
     assert len(caplog.records) == len(one._told) == 256
 
 
+@pytest.mark.integration
 async def test_a_member_that_others_do_not_trust_says_so(
     loopback: str, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:

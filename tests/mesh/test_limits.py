@@ -25,6 +25,7 @@ async def test_the_name_of_a_mesh_has_an_end() -> None:
         Node("a", mesh="m" * 4097)
 
 
+@pytest.mark.integration
 async def test_with_all_groups_and_headers_that_are_allowed_a_node_is_met(enter: Callable[..., Any]) -> None:
     headers = {f"{number:0255}": "x" * 1900 for number in range(240)}
     a = await enter("a", headers=headers)

@@ -8,6 +8,7 @@ import covey
 from covey.mesh.config import LARGEST_FRAME, content, frames
 
 
+@pytest.mark.integration
 def test_names_the_limit_of_a_frame() -> None:
     too_large = bytes(LARGEST_FRAME + 1)
     for check in (content, frames, lambda data: frames([b"small", data])):

@@ -108,6 +108,7 @@ async def test_a_node_that_says_one_thing_and_leaves_is_heard(enter: Factory, ki
     assert (await event_of(events, kind)).data == b"only word"
 
 
+@pytest.mark.integration
 @pytest.mark.usefixtures("unhurried")
 async def test_all_that_is_whispered_before_leaving_arrives(enter: Factory) -> None:
     a = await enter("a")
@@ -211,6 +212,7 @@ async def test_ten_nodes_form_a_full_mesh(enter: Factory) -> None:
     assert all(len(node.peers()) == 9 for node in nodes)
 
 
+@pytest.mark.integration
 async def test_a_burst_of_whispers_arrives_in_order_and_whole(enter: Factory) -> None:
     a, b = await enter("a"), await enter("b")
     await a.wait_for_peers(1, timeout=60)
@@ -244,6 +246,7 @@ async def test_bad_groups_are_refused(enter: Factory) -> None:
         await a.shout("g", "text")
 
 
+@pytest.mark.integration
 async def test_meshes_do_not_see_each_other(loopback: str) -> None:
     secret = Secret.generate()
     options: list[dict[str, Any]] = [
@@ -265,6 +268,7 @@ async def test_meshes_do_not_see_each_other(loopback: str) -> None:
             assert [peer.name[0] for peer in node.peers()] == [node.name[0]]
 
 
+@pytest.mark.integration
 async def test_a_plain_sub_reads_the_topics_of_an_open_mesh(loopback: str) -> None:
     async with Node("a", interface=loopback) as a, Sub() as plain:
         await plain.connect(f"tcp://127.0.0.1:{a.topics_port}")
@@ -275,6 +279,7 @@ async def test_a_plain_sub_reads_the_topics_of_an_open_mesh(loopback: str) -> No
             assert await plain.recv_multipart() == [b"t/1", b"x"]
 
 
+@pytest.mark.integration
 async def test_a_plain_sub_is_refused_by_a_secret_mesh(loopback: str) -> None:
     async with Node("a", interface=loopback, secret=Secret.generate(), settle=0.0) as a, Sub() as plain:
         await plain.connect(f"tcp://127.0.0.1:{a.topics_port}")
@@ -509,6 +514,7 @@ async def test_leaving_waits_for_nobody_who_has_left(enter: Factory, count: int)
     assert turns < 50  # it closes its tasks and sockets, and waits for no timer
 
 
+@pytest.mark.integration
 async def test_the_counters_of_a_node_stay_when_it_was_left(enter: Factory) -> None:
     a, b = await enter("a", relay=False), await enter("b")
     await b.wait_for_peers(1, timeout=60)

@@ -70,6 +70,7 @@ async def test_pinned_members_know_each_other_without_a_connection(pins: Pins, e
     assert (await event_of(b.events(), Shout)).data == b"hello"
 
 
+@pytest.mark.integration
 async def test_a_file_lets_a_member_in_and_its_absence_out(
     pins: Pins, enter: Factory, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -102,6 +103,7 @@ async def test_other_meshes_and_strangers_keys_are_left_alone(pins: Pins, enter:
     assert [peer.name for peer in a.peers()] == ["friend"]
 
 
+@pytest.mark.integration
 async def test_libzmqs_kind_of_client_is_let_in_by_its_key_alone(pins: Pins, enter: Factory) -> None:
     a = await enter("a", pins.member("a"))
     guest = CurveKeys.generate()
@@ -148,6 +150,7 @@ def test_a_secret_half_that_was_handed_out_is_told(pins: Pins) -> None:
     assert trust.read()[1] == []
 
 
+@pytest.mark.integration
 async def test_a_directory_that_vanishes_pins_nobody(pins: Pins, enter: Factory) -> None:
     a, b = await enter("a", pins.member("a")), await enter("b", pins.member("b"))
     await a.wait_for_peers(1, timeout=60)
@@ -172,6 +175,7 @@ def test_one_mode_of_trust_at_a_time(pins: Pins) -> None:
         Node("a", trust=5)  # type: ignore[arg-type]
 
 
+@pytest.mark.integration
 async def test_watching_tells_of_every_kind_of_change(tmp_path: Path) -> None:
     changed = asyncio.Event()
     folder = tmp_path / "folder"
@@ -206,6 +210,7 @@ async def test_a_directory_that_is_missing_is_told_once(pins: Pins, caplog: pyte
     assert caplog.text.count("no node is accepted") == 1
 
 
+@pytest.mark.integration
 async def test_who_was_removed_hears_members_that_do_not_answer_it_and_logs_that(
     pins: Pins,
     enter: Factory,

@@ -10,6 +10,8 @@ import pytest
 
 from tests.lan.host import environment
 
+pytestmark = pytest.mark.integration
+
 _CODE = """
 import asyncio, sys, covey
 

@@ -21,6 +21,8 @@ from covey.security.trust.permissions import Permissions
 from tests.mesh.key_helpers import Club
 from tests.waiting import event_of, until
 
+pytestmark = pytest.mark.integration
+
 Factory = Callable[..., Any]
 LIMITED = Permissions(Patterns(("x",)), Patterns(("x",)), NOTHING, NOTHING, NOTHING, NOTHING)
 

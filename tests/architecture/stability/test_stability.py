@@ -90,6 +90,7 @@ def test_members_of_an_authority_keep_their_rights(data: Path) -> None:
     assert len(papers.revocations.revoked) == 1
 
 
+@pytest.mark.integration
 def test_an_authority_goes_on(data: Path) -> None:
     owner = ("--authority", str(data / "lab.authority"), "--passphrase-file", str(data / "passphrase"))
     listed = run_covey("authority", "list", *owner).stdout

@@ -39,6 +39,7 @@ advertisements = st.builds(
 )
 
 
+@pytest.mark.integration
 @given(advertisements)
 def test_a_card_survives(advertisement: Advertisement) -> None:
     encoded = encode_advertisement(advertisement)
@@ -62,6 +63,7 @@ def test_any_content_is_a_card_or_a_protocol_error(content: bytes) -> None:
         pass
 
 
+@pytest.mark.integration
 @given(advertisements, st.data())
 def test_a_damaged_card_is_a_card_or_a_protocol_error(
     advertisement: Advertisement, data: st.DataObject

@@ -224,6 +224,7 @@ def test_invented_nodes_neither_fill_the_memory_nor_silence_us() -> None:
     assert statistics.interval == 1.0
 
 
+@pytest.mark.integration
 @given(st.lists(st.binary(max_size=60), max_size=20))
 @settings(max_examples=200)
 def test_survives_garbage(datagrams: list[bytes]) -> None:
@@ -312,6 +313,7 @@ def test_everybody_is_found_though_a_third_is_lost() -> None:
     assert segment.is_complete
 
 
+@pytest.mark.integration
 def test_a_crowded_segment_keeps_its_rate() -> None:
     segment = Segment()
     for number in range(100):

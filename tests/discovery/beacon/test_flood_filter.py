@@ -65,6 +65,7 @@ def test_a_flood_from_everywhere_keeps_nobody_out() -> None:
         assert gate.full(sources, 100.0 + number * 0.001) == []
 
 
+@pytest.mark.integration
 def test_so_many_are_kept_out_at_most() -> None:
     gate = FloodFilter()
     for number in range(3000):

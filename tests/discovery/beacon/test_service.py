@@ -167,6 +167,7 @@ def test_what_the_kernel_has_no_room_for_is_counted() -> None:
     assert received + hearing.overrun == 5000
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize(
     ("calm_after", "in_a_few", "in_a_crowd"), [(3600.0, 0.0, 0.02), (0.0, 1.1**12 / 40, 1.1**12 / 40)]
 )

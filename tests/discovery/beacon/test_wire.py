@@ -24,6 +24,7 @@ def test_version_3_carries_the_key() -> None:
     assert datagram[22:] == bytes(range(32))
 
 
+@pytest.mark.integration
 @given(uuid=st.uuids(), port=st.integers(0, 65535), key=st.none() | KEYS)
 @settings(max_examples=200)
 def test_decodes_what_it_encodes(uuid: UUID, port: int, key: bytes | None) -> None:

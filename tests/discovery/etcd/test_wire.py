@@ -88,6 +88,7 @@ _JSON = st.recursive(
 )
 
 
+@pytest.mark.integration
 @settings(max_examples=300)
 @given(_JSON | st.binary(max_size=64))
 def test_no_answer_escapes_but_as_a_protocol_error(answer: object) -> None:

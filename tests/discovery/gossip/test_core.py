@@ -233,6 +233,7 @@ def test_who_says_hello_again_and_again_is_told_everything_now_and_then() -> Non
     assert heard == 3
 
 
+@pytest.mark.integration
 @given(st.lists(st.tuples(st.booleans(), st.binary(max_size=30)), max_size=20))
 @settings(max_examples=200)
 def test_survives_garbage(frames: list[tuple[bool, bytes]]) -> None:

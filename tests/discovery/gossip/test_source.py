@@ -140,6 +140,7 @@ async def test_a_silent_name_server_delays_neither_start_nor_end(monkeypatch: py
         await asked.wait()
 
 
+@pytest.mark.integration
 async def test_changes_of_a_name_are_followed(names: dict[str, Callable[[], list[str]]]) -> None:
     addresses = ["127.0.0.9"]
     names["members"] = lambda: addresses

@@ -27,6 +27,7 @@ def source(ear: Ear, interface: str, uuid: UUID, port: int, **options: object) -
     return MdnsSource(announcement, ear, interfaces=[interface], **options)  # type: ignore[arg-type]
 
 
+@pytest.mark.integration
 async def test_two_nodes_find_each_other_and_part(loopback: str) -> None:
     first, second = Ear(), Ear()
     one, two = uuid4(), uuid4()
@@ -43,6 +44,7 @@ async def test_two_nodes_find_each_other_and_part(loopback: str) -> None:
         assert kitchen.counts["lost"] == 1
 
 
+@pytest.mark.integration
 async def test_members_of_a_secret_mesh_find_each_other_alone(loopback: str) -> None:
     def member(mesh: str) -> SealedText:
         return SealedText(SealedBeacons(BeaconSealer(Secret(bytes(32)), mesh), 1))
@@ -84,6 +86,7 @@ def invented(numbers: range) -> bytes:
     return struct.pack("!HHHHHH", 0, 0x8400, 0, len(numbers), 0, 0) + answers
 
 
+@pytest.mark.integration
 async def test_a_flood_is_not_listened_to_for_a_while(
     loopback: str, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -105,6 +108,7 @@ async def test_a_host_without_mdns_gets_a_line_in_the_log(caplog: pytest.LogCapt
     assert "mDNS does not work here" in caplog.text
 
 
+@pytest.mark.integration
 async def test_browsing_follows_a_service_from_hello_to_goodbye(loopback: str) -> None:
     async with asyncio.timeout(60), browse("_ipp._tcp", interfaces=[loopback]) as events:
         async with advertise(
@@ -122,6 +126,7 @@ async def test_browsing_follows_a_service_from_hello_to_goodbye(loopback: str) -
         assert events.services == []
 
 
+@pytest.mark.integration
 async def test_subtypes_need_no_underscore(loopback: str) -> None:
     other = AsyncZeroconf(interfaces=["127.0.0.1"], ip_version=IPVersion.V4Only)
     kind, name = "printer._sub._http._tcp.local.", "Laser._http._tcp.local."
@@ -162,6 +167,7 @@ async def test_browsing_that_was_not_entered_says_so_and_ends_when_it_is_left(lo
         assert await waiting is None
 
 
+@pytest.mark.integration
 async def test_who_takes_a_name_at_the_same_moment_gets_another_one(
     loopback: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:

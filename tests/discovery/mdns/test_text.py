@@ -2,6 +2,7 @@ from __future__ import annotations
 
 from uuid import UUID
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -60,6 +61,7 @@ def test_a_sealed_goodbye_in_a_record_is_malformed() -> None:
     assert sealed().decode(0, {"sealed": goodbye}) is Discard.MALFORMED
 
 
+@pytest.mark.integration
 @given(
     st.integers(0, 65535),
     st.dictionaries(st.sampled_from(["uuid", "sealed", "mesh", "x"]), st.binary(max_size=160), max_size=4),

@@ -2,6 +2,8 @@ from __future__ import annotations
 
 from itertools import islice
 
+import pytest
+
 from covey.discovery.mdns import advertise
 from covey.discovery.mdns.zone import names_for
 
@@ -17,6 +19,7 @@ def test_a_dot_becomes_one_that_can_be_announced() -> None:
     assert next(names_for("v1.0")) == "v1\u20240"
 
 
+@pytest.mark.integration
 async def test_programs_of_one_host_do_not_take_each_others_names(loopback: str) -> None:
     async with (
         advertise("Kitchen", "_http._tcp", 80, interfaces=[loopback]) as first,

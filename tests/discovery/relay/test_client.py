@@ -108,6 +108,7 @@ async def test_a_caller_that_was_out_of_reach_is_answered_by_the_relay_at_once(n
     assert not callee.is_out_of_reach(UUID(int=1))
 
 
+@pytest.mark.integration
 async def test_a_member_that_no_hub_knows_is_refused_at_once(network):
     caller = network.join(1, is_open=True)
     dead = socket.AF_INET, ("127.0.0.1", 1)
@@ -116,6 +117,7 @@ async def test_a_member_that_no_hub_knows_is_refused_at_once(network):
             await caller.call(UUID(int=7), Target.MAILBOX, [dead])
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("patience", [0.2])
 async def test_a_callee_that_does_not_answer_is_there_all_the_same(network):
     caller, callee = network.join(1, is_open=True), network.join(2, is_open=True)

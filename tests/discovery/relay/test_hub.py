@@ -75,6 +75,7 @@ async def joined(hub, sequence=1):
     return calling, answering
 
 
+@pytest.mark.integration
 async def test_what_one_end_sends_the_other_gets_both_ways(hub):
     calling, answering = await joined(hub)
     loop, data = asyncio.get_running_loop(), os.urandom(20 << 20)

@@ -285,6 +285,7 @@ def test_a_goodbye_beacon_is_no_introduction() -> None:
     assert one.sightings() == []
 
 
+@pytest.mark.integration
 @given(st.lists(st.binary(max_size=120), max_size=6), st.booleans())
 @settings(max_examples=200)
 def test_no_datagram_does_harm(datagrams: list[bytes], is_sealed: bool) -> None:

@@ -110,6 +110,7 @@ async def test_a_shout_connects_to_the_members_alone(enter: Factory) -> None:
     assert shown(await next_of(a_events, 1)) == [("Left", "g")]
 
 
+@pytest.mark.integration
 async def test_a_peer_that_leaves_is_gone_at_once_connected_or_not(
     enter: Factory, loopback: str, secret: Secret | None
 ) -> None:
@@ -127,6 +128,7 @@ async def test_a_peer_that_leaves_is_gone_at_once_connected_or_not(
         assert a.peers() == ()
 
 
+@pytest.mark.integration
 async def test_words_for_a_peer_that_is_gone_before_it_was_reached_are_counted(
     enter: Factory, loopback: str, secret: Secret | None
 ) -> None:
@@ -164,6 +166,7 @@ async def test_what_does_not_fit_into_an_announcement_is_learned_by_connecting(e
     assert [peer.groups for peer in d.peers() if peer.name == "c"] == [groups]
 
 
+@pytest.mark.integration
 async def test_recorded_and_forged_datagrams_disturb_nobody(
     enter: Factory, loopback: str, secret: Secret | None
 ) -> None:

@@ -153,6 +153,7 @@ async def test_cancelling_closes_at_once(router: tuple[Router, str]) -> None:
         await running
 
 
+@pytest.mark.integration
 async def test_it_is_told_that_messages_wait_for_somebody_who_takes_no_connections(
     router: tuple[Router, str], caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -83,6 +83,7 @@ def test_what_cannot_be_read_is_refused(media: str, seeds: str) -> None:
         chosen(media, seeds, None, ())
 
 
+@pytest.mark.integration
 async def test_a_start_imports_no_mdns_and_no_gossip() -> None:
     program = """
 import asyncio, sys, covey

@@ -76,6 +76,7 @@ async def test_a_process_that_goes_on_greets(visit: Visit) -> None:
             assert await probing is Evidence.GREETS
 
 
+@pytest.mark.integration
 async def test_one_that_turns_everybody_away_is_there_all_the_same(visit: Visit) -> None:
     loop = asyncio.get_running_loop()
     loop.add_reader(visit.silent.fileno(), lambda: visit.silent.accept()[0].close())

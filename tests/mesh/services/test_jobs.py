@@ -23,6 +23,7 @@ def double(call):
     return {"twice": 2 * call.value}
 
 
+@pytest.mark.integration
 async def test_every_job_has_one_result_with_the_job_it_belongs_to(enter):
     boss, one, other = await enter("boss"), await enter("one"), await enter("other")
     async with one.serve("double", double), other.serve("double", double, limit=3):
@@ -94,6 +95,7 @@ async def test_jobs_of_a_killed_worker_are_given_again_if_that_was_asked_for(rem
         assert not errors
 
 
+@pytest.mark.integration
 async def test_a_job_that_takes_too_long_fails(enter):
     boss, worker = await enter("boss"), await enter("worker")
 

@@ -173,6 +173,7 @@ async def test_a_handler_whose_own_work_was_cancelled_has_failed(enter: Factory)
             await a.call("oven", timeout=60)
 
 
+@pytest.mark.integration
 async def test_who_does_not_answer_in_time_is_told_to_stop(enter: Factory) -> None:
     a, b, stuck = await enter("a"), await enter("b"), Stuck()
     async with b.serve("stuck", stuck) as serving:
@@ -315,6 +316,7 @@ async def test_only_the_one_that_was_called_answers(enter: Factory) -> None:
         assert a.statistics().answers_late == 4
 
 
+@pytest.mark.integration
 async def test_a_peer_cannot_make_us_remember_more_than_so_many_services(enter: Factory) -> None:
     a, b = await enter("a"), await enter("b")
     await a.wait_for_peers(1, timeout=60)

@@ -21,6 +21,8 @@ from covey.mesh.topics.subscribing.source import TopicSource
 from tests.lan.host import environment
 from tests.waiting import until
 
+pytestmark = pytest.mark.integration
+
 Factory = Callable[..., Awaitable[Any]]
 
 

@@ -75,6 +75,7 @@ def test_the_newest_message_of_each_topic_stays_longest(tmp_path: Path) -> None:
         assert store.topics == 6
 
 
+@pytest.mark.integration
 def test_the_file_stays_within_its_size_and_uses_it(tmp_path: Path) -> None:
     path = tmp_path / "a.db"
     with opened(path, 1_000_000) as store:
@@ -249,6 +250,7 @@ def test_topics_are_chosen_by_pattern(tmp_path: Path) -> None:
 # -- files
 
 
+@pytest.mark.integration
 def test_files_that_cannot_be_used_say_why(tmp_path: Path) -> None:
     path = tmp_path / "a.db"
     with opened(path), pytest.raises(ResourceError, match="another keeper"):
@@ -307,6 +309,7 @@ def test_only_its_owner_can_read_a_file(tmp_path: Path, umask: int) -> None:
         for path in tmp_path.iterdir():
             path.chmod(0o666)
         (tmp_path / "a.db-wal").touch()
+        (tmp_path / "a.db-wal").chmod(0o666)
         with opened(tmp_path / "a.db"):
             assert {path.stat().st_mode & 0o777 for path in tmp_path.iterdir()} == {0o600}
     finally:
@@ -324,6 +327,7 @@ PRAGMA application_id = 1668249209; PRAGMA user_version = 1;
 """
 
 
+@pytest.mark.integration
 def test_a_file_of_version_1_opens_completely_also_after_an_interruption(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -14,6 +14,8 @@ import pytest
 from covey.errors import ResourceError
 from covey.mesh.topics.storage.store import MessageStore, StoredMessage
 
+pytestmark = pytest.mark.integration
+
 Factory = Callable[..., Awaitable[Any]]
 
 

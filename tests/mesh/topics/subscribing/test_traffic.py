@@ -15,6 +15,7 @@ from covey.mesh.topics.subscribing.traffic import _Meter
 Factory = Callable[..., Awaitable[Any]]
 
 
+@pytest.mark.integration
 async def test_counters_tell_what_was_published(enter: Factory) -> None:
     watching, publisher, subscriber = (
         await enter("watching"),
@@ -48,6 +49,7 @@ async def test_counters_tell_what_was_published(enter: Factory) -> None:
             await traffic.wait_change(0.1)
 
 
+@pytest.mark.integration
 async def test_every_node_tells_what_it_sends_and_to_whom(enter: Factory) -> None:
     watching, camera, display, idle = [
         await enter(name) for name in ("watching", "camera", "display", "idle")
