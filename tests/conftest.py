@@ -225,7 +225,11 @@ def never_blocks() -> Iterator[None]:
         return
     # The hosts of tests are shells of the bench's network.
     excluded = ["covey.security", "covey.system.files", "covey.tools.bench.multicast.segment"]
-    with blockbuster_ctx("covey", excluded_modules=excluded):
+    with blockbuster_ctx("covey", excluded_modules=excluded) as blockbuster:
+        # The constructor of `Node` reads this machine's membership, and warnings list the others.
+        for function in blockbuster.functions.values():
+            function.can_block_in("environment.py", "resolve_trust")
+            function.can_block_in("member_files.py", "memberships")
         yield
 
 
