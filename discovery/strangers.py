@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 from msgspec.structs import replace
 
 from covey.errors import ProtocolError
+from covey.security.member_files import membership_advice
 from covey.security.mesh_seals import BEACON_MAGIC as SEALED
 from covey.security.trust.signed_seal import MAGIC as SIGNED
 from covey.values import Value
@@ -74,7 +75,8 @@ def foreign_nodes(
         text = (
             f"{count(sealed)} nearby {_verb(sealed, 'has', 'have')} a secret or keys, and this node has none"
         )
-        found.append((text + where(sealed), "give this node the same secret file or keys"))
+        remedy = membership_advice(mesh) or "join their mesh, or give this node the same secret file or keys"
+        found.append((text + where(sealed), remedy))
     elif sealed and has_keys:
         verbs = _verb(sealed, "is in another mesh, or does", "are in another mesh, or do")
         text = f"{count(sealed)} nearby {verbs} not trust this node's key"

@@ -33,8 +33,8 @@ MediumName: TypeAlias = Literal["beacon", "mdns", "tipc"]
 MEDIA: tuple[MediumName, ...] = get_args(MediumName)
 """Media that need no address; a node uses all of them by default."""
 
-TrustChoice: TypeAlias = "Secret | Pinned | Authority | Literal['secret', 'authority']"
-"""The values of the option `trust`; the texts stand for the membership that `covey join` has stored."""
+TrustChoice: TypeAlias = "Secret | Pinned | Authority | Literal['open', 'secret', 'authority']"
+"""The values of the option `trust`; "secret" and "authority" select the membership that `covey join` stored."""
 
 Payload: TypeAlias = "bytes | bytearray | memoryview"
 """Data to send. Mutable data is copied, so it may be changed after the call."""
@@ -143,13 +143,14 @@ def chosen(
 
     return Discover(
         names,
-        tuple(seed_endpoint(seed) for seed in _several(seeds)),
+        tuple(seed_endpoint(seed) for seed in as_tuple(seeds)),
         f"tcp://{parse_tcp(gossip_bind, for_bind=True)}" if gossip_bind else "",
-        tuple(seed_endpoint(hub) for hub in _several(gossip_connect)),
+        tuple(seed_endpoint(hub) for hub in as_tuple(gossip_connect)),
     )
 
 
-def _several(given: str | Sequence[str]) -> tuple[str, ...]:
+def as_tuple(given: str | Sequence[str]) -> tuple[str, ...]:
+    """Return the values of an option that accepts one string or several."""
     return (given,) if isinstance(given, str) else tuple(given)
 
 

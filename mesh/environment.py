@@ -1,79 +1,284 @@
-"""The settings of a node in environment variables, the same that the commands read."""
+"""The one place where a node's settings are read, for commands, `Node`, `Node.from_environment` and `mesh://`.
+
+Arguments take precedence over `COVEY_*` variables, and variables over the memberships stored on this machine. An
+argument that is None counts as not given, and so does an empty variable. A mesh is open only if that was requested,
+or if none of the three sources has credentials for it.
+"""
 
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Mapping
-from typing import Any
+from collections.abc import Callable, Mapping, Sequence
+from typing import TYPE_CHECKING, Any, Final
+
+from msgspec.structs import replace
 
 from covey.errors import OptionError
+from covey.security.member_files import member_folder, membership_advice, stored_modes
+from covey.values import Value
 
-from .config import DEFAULT_MESH
-from .trust.choice import load_trust
+from .config import (
+    DEFAULT_MESH,
+    MEDIA,
+    TEST_PORT,
+    Discover,
+    MediumName,
+    NodeConfig,
+    TrustChoice,
+    as_tuple,
+    checked_mesh,
+    checked_name,
+)
+from .trust.choice import MODES, TrustOptions, check_arguments, chosen_mode
 
-_TRUST = {"COVEY_SECRET_FILE": "secret", "COVEY_PINNED": "pinned", "COVEY_AUTHORITY": "authority"}
-"""The modes of trust that variables imply."""
-_LISTS = {
-    "interface": "COVEY_INTERFACE",
+if TYPE_CHECKING:
+    from covey.discovery.etcd.gateway import EtcdStore
+    from covey.security.secret import Secret
+
+    from .trust_mode import Trust
+
+VARIABLES: Final = {
+    "mesh": "COVEY_MESH",
+    "interfaces": "COVEY_INTERFACE",
+    "mode": "COVEY_TRUST",
+    "secret_file": "COVEY_SECRET_FILE",
+    "pinned": "COVEY_PINNED",
+    "keys": "COVEY_KEYS",
+    "authority": "COVEY_AUTHORITY",
+    "passphrase_file": "COVEY_PASSPHRASE_FILE",
     "discover": "COVEY_DISCOVER",
     "seeds": "COVEY_SEED",
+    "gossip_bind": "COVEY_GOSSIP_BIND",
     "gossip_connect": "COVEY_GOSSIP_CONNECT",
+    "relay": "COVEY_RELAY",
     "etcd": "COVEY_ETCD",
 }
-"""Arguments of `Node` whose variables have one or more words."""
-_NO = ("0", "no", "false", "off", "n", "f")
+"""The environment variable for each setting."""
+ETCD_VARIABLES: Final = {
+    "user": "COVEY_ETCD_USER",
+    "password": "COVEY_ETCD_PASSWORD",
+    "ca_file": "COVEY_ETCD_CA",
+    "cert_file": "COVEY_ETCD_CERT",
+    "key_file": "COVEY_ETCD_KEY",
+}
+"""The environment variable for each credential of `EtcdStore`."""
+_IMPLIED_MODES: Final = {"secret_file": "secret", "pinned": "pinned", "authority": "authority"}
+_TRUE: Final = ("1", "yes", "true", "on", "y", "t")
+_FALSE: Final = ("0", "no", "false", "off", "n", "f")
+_LOOPBACK: Final = ("127.0.0.1",)
 
 
-def options_from(environment: Mapping[str, str] = os.environ, *, reads_trust: bool = True) -> dict[str, Any]:
-    """Return the arguments for `Node` that the environment sets, without `trust` unless `reads_trust`.
+class MeshOptions(Value):
+    """The resolved settings of a node. Credentials are not loaded yet."""
+
+    name: str
+    mesh: str
+    trust: TrustOptions
+    interfaces: tuple[str, ...]
+    """Names or addresses; empty for all usable interfaces."""
+    discover: tuple[MediumName, ...] = ()
+    """Empty for all backends that work."""
+    seeds: tuple[str, ...] = ()
+    gossip_bind: str | None = None
+    gossip_connect: tuple[str, ...] = ()
+    etcd: EtcdStore | None = None
+    relay: bool = True
+    name_is_given: bool = True
+    """If false, the name in the node's certificate takes precedence."""
+    mesh_is_given: bool = True
+    """If false, the mesh in the node's certificate takes precedence."""
+
+    def node_arguments(self) -> dict[str, Any]:
+        """Load the credentials and return the arguments for `Node`. Raises like `TrustOptions.choice`."""
+        credentials = self.trust.choice(self.mesh)
+        return {
+            "name": self.name if self.name_is_given else getattr(credentials, "name", self.name),
+            "mesh": self.mesh if self.mesh_is_given else None,
+            "trust": "open" if credentials is None else credentials,
+            "interface": self.interfaces,
+            "discover": self.discover or MEDIA,
+            "seeds": self.seeds,
+            "gossip_bind": self.gossip_bind,
+            "gossip_connect": self.gossip_connect,
+            "etcd": self.etcd,
+            "relay": self.relay,
+        }
+
+
+def read_options(given: Mapping[str, Any], passphrase: Callable[[str], bytes] | None = None) -> MeshOptions:
+    """Complete the given settings from the environment and the stored memberships.
+
+    Args:
+        given: `name`, and values for the keys of `VARIABLES`.
+        passphrase: returns the passphrase of a key file, instead of COVEY_PASSPHRASE_FILE.
 
     Raises:
-        OptionError: the variables for trust do not go together.
-        KeyFileError: a file cannot be read, or other users can read it.
+        OptionError: a value is invalid, or the settings contradict each other.
+        EndpointError: the address of an etcd is invalid.
+        KeyFileError: the folder of the membership cannot be read.
     """
-    mesh = environment.get("COVEY_MESH") or None
-    found: dict[str, Any] = {"mesh": mesh} if mesh else {}
-    for name, variable in _LISTS.items():
-        if words := environment.get(variable, "").split():
-            found[name] = words
-    if bind := environment.get("COVEY_GOSSIP_BIND"):
-        found["gossip_bind"] = bind
-    if relay := environment.get("COVEY_RELAY"):
-        found["relay"] = relay.lower() not in _NO
-    mode = _mode(environment) if reads_trust else "open"
-    if mode != "open":
-        found["trust"] = load_trust(
-            mode,
-            mesh or DEFAULT_MESH,
-            secret_file=environment.get("COVEY_SECRET_FILE"),
-            pinned=environment.get("COVEY_PINNED"),
-            keys=environment.get("COVEY_KEYS"),
-            authority=environment.get("COVEY_AUTHORITY"),
-            passphrase=_passphrase_in(environment.get("COVEY_PASSPHRASE_FILE")),
-        )
-        if "seeds" not in found and mode in ("secret", "authority"):
-            from covey.security.member_files import seeds_of
-
-            found["seeds"] = seeds_of(mesh or DEFAULT_MESH)
-    return found
+    named_mesh = _setting(given, "mesh")
+    mesh = DEFAULT_MESH if named_mesh is None else checked_mesh(named_mesh)
+    trust = read_trust(mesh, given, passphrase)
+    options = MeshOptions(
+        name=checked_name(given.get("name")),
+        mesh=mesh,
+        trust=trust,
+        interfaces=_list_setting(given, "interfaces"),
+        discover=_list_setting(given, "discover"),
+        seeds=_list_setting(given, "seeds") or trust.stored_seeds(mesh),
+        gossip_bind=_setting(given, "gossip_bind"),
+        gossip_connect=_list_setting(given, "gossip_connect"),
+        etcd=_read_etcd(given),
+        relay=_read_relay(given),
+        name_is_given=bool(given.get("name")),
+        mesh_is_given=named_mesh is not None,
+    )
+    if _test_port():
+        # Commands also use these settings outside their node, for example to listen for MQTT clients.
+        return replace(options, interfaces=_LOOPBACK, seeds=(), gossip_connect=(), etcd=None)
+    return options
 
 
-def _mode(environment: Mapping[str, str]) -> str:
-    """Return the mode of trust: as COVEY_TRUST says, or as the other variables imply."""
-    if mode := environment.get("COVEY_TRUST"):
-        return mode
-    given = [variable for variable in _TRUST if environment.get(variable)]
-    if len(given) > 1:
+def read_trust(
+    mesh: str, given: Mapping[str, Any], passphrase: Callable[[str], bytes] | None = None
+) -> TrustOptions:
+    """Decide on the security mode for a mesh. The arguments and errors are those of `read_options`."""
+    paths = {key: given.get(key) for key in _IMPLIED_MODES}
+    mode = given.get("mode")
+    # An argument that implies a mode overrides all variables that select one.
+    has_argument = mode is None and any(path is not None for path in paths.values())
+    if not has_argument:
+        paths = {key: _setting(given, key) for key in paths}
+        mode = _setting(given, "mode")
+    keys = _setting(given, "keys")
+    if mode is None:
+        present = [key for key, path in paths.items() if path is not None]
+        if len(present) > 1:
+            names = [f"--{key.replace('_', '-')}" if has_argument else VARIABLES[key] for key in present]
+            selector = "--trust" if has_argument else VARIABLES["mode"]
+            raise OptionError(
+                "trust", f"{' and '.join(names)} exclude each other; give one of them, or {selector}"
+            )
+        if not present and keys is not None:
+            raise OptionError(
+                "trust", "--keys needs --pinned DIR (COVEY_PINNED), the folder with the members' public keys"
+            )
+        mode = _IMPLIED_MODES[present[0]] if present else _stored_mode(mesh)
+    if mode not in MODES:
+        source = "must" if given.get("mode") is not None else f"{VARIABLES['mode']} must"
+        raise OptionError("trust", f"{source} be open, secret, pinned or authority; got {mode!r}")
+    if mode == "pinned" and not paths["pinned"]:
+        raise OptionError("trust", "--trust pinned needs --pinned DIR (COVEY_PINNED)")
+    if mode == "pinned" and not keys:
         raise OptionError(
-            "trust", f"{' and '.join(given)} exclude each other; set one of them, or COVEY_TRUST"
+            "trust", "--trust pinned needs --keys FILE (COVEY_KEYS), a key pair from `covey keys new`"
         )
-    return _TRUST[given[0]] if given else "open"
+    return TrustOptions(mode, keys=keys, passphrase=passphrase or _read_passphrase(), **paths)
 
 
-def _passphrase_in(path: str | None) -> Callable[[str], bytes] | None:
-    """Return a function that reads the passphrase from the first line of a file; None without a file."""
-    if not path:
+def _stored_mode(mesh: str) -> str:
+    modes = stored_modes(mesh)
+    if len(modes) > 1:
+        raise OptionError(
+            "trust",
+            f"{member_folder(mesh)} has both a secret and an authority's membership of {mesh!r}; "
+            "select one with --trust secret or --trust authority (in Python, trust=)",
+        )
+    return modes[0] if modes else "open"
+
+
+def _setting(given: Mapping[str, Any], key: str) -> Any:
+    value = given.get(key)
+    return (os.environ.get(VARIABLES[key]) or None) if value is None else value
+
+
+def _list_setting(given: Mapping[str, Any], key: str) -> tuple[Any, ...]:
+    value = given.get(key)
+    return tuple(os.environ.get(VARIABLES[key], "").split()) if value is None else as_tuple(value)
+
+
+def _read_relay(given: Mapping[str, Any]) -> bool:
+    if given.get("relay") is not None:
+        return bool(given["relay"])
+    text = os.environ.get(VARIABLES["relay"], "").strip().lower() or "yes"
+    if text not in _TRUE + _FALSE:
+        raise OptionError("relay", f"{VARIABLES['relay']} must be yes or no; got {text!r}")
+    return text in _TRUE
+
+
+def _read_etcd(given: Mapping[str, Any]) -> EtcdStore | None:
+    store = given.get("etcd")
+    if store is not None and not isinstance(store, Sequence):
+        return store  # type: ignore[no-any-return]
+    if not (endpoints := _list_setting(given, "etcd")):
+        return None
+    from covey.discovery.etcd.gateway import EtcdStore
+
+    credentials: dict[str, Any] = {key: os.environ.get(name, "") for key, name in ETCD_VARIABLES.items()}
+    return EtcdStore(endpoints, **credentials)
+
+
+def _read_passphrase() -> Callable[[str], bytes] | None:
+    if (path := _setting({}, "passphrase_file")) is None:
         return None
     from covey.security.passphrase import read_passphrase
 
-    return lambda _what: read_passphrase(path)
+    return lambda _key_file: read_passphrase(path)
+
+
+# -- the arguments of `Node`
+
+
+def arguments_from_environment(name: str | None, arguments: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the arguments of `Node.from_environment`, completed from the environment."""
+    given = {key: value for key, value in arguments.items() if value is not None}
+    check_arguments(given.get("secret"), given.get("trust"))
+    mode = given.pop("trust") if isinstance(given.get("trust"), str) else None
+    has_credentials = "secret" in given or "trust" in given
+    settings = {key: given.pop(key, None) for key in ("mesh", "seeds", "etcd")}
+    settings |= {"name": name, "mode": "open" if has_credentials else mode, "relay": given.get("relay")}
+    found = read_options(settings).node_arguments()
+    if has_credentials:
+        del found["trust"]
+    return found | given
+
+
+def resolve_trust(
+    mesh: str | None, secret: Secret | None, trust: TrustChoice | None
+) -> tuple[str, Trust | None, tuple[str, ...]]:
+    """Return the mesh, its `Trust` (None if it is open) and the stored seeds for the arguments of `Node`.
+
+    Without `secret` and `trust`, the security variables and stored memberships apply, so that no node is open by
+    omission. COVEY_MESH applies only if it selects a protected mesh in that way.
+    """
+    if not isinstance(trust, str) and (secret is not None or trust is not None):
+        return *chosen_mode(mesh, secret, trust), ()
+    check_arguments(secret, trust)
+    if mesh is None and trust is None:
+        named = _setting({}, "mesh")
+        if named is not None and read_trust(named, {}).mode != "open":
+            mesh = named
+    name = DEFAULT_MESH if mesh is None else checked_mesh(mesh)
+    options = read_trust(name, {"mode": trust})
+    if trust is not None:
+        # In `Node` itself, "secret" and "authority" always mean the stored membership.
+        options = replace(options, secret_file=None, authority=None)
+    return *chosen_mode(mesh, None, options.choice(name)), options.stored_seeds(name)
+
+
+def open_mesh_warning(mesh: str) -> str:
+    """Return the warning for a node that runs without encryption."""
+    advice = membership_advice(mesh) or "protect it with `covey invite --new`, a secret, or keys"
+    return f"mesh {mesh!r} is open and unprotected: anybody on the network can read, join and forge; {advice}"
+
+
+def isolated(config: NodeConfig) -> NodeConfig:
+    """Inside `covey.testing`, replace all discovery by beacons on the test's own loopback port."""
+    if config.test_port or not (port := _test_port()):
+        return config
+    return replace(config, interfaces=_LOOPBACK, discover=Discover(("beacon",)), media=None, test_port=port)
+
+
+def _test_port() -> int:
+    return int(os.environ.get(TEST_PORT) or 0)

@@ -84,7 +84,7 @@ def _mending_of_key_file(error: KeyFileError) -> str:
     """Return advice for a key file error, by its cause in the system."""
     cause = error.__cause__
     if isinstance(cause, FileExistsError):
-        return "choose another name, or remove it first"
+        return "choose another name"
     if isinstance(cause, FileNotFoundError):
         if error.advice:
             return ""

@@ -14,6 +14,7 @@ if TYPE_CHECKING:
     from uuid import UUID
 
     from covey.mesh.node import Node
+    from covey.security.secret import Secret
 
     from .options import MeshOptions
 
@@ -29,31 +30,23 @@ def open_node(
 
     Raises:
         KeyFileError: the secret, keys or membership cannot be read, or others can read them.
-        click.UsageError: options that do not go together.
         InterfaceError: an interface is unknown or unusable.
         OptionError: an unknown medium.
         EndpointError: the address of a seed or hub is invalid.
     """
-    from covey.mesh.config import MEDIA
     from covey.mesh.node import Node
 
     if explains_itself:
         logging.getLogger("covey.mesh.diagnosis").disabled = True
-    trust = options.trust.choice(options.mesh)
-    certified = getattr(trust, "name", "")
-    return Node(
-        options.name if options.name_is_given or not certified else certified,
-        mesh=options.mesh if options.mesh_is_given or not hasattr(trust, "mesh") else None,
-        trust=trust,
-        interface=list(options.interfaces),
-        discover=options.discover or MEDIA,
-        seeds=options.seeds or options.trust.known_seeds(options.mesh),
-        gossip_bind=options.gossip_bind,
-        gossip_connect=options.gossip_connect,
-        etcd=options.etcd,
-        relay=options.relay,
-        headers=headers,
-    )
+    return Node(**options.node_arguments(), headers=headers)
+
+
+def secret_of(node: Node) -> Secret | None:
+    """Return the node's own secret, which follows rotations while it runs; None in the other security modes."""
+    from covey.mesh.trust.secret import MemberTrust
+
+    trust = node._config.trust
+    return trust.secret if isinstance(trust, MemberTrust) else None
 
 
 async def wait_until_found(

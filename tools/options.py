@@ -1,36 +1,33 @@
-"""Options that several commands have."""
+"""Options shared by several commands."""
 
 from __future__ import annotations
 
 import functools
-import os
-import socket
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import click
-from click.core import ParameterSource
 
-from covey.values import Value
+from covey.errors import OptionError
+from covey.mesh.config import DEFAULT_MESH
+from covey.mesh.environment import ETCD_VARIABLES, VARIABLES, MeshOptions, read_options
+from covey.mesh.trust.choice import MODES
 
-from .trust_options import TrustOptions, trust_options
+from .passphrases import Passphrases, passphrase_options
 
-if TYPE_CHECKING:
-    from covey.discovery.etcd.gateway import EtcdStore
-    from covey.mesh.config import MediumName
+__all__ = [
+    "DEFAULT_MESH",
+    "MeshCommand",
+    "MeshOptions",
+    "interface_option",
+    "json_option",
+    "mesh_options",
+    "wait_option",
+]
 
-DEFAULT_MESH = "covey"
-_ETCD_VARIABLES = {
-    "COVEY_ETCD_USER": "user",
-    "COVEY_ETCD_PASSWORD": "password",
-    "COVEY_ETCD_CA": "ca_file",
-    "COVEY_ETCD_CERT": "cert_file",
-    "COVEY_ETCD_KEY": "key_file",
-}
-"""Environment variables for settings that are secret, or too long for the command line."""
 _SECTIONS: Final = {
     "Mesh": ("mesh", "interfaces", "name"),
-    "Whom to trust": (
+    "Security": (
         "mode",
         "secret_file",
         "pinned",
@@ -39,42 +36,10 @@ _SECTIONS: Final = {
         "passphrase_file",
         "passphrase_fd",
     ),
-    "How to find other nodes": ("discover", "seeds", "gossip_bind", "gossip_connect", "relay", "etcd"),
+    "Discovery": ("discover", "seeds", "gossip_bind", "gossip_connect", "relay", "etcd"),
 }
 """Options of `mesh_options` by their heading in the help."""
 Command = Callable[..., Any]
-
-
-class MeshOptions(Value):
-    """The mesh to enter, and how."""
-
-    name: str
-    """This node's name, as peers see it."""
-    mesh: str
-    trust: TrustOptions
-    interfaces: tuple[str, ...]
-    """Names or addresses of interfaces; empty for all usable ones."""
-    discover: tuple[MediumName, ...] = ()
-    """Discovery media; empty for all that work."""
-    seeds: tuple[str, ...] = ()
-    gossip_bind: str | None = None
-    gossip_connect: tuple[str, ...] = ()
-    etcd: EtcdStore | None = None
-    relay: bool = True
-    name_is_given: bool = True
-    """Whether the user chose the node's name."""
-    mesh_is_given: bool = True
-    """Whether the user chose the mesh's name."""
-
-    @property
-    def secret_file(self) -> str | None:
-        """The secret file; None in all other modes of trust."""
-        return self.trust.secret_file if self.trust.chosen_mode() == "secret" else None
-
-
-def default_name() -> str:
-    """Return a name that is unique for each node of a host."""
-    return f"{socket.gethostname()}-{os.getpid()}"
 
 
 class MeshCommand(click.Command):
@@ -93,107 +58,109 @@ class MeshCommand(click.Command):
                 formatter.write_dl(records)
 
 
+class _Setting(click.Option):
+    """An option whose variable is shown in the help, but read by `covey.mesh.environment` and not by click."""
+
+    def __init__(self, *args: Any, **kwargs: Any) -> None:
+        super().__init__(*args, show_envvar=True, **kwargs)
+        self.envvar = VARIABLES[self.name or ""]
+
+    def resolve_envvar_value(self, ctx: click.Context) -> None:
+        return None
+
+
+_setting = functools.partial(click.option, cls=_Setting)
+_INTERFACE: Final[dict[str, Any]] = {
+    "metavar": "NAME",
+    "multiple": True,
+    "help": "Network interface to use, by name or address; repeatable. Default: all usable ones.",
+}
+
+
 def interface_option(command: Command) -> Command:
-    """Add --interface, given to the command as `interfaces`."""
-    return click.option(
-        "--interface",
-        "interfaces",
-        metavar="NAME",
-        multiple=True,
-        envvar="COVEY_INTERFACE",
-        show_envvar=True,
-        help="Network interface to use, by name or address; repeatable. Default: all usable ones.",
-    )(command)
+    """Add --interface to a command without `mesh_options`, passed to it as `interfaces`."""
+    variable = VARIABLES["interfaces"]
+    return click.option("--interface", "interfaces", envvar=variable, show_envvar=True, **_INTERFACE)(command)
 
 
 def mesh_options(command: Command) -> Command:
-    """Add the options for the mesh, trust and discovery, given to the command as one `MeshOptions`."""
-    option = functools.partial(click.option, show_envvar=True)
+    """Add the options for the mesh, security and discovery, passed to the command as one `MeshOptions`."""
 
-    @option("--mesh", default=DEFAULT_MESH, show_default=True, envvar="COVEY_MESH", help="Name of the mesh.")
-    @interface_option
-    @option("--name", metavar="NAME", help="Name of this node. Default: host name and process id.")
-    @trust_options
-    @option(
-        "--discover",
-        metavar="MEDIUM",
-        multiple=True,
-        envvar="COVEY_DISCOVER",
-        help="Find other nodes only by this medium: beacon, mdns or tipc; repeatable. Default: all that work.",
+    @_setting("--mesh", help=f"Name of the mesh. Default: {DEFAULT_MESH}.")
+    @_setting("--interface", "interfaces", **_INTERFACE)
+    @click.option("--name", metavar="NAME", help="Name of this node. Default: host name and process id.")
+    @_setting(
+        "--trust",
+        "mode",
+        type=click.Choice(MODES),
+        metavar="MODE",
+        help="Security mode: open, secret, pinned or authority. Default: implied by the options below; else this"
+        " machine's membership of the mesh (see `covey join`); else open.",
     )
-    @option(
+    @_setting("--secret-file", metavar="FILE", help="Trust nodes that have this secret (see `covey secret new`).")
+    @_setting("--pinned", metavar="DIR", help="Trust the public keys in this folder; needs --keys.")
+    @_setting("--keys", metavar="FILE", help="Key pair of this node, for --pinned.")
+    @_setting(
+        "--authority",
+        metavar="DIR",
+        help="Trust nodes that the authority certified; DIR is this machine's membership (see `covey join`).",
+    )
+    @passphrase_options
+    @_setting(
+        "--discover",
+        metavar="BACKEND",
+        multiple=True,
+        help="Use only this discovery backend: beacon, mdns or tipc; repeatable. Default: all that work.",
+    )
+    @_setting(
         "--seed",
         "seeds",
         metavar="HOST[:PORT]",
         multiple=True,
-        envvar="COVEY_SEED",
-        help="A node that reports the others, where broadcasts do not reach them; repeatable. Default port: 5670.",
+        help="A node to ask for the others, where broadcasts do not reach them; repeatable. Default port: 5670.",
     )
-    @option(
+    @_setting(
         "--gossip-bind",
         metavar="ENDPOINT",
-        envvar="COVEY_GOSSIP_BIND",
-        help="Be a seed and gossip hub for others at this address, for example tcp://*:5670.",
+        help="Act as a seed and gossip hub at this address, for example tcp://*:5670.",
     )
-    @option(
+    @_setting(
         "--gossip-connect",
         metavar="HOST[:PORT]",
         multiple=True,
-        envvar="COVEY_GOSSIP_CONNECT",
-        help="A gossip hub that reports the others (covey, czmq or Zyre); repeatable.",
+        help="A gossip hub to ask for other nodes (covey, czmq or Zyre); repeatable.",
     )
-    @option(
+    @_setting(
         "--relay/--no-relay",
-        default=True,
-        envvar="COVEY_RELAY",
-        help="Whether nodes that cannot be reached directly are reached through a seed or hub, and this node passes on"
-        " the connections of others if it is one. Default: yes.",
+        default=None,
+        help="Connect through a seed or hub when there is no direct route, and relay for others if this node is one."
+        " Default: yes.",
     )
-    @option(
+    @_setting(
         "--etcd",
         metavar="URL",
         multiple=True,
-        envvar="COVEY_ETCD",
-        help="Find other nodes through this etcd too; repeatable for the members of one cluster. Also read: "
-        + ", ".join(_ETCD_VARIABLES)
+        help="Also find nodes through this etcd; repeatable for the members of one cluster. Credentials: "
+        + ", ".join(ETCD_VARIABLES.values())
         + ".",
     )
     @functools.wraps(command)
-    def with_mesh_options(*args: Any, name: str | None, etcd: tuple[str, ...], **kwargs: Any) -> Any:
-        given = {each: kwargs.pop(each) for each in MeshOptions.__struct_fields__ if each in kwargs}
-        store = etcd_store(etcd)
-        given["trust"].chosen_mode()  # reports options that exclude each other at once
-        source = click.get_current_context().get_parameter_source("mesh")
-        options = MeshOptions(
-            name or default_name(),
-            etcd=store,
-            name_is_given=bool(name),
-            mesh_is_given=source is not ParameterSource.DEFAULT,
-            **given,
-        )
+    def with_mesh_options(*args: Any, passphrases: Passphrases, **kwargs: Any) -> Any:
+        given = {key: kwargs.pop(key) for key in ("name", *VARIABLES) if key in kwargs}
+        try:
+            options = read_options({key: value for key, value in given.items() if value != ()}, passphrases)
+        except OptionError as error:
+            if error.name != "trust":
+                raise
+            raise click.UsageError(error.reason) from None
         return command(*args, options=options, **kwargs)
 
     return with_mesh_options
 
 
-def etcd_store(endpoints: tuple[str, ...]) -> EtcdStore | None:
-    """Return the etcd store and credentials from the command line and the environment; None for none.
-
-    Raises:
-        EndpointError: an address is invalid.
-        OptionError: settings that do not go together, like a user without a password.
-    """
-    if not endpoints:
-        return None
-    from covey.discovery.etcd.gateway import EtcdStore
-
-    given: dict[str, Any] = {field: os.environ.get(name, "") for name, field in _ETCD_VARIABLES.items()}
-    return EtcdStore(endpoints, **given)
-
-
 def json_option(command: Command) -> Command:
-    """Add --json, given to the command as `as_json`."""
-    return click.option("--json", "as_json", is_flag=True, help="Print JSON, one object a line.")(command)
+    """Add --json, passed to the command as `as_json`."""
+    return click.option("--json", "as_json", is_flag=True, help="Print JSON, one object per line.")(command)
 
 
 def wait_option(help_text: str) -> Callable[[Command], Command]:

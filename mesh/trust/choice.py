@@ -1,14 +1,17 @@
-"""Creates the mode of trust for a node's options `secret` and `trust`."""
+"""Loads the credentials of a security mode, and creates the `Trust` that implements it."""
 
 from __future__ import annotations
 
+import logging
 import os
 from collections.abc import Callable
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final, TypeAlias
 
-from covey.errors import KeyFileError, OptionError
+from covey.errors import EndpointError, KeyFileError, OptionError
+from covey.security import member_files
+from covey.values import Value
 
-from ..config import DEFAULT_MESH, TrustChoice
+from ..config import DEFAULT_MESH
 
 if TYPE_CHECKING:
     from covey.security.secret import Secret
@@ -17,103 +20,144 @@ if TYPE_CHECKING:
 
     from ..trust_mode import Trust
 
+Credentials: TypeAlias = "Secret | Pinned | Authority"
+MODES: Final = ("open", "secret", "pinned", "authority")
+_log = logging.getLogger(__name__)
+
+
+class TrustOptions(Value):
+    """A security mode and the location of its credentials. `environment.read_trust` decides on both."""
+
+    mode: str
+    secret_file: str | None = None
+    """Defaults to the stored membership."""
+    pinned: str | None = None
+    """The folder with the members' public keys."""
+    keys: str | None = None
+    """This node's key pair, for the mode `pinned`."""
+    authority: str | None = None
+    """The folder of the membership; defaults to the stored one."""
+    passphrase: Callable[[str], bytes] | None = None
+    """Returns the passphrase of a key file."""
+
+    def chosen_mode(self) -> str:
+        """Return the security mode: open, secret, pinned or authority."""
+        return self.mode
+
+    def choice(self, mesh: str) -> Credentials | None:
+        """Load the credentials for a mesh; return None in the open mode.
+
+        Raises:
+            KeyFileError: a file is missing, damaged, or accessible to other users.
+            OptionError: a folder cannot be read, or a passphrase is wrong.
+        """
+        if self.mode == "secret":
+            from covey.security.secret import Secret
+
+            if not self.secret_file:
+                _require_membership(mesh, "secret", "--secret-file FILE")
+            return Secret.load(self.secret_file or member_files.secret_path(mesh))
+        if self.mode == "authority":
+            from covey.security.trust.authority import REQUEST_FILE, Authority
+
+            folder = self.authority or member_files.member_folder(mesh)
+            # For a pending request, `Authority` explains the remaining steps.
+            if not self.authority and not os.path.lexists(os.path.join(folder, REQUEST_FILE)):
+                _require_membership(mesh, "authority", "--authority DIR")
+            return Authority(folder, self.passphrase)
+        if self.mode == "pinned":
+            from covey.security.curve.keys import CurveKeys
+            from covey.security.trust.pinned import Pinned
+
+            assert self.pinned is not None and self.keys is not None
+            return Pinned(self.pinned, CurveKeys.load(self.keys, self.passphrase))
+        return None
+
+    def stored_seeds(self, mesh: str) -> tuple[str, ...]:
+        """Return the seeds that `covey join` stored, if these options select that membership."""
+        if self.mode not in member_files.MEMBER_FILES or not member_files.is_folder_name(mesh):
+            return ()
+        if self.mode == "secret":
+            given, stored = self.secret_file, member_files.secret_path(mesh)
+        else:
+            given, stored = self.authority, member_files.member_folder(mesh)
+        if given and os.path.normpath(os.path.expanduser(given)) != os.path.normpath(stored):
+            return ()
+        return tuple(seed for seed in member_files.seeds_of(mesh) if _is_valid_seed(seed, mesh))
+
+
+def _require_membership(mesh: str, mode: str, option: str) -> None:
+    modes = member_files.stored_modes(mesh)
+    if mode in modes:
+        return
+    folder = member_files.member_folder(mesh)
+    path = member_files.secret_path(mesh) if mode == "secret" else folder
+    if modes:
+        reason = f"this machine's membership of {mesh!r} has the security mode {modes[0]}, not {mode}"
+        raise KeyFileError(path, reason, "omit --trust, COVEY_TRUST and trust=")
+    advice = f"run `covey join CODE`, or give {option}"
+    if others := member_files.membership_advice(mesh):
+        advice = f"{others}; otherwise {advice}"
+    raise KeyFileError(path, f"this machine has not joined the mesh {mesh!r}", advice)
+
+
+def _is_valid_seed(seed: str, mesh: str) -> bool:
+    from covey.discovery.seeds import seed_endpoint
+
+    try:
+        seed_endpoint(seed)
+    except EndpointError as error:
+        _log.warning("ignoring a seed that is stored in %s: %s", member_files.member_folder(mesh), error)
+        return False
+    return True
+
 
 def chosen_mode(
-    mesh: str | None, secret: Secret | None, trust: TrustChoice | None
+    mesh: str | None, secret: Secret | None, trust: Credentials | None
 ) -> tuple[str, Trust | None]:
-    """Return the mesh's name and the mode of trust, None for an open mesh.
+    """Return the mesh's name and the `Trust` for loaded credentials; without any, the mesh is open.
 
     Raises:
-        OptionError: both options are given, the mode is for another mesh, or this node's certificate is not valid.
+        OptionError: both arguments are given, the credentials are for another mesh, or the certificate is invalid.
     """
-    if secret is not None and trust is not None:
-        raise OptionError("trust", "cannot be combined with secret; use one of them")
-    if isinstance(secret, (str, bytes)):
-        raise OptionError(
-            "secret", "must be a covey.Secret: covey.Secret.load(FILE), or covey.Secret(32 octets)"
-        )
-    choice = secret if trust is None else trust
-    if isinstance(choice, str):
-        choice = load_trust(choice, mesh or DEFAULT_MESH)
-    name = mesh if mesh is not None else getattr(choice, "mesh", DEFAULT_MESH)
-    mode = trust_of(choice, name)
+    check_arguments(secret, trust)
+    credentials = secret if trust is None else trust
+    name = mesh if mesh is not None else getattr(credentials, "mesh", DEFAULT_MESH)
+    mode = trust_of(credentials, name)
     if mode is not None:
         mode.check()
     return name, mode
 
 
-def load_trust(
-    mode: str,
-    mesh: str,
-    *,
-    secret_file: str | None = None,
-    pinned: str | None = None,
-    keys: str | None = None,
-    authority: str | None = None,
-    passphrase: Callable[[str], bytes] | None = None,
-) -> Secret | Pinned | Authority | None:
-    """Read what makes this machine a member of a mesh.
-
-    Args:
-        mode: open, secret, pinned or authority.
-        mesh: name of the mesh.
-        secret_file: the secret; default: where `covey join` puts it.
-        pinned: folder with the public keys of the members.
-        keys: own key pair, with `pinned`.
-        authority: folder of the membership; default: where `covey join` puts it.
-        passphrase: returns the passphrase of a key file.
-
-    Raises:
-        OptionError: the mode is unknown, or something is missing.
-        KeyFileError: a file cannot be read, or other users can read it.
-    """
-    from covey.security.member_files import member_folder, secret_path
-
-    if mode == "open":
-        return None
-    if mode == "secret":
-        from covey.security.secret import Secret
-
-        path = secret_file or secret_path(mesh)
-        if not secret_file and not os.path.exists(path):
-            advice = "run `covey join CODE`, or name the secret's file: --secret-file FILE"
-            raise KeyFileError(path, f"this machine has not joined the mesh {mesh!r}", advice)
-        return Secret.load(path)
-    if mode == "authority":
-        from covey.security.trust.authority import Authority
-
-        return Authority(authority or member_folder(mesh), passphrase)
-    if mode != "pinned":
-        raise OptionError("trust", f"must be open, secret, pinned or authority; got {mode!r}")
-    if not pinned or not keys:
+def check_arguments(secret: object, trust: object) -> None:
+    """Raise OptionError if a node's arguments `secret` and `trust` cannot be used as given."""
+    if secret is not None and trust is not None:
+        raise OptionError("trust", "cannot be combined with secret; use one of them")
+    if isinstance(secret, (str, bytes)):
         raise OptionError(
-            "trust", "pinned needs the folder with the members' keys, and this node's own key pair"
+            "secret", "must be a covey.Secret: covey.Secret.load(FILE), or covey.Secret(32 bytes)"
         )
-    from covey.security.curve.keys import CurveKeys
-    from covey.security.trust.pinned import Pinned
-
-    return Pinned(pinned, CurveKeys.load(keys, passphrase))
 
 
-def trust_of(choice: TrustChoice | None, mesh: str) -> Trust | None:
-    """Return the mode of trust, None for an open mesh. Raises OptionError if it is invalid or for another mesh."""
-    if choice is None:
+def trust_of(credentials: Credentials | None, mesh: str) -> Trust | None:
+    """Return the `Trust` for credentials, or None without any. Raises OptionError if they do not fit the mesh."""
+    if credentials is None:
         return None
     from covey.security.secret import Secret
 
-    if isinstance(choice, Secret):
+    if isinstance(credentials, Secret):
         from .secret import MemberTrust
 
-        return MemberTrust(choice, mesh)
+        return MemberTrust(credentials, mesh)
     from covey.security.trust.authority import Authority
     from covey.security.trust.pinned import Pinned
 
-    if isinstance(choice, Pinned):
+    if isinstance(credentials, Pinned):
         from .node_keys import PinnedTrust
 
-        return PinnedTrust(choice, mesh)
-    if isinstance(choice, Authority):
+        return PinnedTrust(credentials, mesh)
+    if isinstance(credentials, Authority):
         from .authority import AuthorityTrust
 
-        return AuthorityTrust(choice, mesh)
-    raise OptionError("trust", f"must be a Secret, Pinned or Authority; got {type(choice).__name__}")
+        return AuthorityTrust(credentials, mesh)
+    raise OptionError("trust", f"must be a Secret, Pinned or Authority; got {type(credentials).__name__}")

@@ -49,6 +49,11 @@ class MemberTrust(MeshTrust, Trust):
         self._heard = b""
         """The last next secret that a peer sent, which may be acceptable once this machine's clock is right."""
 
+    @property
+    def secret(self) -> Secret:
+        """The node's own secret, which follows rotations while the node runs."""
+        return self._secret
+
     def __call__(self, request: AuthenticationRequest, /) -> AuthenticationReply:
         """Decide whether to accept a connection with a proven key."""
         reply, (key,) = super().__call__(request), request.credentials

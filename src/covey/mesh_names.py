@@ -1,8 +1,8 @@
 """`mesh://` endpoints: sockets that find each other by name in a mesh.
 
-A socket uses the node in its argument `node`. All other sockets share a node that is configured by the environment
-variables of the `covey` command: COVEY_SECRET_FILE, COVEY_MESH, COVEY_INTERFACE ... It runs in the thread of
-`covey.blocking`, so it serves the sockets of every event loop, and stays in its mesh while the program computes.
+A socket uses the node in its argument `node`. All other sockets share a node from `Node.from_environment`. It runs in
+the thread of `covey.blocking`, so it serves the sockets of every event loop and stays in its mesh while the program
+computes.
 """
 
 from __future__ import annotations
@@ -21,9 +21,9 @@ from covey.mesh.sockets import SocketNames, run_in
 if TYPE_CHECKING:
     from covey.transports.names import BoundName, BoundSocket
 
-_LONGEST: Final = 200
-"""Most bytes of a name: a service's name must also hold the socket type and port."""
-_UNUSED: Final = 10.0
+_MAX_NAME_BYTES: Final = 200
+"""Leaves room in the name of a service for the socket type and port."""
+_IDLE_TIMEOUT: Final = 10.0
 """Seconds after which an unused shared node leaves its mesh."""
 
 
@@ -37,8 +37,8 @@ class MeshNames:
             EndpointError: the name is too long, or has blanks or control characters.
         """
         _, name = split_endpoint(endpoint)
-        if len(name.encode(errors="replace")) > _LONGEST:
-            raise EndpointError(endpoint, f"a name in a mesh must have at most {_LONGEST} bytes")
+        if len(name.encode(errors="replace")) > _MAX_NAME_BYTES:
+            raise EndpointError(endpoint, f"a name in a mesh must have at most {_MAX_NAME_BYTES} bytes")
         if not name.isprintable() or " " in name:
             raise EndpointError(endpoint, "a name in a mesh must not have blanks or control characters")
         return endpoint
@@ -92,7 +92,7 @@ async def _shared(running: Program) -> SocketNames:
         names = await asyncio.shield(starting)
 
         def unused() -> None:
-            running.call_later(_UNUSED, _leave_unused, running, key, names)
+            running.call_later(_IDLE_TIMEOUT, _leave_unused, running, key, names)
 
         names.unused = unused
         return names
@@ -104,30 +104,10 @@ def _failed(task: asyncio.Task[SocketNames]) -> bool:
 
 
 async def _start(running: Program) -> SocketNames:
-    node = await asyncio.to_thread(_node_of_environment)
+    node = await asyncio.to_thread(Node.from_environment)
     await node.__aenter__()
     running.opened(node)
     return await SocketNames.of(node)
-
-
-def _node_of_environment() -> Node:
-    """Return a node with the settings that the `covey` command has without arguments."""
-    import click
-
-    from covey.tools.nodes import open_node
-    from covey.tools.options import MeshOptions, mesh_options
-
-    @click.command()
-    @mesh_options
-    def settings(options: MeshOptions) -> MeshOptions:
-        return options
-
-    try:
-        return open_node(settings.main([], "covey", standalone_mode=False))
-    except click.ClickException as error:
-        raise OptionError(
-            "node", f"the environment does not configure a node: {error.format_message()}"
-        ) from None
 
 
 def _leave_unused(

@@ -6,8 +6,9 @@ import click
 import pytest
 from click.testing import CliRunner
 
+from covey.mesh.trust.choice import TrustOptions
 from covey.tools.options import MeshOptions, mesh_options
-from covey.tools.trust_options import TrustOptions
+from covey.tools.passphrases import Passphrases
 
 
 def options_of(*arguments: str) -> MeshOptions:
@@ -31,7 +32,7 @@ def plain_environment(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def test_nothing_given_is_the_open_default_mesh_everywhere() -> None:
     options = options_of()
-    assert (options.mesh, options.secret_file, options.interfaces) == ("covey", None, ())
+    assert (options.mesh, options.trust.secret_file, options.interfaces) == ("covey", None, ())
     assert options.name.endswith(f"-{os.getpid()}")
 
 
@@ -39,7 +40,7 @@ def test_what_is_given_arrives() -> None:
     options = options_of(
         "--mesh", "lab", "--secret-file", "s", "--interface", "a", "--interface", "b", "--name", "me"
     )
-    assert options == MeshOptions("me", "lab", TrustOptions(secret_file="s"), ("a", "b"))
+    assert options == MeshOptions("me", "lab", TrustOptions("secret", "s", passphrase=Passphrases()), ("a", "b"))
 
 
 def test_media_seeds_and_hubs_arrive() -> None:
@@ -56,14 +57,14 @@ def test_the_environment_stands_in(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("COVEY_SECRET_FILE", "s")
     monkeypatch.setenv("COVEY_INTERFACE", "a b")
     options = options_of("--mesh", "other")
-    assert (options.mesh, options.secret_file, options.interfaces) == ("other", "s", ("a", "b"))
+    assert (options.mesh, options.trust.secret_file, options.interfaces) == ("other", "s", ("a", "b"))
 
 
 def test_trust_on_the_command_line_outdoes_that_of_the_environment(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("COVEY_SECRET_FILE", "s")
     monkeypatch.setenv("COVEY_TRUST", "secret")
     assert options_of("--pinned", "p", "--keys", "k").trust.chosen_mode() == "pinned"
-    assert options_of("--authority", "a").trust == TrustOptions(authority="a")
+    assert options_of("--authority", "a").trust == TrustOptions("authority", authority="a", passphrase=Passphrases())
     assert options_of("--trust", "secret").trust.secret_file == "s"
 
 

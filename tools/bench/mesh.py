@@ -26,8 +26,9 @@ _STREAM, _QUESTION, _ANSWER = "bench/stream", "bench/question", "bench/answer"
 def _new_node(name: str, mesh: str, secret: str) -> Node:
     import covey
 
-    trust = covey.Secret(bytes.fromhex(secret)) if secret else None
-    return covey.Node(name, mesh=mesh, secret=trust, interface="lo")
+    return covey.Node(
+        name, mesh=mesh, trust=covey.Secret(bytes.fromhex(secret)) if secret else "open", interface="lo"
+    )
 
 
 def _meeting(spec: WorkerSpec) -> dict[str, str]:

@@ -112,7 +112,8 @@ def _open(options: MeshOptions) -> Node:
     try:
         return open_node(replace(options, mesh=_MESH, mesh_is_given=True), explains_itself=True)
     except CoveyError:
-        if options.trust.chosen_mode() != "authority":
+        uses_membership = options.trust.mode == "secret" and not options.trust.secret_file
+        if options.trust.mode != "authority" and not uses_membership:
             raise
         raise click.UsageError(
             f"this machine is not a member of the mesh {_MESH}. `--trust open` plays into an open mesh of that name, "

@@ -25,7 +25,7 @@ from covey.tools.advice import one_line
 from covey.tools.input import lines_from
 from covey.tools.nodes import open_node
 from covey.tools.options import MeshOptions
-from covey.tools.trust_options import TrustOptions
+from covey.mesh.trust.choice import TrustOptions
 
 
 class Received:
@@ -178,7 +178,7 @@ async def _main() -> None:
     orders = lines_from(sys.stdin)
     role = json.loads(await anext(orders))
     options = MeshOptions(
-        role["name"], role["mesh"], TrustOptions(secret_file=role["secret_file"]), tuple(role["interfaces"])
+        role["name"], role["mesh"], TrustOptions("secret", role["secret_file"]), tuple(role["interfaces"])
     )
     async with open_node(options) as node:
         say("up", uuid=str(node.uuid))
