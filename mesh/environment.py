@@ -65,7 +65,7 @@ ETCD_VARIABLES: Final = {
 _IMPLIED_MODES: Final = {"secret_file": "secret", "pinned": "pinned", "authority": "authority"}
 _TRUE: Final = ("1", "yes", "true", "on", "y", "t")
 _FALSE: Final = ("0", "no", "false", "off", "n", "f")
-_LOOPBACK: Final = ("127.0.0.1",)
+TEST_INTERFACES: Final = ("127.0.0.1",)
 
 
 class MeshOptions(Value):
@@ -134,9 +134,9 @@ def read_options(given: Mapping[str, Any], passphrase: Callable[[str], bytes] | 
         name_is_given=bool(given.get("name")),
         mesh_is_given=named_mesh is not None,
     )
-    if _test_port():
+    if in_test_network():
         # Commands also use these settings outside their node, for example to listen for MQTT clients.
-        return replace(options, interfaces=_LOOPBACK, seeds=(), gossip_connect=(), etcd=None)
+        return replace(options, interfaces=TEST_INTERFACES, seeds=(), gossip_connect=(), etcd=None)
     return options
 
 
@@ -277,7 +277,12 @@ def isolated(config: NodeConfig) -> NodeConfig:
     """Inside `covey.testing`, replace all discovery by beacons on the test's own loopback port."""
     if config.test_port or not (port := _test_port()):
         return config
-    return replace(config, interfaces=_LOOPBACK, discover=Discover(("beacon",)), media=None, test_port=port)
+    return replace(config, interfaces=TEST_INTERFACES, discover=Discover(("beacon",)), media=None, test_port=port)
+
+
+def in_test_network() -> bool:
+    """Whether this process runs inside `covey.testing.network`."""
+    return bool(_test_port())
 
 
 def _test_port() -> int:

@@ -108,7 +108,7 @@ def memberships() -> tuple[str, ...]:
     return tuple(name for name in names if any(os.path.lexists(os.path.join(base, name, f)) for f in files))
 
 
-def membership_advice(mesh: str) -> str:
+def membership_advice(mesh: str, *, for_python: bool = True) -> str:
     """Return advice for a node of `mesh` that uses no membership; empty if this machine has none."""
     names = memberships()
     if not names:
@@ -117,10 +117,8 @@ def membership_advice(mesh: str) -> str:
         return f"this machine is a member of {mesh!r}: omit --trust, COVEY_TRUST and trust= to use that membership"
     listed = ", ".join(map(repr, names[:_MAX_LISTED])) + (", ..." if len(names) > _MAX_LISTED else "")
     which = "it" if len(names) == 1 else "one"
-    return (
-        f"this machine is a member of {listed}: select {which} with --mesh {in_shell(names[0])} "
-        f"(in Python, mesh={names[0]!r})"
-    )
+    advice = f"this machine is a member of {listed}: select {which} with --mesh {in_shell(names[0])}"
+    return f"{advice} (in Python, mesh={names[0]!r})" if for_python else advice
 
 
 def seeds_of(mesh: str) -> tuple[str, ...]:

@@ -1,4 +1,4 @@
-"""What makes a machine a member of a mesh with an authority: its keys, its certificate, its membership."""
+"""Creates and stores a member's keys, certificate and membership in a mesh with an authority."""
 
 from __future__ import annotations
 
@@ -32,6 +32,10 @@ from covey.system.files import in_shell
 from covey.system.files import locked as locked_folder
 from covey.tools.certificates import date, document_in, permissions_of, read_document, write_document
 from covey.tools.passphrases import Passphrases
+
+
+class OtherAuthority(click.UsageError):
+    """A membership was issued by a different authority than the stored one."""
 
 
 def member_keys(
@@ -135,7 +139,7 @@ def _check_present(file: str, text: str, membership: Membership, place: str) -> 
         )
     if present.authority not in (membership.authority, *(change.keys if change is not None else ())):
         former, other = (Fingerprint.of(one.authority).words for one in (present, membership))
-        raise click.UsageError(
+        raise OtherAuthority(
             f"{file} is of another authority ({other}) than {target} ({former}); "
             "if the mesh has a new authority, remove the latter first"
         )

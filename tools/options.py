@@ -12,6 +12,7 @@ from covey.errors import OptionError
 from covey.mesh.config import DEFAULT_MESH
 from covey.mesh.environment import ETCD_VARIABLES, VARIABLES, MeshOptions, read_options
 from covey.mesh.trust.choice import MODES
+from covey.system.files import in_shell
 
 from .passphrases import Passphrases, passphrase_options
 
@@ -21,6 +22,7 @@ __all__ = [
     "MeshOptions",
     "interface_option",
     "json_option",
+    "mesh_argument",
     "mesh_options",
     "wait_option",
 ]
@@ -156,6 +158,11 @@ def mesh_options(command: Command) -> Command:
         return command(*args, options=options, **kwargs)
 
     return with_mesh_options
+
+
+def mesh_argument(mesh: str) -> str:
+    """Return ` --mesh NAME` for a suggested command; empty for the default mesh."""
+    return "" if mesh == DEFAULT_MESH else f" --mesh {in_shell(mesh)}"
 
 
 def json_option(command: Command) -> Command:

@@ -6,39 +6,39 @@ import asyncio
 import functools
 import os
 import time
-from collections.abc import Callable
+from contextlib import suppress
 from typing import Any
 
 import click
+from msgspec.structs import replace
 
+from covey.mesh.environment import TEST_INTERFACES, in_test_network, read_trust
 from covey.mesh.trust.choice import chosen_mode
-from covey.security.member_files import make_folder, member_folder, secret_path, seeds_of
+from covey.security.member_files import make_folder, membership_advice, secret_path, seeds_of, stored_modes
 from covey.security.secret import Secret
-from covey.security.trust.authority import MEMBERSHIP_FILE
 from covey.security.trust.certificate import document_text
 from covey.security.trust.issuer import MEMBERSHIP_TITLE
 from covey.security.trust.membership import JoinRequest
 from covey.tools.advice import printable
-from covey.tools.certificates import authority_folder, opened_authority, permission_options, tell_unlimited
+from covey.tools.certificates import authority_folder, certificate_fields, opened_authority, permission_options, tell_namesakes, tell_unlimited, tell_withdrawn
 from covey.tools.durations import Duration
 from covey.tools.membership import certificate_for
-from covey.tools.options import DEFAULT_MESH, interface_option, json_option
+from covey.tools.options import DEFAULT_MESH, interface_option, json_option, mesh_argument
 from covey.tools.output import write_json, write_line, write_notice
-from covey.tools.pairing.exchange import LONGEST_NAME, SecretOffer, give
-from covey.tools.pairing.invitation import Invitation
+from covey.tools.pairing.exchange import MAX_NAME_BYTES, SecretOffer, give
+from covey.tools.pairing.invitation import Invitation, Unconfirmed
 from covey.tools.pairing.line import CodeLine
 from covey.tools.pairing.seeds import SeedSeat
 from covey.tools.passphrases import Passphrases, passphrase_options
 from covey.tools.signals import run_interruptible
 
-_PATIENCE = 600.0
+_CODE_LIFETIME = 600.0
 """Seconds for which a code is valid."""
-_OF_AUTHORITY = ("name", "roles", "publish", "subscribe", "group", "service", "call", "whisper")
+_AUTHORITY_OPTIONS = ("name", "roles", "publish", "subscribe", "group", "service", "call", "whisper")
 """Options that only an authority can grant."""
-Approve = Callable[[JoinRequest], str]
 
 
-@click.command(short_help="Let a new machine join a mesh by a short code.")
+@click.command(short_help="Let a new machine join a mesh with a short code.")
 @click.option("--mesh", default=DEFAULT_MESH, show_default=True, envvar="COVEY_MESH", show_envvar=True)
 @click.option(
     "--secret-file",
@@ -47,7 +47,7 @@ Approve = Callable[[JoinRequest], str]
     show_envvar=True,
     help="The mesh's secret. Default: where `covey join` puts it.",
 )
-@click.option("--new", "is_new", is_flag=True, help="Begin a new mesh: make its secret on this machine.")
+@click.option("--new", "is_new", is_flag=True, help="Start a new mesh: create its secret on this machine.")
 @click.option(
     "--authority",
     metavar="DIR",
@@ -65,6 +65,13 @@ Approve = Callable[[JoinRequest], str]
     help="A seed at which the new machine can join, too; repeatable. Default: those that this machine was given.",
 )
 @interface_option
+@click.option(
+    "--port",
+    type=click.IntRange(0, 65535),
+    default=0,
+    metavar="PORT",
+    help="TCP port to listen on, if a firewall needs a fixed one. Default: a free port.",
+)
 @click.option("--name", help="With --authority: name of the new member. Default: its host name.")
 @click.option(
     "--role", "roles", multiple=True, help="With --authority: a role, for applications; repeatable."
@@ -81,64 +88,92 @@ def command(
     authority: str | None,
     seeds: tuple[str, ...],
     interfaces: tuple[str, ...],
+    port: int,
     passphrases: Passphrases,
     *,
     is_new: bool,
     as_json: bool,
     **given: Any,
 ) -> int:
-    """Let a new machine join a mesh by a short code.
+    """Let a new machine join a mesh with a short code.
 
     Prints the command for the new machine, and waits until it has joined, for ten minutes at most. The code is valid
     for one machine, and one attempt.
     """
-    approve: Approve | None = None
+    approval = None
     if authority is not None:
         if is_new:
-            raise click.UsageError("--new makes a secret; an authority is made by: covey authority new MESH")
-        mesh, approve = _approval(authority_folder(authority), passphrases, given)
-        offer = SecretOffer(mesh, seeds or seeds_of(mesh))
-    else:
-        if named := [one for one in _OF_AUTHORITY if given[one]]:
-            raise click.UsageError(f"--{named[0].removesuffix('s')} needs --authority DIR")
-        secret = _secret(secret_file, mesh, is_new=is_new)
-        offer = SecretOffer(mesh, seeds or seeds_of(mesh), secret.text())
+            raise click.UsageError("--new creates a secret; to create an authority: covey authority new MESH")
+        approval = _Approval(authority_folder(authority), passphrases, given)
+        mesh = approval.mesh
+    elif named := [option for option in _AUTHORITY_OPTIONS if given[option]]:
+        raise click.UsageError(f"--{named[0].removesuffix('s')} needs --authority DIR")
+    offer = SecretOffer(mesh, seeds or seeds_of(mesh))
+    if in_test_network():
+        offer, interfaces = SecretOffer(mesh), TEST_INTERFACES
+    offer.check()
+    if approval is None:
+        secret = _new_secret(secret_file, mesh) if is_new else _load_secret(secret_file, mesh)
+        offer = replace(offer, secret=secret.text())
     seats = _seats(offer)
-    return run_interruptible(lambda: _invite(offer, approve, interfaces, seats, as_json=as_json))
+    return run_interruptible(lambda: _invite(offer, approval, interfaces, port, seats, as_json=as_json))
 
 
-def _secret(path: str | None, mesh: str, *, is_new: bool) -> Secret:
-    """Return the mesh's secret, which is made if `is_new`."""
-    place = path or secret_path(mesh)
-    if is_new:
-        if path is None:
-            make_folder(mesh)
-        secret = Secret.generate()
-        secret.save(place)
-        write_notice(f"made the secret of {mesh}: {place}")
-        return secret
-    if path is None and not os.path.exists(place):
+def _new_secret(path: str | None, mesh: str) -> Secret:
+    if path is not None and os.path.lexists(path):
+        raise click.UsageError(f"{path} already exists; to invite a machine with that secret, omit --new")
+    if path is None and (modes := stored_modes(mesh)):
+        options = mesh_argument(mesh) if "secret" in modes else " --authority DIR"
         raise click.UsageError(
-            f"this machine has no secret of the mesh {mesh!r}. For a new mesh: covey invite --new; for another one: "
-            "--secret-file FILE, or --authority DIR"
+            f"this machine is already a member of {mesh!r}. To invite another machine: covey invite{options}; "
+            "for a second mesh: covey invite --new --mesh NAME"
         )
-    return Secret.load(place)
+    if path is None:
+        make_folder(mesh)
+    secret, path = Secret.generate(), path or secret_path(mesh)
+    secret.save(path)
+    write_notice(f"created the secret of {mesh}: {path}")
+    return secret
 
 
-def _approval(folder: str, passphrases: Passphrases, given: dict[str, Any]) -> tuple[str, Approve]:
-    """Return the mesh of an authority, and a function that approves a request and returns the membership's text."""
-    passphrase = functools.cache(passphrases)
+def _load_secret(path: str | None, mesh: str) -> Secret:
+    if path is None and "secret" not in (modes := stored_modes(mesh)):
+        if modes:
+            raise click.UsageError(
+                f"the mesh {mesh!r} has an authority; invite on the machine that has its folder, with --authority DIR"
+            )
+        others = membership_advice(mesh, for_python=False)
+        raise click.UsageError(
+            f"this machine has no secret of the mesh {mesh!r}{others and '; '}{others}. For a new mesh: "
+            f"covey invite --new{mesh_argument(mesh)}; for an existing one: --secret-file FILE, or --authority DIR"
+        )
+    return Secret.load(path or secret_path(mesh))
 
-    def approve(asked: JoinRequest) -> str:
-        with opened_authority(folder, passphrase) as issuer:
+
+class _Approval:
+    """Certifies the new machine with an authority's key."""
+
+    def __init__(self, folder: str, passphrases: Passphrases, options: dict[str, Any]) -> None:
+        self._open = functools.partial(opened_authority, folder, functools.cache(passphrases))
+        self._options = options
+        self.name: str | None = None
+        """The name in the certificate, once that is issued. It can differ from the one in the greeting."""
+        with self._open() as issuer:  # Asks for the passphrase before a machine is waiting.
+            self.mesh = issuer.mesh
+
+    def __call__(self, request: JoinRequest) -> str:
+        """Issue a certificate, and return the text of the membership."""
+        with self._open() as issuer:
             now = int(time.time())
-            certificate = certificate_for(issuer.mesh, asked, given, now)
+            certificate = certificate_for(issuer.mesh, request, self._options, now)
             text = document_text(MEMBERSHIP_TITLE, issuer.issue(certificate, now), issuer.rotation_data)
+        self.name = certificate.name
+        fingerprint = certificate_fields(certificate)["fingerprint"]
+        write_notice(f"issued a certificate under the name {printable(self.name)}, {fingerprint}")
         tell_unlimited(certificate)
+        tell_withdrawn(issuer)
+        tell_namesakes(issuer, certificate)
         return text
-
-    with opened_authority(folder, passphrase) as issuer:  # asks for the passphrase now
-        return issuer.mesh, approve
 
 
 def _seats(offer: SecretOffer) -> list[SeedSeat]:
@@ -147,11 +182,11 @@ def _seats(offer: SecretOffer) -> list[SeedSeat]:
         return []
     if offer.secret:
         _, trust = chosen_mode(offer.mesh, Secret.read(offer.secret, "the secret"), None)
-    elif os.path.exists(os.path.join(member_folder(offer.mesh), MEMBERSHIP_FILE)):
-        _, trust = chosen_mode(offer.mesh, None, "authority")
+    elif "authority" in stored_modes(offer.mesh):
+        _, trust = chosen_mode(offer.mesh, None, read_trust(offer.mesh, {"mode": "authority"}).choice(offer.mesh))
     else:
         write_notice(
-            f"seeds help members only, and this machine is no member of {offer.mesh}: the code works nearby"
+            f"the code works only in the local network: seeds serve members, and this machine has not joined {offer.mesh}"
         )
         return []
     assert trust is not None
@@ -160,35 +195,60 @@ def _seats(offer: SecretOffer) -> list[SeedSeat]:
 
 async def _invite(
     offer: SecretOffer,
-    approve: Approve | None,
+    approval: _Approval | None,
     interfaces: tuple[str, ...],
+    port: int,
     seats: list[SeedSeat],
     *,
     as_json: bool,
 ) -> int:
-    async def welcome(line: CodeLine, first: bytes) -> str:
-        await give(line, offer, approve)
-        return first[:LONGEST_NAME].decode(errors="replace")
+    recipient = ""
 
-    async with Invitation(interfaces, welcome, seats) as invited:
-        for refusal in invited.refusals.values():
-            write_notice(str(refusal))
-        codes = [str(invited.code)]
-        codes += [f"{invited.code}@{seat.seed}" for seat in seats if seat.seed not in invited.refusals]
-        if as_json:
-            write_json({"mesh": offer.mesh, "codes": codes})
-        else:
-            write_line(f"on the new machine, within ten minutes: covey join {codes[0]}")
-            for code in codes[1:]:
-                write_line(f"{'if it is in another network:':>39} covey join {code}")
+    async def welcome(line: CodeLine, first: bytes) -> str:
+        nonlocal recipient
+        name = first[:MAX_NAME_BYTES].decode(errors="replace")
+        recipient = f"{printable(name) or 'a machine without a name'} {line.origin}"
+        # Reported before anything is sent, so that neither the peer nor Ctrl-C can suppress it.
+        write_notice(f"sending the secret to {recipient}" if offer.secret else f"{recipient} has the code")
+        await give(line, offer, approval)
+        return name if approval is None or approval.name is None else approval.name
+
+    async with Invitation(interfaces, welcome, seats, port=port) as invited:
+        _print_codes(invited, offer.mesh, seats, as_json=as_json)
         try:
-            async with asyncio.timeout(_PATIENCE):
-                name = await invited.joined()
-        except TimeoutError:
-            write_notice("no machine has joined within ten minutes; the code is void")
-            return 1
+            with suppress(TimeoutError):
+                await asyncio.wait_for(invited.joined(), _CODE_LIFETIME)
+            if not invited.is_used:
+                write_notice(
+                    "no machine has joined within ten minutes; for a new code, run covey invite again, without --new"
+                )
+                return 1
+            name = await invited.joined()
+        except Unconfirmed as error:
+            raise Unconfirmed(f"{_unconfirmed_text(recipient, approval)}: {error}") from error
     if as_json:
         write_json({"joined": name})
     else:
         write_line(f"{printable(name)} is a member of {printable(offer.mesh)}")
     return 0
+
+
+def _print_codes(invited: Invitation, mesh: str, seats: list[SeedSeat], *, as_json: bool) -> None:
+    for refusal in invited.refusals.values():
+        write_notice(str(refusal))
+    codes = [str(invited.code)]
+    codes += [f"{invited.code}@{seat.seed}" for seat in seats if seat.seed not in invited.refusals]
+    if as_json:
+        write_json({"mesh": mesh, "codes": codes})
+        return
+    write_line(f"on the new machine, within ten minutes: covey join {codes[0]}")
+    for code in codes[1:]:
+        write_line(f"{'if it is in another network:':>39} covey join {code}")
+
+
+def _unconfirmed_text(recipient: str, approval: _Approval | None) -> str:
+    if approval is None:
+        return f"the secret was sent to {recipient}, which did not confirm that it stored it"
+    if approval.name is None:
+        return f"{recipient} did not complete its request"
+    return f"a certificate under the name {approval.name} was sent to {recipient}, which did not confirm it"

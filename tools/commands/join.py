@@ -39,21 +39,19 @@ from covey.tools.certificates import (
 )
 from covey.tools.durations import Duration
 from covey.tools.membership import certificate_for, member_keys, save_membership
-from covey.tools.options import interface_option, json_option
+from covey.tools.options import DEFAULT_MESH, interface_option, json_option, mesh_argument
 from covey.tools.output import show_fields, write_json, write_line, write_notice
+from covey.tools.pairing.code import Code, normalized
 from covey.tools.passphrases import Passphrases, passphrase_options
-
-DEFAULT_MESH = "covey"
 
 
 class _Joining(click.Group):
     """`covey join` takes a code in place of a command."""
 
-    def resolve_command(
-        self, ctx: click.Context, args: list[str]
-    ) -> tuple[str | None, click.Command | None, list[str]]:
-        """Find the command; a word that begins with a digit is a code."""
-        return super().resolve_command(ctx, ["CODE", *args] if args[0][:1].isdecimal() else args)
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        """Select the command CODE if there is no other one and a word begins with a digit."""
+        has_code = any(normalized(word)[:1].isdecimal() for word in args)
+        return super().parse_args(ctx, ["CODE", *args] if has_code and args[0] not in self.commands else args)
 
 
 @click.group(cls=_Joining, short_help="Make this machine a member of a mesh.")
@@ -70,29 +68,35 @@ def command() -> None:
 
 @command.command("CODE")
 @click.argument("words", metavar="CODE[@SEED]", nargs=-1, required=True)
-@click.option("--name", help="Name of this machine for the one that invites. Default: its host name.")
+@click.option("--name", help="Name of this machine, shown to the inviting one. Default: its host name.")
+@click.option(
+    "--replace",
+    is_flag=True,
+    help="Replace this machine's membership of a different mesh with the same name; a backup is kept.",
+)
 @interface_option
 @json_option
-def by_code(words: tuple[str, ...], name: str | None, interfaces: tuple[str, ...], *, as_json: bool) -> int:
-    """Join by the code that `covey invite` printed."""
-    from covey.tools.pairing.code import Code
+def by_code(
+    words: tuple[str, ...], name: str | None, interfaces: tuple[str, ...], *, replace: bool, as_json: bool
+) -> int:
+    """Join with the code that `covey invite` printed."""
     from covey.tools.pairing.exchange import take
     from covey.tools.pairing.joining import connected
     from covey.tools.signals import run_interruptible
 
-    text, _, seed = "-".join(words).partition("@")
-    code = Code.read(text)
+    text, _, seed = normalized(" ".join(words)).partition("@")
+    code, seed = Code.read(text), seed.strip()
 
     async def join() -> int:
         async with connected(code, interfaces, seed) as line:
-            joined = await take(line, name or socket.gethostname())
+            joined = await take(line, name or socket.gethostname(), seed=seed, replace=replace)
         if as_json:
             write_json(asdict(joined))
             return 0
         if joined.former:
-            write_notice(f"the former secret is in {joined.former}")
+            write_notice(f"the previous membership was moved to {printable(joined.former)}")
         write_line(f"this machine is a member of {printable(joined.mesh)}")
-        write_notice(f"try: covey peers --trust {joined.trust} --mesh {in_shell(joined.mesh)}")
+        write_notice(printable(f"try: covey peers{mesh_argument(joined.mesh)}"))
         return 0
 
     return run_interruptible(join)

@@ -2,13 +2,28 @@
 
 from __future__ import annotations
 
+import re
 import secrets
+import unicodedata
 
 from covey.errors import OptionError
 from covey.security.trust.fingerprint import WORDS
 from covey.values import Value
 
 _NUMBERS = range(10, 100)
+_QUOTES = "\"'`\u2018\u2019\u201c\u201d\u201e\u00ab\u00bb"
+
+
+def normalized(text: str) -> str:
+    """Undo what chat programs and word processors do to text: special dashes, spaces and invisible characters."""
+    result = []
+    for character in unicodedata.normalize("NFKC", text):
+        category = unicodedata.category(character)
+        if category == "Pd" or character in "\N{MINUS SIGN}\N{SOFT HYPHEN}":
+            result.append("-")
+        elif category != "Cf":
+            result.append(character)
+    return "".join(result).strip().strip(_QUOTES).strip()
 
 
 class Code(Value):
@@ -25,13 +40,13 @@ class Code(Value):
 
     @classmethod
     def read(cls, text: str) -> Code:
-        """Return the code that a person typed, with spaces or capitals perhaps.
+        """Parse a code as people type or paste it: in any case, with any spaces, dashes or quotes.
 
         Raises:
-            OptionError: it is no such code; the error names a word that was probably meant.
+            OptionError: it is not a code; the error suggests a word that was probably meant.
         """
-        number, *words = text.lower().replace(" ", "-").split("-")
-        if len(words) != 2 or not (number.isascii() and number.isdecimal()) or int(number) not in _NUMBERS:
+        number, *words = re.findall(r"[^\W_]+", normalized(text).lower()) or [""]
+        if len(words) != 2 or number not in map(str, _NUMBERS):
             raise OptionError("CODE", f"is a number and two words, like 69-bacon-zenith; got {text[:40]!r}")
         for word in words:
             if word not in WORDS:

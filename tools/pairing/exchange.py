@@ -1,43 +1,79 @@
-"""What the inviting and the new machine exchange: the membership of a mesh."""
+"""The messages by which an inviting machine hands a membership to a new one, and how that is stored."""
 
 from __future__ import annotations
 
 import asyncio
 import os
 import time
-from collections.abc import Callable
-from typing import ClassVar
+import unicodedata
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
+from itertools import count
+from typing import ClassVar, Final
 
 import msgspec
+from msgspec.structs import replace as with_fields
 
-from covey.errors import KeyFileError, ProtocolError
-from covey.security.member_files import make_folder, save_seeds, secret_path
+from covey.discovery.seeds import seed_endpoint
+from covey.errors import CoveyError, EndpointError, KeyFileError, ProtocolError
+from covey.security.member_files import (
+    MEMBER_FILES,
+    SECRET_FILE,
+    SEEDS_FILE,
+    is_folder_name,
+    make_folder,
+    member_folder,
+    save_seeds,
+    secret_path,
+    stored_modes,
+)
 from covey.security.secret import Secret
-from covey.security.trust.authority import MEMBERSHIP_FILE, REQUEST_FILE
-from covey.security.trust.issuer import REQUEST_TITLE
-from covey.security.trust.membership import JoinRequest
+from covey.security.trust.authority import MEMBERSHIP_FILE, REQUEST_FILE, REVOCATIONS_FILE
+from covey.security.trust.issuer import MEMBERSHIP_TITLE, REQUEST_TITLE
+from covey.security.trust.membership import JoinRequest, Membership
 from covey.system.files import locked
-from covey.tools.certificates import write_document
-from covey.tools.membership import member_keys, save_membership
+from covey.tools.certificates import document_in, write_document
+from covey.tools.membership import OtherAuthority, member_keys, save_membership
 from covey.tools.passphrases import Passphrases
 from covey.values import Value
 
 from .line import CodeLine, WrongCode
 
-_STORED = b"stored"
-LONGEST_NAME = 255
+MAX_NAME_BYTES: Final = 255
+_MAX_SEEDS: Final = 64
+_MAX_SEED_LENGTH: Final = 300
+_STORED: Final = b"stored"
+_SOURCE: Final = "the invitation"
+_MEMBERSHIP_FILES: Final = (SECRET_FILE, *MEMBER_FILES["authority"], REVOCATIONS_FILE, SEEDS_FILE)
 
 
 class SecretOffer(Value):
-    """What the new machine gets first."""
+    """The first message that the new machine receives."""
 
     _unshown: ClassVar = frozenset({"secret"})
 
     mesh: str
     seeds: tuple[str, ...] = ()
-    """For nodes that broadcasts do not reach."""
     secret: str = ""
-    """The text of the secret's file; empty if the mesh has an authority, which wants a request to join."""
+    """The text of the secret's file; empty if the mesh has an authority, which expects a join request."""
+
+    def check(self) -> None:
+        """Raise ProtocolError unless the name and the seeds can be stored and used."""
+        if not is_folder_name(self.mesh) or any(unicodedata.category(c) == "Cc" for c in self.mesh):
+            raise ProtocolError(f"the invitation has an invalid mesh name: {self.mesh[:40]!r}")
+        if len(self.seeds) > _MAX_SEEDS:
+            raise ProtocolError(f"the invitation has more than {_MAX_SEEDS} seeds")
+        for seed in self.seeds:
+            if not _is_storable_seed(seed):
+                raise ProtocolError(f"the invitation has an invalid seed: {seed[:40]!r}")
+
+
+def _is_storable_seed(seed: str) -> bool:
+    try:
+        seed_endpoint(seed)
+    except EndpointError:
+        return False
+    return len(seed) <= _MAX_SEED_LENGTH and seed.isprintable() and len(seed.split()) == 1
 
 
 class NewMember(Value):
@@ -45,93 +81,157 @@ class NewMember(Value):
 
     mesh: str
     trust: str
-    """The mode of trust: secret or authority."""
+    """The security mode: secret or authority."""
     path: str
-    """Where the secret or the membership is."""
+    """The file with the secret or the membership."""
     seeds: tuple[str, ...]
     former: str = ""
-    """Where a former secret of the mesh went, if there was another one."""
+    """The backup of the secret or membership that was replaced, if any."""
+
+
+class AlreadyMember(CoveyError):
+    """This machine belongs to a different mesh of the same name."""
+
+    def __init__(self, mesh: str) -> None:
+        super().__init__(
+            f"this machine already has a different membership of a mesh named {mesh!r}, in {member_folder(mesh)}; "
+            "it was not changed. To leave that mesh for this one, ask for a new code and run: "
+            "covey join --replace CODE"
+        )
 
 
 async def give(
     line: CodeLine, offer: SecretOffer, approve: Callable[[JoinRequest], str] | None = None
 ) -> None:
-    """Make the new machine a member; return when it has stored that.
+    """Make the new machine a member, and wait for its confirmation.
 
     Args:
-        line: after its first message.
-        approve: returns the text of a membership; needed if the offer has no secret.
+        line: the connection, after its first message.
+        approve: returns the text of a membership; required if the offer has no secret.
 
     Raises:
-        ProtocolError: the request is malformed.
-        CoveyError: it cannot be approved.
+        ProtocolError: the request or the confirmation is malformed.
+        CoveyError: the request cannot be approved.
     """
     await line.send(msgspec.json.encode(offer))
     if approve is not None:
-        asked = JoinRequest.decode(await line.receive())
-        await line.send((await asyncio.to_thread(approve, asked)).encode())
-    await line.receive()
+        request = JoinRequest.decode(await line.receive())
+        await line.send((await asyncio.to_thread(approve, request)).encode())
+    if await line.receive() != _STORED:
+        raise ProtocolError("its confirmation is invalid")
 
 
-async def take(line: CodeLine, name: str) -> NewMember:
-    """Become a member under a name.
+async def take(line: CodeLine, name: str, *, seed: str = "", replace: bool = False) -> NewMember:
+    """Receive and store a membership.
+
+    Args:
+        name: the name of this machine.
+        seed: the seed through which `line` was connected; it is stored with those of the offer.
+        replace: whether to replace the membership of a different mesh with the same name.
 
     Raises:
-        WrongCode: the other machine has another code.
-        ProtocolError: it does not follow the protocol, or could not go on.
+        WrongCode: the other machine has a different code.
+        AlreadyMember: there is such a membership, and `replace` is false.
+        ProtocolError: the other machine violates the protocol, or closed the connection.
         KeyFileError: the membership cannot be stored.
     """
-    await line.send(name.encode()[:LONGEST_NAME])
     try:
-        said = await line.receive()
+        await line.send(name.encode()[:MAX_NAME_BYTES])
+        message = await line.receive()
     except (EOFError, ConnectionError):
         raise WrongCode("the code is wrong, or was tried before; ask for another one: covey invite") from None
     try:
-        offer = msgspec.json.decode(said, type=SecretOffer)
-    except msgspec.DecodeError as error:
+        offer = msgspec.json.decode(message, type=SecretOffer)
+    except (msgspec.DecodeError, UnicodeError, RecursionError) as error:
         raise ProtocolError(f"the invitation cannot be read: {error}") from error
+    offer.check()
+    if seed:
+        # The inviting machine may know this seed by a name that does not resolve here.
+        others = [other for other in offer.seeds if seed_endpoint(other) != seed_endpoint(seed)]
+        offer = with_fields(offer, seeds=(seed, *others))
     try:
         if offer.secret:
-            joined = await asyncio.to_thread(_store_secret, offer)
+            joined = await asyncio.to_thread(_store_secret, offer, replace=replace)
         else:
+            if not replace and "secret" in stored_modes(offer.mesh):
+                raise AlreadyMember(offer.mesh)
             request, folder = await asyncio.to_thread(_request, offer.mesh, name)
             await line.send(request)
-            text = (await line.receive()).decode()
-            joined = await asyncio.to_thread(_store_membership, offer, text, folder)
+            text = (await line.receive()).decode(errors="replace")
+            joined = await asyncio.to_thread(_store_membership, offer, text, folder, replace=replace)
         await line.send(_STORED)
     except (EOFError, ConnectionError) as error:
-        raise ProtocolError("the inviting machine broke off; see what it says") from error
+        raise ProtocolError("the inviting machine closed the connection; see its output") from error
     return joined
 
 
-def _store_secret(offer: SecretOffer) -> NewMember:
-    secret, path, former = Secret.read(offer.secret, "the invitation"), secret_path(offer.mesh), ""
-    with locked(make_folder(offer.mesh)):
-        if os.path.lexists(path) and not _has(path, secret):
-            former = f"{path}.{time.strftime('%Y%m%dT%H%M%S')}"
-            os.replace(path, former)
-        secret.save(path, overwrite=True)
+def _store_secret(offer: SecretOffer, *, replace: bool) -> NewMember:
+    secret, path = Secret.read(offer.secret, _SOURCE), secret_path(offer.mesh)
+    folder = make_folder(offer.mesh)
+    with locked(folder):
+        merged = _merged_with_stored(secret, path)
+        is_different = merged is None and bool(stored_modes(offer.mesh))
+        if is_different and not replace:
+            raise AlreadyMember(offer.mesh)
+        with _backed_up(folder, _MEMBERSHIP_FILES if is_different else ()) as former:
+            (merged or secret).save(path, overwrite=True)
     save_seeds(offer.mesh, offer.seeds)
     return NewMember(offer.mesh, "secret", path, offer.seeds, former)
 
 
-def _has(path: str, secret: Secret) -> bool:
+def _merged_with_stored(offered: Secret, path: str) -> Secret | None:
+    """Return the newer state of a secret that is already stored, possibly before or after a rotation; else None."""
     try:
-        return Secret.load(path) == secret
+        stored = Secret.load(path)
     except KeyFileError:
-        return False
+        return None
+    now = time.time()
+    for older, newer in ((stored, offered), (offered, stored)):
+        if older.successor is not None and Secret(older.successor.value) == newer:
+            return newer
+    if stored != offered:
+        return None
+    if offered.successor is not None:
+        stored.succeed(offered.successor, now)
+    return stored
 
 
 def _request(mesh: str, name: str) -> tuple[bytes, str]:
-    """Return this machine's request to join, and the folder of its keys."""
+    """Return this machine's join request, and the folder of its keys."""
     folder = make_folder(mesh)
     keys = member_keys(folder, name, Passphrases(), new=False, locked=False, keyring=False)
-    asked = JoinRequest.make(name, keys).encode()
-    write_document(REQUEST_TITLE, asked, os.path.join(folder, REQUEST_FILE))
-    return asked, folder
+    request = JoinRequest.make(name, keys).encode()
+    write_document(REQUEST_TITLE, request, os.path.join(folder, REQUEST_FILE))
+    return request, folder
 
 
-def _store_membership(offer: SecretOffer, text: str, folder: str) -> NewMember:
-    save_membership(text, "the invitation", folder)
+def _store_membership(offer: SecretOffer, text: str, folder: str, *, replace: bool) -> NewMember:
+    certified = Membership.decode(document_in(MEMBERSHIP_TITLE, text, _SOURCE)[0]).certificate.mesh
+    if certified != offer.mesh:
+        raise ProtocolError(f"the invitation is to {offer.mesh!r}, but its certificate is for {certified!r}")
+    with _backed_up(folder, _MEMBERSHIP_FILES if replace else ()) as former:
+        try:
+            save_membership(text, _SOURCE, folder)
+        except OtherAuthority:
+            raise AlreadyMember(offer.mesh) from None
     save_seeds(offer.mesh, offer.seeds)
-    return NewMember(offer.mesh, "authority", os.path.join(folder, MEMBERSHIP_FILE), offer.seeds)
+    return NewMember(offer.mesh, "authority", os.path.join(folder, MEMBERSHIP_FILE), offer.seeds, former)
+
+
+@contextmanager
+def _backed_up(folder: str, names: Iterable[str]) -> Iterator[str]:
+    """Rename those of the files that exist, and restore them if the block fails. Yield the first backup, if any."""
+    paths = [path for name in names if os.path.lexists(path := os.path.join(folder, name))]
+    stamp = time.strftime("%Y%m%dT%H%M%S")
+    suffixes = (f".{stamp}-{number}" if number else f".{stamp}" for number in count())
+    suffix = next(end for end in suffixes if not any(os.path.lexists(path + end) for path in paths))
+    moved = []
+    try:
+        for path in paths:
+            os.replace(path, path + suffix)
+            moved.append(path)
+        yield paths[0] + suffix if paths else ""
+    except BaseException:
+        for path in moved:
+            os.replace(path + suffix, path)
+        raise

@@ -3,25 +3,28 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import socket
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack, suppress
 from types import TracebackType
 from typing import Self
 
+from covey.discovery.interfaces import usable_interfaces
 from covey.discovery.mdns.zone import advertise
-from covey.errors import CoveyError, ProtocolError
+from covey.errors import CoveyError, ProtocolError, ResourceError
+from covey.system.interface import Interface
 from covey.unexpected import stop_task
 
 from .code import Code
-from .line import LONGEST_FIRST, CodeLine, WrongCode
+from .line import MAX_FIRST_BYTES, CodeLine, WrongCode
 from .seeds import NumberTaken, SeedRefused, SeedSeat
 
 SERVICE_TYPE = "_covey-join._tcp"
 """Announced by mDNS, under the number of the code."""
-_SEED_AGAIN = 2.0
+_SEED_RETRY_DELAY = 2.0
 """Seconds until a seed is asked again after its connection broke."""
-_MOST_AT_ONCE = 8
+_MAX_CONNECTIONS = 8
 """Connections that are served at a time; each costs some milliseconds."""
 
 
@@ -29,22 +32,27 @@ class CodeUsed(CoveyError):
     """Somebody tried another code, so the code is void."""
 
 
+class Unconfirmed(ProtocolError):
+    """A machine had the right code and may have received the membership, but did not confirm it."""
+
+
 class Invitation:
     """Accepts one machine with the right code while its context is open.
 
-    A machine without the code gets one guess: after a wrong one the code is void. A machine that breaks off before
-    the guess has learnt nothing.
+    A machine without the code gets one guess: after a wrong one the code is void. A machine that disconnects before
+    its guess has learned nothing.
 
     Args:
         interfaces: names or addresses; empty for all suitable ones.
         welcome: gives the new machine what it needs, and returns its name. It gets the machine's first message.
         seats: places at seeds where new machines beyond the local network find this one.
-        patience: seconds within which a machine must have joined after it connected.
+        timeout: seconds for a connection to present its code, and again to complete the exchange.
+        port: the TCP port to listen on; 0 for a free one.
 
     Attributes:
-        code: valid after entering.
-        port: the same; where it listens, by TCP.
-        refusals: the same; why seeds do not take part.
+        code: valid after entering, like `port` and `refusals`.
+        refusals: the error for each seed that does not relay the invitation.
+        is_used: whether a machine has presented a code, right or wrong.
     """
 
     def __init__(
@@ -52,18 +60,19 @@ class Invitation:
         interfaces: tuple[str, ...],
         welcome: Callable[[CodeLine, bytes], Awaitable[str]],
         seats: Sequence[SeedSeat] = (),
-        patience: float = 10.0,
+        timeout: float = 10.0,
+        port: int = 0,
     ) -> None:
-        self.patience = patience
+        self.timeout = timeout
         self.code = Code.new()
-        self.port = 0
+        self.port = port
         self.refusals: dict[str, SeedRefused] = {}
         self._interfaces = interfaces
         self._welcome = welcome
         self._seats = seats
         self._stack = AsyncExitStack()
-        self._served = 0
-        self._is_used = False
+        self._connections = 0
+        self.is_used = False
         self._outcome: asyncio.Future[str] = asyncio.get_running_loop().create_future()
 
     async def __aenter__(self) -> Self:
@@ -71,12 +80,13 @@ class Invitation:
 
         Raises:
             InterfaceError: an interface is unknown or unusable.
-            ResourceError: the port of mDNS cannot be shared.
+            ResourceError: the TCP port is in use, or the port of mDNS cannot be shared.
         """
         async with AsyncExitStack() as stack:
-            listening = _listening()
-            self.port = listening.getsockname()[1]
-            await stack.enter_async_context(await asyncio.start_server(self._serve, sock=listening))
+            sockets = await asyncio.to_thread(_listen, self._interfaces, self.port)
+            self.port = sockets[0].getsockname()[1]
+            for sock in sockets:
+                await stack.enter_async_context(await asyncio.start_server(self._serve, sock=sock))
             while not await self._announce(stack):
                 self.code = Code.new()
             self._stack = stack.pop_all()
@@ -112,10 +122,11 @@ class Invitation:
                     if waiting is None:
                         waiting = await seat.offer(int(self.code.number))
                     await seat.joined(waiting)
-                    tasks.create_task(self._serve(*await asyncio.open_connection(sock=waiting)))
+                    reader, writer = await asyncio.open_connection(sock=waiting)
+                    tasks.create_task(self._serve(reader, writer, seat.seed))
                     waiting = None
                 except (OSError, EOFError, SeedRefused, NumberTaken):
-                    await asyncio.sleep(_SEED_AGAIN)
+                    await asyncio.sleep(_SEED_RETRY_DELAY)
                 finally:
                     if waiting is not None:
                         waiting.close()
@@ -131,44 +142,78 @@ class Invitation:
         """Wait until a machine has joined; return its name.
 
         Raises:
-            CodeUsed: somebody tried another code.
-            ProtocolError: the connection broke when the code was already used.
+            CodeUsed: somebody tried a wrong code.
+            Unconfirmed: a machine had the right code, but the exchange failed afterwards.
         """
-        return await self._outcome
+        return await asyncio.shield(self._outcome)
 
-    async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        self._served += 1
+    async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, seed: str = "") -> None:
+        self._connections += 1
         try:
-            if self._served <= _MOST_AT_ONCE:
-                async with asyncio.timeout(self.patience):
-                    await self._answer(reader, writer)
-        except (OSError, EOFError, TimeoutError, ProtocolError):
-            pass  # it broke off before its guess
+            if self._connections <= _MAX_CONNECTIONS:
+                async with asyncio.timeout(self.timeout):
+                    line = await CodeLine.answer(reader, writer, self.code)
+                    guess = await line.sealed(MAX_FIRST_BYTES)
+                if not self.is_used:
+                    self.is_used = True
+                    line.origin = f"through {seed}" if seed else f"at {_peer_address(writer)}"
+                    try:
+                        self._outcome.set_result(await self._admit(line, guess))
+                    except Exception as error:  # `joined` raises it
+                        self._outcome.set_exception(error)
+        except (OSError, EOFError, ProtocolError):
+            pass  # The peer left before its guess, so the code is still valid.
         finally:
-            self._served -= 1
+            self._connections -= 1
             writer.close()
             with suppress(OSError):
                 await writer.wait_closed()
 
-    async def _answer(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        line = await CodeLine.answer(reader, writer, self.code)
-        sealed = await line.sealed(LONGEST_FIRST)
-        if self._is_used:
-            return
-        self._is_used = True
+    async def _admit(self, line: CodeLine, guess: bytes) -> str:
         try:
-            self._outcome.set_result(await self._welcome(line, line.open(sealed)))
+            first = line.open(guess)
         except WrongCode:
-            self._outcome.set_exception(CodeUsed("somebody tried another code, so this one is void"))
-        except (OSError, EOFError, TimeoutError) as error:
-            reason = f"the new machine broke off: {error or type(error).__name__}"
-            self._outcome.set_exception(ProtocolError(reason))
+            raise CodeUsed(f"somebody {line.origin} tried another code, so this one is void") from None
+        try:
+            async with asyncio.timeout(self.timeout):
+                return await self._welcome(line, first)
+        except TimeoutError as error:
+            raise Unconfirmed("it stopped responding") from error
+        except (OSError, EOFError) as error:
+            raise Unconfirmed("it closed the connection") from error
+        except WrongCode as error:
+            raise Unconfirmed("it sent an invalid message") from error
         except CoveyError as error:
-            self._outcome.set_exception(error)
+            raise Unconfirmed(str(error)) from error
 
 
-def _listening() -> socket.socket:
-    """Return a socket that accepts connections by IPv4 and, if the system has it, IPv6."""
-    if socket.has_dualstack_ipv6():
-        return socket.create_server(("", 0), family=socket.AF_INET6, dualstack_ipv6=True)
-    return socket.create_server(("", 0))
+def _peer_address(writer: asyncio.StreamWriter) -> str:
+    peer = writer.get_extra_info("peername")
+    return str(peer[0]).removeprefix("::ffff:") if peer else "an unknown address"
+
+
+def _listen(interfaces: tuple[str, ...], port: int) -> list[socket.socket]:
+    """Return listening sockets with one port: on the given interfaces, or else on all. Port 0 selects a free one."""
+    hosts = list(dict.fromkeys(map(_host_of, usable_interfaces(interfaces)))) if interfaces else [""]
+    sockets: list[socket.socket] = []
+    try:
+        for host in hosts:
+            if not host and socket.has_dualstack_ipv6():
+                sock = socket.create_server(("", port), family=socket.AF_INET6, dualstack_ipv6=True)
+            else:
+                flags = socket.AI_NUMERICHOST
+                family, *_, address = socket.getaddrinfo(host or "0.0.0.0", port, flags=flags)[0]
+                sock = socket.create_server(address, family=family)
+            sockets.append(sock)
+            port = sock.getsockname()[1]
+    except OSError as error:
+        for sock in sockets:
+            sock.close()
+        reason = os.strerror(error.errno or 0).lower()
+        raise ResourceError(f"TCP port {port}", reason, error.errno) from error
+    return sockets
+
+
+def _host_of(interface: Interface) -> str:
+    is_link_local = interface.address.startswith("fe80:")
+    return f"{interface.address}%{interface.index}" if is_link_local else interface.address

@@ -15,8 +15,9 @@ from .invitation import SERVICE_TYPE
 from .line import CodeLine
 from .seeds import join_at
 
-_CONNECT_PATIENCE = 2.0
+_CONNECT_TIMEOUT = 2.0
 """Seconds for each address of the inviting machine."""
+_EXCHANGE_TIMEOUT = 60.0
 
 
 class NobodyInvites(CoveyError):
@@ -25,14 +26,14 @@ class NobodyInvites(CoveyError):
 
 @asynccontextmanager
 async def connected(
-    code: Code, interfaces: tuple[str, ...], seed: str = "", patience: float = 10.0
+    code: Code, interfaces: tuple[str, ...], seed: str = "", timeout: float = 10.0
 ) -> AsyncIterator[CodeLine]:
     """Connect to the machine that invites by a code.
 
     Args:
         interfaces: names or addresses; empty for all suitable ones.
         seed: a seed at which it waits; empty to look for it on the local network.
-        patience: seconds for which it is looked for there.
+        timeout: seconds to search the local network.
 
     Raises:
         SeedRefused: nobody waits at the seed by the code's number.
@@ -42,21 +43,31 @@ async def connected(
     if seed:
         reader, writer = await asyncio.open_connection(sock=await join_at(seed, int(code.number)))
     else:
-        reader, writer = await _reach(code.number, interfaces, patience)
+        reader, writer = await _reach(code.number, interfaces, timeout)
     try:
-        yield await CodeLine.join(reader, writer, code)
+        async with asyncio.timeout(_EXCHANGE_TIMEOUT):
+            yield await _handshake(reader, writer, code)
+    except TimeoutError:
+        raise NobodyInvites("the inviting machine stopped responding; see its output") from None
     finally:
         writer.close()
         with suppress(OSError):
             await writer.wait_closed()
 
 
+async def _handshake(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, code: Code) -> CodeLine:
+    try:
+        return await CodeLine.join(reader, writer, code)
+    except (EOFError, ConnectionError):
+        raise NobodyInvites("the inviting machine closed the connection; try the same code again") from None
+
+
 async def _reach(
-    number: str, interfaces: tuple[str, ...], patience: float
+    number: str, interfaces: tuple[str, ...], timeout: float
 ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
     unreached = ""
     try:
-        async with asyncio.timeout(patience), browse(SERVICE_TYPE, interfaces=interfaces) as events:
+        async with asyncio.timeout(timeout), browse(SERVICE_TYPE, interfaces=interfaces) as events:
             async for event in events:
                 service = event.service
                 if service.name != number or not service.addresses:
@@ -68,7 +79,8 @@ async def _reach(
     except TimeoutError:
         pass
     if unreached:
-        raise NobodyInvites(f"the machine that invites is not reached: {unreached}; a firewall may block it")
+        raise NobodyInvites(f"the inviting machine cannot be reached: {unreached}; if it has a firewall, open a TCP port there "
+            "and run: covey invite --port PORT")
     raise NobodyInvites(
         f"nobody in this network invites by a code that begins with {number}; run `covey invite` on a member"
     )
@@ -77,6 +89,6 @@ async def _reach(
 async def _connect(service: Service) -> tuple[asyncio.StreamReader, asyncio.StreamWriter] | None:
     for address in service.addresses:
         with suppress(OSError, TimeoutError):
-            async with asyncio.timeout(_CONNECT_PATIENCE):
+            async with asyncio.timeout(_CONNECT_TIMEOUT):
                 return await asyncio.open_connection(address, service.port)
     return None

@@ -14,11 +14,11 @@ from .code import Code
 
 _MAGIC = b"CVP\x01"
 _SESSION_SIZE = 16
-_LONGEST = 4 << 20
-"""Octets of a sealed message; a membership with the longest list of revoked members has half of it."""
-LONGEST_FIRST = 4096
-"""Octets of the first one, before the other side has proved that it has the code."""
-_LENGTH = 4
+_MAX_MESSAGE_BYTES = 4 << 20
+"""Twice the size of a membership with the longest revocation list."""
+MAX_FIRST_BYTES = 4096
+"""Limits the first message, which arrives before the peer has proved that it knows the code."""
+_LENGTH_SIZE = 4
 
 
 class WrongCode(ProtocolError):
@@ -26,7 +26,7 @@ class WrongCode(ProtocolError):
 
 
 class CodeLine:
-    """Messages that only the two sides with the same code can read. Make it by `join` or `answer`.
+    """Messages that only the two sides with the same code can read. Create it with `join` or `answer`.
 
     Every method raises an IncompleteReadError or OSError if the connection ends.
     """
@@ -38,6 +38,8 @@ class CodeLine:
         keys = AeadKey(key[:32]), AeadKey(key[32:])
         self._sealing, self._opening = keys if is_initiator else keys[::-1]
         self._sent = self._received = 0
+        self.origin = ""
+        """Where the peer connected from, for messages: `at ADDRESS` or `through SEED`."""
 
     @classmethod
     async def join(cls, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, code: Code) -> Self:
@@ -79,17 +81,17 @@ class CodeLine:
             ProtocolError: it is too long.
         """
         sealed = self._sealing.seal(content, _MAGIC, _nonce(self._sent))
-        if len(sealed) > _LONGEST:
-            raise ProtocolError(f"a message of {len(content)} octets is too long for joining by a code")
+        if len(sealed) > _MAX_MESSAGE_BYTES:
+            raise ProtocolError(f"a message of {len(content)} bytes is too long for joining by a code")
         self._sent += 1
-        self._writer.write(len(sealed).to_bytes(_LENGTH) + sealed)
+        self._writer.write(len(sealed).to_bytes(_LENGTH_SIZE) + sealed)
         await self._writer.drain()
 
-    async def sealed(self, longest: int = _LONGEST) -> bytes:
-        """Wait for the next message, and return it as it came. Raises ProtocolError: it is too long."""
-        size = int.from_bytes(await self._reader.readexactly(_LENGTH))
-        if size > longest:
-            raise ProtocolError(f"a message of {size} octets is too long for joining by a code")
+    async def sealed(self, max_size: int = _MAX_MESSAGE_BYTES) -> bytes:
+        """Wait for the next message, and return it unopened. Raises ProtocolError if it is too long."""
+        size = int.from_bytes(await self._reader.readexactly(_LENGTH_SIZE))
+        if size > max_size:
+            raise ProtocolError(f"a message of {size} bytes is too long for joining by a code")
         return await self._reader.readexactly(size)
 
     def open(self, sealed: bytes) -> bytes:

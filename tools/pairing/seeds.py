@@ -20,8 +20,7 @@ from covey.transports.lookup import lookup
 if TYPE_CHECKING:
     from covey.mesh.trust_mode import Trust
 
-_PATIENCE = 5.0
-"""Seconds for which a seed may take to answer."""
+_ANSWER_TIMEOUT = 5.0
 _KEEP_ALIVE = 20
 """Seconds after which an idle connection to a seed is checked, so that routers do not forget it."""
 
@@ -80,11 +79,11 @@ async def join_at(seed: str, number: int) -> socket.socket:
 
 
 async def _ask(seed: str, request: bytes) -> tuple[socket.socket, int]:
-    """Send a request to a seed; return the connection, and the first octet of the answer."""
+    """Send a request to a seed; return the connection, and the first byte of the answer."""
     address = parse_tcp(seed_endpoint(seed), for_bind=False)
     error: Exception | None = None
     try:
-        async with asyncio.timeout(_PATIENCE):
+        async with asyncio.timeout(_ANSWER_TIMEOUT):
             for place in await lookup(address.host, address.port):
                 try:
                     sock = await connect(place)

@@ -47,16 +47,16 @@ async def test_who_breaks_off_before_its_guess_changes_nothing(loopback):
 
 
 async def test_connections_that_say_nothing_do_not_keep_others_out(loopback):
-    async with Invitation((loopback,), welcome, patience=0.5) as invited:
+    async with Invitation((loopback,), welcome, timeout=0.5) as invited:
         port = invited.port
         idle = [await asyncio.open_connection("127.0.0.1", port) for _ in range(20)]
         for reader, writer in idle:
             await reader.read()
             writer.close()
-        invited.patience = 60  # this machine may be busy
+        invited.timeout = 60  # this machine may be busy
         assert await exchange(invited.code, loopback) == b"the secret of cellar"
 
 
 async def test_a_code_that_nobody_offers_is_explained(loopback):
     with pytest.raises(NobodyInvites, match="covey invite"):
-        await exchange(Code("10", "acid-acid"), loopback, patience=0.5)
+        await exchange(Code("10", "acid-acid"), loopback, timeout=0.5)
