@@ -17,6 +17,10 @@ from covey.tools.input import lines_from
         (b"one\n", [b"one"]),
         (b"one\r\n\ntwo\xff\nthree", [b"one", b"", b"two\xff", b"three"]),
         (b"\xef\xbb\xbfone\r\n\xef\xbb\xbftwo", [b"one", b"\xef\xbb\xbftwo"]),
+        (b"\xff\xfe\n", [b"\xff\xfe"]),
+        (b"\xff\xfe\x00\x01\nab\n", [b"\xff\xfe\x00\x01", b"ab"]),
+        (b"K\xfcche.txt\n", [b"K\xfcche.txt"]),
+        (b"\x01\xfc\r\n\x81\r\n", [b"\x01\xfc", b"\x81"]),
         (b"x" * 200_000 + b"\ny\n", [b"x" * 200_000, b"y"]),
     ],
 )
@@ -25,6 +29,18 @@ async def test_lines_of_a_file(tmp_path: Path, data: bytes, lines: list[bytes]) 
     path.write_bytes(data)
     with path.open() as file:
         assert [line async for line in lines_from(file)] == lines
+
+
+@pytest.mark.parametrize("chunk_size", [1, 3, 1000])
+@pytest.mark.parametrize("end", ["", "\r\n"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-16-le", "utf-16-be", "cp1252"])
+async def test_text_from_windows_becomes_utf_8(tmp_path, monkeypatch, encoding, end, chunk_size):
+    lines = ["Küche 21 °C", "", "5 €\tcafé"] + (["上 🐦"] if encoding != "cp1252" else [])
+    data = (("" if encoding == "cp1252" else "\ufeff") + "\r\n".join(lines) + end).encode(encoding)
+    chunks = [data[start : start + chunk_size] for start in range(0, len(data), chunk_size)]
+    monkeypatch.setattr("covey.tools.input._chunks", lambda source: iter(chunks))
+    with open(os.devnull) as file:
+        assert [line.decode() async for line in lines_from(file)] == lines
 
 
 async def test_lines_of_a_pipe_come_as_they_are_written() -> None:
@@ -42,7 +58,7 @@ async def test_lines_of_a_pipe_come_as_they_are_written() -> None:
 async def test_a_line_that_no_node_would_accept_is_refused(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("covey.tools.input._LONGEST", 1000)
+    monkeypatch.setattr("covey.tools.input._MAX_LINE_BYTES", 1000)
     path = tmp_path / "input"
     path.write_bytes(b"short\n" + b"x" * 2000)
     with path.open() as file:
