@@ -157,6 +157,9 @@ class Trust(MediaCodecs, ABC):
 
     # -- the list that members send each other
 
+    has_ordered_numbers = True
+    """Whether a newer list always has a higher `number`. If not, peers exchange lists whenever their numbers differ."""
+
     @property
     def number(self) -> int:
         """The number of the newest list; 0 for none."""

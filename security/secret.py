@@ -6,6 +6,8 @@ import os
 from math import inf
 from typing import ClassVar, NoReturn, Self
 
+from msgspec.structs import replace
+
 from covey.errors import KeyFileError, OptionError
 from covey.values import Value
 
@@ -20,39 +22,59 @@ SECRET_SIZE = 32
 _TAG = "covey-secret-1"
 _COMMENT = "# A covey mesh secret. Whoever can read this file is a member of the mesh."
 _NEXT = "# next"
-"""Begins the line with the secret's successor; older versions of covey take it for a comment."""
-_NEWS = b"CVN\x01"
+"""Starts the line with the successor, which readers without rotation support skip as a comment."""
+_ADVANCE = "# advance"
+_MAGIC = b"CVN\x01"
+_ADVANCE_MARK = b"CVA\x01"
+"""Starts a nonce whose next 8 bytes are `Successor.advance`. Nodes that do not know the mark see a random nonce."""
+_NONCE_SIZE = 24
 _SALT = b"covey secret 1"
-_LONGEST_PURPOSE = 255
-LONGEST_OVERLAP = 366 * 86_400
-"""Most seconds until a successor begins."""
-_LONGEST_END = 86_400
-"""Most seconds from then on until the old secret ends."""
-_MOST_DIGITS = 18
-"""Digits of a time in a file."""
+_MAX_PURPOSE_BYTES = 255
+MAX_OVERLAP = 366 * 86_400
+"""Maximum number of seconds until a successor begins."""
+_MAX_GRACE = 86_400
+"""Maximum number of seconds from then until the old secret ends."""
+_MAX_TIME_DIGITS = 18
 
 
 class Successor(Value):
-    """The secret that replaces another one. All members accept both until the old one ends."""
+    """The secret that replaces another one. All members accept both until the old one ends.
+
+    Any member can announce a successor. Of several, the value with the highest rank wins, but the earliest times
+    apply. So members converge in any order of arrival, and none of them can postpone a rotation.
+    """
 
     _unshown: ClassVar = frozenset({"value"})
 
     value: bytes
     """32 bytes."""
     begins: int
-    """Unix seconds from which members use it to send, instead of the old one."""
+    """Unix time from which members send with it instead of the old secret."""
     ends: int
-    """Unix seconds from which the old one is no longer accepted."""
+    """Unix time from which the old secret is no longer accepted."""
+    advance: int = 0
+    """Seconds by which `begins` precedes `rank`."""
+
+    @property
+    def rank(self) -> int:
+        """The start time that is sent on the wire, which orders competing values."""
+        return self.begins + self.advance
 
     def is_due(self, now: float) -> bool:
-        """Whether it begins and ends at times that members accept; any member can send others."""
-        return self.begins <= now + LONGEST_OVERLAP and 0 <= self.ends - self.begins <= _LONGEST_END
+        """Whether its times are within the limits that members accept."""
+        return self.begins >= 0 and self.rank <= now + MAX_OVERLAP and 0 <= self.ends - self.begins <= _MAX_GRACE
 
     def replaces(self, other: Successor | None, now: float) -> bool:
-        """Whether this successor takes precedence over `other`: it is due, and begins later."""
+        """Whether this successor's value takes precedence over that of `other`."""
         if other is None or not other.is_due(now):
             return self.is_due(now)
-        return self.is_due(now) and (self.begins, self.value) > (other.begins, other.value)
+        return self.is_due(now) and (self.rank, self.value) > (other.rank, other.value)
+
+    def merged(self, other: Successor, now: float) -> Successor:
+        """Return the value that takes precedence, with the earlier times of the two."""
+        winner = self if self.replaces(other, now) else other
+        begins = min(self.begins, other.begins)
+        return Successor(winner.value, begins, min(self.ends, other.ends), winner.rank - begins)
 
 
 class Secret:
@@ -95,17 +117,18 @@ class Secret:
             self.in_use = tuple(self if one == self._value else Secret(one) for one in wanted)
 
     def succeed(self, successor: Successor, now: float = inf) -> bool:
-        """Take a successor; return whether it is new.
+        """Set the successor, or merge it with the present one; return whether anything changed.
 
-        `now` is in Unix seconds, here and in the following methods; without it, only the order of the times is checked.
+        `now` is a Unix time, here and in the following methods; without it, start times have no upper limit.
         """
-        if successor.value == self._value or not successor.replaces(self.successor, now):
+        if successor.value == self._value or not successor.is_due(now):
             return False
-        self.successor = successor
-        return True
+        present = self.following(now)
+        self.successor = successor if present is None else successor.merged(present, now)
+        return self.successor != present
 
     def following(self, now: float) -> Successor | None:
-        """Return the successor if it has times that members accept."""
+        """Return the successor if its times are acceptable."""
         return self.successor if self.successor is not None and self.successor.is_due(now) else None
 
     def tell_successor(self, now: float = inf) -> bytes:
@@ -113,30 +136,33 @@ class Secret:
         one = self.following(now)
         if one is None:
             return b""
-        nonce = os.urandom(24)
-        content = one.value + one.begins.to_bytes(8, "big") + one.ends.to_bytes(8, "big")
-        return _NEWS + nonce + AeadKey(self.derive("successor", "")).seal(content, _NEWS, nonce)
+        prefix = _ADVANCE_MARK + one.advance.to_bytes(8) if one.advance else b""
+        nonce = prefix + os.urandom(_NONCE_SIZE - len(prefix))
+        content = one.value + one.rank.to_bytes(8) + (one.ends + one.advance).to_bytes(8)
+        return _MAGIC + nonce + AeadKey(self.derive("successor", "")).seal(content, _MAGIC, nonce)
 
     def hear_successor(self, data: bytes, now: float = inf) -> bool:
-        """Take the result of another member's `tell_successor`; return whether it is new."""
-        start = len(_NEWS) + 24
-        if not data.startswith(_NEWS) or len(data) < start:
+        """Apply the result of another member's `tell_successor`; return whether anything changed."""
+        start = len(_MAGIC) + _NONCE_SIZE
+        if not data.startswith(_MAGIC) or len(data) < start:
             return False
+        nonce = data[len(_MAGIC) : start]
+        advance = int.from_bytes(nonce[4:12]) if nonce.startswith(_ADVANCE_MARK) else 0
         for one in self.in_use:
-            key = AeadKey(one.derive("successor", ""))
-            content = key.open(data[start:], _NEWS, data[len(_NEWS) : start])
+            content = AeadKey(one.derive("successor", "")).open(data[start:], _MAGIC, nonce)
             if content is not None and len(content) == SECRET_SIZE + 16:
-                begins, ends = int.from_bytes(content[32:40], "big"), int.from_bytes(content[40:], "big")
-                return self._follow(one, Successor(content[:SECRET_SIZE], begins, ends), now)
+                rank, ends = int.from_bytes(content[32:40]), int.from_bytes(content[40:])
+                successor = Successor(content[:SECRET_SIZE], rank - advance, ends - advance, advance)
+                return self._follow(one, successor, now)
         return False
 
     def take_from(self, other: Secret, now: float = inf) -> bool:
-        """Take the successor from `other`, our file as read again; return whether it is new."""
+        """Apply the successor in `other`, a fresh copy of our file; return whether anything changed."""
         known = next((one for one in self.in_use if one == other), None)
         return known is not None and other.successor is not None and self._follow(known, other.successor, now)
 
     def _follow(self, current: Secret, successor: Successor, now: float) -> bool:
-        """Take the successor of `current`, a secret in use: this one, or a later one after several changes."""
+        """Apply the successor of `current`, which is this secret or, in the next rotation, its successor."""
         if current is self:
             return self.succeed(successor, now)
         if successor.value == self._value or not successor.is_due(now):
@@ -178,13 +204,18 @@ class Secret:
                 f"not a secret: a secret has one line with {_TAG} and {2 * SECRET_SIZE} hexadecimal digits",
             ) from None
         secret = cls(value)
+        advance = 0
         for line in lines:
             tag, *rest = line.removeprefix(_NEXT).split() or [""]
-            times = [int(one) for one in rest[1:] if one.isdecimal() and len(one) <= _MOST_DIGITS]
+            times = [int(one) for one in rest[1:] if _is_time(one)]
             if line.startswith(_NEXT) and len(rest) == 3 and len(times) == 2:
                 following = _value([tag, rest[0]])
                 if following is not None:
                     secret.successor = Successor(following, *times)
+            elif line.startswith(_ADVANCE) and _is_time(digits := line.removeprefix(_ADVANCE).strip()):
+                advance = int(digits)
+        if secret.successor is not None:
+            secret.successor = replace(secret.successor, advance=advance)
         return secret
 
     @discreet
@@ -202,6 +233,8 @@ class Secret:
         if self.successor is not None:
             one = self.successor
             text += f"{_NEXT} {_TAG} {one.value.hex()} {one.begins} {one.ends}\n"
+            if one.advance:
+                text += f"{_ADVANCE} {one.advance}\n"
         return text
 
     def derive(self, purpose: str, mesh: str) -> bytes:
@@ -216,8 +249,8 @@ class Secret:
         Spec: RFC 5869; `docs/wire/protected-mesh.md`.
         """
         label = purpose.encode("utf-8")
-        if len(label) > _LONGEST_PURPOSE:
-            raise OptionError("purpose", f"at most {_LONGEST_PURPOSE} bytes")
+        if len(label) > _MAX_PURPOSE_BYTES:
+            raise OptionError("purpose", f"at most {_MAX_PURPOSE_BYTES} bytes")
         return expand(
             self._key, bytes((len(label),)) + label + mesh.encode("utf-8", "surrogatepass"), SECRET_SIZE
         )
@@ -234,6 +267,10 @@ class Secret:
 
     def __reduce__(self) -> NoReturn:
         raise TypeError("a Secret cannot be pickled; save it to a file")
+
+
+def _is_time(text: str) -> bool:
+    return text.isdecimal() and len(text) <= _MAX_TIME_DIGITS
 
 
 def _value(words: list[str]) -> bytes | None:

@@ -77,7 +77,8 @@ class RevocationExchange:
     def noticed(self, uuid: UUID, headers: Mapping[str, str]) -> None:
         """Store the number that a peer announces."""
         if uuid in self._known:
-            self._known[uuid] = max(self._known[uuid], _number_in(headers))
+            floor = self._known[uuid] if self._source.has_ordered_numbers else 0
+            self._known[uuid] = max(floor, _number_in(headers))
 
     def exited(self, uuid: UUID) -> None:
         """Forget a peer."""
@@ -97,7 +98,8 @@ class RevocationExchange:
             return True
         if is_news:
             self._forget_numbers()
-            self._known[peer.uuid] = self._source.number
+            # Unordered lists are merged, so the result may be news to the sender.
+            self._known[peer.uuid] = self._source.number if self._source.has_ordered_numbers else 0
             self._say_number()
         return True
 
@@ -131,7 +133,9 @@ class RevocationExchange:
 
     def _tell(self, uuid: UUID) -> None:
         rotation = self._source.rotation
-        if self._known.get(uuid, 0) >= self._source.number or (rotation and uuid in self._older):
+        theirs, ours = self._known.get(uuid, 0), self._source.number
+        is_current = theirs >= ours if self._source.has_ordered_numbers else ours in (0, theirs)
+        if is_current or (rotation and uuid in self._older):
             return
         self._known[uuid] = self._source.number
         data = self._source.data

@@ -1,4 +1,4 @@
-"""The mode of trust in which members share a secret."""
+"""The security mode in which members share a secret."""
 
 from __future__ import annotations
 
@@ -38,16 +38,19 @@ _TAG_SIZE = _NAME_SIZE = 16
 class MemberTrust(MeshTrust, Trust):
     """Accepts nodes that have the secret, each only with the uuid that belongs to its key."""
 
+    has_ordered_numbers = False
+
     def __init__(self, secret: Secret, mesh: str) -> None:
         MeshTrust.__init__(self, secret, mesh)
         Trust.__init__(self)
         secret.turn(time.time())
         self._signer = Signer.of_member(self.keys)
         """Proves to hubs that this node's uuid is its own."""
-        self._changed = 0
+        self._modified = 0
         """Modification time of the secret's file when it was last read."""
-        self._heard = b""
-        """The last next secret that a peer sent, which may be acceptable once this machine's clock is right."""
+        self._saved = secret.successor
+        self._last_received = b""
+        """The latest successor from a peer, which may become acceptable once this machine's clock is set."""
 
     @property
     def secret(self) -> Secret:
@@ -97,13 +100,13 @@ class MemberTrust(MeshTrust, Trust):
 
         return ServiceNames.of(self._mesh, self._secret.in_use[0])
 
-    # -- the next secret, which members send each other like revocations
+    # -- the next secret, which members exchange like revocation lists
 
     @property
     def number(self) -> int:
-        """When the next secret comes into force, Unix seconds; 0 if there is none."""
+        """Identifies the next secret and its start time; 0 if there is none."""
         following = self._secret.following(time.time())
-        return 0 if following is None else following.begins
+        return 0 if following is None else max(1, following.begins - following.advance)
 
     @property
     def data(self) -> bytes:
@@ -111,8 +114,8 @@ class MemberTrust(MeshTrust, Trust):
         return self._secret.tell_successor(time.time())
 
     def take(self, data: bytes, rotation: bytes = b"") -> bool:
-        """Handle a peer's next secret; return whether it is new."""
-        self._heard = data
+        """Handle a peer's next secret; return whether it changed ours."""
+        self._last_received = data
         now = time.time()
         if not self._secret.hear_successor(data, now):
             return False
@@ -121,34 +124,36 @@ class MemberTrust(MeshTrust, Trust):
         return True
 
     async def follow(self, connect: Callable[[], object], timings: Timings) -> None:
-        """Change to the next secret in time. Send one from the secret's file to others, and save theirs there."""
-        kept, is_untold = self._secret.successor, True
+        """Switch to the next secret on time, and keep the secret's file and the peers in sync."""
+        must_announce = True
         while True:
-            if is_untold and self.number:  # not while this machine's clock is wrong
-                is_untold = False
+            if must_announce and self.number:  # The number is 0 while this machine's clock is wrong.
+                must_announce = False
                 connect()
                 self.list_changed()
             await asyncio.sleep(timings.secret_check)
+            must_announce |= self.take(self._last_received)
+            # The file is read first, so that saving cannot overwrite what `covey secret rotate` has just added.
+            if (stored := await asyncio.to_thread(self._reload)) is not None:
+                must_announce |= self._secret.take_from(stored, time.time())
+                if self._secret.successor == stored.successor:
+                    self._saved = stored.successor
             self._secret.turn(time.time())
-            is_untold |= self.take(self._heard)
-            if self._secret.successor != kept:
-                kept = self._secret.successor
-                await asyncio.to_thread(self._keep)
-            elif await asyncio.to_thread(self._reread):
-                kept, is_untold = self._secret.successor, True
-                self._secret.turn(time.time())
+            if self._secret.successor != self._saved:
+                self._saved = self._secret.successor
+                await asyncio.to_thread(self._save)
 
-    def _reread(self) -> bool:
-        """Read the file if it changed; return whether it has a new next secret."""
+    def _reload(self) -> Secret | None:
+        """Return the content of the secret's file if that has changed."""
         with contextlib.suppress(KeyFileError, OSError):
-            changed = os.stat(self._secret.path).st_mtime_ns
-            if changed != self._changed:
-                found = Secret.load(self._secret.path)
-                self._changed = changed
-                return self._secret.take_from(found, time.time())
-        return False
+            modified = os.stat(self._secret.path).st_mtime_ns
+            if modified != self._modified:
+                stored = Secret.load(self._secret.path)
+                self._modified = modified
+                return stored
+        return None
 
-    def _keep(self) -> None:
+    def _save(self) -> None:
         try:
             if not self._secret.path:
                 raise KeyFileError("the secret", "does not come from a file")

@@ -7,13 +7,14 @@ import time
 
 import click
 
-from covey.security.secret import LONGEST_OVERLAP, Secret, Successor
+from covey.security.secret import MAX_OVERLAP, Secret, Successor
 from covey.system.files import locked
 from covey.tools.certificates import date
 from covey.tools.durations import Duration
+from covey.tools.output import write_notice
 
-_CLOCKS_DIFFER = 3600
-"""Seconds for which the former secret is still accepted after that."""
+_CLOCK_SKEW = 3600
+"""Seconds for which the old secret is still accepted after the new one begins, because clocks differ."""
 
 
 @click.group(short_help="Create or replace the secret file that the nodes of a mesh share.")
@@ -41,7 +42,7 @@ def new(file: str) -> None:
     show_default=True,
     help="How long the old secret stays valid; at most a year.",
 )
-@click.option("--replace", is_flag=True, help="Replace a new secret that has not begun yet.")
+@click.option("--replace", is_flag=True, help="Replace a new secret that has not begun yet. It can begin earlier, but not later.")
 def rotate(file: str, overlap: int, *, replace: bool) -> None:
     """Replace the secret of a mesh without visiting each machine.
 
@@ -49,28 +50,33 @@ def rotate(file: str, overlap: int, *, replace: bool) -> None:
     overlap all nodes use the new secret. This does not remove any machine, because all present members receive it. To
     remove a machine, create a new secret and copy it by hand.
     """
-    if overlap > LONGEST_OVERLAP:
+    if overlap > MAX_OVERLAP:
         raise click.UsageError("--overlap: at most a year")
     now = int(time.time())
     begins = now + overlap
     with locked(os.path.dirname(os.path.abspath(file))):
         secret = Secret.load(file)
         secret.turn(now)
-        present = secret.following(now)
-        if present is not None and now < present.ends:
-            if not replace or present.begins <= now:
-                advice = "" if present.begins <= now else "; to put another one in its place: --replace"
+        pending = secret.following(now)
+        if pending is not None and now < pending.ends:
+            if not replace or pending.begins <= now:
+                advice = "" if pending.begins <= now else "; to replace it, or to make it begin earlier: --replace"
                 raise click.UsageError(
-                    f"{file} already has a new secret, which begins at {date(present.begins)}{advice}"
+                    f"{file} already has a new secret, which begins at {date(pending.begins)}{advice}"
                 )
-            begins = max(begins, present.begins + 1)  # members take the one that begins later
+            if begins > pending.begins:
+                write_notice("a rotation cannot be postponed, so the start time stays the same")
+            begins = min(begins, pending.begins)
+            rank = max(pending.rank, min(pending.rank + 1, now + MAX_OVERLAP))
+        else:
+            rank = begins
         current = secret.in_use[0]
-        if not current.succeed(Successor(os.urandom(32), begins, begins + _CLOCKS_DIFFER), now):
-            raise click.UsageError(
-                f"{file} has a new secret that begins as late as possible; try again in a minute"
-            )
+        if not current.succeed(Successor(os.urandom(32), begins, begins + _CLOCK_SKEW, rank - begins), now):
+            raise click.UsageError(f"the new secret in {file} was announced just now; try again in a second")
         current.save(file, overwrite=True)
     click.echo(
         f"{file}: added a new secret, which begins at {date(begins)}. Run a node with this file (covey agent) "
         "to send it to all others. Machines that are off until then need a copy of the file"
     )
+    if rank - begins > _CLOCK_SKEW:
+        write_notice("update covey on all members first: versions that cannot advance a rotation keep the later time")
