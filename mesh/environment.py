@@ -277,7 +277,9 @@ def isolated(config: NodeConfig) -> NodeConfig:
     """Inside `covey.testing`, replace all discovery by beacons on the test's own loopback port."""
     if config.test_port or not (port := _test_port()):
         return config
-    return replace(config, interfaces=TEST_INTERFACES, discover=Discover(("beacon",)), media=None, test_port=port)
+    return replace(
+        config, interfaces=TEST_INTERFACES, discover=Discover(("beacon",)), media=None, test_port=port
+    )
 
 
 def in_test_network() -> bool:

@@ -62,7 +62,9 @@ class Successor(Value):
 
     def is_due(self, now: float) -> bool:
         """Whether its times are within the limits that members accept."""
-        return self.begins >= 0 and self.rank <= now + MAX_OVERLAP and 0 <= self.ends - self.begins <= _MAX_GRACE
+        return (
+            self.begins >= 0 and self.rank <= now + MAX_OVERLAP and 0 <= self.ends - self.begins <= _MAX_GRACE
+        )
 
     def replaces(self, other: Successor | None, now: float) -> bool:
         """Whether this successor's value takes precedence over that of `other`."""

@@ -65,3 +65,16 @@ async def test_nodes_of_two_networks_do_not_meet():
         await one.wait_for_peers(1, timeout=30)
         assert [peer.name for peer in one.peers()] == ["two"]
         assert not stranger.peers()
+
+
+async def test_a_test_does_not_reach_a_real_node_through_its_seed(loopback, unused_tcp_port):
+    seed = f"127.0.0.1:{unused_tcp_port}"
+    created_on_import = covey.Node("early", interface=loopback, seeds=seed)
+    async with covey.Node("real", interface=loopback, gossip_bind=f"tcp://{seed}") as real:
+        with network():
+            async with created_on_import, covey.Node("test", seeds=seed, gossip_connect=seed) as node:
+                await node.connect(seed)
+                await node.wait_for_peers(1, timeout=30)
+                async with covey.Node("another test") as last:
+                    await last.wait_for_peers(2, timeout=30)
+                assert not real.directory()

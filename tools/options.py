@@ -99,7 +99,9 @@ def mesh_options(command: Command) -> Command:
         help="Security mode: open, secret, pinned or authority. Default: implied by the options below; else this"
         " machine's membership of the mesh (see `covey join`); else open.",
     )
-    @_setting("--secret-file", metavar="FILE", help="Trust nodes that have this secret (see `covey secret new`).")
+    @_setting(
+        "--secret-file", metavar="FILE", help="Trust nodes that have this secret (see `covey secret new`)."
+    )
     @_setting("--pinned", metavar="DIR", help="Trust the public keys in this folder; needs --keys.")
     @_setting("--keys", metavar="FILE", help="Key pair of this node, for --pinned.")
     @_setting(

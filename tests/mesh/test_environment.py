@@ -1,66 +1,271 @@
-"""Settings from the environment, as the commands read them."""
+"""Commands, `Node.from_environment` and `mesh://` read the same settings, and none is open by omission."""
 
 from __future__ import annotations
 
 import asyncio
+import logging
+import os
+import shutil
 
+import click
 import pytest
 
 import covey
 import covey.blocking
-from covey.errors import OptionError
-from covey.mesh.environment import options_from
+from covey import mesh_names
+from covey.errors import CoveyError, KeyFileError, OptionError
+from covey.security.member_files import make_folder, member_folder, save_seeds, secret_path
+from covey.testing import network
+from covey.tools.nodes import open_node, secret_of
+from covey.tools.options import mesh_options
+from tests.mesh.key_helpers import Club, Pins
+
+HOME, LAB, FILE = (covey.Secret(bytes([number]) * 32) for number in (1, 2, 3))
 
 
-def test_an_empty_environment_sets_nothing():
-    assert options_from({}) == {}
+@pytest.fixture(autouse=True)
+def machine(tmp_path, monkeypatch):
+    """A member of `home` and `lab` with secrets, and of `farm` with an authority."""
+    for name in [name for name in os.environ if name.startswith("COVEY_") and name != "COVEY_STATE_DIR"]:
+        monkeypatch.delenv(name)
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path / "config"))
+    monkeypatch.chdir(tmp_path)
+    join("home", HOME)
+    join("lab", LAB)
+    save_seeds("lab", ["127.0.0.1:7001"])
+    FILE.save("file")
+    shutil.copytree(Club(tmp_path, "farm").member("tractor").directory, member_folder("farm"))
+    Pins(tmp_path).member("me")
 
 
-def test_variables_set_the_arguments_of_a_node(tmp_path):
-    secret = covey.Secret.generate()
-    secret.save(tmp_path / "secret")
-    found = options_from(
-        {
-            "COVEY_MESH": "lab",
-            "COVEY_SECRET_FILE": str(tmp_path / "secret"),
-            "COVEY_SEED": "one two:700",
-            "COVEY_INTERFACE": "lo",
-            "COVEY_RELAY": "no",
-        }
-    )
-    assert found.pop("trust") == secret
-    assert found == {"mesh": "lab", "seeds": ["one", "two:700"], "interface": ["lo"], "relay": False}
+def join(mesh, secret):
+    make_folder(mesh)
+    secret.save(secret_path(mesh))
 
 
-def test_variables_for_different_modes_exclude_each_other():
-    with pytest.raises(OptionError, match="COVEY_SECRET_FILE and COVEY_AUTHORITY exclude each other"):
-        options_from({"COVEY_SECRET_FILE": "a", "COVEY_AUTHORITY": "b"})
-
-
-async def test_a_node_has_what_the_environment_says_unless_its_program_says_otherwise(
-    monkeypatch, tmp_path, loopback
-):
-    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
-    (tmp_path / "covey/lab").mkdir(parents=True)
-    covey.Secret.generate().save(tmp_path / "covey/lab/secret")
-    for name, value in {"MESH": "lab", "TRUST": "secret", "INTERFACE": loopback}.items():
+def set_variables(monkeypatch, variables):
+    for name, value in variables.items():
         monkeypatch.setenv(f"COVEY_{name}", value)
-    camera = await asyncio.to_thread(covey.Node.from_environment, "camera")
-    app = await asyncio.to_thread(covey.Node, "app", mesh="lab", trust="secret", interface=loopback)
-    async with camera:
-        async with app:
-            await camera.wait_for_peers(1, timeout=30)
-        assert (camera.name, camera.mesh) == ("camera", "lab")
 
 
-def test_arguments_go_before_the_environment(monkeypatch):
-    monkeypatch.setenv("COVEY_MESH", "lab")
-    monkeypatch.setenv("COVEY_SECRET_FILE", "missing")
-    node = covey.Node.from_environment(mesh="other", secret=covey.Secret.generate())
-    assert node.mesh == "other"
+def command(*arguments):
+    @click.command()
+    @mesh_options
+    def create(options):
+        return open_node(options)
+
+    return create.main(list(arguments), standalone_mode=False)
 
 
-def test_blocking_programs_read_it_too(monkeypatch, loopback):
-    monkeypatch.setenv("COVEY_MESH", "lab")
-    with covey.blocking.Node.from_environment("camera", interface=loopback) as node:
-        assert (node.name, node.mesh) == ("camera", "lab")
+def mesh_scheme():
+    """Return the node that `mesh://` sockets would share, without starting it."""
+
+    class Created(Exception):
+        pass
+
+    async def intercept(node):
+        raise Created(node)
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(covey.Node, "__aenter__", intercept)
+        try:
+            asyncio.run(mesh_names._start(None))
+        except Created as created:
+            return created.args[0]
+
+
+def settings_of(node):
+    config = node._config
+    return {
+        "mesh": config.mesh,
+        "trust": secret_of(node) or type(config.trust).__name__.replace("NoneType", "open"),
+        "name": None if config.name.endswith(str(os.getpid())) else config.name,
+        "interfaces": config.interfaces,
+        "relay": config.relay,
+        **{key: getattr(config.discover, key) for key in ("media", "seeds", "gossip_bind", "gossip_connect")},
+        "etcd": (store := config.discover.etcd) and (store.endpoints, store.user, store.password),
+    }
+
+
+READERS = [command, covey.Node.from_environment, mesh_scheme]
+DEFAULTS = {
+    "mesh": "covey",
+    "trust": "open",
+    "name": None,
+    "interfaces": (),
+    "relay": True,
+    "media": ("beacon", "mdns", "tipc"),
+    "seeds": (),
+    "gossip_bind": "",
+    "gossip_connect": (),
+    "etcd": None,
+}
+IN_LAB = {"mesh": "lab", "trust": LAB, "seeds": ("tcp://127.0.0.1:7001",)}
+IN_FARM = {"mesh": "farm", "trust": "AuthorityTrust", "name": "tractor"}
+DISCOVERY = {
+    "SEED": "127.0.0.2 127.0.0.3:700",
+    "GOSSIP_BIND": "tcp://127.0.0.1:7002",
+    "GOSSIP_CONNECT": "127.0.0.4",
+    "ETCD": "127.0.0.5",
+    "ETCD_USER": "node",
+    "ETCD_PASSWORD": "word",
+    "INTERFACE": "a b",
+    "DISCOVER": "mdns",
+    "RELAY": "No",
+}
+
+
+@pytest.mark.parametrize("read", READERS)
+@pytest.mark.parametrize(
+    ("variables", "expected"),
+    [
+        ({}, {}),
+        ({"MESH": "", "TRUST": "", "SECRET_FILE": "", "RELAY": ""}, {}),
+        ({"MESH": "lab"}, IN_LAB),
+        ({"MESH": "lab", "TRUST": "secret"}, IN_LAB),
+        ({"MESH": "lab", "TRUST": "open"}, {"mesh": "lab"}),
+        ({"MESH": "lab", "SECRET_FILE": "file"}, {"mesh": "lab", "trust": FILE}),
+        ({"MESH": "other"}, {"mesh": "other"}),
+        ({"MESH": "farm"}, IN_FARM),
+        ({"AUTHORITY": "tractor"}, IN_FARM),
+        ({"PINNED": "pinned", "KEYS": "keys/me"}, {"trust": "PinnedTrust"}),
+        (
+            {"MESH": "lab", **DISCOVERY},
+            IN_LAB
+            | {
+                "seeds": ("tcp://127.0.0.2:5670", "tcp://127.0.0.3:700"),
+                "gossip_bind": "tcp://127.0.0.1:7002",
+                "gossip_connect": ("tcp://127.0.0.4:5670",),
+                "etcd": (("http://127.0.0.5:2379",), "node", "word"),
+                "interfaces": ("a", "b"),
+                "media": ("mdns",),
+                "relay": False,
+            },
+        ),
+    ],
+)
+def test_all_readers_agree(monkeypatch, read, variables, expected):
+    set_variables(monkeypatch, variables)
+    assert settings_of(read()) == DEFAULTS | expected
+
+
+@pytest.mark.parametrize("read", [*READERS, covey.Node, covey.blocking.Node])
+@pytest.mark.parametrize(
+    ("variables", "message"),
+    [
+        ({"SECRET_FILE": "a", "AUTHORITY": "b"}, "COVEY_SECRET_FILE and COVEY_AUTHORITY exclude each other"),
+        ({"KEYS": "keys/me"}, "needs --pinned"),
+        ({"TRUST": "Secret"}, "COVEY_TRUST must be"),
+        ({"TRUST": "pinned"}, "needs --pinned"),
+        ({"TRUST": "secret"}, "member of 'farm', 'home', 'lab': select one with --mesh"),
+        ({"TRUST": "authority"}, "member of 'farm', 'home', 'lab': select one with --mesh"),
+        ({"TRUST": "secret", "MESH": "farm"}, "has the security mode authority"),
+    ],
+)
+def test_all_readers_refuse_the_same_variables(monkeypatch, read, variables, message):
+    set_variables(monkeypatch, variables)
+    with pytest.raises((CoveyError, click.UsageError), match=message):
+        read()
+
+
+@pytest.mark.parametrize("create", [*READERS, covey.Node, lambda: covey.Node(secret=None, trust=None)])
+def test_a_member_is_never_open_by_omission(create):
+    join("covey", FILE)
+    assert secret_of(create()) == FILE
+
+
+@pytest.mark.parametrize(
+    ("variables", "arguments", "mesh", "trust"),
+    [
+        ({}, {"mesh": "lab"}, "lab", LAB),
+        ({}, {"mesh": "farm"}, "farm", "AuthorityTrust"),
+        ({"MESH": "lab"}, {}, "lab", LAB),
+        ({"MESH": "lab", "TRUST": "secret"}, {"secret": None, "trust": None, "mesh": None}, "lab", LAB),
+        ({"MESH": "home", "TRUST": "secret"}, {"mesh": "lab"}, "lab", LAB),
+        ({"SECRET_FILE": "file"}, {}, "covey", FILE),
+        ({"TRUST": "secret"}, {"mesh": "lab", "trust": "open"}, "lab", "open"),
+        ({"SECRET_FILE": "missing"}, {"mesh": "lab", "secret": FILE}, "lab", FILE),
+        ({}, {"mesh": ".."}, "..", "open"),
+        ({}, {"mesh": "x" * 1000}, "x" * 1000, "open"),
+    ],
+)
+@pytest.mark.parametrize("create", [covey.Node, covey.Node.from_environment])
+def test_arguments_precede_variables_and_memberships(monkeypatch, create, variables, arguments, mesh, trust):
+    set_variables(monkeypatch, variables)
+    found = settings_of(create(**arguments))
+    assert (found["mesh"], found["trust"]) == (mesh, trust)
+
+
+def test_a_plain_open_node_ignores_the_other_variables(monkeypatch):
+    set_variables(monkeypatch, {"MESH": "other", **DISCOVERY})
+    assert settings_of(covey.Node()) == DEFAULTS
+
+
+def test_a_command_is_open_on_request():
+    assert settings_of(command("--mesh", "lab", "--trust", "open")) == DEFAULTS | {"mesh": "lab"}
+
+
+def truncate(path):
+    open(path, "w").close()
+
+
+def dangle(path):
+    shutil.rmtree(path) if os.path.isdir(path) else os.unlink(path)
+    os.symlink("missing", path)
+
+
+@pytest.mark.parametrize("read", [*READERS, covey.Node])
+@pytest.mark.parametrize(
+    ("mesh", "file", "damage"),
+    [
+        ("lab", "secret", truncate),
+        ("lab", "secret", dangle),
+        ("lab", ".", dangle),
+        ("lab", "membership", truncate),
+        ("farm", "membership", truncate),
+        ("farm", "membership", os.unlink),
+    ],
+)
+def test_a_damaged_membership_is_an_error(monkeypatch, read, mesh, file, damage):
+    damage(os.path.normpath(os.path.join(member_folder(mesh), file)))
+    monkeypatch.setenv("COVEY_MESH", mesh)
+    with pytest.raises((KeyFileError, OptionError, click.UsageError), match=mesh):
+        read()
+
+
+def test_an_unreadable_membership_is_an_error(monkeypatch):
+    def lstat(path, lstat=os.lstat):
+        if os.path.dirname(path) == member_folder("lab"):
+            raise PermissionError(13, "Permission denied")
+        return lstat(path)
+
+    monkeypatch.setattr("os.lstat", lstat)
+    with pytest.raises(KeyFileError, match="permission denied"):
+        covey.Node(mesh="lab")
+
+
+def test_an_invalid_stored_seed_is_skipped(caplog):
+    save_seeds("lab", ["udp://nonsense", "127.0.0.1:7001"])
+    assert settings_of(covey.Node(mesh="lab")) == DEFAULTS | IN_LAB
+    assert "udp://nonsense" in caplog.text
+
+
+async def test_the_warning_of_an_open_mesh_names_the_memberships(caplog, loopback):
+    with caplog.at_level(logging.WARNING):
+        async with covey.Node(interface=loopback, discover="beacon"):
+            pass
+    assert "member of 'farm', 'home', 'lab': select one with --mesh" in caplog.text
+
+
+@pytest.mark.parametrize("read", [*READERS, covey.Node])
+@pytest.mark.parametrize("variables", [{}, DISCOVERY])
+def test_a_test_network_ignores_stored_and_configured_discovery(monkeypatch, read, variables):
+    set_variables(monkeypatch, {"MESH": "lab", **variables})
+    with network():
+        found = settings_of(read()) | {"relay": True}
+    assert found == DEFAULTS | {
+        "mesh": "lab",
+        "trust": LAB,
+        "interfaces": ("127.0.0.1",),
+        "media": ("beacon",),
+    }

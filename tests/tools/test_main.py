@@ -33,9 +33,7 @@ def test_every_verb_has_a_command_with_help(verb: str) -> None:
 
 def test_help_begins_with_what_a_command_alone_has(capsys: pytest.CaptureFixture[str]) -> None:
     main.run(["call", "--help"])
-    own, mesh, trust, ways = re.split(
-        r"\n\n(?:Mesh|Security|Discovery):\n", capsys.readouterr().out
-    )
+    own, mesh, trust, ways = re.split(r"\n\n(?:Mesh|Security|Discovery):\n", capsys.readouterr().out)
     assert "--peer" in own
     assert re.findall(r"^  (--\w+)", mesh, re.M) == ["--mesh", "--interface", "--name"]
     assert re.findall(r"^  (--[\w-]+)", trust, re.M)[:2] == ["--trust", "--secret-file"]

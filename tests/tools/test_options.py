@@ -40,7 +40,9 @@ def test_what_is_given_arrives() -> None:
     options = options_of(
         "--mesh", "lab", "--secret-file", "s", "--interface", "a", "--interface", "b", "--name", "me"
     )
-    assert options == MeshOptions("me", "lab", TrustOptions("secret", "s", passphrase=Passphrases()), ("a", "b"))
+    assert options == MeshOptions(
+        "me", "lab", TrustOptions("secret", "s", passphrase=Passphrases()), ("a", "b")
+    )
 
 
 def test_media_seeds_and_hubs_arrive() -> None:
@@ -64,7 +66,9 @@ def test_trust_on_the_command_line_outdoes_that_of_the_environment(monkeypatch: 
     monkeypatch.setenv("COVEY_SECRET_FILE", "s")
     monkeypatch.setenv("COVEY_TRUST", "secret")
     assert options_of("--pinned", "p", "--keys", "k").trust.chosen_mode() == "pinned"
-    assert options_of("--authority", "a").trust == TrustOptions("authority", authority="a", passphrase=Passphrases())
+    assert options_of("--authority", "a").trust == TrustOptions(
+        "authority", authority="a", passphrase=Passphrases()
+    )
     assert options_of("--trust", "secret").trust.secret_file == "s"
 
 

@@ -20,7 +20,15 @@ from covey.security.trust.certificate import document_text
 from covey.security.trust.issuer import MEMBERSHIP_TITLE
 from covey.security.trust.membership import JoinRequest
 from covey.tools.advice import printable
-from covey.tools.certificates import authority_folder, certificate_fields, opened_authority, permission_options, tell_namesakes, tell_unlimited, tell_withdrawn
+from covey.tools.certificates import (
+    authority_folder,
+    certificate_fields,
+    opened_authority,
+    permission_options,
+    tell_namesakes,
+    tell_unlimited,
+    tell_withdrawn,
+)
 from covey.tools.durations import Duration
 from covey.tools.membership import certificate_for
 from covey.tools.options import DEFAULT_MESH, interface_option, json_option, mesh_argument
@@ -183,7 +191,9 @@ def _seats(offer: SecretOffer) -> list[SeedSeat]:
     if offer.secret:
         _, trust = chosen_mode(offer.mesh, Secret.read(offer.secret, "the secret"), None)
     elif "authority" in stored_modes(offer.mesh):
-        _, trust = chosen_mode(offer.mesh, None, read_trust(offer.mesh, {"mode": "authority"}).choice(offer.mesh))
+        _, trust = chosen_mode(
+            offer.mesh, None, read_trust(offer.mesh, {"mode": "authority"}).choice(offer.mesh)
+        )
     else:
         write_notice(
             f"the code works only in the local network: seeds serve members, and this machine has not joined {offer.mesh}"

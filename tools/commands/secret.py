@@ -42,7 +42,11 @@ def new(file: str) -> None:
     show_default=True,
     help="How long the old secret stays valid; at most a year.",
 )
-@click.option("--replace", is_flag=True, help="Replace a new secret that has not begun yet. It can begin earlier, but not later.")
+@click.option(
+    "--replace",
+    is_flag=True,
+    help="Replace a new secret that has not begun yet. It can begin earlier, but not later.",
+)
 def rotate(file: str, overlap: int, *, replace: bool) -> None:
     """Replace the secret of a mesh without visiting each machine.
 
@@ -60,7 +64,9 @@ def rotate(file: str, overlap: int, *, replace: bool) -> None:
         pending = secret.following(now)
         if pending is not None and now < pending.ends:
             if not replace or pending.begins <= now:
-                advice = "" if pending.begins <= now else "; to replace it, or to make it begin earlier: --replace"
+                advice = (
+                    "" if pending.begins <= now else "; to replace it, or to make it begin earlier: --replace"
+                )
                 raise click.UsageError(
                     f"{file} already has a new secret, which begins at {date(pending.begins)}{advice}"
                 )
@@ -79,4 +85,6 @@ def rotate(file: str, overlap: int, *, replace: bool) -> None:
         "to send it to all others. Machines that are off until then need a copy of the file"
     )
     if rank - begins > _CLOCK_SKEW:
-        write_notice("update covey on all members first: versions that cannot advance a rotation keep the later time")
+        write_notice(
+            "update covey on all members first: versions that cannot advance a rotation keep the later time"
+        )

@@ -21,11 +21,11 @@ from typing import Any
 
 from covey.errors import CoveyError
 from covey.mesh.node import Node
+from covey.mesh.trust.choice import TrustOptions
 from covey.tools.advice import one_line
 from covey.tools.input import lines_from
 from covey.tools.nodes import open_node
 from covey.tools.options import MeshOptions
-from covey.mesh.trust.choice import TrustOptions
 
 
 class Received:

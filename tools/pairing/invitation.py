@@ -147,7 +147,9 @@ class Invitation:
         """
         return await asyncio.shield(self._outcome)
 
-    async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, seed: str = "") -> None:
+    async def _serve(
+        self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, seed: str = ""
+    ) -> None:
         self._connections += 1
         try:
             if self._connections <= _MAX_CONNECTIONS:

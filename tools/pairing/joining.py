@@ -79,8 +79,10 @@ async def _reach(
     except TimeoutError:
         pass
     if unreached:
-        raise NobodyInvites(f"the inviting machine cannot be reached: {unreached}; if it has a firewall, open a TCP port there "
-            "and run: covey invite --port PORT")
+        raise NobodyInvites(
+            f"the inviting machine cannot be reached: {unreached}; if it has a firewall, open a TCP port there "
+            "and run: covey invite --port PORT"
+        )
     raise NobodyInvites(
         f"nobody in this network invites by a code that begins with {number}; run `covey invite` on a member"
     )
