@@ -69,7 +69,8 @@ class TrustOptions(Value):
             from covey.security.curve.keys import CurveKeys
             from covey.security.trust.pinned import Pinned
 
-            assert self.pinned is not None and self.keys is not None
+            assert self.pinned is not None
+            assert self.keys is not None
             return Pinned(self.pinned, CurveKeys.load(self.keys, self.passphrase))
         return None
 

@@ -39,7 +39,7 @@ async def test_text_from_windows_becomes_utf_8(tmp_path, monkeypatch, encoding, 
     data = (("" if encoding == "cp1252" else "\ufeff") + "\r\n".join(lines) + end).encode(encoding)
     chunks = [data[start : start + chunk_size] for start in range(0, len(data), chunk_size)]
     monkeypatch.setattr("covey.tools.input._chunks", lambda source: iter(chunks))
-    with open(os.devnull) as file:
+    with (tmp_path / "input").open("w+") as file:
         assert [line.decode() async for line in lines_from(file)] == lines
 
 

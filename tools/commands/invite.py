@@ -196,7 +196,7 @@ def _seats(offer: SecretOffer) -> list[SeedSeat]:
         )
     else:
         write_notice(
-            f"the code works only in the local network: seeds serve members, and this machine has not joined {offer.mesh}"
+            f"the code works only nearby: seeds serve members, and this machine has not joined {offer.mesh}"
         )
         return []
     assert trust is not None

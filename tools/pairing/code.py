@@ -17,10 +17,12 @@ _QUOTES = "\"'`\u2018\u2019\u201c\u201d\u201e\u00ab\u00bb"
 def normalized(text: str) -> str:
     """Undo what chat programs and word processors do to text: special dashes, spaces and invisible characters."""
     result = []
-    for character in unicodedata.normalize("NFKC", text):
+    for character in text:
         category = unicodedata.category(character)
         if category == "Pd" or character in "\N{MINUS SIGN}\N{SOFT HYPHEN}":
             result.append("-")
+        elif category in ("Zs", "Nd", "Ll", "Lu", "Po"):  # These include the full-width forms.
+            result.append(unicodedata.normalize("NFKC", character))
         elif category != "Cf":
             result.append(character)
     return "".join(result).strip().strip(_QUOTES).strip()

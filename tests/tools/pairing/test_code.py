@@ -14,8 +14,19 @@ def test_new_codes_are_read_as_they_are_shown():
         assert Code.read(str(code)) == code
 
 
-@pytest.mark.parametrize("typed", ["69-bacon-zenith", " 69 Bacon ZENITH".strip(), "69-BACON-zenith"])
-def test_capitals_and_spaces_do_not_matter(typed):
+@pytest.mark.parametrize(
+    "typed",
+    [
+        "69-bacon-zenith",
+        " 69  Bacon ZENITH\r\n",
+        "69\u2013bacon\u2014zenith",
+        "69\u2011bacon \u2212 zenith",
+        "\xa069\xa0bacon\u202fzenith",
+        "\ufeff69-ba\u200bcon-zenith.",
+        "\u201c\uff16\uff19-bacon-zenith\u201d",
+    ],
+)
+def test_case_spaces_and_kinds_of_dashes_do_not_matter(typed):
     assert str(Code.read(typed)) == "69-bacon-zenith"
 
 
