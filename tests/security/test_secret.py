@@ -192,3 +192,22 @@ def test_no_member_can_put_off_the_next_secret(tmp_path: Path, begins: int, ends
 def test_a_next_secret_with_times_that_are_none_is_a_comment(tmp_path: Path, times: str) -> None:
     path = written(tmp_path / "s", f"{LINE}\n# next {LINE} {times}\n")
     assert Secret.load(path).successor is None
+
+
+@given(
+    st.lists(st.tuples(st.integers(0, YEAR), st.integers(0, 86_400)), min_size=1, max_size=5), st.randoms()
+)
+def test_members_agree_on_the_earliest_rotation_in_any_order(times, random):
+    messages = []
+    for number, (delay, grace) in enumerate(times, 1):
+        member = Secret(bytes(32))
+        member.succeed(Successor(bytes([number]) * 32, NOW + delay, NOW + delay + grace), NOW)
+        messages.append(member.tell_successor(NOW))
+    first, second, late = (Secret(bytes(32)) for _ in range(3))
+    for member in (first, second):
+        for message in random.sample(messages, len(messages)):
+            member.hear_successor(message, NOW)
+    late.hear_successor(first.tell_successor(NOW), NOW)
+    assert first.successor == second.successor == late.successor == Secret.read(first.text(), "").successor
+    assert first.successor.begins == NOW + min(delay for delay, _ in times)
+    assert first.successor.ends == NOW + min(map(sum, times))

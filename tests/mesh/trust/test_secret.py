@@ -151,3 +151,24 @@ async def test_a_next_secret_that_came_while_the_clock_was_wrong_is_taken_later(
         await until(lambda: Secret.load(path).successor is not None)
     task.cancel()
     assert trust.number == sender.successor.begins
+
+
+@pytest.mark.integration
+async def test_a_member_cannot_postpone_a_rotation(tmp_path: Path, loopback: str) -> None:
+    now = int(time.time())
+    async with AsyncExitStack() as stack:
+        for name, delay in (("member", 365 * 86_400), ("owner", 3600), ("other", None)):
+            secret = Secret(bytes(32))
+            if delay is not None:
+                secret.succeed(Successor(name.encode().ljust(32), now + delay, now + delay + 60), now)
+            secret.save(tmp_path / name)
+            node = Node(name, secret=Secret.load(tmp_path / name), interface=loopback, discover="beacon")
+            await stack.enter_async_context(with_timings(node, secret_check=0.05))
+
+        def all_begin_at(begins: int) -> bool:
+            found = {Secret.load(tmp_path / name).successor for name in ("member", "owner", "other")}
+            return len(found) == 1 and found.pop().begins == begins
+
+        await until(lambda: all_begin_at(now + 3600))
+        await change(tmp_path / "other", begins=60, ends=120)
+        await until(lambda: all_begin_at(Secret.load(tmp_path / "other").successor.begins))

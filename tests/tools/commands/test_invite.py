@@ -46,9 +46,13 @@ def outcome(process):
 
 def test_a_new_machine_gets_the_secret_by_a_code(machine, tmp_path):
     with invited(machine, "--new", "--mesh", "lab") as (inviting, (code,)):
-        status, output, errors = outcome(machine("cellar", "join", *code.split("-"), "--name", "cellar"))
+        status, output, errors = outcome(
+            machine("cellar", "join", *f"\xa0{code}".split("-"), "--name", "cellar")
+        )
         assert (status, output) == (0, "this machine is a member of lab\n"), errors
-        assert outcome(inviting)[:2] == (0, '{"joined": "cellar"}\n')
+        status, output, errors = outcome(inviting)
+        assert (status, output) == (0, '{"joined": "cellar"}\n')
+        assert "sending the secret to cellar at 127.0.0.1" in errors
     ours, theirs = (covey.Secret.load(tmp_path / name / "covey/lab/secret") for name in ("kitchen", "cellar"))
     assert ours == theirs
 
@@ -64,13 +68,13 @@ def test_a_wrong_code_voids_the_right_one(machine, tmp_path):
     assert not (tmp_path / "cellar/covey").exists()
 
 
-def test_another_secret_of_the_same_mesh_is_put_aside(machine, tmp_path):
+def test_replace_keeps_a_backup_of_the_previous_secret(machine, tmp_path):
     folder = tmp_path / "cellar/covey/lab"
     folder.mkdir(parents=True)
     former = covey.Secret.generate()
     former.save(folder / "secret")
     with invited(machine, "--new", "--mesh", "lab") as (_, (code,)):
-        status, output, errors = outcome(machine("cellar", "join", code, "--json"))
+        status, output, errors = outcome(machine("cellar", "join", code, "--replace", "--json"))
         assert status == 0, errors
     assert covey.Secret.load(json.loads(output)["former"]) == former
 

@@ -59,5 +59,8 @@ def test_what_a_member_announced_does_not_keep_its_owner_from_replacing_a_secret
     second = Secret.load(path).successor
     assert second is not None
     assert second.replaces(first, time.time())
+    assert 0.9 < (second.begins - time.time()) / 86_400 < 1.1
+    assert run(["secret", "rotate", str(path), "--replace", "--overlap", "300d"]) == 0
+    assert Secret.load(path).successor.begins == second.begins
     assert run(["secret", "rotate", str(path), "--replace", "--overlap", "2y"]) == 2
     assert "at most a year" in capsys.readouterr().err

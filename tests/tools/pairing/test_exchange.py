@@ -1,0 +1,192 @@
+"""What each side of an invitation stores and reports, with both sides in one process."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import socket
+import time
+
+import pytest
+
+from covey.errors import CoveyError, ProtocolError, ResourceError
+from covey.security.member_files import config_folder, make_folder, secret_path, seeds_of, stored_modes
+from covey.security.secret import Secret, Successor
+from covey.security.trust.authority import Authority
+from covey.security.trust.issuer import Issuer
+from covey.tools.commands import invite
+from covey.tools.main import run
+from covey.tools.pairing import exchange, invitation
+from covey.tools.pairing.code import Code
+from covey.tools.pairing.exchange import AlreadyMember, SecretOffer, take
+from covey.tools.pairing.invitation import Invitation, Unconfirmed
+from covey.tools.pairing.line import CodeLine
+from covey.tools.passphrases import Passphrases
+
+CODE = Code("69", "bacon-zenith")
+OURS, THEIRS = Secret(b"O" * 32), Secret(b"T" * 32)
+
+
+@pytest.fixture(autouse=True)
+def home(tmp_path, monkeypatch):
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
+
+
+@pytest.fixture
+def pair(monkeypatch, loopback):
+    """Return a function that runs the command's side against `joiner(line)`, without mDNS; it returns both results."""
+
+    async def pair(offer, joiner, approval=None):
+        started = asyncio.get_running_loop().create_future()
+
+        async def announce(invited, stack):
+            invited.code = CODE
+            invited.timeout = 60
+            started.set_result(invited)
+            return True
+
+        async def join():
+            invited = await started
+            reader, writer = await asyncio.open_connection("127.0.0.1", invited.port)
+            with contextlib.closing(writer):
+                line = await CodeLine.join(reader, writer, CODE)
+                line.invitation = invited
+                return await joiner(line)
+
+        monkeypatch.setattr(Invitation, "_announce", announce)
+        inviting = invite._invite(offer, approval, (loopback,), 0, [], as_json=False)
+        return await asyncio.gather(inviting, join(), return_exceptions=True)
+
+    return pair
+
+
+def store(secret):
+    make_folder("lab")
+    secret.save(secret_path("lab"))
+
+
+def joiner(**options):
+    return lambda line: take(line, "cellar", **options)
+
+
+def authority(folder, mesh="lab"):
+    Issuer.found(folder, mesh, None)
+    options = {**dict.fromkeys(invite._AUTHORITY_OPTIONS, ()), "valid": 3600}
+    return invite._Approval(str(folder), Passphrases(), options)
+
+
+@pytest.mark.parametrize("ending", ["close", "invalid", "other text", "silence"])
+async def test_the_owner_learns_who_has_the_secret_without_a_confirmation(pair, capsys, ending):
+    async def onlooker(line):
+        if ending == "silence":
+            line.invitation.timeout = 0.05
+        await line.send(b"onlooker")
+        await line.receive()
+        if ending == "invalid":
+            line._sent += 1
+        if ending in ("invalid", "other text"):
+            await line.send(b"no")
+        if ending != "close":
+            await line.receive()
+
+    error, _ = await pair(SecretOffer("lab", (), THEIRS.text()), onlooker)
+    assert isinstance(error, Unconfirmed)
+    assert "the secret was sent to onlooker at 127.0.0.1, which did not confirm" in str(error)
+    assert "sending the secret to onlooker" in capsys.readouterr().err
+
+
+async def test_the_certified_name_and_its_namesakes_are_reported(pair, tmp_path, monkeypatch, capsys):
+    approval = await asyncio.to_thread(authority, tmp_path / "authority")
+    request = exchange._request
+    monkeypatch.setattr(exchange, "_request", lambda mesh, name: request(mesh, "boss"))
+    for machine in ("first", "second"):
+        monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path / machine))
+        assert (await pair(SecretOffer("lab"), joiner(), approval))[0] == 0
+        output = capsys.readouterr()
+        assert "boss is a member of lab" in output.out
+    assert "there is another boss" in output.err
+
+
+@pytest.mark.parametrize(
+    "offer",
+    [
+        *(SecretOffer(mesh, (), THEIRS.text()) for mesh in ("", "..", "a\0", "a\x1b[2J", "x" * 256)),
+        *(SecretOffer("lab", (seed,), THEIRS.text()) for seed in ("", "udp://a", "a b", "a:99999")),
+        SecretOffer("lab", ("a",) * 65, THEIRS.text()),
+        SecretOffer("lab", (), "no secret"),
+    ],
+)
+async def test_an_invalid_offer_stores_nothing(pair, offer):
+    _, error = await pair(offer, joiner())
+    assert isinstance(error, CoveyError)
+    assert not os.path.lexists(config_folder())
+
+
+async def test_a_certificate_for_another_mesh_is_refused(pair, tmp_path):
+    approval = await asyncio.to_thread(authority, tmp_path / "authority", "farm")
+    _, error = await pair(SecretOffer("lab"), joiner(), approval)
+    assert isinstance(error, ProtocolError)
+    assert stored_modes("lab") == ()
+
+
+@pytest.mark.parametrize("offered", ["secret", "authority"])
+@pytest.mark.parametrize("stored", ["secret", "authority"])
+async def test_a_membership_is_replaced_only_on_request(pair, tmp_path, stored, offered):
+    async def join(mode, secret, **options):
+        if mode == "secret":
+            return (await pair(SecretOffer("lab", (), secret.text()), joiner(**options)))[1]
+        approval = await asyncio.to_thread(authority, tmp_path / os.urandom(4).hex())
+        return (await pair(SecretOffer("lab"), joiner(**options), approval))[1]
+
+    first = tmp_path / (await join(stored, OURS)).path
+    before = first.read_text()
+    assert isinstance(await join(offered, THEIRS), AlreadyMember)
+    assert (stored_modes("lab"), first.read_text()) == ((stored,), before)
+    joined = await join(offered, THEIRS, replace=True)
+    assert (stored_modes("lab"), (tmp_path / joined.former).read_text()) == ((offered,), before)
+    if offered == "authority":
+        assert Authority(first.parent).name == "cellar"
+
+
+@pytest.mark.parametrize(("stored", "offered"), [(0, 0), (0, 1), (1, 0), (1, 2), (2, 1)])
+async def test_joining_the_same_mesh_again_keeps_the_newer_state_of_a_rotation(pair, stored, offered):
+    rotating, begins = Secret(b"O" * 32), int(time.time()) + 100
+    rotating.succeed(Successor(b"T" * 32, begins, begins + 10))
+    states = [OURS, rotating, THEIRS]
+    store(states[stored])
+    assert (await pair(SecretOffer("lab", (), states[offered].text()), joiner()))[0] == 0
+    assert Secret.load(secret_path("lab")).text() == states[max(stored, offered)].text()
+
+
+async def test_the_seed_that_was_used_is_stored_first(pair):
+    await pair(SecretOffer("lab", ("localhost", "127.0.0.2:5670"), THEIRS.text()), joiner(seed="127.0.0.2"))
+    assert seeds_of("lab") == ("127.0.0.2", "localhost")
+
+
+def test_an_invitation_listens_at_the_given_port_and_interface(unused_tcp_port):
+    (sock,) = invitation._listen(("127.0.0.1",), unused_tcp_port)
+    with sock:
+        assert (sock.family, sock.getsockname()) == (socket.AF_INET, ("127.0.0.1", unused_tcp_port))
+        with pytest.raises(ResourceError, match=f"TCP port {unused_tcp_port}"):
+            invitation._listen(("127.0.0.1",), unused_tcp_port)
+
+
+@pytest.mark.parametrize(
+    ("arguments", "advice"),
+    [
+        (["invite", "--new", "--mesh", "lab"], "To invite another machine: covey invite --mesh lab"),
+        (["invite"], "member of 'lab': select it with --mesh lab"),
+        (["secret", "new", "covey/lab/secret"], "choose another name"),
+    ],
+)
+def test_mistakes_on_a_member_get_advice_that_keeps_its_secret(
+    capsys, monkeypatch, tmp_path, arguments, advice
+):
+    monkeypatch.chdir(tmp_path)
+    store(OURS)
+    assert run(arguments) == 2
+    errors = capsys.readouterr().err
+    assert advice in errors
+    assert "remove" not in errors
+    assert Secret.load(secret_path("lab")) == OURS
