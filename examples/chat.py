@@ -1,7 +1,8 @@
 """A chat without a server, between all users who run this program on the network.
 
-    python examples/chat.py alice [SECRET_FILE]      with a secret, nobody else can read the messages
+    python examples/chat.py alice [SECRET_FILE]
 
+The chat is encrypted with that secret, or with this machine's membership (`covey join`).
 A line is sent to all users, `@bob hello` only to bob.
 """
 
@@ -13,7 +14,7 @@ import covey
 
 async def chat(name: str, secret_file: str = "") -> None:
     secret = covey.Secret.load(secret_file) if secret_file else None
-    async with covey.Node(name, mesh="chat", secret=secret) as node:
+    async with covey.Node(name, secret=secret) as node:
         await node.join("room")
         showing = asyncio.create_task(show(node))
         async for line in await typed():

@@ -5,9 +5,9 @@ import sys
 import covey
 
 
-async def show(secret_file: str) -> None:
-    secret = covey.Secret.load(secret_file)
-    async with covey.Node("display", mesh="lab", secret=secret) as node, node.subscribe("temp/") as readings:
+async def show(secret_file: str = "") -> None:
+    secret = covey.Secret.load(secret_file) if secret_file else None
+    async with covey.Node("display", secret=secret) as node, node.subscribe("temp/") as readings:
         async for reading in readings:
             print(reading.sender.name, float(reading.data), flush=True)
 

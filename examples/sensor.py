@@ -1,8 +1,9 @@
 """A sensor that publishes a temperature every second; `display.py` prints the temperatures of all sensors.
 
-covey secret new lab.secret                      copy this file to each machine
-python examples/sensor.py kitchen lab.secret     on any machines of the network
-python examples/display.py lab.secret            on any machines of the network
+    python examples/sensor.py kitchen [SECRET_FILE]
+    python examples/display.py [SECRET_FILE]
+
+Machines that have joined with `covey invite --new` and `covey join CODE` need no file.
 """
 
 import asyncio
@@ -12,8 +13,9 @@ import sys
 import covey
 
 
-async def measure(name: str, secret_file: str) -> None:
-    async with covey.Node(name, mesh="lab", secret=covey.Secret.load(secret_file)) as node:
+async def measure(name: str, secret_file: str = "") -> None:
+    secret = covey.Secret.load(secret_file) if secret_file else None
+    async with covey.Node(name, secret=secret) as node:
         while True:
             await node.publish(f"temp/{name}", f"{random.uniform(18, 24):.1f}".encode())
             await asyncio.sleep(1)

@@ -5,7 +5,7 @@
     with covey.testing.network():
         ...  # nodes of this program and of those that it starts meet each other, and nobody else
 
-For pytest, the fixture `covey_network` does the same for one test. It is there wherever covey is installed.
+For pytest, the fixture `covey_network` does the same for one test. It is available wherever covey is installed.
 """
 
 from __future__ import annotations
@@ -20,15 +20,15 @@ from covey.mesh.config import TEST_PORT
 
 __all__ = ["network"]
 _PORTS = range(20_000, 32_000)
-"""Below those that systems give to connections."""
+"""Below the range of ephemeral ports."""
 
 
 @contextmanager
 def network() -> Iterator[None]:
     """Give nodes a network of their own, on this machine's loopback interface.
 
-    It concerns all nodes that are made in this context by this process, and by the programs that it starts. They ignore
-    `interface` and `discover`, and find each other within milliseconds. Other tests may run at the same time.
+    This applies to all nodes that are created or entered in the context, also in child processes. They find each other
+    within milliseconds, and ignore interfaces, seeds, hubs and etcd, so they cannot reach a real mesh or another test.
     """
     former = os.environ.get(TEST_PORT)
     os.environ[TEST_PORT] = str(_free_port())
@@ -43,7 +43,7 @@ def network() -> Iterator[None]:
 
 def _free_port() -> int:
     """Return a UDP port that no program uses."""
-    system_random = random.SystemRandom()  # a test may have set the seed of the usual one
+    system_random = random.SystemRandom()  # A test may have seeded the default generator.
     while True:
         port = system_random.choice(_PORTS)
         with suppress(OSError), socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:

@@ -120,7 +120,7 @@ async def test_the_certified_name_and_its_namesakes_are_reported(pair, tmp_path,
 async def test_an_invalid_offer_stores_nothing(pair, offer):
     _, error = await pair(offer, joiner())
     assert isinstance(error, CoveyError)
-    assert not os.path.lexists(config_folder())
+    assert not await asyncio.to_thread(os.path.lexists, config_folder())
 
 
 async def test_a_certificate_for_another_mesh_is_refused(pair, tmp_path):
