@@ -36,7 +36,9 @@ async def test_two_machines_join_and_exchange_encrypted_messages(lan, tmp_path):
     outsider = await command("outsider", "covey sub temp/ --count 1")
     subscribers = [await command(*sub), await start("cellar", "-c", display)]
     # The README's reader starts to publish after the subscribers are running.
-    ready = "import covey.blocking as covey\nwith covey.Node() as node: node.wait_subscribed('temp/kitchen', 2)"
+    ready = (
+        "import covey.blocking as covey\nwith covey.Node() as node: node.wait_subscribed('temp/kitchen', 2)"
+    )
     assert await (await start("kitchen", "-c", ready)).wait() == 0
     for publish in (lambda: command(*pub), lambda: start("kitchen", "-c", thermometer)):
         publisher = await publish()
