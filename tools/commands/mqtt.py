@@ -5,9 +5,11 @@ from __future__ import annotations
 import asyncio
 import math
 import os
+from collections.abc import Collection
 from typing import Any
 
 import click
+from click.core import ParameterSource
 
 from covey.errors import OptionError
 from covey.mesh.headers import HEADER_MQTT
@@ -20,6 +22,8 @@ PORT = 1883
 TLS_PORT = 8883
 _OF_PORTS = ("port", "tls_port", "certificate", "certificate_key", "plain", "announce")
 """Options about the ports at which clients connect."""
+_BRIDGE_OPTIONS = ("broker", "inward", "outward", "ca_file", "client_id")
+_SHARED_OPTIONS = ("certificate", "certificate_key", "plain")
 
 
 class _MqttCommand(click.Group, MeshCommand):
@@ -100,6 +104,16 @@ class _MqttCommand(click.Group, MeshCommand):
     multiple=True,
     help="With --broker: pattern of topics that go to the broker; repeatable. Default: all.",
 )
+@click.option(
+    "--ca-file",
+    metavar="FILE",
+    help="With --broker mqtts://: trust the certificates in this file. Default: the system's authorities.",
+)
+@click.option(
+    "--client-id",
+    metavar="TEXT",
+    help="With --broker: the MQTT client identifier, which no other bridge may have. Default: covey-RANDOM.",
+)
 @mesh_options
 @click.pass_context
 def command(context: click.Context, /, options: MeshOptions, **given: Any) -> None:
@@ -108,12 +122,24 @@ def command(context: click.Context, /, options: MeshOptions, **given: Any) -> No
     This node answers as an MQTT broker, for MQTT 3.1.1 and 5. Several such nodes serve the same clients, without any
     configuration. In a protected mesh, clients need a password: `covey mqtt password NAME`.
     """
-    if context.invoked_subcommand is None:
+    if context.invoked_subcommand is not None:
+        _refuse(
+            [one.name or "" for one in context.command.params],
+            f"cannot precede `{context.invoked_subcommand}`",
+        )
+    elif given["certificate_key"] and not given["certificate"]:
+        raise click.UsageError("--certificate-key needs --certificate")
+    elif given["broker"] is not None:
+        _refuse(
+            given.keys() - {*_BRIDGE_OPTIONS, *_SHARED_OPTIONS},
+            "is for being a broker; it has no effect with --broker",
+        )
+        _run_bridge(options, given)
+    else:
         import covey
 
-        if given["broker"] is None and (given["inward"] or given["outward"]):
-            raise click.UsageError("--in and --out need --broker")
-        covey.run(_serve(options, given) if given["broker"] is None else _join(options, given))
+        _refuse(_BRIDGE_OPTIONS, "needs --broker")
+        covey.run(_serve(options, given))
 
 
 async def _serve(options: MeshOptions, given: dict[str, Any]) -> None:
@@ -136,16 +162,49 @@ async def _serve(options: MeshOptions, given: dict[str, Any]) -> None:
         await asyncio.Event().wait()
 
 
-async def _join(options: MeshOptions, given: dict[str, Any]) -> None:
-    """Join a broker until stopped."""
+def _run_bridge(options: MeshOptions, given: dict[str, Any]) -> None:
+    import covey
+
     try:
-        from covey.mqtt.bridge import HEADER, Bridge, BrokerAddress
+        from covey.mqtt.bridge import Bridge, BrokerAddress, Route
     except ModuleNotFoundError:
         raise OptionError("broker", "needs paho-mqtt: pip install 'covey[mqtt]'") from None
+    from covey.mqtt.tls import client_context
+
     address = BrokerAddress.read(given["broker"], os.environ.get("COVEY_MQTT_PASSWORD"))
-    async with open_node(options, headers={HEADER: str(address)}) as node:
-        write_notice(f"joins mesh {node.mesh} with the MQTT broker {address}")
-        await Bridge(node, address, given["inward"] or ("#",), given["outward"] or ("",)).run()
+    tls = None
+    if address.is_encrypted:
+        _refuse(["plain"], "has no effect with mqtts://")
+        tls = client_context(given["ca_file"], given["certificate"], given["certificate_key"])
+    else:
+        _refuse(["ca_file", "certificate", "certificate_key"], "needs a --broker that begins with mqtts://")
+    route = Route(address, given["inward"] or ("#",), given["outward"] or ("",))
+    if address.password and not (address.is_encrypted or route.is_local or given["plain"]):
+        raise click.UsageError(
+            f"mqtt:// would send the password to {address.host} in clear text; use mqtts://, or allow it with --plain"
+        )
+    trust = options.trust
+    site = repr((trust.secret_file, trust.authority, trust.pinned, os.environ.get("XDG_CONFIG_HOME")))
+
+    async def run() -> None:
+        async with open_node(options, headers=route.headers) as node:
+            write_notice(f"joins mesh {node.mesh} with the MQTT broker {address}")
+            await Bridge(node, route, tls=tls, client_id=given["client_id"] or "", site=site).run()
+
+    covey.run(run())
+
+
+def _typed(context: click.Context) -> list[click.Parameter]:
+    """Return the options that are on the command line."""
+    source = context.get_parameter_source
+    return [one for one in context.command.params if source(one.name or "") is ParameterSource.COMMANDLINE]
+
+
+def _refuse(names: Collection[str], reason: str) -> None:
+    """Raise a usage error for options that would otherwise be ignored."""
+    for option in _typed(click.get_current_context()):
+        if option.name in names:
+            raise click.UsageError(f"{option.opts[0]} {reason}")
 
 
 @command.command(cls=MeshCommand)

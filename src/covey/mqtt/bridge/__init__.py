@@ -1,0 +1,7 @@
+"""Connects the mesh to an existing MQTT broker, as a client of that broker (`docs/mqtt-bridge.md`)."""
+
+from .address import BrokerAddress
+from .bridge import Bridge
+from .route import HEADER, Route
+
+__all__ = ["HEADER", "Bridge", "BrokerAddress", "Route"]

@@ -1,0 +1,49 @@
+"""Where a broker is, and how the bridge logs in."""
+
+from __future__ import annotations
+
+from urllib.parse import unquote, urlsplit
+
+from covey.errors import OptionError
+from covey.values import Value
+
+
+class BrokerAddress(Value):
+    """A broker's host and port, and the credentials for it."""
+
+    _unshown = frozenset({"password"})
+
+    host: str
+    port: int
+    is_encrypted: bool = False
+    user: str | None = None
+    password: str | None = None
+
+    @classmethod
+    def read(cls, url: str, password: str | None) -> BrokerAddress:
+        """Parse `mqtt://[USER@]HOST[:PORT]` or `mqtts://...`. A password in the URL takes precedence.
+
+        Raises:
+            OptionError: the URL is invalid, or there is a password but no user.
+        """
+        try:
+            parts = urlsplit(url if "://" in url else f"mqtt://{url}")
+            port, host = parts.port, parts.hostname or ""
+            host.encode("idna")
+            is_valid = (
+                host and parts.scheme in ("mqtt", "mqtts") and parts.path in ("", "/") and not parts.query
+            )
+        except ValueError:
+            is_valid = False
+        if not is_valid:
+            shown = "...@" * ("@" in url) + url.rpartition("@")[2]
+            raise OptionError("broker", f"must be mqtt://HOST[:PORT] or mqtts://USER@HOST; got {shown!r}")
+        is_encrypted = parts.scheme == "mqtts"
+        user = unquote(parts.username) if parts.username else None
+        password = unquote(parts.password) if parts.password else password or None
+        if password and not user:
+            raise OptionError("broker", f"needs a user for its password: {parts.scheme}://USER@{host}")
+        return cls(host, port or (8883 if is_encrypted else 1883), is_encrypted, user, password)
+
+    def __str__(self) -> str:
+        return f"{self.host}:{self.port}"

@@ -1,0 +1,236 @@
+"""Runs a bridge: waits while another member serves the same route, and otherwise stays connected to the broker."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import ssl
+import time
+from contextlib import AsyncExitStack, suppress
+from functools import partial
+from typing import TYPE_CHECKING, Any
+from uuid import UUID
+
+from covey.errors import CoveyError
+from covey.unexpected import contained, run_until_one_ends
+
+from .client import BrokerClient
+from .kept import MAX_BYTES
+from .losses import LossLog
+from .route import Route, digest, machine_id
+from .session import BridgeState, Session, is_mqtt_topic
+
+if TYPE_CHECKING:
+    from covey.mesh.node import Node
+    from covey.mesh.peer import Peer
+    from covey.mesh.topics.message import TopicMessage
+    from covey.mesh.topics.subscription import Subscription
+
+_log = logging.getLogger(__name__)
+_RETRY_DELAY = 1.0
+_POLL_INTERVAL = 0.2
+"""Seconds between checks of the mesh's members."""
+_HOLD_TIME = 10.0
+"""Seconds for which messages wait for a lost connection. After that they are dropped, since they may be commands."""
+
+
+class Bridge:
+    """Publishes in the mesh what the clients of a broker publish, and the reverse.
+
+    Args:
+        node: a running node with the headers of the route.
+        route: the broker and the topics.
+        tls: settings for an encrypted connection; None trusts the system's certificate authorities.
+        client_id: the MQTT client identifier; empty for one that is unique.
+        site: distinguishes meshes with the same name on this machine. It must not change between restarts.
+    """
+
+    def __init__(
+        self,
+        node: Node,
+        route: Route,
+        *,
+        tls: ssl.SSLContext | None = None,
+        client_id: str = "",
+        site: str = "",
+    ) -> None:
+        self._node = node
+        self._route = route
+        self._tls = tls
+        self._client_id = client_id or f"covey-{digest(node.uuid)}"
+        self._site = digest(machine_id(), node.mesh, site)
+        self._losses = LossLog(str(route.address))
+        self._session: Session | None = None
+        self._connected = asyncio.Event()
+        self._disconnected_at = 0.0
+
+    @property
+    def dropped(self) -> int:
+        """The number of messages that were lost, in both directions."""
+        return self._losses.total
+
+    @property
+    def is_synchronized(self) -> bool:
+        """Whether this bridge is active and connected, and the broker's retained messages are up to date."""
+        return self._session is not None and self._session.is_synchronized
+
+    async def run(self) -> None:
+        """Work whenever this is the active member, until cancelled.
+
+        Raises:
+            PermissionDenied: the node may not subscribe to an outward pattern.
+        """
+        try:
+            await self._node.get(self._route.outward[0].text)  # This returns once the node has met its peers.
+            while True:
+                await self._stand_by()
+                await self._work()
+        finally:
+            self._losses.report()
+
+    def _active_peer(self) -> Peer | None:
+        """Return the bridge with the smallest uuid for this route, unless it is this one."""
+        rivals = [
+            one for one in self._node.peers() if one.uuid < self._node.uuid and self._route.is_served_by(one)
+        ]
+        return min(rivals, key=lambda one: one.uuid, default=None)
+
+    async def _stand_by(self) -> None:
+        if (peer := self._active_peer()) is None:
+            return
+        address = self._route.address
+        _log.warning(
+            "this bridge is a spare: another member, %r, serves the MQTT broker %s", peer.name, address
+        )
+        while self._active_peer() is not None:  # noqa: ASYNC110 - The node has no condition for this.
+            await asyncio.sleep(_POLL_INTERVAL)
+        _log.warning("this bridge takes over the MQTT broker %s", address)
+
+    async def _work(self) -> None:
+        """Carry messages until another member takes over."""
+        state = BridgeState(self._node, self._route, self._site, self._losses)
+        self._disconnected_at = time.monotonic()
+        async with AsyncExitStack() as stack:
+            forwarders = []
+            for pattern in self._route.outward:
+                subscription = self._node.subscribe(pattern.text)
+                subscription.forgotten = partial(self._handle_forgotten, state)
+                forwarders.append(
+                    partial(self._forward, state, await stack.enter_async_context(subscription))
+                )
+            # Retained messages are cleared if the mesh has no value for them, so all values must be known first.
+            for pattern in self._route.outward:
+                for message in await self._node.get(pattern.text):
+                    if self._is_outward(message):
+                        self._keep(state, message)
+            state.update_members()
+            await run_until_one_ends(
+                self._stay_connected(state), self._watch_members(state), *(one() for one in forwarders)
+            )
+        # A spare would offer these values long after the broker's clients have changed them.
+        await state.forget_imported(set(state.imported))
+
+    async def _watch_members(self, state: BridgeState) -> None:
+        while self._active_peer() is None:
+            state.update_members()
+            self._losses.report_if_due()
+            await asyncio.sleep(_POLL_INTERVAL)
+
+    async def _stay_connected(self, state: BridgeState) -> None:
+        address, last_reason = self._route.address, ""
+
+        def on_ready(session: Session) -> None:
+            nonlocal last_reason
+            if last_reason:
+                _log.warning("connected to the MQTT broker %s", address)
+                self._losses.report()
+            last_reason, self._session = "", session
+            self._connected.set()
+
+        while True:
+            session = Session(state, partial(BrokerClient, address, self._client_id, self._tls), on_ready)
+            try:
+                await session.run()
+            except (OSError, CoveyError) as error:
+                if (reason := _explain(error)) != last_reason:
+                    _log.warning("no connection to the MQTT broker %s: %s; trying again", address, reason)
+                last_reason = reason
+            finally:
+                if self._session is not None:
+                    self._session, self._disconnected_at = None, time.monotonic()
+                    self._connected.clear()
+            await asyncio.sleep(_RETRY_DELAY)
+
+    # -- from the mesh
+
+    async def _forward(self, state: BridgeState, subscription: Subscription[Any]) -> None:
+        counted = 0
+        async for message in subscription:
+            lost = subscription.dropped + subscription.missed
+            self._losses.add("the broker is slower than the mesh", count=lost - counted)
+            counted = lost
+            pattern = self._route.outward_pattern(message.topic)
+            if pattern is not None and pattern.text == subscription.pattern:
+                with contained("a message for the MQTT broker"):
+                    await self._forward_one(state, message)
+
+    async def _forward_one(self, state: BridgeState, message: TopicMessage[Any]) -> None:
+        if not self._is_outward(message):
+            return
+        if message.kept:
+            self._keep(state, message)
+            state.mark_stale([message.topic])
+            return
+        session = await self._writable_session()
+        is_kept = message.keep and self._keep(state, message)
+        if session is not None:
+            session.send(message, retain=is_kept)
+            if is_kept:
+                await state.forget_imported([message.topic])
+        elif not is_kept:
+            self._losses.add("there was no connection", message.topic)
+
+    async def _writable_session(self) -> Session | None:
+        while True:
+            if (
+                self._session is None
+                and (remaining := self._disconnected_at + _HOLD_TIME - time.monotonic()) > 0
+            ):
+                with suppress(TimeoutError):
+                    await asyncio.wait_for(self._connected.wait(), remaining)
+            session = self._session
+            if session is None or await session.client.wait_writable():
+                return session
+            await asyncio.sleep(_POLL_INTERVAL)
+
+    def _is_outward(self, message: TopicMessage[Any]) -> bool:
+        """Whether a message is for the broker: it did not come from there, and its publisher is present."""
+        if message.stored or message.topic.startswith("$") or self._route.has_same_broker(message.sender):
+            return False
+        if not is_mqtt_topic(message.topic):
+            self._losses.add("MQTT does not allow the topic", message.topic)
+            return False
+        return True
+
+    def _keep(self, state: BridgeState, message: TopicMessage[Any]) -> bool:
+        """Remember a kept value; return whether the broker should retain it now."""
+        if not message.data:  # An empty retained message would delete whatever the broker has on the topic.
+            self._handle_forgotten(state, message.topic, message.sender.uuid, message.published)
+            return False
+        if not state.kept.add(message):
+            self._losses.add(f"not retained, as kept values exceed {MAX_BYTES >> 20} MiB", message.topic)
+            state.mark_stale([message.topic])
+            return False
+        return state.kept.newest(message.topic) is not None
+
+    def _handle_forgotten(self, state: BridgeState, topic: str, node: UUID, until: int) -> None:
+        had_value = state.kept.newest(topic) is not None
+        state.kept.forget(topic, node, until)
+        if had_value:
+            state.mark_stale([topic])
+
+
+def _explain(error: Exception) -> str:
+    if isinstance(error, ssl.SSLCertVerificationError):
+        return f"its certificate is not trusted ({error.verify_message}); see --ca-file"
+    return getattr(error, "strerror", None) or str(error) or "it does not answer"

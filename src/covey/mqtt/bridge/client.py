@@ -1,0 +1,295 @@
+"""One connection to a broker: an asyncio interface to paho's client that keeps to the limits in CONNACK."""
+
+from __future__ import annotations
+
+import asyncio
+import ssl
+import threading
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from typing import Any, NamedTuple
+
+from paho.mqtt import client as paho
+from paho.mqtt.enums import CallbackAPIVersion
+from paho.mqtt.packettypes import PacketTypes
+from paho.mqtt.properties import Properties
+from paho.mqtt.subscribeoptions import SubscribeOptions
+
+from ..packets import varint
+from .address import BrokerAddress
+
+_KEEP_ALIVE = 30
+_CONNECT_TIMEOUT = 30.0
+"""Seconds to wait for CONNACK."""
+_RECEIVE_MAXIMUM = 0xFFFF
+"""A broker drops what fits neither this window nor its queue; mosquitto's defaults make that 1020 retained messages."""
+_MAX_IN_FLIGHT = 1000
+_MAX_BUFFERED = 16 << 20
+"""Bytes in each direction: sent but unacknowledged, and received but not yet handled."""
+_MESSAGE_OVERHEAD = 2000
+"""Bytes of paho's objects for one message."""
+_MAX_PACKET = (1 << 28) - 1
+_UNUSED_FILTER = "covey/none"
+
+
+class Outgoing(NamedTuple):
+    """A message for the broker."""
+
+    topic: str
+    payload: bytes
+    retain: bool
+    properties: bytes
+    """Encoded, without their length."""
+
+    @property
+    def size(self) -> int:
+        """Bytes of its PUBLISH packet with QoS 1."""
+        properties = len(varint(len(self.properties))) + len(self.properties)
+        length = 2 + len(self.topic.encode()) + 2 + properties + len(self.payload)
+        return 1 + len(varint(length)) + length
+
+
+class _EncodedProperties(Properties):
+    """Passes encoded properties through paho, which would otherwise decode and encode them again."""
+
+    def __init__(self, encoded: bytes) -> None:
+        self.__dict__["encoded"] = varint(len(encoded)) + encoded
+
+    def pack(self) -> Any:
+        return self.__dict__["encoded"]
+
+
+class _TlsSocket(ssl.SSLSocket):
+    """Closes itself after a failed handshake, which paho omits."""
+
+    def do_handshake(self, block: bool = False) -> None:  # noqa: FBT001, FBT002
+        try:
+            super().do_handshake(block)
+        except OSError:
+            self.close()
+            raise
+
+
+class _Paho(paho.Client):
+    """Reports the end of its thread, which an invalid packet causes without any callback."""
+
+    on_end: Callable[[str], None]
+
+    def loop_forever(self, *args: Any, **options: Any) -> Any:
+        try:
+            super().loop_forever(*args, **options)
+            self.on_end("the connection ended")
+        except Exception as error:
+            self.on_end(f"it sent an invalid packet ({error!r})")
+
+
+class BrokerClient:
+    """A connection to a broker. `run` must be running while the other methods are used.
+
+    Args:
+        address: of the broker.
+        client_id: the MQTT client identifier.
+        tls: settings for an encrypted address; None for the system's certificate authorities.
+        on_message: awaited for each message, in order. The broker is not read while too many wait.
+        on_puback: called with each acknowledged message, and the reason if the broker has rejected it.
+
+    Attributes:
+        can_retain: whether the broker has retained messages.
+        max_packet: bytes of the largest packet that it accepts.
+        in_flight: messages that it has not acknowledged, oldest first, by packet identifier.
+    """
+
+    def __init__(
+        self,
+        address: BrokerAddress,
+        client_id: str,
+        tls: ssl.SSLContext | None,
+        on_message: Callable[[paho.MQTTMessage], Awaitable[None]],
+        on_puback: Callable[[Outgoing, str], None],
+    ) -> None:
+        self.can_retain = True
+        self.max_packet = _MAX_PACKET
+        self.in_flight: dict[int, Outgoing] = {}
+        self._address, self._client_id, self._tls = address, client_id, tls
+        self._on_message, self._on_puback = on_message, on_puback
+        self._qos, self._window, self._has_wildcards = 1, _MAX_IN_FLIGHT, True
+        self._bytes_in_flight = 0
+        self._loop = asyncio.get_running_loop()
+        self._paho: _Paho
+        self._connected = asyncio.Event()
+        self._acknowledged = asyncio.Event()
+        self._replies: dict[int, asyncio.Future[Any]] = {}
+        self._server_keep_alive = _KEEP_ALIVE
+        self._is_closed = False
+        # paho's thread only appends to this list, so all state changes in the event loop, in the order of the packets.
+        self._inbox: list[tuple[Callable[..., Awaitable[None] | None], tuple[Any, ...]]] = []
+        self._inbox_bytes = 0
+        self._inbox_changed = threading.Condition()
+        self._inbox_filled = asyncio.Event()
+
+    async def run(self) -> None:
+        """Connect, and handle what the broker sends.
+
+        Raises:
+            OSError: the connection failed or ended.
+        """
+        opening = asyncio.ensure_future(asyncio.to_thread(self._open))
+        try:
+            await asyncio.shield(opening)
+            while True:
+                await self._handle_inbox()
+        finally:
+            with self._inbox_changed:
+                self._is_closed = True
+                self._inbox_changed.notify()
+            self._acknowledged.set()
+            if opening.done() and not opening.cancelled() and opening.exception() is None:
+                self._paho.disconnect()
+                await asyncio.to_thread(self._close)
+            else:
+                opening.add_done_callback(lambda done: done.cancelled() or done.exception())
+
+    async def wait_connected(self) -> None:
+        """Wait for CONNACK.
+
+        Raises:
+            ConnectionError: it does not come in time.
+        """
+        try:
+            await asyncio.wait_for(self._connected.wait(), _CONNECT_TIMEOUT)
+        except TimeoutError:
+            raise ConnectionError("it does not answer") from None
+
+    async def keep_alive(self) -> None:
+        """Send packets as often as the broker demands, since paho ignores the Server Keep Alive."""
+        await self.wait_connected()
+        while True:
+            await asyncio.sleep(self._server_keep_alive / 2)
+            if self._server_keep_alive < _KEEP_ALIVE:
+                self._paho.unsubscribe(_UNUSED_FILTER)
+
+    def subscribe(self, name: str, *, no_local: bool) -> Awaitable[str]:
+        """Send SUBSCRIBE now. The result is the reason for a refusal, or empty."""
+        if not self._has_wildcards and ("+" in name or "#" in name):
+            refused = self._loop.create_future()
+            refused.set_result("Wildcard Subscriptions not supported")
+            return refused
+        options = SubscribeOptions(qos=self._qos, noLocal=no_local, retainAsPublished=True)
+        return self._reply_to(self._paho.subscribe(name, options=options)[1])
+
+    def unsubscribe(self, name: str = _UNUSED_FILTER) -> Awaitable[str]:
+        """Send UNSUBSCRIBE now. When the result is there, all that the broker sent before has been handled."""
+        return self._reply_to(self._paho.unsubscribe(name)[1])
+
+    async def wait_writable(self) -> bool:
+        """Wait until one message may be published; return False if the connection has ended."""
+        while not self._is_closed and (
+            len(self.in_flight) >= self._window or self._bytes_in_flight >= _MAX_BUFFERED
+        ):
+            self._acknowledged.clear()
+            await self._acknowledged.wait()
+        return not self._is_closed
+
+    def publish(self, message: Outgoing) -> None:
+        """Send a message of at most `max_packet` bytes, directly after `wait_writable`."""
+        retain, properties = message.retain and self.can_retain, _EncodedProperties(message.properties)
+        sent = self._paho.publish(message.topic, message.payload, self._qos, retain, properties)
+        self.in_flight[sent.mid] = message
+        self._bytes_in_flight += len(message.payload)
+
+    def _reply_to(self, identifier: int | None) -> asyncio.Future[str]:
+        reply = self._loop.create_future()
+        if identifier is not None:  # Otherwise the connection has ended, and `run` is about to raise.
+            self._replies[identifier] = reply
+        return reply
+
+    # -- in the event loop
+
+    async def _handle_inbox(self) -> None:
+        await self._inbox_filled.wait()
+        self._inbox_filled.clear()
+        with self._inbox_changed:
+            inbox, self._inbox, self._inbox_bytes = self._inbox, [], 0
+            self._inbox_changed.notify()
+        for handler, arguments in inbox:
+            if (result := handler(*arguments)) is not None:
+                await result
+
+    def _handle_connack(self, reason: Any, limits: Any) -> None:
+        if reason.is_failure:
+            raise ConnectionError(f"it refuses this client: {reason}")
+        self.can_retain = bool(getattr(limits, "RetainAvailable", True))
+        self.max_packet = min(_MAX_PACKET, getattr(limits, "MaximumPacketSize", _MAX_PACKET))
+        self._qos = min(1, getattr(limits, "MaximumQoS", 1))
+        self._window = min(_MAX_IN_FLIGHT, getattr(limits, "ReceiveMaximum", _MAX_IN_FLIGHT))
+        self._has_wildcards = bool(getattr(limits, "WildcardSubscriptionAvailable", True))
+        self._server_keep_alive = getattr(limits, "ServerKeepAlive", 0) or _KEEP_ALIVE
+        self._connected.set()
+
+    def _handle_reply(self, identifier: int, reasons: list[Any]) -> None:
+        reply = self._replies.pop(identifier, None)
+        if reply is not None and not reply.done():
+            reply.set_result(next((str(one) for one in reasons if one.is_failure), ""))
+
+    def _handle_puback(self, identifier: int, reason: Any) -> None:
+        if (message := self.in_flight.pop(identifier, None)) is not None:
+            self._bytes_in_flight -= len(message.payload)
+            self._acknowledged.set()
+            self._on_puback(message, str(reason) if reason.is_failure else "")
+
+    def _handle_end(self, reason: str) -> None:
+        raise ConnectionError(reason)
+
+    # -- in other threads
+
+    def _open(self) -> None:
+        client = self._paho = _Paho(
+            CallbackAPIVersion.VERSION2, self._client_id, protocol=paho.MQTTv5, reconnect_on_failure=False
+        )
+        client.max_inflight_messages = 0  # `wait_writable` enforces the broker's limit instead.
+        if self._address.is_encrypted:
+            context = self._tls or ssl.create_default_context()
+            context.sslsocket_class = _TlsSocket
+            client.tls_set_context(context)
+        if self._address.user is not None:
+            client.username_pw_set(self._address.user, self._address.password)
+        post = self._post
+        client.on_connect = lambda _c, _u, _flags, reason, limits: post(self._handle_connack, reason, limits)
+        client.on_subscribe = lambda _c, _u, mid, reasons, _p: post(self._handle_reply, mid, reasons)
+        client.on_unsubscribe = lambda _c, _u, mid, reasons, _p: post(self._handle_reply, mid, reasons)
+        client.on_publish = lambda _c, _u, mid, reason, _p: post(self._handle_puback, mid, reason)
+        client.on_message = lambda _c, _u, message: self._post_message(message)
+        client.on_disconnect = lambda _c, _u, flags, reason, _p: post(
+            self._handle_end,
+            f"it disconnected: {reason}"
+            if flags.is_disconnect_packet_from_server
+            else "the connection ended",
+        )
+        client.on_end = lambda reason: post(self._handle_end, reason)
+        properties: Any = Properties(PacketTypes.CONNECT)  # type: ignore[no-untyped-call]
+        properties.ReceiveMaximum = _RECEIVE_MAXIMUM
+        client.connect(self._address.host, self._address.port, _KEEP_ALIVE, properties=properties)
+        client.loop_start()
+        if self._is_closed:
+            client.disconnect()
+            self._close()
+
+    def _close(self) -> None:
+        # paho forgets its thread as that ends, which races with `loop_stop`.
+        with suppress(AttributeError):
+            self._paho.loop_stop()
+        if (sock := self._paho.socket()) is not None:
+            sock.close()
+
+    def _post_message(self, message: paho.MQTTMessage) -> None:
+        with self._inbox_changed:
+            self._inbox_changed.wait_for(lambda: self._inbox_bytes < _MAX_BUFFERED or self._is_closed)
+            self._inbox_bytes += len(message.payload) + _MESSAGE_OVERHEAD
+            self._post(self._on_message, message)
+
+    def _post(self, handler: Callable[..., Awaitable[None] | None], *arguments: Any) -> None:
+        with self._inbox_changed:
+            if not self._is_closed:
+                self._inbox.append((handler, arguments))
+                if len(self._inbox) == 1:
+                    self._loop.call_soon_threadsafe(self._inbox_filled.set)

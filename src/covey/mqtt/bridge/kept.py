@@ -1,0 +1,78 @@
+"""The values that the mesh keeps on outward topics, which the broker should retain. No I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Container, Iterator
+from typing import TYPE_CHECKING, Any
+from uuid import UUID
+
+from covey.bounded import BoundedTable
+
+if TYPE_CHECKING:
+    from covey.mesh.topics.message import TopicMessage
+
+MAX_BYTES = 256 << 20
+_ENTRY_OVERHEAD = 1000
+"""Bytes of the objects and index entries of one value."""
+_MAX_FORGOTTEN = 10_000
+
+
+class KeptValues:
+    """The newest kept value of each topic and publisher."""
+
+    def __init__(self) -> None:
+        self._by_topic: dict[str, dict[UUID, TopicMessage[Any]]] = {}
+        self._by_node: dict[UUID, set[str]] = {}
+        self._bytes = 0
+        self._forgotten: BoundedTable[int, int] = BoundedTable(_MAX_FORGOTTEN)
+        """Timestamps by the hash of topic and publisher: the notice to forget can overtake queued messages."""
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._by_topic)
+
+    def newest(self, topic: str) -> TopicMessage[Any] | None:
+        """Return the value that the broker should retain."""
+        return max(self._by_topic.get(topic, {}).values(), key=lambda one: one.sent, default=None)
+
+    def add(self, message: TopicMessage[Any]) -> bool:
+        """Store a value, unless it is outdated; return False if there is no room for it."""
+        topic, node = message.topic, message.sender.uuid
+        known = self._by_topic.get(topic, {}).get(node)
+        if message.published <= (known.published if known else self._forgotten.get(hash((topic, node)), -1)):
+            return True
+        self._remove(topic, node)
+        if self._bytes + _size(message) > MAX_BYTES:
+            return False
+        self._by_topic.setdefault(topic, {})[node] = message
+        self._by_node.setdefault(node, set()).add(topic)
+        self._bytes += _size(message)
+        return True
+
+    def forget(self, topic: str, node: UUID, until: int) -> None:
+        """Drop what a node published on a topic up to a timestamp."""
+        self._forgotten[hash((topic, node))] = until
+        known = self._by_topic.get(topic, {}).get(node)
+        if known is not None and known.published <= until:
+            self._remove(topic, node)
+
+    def remove_absent(self, present: Container[UUID]) -> set[str]:
+        """Drop the values of nodes that are gone; return their topics."""
+        topics: set[str] = set()
+        for node in [one for one in self._by_node if one not in present]:
+            for topic in self._by_node.pop(node):
+                self._remove(topic, node)
+                topics.add(topic)
+        return topics
+
+    def _remove(self, topic: str, node: UUID) -> None:
+        values = self._by_topic.get(topic, {})
+        if (message := values.pop(node, None)) is not None:
+            self._bytes -= _size(message)
+            self._by_node.get(node, set()).discard(topic)
+            if not values:
+                del self._by_topic[topic]
+
+
+def _size(message: TopicMessage[Any]) -> int:
+    properties = sum(len(name) + len(value) + 2 for name, value in message.properties.items())
+    return len(message.data) + len(message.topic) + properties + _ENTRY_OVERHEAD

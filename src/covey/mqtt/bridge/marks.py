@@ -1,0 +1,49 @@
+"""The user properties by which a bridge recognizes the messages of its own mesh. No I/O.
+
+A mesh's name is not enough, since most meshes have the default name. Each bridge that a message passes adds a mark.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from ..packets import USER, encode_property
+
+_MESH = "covey-mesh"
+_MARK = "covey-bridge"
+RELAYED = "r"
+
+
+class Mark(NamedTuple):
+    """Says who sent a message to a broker."""
+
+    mesh: str
+    site: str
+    """Identifies the bridge's machine and mesh across restarts."""
+    bridge: str
+    """The uuid of the bridge's node, in hex."""
+    node: str
+    """The uuid of the publisher, in hex."""
+    version: str
+    """The publisher's timestamp of the message, after `RELAYED` if the publisher is a bridge."""
+
+    @property
+    def is_relayed(self) -> bool:
+        """Whether the message entered the mesh from another broker."""
+        return self.version.startswith(RELAYED)
+
+    def encode(self) -> bytes:
+        """Return it as MQTT properties."""
+        return encode_property(USER, (_MESH, self.mesh)) + encode_property(USER, (_MARK, " ".join(self[1:])))
+
+
+def read_marks(properties: Sequence[tuple[str, str]]) -> list[Mark]:
+    """Return the marks among user properties, oldest first. Bridges that only name their mesh leave the rest empty."""
+    marks: list[Mark] = []
+    for name, value in properties:
+        if name == _MESH:
+            marks.append(Mark(value, "", "", "", ""))
+        elif name == _MARK and marks and len(fields := value.split(" ")) == len(Mark._fields) - 1:
+            marks[-1] = Mark(marks[-1].mesh, *fields)
+    return marks

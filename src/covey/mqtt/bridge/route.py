@@ -1,0 +1,191 @@
+"""What a bridge carries, and how bridges recognize each other.
+
+Each bridge describes its route in a header. Bridges with the same broker never forward each other's messages, and of
+those that also have the same filters only one is active.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import socket
+from collections.abc import Iterable
+from contextlib import suppress
+from functools import lru_cache
+from ipaddress import ip_address
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from covey.errors import OptionError
+from covey.mesh.topics.pattern import TopicPattern, without_mqtt
+from covey.system.interfaces import interface_addresses
+from covey.values import Value
+
+from ..filters import check_filter, fits
+from ..packets import PacketRefused
+
+if TYPE_CHECKING:
+    from covey.mesh.peer import Peer
+
+    from .address import BrokerAddress
+
+HEADER = "X-COVEY-BRIDGE"
+"""The broker of a bridge, as `HOST:PORT`."""
+_ROUTE_HEADER = "X-COVEY-BRIDGE-ROUTE"
+_MAX_NAMES = 16
+
+
+class _Identity(Value):
+    """Identifies a route in a way that does not depend on the machine where it was typed."""
+
+    port: int
+    machine: str
+    """The `machine_id` of the bridge if the broker runs on the same machine; otherwise empty."""
+    names: tuple[str, ...]
+    """The broker's host names and private addresses. Hosted brokers share their public addresses."""
+    filters: str
+    """A digest of the filters and patterns."""
+
+    def has_same_broker(self, other: _Identity) -> bool:
+        if self.machine and other.machine:
+            return (self.machine, self.port) == (other.machine, other.port)
+        return self.port == other.port and not set(self.names).isdisjoint(other.names)
+
+
+class Route:
+    """A broker, and the topics that pass in each direction. Creating one resolves the broker's name, which blocks.
+
+    Args:
+        address: of the broker.
+        inward: MQTT filters of the topics that enter the mesh.
+        outward: patterns of the topics that go to the broker.
+
+    Raises:
+        OptionError: a filter or pattern is invalid.
+    """
+
+    def __init__(self, address: BrokerAddress, inward: Iterable[str], outward: Iterable[str]) -> None:
+        self.address = address
+        self.inward = _without_covered(map(_checked_filter, inward))
+        self.outward = tuple(map(_checked_pattern, dict.fromkeys(outward)))
+        filters = digest(sorted(self.inward), sorted(one.text for one in self.outward))
+        self._identity = _Identity(address.port, *_locate(address.host), filters)
+
+    @property
+    def headers(self) -> dict[str, str]:
+        """The headers that the bridge's node must have."""
+        return {HEADER: str(self.address), _ROUTE_HEADER: msgspec.json.encode(self._identity).decode()}
+
+    @property
+    def is_local(self) -> bool:
+        """Whether the broker runs on this machine."""
+        return bool(self._identity.machine)
+
+    def has_same_broker(self, peer: Peer) -> bool:
+        """Whether a peer is a bridge to the same broker."""
+        if HEADER not in peer.headers:
+            return False
+        other = _parse_identity(peer.headers.get(_ROUTE_HEADER, ""))
+        return self._identity.has_same_broker(other) if other else peer.headers[HEADER] == str(self.address)
+
+    def is_served_by(self, peer: Peer) -> bool:
+        """Whether a peer is a bridge for this very route. One that does not state its filters is assumed to be."""
+        if not self.has_same_broker(peer):
+            return False
+        other = _parse_identity(peer.headers.get(_ROUTE_HEADER, ""))
+        return other is None or other.filters == self._identity.filters
+
+    def is_inward(self, topic: str) -> bool:
+        """Whether a topic of the broker enters the mesh."""
+        return any(fits(one, topic) for one in self.inward)
+
+    def outward_pattern(self, topic: str) -> TopicPattern | None:
+        """Return the first pattern by which a topic of the mesh goes to the broker."""
+        encoded = topic.encode()
+        return next((one for one in self.outward if one.fits(encoded)), None)
+
+    def unwatched_filters(self) -> list[str]:
+        """Return filters for the outward topics that the inward subscriptions do not show."""
+        filters = _without_covered(_enclosing_filter(one.text) for one in self.outward)
+        return [one for one in filters if not any(_covers(inward, one) for inward in self.inward)]
+
+
+def digest(*parts: object) -> str:
+    """Return a short hash of some values."""
+    return hashlib.sha256(repr(parts).encode()).hexdigest()[:16]
+
+
+def machine_id() -> str:
+    """Identify this machine's loopback interface. Host names alone are often equal, such as `raspberrypi`."""
+    parts: list[object] = [socket.gethostname()]
+    with suppress(OSError):
+        parts.append(Path("/etc/machine-id").read_bytes())
+    with suppress(OSError):
+        parts.append(os.readlink("/proc/self/ns/net"))
+    return digest(*parts)
+
+
+def _locate(host: str) -> tuple[str, tuple[str, ...]]:
+    """Return `_Identity.machine` and `_Identity.names` of a broker."""
+    addresses: set[str] = set()
+    with suppress(OSError):
+        addresses = {str(one[4][0]) for one in socket.getaddrinfo(host, None)}
+    own = {one.address for one in interface_addresses()}
+    if any(one in own or ip_address(one).is_loopback for one in addresses):
+        names = [socket.gethostname().lower(), f"{socket.gethostname().lower()}.local"]
+        names += sorted(one for one in own if not ip_address(one).is_loopback)
+        return machine_id(), tuple(names[:_MAX_NAMES])
+    return "", (host, *sorted(one for one in addresses if not ip_address(one).is_global))[:_MAX_NAMES]
+
+
+@lru_cache(64)
+def _parse_identity(text: str) -> _Identity | None:
+    try:
+        return msgspec.json.decode(text, type=_Identity)
+    except ValueError:
+        return None
+
+
+def _checked_filter(name: str) -> str:
+    try:
+        check_filter(name)
+    except PacketRefused:
+        raise OptionError(
+            "in", f"must be an MQTT filter, with + for a whole level and # for the last; got {name!r}"
+        ) from None
+    if name.startswith("$"):
+        raise OptionError("in", f"cannot bring topics that begin with $ into the mesh; got {name!r}")
+    if not name.isprintable() or "*" in name.split("/") or "**" in name.split("/"):
+        raise OptionError("in", f"takes MQTT's wildcards + and #, and no control characters; got {name!r}")
+    return name
+
+
+def _checked_pattern(text: str) -> TopicPattern:
+    if text.startswith("$"):
+        raise OptionError("out", f"cannot send topics that begin with $ to the broker; got {text!r}")
+    return TopicPattern(without_mqtt(text))
+
+
+def _enclosing_filter(pattern: str) -> str:
+    """Return a filter that matches all topics of a pattern, and perhaps more."""
+    literal = pattern.partition("*")[0].partition("+")[0].partition("#")[0]
+    return literal[: literal.rfind("/") + 1] + "#"
+
+
+def _covers(wide: str, narrow: str) -> bool:
+    """Whether a filter matches every topic of another one."""
+    levels, parts = wide.split("/"), narrow.split("/")
+    for level, part in zip(levels, parts, strict=False):
+        if level == "#":
+            return True
+        if part == "#" or level not in ("+", part):
+            return False
+    return len(levels) == len(parts) or levels[len(parts) :] == ["#"]
+
+
+def _without_covered(filters: Iterable[str]) -> tuple[str, ...]:
+    """Drop filters that another one covers, because brokers may send a message once for each filter."""
+    unique = list(dict.fromkeys(filters))
+    return tuple(one for one in unique if not any(other != one and _covers(other, one) for other in unique))

@@ -1,0 +1,389 @@
+"""Carries messages over one connection, and keeps the broker's retained messages in line with the mesh's kept values.
+
+The rule that protects the broker: the bridge looks before it writes. It clears a retained message only if the broker
+shows it with this mesh's mark, and only a live message may replace what one of the broker's own clients retained.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from collections import Counter
+from collections.abc import Awaitable, Callable, Collection, Iterable
+from typing import TYPE_CHECKING, Any
+
+from covey.bounded import BoundedTable
+from covey.errors import CoveyError, PermissionDenied
+from covey.mesh.topics.json_values import to_payload
+from covey.unexpected import run_until_one_ends
+
+from ..filters import check_topic, fits
+from ..messages import Batch
+from ..packets import (
+    EXPIRY,
+    OF_DELIVERY,
+    USER,
+    PacketRefused,
+    encode_property,
+    read_properties,
+    read_text,
+)
+from ..properties import from_mesh, to_mesh
+from .client import BrokerClient, Outgoing
+from .kept import KeptValues
+from .marks import RELAYED, Mark, read_marks
+from .route import HEADER
+
+if TYPE_CHECKING:
+    from paho.mqtt.client import MQTTMessage
+
+    from covey.mesh.node import Node
+    from covey.mesh.topics.message import TopicMessage
+
+    from .losses import LossLog
+    from .route import Route
+
+_log = logging.getLogger(__name__)
+_QUIET_TIME = 0.2
+"""Seconds without a new retained message after which all have arrived. MQTT has no packet that says so."""
+_MAX_SETTLE_TIME = 30.0
+_ROUND_TRIP_TIMEOUT = 3.0
+_TOPICS_PER_LOOKUP = 200
+_MAX_MEMBERS = 10_000
+_MAX_DISCONNECTS = 3
+"""A value is given up after it was the first unacknowledged message of this many connections."""
+_MAX_EXPIRY = 0xFFFFFFFF
+_FOREIGN = Mark("", "", "", "", "")
+"""Stands for a retained message of one of the broker's own clients."""
+
+
+class BridgeState:
+    """What an active bridge remembers across connections.
+
+    Attributes:
+        imported: topics whose retained messages this node keeps in the mesh.
+        stale: topics whose retained message may differ from the kept value.
+        members: uuids in hex of the present and recent members of the mesh.
+        suspects: how often a connection ended after a retained message, by the hash of its topic and payload.
+    """
+
+    def __init__(self, node: Node, route: Route, site: str, losses: LossLog) -> None:
+        self.node, self.route, self.site, self.losses = node, route, site, losses
+        self.kept = KeptValues()
+        self.imported: set[str] = set()
+        self.stale: set[str] = set()
+        self.has_stale = asyncio.Event()
+        self.members: BoundedTable[str, None] = BoundedTable(_MAX_MEMBERS)
+        self.suspects: Counter[int] = Counter()
+
+    def mark_stale(self, topics: Iterable[str]) -> None:
+        """Have the retained messages of some topics checked."""
+        self.stale.update(topics)
+        if self.stale:
+            self.has_stale.set()
+
+    def update_members(self) -> None:
+        """Remember the present members, and drop the values of those that are gone."""
+        present = {self.node.uuid, *(one.uuid for one in self.node.peers())}
+        for uuid in present:
+            self.members[uuid.hex] = None
+        self.mark_stale(self.kept.remove_absent(present))
+
+    async def forget_imported(self, topics: Iterable[str]) -> None:
+        """Stop keeping retained messages of the broker in the mesh."""
+        for topic in topics:
+            if topic in self.imported:
+                self.imported.remove(topic)
+                await self.node.forget(topic)
+
+
+class Session:
+    """One connection of a bridge.
+
+    Args:
+        state: of the bridge.
+        make_client: takes the client's callbacks.
+        on_ready: called once `send` may be used.
+    """
+
+    def __init__(
+        self,
+        state: BridgeState,
+        make_client: Callable[..., BrokerClient],
+        on_ready: Callable[[Session], None],
+    ) -> None:
+        self._state = state
+        self._route = state.route
+        self._on_ready = on_ready
+        self.client = make_client(self._handle_message, self._handle_puback)
+        self._retained: dict[str, Mark] = {}
+        """Who sent the broker's retained message on each outward topic, as far as this connection has shown."""
+        self._confirmed: set[str] = set()
+        """Imported topics that the broker has sent on this connection."""
+        self._withdrawn: set[str] = set()
+        """Relayed topics that were cleared at the broker from which they came."""
+        self._arrivals = 0
+        """Counts retained messages on new topics."""
+        self._is_importing = False
+        self._is_starting = self._is_syncing = True
+        self._granted: list[str] = []
+        """The inward filters that the broker has accepted."""
+        self._was_refused = False
+
+    @property
+    def is_synchronized(self) -> bool:
+        """Whether the broker has acknowledged all that is to be done about retained messages."""
+        return not (self._is_syncing or self._state.stale or self.client.in_flight)
+
+    async def run(self) -> None:
+        """Connect and work.
+
+        Raises:
+            OSError: the connection failed or ended.
+        """
+        try:
+            await run_until_one_ends(self.client.run(), self.client.keep_alive(), self._synchronize())
+        finally:
+            self._count_unacknowledged()
+
+    def _count_unacknowledged(self) -> None:
+        messages = list(self.client.in_flight.values())
+        if messages and messages[0].retain:
+            self._state.suspects[hash(messages[0][:2])] += 1
+        for message in messages:
+            if not message.retain:
+                self._state.losses.add("the connection ended before the acknowledgement", message.topic)
+
+    # -- retained messages
+
+    async def _synchronize(self) -> None:
+        await self.client.wait_connected()
+        if not self.client.can_retain:
+            _log.warning("the MQTT broker %s has no retained messages", self._route.address)
+        await self._look_up(self._route.unwatched_filters())
+        await self._subscribe()
+        await self._settle()
+        self._is_starting = False
+        state = self._state
+        await state.forget_imported(state.imported - self._confirmed)
+        state.stale.clear()
+        topics = {*state.kept, *self._retained}
+        if self._was_refused:  # Brokers that refuse wildcards often allow single topics.
+            state.mark_stale(topics)
+        else:
+            for topic in topics:
+                await self._reconcile(topic)
+        while True:
+            self._is_syncing = False
+            await state.has_stale.wait()
+            self._is_syncing = True
+            await self._refresh_stale()
+
+    async def _subscribe(self) -> None:
+        self._is_importing = True
+        replies = [self.client.subscribe(one, no_local=True) for one in self._route.inward]
+        self._on_ready(self)
+        for name, reply in zip(self._route.inward, replies, strict=True):
+            if reason := await reply:
+                self._was_refused = True
+                _log.warning(
+                    "the MQTT broker %s refuses the subscription to %r: %s. Nothing of it enters the mesh; "
+                    "name the permitted topics with --in",
+                    self._route.address, name, reason,
+                )  # fmt: skip
+            else:
+                self._granted.append(name)
+
+    async def _refresh_stale(self) -> None:
+        state = self._state
+        topics = [state.stale.pop() for _ in range(min(len(state.stale), _TOPICS_PER_LOOKUP))]
+        if not state.stale:
+            state.has_stale.clear()
+        unwatched = [topic for topic in topics if not any(fits(one, topic) for one in self._granted)]
+        if self.client.can_retain:
+            for topic in unwatched:
+                self._retained.pop(topic, None)
+            await self._look_up(unwatched)
+        await self._round_trip(self.client.unsubscribe())
+        for topic in topics:
+            await self._reconcile(topic)
+
+    async def _look_up(self, filters: Collection[str]) -> None:
+        """Subscribe for a moment, to see the retained messages of topics that do not enter the mesh."""
+        if not filters or not self.client.can_retain:
+            return
+        replies = asyncio.gather(*(self.client.subscribe(one, no_local=False) for one in filters))
+        refusals = dict(zip(filters, await self._round_trip(replies) or (), strict=False))
+        if any(refusals.values()) and not self._was_refused:
+            self._was_refused = True
+            name, reason = next(one for one in refusals.items() if one[1])
+            _log.warning(
+                "the MQTT broker %s refuses the subscription to %r: %s. Values that it retains for nodes "
+                "may stay after these are gone",
+                self._route.address, name, reason,
+            )  # fmt: skip
+        if granted := [one for one in filters if not refusals.get(one)]:
+            await self._settle()
+            await self._round_trip(asyncio.gather(*map(self.client.unsubscribe, granted)))
+
+    async def _settle(self) -> None:
+        """Wait until the retained messages of new subscriptions have arrived."""
+        deadline, seen = time.monotonic() + _MAX_SETTLE_TIME, -1
+        while seen != self._arrivals and time.monotonic() < deadline:
+            seen = self._arrivals
+            await asyncio.sleep(_QUIET_TIME)
+            await self._round_trip(self.client.unsubscribe())
+
+    async def _round_trip(self, reply: Awaitable[Any]) -> Any:
+        """Return a reply of the broker; None if it sends neither that nor retained messages for a while."""
+        future, seen = asyncio.ensure_future(reply), -1
+        while seen != self._arrivals and not future.done():
+            seen = self._arrivals
+            await asyncio.wait([future], timeout=_ROUND_TRIP_TIMEOUT)
+        return future.result() if future.done() else None
+
+    async def _reconcile(self, topic: str) -> None:
+        """Send or clear the retained message of a topic, if it differs from the mesh and is ours to change."""
+        if not await self.client.wait_writable():
+            return
+        value, mark = self._state.kept.newest(topic), self._retained.get(topic)
+        if value is not None:
+            is_current = mark is not None and (mark.node, mark.version) == _origin(value)
+            if mark is None or (mark.mesh == self._state.node.mesh and not is_current):
+                self.send(value, retain=True)
+        elif mark is not None and mark.bridge in self._state.members:
+            # What came from another broker stays true when the bridge to that broker stops.
+            is_obsolete = not mark.is_relayed or topic in self._withdrawn
+            if is_obsolete:
+                self._clear(topic, mark)
+
+    def _clear(self, topic: str, mark: Mark) -> None:
+        del self._retained[topic]
+        self._withdrawn.discard(topic)
+        if self.client.can_retain:
+            self.client.publish(
+                Outgoing(topic, b"", True, mark._replace(bridge=self._state.node.uuid.hex).encode())
+            )
+
+    # -- to the broker
+
+    def send(self, message: TopicMessage[Any], *, retain: bool) -> None:
+        """Send a message of the mesh, directly after `client.wait_writable`."""
+        state, topic, mark = self._state, message.topic, self._mark(message)
+        if not message.data and mark.is_relayed and self._retained.get(topic, _FOREIGN).node == mark.node:
+            # A client of the other bridge's broker has cleared it there.
+            self._withdrawn.add(topic)
+            state.mark_stale([topic])
+            return
+        properties, expires = from_mesh(message.properties, message.sent)
+        if expires:
+            if (remaining := expires - time.monotonic()) <= 0:
+                return
+            properties += encode_property(EXPIRY, min(_MAX_EXPIRY, max(1, round(remaining))))
+        sender = "".join(one if one.isprintable() else "?" for one in message.sender.name)
+        properties += mark.encode() + encode_property(USER, ("sender", sender))
+        outgoing = Outgoing(topic, to_payload(message.encoding, message.data), retain, properties)
+        if outgoing.size > self.client.max_packet:
+            state.losses.add(f"the broker accepts at most {self.client.max_packet} bytes", topic)
+        elif retain and state.suspects and state.suspects[hash(outgoing[:2])] >= _MAX_DISCONNECTS:
+            state.losses.add("the broker ends the connection when it gets this value", topic)
+        else:
+            self.client.publish(outgoing)
+            if retain:
+                self._retained[topic] = mark
+                self._withdrawn.discard(topic)
+            return
+        if retain:  # The broker must not go on retaining the value that this one has replaced.
+            state.kept.forget(topic, message.sender.uuid, message.published)
+            state.mark_stale([topic])
+
+    def _mark(self, message: TopicMessage[Any]) -> Mark:
+        node = self._state.node
+        return Mark(node.mesh, self._state.site, node.uuid.hex, *_origin(message))
+
+    def _handle_puback(self, message: Outgoing, rejection: str) -> None:
+        if rejection:
+            self._state.losses.add(f"the broker rejects it ({rejection})", message.topic)
+            self._retained.pop(message.topic, None)
+        elif self._state.suspects:
+            self._state.suspects.pop(hash(message[:2]), None)
+
+    # -- from the broker
+
+    async def _handle_message(self, message: MQTTMessage) -> None:
+        state, topic = self._state, ""
+        try:
+            topic = message.topic
+            marks = read_marks(getattr(message.properties, "UserProperty", ()))
+            has_returned = any(self._is_own(one, is_retained=bool(message.retain)) for one in reversed(marks))
+            if message.retain:
+                self._observe(topic, marks[-1] if marks else _FOREIGN, is_cleared=not message.payload)
+            if has_returned:
+                if message.retain:
+                    await state.forget_imported([topic])
+            elif self._is_importing and self._route.is_inward(topic):
+                await self._import(message)
+        except PermissionDenied:
+            state.losses.add("this node may not publish it", topic)
+        except (CoveyError, PacketRefused, ValueError):
+            state.losses.add("the mesh does not accept its topic, size or properties", topic)
+
+    def _is_own(self, mark: Mark, *, is_retained: bool) -> bool:
+        """Whether a bridge of this mesh made a mark. If so, that bridge counts as a member from now on."""
+        state = self._state
+        if mark.mesh != state.node.mesh:
+            return False
+        if not mark.bridge:
+            return True
+        is_predecessor = is_retained and self._is_starting and mark.site == state.site
+        if is_predecessor or mark.node in state.members:
+            state.members[mark.bridge] = None
+        return mark.bridge in state.members
+
+    def _observe(self, topic: str, mark: Mark, *, is_cleared: bool) -> None:
+        """Record what the broker retains now."""
+        self._arrivals += topic not in self._retained and topic not in self._confirmed and not is_cleared
+        if is_cleared:
+            self._retained.pop(topic, None)
+            # A bridge that is cut off from the mesh clears values that are still there.
+            if mark.bridge in self._state.members and self._state.kept.newest(topic) is not None:
+                self._state.mark_stale([topic])
+        elif self._route.outward_pattern(topic) is not None:
+            self._retained[topic] = mark
+
+    async def _import(self, message: MQTTMessage) -> None:
+        state, topic = self._state, message.topic
+        is_kept = bool(message.retain and message.payload)
+        if message.retain and not is_kept:
+            await state.forget_imported([topic])
+            self._confirmed.discard(topic)
+        properties = _mesh_properties(message)
+        await state.node.publish(topic, message.payload, keep=is_kept, encoding="any", properties=properties)
+        if is_kept:
+            state.imported.add(topic)
+            self._confirmed.add(topic)
+
+
+def _origin(message: TopicMessage[Any]) -> tuple[str, str]:
+    """Return `Mark.node` and `Mark.version` of a message."""
+    return (
+        message.sender.uuid.hex,
+        f"{RELAYED if HEADER in message.sender.headers else ''}{message.published}",
+    )
+
+
+def is_mqtt_topic(topic: str) -> bool:
+    """Whether brokers accept a topic; they disconnect a client that sends another one."""
+    try:
+        check_topic(read_text(topic.encode()))
+    except PacketRefused:
+        return False
+    return True
+
+
+def _mesh_properties(message: MQTTMessage) -> dict[str, str] | None:
+    encoded: bytes = message.properties.pack() if message.properties else b"\0"  # type: ignore[no-untyped-call]
+    found, forwarded, _ = read_properties(encoded, 0, OF_DELIVERY)
+    expires = time.monotonic() + found[EXPIRY] if EXPIRY in found else 0.0
+    return to_mesh(Batch(message.topic, [b""], properties=forwarded, expires=expires))
