@@ -41,7 +41,7 @@ settings.register_profile("covey-quick", settings.get_profile("covey"), max_exam
 _TESTS = Path(__file__).parent
 _INTEGRATION_FOLDERS = tuple(_TESTS / name for name in ("interop", "lan", "platforms", "pyzmq", "tipc"))
 """The unit tier does not even import these."""
-_INTEGRATION_MARKERS = frozenset({"integration", "interop", "lan", "slow"})
+_INTEGRATION_MARKERS = frozenset({"integration", "interop", "lan", "needs", "slow"})
 _INTEGRATION_FIXTURES = frozenset({"lan", "mount_read_only", "remote", "small_disk"})
 
 _OWN_VARIABLES = frozenset({"COVEY_REQUIRE_PEERS", "COVEY_TEST_KERNEL", "COVEY_TEST_NETWORK"})
@@ -87,6 +87,8 @@ def pytest_configure(config: pytest.Config) -> None:
     except LanUnavailable as error:
         config.stash[_why_not_isolated] = str(error)
         guard.replace_namespace()
+        # A test that the guard skips halfway may leave files open, which must not fail a later test.
+        config.addinivalue_line("filterwarnings", "ignore::ResourceWarning")
         # Workers would share one loopback interface, and their nodes would find each other.
         config.option.dist, config.option.tx = "no", []
 
@@ -162,6 +164,9 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
     item.config.stash[_guard].is_active = not (is_isolated() and item.get_closest_marker("integration"))
     if not is_isolated() and (item.get_closest_marker("lan") or item.get_closest_marker("interop")):
         missing(item.config.stash[_why_not_isolated])
+    for marker in item.iter_markers("needs"):
+        for package in marker.args:
+            _check_installed(package)
     # A membership that one test stores would otherwise apply to the nodes of later tests.
     os.environ["XDG_CONFIG_HOME"] = str(item.config.stash[_home] / f"config-{next(_test_numbers)}")
 
@@ -208,10 +213,13 @@ def missing(reason: str) -> None:
 
 def require_package(name: str) -> ModuleType:
     """Import a module that the dependency group `test` lacks; call `missing` if it is not installed."""
-    package = name.partition(".")[0]
+    _check_installed(name.partition(".")[0])
+    return import_module(name)
+
+
+def _check_installed(package: str) -> None:
     if find_spec(package) is None:
         missing(f"needs {package} from the dependency group `dev`")
-    return import_module(name)
 
 
 @pytest.fixture(autouse=True)

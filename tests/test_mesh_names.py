@@ -207,6 +207,7 @@ with zmq.Context() as context, context.socket(getattr(zmq, sys.argv[1])) as sock
 """
 
 
+@pytest.mark.needs("zmq")
 def test_pyzmq_programs_meet_by_name_in_the_mesh_of_the_environment(tmp_path: Path) -> None:
     covey.Secret.generate().save(tmp_path / "lab.secret")
     settings = {**os.environ, "COVEY_SECRET_FILE": str(tmp_path / "lab.secret"), "COVEY_INTERFACE": "lo"}

@@ -65,7 +65,7 @@ def _imports(path: Path) -> Iterator[tuple[int, str]]:
             yield node.lineno, node.module.partition(".")[0]
 
 
-@pytest.mark.integration
+@pytest.mark.needs("importlinter")
 def test_imports_point_down_the_layers() -> None:
     check = "import sys; from importlinter.cli import lint_imports_command; lint_imports_command()"
     command = [sys.executable, "-c", check, "--no-cache", "--no-logo"]

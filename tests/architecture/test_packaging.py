@@ -11,6 +11,8 @@ import pytest
 
 from tests.architecture.tree import ROOT, SOURCE, module_names
 
+pytestmark = pytest.mark.needs("build", "hatchling")
+
 
 def build(source: Path, folder: Path, *options: str) -> Path:
     command = [
@@ -39,7 +41,6 @@ def _wheel(built: Path) -> Path:
     return wheel
 
 
-@pytest.mark.integration
 def test_the_wheel_holds_the_package_and_nothing_else(built: Path) -> None:
     names = zipfile.ZipFile(_wheel(built)).namelist()
     assert _wheel(built).name.endswith("-py3-none-any.whl")

@@ -505,6 +505,6 @@ def test_an_async_handler_is_told_to_be_a_plain_one() -> None:
         program().wait_for(handler)
 
 
-@pytest.mark.integration
+@pytest.mark.needs("ruff")
 def test_type_checkers_know_todays_classes() -> None:
     assert stubs.FILE.read_text() == stubs.stubs(), "write them anew: python -m tests.blocking.stubs"

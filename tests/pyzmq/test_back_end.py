@@ -11,6 +11,8 @@ import pytest
 import covey.blocking
 from tests.conftest import missing
 
+pytestmark = pytest.mark.needs("zmq")
+
 _START = "import covey.pyzmq; covey.pyzmq.install()\nimport threading, time, os, zmq\n"
 
 

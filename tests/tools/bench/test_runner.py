@@ -14,6 +14,8 @@ from covey.tools.bench.runner import BenchFailed, available, measure, run_case
 from covey.tools.bench.sockets import without_await
 from covey.tools.bench.spec import WorkerSpec
 
+pytestmark = pytest.mark.needs("zmq")
+
 LINE_UPS = ("secure", "secure-multicast")
 SMALL = {"fan-out": 3, "fan-in": 3, "subscriptions": 50, "connections": 20}
 

@@ -14,6 +14,8 @@ from covey.tools.bench.runner import BenchFailed, Plan
 from covey.tools.commands import bench
 from covey.tools.main import run
 
+pytestmark = pytest.mark.needs("zmq")
+
 QUICK = ("--rounds", "1", "--count", "50")
 
 
