@@ -208,28 +208,32 @@ def _spelled(base: Any) -> str:
 
 
 @functools.cache
+def _imports(module: str) -> list[ast.ImportFrom]:
+    tree = ast.parse(Path(sys.modules[module].__file__ or "").read_text())
+    return [node for node in ast.walk(tree) if isinstance(node, ast.ImportFrom)]
+
+
+@functools.cache
 def _origin(name: str, module: str) -> tuple[str, str]:
     """Return where a name of a module was defined, also if only type checkers import it."""
     if name in dir(builtins):
         return "builtins", name
-    source = Path(sys.modules[module].__file__ or "").read_text()
     package = (
         module if (sys.modules[module].__file__ or "").endswith("__init__.py") else module.rpartition(".")[0]
     )
-    for node in ast.walk(ast.parse(source)):
-        if isinstance(node, ast.ImportFrom):
-            for alias in node.names:
-                if name == (alias.asname or alias.name):
-                    parts = package.split(".")
-                    above = ".".join(parts[: len(parts) - node.level + 1]) if node.level else ""
-                    origin = ".".join(filter(None, (above, node.module)))
-                    __import__(origin)
-                    return _origin(alias.name, origin) if origin.startswith("covey") else (origin, alias.name)
+    for node in _imports(module):
+        for alias in node.names:
+            if name == (alias.asname or alias.name):
+                parts = package.split(".")
+                above = ".".join(parts[: len(parts) - node.level + 1]) if node.level else ""
+                origin = ".".join(filter(None, (above, node.module)))
+                __import__(origin)
+                return _origin(alias.name, origin) if origin.startswith("covey") else (origin, alias.name)
     return module, name
 
 
-def stubs() -> str:
-    """Return the whole file, formatted."""
+def collect() -> tuple[Stubs, list[str], dict[type, str]]:
+    """Return the imports and names, the stubs of the functions, and those of the classes."""
     found = Stubs()
     functions = []
     for name in sorted(set(covey.__all__) - {"__version__"}):
@@ -244,6 +248,12 @@ def stubs() -> str:
     while missing := [kind for kind in found.classes if kind not in written]:
         for kind in missing:
             written[kind] = found.blocking_class(kind)
+    return found, functions, written
+
+
+def stubs() -> str:
+    """Return the whole file, formatted."""
+    found, functions, written = collect()
     variables = "".join(
         f'{name} = TypeVar("{name}"{", default=Any" * (name == "R")})\n' for name in sorted(found.variables)
     )

@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 import asyncio
+import threading
 
 import pytest
 
 import covey
 from covey.errors import ProviderGone, ServiceError
+from covey.mesh.services import server
+from covey.mesh.services.messages import Answer, Offers, encode
 from tests.mesh.conftest import remote
+from tests.waiting import until
 
 __all__ = ["remote"]
 
@@ -106,3 +110,129 @@ async def test_a_job_that_takes_too_long_fails(enter):
         await boss.wait_for_service("sleep", timeout=30)
         (found,) = await results(boss.map("sleep", [0], timeout=0.2))
     assert "0.2 s" in str(found.error)
+
+
+async def test_no_jobs_need_no_worker(enter):
+    assert await results((await enter("boss")).map("nobody", [])) == []
+
+
+async def test_invalid_options_are_refused(enter):
+    async def handler(_call):
+        pass
+
+    node = await enter("node")
+    with pytest.raises(covey.OptionError, match="attempts"):
+        node.map("any", [], attempts=0)
+    with pytest.raises(covey.OptionError, match="`def` instead of `async def`"):
+        node.serve("any", handler, thread=True)
+
+
+async def test_an_error_of_an_asynchronous_source_reaches_the_caller(enter):
+    boss, worker = await enter("boss"), await enter("worker")
+
+    async def source():
+        yield 1
+        raise OSError("cannot read")
+
+    async with worker.serve("double", double):
+        jobs = boss.map("double", source())
+        assert (await anext(jobs)).job == 1
+        with pytest.raises(OSError, match="cannot read"):
+            await anext(jobs)
+
+
+async def test_a_plain_function_that_returns_a_coroutine_gets_its_whole_limit(enter):
+    boss, worker = await enter("boss"), await enter("worker")
+    barrier = asyncio.Barrier(4)
+    async with worker.serve("meet", lambda _: barrier.wait(), limit=4), asyncio.timeout(60):
+        assert sorted(one.value for one in await results(boss.map("meet", range(4)))) == [0, 1, 2, 3]
+
+
+async def test_jobs_that_shared_workers_with_a_crashing_job_still_succeed(enter):
+    boss, worker = await enter("boss"), await enter("worker")
+    crashes = asyncio.Queue()
+
+    async def handler(call):
+        if call.value == "poison":
+            crashes.put_nowait(None)
+        if call.value == "poison" or crash_count < 2:
+            await asyncio.Event().wait()
+        return call.value
+
+    crash_count = 0
+    working = asyncio.create_task(results(boss.map("work", ["a", "b", "poison", "c"], retry=True)))
+    async with asyncio.timeout(60):
+        for crash_count in range(3):
+            async with worker.serve("work", handler) as serving:
+                await crashes.get()
+                await until(lambda: crash_count == 2 or len(serving.tasks) == 4)  # noqa: B023 - used at once
+        async with worker.serve("work", handler):
+            found = await working
+    assert {one.job for one in found if one.error} == {"poison"}
+
+
+async def test_a_thread_that_outlives_its_timeout_keeps_its_slot(enter):
+    boss, stuck = await enter("boss"), await enter("stuck")
+    may_return, started = threading.Event(), []
+
+    def hang(call):
+        started.append(call.value)
+        may_return.wait(60)
+
+    async with stuck.serve("work", hang, limit=1, thread=True) as serving:
+        jobs = boss.map("work", [1, 2], timeout=0.05)
+        assert isinstance((await anext(jobs)).error, covey.CallTimeout)
+        await asyncio.sleep(0.1)
+        assert len(serving.tasks) == 1
+        may_return.set()
+        assert (await anext(jobs)).job == 2
+        await until(lambda: started == [1, 2])
+
+
+async def test_a_late_answer_of_a_lost_worker_counts(enter):
+    boss, worker = await enter("boss"), await enter("worker")
+    calls = []
+
+    async def handler(call):
+        calls.append(call)
+        await asyncio.Event().wait()
+
+    async with worker.serve("work", handler) as serving:
+        working = asyncio.create_task(results(boss.map("work", [1], retry=True)))
+        await until(lambda: calls)
+        ((_, number),) = serving.tasks
+    await worker.whisper("boss", encode(Answer(number, b"late")))
+    assert [one.value for one in await working] == [b"late"]
+
+
+async def test_a_caller_learns_that_its_provider_had_lost_it(enter):
+    caller, provider = await enter("caller"), await enter("provider")
+    async with provider.serve("work", lambda _: asyncio.Event().wait()) as serving:
+        await caller.wait_for_service("work", timeout=60)
+        calling = asyncio.create_task(caller.call("work", timeout=60))
+        await until(lambda: serving.tasks)
+        services = provider._running.start_services().provider
+        services.exited(caller.uuid)
+        services.introduce(caller.uuid)
+        with pytest.raises(ProviderGone, match="lost contact"):
+            await calling
+
+
+async def test_an_async_handler_that_blocks_gets_one_warning(enter, caplog, monkeypatch):
+    monkeypatch.setattr(server, "_BLOCKING", -1)
+    caller, provider = await enter("caller"), await enter("provider")
+
+    async def handler(_call):
+        await asyncio.sleep(0)
+
+    async with provider.serve("work", handler):
+        await results(caller.map("work", range(3)))
+    assert caplog.text.count("thread=True") == 1
+
+
+async def test_a_worker_that_reports_no_capacity_still_gets_jobs_and_timeouts(enter, monkeypatch):
+    monkeypatch.setattr(server.Provider, "offers", property(lambda self: Offers(tuple(self._services))))
+    boss, worker = await enter("boss"), await enter("worker")
+    async with worker.serve("work", lambda _: asyncio.Event().wait()):
+        found = await results(boss.map("work", range(2), timeout=0.05))
+    assert [type(one.error) for one in found] == [covey.CallTimeout] * 2

@@ -1,0 +1,55 @@
+"""`covey serve`: the program that answers a call."""
+
+from __future__ import annotations
+
+import asyncio
+from pathlib import Path
+
+import pytest
+
+from covey import Call, ServiceError
+from covey.tools.commands.serve import run
+from tests.tools.fakes import peer
+from tests.waiting import until
+
+pytestmark = pytest.mark.integration
+
+
+def call(data=b""):
+    return Call(peer(), "service", data)
+
+
+def is_running(pid):
+    return Path(f"/proc/{pid}/exe").exists()  # A zombie has none.
+
+
+@pytest.mark.parametrize(
+    ("data", "newline", "size"), [(b"job", False, 3), (b"job", True, 4), (b"job\n", True, 4), (b"", True, 1)]
+)
+async def test_a_newline_is_added_only_on_request(data, newline, size):
+    assert int(await run(("wc", "-c"), call(data), newline=newline)) == size
+
+
+async def test_the_caller_gets_the_end_of_standard_error(capfd):
+    with pytest.raises(ServiceError) as caught:
+        await run(("sh", "-c", "seq 100000 >&2; exit 3"), call())
+    assert caught.value.reason.startswith("its program ended with status 3\n")
+    assert caught.value.reason.endswith("\n99999\n100000")
+    assert len(caught.value.reason) < 5000
+    assert capfd.readouterr().err.startswith("1\n2\n")
+
+
+@pytest.mark.parametrize("ending", ["wait", "exit"])
+async def test_cancelling_kills_the_whole_process_group(tmp_path, ending):
+    file = tmp_path / "pid"
+    running = asyncio.create_task(run(("sh", "-c", f"sleep 300 & echo $! > {file}; {ending}"), call()))
+    pid = await until(lambda: file.exists() and file.read_text().strip())
+    running.cancel()
+    with pytest.raises(asyncio.CancelledError):
+        await running
+    await until(lambda: not is_running(pid))
+
+
+async def test_a_program_that_cannot_start_fails_the_call(tmp_path):
+    with pytest.raises(ServiceError, match="cannot start"):
+        await run((str(tmp_path / "missing"),), call())
