@@ -16,7 +16,7 @@ from .mechanism import Authenticator, Mechanism, MechanismState, Security
 
 
 class MechanismChoice(Mechanism):
-    """A placeholder until the peer's greeting has named one of `names`.
+    """Stands in for the real mechanism until the peer's greeting selects one of `names`.
 
     `choose` returns the mechanism for the name in the peer's greeting, or None if it is not offered.
     """
@@ -45,12 +45,12 @@ class MechanismChoice(Mechanism):
         return
 
     def receive_command(self, body: bytes) -> NoReturn:
-        """Refuse: the peer may send no command before the choice. Raises HandshakeFailed: always."""
+        """Raise HandshakeFailed: the peer must not send a command before its greeting."""
         raise HandshakeFailed("a command before the greeting")
 
 
 class ServerChoice:
-    """Accepts clients by either of two mechanisms, which the client selects.
+    """Accepts clients over either of two mechanisms, at the client's choice.
 
     The second is offered only while `offers_second` returns true. Both use the same authenticator.
     """
@@ -75,14 +75,14 @@ class ServerChoice:
 
     @authenticator.setter
     def authenticator(self, authenticator: Authenticator | None) -> None:
-        """Replace both servers by copies with another authenticator."""
+        """Replace both servers with copies that use a different authenticator."""
         first, second = (copy.copy(one) for one in self._servers)
         for one in (first, second):
             cast("Any", one).authenticator = authenticator
         self._servers = (first, second)
 
     def new_mechanism(self, metadata: Mapping[str, bytes]) -> MechanismChoice:
-        """Return a placeholder, which the client's greeting replaces by the mechanism that it names."""
+        """Return a placeholder that is replaced once the client's greeting names a mechanism."""
         offered = self._servers if self._offers_second() else self._servers[:1]
         by_name = {one.mechanism: one for one in offered}
 

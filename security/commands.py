@@ -2,7 +2,7 @@
 
 ::
 
-    property  = name_length(1) name value_length(4, network order) value
+    property  = name_length(1) name value_length(4, network byte order) value
     metadata  = *property
 """
 
@@ -26,7 +26,7 @@ READY = b"READY"
 ERROR = b"ERROR"
 """Refusal: `reason_length(1) reason` (RFC 37)."""
 
-_LONGEST = 255
+_MAX_TEXT_LENGTH = 255
 
 
 def make_command(name: bytes, data: bytes = b"") -> bytes:
@@ -35,18 +35,18 @@ def make_command(name: bytes, data: bytes = b"") -> bytes:
 
 
 def split_command(body: bytes) -> tuple[bytes, bytes]:
-    """Return (name, data) of a command body. Raises ProtocolError: the body is empty, or shorter than its name."""
+    """Return (name, data) of a command body. Raises ProtocolError if the body is empty, or shorter than its name."""
     if not body:
         raise ProtocolError("an empty command")
     end = 1 + body[0]
     if len(body) < end:
-        raise ProtocolError(f"a command cut short inside its name, {len(body)} of {end} bytes")
+        raise ProtocolError(f"a command truncated inside its name, {len(body)} of {end} bytes")
     return body[1:end], body[end:]
 
 
 def encode_error(reason: str) -> bytes:
     """Return the body of an ERROR command; a reason longer than 255 bytes is truncated."""
-    text = reason.encode("utf-8")[:_LONGEST]
+    text = reason.encode("utf-8")[:_MAX_TEXT_LENGTH]
     return make_command(ERROR, bytes((len(text),)) + text)
 
 
@@ -62,27 +62,27 @@ def decode_error(data: bytes) -> str:
 
 
 def printable(text: bytes) -> str:
-    """Return the first 255 bytes of a peer's text, with all characters escaped that could control a terminal."""
-    shown = text[:_LONGEST].decode("utf-8", "backslashreplace")
+    """Return the first 255 bytes of a peer's text, escaping any character that could control a terminal."""
+    shown = text[:_MAX_TEXT_LENGTH].decode("utf-8", "backslashreplace")
     escaped = (c if c.isprintable() else c.encode("unicode_escape").decode("ascii") for c in shown)
-    return "".join(escaped) + "..." * (len(text) > _LONGEST)
+    return "".join(escaped) + "..." * (len(text) > _MAX_TEXT_LENGTH)
 
 
 MAX_METADATA = 65_536
-"""Longest metadata that is accepted. Bytes."""
+"""Maximum size of the metadata, in bytes."""
 MAX_PROPERTIES = 256
-"""Most properties that are accepted."""
+"""Maximum number of metadata properties."""
 
-_LONGEST_NAME = 255
+_MAX_NAME_LENGTH = 255
 _LENGTH = Struct("!I")
 
 
 def encode_metadata(properties: Mapping[str, bytes]) -> bytes:
-    """Return the wire form of `properties`, in their order.
+    """Return the wire form of `properties`, preserving their order.
 
     Raises:
-        OptionError: a name is empty, longer than 255 characters or not Latin-1; or there are more than
-            `MAX_METADATA` bytes or `MAX_PROPERTIES` properties in all.
+        OptionError: a name is empty, longer than 255 characters or not Latin-1; or there are more than `MAX_METADATA`
+            bytes or `MAX_PROPERTIES` properties in total.
     """
     encoded = bytearray()
     for name, value in properties.items():
@@ -90,9 +90,9 @@ def encode_metadata(properties: Mapping[str, bytes]) -> bytes:
             raw = name.encode("latin-1")
         except UnicodeEncodeError as error:
             raise OptionError("metadata", f"the name {name!r} is not Latin-1") from error
-        if not 0 < len(raw) <= _LONGEST_NAME:
+        if not 0 < len(raw) <= _MAX_NAME_LENGTH:
             raise OptionError(
-                "metadata", f"must have names of 1 to {_LONGEST_NAME} characters; got {len(raw)}"
+                "metadata", f"must have names of 1 to {_MAX_NAME_LENGTH} characters; got {len(raw)}"
             )
         encoded.append(len(raw))
         encoded += raw
@@ -106,9 +106,9 @@ def encode_metadata(properties: Mapping[str, bytes]) -> bytes:
 def decode_metadata(data: bytes) -> dict[str, bytes]:
     """Return the properties in `data`.
 
-    As in libzmq, names are case-sensitive and may be empty or hold any byte (read as Latin-1). If a name occurs
-    several times, the first value counts, but two different socket types are an error. A stray byte at the end is an
-    error too, but a property whose value is missing altogether is ignored.
+    As in libzmq, names are case-sensitive and may be empty or hold any byte (read as Latin-1). If a name occurs several
+    times, the first value wins, but two different socket types are an error. A stray byte at the end is an error too,
+    but a property whose value is missing altogether is ignored.
 
     Raises:
         ProtocolError: the data is malformed, or has more than `MAX_METADATA` bytes or `MAX_PROPERTIES` properties.

@@ -1,4 +1,6 @@
-"""Errors without local variables: stack frames hold keys and passphrases, and crash reports show them."""
+"""Scrubs local variables from tracebacks, because stack frames hold keys and passphrases that crash reports would
+reveal.
+"""
 
 from __future__ import annotations
 
@@ -14,10 +16,10 @@ R = TypeVar("R")
 
 
 def discreet(function: Callable[P, R]) -> Callable[P, R]:
-    """Remove the arguments of `function` and the locals of the frames below it from the errors that it raises.
+    """Decorate `function` so that its exceptions carry neither its arguments nor the locals of deeper frames.
 
-    Errors of covey lose these frames, and their causes except for an OSError, which shows no more than a path. Other
-    errors keep their frames, emptied, so that the traceback shows where they come from.
+    covey's own exceptions lose these frames and their causes, except for an OSError, which reveals only a path. Other
+    exceptions keep their frames, cleared, so that the traceback still shows their origin.
     """
 
     @wraps(function)

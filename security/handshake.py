@@ -1,4 +1,4 @@
-"""What all handshakes share: one expected command at a time, refusals, the authenticator's verdict."""
+"""Logic common to all handshakes: one expected command at a time, refusals, and the authenticator's verdict."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from covey.errors import AuthenticationFailed, HandshakeFailed, PeerRefused, Pro
 from .commands import ERROR, HELLO, WELCOME, decode_error, encode_error, printable, split_command
 from .discreet import discreet
 from .mechanism import (
-    LONGEST_COMMAND,
+    MAX_COMMAND_SIZE,
     AuthenticationReply,
     AuthenticationRequest,
     Mechanism,
@@ -21,13 +21,13 @@ from .mechanism import (
 ACCEPTED = 200
 """The only status that accepts a peer (RFC 27)."""
 _TEMPORARY = 300
-"""Refused for now: no ERROR is sent, so that the peer tries again (libzmq's reading of RFC 27)."""
-_TOLD = (400, 500)
-"""Refused: the peer receives ERROR with this status."""
+"""Temporary failure: no ERROR is sent, so that the peer retries (libzmq's reading of RFC 27)."""
+_REPORTED = (400, 500)
+"""Permanent failure: the peer receives ERROR with this status."""
 
 _WITHOUT_METADATA = (HELLO, WELCOME)
-_LONGEST_WITHOUT = 1024
-"""Octets: PLAIN's HELLO, the longest of them, has at most 518."""
+_MAX_SIZE_WITHOUT_METADATA = 1024
+"""Maximum size of a command without metadata. The largest, PLAIN's HELLO, has at most 518 bytes."""
 
 _Handler = Callable[[bytes], None]
 
@@ -35,7 +35,7 @@ _Handler = Callable[[bytes], None]
 class CommandHandshake(Mechanism):
     """A mechanism that awaits at most one thing at a time: a certain command, or the authenticator's verdict.
 
-    Subclasses set the next command with `_expect`, queue bodies with `_send`, request a verdict with `_ask`
+    Subclasses set the next command with `_expect`, queue bodies with `_send`, request a verdict with `_request_verdict`
     and end with `_become_ready`.
     """
 
@@ -45,13 +45,13 @@ class CommandHandshake(Mechanism):
         self.user_id = ""
         self.authentication_request = None
         self._outgoing: list[bytes] = []
-        self._awaited = b""
+        self._expected = b""
         self._handler: _Handler | None = None
 
     @property
-    def longest_command(self) -> int:
-        """The most octets that the peer's next command may have: few until the peer has proven anything."""
-        return _LONGEST_WITHOUT if self._awaited in _WITHOUT_METADATA else LONGEST_COMMAND
+    def max_command_size(self) -> int:
+        """The size limit for the peer's next command, which is small until the peer has proved something."""
+        return _MAX_SIZE_WITHOUT_METADATA if self._expected in _WITHOUT_METADATA else MAX_COMMAND_SIZE
 
     def next_command(self) -> bytes | None:
         """Return the next handshake command body to send, or None."""
@@ -59,7 +59,7 @@ class CommandHandshake(Mechanism):
 
     @discreet
     def receive_command(self, body: bytes) -> None:
-        """Take a handshake command body; see `Mechanism`."""
+        """Process a handshake command body; see `Mechanism`."""
         try:
             self._dispatch(*split_command(body))
         except HandshakeFailed:
@@ -72,14 +72,14 @@ class CommandHandshake(Mechanism):
             raise HandshakeFailed(named) from error
 
     def authenticate(self, reply: AuthenticationReply) -> None:
-        """Take the verdict on `authentication_request`; see `Mechanism`."""
+        """Apply the verdict on `authentication_request`; see `Mechanism`."""
         if self.state is not MechanismState.AUTHENTICATING:
             raise StateError(f"{self.name} awaits no verdict")
         self.authentication_request = None
         if reply.status != ACCEPTED:
             self._fail()
             if reply.status != _TEMPORARY:
-                self._send(encode_error(str(reply.status if reply.status in _TOLD else _TOLD[-1])))
+                self._send(encode_error(str(reply.status if reply.status in _REPORTED else _REPORTED[-1])))
             refused = AuthenticationFailed(f"{self.name}: refused, {reply.status} {reply.text}".rstrip())
             refused.verdict = reply.text
             raise refused
@@ -91,23 +91,23 @@ class CommandHandshake(Mechanism):
 
     @abstractmethod
     def _accepted(self) -> None:
-        """Go on after a verdict of 200."""
+        """Continue the handshake after a verdict of 200."""
 
     def _send(self, body: bytes) -> None:
         self._outgoing.append(body)
 
     def _expect(self, name: bytes, handler: _Handler) -> None:
-        self._awaited = name
+        self._expected = name
         self._handler = handler
 
-    def _ask(self, credentials: tuple[bytes, ...]) -> None:
+    def _request_verdict(self, credentials: tuple[bytes, ...]) -> None:
         self.state = MechanismState.AUTHENTICATING
         self.authentication_request = AuthenticationRequest(
             self.name, credentials, metadata=dict(self.peer_metadata)
         )
 
     def _learn(self, properties: dict[str, bytes]) -> None:
-        """Add the peer's own properties; existing ones stay."""
+        """Add the peer's own properties; existing ones take precedence."""
         for name, value in properties.items():
             self.peer_metadata.setdefault(name, value)
 
@@ -123,9 +123,9 @@ class CommandHandshake(Mechanism):
             self._fail()
             raise PeerRefused(reason)
         handler = self._handler
-        if handler is None or name != self._awaited:
-            awaited = self._awaited.decode("ascii") if handler is not None else "nothing"
-            raise HandshakeFailed(f"{self.name}: awaited {awaited}, got {printable(name)}")
+        if handler is None or name != self._expected:
+            expected = self._expected.decode("ascii") if handler is not None else "nothing"
+            raise HandshakeFailed(f"{self.name}: expected {expected}, got {printable(name)}")
         self._handler = None
         handler(data)
 
@@ -136,12 +136,12 @@ class CommandHandshake(Mechanism):
         self._outgoing.clear()
 
 
-OVERDUE_LIMIT: Final = 64
-"""With this many WELCOMEs that no INITIATE has followed, clients of NOISE must answer RETRY."""
+PENDING_HANDSHAKE_LIMIT: Final = 64
+"""Once this many WELCOMEs have gone unanswered, NOISE clients must answer a RETRY first."""
 _SKIPPED = 16
 
 
-class Overdue:
+class PendingHandshakes:
     """Counts the clients of one server that have not answered WELCOME with INITIATE."""
 
     def __init__(self) -> None:
@@ -150,10 +150,10 @@ class Overdue:
     @property
     def is_many(self) -> bool:
         """Whether a client must first prove that its HELLO is not a replay."""
-        return self._count >= OVERDUE_LIMIT
+        return self._count >= PENDING_HANDSHAKE_LIMIT
 
     def spares(self) -> bool:
-        """Whether to ignore a HELLO whose sender cannot answer RETRY: while `is_many`, all but one in 17."""
+        """Whether to shed a HELLO whose sender cannot answer RETRY. While `is_many`, only one in 17 is processed."""
         if not self.is_many:
             return False
         self._count -= 1 / _SKIPPED
@@ -161,7 +161,7 @@ class Overdue:
 
     def welcomed(self) -> None:
         """Count a WELCOME that was sent."""
-        self._count = min(self._count + 1, 2 * OVERDUE_LIMIT)
+        self._count = min(self._count + 1, 2 * PENDING_HANDSHAKE_LIMIT)
 
     def initiated(self) -> None:
         """Count an INITIATE that was received."""

@@ -1,11 +1,11 @@
-"""HKDF: many keys from one secret (RFC 5869)."""
+"""HKDF key derivation (RFC 5869)."""
 
 from __future__ import annotations
 
 import hmac
 
 _DIGEST_SIZE = 32
-_MOST_BLOCKS = 255
+_MAX_BLOCKS = 255
 
 
 def extract(salt: bytes, key_material: bytes, digest: str = "sha256") -> bytes:
@@ -14,9 +14,9 @@ def extract(salt: bytes, key_material: bytes, digest: str = "sha256") -> bytes:
 
 
 def expand(key: bytes, info: bytes, length: int, digest: str = "sha256") -> bytes:
-    """Return `length` bytes, derived from `key` and `info`. Raises ValueError: `length` is more than 8160."""
-    if length > _MOST_BLOCKS * _DIGEST_SIZE:
-        raise ValueError(f"HKDF gives at most {_MOST_BLOCKS * _DIGEST_SIZE} bytes, not {length}")
+    """Return `length` bytes, derived from `key` and `info`. Raises ValueError if `length` is more than 8160."""
+    if length > _MAX_BLOCKS * _DIGEST_SIZE:
+        raise ValueError(f"HKDF gives at most {_MAX_BLOCKS * _DIGEST_SIZE} bytes, not {length}")
     output = block = b""
     counter = 0
     while len(output) < length:

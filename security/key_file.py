@@ -1,4 +1,4 @@
-"""Files with secrets: readable by their owner only, and replaced in one step. Also the text of certificate files."""
+"""Reads and writes key files (owner-only, replaced atomically), and parses the ZPL text of certificates."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from covey.system.files import (
 )
 
 MAX_KEY_FILE = 65_536
-"""Largest file that is read as a key. Bytes."""
+"""Maximum size of a key file, in bytes."""
 _SECRET = 0o600
 _PUBLIC = 0o644
 _LEFTOVER = re.compile(r"\..+\.[0-9a-f]{16}")
@@ -35,14 +35,14 @@ def read_key_file(
     made_by: Sequence[str] = (),
     mark: str = "",
 ) -> str:
-    """Return the text of a key file, or of a pipe into which another program writes; at most `limit` octets.
+    """Return the text of a key file or pipe, up to `limit` bytes.
 
     With `secret`, a file that other users own or can read is refused, and a warning is logged if they can replace it
     (not on Windows). These checks are skipped for a file without `mark`, the text that every such secret contains: it
-    is the wrong file, and its permissions are not the problem. `made_by` are the words of the command that makes such
-    a file; the error for a missing file shows it.
+    is the wrong file, and its permissions are not the problem. `made_by` is the command line that creates such a file,
+    shown in the error if the file is missing.
 
-    Raises KeyFileError: the file is missing, unreadable, too large, unsafe, or not a regular text file.
+    Raises KeyFileError if the file is missing, unreadable, too large, unsafe, or not a regular text file.
     """
     name = os.fspath(path)
     try:
@@ -54,7 +54,7 @@ def read_key_file(
                 raise KeyFileError(name, "not a regular file")
             content = _read_all(file, limit + 1)
             if not content and stat.S_ISFIFO(status.st_mode):
-                raise KeyFileError(name, "not a regular file, but a pipe into which no program writes")
+                raise KeyFileError(name, "not a regular file, but a pipe with no writer")
             text = text_of(name, content, limit)
             if secret and mark in text:
                 check_secret(name, status, descriptor, is_known=bool(mark) or text.count("\n") < 2)
@@ -84,7 +84,7 @@ def text_of(name: str, content: bytes, limit: int) -> str:
     """Return the text of a key file: UTF-8, Latin-1, or UTF-16 with a byte order mark, as Windows writes copies.
 
     Raises:
-        KeyFileError: it is longer than `limit` octets, or not text.
+        KeyFileError: it is longer than `limit` bytes, or not text.
     """
     if len(content) > limit:
         raise KeyFileError(name, f"larger than {limit} bytes, not a key file")
@@ -100,7 +100,7 @@ def text_of(name: str, content: bytes, limit: int) -> str:
 def write_key_file(path: str | os.PathLike[str], text: str, *, secret: bool, overwrite: bool) -> None:
     """Write a key file; with `secret`, only its owner can read it.
 
-    An existing file is replaced only with `overwrite`, and then in one step.
+    An existing file is replaced only with `overwrite`, and then atomically.
 
     Raises:
         KeyFileError: the file exists and may not be overwritten, or cannot be written.
@@ -123,20 +123,20 @@ def write_key_file(path: str | os.PathLike[str], text: str, *, secret: bool, ove
         if secret:
             warn_unchecked(target)
     except FileExistsError as error:
-        raise KeyFileError(target, "exists already; not overwritten") from error
+        raise KeyFileError(target, "already exists; not overwritten") from error
     except OSError as error:
         raise KeyFileError(target, _reason(error)) from error
 
 
 def remove_leftovers(folder: str) -> None:
-    """Remove files that `write_key_file` left at a power failure. No other program may write to the folder then."""
+    """Remove temporary files that `write_key_file` left after a power failure. The folder must have no other writer."""
     with contextlib.suppress(OSError):
         for name in filter(_LEFTOVER.fullmatch, os.listdir(folder)):
             os.unlink(os.path.join(folder, name))
 
 
 def _sync_folder(folder: str) -> None:
-    """Write the folder's list of files to disk, where the system can do that."""
+    """Sync the directory entry to disk on systems that support it."""
     with contextlib.suppress(OSError):
         descriptor = os.open(folder or ".", os.O_RDONLY)
         try:
@@ -184,10 +184,10 @@ _NAME = re.compile(r"[A-Za-z0-9$\-_@.&+/]+")
 def parse_zpl(text: str) -> dict[str, str]:
     """Return the values in ZPL (RFC 4), indented lines `name = value`, by path, such as `curve/public-key`.
 
-    If a path occurs several times, the first value counts. A name without a value opens a section. The specification
-    wants 4 spaces for each level; other indentation, as editors leave it, is accepted too.
+    If a path occurs several times, the first value wins. A name without a value opens a section. The specification
+    requires 4 spaces per level; other indentation, as editors leave it, is accepted too.
 
-    Raises ValueError: a line is not ZPL (the message has its number), or there are more than 2,000 lines.
+    Raises ValueError if a line is not ZPL (the message has its number), or there are more than 2,000 lines.
     """
     values: dict[str, str] = {}
     sections: list[tuple[int, str]] = []
@@ -216,7 +216,7 @@ def _split_line(content: str, number: int) -> tuple[str, str | None]:
     if not rest or rest.startswith("#"):
         return match.group(), None
     if not rest.startswith("="):
-        raise ValueError(f"line {number} has no = behind its name")
+        raise ValueError(f"line {number} has no = after its name")
     return match.group(), _value(rest[1:].strip(), number)
 
 

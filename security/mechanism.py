@@ -9,9 +9,9 @@ Life of a mechanism::
          ├────────────────┴───────► READY
          └────────────────┴───────► FAILED     (the method that fails also raises)
 
-While EXCHANGING, the connection alternates between `receive_command` and calling `next_command` until that
-returns None. In AUTHENTICATING, it passes `authentication_request` to its authenticator, which may take a
-while, and calls `authenticate` with the reply. It must allow for three things:
+While EXCHANGING, the connection alternates between `receive_command` and calling `next_command` until that returns
+None. In AUTHENTICATING, it passes `authentication_request` to its authenticator, which may be slow, and calls
+`authenticate` with the reply. It must handle three cases:
 
 - NULL with an authenticator begins in AUTHENTICATING, so check `state` before the first byte;
 - AUTHENTICATING may lead back to EXCHANGING (NULL, PLAIN), and commands may arrive meanwhile: pass them on;
@@ -29,18 +29,19 @@ from msgspec import field
 
 from covey.values import Value
 
-Room = Callable[[int], memoryview]
-"""Returns a buffer of at least this many octets, in which one flush or read is sealed or opened. Its contents are
-undefined, and it may be the same buffer each time."""
+BufferFactory = Callable[[int], memoryview]
+"""Provides a scratch buffer of at least the given size for sealing one flush or opening one read. Its contents are
+undefined, and it may be reused between calls.
+"""
 
 
-def fresh_room(size: int) -> memoryview:
-    """Return a new buffer."""
+def new_buffer(size: int) -> memoryview:
+    """Allocate a new scratch buffer."""
     return memoryview(bytearray(size))
 
 
 class Sealing(enum.Enum):
-    """How traffic is protected once the handshake is over."""
+    """How traffic is protected once the handshake is complete."""
 
     NONE = "none"
     """Frames are not encrypted (NULL, PLAIN)."""
@@ -50,8 +51,8 @@ class Sealing(enum.Enum):
     """All frames of one flush are sealed together in records (NOISE)."""
 
 
-LONGEST_COMMAND = 16 * 1024
-"""Most octets of a handshake command: twice the longest certificate, which is the largest part of the metadata."""
+MAX_COMMAND_SIZE = 16 * 1024
+"""Maximum size of a handshake command: twice that of a certificate, which is the largest part of the metadata."""
 
 
 class MechanismState(enum.Enum):
@@ -64,7 +65,9 @@ class MechanismState(enum.Enum):
 
 
 class AuthenticationRequest(Value):
-    """The facts for an authenticator's decision (RFC 27): some from the mechanism, the rest from the connection."""
+    """The input to an authenticator's decision (RFC 27), supplied partly by the mechanism and partly by the
+    connection.
+    """
 
     _unshown: ClassVar = frozenset({"credentials"})
 
@@ -97,18 +100,18 @@ class Authenticator(Protocol):
     def __call__(
         self, request: AuthenticationRequest, /
     ) -> AuthenticationReply | Awaitable[AuthenticationReply]:
-        """Return the verdict, at once or later."""
+        """Return the verdict, or an awaitable that yields it."""
         ...
 
 
 class Mechanism(ABC):
-    """One handshake with one peer, and the sealing of its traffic. Made fresh per connection."""
+    """The handshake with one peer and the encryption of its traffic. Each connection gets a new instance."""
 
     name: ClassVar[str]
     """The name in the greeting: up to 20 ASCII characters."""
     sealing: ClassVar[Sealing] = Sealing.NONE
     key_lifetime: ClassVar[float] = 0.0
-    """The connection calls `retire_key` each time this many seconds have passed; 0 for never."""
+    """Interval in seconds at which the connection calls `retire_key`; 0 disables rekeying."""
 
     state: MechanismState
     peer_metadata: dict[str, bytes]
@@ -128,14 +131,14 @@ class Mechanism(ABC):
         return self if name == self.name else None
 
     @property
-    def longest_command(self) -> int:
-        """The most octets that the peer's next command may have; nothing longer is stored until it is accepted."""
-        return LONGEST_COMMAND
+    def max_command_size(self) -> int:
+        """The size limit for the peer's next command. Nothing longer is buffered before the peer is accepted."""
+        return MAX_COMMAND_SIZE
 
     @property
     def early_max(self) -> int:
-        """The most octets stored for a peer until it is accepted: a command, and messages if it may send them early."""
-        return 2 * self.longest_command
+        """The buffer limit before the peer is accepted: one command, plus messages if the peer may send them early."""
+        return 2 * self.max_command_size
 
     @abstractmethod
     def next_command(self) -> bytes | None:
@@ -143,7 +146,7 @@ class Mechanism(ABC):
 
     @abstractmethod
     def receive_command(self, body: bytes) -> None:
-        """Take a handshake command body.
+        """Process a handshake command body.
 
         Raises:
             HandshakeFailed: the peer violated the protocol; send what `next_command` still returns, then close.
@@ -151,7 +154,7 @@ class Mechanism(ABC):
         """
 
     def authenticate(self, reply: AuthenticationReply) -> None:
-        """Take the verdict on `authentication_request`.
+        """Apply the verdict on `authentication_request`.
 
         Raises:
             AuthenticationFailed: the verdict was not 200; send what `next_command` still returns (ERROR), then close.
@@ -162,7 +165,7 @@ class Mechanism(ABC):
     def seal_all(
         self, flags: Sequence[int], payloads: Sequence[bytes], header: Callable[[int], bytes]
     ) -> bytes | bytearray:
-        """Return the sealed bodies of many frames (Sealing.MESSAGE), one after the other.
+        """Return the sealed bodies of many frames (Sealing.MESSAGE), concatenated.
 
         Flags are 1 if more frames follow and 2 for a command. `header` returns the frame header for a body of the
         given size.
@@ -182,22 +185,27 @@ class Mechanism(ABC):
         return bytes(self.seal_all((flags,), (payload,), _no_header))
 
     def open(self, body: bytes) -> tuple[int, bytes]:
-        """Return (flags, payload) of one sealed frame body. Raises ProtocolError: it does not open, or is a replay."""
+        """Return (flags, payload) of one sealed frame body. Raises ProtocolError if it fails authentication or is a
+        replay.
+        """
         flags, payloads = bytearray(), list[bytes]()
         self.open_all((body,), flags, payloads)
         return flags[0], payloads[0]
 
-    def seal_records(self, plaintext: Sequence[bytes], room: Room = fresh_room) -> list[bytes | memoryview]:
+    def seal_records(
+        self, plaintext: Sequence[bytes], room: BufferFactory = new_buffer
+    ) -> list[bytes | memoryview]:
         """Return buffers with the ciphertext of one flush (Sealing.STREAM), record framing included.
 
-        If a `memoryview` is returned, it lies in `room` and is the only buffer.
+        If a `memoryview` is returned, it points into `room` and is the only buffer.
         """
         raise AssertionError(f"{self.name} does not seal records")  # pragma: no cover
 
     def open_records(
-        self, data: bytes | bytearray | memoryview, opened: list[memoryview], room: Room = fresh_room
+        self, data: bytes | bytearray | memoryview, opened: list[memoryview], room: BufferFactory = new_buffer
     ) -> None:
-        """Append to `opened` the contents of all records that `data` completes (Sealing.STREAM): one piece in `room`.
+        """Append to `opened` the contents of all records that `data` completes (Sealing.STREAM): one contiguous view of
+        `room`.
 
         Raises:
             ProtocolError: a record cannot be opened; the contents before it have been appended.
@@ -214,7 +222,7 @@ def _no_header(_size: int) -> bytes:
 
 
 class Security(Protocol):
-    """A socket's `security=` argument: makes a mechanism for each connection."""
+    """A socket's `security=` argument: creates a mechanism for each connection."""
 
     @property
     def mechanism(self) -> str:

@@ -7,8 +7,8 @@
      | magic   | nonce      | ciphertext                 | tag    |
      +---------+------------+----------------------------+--------+
 
-The cipher is XChaCha20-Poly1305, with a key for each purpose. It also authenticates the first four bytes and, for a
-record, the place where it is stored. Everything but the magic looks random: a stranger learns that covey is used here,
+The cipher is XChaCha20-Poly1305, with a separate key per purpose. It also authenticates the first four bytes and, for a
+record, the place where it is stored. Everything but the magic looks random: an outsider learns that covey is used here,
 but not which mesh, node or port.
 """
 
@@ -29,12 +29,12 @@ from .trust.node_ids import belongs_to
 from .trust.signing import SIGNATURE_SIZE, Signer, is_signed
 from .z85 import is_canonical_key
 
-_CONTENT_AT = 4 + NONCE_SIZE
-SEAL_OVERHEAD: Final = _CONTENT_AT + 16
-"""Bytes that sealing adds, 44."""
+_CONTENT_OFFSET = 4 + NONCE_SIZE
+SEAL_OVERHEAD: Final = _CONTENT_OFFSET + 16
+"""Per-message overhead, 44 bytes."""
 _REQUEST = "request 1"
 _UUID_SIZE = 16
-_REQUEST_AT = KEY_SIZE + SIGNATURE_SIZE
+_REQUEST_OFFSET = KEY_SIZE + SIGNATURE_SIZE
 
 RandomBytes = Callable[[int], bytes]
 """Source of nonces: 24 random bytes practically never repeat."""
@@ -57,7 +57,7 @@ class _Sealer:
         """Return the content, or None if `data` is from another mesh or another place."""
         if len(data) < SEAL_OVERHEAD or not data.startswith(self._magic):
             return None
-        return self._key.open(data[_CONTENT_AT:], self._magic + place, data[4:_CONTENT_AT])
+        return self._key.open(data[_CONTENT_OFFSET:], self._magic + place, data[4:_CONTENT_OFFSET])
 
 
 class RecordSealer(_Sealer):
@@ -68,10 +68,10 @@ class RecordSealer(_Sealer):
 
 
 class RequestSealer(_Sealer):
-    """Seals what members and hubs say to each other (`docs/wire/relay.md`), and signs it.
+    """Seals and signs the messages between members and hubs (`docs/wire/relay.md`).
 
-    The content begins with the uuid of the sender, which is made from the key that signs (`make_id`). So no member can
-    send a message in the name of another one, though all have the secret.
+    The content starts with the sender's uuid, which is derived from the signing key (`make_id`). A member therefore
+    cannot impersonate another, even though all of them know the secret.
     """
 
     def __init__(self, secret: Secret, mesh: str, signer: Signer, random: RandomBytes = os.urandom) -> None:
@@ -85,9 +85,13 @@ class RequestSealer(_Sealer):
     def open(self, data: bytes, place: bytes = b"") -> bytes | None:
         """Return the content, or None if the node with the uuid at its beginning did not send it."""
         opened = super().open(data, place)
-        if opened is None or len(opened) < _REQUEST_AT + _UUID_SIZE:
+        if opened is None or len(opened) < _REQUEST_OFFSET + _UUID_SIZE:
             return None
-        key, signature, content = opened[:KEY_SIZE], opened[KEY_SIZE:_REQUEST_AT], opened[_REQUEST_AT:]
+        key, signature, content = (
+            opened[:KEY_SIZE],
+            opened[KEY_SIZE:_REQUEST_OFFSET],
+            opened[_REQUEST_OFFSET:],
+        )
         is_own = belongs_to(UUID(bytes=content[:_UUID_SIZE]), key)
         return content if is_own and is_signed(key, signature, _REQUEST, content) else None
 
@@ -95,15 +99,15 @@ class RequestSealer(_Sealer):
 ANNOUNCEMENT_MAGIC: Final = b"CVA\x02"
 _LENGTH_SIZE = 2
 _STEP = 256
-_LONGEST = 1472
-"""Most octets of a datagram that fits into one Ethernet frame."""
+_MAX_DATAGRAM_SIZE = 1472
+"""Maximum size of a datagram that fits in one Ethernet frame."""
 
 
 def is_sealed_announcement(datagram: bytes) -> bool:
     """Whether a datagram looks like a sealed announcement, of any mesh."""
     return (
         datagram.startswith(ANNOUNCEMENT_MAGIC)
-        and SEAL_OVERHEAD < len(datagram) <= _LONGEST
+        and SEAL_OVERHEAD < len(datagram) <= _MAX_DATAGRAM_SIZE
         and (len(datagram) - SEAL_OVERHEAD) % _STEP == 0
     )
 
@@ -111,7 +115,7 @@ def is_sealed_announcement(datagram: bytes) -> bool:
 class AnnouncementSealer(_Sealer):
     """Seals the announcements of one mesh (`docs/wire/announcement.md`).
 
-    Before sealing, the body gets its length in front and is padded with zeros to a multiple of 256 bytes, so that the
+    Before sealing, the body is prefixed with its length and padded with zeros to a multiple of 256 bytes, so that the
     size reveals next to nothing about names and groups.
     """
 
@@ -148,7 +152,7 @@ class BeaconSealer(_Sealer):
         super().__init__(BEACON_MAGIC, KeysInUse(secret, "beacon", mesh), random)
 
     def seal(self, content: bytes, place: bytes = b"") -> bytes:
-        """Return the datagram with `content`, from `SealedBeacon.encode`. Raises OptionError: it is not 64 bytes."""
+        """Return the datagram with `content`, from `SealedBeacon.encode`. Raises OptionError if it is not 64 bytes."""
         if len(content) != BEACON_SIZE:
             raise OptionError("content", f"must have {BEACON_SIZE} bytes; got {len(content)}")
         return super().seal(content, place)
@@ -161,28 +165,30 @@ class BeaconSealer(_Sealer):
 class SealedBeacon(Value):
     """The decrypted content of a member's beacon.
 
-    `uuid(16) public_key(32) sequence(8) port(2) flags(1) zeros(5)`, integers in network order.
+    `uuid(16) public_key(32) sequence(8) port(2) flags(1) zeros(5)`, integers in network byte order.
     """
 
     uuid: UUID
     """The node's uuid."""
     port: int
-    """TCP port of its mesh endpoint, 1 to 65535; 0 says goodbye."""
+    """TCP port of its mesh endpoint, 1 to 65535; 0 announces its departure."""
     public_key: bytes
     """Its CURVE public key, 32 bytes."""
     sequence: int
-    """64 bits, higher in each beacon of one uuid; begins at the wall clock in microseconds, so that a restarted
-    process continues above its former beacons. A beacon is old if it is not above the last one received."""
+    """A 64-bit counter that increases with each beacon of a uuid. It starts at the wall-clock time in microseconds, so
+    that a restarted process continues above its earlier beacons. A beacon is stale unless it exceeds the last one
+    received.
+    """
     flags: int = 0
-    """8 bits for the medium; unknown bits are ignored."""
+    """8 bits for the discovery backend; unknown bits are ignored."""
 
     @property
     def is_departure(self) -> bool:
-        """Whether the node announces that it leaves."""
+        """Whether the node is announcing its departure."""
         return self.port == 0
 
     def encode(self) -> bytes:
-        """Return the 64 bytes to be sealed. Raises OptionError: a field is out of range."""
+        """Return the 64 bytes to be sealed. Raises OptionError if a field is out of range."""
         ranges = (("port", self.port, 16), ("sequence", self.sequence, 64), ("flags", self.flags, 8))
         for name, value, bits in ranges:
             if not 0 <= value < 1 << bits:

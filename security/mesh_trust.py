@@ -1,10 +1,10 @@
-"""Trust in a secret mesh: NOISE between its nodes.
+"""Security mode for a mesh with a shared secret: NOISE between its nodes.
 
 Each process has a fresh key pair. NOISE runs XXpsk3 with a key derived from (secret, mesh), so its handshake succeeds
-between members only, and a stranger who connects does not even see the server's public key. Meshes with another secret
-or another name have another key.
+between members only, and an outsider who connects does not even see the server's public key. Meshes with a different
+secret or name have a different key.
 
-Members are not protected from each other: every program that has the secret can pose as any of them.
+Members are not protected from each other: every program that has the secret can impersonate any of them.
 """
 
 from __future__ import annotations
@@ -23,9 +23,9 @@ if TYPE_CHECKING:
 
 
 class MeshTrust:
-    """Decides which peers are members, and makes the `security=` of a member's sockets.
+    """Decides which peers are members, and builds the `security=` of a member's sockets.
 
-    `secret` is shared by the members. `keys` belong to this process; by default, new ones are made.
+    `secret` is shared by the members. `keys` belong to this process; by default, a new pair is generated.
     """
 
     def __init__(self, secret: Secret, mesh: str, keys: CurveKeys | None = None) -> None:
@@ -49,7 +49,7 @@ class MeshTrust:
         """Return the security of a socket that connects to the member with `server_key` (32 bytes).
 
         Raises:
-            OptionError: `server_key` is not a public key of X25519.
+            OptionError: `server_key` is not an X25519 public key.
         """
         return MeshClient(self.keys, server_key, self.psks)
 
@@ -79,7 +79,7 @@ class MeshClient(NoiseClient):
             self._tries += 1
         psk = psks[self._tries % len(psks)]
         if psk != self._plan.psk:
-            from dataclasses import replace  # seldom needed, and slow to load
+            from dataclasses import replace  # rarely needed, and slow to import
 
             self._plan = replace(self._plan, psk=psk)
         self._last = super().new_mechanism(metadata)

@@ -13,7 +13,7 @@ from .mechanism import Authenticator, MechanismState
 class Null:
     """Unprotected connections; an authenticator, if given, decides by address (RFC 27).
 
-    Without an authenticator, ZAP is not asked either, just as libzmq asks it only on sockets with a zap_domain.
+    Without an authenticator, ZAP is not consulted either, just as libzmq consults it only on sockets with a zap_domain.
     """
 
     __slots__ = ("authenticator",)
@@ -46,7 +46,7 @@ class NullMechanism(CommandHandshake):
 
     @property
     def early_max(self) -> int:
-        """The most octets that wait for the authenticator; libzmq sends messages once it has our READY."""
+        """The buffer limit while the authenticator decides; libzmq sends messages as soon as it has our READY."""
         return _EARLY_MAX
 
     def __init__(self, metadata: Mapping[str, bytes], *, asks: bool) -> None:
@@ -55,7 +55,7 @@ class NullMechanism(CommandHandshake):
         self._peer_is_ready = False
         self._expect(READY, self._receive_ready)
         if asks:
-            self._ask(())
+            self._request_verdict(())
         else:
             self._send(self._ready)
 

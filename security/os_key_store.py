@@ -9,18 +9,18 @@ from typing import Any
 from covey.errors import KeyFileError, OptionError
 
 IN_KEY_STORE = "operating system"
-"""Stands in a key file in place of a secret that is in the key store."""
+"""Placeholder in a key file for a secret that is in the key store."""
 _SERVICE = "covey"
 _log = logging.getLogger(__name__)
 
 
 def is_available() -> bool:
-    """Whether the `keyring` package is installed. Whether the system has a key store shows only when it is used."""
+    """Whether the `keyring` package is installed. Whether the system has a key store becomes apparent only on use."""
     return find_spec("keyring") is not None
 
 
-def keep_secret(name: str, secret: str) -> None:
-    """Put a secret into the store. Raises OptionError: the package or a store is missing, or the store refuses."""
+def store_secret(name: str, secret: str) -> None:
+    """Put a secret into the store. Raises OptionError if the package or a store is missing, or the store refuses."""
     keyring = _keyring()
     try:
         keyring.set_password(_SERVICE, name, secret)
@@ -31,7 +31,8 @@ def keep_secret(name: str, secret: str) -> None:
 def fetch_secret(path: str, name: str) -> str:
     """Return the secret of the key file at `path` from the store.
 
-    Raises KeyFileError: it is not there. Raises OptionError: the package or a store is missing, or the store refuses.
+    Raises KeyFileError if it is not there. Raises OptionError if the package or a store is missing, or the store
+    refuses.
     """
     keyring = _keyring()
     try:
@@ -44,7 +45,7 @@ def fetch_secret(path: str, name: str) -> str:
 
 
 def forget_secret(name: str) -> None:
-    """Take a secret out of the store; without effect when it is not there."""
+    """Delete a secret from the store, if it is there."""
     keyring = _keyring()
     try:
         keyring.delete_password(_SERVICE, name)
@@ -61,7 +62,7 @@ def _keyring() -> Any:
 
 
 def _refusal(error: Exception) -> OptionError:
-    # Only the class: a backend's message may hold secrets.
+    # Report only the exception class, because a backend's message may contain secrets.
     kind = type(error).__name__
     return OptionError(
         "keyring", f"the key store refuses ({kind}); unlock it, or protect the key with a passphrase instead"

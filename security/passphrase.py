@@ -1,8 +1,8 @@
-"""Secrets under a passphrase: Argon2id makes the key, XChaCha20-Poly1305 seals (`docs/wire/key-files.md`).
+"""Passphrase-protected secrets: Argon2id derives the key and XChaCha20-Poly1305 encrypts (`docs/wire/key-files.md`).
 
 ::
 
-    argon2id$operations$KiB$salt$sealed        salt: 16 octets, sealed: nonce(24) ciphertext tag(16), in hex
+    argon2id$operations$KiB$salt$sealed        salt: 16 bytes, sealed: nonce(24) ciphertext tag(16), in hex
 """
 
 from __future__ import annotations
@@ -17,27 +17,27 @@ from covey.values import Value
 from .discreet import discreet
 
 PassphraseSource = Callable[[str], bytes]
-"""Returns the passphrase for the path that it is called with; called only when one is needed."""
+"""Returns the passphrase for the given path. It is called only when a passphrase is needed."""
 
 _SCHEME = "argon2id"
 _SALT_SIZE = 16
 _NONCE_SIZE = 24
 _TAG_SIZE = 16
 _KEY_SIZE = 32
-_MOST_OPERATIONS = 16
-_MOST_KIB = 1 << 20
-"""A file that demands more than 1 GiB is refused, to protect the reader."""
+_MAX_OPERATIONS = 16
+_MAX_KIB = 1 << 20
+"""Files that require more than 1 GiB are refused, to prevent memory exhaustion."""
 
 
 class WrongPassphrase(OptionError):
-    """The passphrase does not open the secret, or the file was changed."""
+    """The passphrase is wrong, or the file was modified."""
 
     def __init__(self, path: str) -> None:
         super().__init__("passphrase", f"does not open {path}; it is wrong, or the file was changed")
 
 
 class Cost(Value):
-    """The work and memory for trying one passphrase."""
+    """The time and memory cost of trying one passphrase."""
 
     operations: int = 3
     kib: int = 65_536
@@ -48,7 +48,7 @@ DEFAULT_COST: Final = Cost()
 
 
 def is_locked(text: str) -> bool:
-    """Whether a text has the form of a secret that is locked with a passphrase."""
+    """Whether a string looks like a passphrase-protected secret."""
     return text.startswith(f"{_SCHEME}$")
 
 
@@ -56,7 +56,7 @@ def is_locked(text: str) -> bool:
 def lock(content: bytes, passphrase: bytes, context: bytes, cost: Cost = DEFAULT_COST) -> str:
     """Return `content` sealed under a passphrase, bound to `context`, which must be given again to open it.
 
-    Raises OptionError: the passphrase is empty. Raises ResourceError: too little memory.
+    Raises OptionError if the passphrase is empty. Raises ResourceError if there is not enough memory.
     """
     from nacl.bindings import crypto_aead_xchacha20poly1305_ietf_encrypt
 
@@ -69,7 +69,7 @@ def lock(content: bytes, passphrase: bytes, context: bytes, cost: Cost = DEFAULT
 
 
 def first_line(text: bytes) -> bytes:
-    """Return the passphrase in the first line of a text. Raises OptionError: it is empty."""
+    """Return the passphrase in the first line of `text`. Raises OptionError if it is empty."""
     line = text.partition(b"\n")[0].removesuffix(b"\r")
     if not line:
         raise OptionError("passphrase", "is empty; it is read from the first line")
@@ -86,7 +86,8 @@ def read_passphrase(path: str) -> bytes:
 def ask(passphrase: PassphraseSource | None, path: str) -> bytes:
     """Return the passphrase for the file at `path`.
 
-    Raises KeyFileError: no passphrase source was given. Raises OptionError: it is not a function that returns bytes.
+    Raises KeyFileError if no passphrase source was given. Raises OptionError if it is not a function that returns
+    bytes.
     """
     if passphrase is None:
         raise KeyFileError(path, "is protected by a passphrase, and none was given")
@@ -100,10 +101,10 @@ def ask(passphrase: PassphraseSource | None, path: str) -> bytes:
 
 @discreet
 def unlock(text: str, passphrase: bytes, context: bytes, path: str) -> bytes:
-    """Return the locked content; `path` is the file that held it, for errors.
+    """Decrypt a locked secret; `path` names its file in error messages.
 
-    Raises WrongPassphrase: it does not open. Raises ResourceError: too little memory. Raises OptionError: the text was
-    not made by `lock`, or demands more than 1 GiB.
+    Raises WrongPassphrase if decryption fails, ResourceError if there is not enough memory, and OptionError if the text
+    was not produced by `lock` or requires more than 1 GiB.
     """
     from nacl.bindings import crypto_aead_xchacha20poly1305_ietf_decrypt
     from nacl.exceptions import CryptoError
@@ -122,14 +123,14 @@ def _parse(text: str) -> tuple[Cost, bytes, bytes]:
     try:
         scheme, operations, kib, salt, sealed = text.split("$")
         cost = Cost(int(operations), int(kib))
-        octets = bytes.fromhex(salt), bytes.fromhex(sealed)
+        raw = bytes.fromhex(salt), bytes.fromhex(sealed)
     except ValueError:
         raise OptionError("secret", "is damaged: it does not have the form of a locked secret") from None
-    if scheme != _SCHEME or not (1 <= cost.operations <= _MOST_OPERATIONS and 8 <= cost.kib <= _MOST_KIB):
+    if scheme != _SCHEME or not (1 <= cost.operations <= _MAX_OPERATIONS and 8 <= cost.kib <= _MAX_KIB):
         raise OptionError("secret", "is locked in a way that this version does not support")
-    if len(octets[0]) != _SALT_SIZE or len(octets[1]) < _NONCE_SIZE + _TAG_SIZE:
+    if len(raw[0]) != _SALT_SIZE or len(raw[1]) < _NONCE_SIZE + _TAG_SIZE:
         raise OptionError("secret", "is damaged: it is too short")
-    return cost, *octets
+    return cost, *raw
 
 
 def _key(passphrase: bytes, salt: bytes, cost: Cost) -> bytes:

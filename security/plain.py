@@ -20,7 +20,7 @@ from .discreet import discreet
 from .handshake import CommandHandshake
 from .mechanism import Authenticator
 
-_LONGEST = 255
+_MAX_FIELD_LENGTH = 255
 _ERROR_HEAD = b"\x05ERROR"
 _LIBZMQ_ERROR_HEAD = b"^RROR"
 """libzmq's PLAIN server sends this instead, and its client accepts nothing else.
@@ -30,7 +30,7 @@ In its C++, the escape in `"\\x05ERROR"` swallows the E.
 
 
 class PlainClient:
-    """Connections that send a user name and a password to the server, readable for everyone on the network.
+    """Sends a user name and password to the server in cleartext.
 
     Raises:
         OptionError: user or password is longer than 255 bytes of UTF-8.
@@ -59,7 +59,7 @@ class PlainClient:
 
 
 class PlainServer:
-    """Connections whose user name and password `authenticator` checks, or else the loop's ZAP handler (RFC 27).
+    """Checks each client's user name and password with `authenticator`, or else with the loop's ZAP handler (RFC 27).
 
     Without either, every client is refused.
     """
@@ -81,7 +81,7 @@ class PlainServer:
 
 
 class PlainClientMechanism(CommandHandshake):
-    """The client's part of RFC 24."""
+    """The client side of RFC 24."""
 
     name: ClassVar[str] = "PLAIN"
 
@@ -92,7 +92,7 @@ class PlainClientMechanism(CommandHandshake):
         self._expect(WELCOME, self._receive_welcome)
 
     def receive_command(self, body: bytes) -> None:
-        """Take a handshake command body; accepts ERROR also in libzmq's spelling."""
+        """Process a handshake command body, accepting libzmq's misspelled ERROR too."""
         if body.startswith(_LIBZMQ_ERROR_HEAD):
             body = _ERROR_HEAD + body[len(_LIBZMQ_ERROR_HEAD) :]
         super().receive_command(body)
@@ -112,7 +112,7 @@ class PlainClientMechanism(CommandHandshake):
 
 
 class PlainServerMechanism(CommandHandshake):
-    """The server's part of RFC 24; asks for a verdict after HELLO."""
+    """The server side of RFC 24, which consults the authenticator after HELLO."""
 
     name: ClassVar[str] = "PLAIN"
 
@@ -133,7 +133,7 @@ class PlainServerMechanism(CommandHandshake):
         password, rest = _split_field(rest)
         if rest:
             raise HandshakeFailed(f"PLAIN: {len(rest)} bytes after the password in HELLO")
-        self._ask((user, password))
+        self._request_verdict((user, password))
 
     def _accepted(self) -> None:
         self._send(make_command(WELCOME))
@@ -147,8 +147,8 @@ class PlainServerMechanism(CommandHandshake):
 
 def _field(name: str, text: str) -> bytes:
     raw = text.encode("utf-8")
-    if len(raw) > _LONGEST:
-        raise OptionError(name, f"at most {_LONGEST} bytes, not {len(raw)}")
+    if len(raw) > _MAX_FIELD_LENGTH:
+        raise OptionError(name, f"at most {_MAX_FIELD_LENGTH} bytes, not {len(raw)}")
     return bytes((len(raw),)) + raw
 
 

@@ -25,9 +25,9 @@ from covey.security.group.sender import GroupSender
 from .mechanism import Mechanism
 
 HandOver = tuple[str, bytes]
-"""A member, and a message for it."""
+"""A message and the member to send it to."""
 
-_LONGEST = 255
+_MAX_NAME_LENGTH = 255
 _CIPHERS = {"ChaChaPoly": 1, "AESGCM": 2}
 
 
@@ -39,12 +39,12 @@ class SealedGroup:
     """The keys of one process in one group: its own as a sender, and those of the senders that it can read.
 
     Args:
-        name: the name of the group; it is not visible on the network.
-        sign: whether what this process sends is signed, so that other members cannot pose as it.
+        name: the group's name, which never appears on the network.
+        sign: whether to sign outgoing messages, so that other members cannot impersonate this process.
         cipher: ChaChaPoly or AESGCM; by default the one that is faster on this machine.
 
     Raises:
-        OptionError: the name is empty or longer than 255 octets, or the cipher is unknown.
+        OptionError: the name is empty or longer than 255 bytes, or the cipher is unknown.
     """
 
     mechanism: ClassVar[str] = "GROUP"
@@ -52,21 +52,21 @@ class SealedGroup:
     authenticator: ClassVar[None] = None
 
     def __init__(self, name: str, *, sign: bool = False, cipher: str | None = None) -> None:
-        # The encryption library is loaded here, not when the first message is sent.
+        # Load the crypto library now, so that the first send does not stall on the import.
         from covey.security.group.signing import Ed25519Signer, verify
 
         from .noise.ciphers import fast_cipher
 
-        octets = name.encode()
-        if not 0 < len(octets) <= _LONGEST:
-            raise OptionError("name", f"must have 1 to {_LONGEST} octets; got {len(octets)}")
+        encoded = name.encode()
+        if not 0 < len(encoded) <= _MAX_NAME_LENGTH:
+            raise OptionError("name", f"must have 1 to {_MAX_NAME_LENGTH} bytes; got {len(encoded)}")
         chosen = cipher or fast_cipher()
         if chosen not in _CIPHERS:
             raise OptionError("cipher", f"must be one of {', '.join(_CIPHERS)}; got {chosen!r}")
         self.name = name
-        self._octets = octets
-        self.sender = GroupSender(octets, _CIPHERS[chosen], os.urandom, Ed25519Signer() if sign else None)
-        self.receiver = GroupReceiver(octets, verify, self.sender.is_member)
+        self._encoded_name = encoded
+        self.sender = GroupSender(encoded, _CIPHERS[chosen], os.urandom, Ed25519Signer() if sign else None)
+        self.receiver = GroupReceiver(encoded, verify, self.sender.is_member)
         self._watchers: list[Callable[[], None]] = []
         self.on_refused: Refusal | None = None
         """Called when records were refused."""
@@ -86,8 +86,8 @@ class SealedGroup:
     def welcome(self, member: str, *, may_speak: bool = True) -> list[HandOver]:
         """Add a member: it can read what we send from now on, and we accept its keys. Return messages to send.
 
-        A member that can read our messages could also forge them, unless we sign. So we sign as soon as there is a
-        member with `may_speak=False`, which may only read.
+        A member that can read our messages could also forge them, unless we sign. We therefore start signing as soon as
+        there is a read-only member (`may_speak=False`).
         """
         if not may_speak and not self.sender.signs:
             from covey.security.group.signing import Ed25519Signer
@@ -115,13 +115,13 @@ class SealedGroup:
         *,
         may_speak: Callable[[], bool] = lambda: True,
     ) -> list[HandOver]:
-        """Take a member's message about keys; return messages to send.
+        """Process a member's key-exchange message and return the messages to send in reply.
 
         Only welcomed members get our keys and are accepted as senders, even if their own keys arrive earlier.
 
         Args:
-            member: the sender.
-            message: as another member's `SealedGroup` returned it.
+            member: the name of the member that sent the message.
+            message: the bytes that the other member's `SealedGroup` returned.
             now: the loop's time, in seconds; needed so that replaced keys expire even if no records arrive.
             may_speak: called when the member sends its keys as a sender; returns whether to accept them.
 
@@ -129,13 +129,13 @@ class SealedGroup:
             ProtocolError: the message is malformed or about another group, or the member may only read.
         """
         group, said = decode(message)
-        if group != self._octets:
+        if group != self._encoded_name:
             raise ProtocolError("a message with keys of another group")
         replies: list[HandOver] = []
         if isinstance(said, Key):
             if not may_speak():
                 raise ProtocolError("keys for sending from a member that may only read")
-            key_id = self.receiver.take_key(member, said, now)
+            key_id = self.receiver.add_key(member, said, now)
             replies.append((member, encode(group, Have(key_id))))
             for watcher in self._watchers:
                 watcher()
@@ -147,17 +147,17 @@ class SealedGroup:
 
     def asking(self) -> bytes:
         """Return a message that asks a member for its keys."""
-        return encode(self._octets, Want())
+        return encode(self._encoded_name, Want())
 
     def outgoing(self) -> list[HandOver]:
-        """Return all messages that wait to be sent to members, such as new epochs, and remove them."""
-        told: list[HandOver] = []
+        """Pop all queued messages for members, such as the keys of a new epoch."""
+        decoded: list[HandOver] = []
         while (one := self.sender.next_message()) is not None:
-            told.append(one)
-        return told
+            decoded.append(one)
+        return decoded
 
     def watch(self, changed: Callable[[], None]) -> Callable[[], None]:
-        """Call `changed` whenever keys arrive; return a function that ends this."""
+        """Call `changed` whenever keys arrive; return a function that unregisters the callback."""
         self._watchers.append(changed)
         return lambda: self._watchers.remove(changed)
 
@@ -168,7 +168,7 @@ class SealedGroup:
     # -- Security
 
     def new_mechanism(self, metadata: Mapping[str, bytes]) -> Mechanism:
-        """Refuse: connections are sealed by NOISE or CURVE.
+        """Always fails, because connections are encrypted by NOISE or CURVE instead.
 
         Raises:
             OptionError: always.

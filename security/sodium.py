@@ -1,8 +1,8 @@
-"""The functions of libsodium that a starting node needs: authenticated encryption and key pairs.
+"""The libsodium functions that a node needs at startup: authenticated encryption and key pairs.
 
-PyNaCl's `nacl.bindings` load fifteen modules, which would take a tenth of the start of a process that only announces
-itself. So this module calls libsodium through PyNaCl's private module, and uses the bindings only if that is missing.
-It checks all sizes before C code reads the octets.
+PyNaCl's `nacl.bindings` load fifteen modules, which would add a tenth to the startup time of a process that only
+announces itself. So this module calls libsodium through PyNaCl's private module, and uses the bindings only if that is
+missing. It checks all sizes before C code reads the bytes.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from typing import Any, Final
 from covey.errors import ResourceError
 
 KEY_SIZE: Final = 32
-"""Octets of a key: for encryption, and of each half of a pair."""
+"""Size of an encryption key and of each half of a key pair, in bytes."""
 NONCE_SIZE: Final = 24
 _TAG_SIZE: Final = 16
 
@@ -20,7 +20,7 @@ _TAG_SIZE: Final = 16
 def bind(*functions: str) -> tuple[Any, Any] | None:
     """Return PyNaCl's (ffi, lib) for libsodium, or None if this PyNaCl does not have them with these functions.
 
-    PyNaCl's module for that is private and may change, so callers need an alternative.
+    PyNaCl's module for that is private and may change, so callers need a fallback.
 
     Raises:
         ResourceError: libsodium cannot find its random source.
@@ -37,20 +37,20 @@ def bind(*functions: str) -> tuple[Any, Any] | None:
 
 
 class AeadKey:
-    """A key for XChaCha20-Poly1305 (draft-irtf-cfrg-xchacha). Raises ValueError: the key is not 32 octets long."""
+    """A key for XChaCha20-Poly1305 (draft-irtf-cfrg-xchacha). Raises ValueError if the key is not 32 bytes long."""
 
     __slots__ = ("_key",)
 
     def __init__(self, key: bytes) -> None:
         if len(key) != KEY_SIZE:
-            raise ValueError(f"a key has {KEY_SIZE} octets, not {len(key)}")
+            raise ValueError(f"a key has {KEY_SIZE} bytes, not {len(key)}")
         self._key = key
 
     def seal(self, content: bytes, context: bytes, nonce: bytes) -> bytes:
-        """Return ciphertext and tag, 16 octets more than the content; `context` is authenticated too.
+        """Return ciphertext and tag, 16 bytes more than the content; `context` is authenticated too.
 
         Raises:
-            ValueError: the nonce is not 24 octets long.
+            ValueError: the nonce is not 24 bytes long.
         """
         _check_nonce(nonce)
         if _bound is None:
@@ -69,7 +69,7 @@ class AeadKey:
         """Return the content, or None if it was not sealed with this key, nonce and context.
 
         Raises:
-            ValueError: the nonce is not 24 octets long.
+            ValueError: the nonce is not 24 bytes long.
         """
         _check_nonce(nonce)
         size = len(sealed) - _TAG_SIZE
@@ -96,7 +96,7 @@ class AeadKey:
 
 def _check_nonce(nonce: bytes) -> None:
     if len(nonce) != NONCE_SIZE:
-        raise ValueError(f"a nonce has {NONCE_SIZE} octets, not {len(nonce)}")
+        raise ValueError(f"a nonce has {NONCE_SIZE} bytes, not {len(nonce)}")
 
 
 def new_key_pair() -> tuple[bytes, bytes]:
@@ -112,9 +112,9 @@ def new_key_pair() -> tuple[bytes, bytes]:
 
 
 def public_key_of(secret: bytes) -> bytes:
-    """Return the public key for a secret key. Raises ValueError: the secret key is not 32 octets long."""
+    """Return the public key for a secret key. Raises ValueError if the secret key is not 32 bytes long."""
     if len(secret) != KEY_SIZE:
-        raise ValueError(f"a key has {KEY_SIZE} octets, not {len(secret)}")
+        raise ValueError(f"a key has {KEY_SIZE} bytes, not {len(secret)}")
     if _bound is None:
         from nacl.bindings import crypto_scalarmult_base
 
@@ -126,9 +126,9 @@ def public_key_of(secret: bytes) -> bytes:
 
 
 def signing_pair_of(seed: bytes) -> tuple[bytes, bytes]:
-    """Return a public and a secret key for Ed25519. Raises ValueError: the seed is not 32 octets long."""
+    """Return a public and a secret key for Ed25519. Raises ValueError if the seed is not 32 bytes long."""
     if len(seed) != KEY_SIZE:
-        raise ValueError(f"a seed has {KEY_SIZE} octets, not {len(seed)}")
+        raise ValueError(f"a seed has {KEY_SIZE} bytes, not {len(seed)}")
     if _bound is None:
         from nacl.bindings import crypto_sign_seed_keypair
 

@@ -1,4 +1,4 @@
-"""Z85, which writes four bytes as five characters (RFC 32), and a check for the canonical encoding of public keys."""
+"""Z85, which encodes four bytes as five characters (RFC 32), and a check for the canonical encoding of public keys."""
 
 from __future__ import annotations
 
@@ -11,16 +11,16 @@ _FIELD = 2**255 - 19
 
 
 def is_canonical_key(key: bytes) -> bool:
-    """Whether this is the encoding of an X25519 public key that every implementation writes.
+    """Whether this is the canonical encoding of an X25519 public key.
 
-    X25519 accepts other encodings for the same key (RFC 7748, section 5). If covey did too, a denied key could be used
-    in another encoding.
+    X25519 accepts other encodings for the same key (RFC 7748, section 5). If covey did too, a denied key could bypass
+    the check in another encoding.
     """
     return len(key) == _KEY_SIZE and int.from_bytes(key, "little") < _FIELD
 
 
 def encode_z85(data: bytes) -> str:
-    """Return the text of `data`, five characters for each four bytes.
+    """Encode `data` as five characters per four bytes.
 
     Raises:
         ValueError: the length is not a multiple of 4.
@@ -37,7 +37,7 @@ def encode_z85(data: bytes) -> str:
 
 
 def decode_z85(text: str | bytes) -> bytes:
-    """Return the bytes that `text` encodes, four for each five characters.
+    """Decode `text` into four bytes per five characters.
 
     Raises:
         ValueError: the length is not a multiple of 5, a character is not in the alphabet,
@@ -57,6 +57,6 @@ def decode_z85(text: str | bytes) -> bytes:
                 raise ValueError("a character that Z85 does not use")
             word = word * 85 + value
         if word > _LARGEST:
-            raise ValueError("a group of Z85 that stands for more than 32 bits")
+            raise ValueError("a Z85 group that exceeds 32 bits")
         data += word.to_bytes(4, "big")
     return bytes(data)

@@ -19,12 +19,13 @@ from ..sodium import KEY_SIZE, bind
 from ..z85 import is_canonical_key
 
 CONTENT_PADDING: Final = 32
-"""Zeros before the content to be sealed. The result has 16 zeros, then the tag, then the ciphertext."""
+"""Number of zero bytes that precede the plaintext. Sealing yields 16 zeros, the tag and the ciphertext."""
 BOX_PADDING: Final = 16
-"""Octets before the tag and ciphertext to be opened, which do not matter: NaCl wants zeros, but libsodium neither reads
-nor authenticates them. The result has twice as many before the content."""
-_SMALLEST: Final = 2048
-_LARGEST: Final = 128 * 1024  # a larger buffer is not kept
+"""Number of padding bytes before the tag and ciphertext. NaCl expects zeros, but libsodium neither reads nor
+authenticates them. The plaintext is preceded by twice as many.
+"""
+_MIN_BUFFER_SIZE: Final = 2048
+_MAX_BUFFER_SIZE: Final = 128 * 1024  # larger buffers are not reused
 
 
 def new_keypair(random: Callable[[int], bytes]) -> tuple[bytes, bytes]:
@@ -36,7 +37,7 @@ def new_keypair(random: Callable[[int], bytes]) -> tuple[bytes, bytes]:
 def shared_key(public: bytes, secret: bytes) -> bytes:
     """Return the key that both ends of a box compute, 32 bytes.
 
-    Raises HandshakeFailed: the public key is not in canonical encoding, or of low order, so that anybody could compute
+    Raises HandshakeFailed if the public key is not in canonical encoding, or of low order, so that anyone could compute
     the result.
     """
     if not is_canonical_key(public):
@@ -44,7 +45,7 @@ def shared_key(public: bytes, secret: bytes) -> bytes:
     try:
         return crypto_box_beforenm(public, secret)
     except CryptoError as error:
-        raise HandshakeFailed("CURVE: a public key that gives no secrecy") from error
+        raise HandshakeFailed("CURVE: a low-order public key") from error
 
 
 def seal_box(content: bytes, nonce: bytes, key: bytes) -> bytes:
@@ -53,15 +54,15 @@ def seal_box(content: bytes, nonce: bytes, key: bytes) -> bytes:
 
 
 def open_box(box: bytes, nonce: bytes, key: bytes) -> bytes:
-    """Return the content of `box`. Raises HandshakeFailed: it has another key, was altered, or is too short."""
+    """Decrypt `box`. Raises HandshakeFailed if it was sealed with another key, altered or truncated."""
     try:
         return crypto_box_open_afternm(box, nonce, key)
     except CryptoError as error:
-        raise HandshakeFailed("CURVE: a box that does not open") from error
+        raise HandshakeFailed("CURVE: a box failed authentication") from error
 
 
 class CheckedBox:
-    """Seals and opens many frames with one key of 32 bytes, using PyNaCl's public functions."""
+    """Seals and opens many frames with one 32-byte key, using PyNaCl's public functions."""
 
     def __init__(self, key: bytes) -> None:
         self._key = key
@@ -69,19 +70,21 @@ class CheckedBox:
     def seal_in_place(self, buffer: bytearray, places: list[tuple[int, int, bytes]]) -> None:
         """Seal the parts of `buffer` at (start, size, nonce). Each begins with 32 zeros, which `size` includes.
 
-        Sealing replaces them by 16 undefined octets and the tag.
+        Sealing replaces those zeros with 16 undefined bytes and the tag.
         """
         for start, size, nonce in places:
             content = bytes(buffer[start + CONTENT_PADDING : start + size])
             buffer[start + BOX_PADDING : start + size] = crypto_box_afternm(content, nonce, self._key)
 
     def open(self, padded: bytes, nonce: bytes) -> bytes | memoryview:
-        """Return the content of the box after 16 other octets, until the next call. Raises CryptoError: altered."""
+        """Decrypt a box that follows 16 padding bytes. The result is valid until the next call. Raises CryptoError if
+        the box was altered.
+        """
         return crypto_box_open_afternm(padded[BOX_PADDING:], nonce, self._key)
 
 
-class KeptBox(CheckedBox):
-    """Does the same with libsodium's own functions: seals in place, and opens into a buffer that it reuses.
+class BufferedBox(CheckedBox):
+    """Like `CheckedBox`, but calls libsodium directly: it seals in place and opens into a reusable buffer.
 
     PyNaCl's functions check, pad, allocate and slice in each call, which costs more than the cipher for small messages.
     """
@@ -95,7 +98,7 @@ class KeptBox(CheckedBox):
         base, key, seal = _ffi.from_buffer(buffer), self._key, _seal
         for start, size, nonce in places:
             at = base + start
-            seal(at, at, size, nonce, key)  # never fails for 32 octets and more
+            seal(at, at, size, nonce, key)  # cannot fail for 32 bytes or more
 
     def open(self, padded: bytes, nonce: bytes) -> bytes | memoryview:
         """Return the content of a box; see `CheckedBox`."""
@@ -103,16 +106,16 @@ class KeptBox(CheckedBox):
         if size > self._size:
             self._grow(size)
         if _open(self._pointer, padded, size, nonce, self._key):
-            raise CryptoError("a box that does not open")
+            raise CryptoError("a box failed authentication")
         return self._view[CONTENT_PADDING:size]
 
     def _grow(self, size: int) -> None:
-        self._size = max(_SMALLEST, size)
+        self._size = max(_MIN_BUFFER_SIZE, size)
         buffer = bytearray(self._size)
         self._view = memoryview(buffer)
         self._pointer = _ffi.from_buffer(buffer)
-        if size > _LARGEST:
-            self._size = 0  # the next call makes a new one
+        if size > _MAX_BUFFER_SIZE:
+            self._size = 0  # the next call allocates a new one
 
 
 _lib: Any
@@ -124,4 +127,4 @@ _open: Any = getattr(_lib, "crypto_box_open_afternm", None)
 
 def new_box(key: bytes) -> CheckedBox:
     """Return the fastest box available."""
-    return CheckedBox(key) if _ffi is None else KeptBox(key)
+    return CheckedBox(key) if _ffi is None else BufferedBox(key)

@@ -21,14 +21,14 @@ SECRET_SUFFIX = "_secret"
 _PUBLIC_PATH = "curve/public-key"
 """The paths of the keys in a certificate."""
 SECRET_PATH = "curve/secret-key"
-KEPT_PATH = "curve/kept-secret"
+PROTECTED_PATH = "curve/kept-secret"
 """Replaces the secret key if that is locked with a passphrase, or in the system's key store."""
 _MARK = "-key"
 """Occurs in every certificate with a key."""
 
 
 class KeyPair(Protocol):
-    """What certificates hold of `CurveKeys`."""
+    """The part of `CurveKeys` that certificates store."""
 
     public_bytes: bytes
     secret_bytes: bytes
@@ -49,7 +49,7 @@ def load_public_key(path: str | os.PathLike[str]) -> bytes:
 
 
 def public_key_in(name: str, values: dict[str, str]) -> bytes:
-    """Return the public key among the values of a certificate file. Raises KeyFileError: there is none."""
+    """Return the public key from a parsed certificate. Raises KeyFileError if there is none."""
     try:
         return decode_public_key("public", value_in(name, values, _PUBLIC_PATH))
     except OptionError as error:
@@ -59,7 +59,7 @@ def public_key_in(name: str, values: dict[str, str]) -> bytes:
 def decode_key(name: str, key: str | bytes) -> bytes:
     """Return the 32 bytes of a key, given as 32 bytes or as Z85 (text or bytes, with or without a NUL at the end).
 
-    Raises OptionError: it is neither. The message does not show the key.
+    Raises OptionError if it is neither. The message does not show the key.
     """
     if isinstance(key, bytes) and len(key) == KEY_SIZE:
         return key
@@ -88,8 +88,8 @@ def read_certificate(
 ) -> dict[str, str]:
     """Return the values of a certificate file by path, such as `metadata/name`.
 
-    `made_by` are the words of the command that makes such a file; the error for a missing file shows it. Raises
-    KeyFileError: the file is missing, malformed or, with `secret`, accessible to other users.
+    `made_by` is the command line that creates such a file, shown in the error if the file is missing. Raises
+    KeyFileError if the file is missing, malformed or, with `secret`, accessible to other users.
     """
     from ..key_file import parse_zpl
 
@@ -101,7 +101,7 @@ def read_certificate(
 
 
 def value_in(name: str, values: dict[str, str], path: str) -> str:
-    """Return the value at `path` of a certificate file. Raises KeyFileError: there is none."""
+    """Return the value at `path` of a certificate file. Raises KeyFileError if there is none."""
     value = values.get(path)
     if value is None:
         raise KeyFileError(name, f"not a certificate: no {path}")

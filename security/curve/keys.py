@@ -10,7 +10,7 @@ from covey.errors import KeyFileError, OptionError
 from ..discreet import discreet
 from ..sodium import new_key_pair, public_key_of
 from ..z85 import encode_z85
-from .certificate import KEPT_PATH, SECRET_PATH, decode_key, public_key_in, read_certificate, value_in
+from .certificate import PROTECTED_PATH, SECRET_PATH, decode_key, public_key_in, read_certificate, value_in
 from .certificate import SECRET_SUFFIX as SECRET_SUFFIX
 from .certificate import decode_public_key as decode_public_key
 from .certificate import load_public_key as load_public_key
@@ -22,8 +22,8 @@ if TYPE_CHECKING:
 class CurveKeys:
     """A key pair for CURVE and NOISE.
 
-    `CurveKeys.generate()` makes one. `save(path)` and `load(path)` use czmq's certificate files: `path` is public, and
-    `path` + `_secret` is secret.
+    `CurveKeys.generate()` creates one. `save(path)` and `load(path)` use czmq's certificate files: `path` is public,
+    and `path` + `_secret` is secret.
 
     Args:
         public: Z85 text (40 characters) or 32 bytes.
@@ -73,12 +73,11 @@ class CurveKeys:
         The file `path` + `_secret` has both keys; `path` may also name that file itself.
 
         Args:
-            path: the path of the certificate.
-            passphrase: called if the secret key is locked with a passphrase; None makes such a file an error.
+            passphrase: called if the secret key is locked with a passphrase; with None, such a file is an error.
 
         Raises:
             KeyFileError: the file is missing, malformed, without a secret key, or accessible to other users.
-            WrongPassphrase: the passphrase does not open it.
+            WrongPassphrase: the passphrase does not unlock the secret key.
         """
         name = os.fspath(path)
         if not name.endswith(SECRET_SUFFIX) and os.path.lexists(name + SECRET_SUFFIX):
@@ -86,10 +85,10 @@ class CurveKeys:
         made_by = ("covey", "keys", "new", name.removesuffix(SECRET_SUFFIX))
         values = read_certificate(name, secret=True, made_by=made_by)
         public = public_key_in(name, values)
-        if SECRET_PATH not in values and KEPT_PATH in values:
-            from .protection import kept_secret
+        if SECRET_PATH not in values and PROTECTED_PATH in values:
+            from .protection import recover_secret
 
-            secret: str | bytes = kept_secret(name, public, values[KEPT_PATH], passphrase)
+            secret: str | bytes = recover_secret(name, public, values[PROTECTED_PATH], passphrase)
         else:
             secret = value_in(name, values, SECRET_PATH)
         try:
@@ -132,7 +131,7 @@ class CurveKeys:
 
 
 def checked_keys(keys: CurveKeys) -> CurveKeys:
-    """Return `keys`. Raises OptionError: they are not `CurveKeys`, but a file name, for example."""
+    """Return `keys`, or raise OptionError if it is not a `CurveKeys` (a common mistake is to pass a file name)."""
     if not isinstance(keys, CurveKeys):
         reason = f"must be a covey.CurveKeys, for example CurveKeys.load(FILE); got {type(keys).__name__}"
         raise OptionError("keys", reason)

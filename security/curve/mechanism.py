@@ -8,8 +8,9 @@
     READY     nonce(8)  Box[metadata](S'->C')
     MESSAGE   nonce(8)  Box[flags(1) payload]      flags: bit 0 more frames follow, bit 1 a command (as libzmq has it)
 
-C and S are the long-term keys, C' and S' those of the connection. A box is its tag (16) and the ciphertext. The zeros
-make HELLO larger than WELCOME, so that it cannot amplify. Short nonces are counters that never wrap.
+C and S are the long-term keys, C' and S' the ephemeral keys of the connection. A box is its tag (16) and the
+ciphertext. The zeros make HELLO larger than WELCOME, which prevents amplification attacks. Short nonces are counters
+that never wrap.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ from nacl.exceptions import CryptoError
 from covey.errors import HandshakeFailed, ProtocolError, StateError, Tampered
 
 from ..commands import HELLO, INITIATE, READY, WELCOME, decode_metadata, encode_metadata, make_command
-from ..handshake import CommandHandshake, Overdue
+from ..handshake import CommandHandshake, PendingHandshakes
 from ..mechanism import Sealing
 from ..sodium import KEY_SIZE
 from .boxes import (
@@ -39,23 +40,23 @@ from .boxes import (
 from .keys import CurveKeys
 
 _RandomBytes = Callable[[int], bytes]
-"""Returns this many unpredictable bytes."""
+"""Returns the given number of cryptographically random bytes."""
 
 _SHORT_NONCE: Final = 8
-"""Bytes after a prefix of 16 characters."""
+"""Size of the counter that follows a 16-character prefix."""
 _LONG_NONCE: Final = 16
-"""Random bytes after a prefix of 8 characters."""
-_LARGEST_NONCE: Final = 0xFFFF_FFFF_FFFF_FFFF
+"""Size of the random part that follows an 8-character prefix."""
+_MAX_NONCE: Final = 0xFFFF_FFFF_FFFF_FFFF
 _HELLO_START: Final = b"\x01\x00" + bytes(72)
 _HELLO_PROOF: Final = bytes(64)
 _HELLO_SIZE: Final = 194
 _WELCOME_SIZE: Final = 160
 _COOKIE_SIZE: Final = 96
-_INITIATE_MINIMUM: Final = 248
-_VOUCH_AT: Final = KEY_SIZE + _LONG_NONCE
-_METADATA_AT: Final = _VOUCH_AT + 80
-_READY_MINIMUM: Final = 24
-_MESSAGE_MINIMUM: Final = 33
+_MIN_INITIATE_SIZE: Final = 248
+_VOUCH_OFFSET: Final = KEY_SIZE + _LONG_NONCE
+_METADATA_OFFSET: Final = _VOUCH_OFFSET + 80
+_MIN_READY_SIZE: Final = 24
+_MIN_MESSAGE_SIZE: Final = 33
 
 _HEAD: Final = b"\x07MESSAGE"
 _BOX: Final = len(_HEAD) + _SHORT_NONCE
@@ -79,7 +80,7 @@ class CurveMechanism(CommandHandshake):
         self._last = -1
         """Short nonce of the last command that was accepted. The nonces must increase; gaps are allowed."""
         self._box: CheckedBox | None = None
-        """Seals and opens messages once the handshake is over."""
+        """Seals and opens messages once the handshake is complete."""
 
     # -- traffic
 
@@ -88,19 +89,19 @@ class CurveMechanism(CommandHandshake):
     ) -> bytearray:
         """Return the MESSAGE bodies of many frames, each after its `header`.
 
-        The command name and the nonce replace the 16 octets of padding in each box. Raises ProtocolError: 2^64 - 1
+        The command name and the nonce replace the 16 bytes of padding in each box. Raises ProtocolError: 2^64 - 1
         commands were sent; the counter must not wrap.
         """
         if self._box is None:
-            raise StateError("CURVE: the handshake is not over")
+            raise StateError("CURVE: the handshake is not complete")
         value, prefix = self._next, self._prefixes[0]
-        if value + len(payloads) - 1 > _LARGEST_NONCE:
-            raise ProtocolError("this connection has used up its nonces")
+        if value + len(payloads) - 1 > _MAX_NONCE:
+            raise ProtocolError("this connection has exhausted its nonces")
         parts: list[bytes] = []
         places: list[tuple[int, int, bytes]] = []
         at = 0
         for flag, payload in zip(flags, payloads, strict=True):
-            size = len(payload) + _MESSAGE_MINIMUM
+            size = len(payload) + _MIN_MESSAGE_SIZE
             head = header(size)
             at += len(head)
             parts += head, _PADDED_FLAGS[flag], payload
@@ -117,18 +118,18 @@ class CurveMechanism(CommandHandshake):
     def open_all(self, bodies: Sequence[bytes], flags: bytearray, payloads: list[bytes]) -> None:
         """Open MESSAGE bodies and append their flags and payloads, up to the first error.
 
-        Raises Tampered: a body is not a MESSAGE, its nonce does not increase, or its box does not open.
+        Raises Tampered if a body is not a MESSAGE, its nonce does not increase, or its box fails authentication.
         """
         if self._box is None:
-            raise StateError("CURVE: the handshake is not over")
+            raise StateError("CURVE: the handshake is not complete")
         open_box, prefix = self._box.open, self._prefixes[1]
         last = self._last.to_bytes(_SHORT_NONCE, "big") if self._last >= 0 else b""
         try:
             for body in bodies:
-                if len(body) < _MESSAGE_MINIMUM or not body.startswith(_HEAD):
+                if len(body) < _MIN_MESSAGE_SIZE or not body.startswith(_HEAD):
                     raise Tampered(f"CURVE: a frame of {len(body)} bytes that is not a MESSAGE")
                 short = body[8:16]
-                if short <= last:  # in the order of the numbers, as all have the same length
+                if short <= last:  # equal-length big-endian nonces compare like the numbers they encode
                     numbers = int.from_bytes(short, "big"), int.from_bytes(last, "big")
                     raise Tampered(f"CURVE: nonce {numbers[0]} after {numbers[1]}: a replay, or out of order")
                 content = open_box(body, prefix + short)  # name and nonce are as long as the padding
@@ -136,17 +137,17 @@ class CurveMechanism(CommandHandshake):
                 flags.append(content[0] & _KNOWN_FLAGS)
                 payloads.append(bytes(content[1:]))
         except CryptoError as error:
-            raise Tampered("CURVE: a MESSAGE that does not open: altered or inserted") from error
+            raise Tampered("CURVE: a MESSAGE failed authentication: altered or injected") from error
         finally:
             if last:
                 self._last = int.from_bytes(last, "big")
 
-    # -- for both handshakes
+    # -- shared by client and server
 
     def _seal(self, content: bytes, prefix: bytes, key: bytes) -> bytes:
         """Return the next short nonce and `content` in a box."""
-        if self._next > _LARGEST_NONCE:
-            raise ProtocolError("this connection has used up its nonces")
+        if self._next > _MAX_NONCE:
+            raise ProtocolError("this connection has exhausted its nonces")
         nonce = self._next.to_bytes(_SHORT_NONCE, "big")
         self._next += 1
         return nonce + seal_box(content, prefix + nonce, key)
@@ -167,7 +168,7 @@ class CurveMechanism(CommandHandshake):
 
 
 class CurveClientMechanism(CurveMechanism):
-    """The client, which needs the server's long-term public key, and proves its own key."""
+    """The client side. It needs the server's long-term public key and proves possession of its own."""
 
     _prefixes = (b"CurveZMQMESSAGEC", b"CurveZMQMESSAGES")
 
@@ -204,9 +205,9 @@ class CurveClientMechanism(CurveMechanism):
         self._expect(READY, lambda ready: self._receive_ready(ready, key))
 
     def _receive_ready(self, data: bytes, key: bytes) -> None:
-        if len(data) < _READY_MINIMUM:
+        if len(data) < _MIN_READY_SIZE:
             raise HandshakeFailed(
-                f"CURVE: READY has {len(data)} bytes of data, at least {_READY_MINIMUM} needed"
+                f"CURVE: READY has {len(data)} bytes of data, at least {_MIN_READY_SIZE} needed"
             )
         self._learn(decode_metadata(self._open(data, b"CurveZMQREADY---", key)))
         self._begin_traffic(key)
@@ -216,9 +217,9 @@ class CurveClientMechanism(CurveMechanism):
 
 
 class CurveServerMechanism(CurveMechanism):
-    """The server, which proves its key to clients that have it, and makes them prove theirs.
+    """The server side. It proves its identity to clients that know its public key, and verifies theirs.
 
-    Between WELCOME and INITIATE, it stores nothing about the client but the key of the cookie. `asks` says whether an
+    Between WELCOME and INITIATE, it stores nothing about the client except the cookie key. `asks` says whether an
     authenticator decides on the client's key. With `overdue`, most HELLOs are refused while many handshakes fail.
     """
 
@@ -230,13 +231,13 @@ class CurveServerMechanism(CurveMechanism):
         metadata: Mapping[str, bytes],
         *,
         asks: bool,
-        overdue: Overdue | None = None,
+        overdue: PendingHandshakes | None = None,
         random: _RandomBytes = os.urandom,
     ) -> None:
         super().__init__(random)
         self._keys = keys
         self._metadata = encode_metadata(metadata)
-        self._asks = asks
+        self._uses_authenticator = asks
         self._overdue = overdue
         self._cookie_key = random(KEY_SIZE)
         self._key = b""
@@ -264,29 +265,29 @@ class CurveServerMechanism(CurveMechanism):
         self._expect(INITIATE, self._receive_initiate)
 
     def _receive_initiate(self, data: bytes) -> None:
-        if len(data) < _INITIATE_MINIMUM:
+        if len(data) < _MIN_INITIATE_SIZE:
             raise HandshakeFailed(
-                f"CURVE: INITIATE has {len(data)} bytes of data, at least {_INITIATE_MINIMUM} needed"
+                f"CURVE: INITIATE has {len(data)} bytes of data, at least {_MIN_INITIATE_SIZE} needed"
             )
         nonce, box = data[:_LONG_NONCE], data[_LONG_NONCE:_COOKIE_SIZE]
         try:
             cookie = crypto_secretbox_open(box, b"COOKIE--" + nonce, self._cookie_key)
         except CryptoError as error:
-            raise HandshakeFailed("CURVE: a cookie that this connection did not make") from error
+            raise HandshakeFailed("CURVE: a cookie that this connection did not issue") from error
         client_connection_key, secret = cookie[:KEY_SIZE], cookie[KEY_SIZE:]
         self._key = shared_key(client_connection_key, secret)
         content = self._open(data[_COOKIE_SIZE:], b"CurveZMQINITIATE", self._key)
-        client_key, nonce = content[:KEY_SIZE], content[KEY_SIZE:_VOUCH_AT]
+        client_key, nonce = content[:KEY_SIZE], content[KEY_SIZE:_VOUCH_OFFSET]
         vouch_key = shared_key(client_key, secret)
-        said = open_box(content[_VOUCH_AT:_METADATA_AT], b"VOUCH---" + nonce, vouch_key)
-        if said != client_connection_key + self._keys.public_bytes:
+        plaintext = open_box(content[_VOUCH_OFFSET:_METADATA_OFFSET], b"VOUCH---" + nonce, vouch_key)
+        if plaintext != client_connection_key + self._keys.public_bytes:
             raise HandshakeFailed("CURVE: a vouch for another connection or server")
-        properties = decode_metadata(content[_METADATA_AT:])
+        properties = decode_metadata(content[_METADATA_OFFSET:])
         if self._overdue is not None:
             self._overdue.initiated()
         self._learn(properties)
-        if self._asks:
-            self._ask((client_key,))
+        if self._uses_authenticator:
+            self._request_verdict((client_key,))
         else:
             self._accepted()
 

@@ -11,13 +11,13 @@ from covey.values import Value
 
 from ..discreet import discreet
 from ..key_file import write_key_file
-from ..os_key_store import IN_KEY_STORE, fetch_secret, keep_secret
+from ..os_key_store import IN_KEY_STORE, fetch_secret, store_secret
 from ..passphrase import DEFAULT_COST, Cost, PassphraseSource, WrongPassphrase, ask, is_locked, lock, unlock
 from ..z85 import encode_z85
-from .certificate import KEPT_PATH, SECRET_SUFFIX, KeyPair, public_key_in, read_certificate
+from .certificate import PROTECTED_PATH, SECRET_SUFFIX, KeyPair, public_key_in, read_certificate
 
 _BANNER = "#   ZeroMQ CURVE **{}** Certificate, made by covey\n#   {}\n\n"
-_PUBLIC_ADVICE = "Hand it over by a way that you trust, or compare its fingerprint afterwards."
+_PUBLIC_ADVICE = "Exchange it over a channel that you trust, or verify its fingerprint afterwards."
 _SECRET_ADVICE = "DO NOT PROVIDE THIS FILE TO OTHER USERS nor change its permissions."
 _QUOTES = frozenset("\"'#")
 
@@ -35,7 +35,7 @@ class Protection(enum.Enum):
 
 
 class KeyFacts(Value):
-    """The facts about a key pair that do not need its secret key."""
+    """What is known about a key pair without unlocking its secret key."""
 
     path: str
     public_key: bytes
@@ -60,14 +60,14 @@ def save_keys(
     Both contain the metadata, such as `name`. The secret key is unencrypted, under a passphrase, or in the system's
     key store.
 
-    Raises KeyFileError: a file exists, or cannot be written. Raises OptionError: the metadata do not fit into ZPL, the
-    passphrase is empty, or there is no key store.
+    Raises KeyFileError if a file exists, or cannot be written. Raises OptionError if the metadata does not fit into
+    ZPL, the passphrase is empty, or there is no key store.
     """
     name = os.fspath(path)
     if not overwrite and os.path.lexists(name):
-        raise KeyFileError(name, "exists already; not overwritten")
+        raise KeyFileError(name, "already exists; not overwritten")
     if in_key_store:
-        keep_secret(keys.public, keys.secret)
+        store_secret(keys.public, keys.secret)
         line = f'kept-secret = "{IN_KEY_STORE}"'
     elif passphrase is not None:
         line = f'kept-secret = "{lock(keys.secret_bytes, passphrase, keys.public_bytes, cost)}"'
@@ -81,21 +81,21 @@ def save_keys(
 
 
 def public_text(public_key: bytes, metadata: Mapping[str, str]) -> str:
-    """Return the public certificate. Raises OptionError: the metadata do not fit into ZPL."""
+    """Return the public certificate. Raises OptionError if the metadata does not fit into ZPL."""
     return _BANNER.format("Public", _PUBLIC_ADVICE) + _body(public_key, metadata)
 
 
 def describe(path: str | os.PathLike[str], *, is_public: bool = False) -> KeyFacts:
-    """Return the facts about the key pair at `path` that do not need its secret key.
+    """Describe the key pair at `path` without unlocking its secret key.
 
-    With `is_public`, only the public certificate is read. Raises KeyFileError: a file is missing or malformed, or other
-    users can access the secret one.
+    With `is_public`, only the public certificate is read. Raises KeyFileError if a file is missing or malformed, or
+    other users can access the secret one.
     """
     name = os.fspath(path).removesuffix(SECRET_SUFFIX)
     has_secret = not is_public and os.path.lexists(name + SECRET_SUFFIX)
     values = read_certificate(name + SECRET_SUFFIX if has_secret else name, secret=has_secret)
     metadata = {key[9:]: value for key, value in values.items() if key.startswith("metadata/")}
-    kept = values.get(KEPT_PATH)
+    kept = values.get(PROTECTED_PATH)
     if not has_secret:
         protection = Protection.NONE
     elif kept is None:
@@ -115,8 +115,10 @@ def _body(public_key: bytes, metadata: Mapping[str, str]) -> str:
     return f'metadata\n{lines}curve\n    public-key = "{encode_z85(public_key)}"\n'
 
 
-def kept_secret(path: str, public_key: bytes, kept: str, passphrase: PassphraseSource | None) -> str | bytes:
-    """Return the secret key for `kept`, the text that replaces it in the file at `path`."""
+def recover_secret(
+    path: str, public_key: bytes, kept: str, passphrase: PassphraseSource | None
+) -> str | bytes:
+    """Recover the secret key from `kept`, the placeholder stored in the file at `path`."""
     if kept == IN_KEY_STORE:
         return fetch_secret(path, encode_z85(public_key))
     if not is_locked(kept):

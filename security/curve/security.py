@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, ClassVar
 
 from covey.errors import HandshakeFailed, OptionError
 
-from ..handshake import Overdue
+from ..handshake import PendingHandshakes
 from .certificate import decode_public_key
 from .keys import CurveKeys, checked_keys
 
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 
 class CurveClient:
-    """The client's end of connections that CURVE protects.
+    """The client side of CURVE-encrypted connections.
 
     ::
 
@@ -39,7 +39,7 @@ class CurveClient:
     authenticator: ClassVar[None] = None
 
     def __init__(self, keys: CurveKeys, server_key: str | bytes) -> None:
-        # The encryption library is loaded here, not while a connection waits for the handshake.
+        # Load the crypto library now, so that the first handshake does not stall on the import.
         from .boxes import shared_key
         from .mechanism import CurveClientMechanism
 
@@ -49,7 +49,7 @@ class CurveClient:
         try:
             shared_key(self.server_key, keys.secret_bytes)
         except HandshakeFailed as error:
-            raise OptionError("server_key", "not a public key of CURVE") from error
+            raise OptionError("server_key", "not a CURVE public key") from error
 
     def new_mechanism(self, metadata: Mapping[str, bytes]) -> CurveClientMechanism:
         """Return a fresh mechanism that will send `metadata`, sealed."""
@@ -60,7 +60,7 @@ class CurveClient:
 
 
 class CurveServer:
-    """The server's end of connections that CURVE protects.
+    """The server side of CURVE-encrypted connections.
 
     ::
 
@@ -70,9 +70,9 @@ class CurveServer:
 
     Args:
         keys: our key pair.
-        authenticator: decides on a client by its public key (the request's one credential, 32 bytes):
-            `CertificateDirectory`, or `Asking` with a function of your own. With None, every
-            client that has our public key is accepted.
+        authenticator: accepts or rejects a client by its public key (the request's one credential, 32 bytes):
+            `CertificateDirectory`, or `Asking` with a function of your own. With None, every client that has our public
+            key is accepted.
 
     Raises:
         OptionError: `keys` are not `CurveKeys`.
@@ -84,7 +84,7 @@ class CurveServer:
     as_server: ClassVar[bool] = True
 
     def __init__(self, keys: CurveKeys, authenticator: Authenticator | None = None) -> None:
-        # The encryption library is loaded here, not while a client waits.
+        # Load the crypto library now, so that the first handshake does not stall on the import.
         from .mechanism import CurveServerMechanism
 
         self._new: type[CurveServerMechanism] = CurveServerMechanism
@@ -102,13 +102,13 @@ class CurveServer:
 class GuestServer(CurveServer):
     """Accepts programs that use libzmq as guests of a mesh, on the ports where its members use NOISE.
 
-    Clients of NOISE must send a proof before the server computes anything costly; libzmq cannot do that. So while many
-    handshakes are not completed, most new ones are refused unread; libzmq tries again by itself.
+    NOISE clients must send a proof before the server does any expensive work, which libzmq cannot do. So while many
+    handshakes are incomplete, most new ones are rejected unread, and libzmq retries on its own.
     """
 
     def __init__(self, keys: CurveKeys, authenticator: Authenticator) -> None:
         super().__init__(keys, authenticator)
-        self._overdue = Overdue()
+        self._overdue = PendingHandshakes()
 
     def new_mechanism(self, metadata: Mapping[str, bytes]) -> CurveServerMechanism:
         """Return a fresh mechanism that will send `metadata`, sealed."""

@@ -1,4 +1,6 @@
-"""The keys of one generation of sealed multicast, derived from its chain value, which also gives the next one."""
+"""The keys of one generation of sealed multicast, derived from its chain value, which also yields the next
+generation.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +18,7 @@ KEY_ID_SIZE: Final = 8
 TAG_SIZE: Final = 16
 SIGNATURE_SIZE: Final = 64
 OVERHEAD: Final = HEADER.size + TAG_SIZE
-"""Octets that a record adds to its content, without the signature."""
+"""Per-record overhead in bytes, excluding the signature."""
 
 CHAIN_SIZE: Final = 32
 EPOCH_SIZE: Final = 8
@@ -28,7 +30,7 @@ _KEY_SIZE, _SALT_SIZE = 32, 12
 class Generation:
     """Seals and opens records. The previous generation cannot be computed from this one.
 
-    `chain` has 32 octets; `cipher` is 1 for ChaCha20-Poly1305 and 2 for AES-256-GCM.
+    `chain` has 32 bytes; `cipher` is 1 for ChaCha20-Poly1305 and 2 for AES-256-GCM.
     """
 
     def __init__(self, chain: bytes, cipher: int, group: bytes) -> None:
@@ -44,10 +46,10 @@ class Generation:
         self.chain = chain
         self.cipher = cipher
         self.key_id = keys[-KEY_ID_SIZE:]
-        """Identifies the keys in a record, 8 octets; reveals nothing to programs without the keys."""
+        """Identifies the keys in a record, 8 bytes; reveals nothing to programs without the keys."""
 
     def next(self) -> Generation:
-        """Return the generation that follows."""
+        """Ratchet forward to the next generation."""
         return Generation(expand(self.chain, _LABEL + b" next", CHAIN_SIZE), self.cipher, self._group)
 
     def header(self, number: int, *, is_signed: bool) -> bytes:
@@ -59,6 +61,8 @@ class Generation:
         return header + self._encrypt((self._salt ^ number).to_bytes(_SALT_SIZE, "big"), content, header)
 
     def open(self, record: bytes, number: int) -> bytes:
-        """Return a record's content. Raises `cryptography`'s InvalidTag: another key or number, or altered data."""
+        """Return a record's content. Raises `cryptography`'s InvalidTag if the key or number is wrong or the data was
+        altered.
+        """
         nonce = (self._salt ^ number).to_bytes(_SALT_SIZE, "big")
         return self._decrypt(nonce, memoryview(record)[HEADER.size :], record[: HEADER.size])

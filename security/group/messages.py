@@ -1,10 +1,10 @@
-"""The content of records, and the messages about keys between members, which need an authenticated channel.
+"""Encodes the content of records, and the key-exchange messages that members send over an authenticated channel.
 
 ::
 
-    record      { group_length(1) group body_length(4, network order) body } ...
+    record      { group_length(1) group body_length(4, network byte order) body } ...
     hand-over   "CVG" 01  kind(1)  group_length(1) group  content
-    KEY    1    cipher(1) epoch(8) first(8, network order) chain(32) verifying_key(32, zeros: does not sign)
+    KEY    1    cipher(1) epoch(8) first(8, network byte order) chain(32) verifying_key(32, zeros: does not sign)
     HAVE   2    key_id(8)
     WANT   3    nothing
 """
@@ -23,11 +23,11 @@ MESSAGE_OVERHEAD = 5
 _LENGTH_SIZE = 4
 
 Message = list[bytes]
-"""`[group, body]`; a group's name has at most 255 octets."""
+"""`[group, body]`; a group's name has at most 255 bytes."""
 
 
 def packed_size(message: Sequence[bytes]) -> int:
-    """Return the size of a packed message in octets."""
+    """Return the size of a packed message in bytes."""
     return MESSAGE_OVERHEAD + len(message[0]) + len(message[1])
 
 
@@ -47,7 +47,7 @@ def pack(messages: Sequence[Sequence[bytes]]) -> bytes:
 
 
 def unpack(content: bytes) -> list[Message]:
-    """Return the messages of a record. Raises ProtocolError: it ends within a message."""
+    """Return the messages of a record. Raises ProtocolError if it ends in the middle of a message."""
     messages: list[Message] = []
     position, end = 0, len(content)
     header, group, size = b"", b"", 0
@@ -70,7 +70,7 @@ def unpack(content: bytes) -> list[Message]:
 
 MAGIC = b"CVG\x01"
 NODE_GROUP = "sealed/"
-"""Begins the name of the group of nodes that share the keys of a sealed group."""
+"""Name prefix of the node group whose members share the keys of a sealed group."""
 _KEY, _HAVE, _WANT = 1, 2, 3
 _KEY_LAYOUT = Struct(f">B{EPOCH_SIZE}sQ{CHAIN_SIZE}s32s")
 _CIPHERS = (1, 2)
@@ -82,7 +82,7 @@ class Key(Value):
 
     cipher: int
     epoch: bytes
-    """The name of its epoch, 8 random octets."""
+    """The epoch's identifier, 8 random bytes."""
     first: int
     """The smallest record number that the receiver may accept."""
     chain: bytes
@@ -105,38 +105,40 @@ class Have(Value):
 
 
 class Want(Value):
-    """Asks the receiver of this message for its keys."""
+    """Requests the recipient's keys."""
 
 
-Said = Key | Have | Want
+KeyMessage = Key | Have | Want
 
 
-def encode(group: bytes, said: Said) -> bytes:
-    """Return the message `said` for `group`, a name of at most 255 octets."""
+def encode(group: bytes, message: KeyMessage) -> bytes:
+    """Encode a key-exchange message for `group`, whose name has at most 255 bytes."""
     head = MAGIC
-    if isinstance(said, Key):
+    if isinstance(message, Key):
         kind = _KEY
-        content = _KEY_LAYOUT.pack(said.cipher, said.epoch, said.first, said.chain, said.verifying_key)
-    elif isinstance(said, Have):
-        kind, content = _HAVE, said.key_id
+        content = _KEY_LAYOUT.pack(
+            message.cipher, message.epoch, message.first, message.chain, message.verifying_key
+        )
+    elif isinstance(message, Have):
+        kind, content = _HAVE, message.key_id
     else:
         kind, content = _WANT, b""
     return head + bytes((kind, len(group))) + group + content
 
 
 def group_of(message: bytes) -> bytes | None:
-    """Return the group of a message about keys, or None if it is another message."""
+    """Return the group of a key-exchange message, or None for any other message."""
     start = len(MAGIC) + 2
     if not message.startswith(MAGIC) or len(message) < start or len(message) < start + message[start - 1]:
         return None
     return message[start : start + message[start - 1]]
 
 
-def decode(message: bytes) -> tuple[bytes, Said]:
-    """Return the group and the decoded message. Raises ProtocolError: it is malformed."""
+def decode(message: bytes) -> tuple[bytes, KeyMessage]:
+    """Return the group and the decoded message. Raises ProtocolError if it is malformed."""
     group = group_of(message)
     if group is None:
-        raise ProtocolError("not a message about keys")
+        raise ProtocolError("not a key-exchange message")
     content = message[len(MAGIC) + 2 + len(group) :]
     kind = message[len(MAGIC)]
     if kind == _KEY and len(content) == _KEY_LAYOUT.size and content[0] in _CIPHERS:
@@ -145,4 +147,4 @@ def decode(message: bytes) -> tuple[bytes, Said]:
         return group, Have(content)
     if kind == _WANT and not content:
         return group, Want()
-    raise ProtocolError("a malformed message about keys")
+    raise ProtocolError("a malformed key-exchange message")

@@ -1,4 +1,6 @@
-"""The receiving side of a sealed group: opens records, refuses replays, and stores records that wait for their key."""
+"""The receiving side of a sealed group: decrypts records, rejects replays, and buffers records until their key
+arrives.
+"""
 
 from __future__ import annotations
 
@@ -13,19 +15,20 @@ from covey.values import Value
 from .generation import HEADER, OVERHEAD, SIGNATURE_SIZE, SIGNED, VERSION, Generation
 from .messages import Key, Message, unpack
 
-FORMER_LIFETIME: Final = 3.0
-"""Seconds for which a receiver accepts records of an epoch once it has the keys of the next. A removed member has the
-old keys and could use them to pose as their sender."""
+PREVIOUS_EPOCH_GRACE: Final = 3.0
+"""Grace period in seconds for records of an epoch once the next epoch's keys have arrived. It is short because a
+removed member still has the old keys and could impersonate the sender.
+"""
 
 WINDOW: Final = 8192
 """How far a record's number may be below the highest one received."""
 LOOK_AHEAD: Final = 8
 """Generations of one epoch that a receiver may have missed."""
 MAX_SENDERS: Final = 4096
-"""Most senders whose keys a receiver stores; only the latest epochs of each."""
+"""Maximum number of senders whose keys are stored. Only the latest epochs of each are kept."""
 MAX_WAITING: Final = 1024
-MAX_WAITING_OCTETS: Final = 1 << 20
-"""Most records, and most octets in all, that wait for their key."""
+MAX_WAITING_BYTES: Final = 1 << 20
+"""Limits on the records awaiting their key: their number and their total size."""
 _MASK: Final = (1 << WINDOW) - 1
 WAITING_TIME: Final = 2.0
 """Seconds that a record waits for its key."""
@@ -51,7 +54,7 @@ class ReplayWindow:
         return number >= self._first and not self.is_fresh(number)
 
     def take(self, number: int) -> None:
-        """Mark a fresh number as received, after its record has proved authentic."""
+        """Mark a fresh number as received, after its record has been authenticated."""
         ahead = number - self._highest
         if ahead <= 0:
             self._seen |= 1 << -ahead
@@ -62,10 +65,10 @@ class ReplayWindow:
 
 _LABEL = b"covey sealed multicast 1 signature"
 _EPOCHS = 4
-"""Most epochs that are stored of one sender."""
+"""Maximum number of epochs stored per sender."""
 
 Verify = Callable[[bytes, bytes, bytes], bool]
-"""Whether (verifying key, signature, statement) belong together."""
+"""Verifies a signature, given (verifying key, signature, message)."""
 
 
 class GroupCounts(Value):
@@ -73,9 +76,9 @@ class GroupCounts(Value):
 
     opened: int = 0
     replayed: int = 0
-    """Records that arrived before, or are older than the member may read."""
+    """Duplicate records, and records older than the member is allowed to read."""
     forged: int = 0
-    """Records that do not open, are malformed, or lack the required signature."""
+    """Records that fail authentication, are malformed, or lack the required signature."""
     unknown: int = 0
     """Records whose sender is not a member, or whose key did not arrive in time."""
 
@@ -92,12 +95,12 @@ class _Epoch:
         self.is_used = False
         self.ends_at = inf
         self.former: _Epoch | None = None
-        """The previous epoch, until the time of its end is set."""
+        """The previous epoch, until its expiry has been scheduled."""
 
     def follows(self, now: float) -> None:
-        """Make the previous epoch end `FORMER_LIFETIME` seconds after `now`."""
+        """Schedule the previous epoch to expire `PREVIOUS_EPOCH_GRACE` seconds after `now`."""
         if self.former is not None:
-            self.former.ends_at = min(self.former.ends_at, now + FORMER_LIFETIME)
+            self.former.ends_at = min(self.former.ends_at, now + PREVIOUS_EPOCH_GRACE)
             self.former = None
 
 
@@ -112,10 +115,12 @@ class GroupReceiver:
         self._group = group
         self._verify = verify
         self._by_id: dict[bytes, tuple[_Epoch, ...]] = {}
-        """Several epochs if a member sends another member's keys as its own: it must not block the other's records."""
+        """A key id maps to several epochs if a member passes off another's keys as its own, which must not block the
+        other's records.
+        """
         self._epochs: dict[str, list[_Epoch]] = {}
         self._waiting: deque[tuple[float, bytes]] = deque()
-        self._waiting_octets = 0
+        self._waiting_bytes = 0
         self._opened = self._replayed = self._forged = self._unknown = 0
 
     @property
@@ -125,20 +130,20 @@ class GroupReceiver:
 
     @property
     def waits(self) -> bool:
-        """Whether records wait for their key."""
+        """Whether any records are awaiting their key."""
         return bool(self._waiting)
 
     def counts(self) -> GroupCounts:
-        """Return the counters."""
+        """Return a snapshot of the counters."""
         return GroupCounts(self._opened, self._replayed, self._forged, self._unknown)
 
     # -- keys
 
-    def take_key(self, sender: str, key: Key, now: float | None = None) -> bytes:
-        """Take a sender's keys; return the key id to confirm.
+    def add_key(self, sender: str, key: Key, now: float | None = None) -> bytes:
+        """Install a sender's keys and return the key id to acknowledge.
 
-        If the keys arrive again, the window of received numbers stays as it is. The previous epoch ends soon after
-        `now` (monotonic seconds), or, without `now`, soon after the first record of this epoch.
+        If the keys arrive again, the replay window is unchanged. The previous epoch ends soon after `now` (monotonic
+        seconds), or, without `now`, soon after the first record of this epoch.
         """
         epochs = self._epochs.setdefault(sender, [])
         epoch = next((one for one in epochs if one.name == key.epoch), None)
@@ -149,10 +154,10 @@ class GroupReceiver:
                 epoch.follows(now)
             epochs.append(epoch)
             if len(epochs) > _EPOCHS:
-                self._drop(_spare(epochs))
+                self._drop(_pop_unused_epoch(epochs))
             if len(self._epochs) > MAX_SENDERS:
-                strangers = (sender for sender in self._epochs if not self._is_member(sender))
-                self.forget(next(strangers, next(iter(self._epochs))))
+                non_members = (sender for sender in self._epochs if not self._is_member(sender))
+                self.forget(next(non_members, next(iter(self._epochs))))
         generation = Generation(key.chain, key.cipher, self._group)
         self._learn(epoch, generation)
         return generation.key_id
@@ -186,7 +191,7 @@ class GroupReceiver:
     # -- records
 
     def open(self, record: bytes, now: float) -> list[Message] | None:
-        """Return the messages in a record, None if it waits for its key, or an empty list if it is refused."""
+        """Return the messages in a record, None if its key has not arrived yet, or an empty list if it is rejected."""
         if len(record) < OVERHEAD or record[0] >> 4 != VERSION:
             self._forged += 1
             return []
@@ -201,13 +206,13 @@ class GroupReceiver:
         return []
 
     def _open_by(self, record: bytes, epochs: tuple[_Epoch, ...], now: float) -> list[Message]:
-        """Open a record with the one of `epochs` that it belongs to; all of them have its key."""
+        """Open a record with whichever of `epochs` it belongs to; they all share its key id."""
         first, flags, key_id, number = HEADER.unpack_from(record)
         is_old = True
         for epoch in epochs:
             if now >= epoch.ends_at or not epoch.window.is_fresh(number):
                 continue
-            is_old = len(epochs) > 1 and _was_taken(number, epoch, epochs)
+            is_old = len(epochs) > 1 and _was_accepted(number, epoch, epochs)
             if is_old:
                 break
             if first & 15 == epoch.ids[key_id].cipher and bool(flags & SIGNED) == bool(epoch.verifying_key):
@@ -256,28 +261,28 @@ class GroupReceiver:
             raise ProtocolError("a record that its sender did not sign")
         return said
 
-    # -- records that wait for their key
+    # -- records awaiting their key
 
     def _wait(self, record: bytes, now: float) -> None:
         self.give_up(now)
         while self._waiting and (
-            len(self._waiting) >= MAX_WAITING or self._waiting_octets + len(record) > MAX_WAITING_OCTETS
+            len(self._waiting) >= MAX_WAITING or self._waiting_bytes + len(record) > MAX_WAITING_BYTES
         ):
             self._unknown += 1
             self._pop()
-        if len(record) > MAX_WAITING_OCTETS:
+        if len(record) > MAX_WAITING_BYTES:
             self._unknown += 1
             return
         self._waiting.append((now + WAITING_TIME, record))
-        self._waiting_octets += len(record)
+        self._waiting_bytes += len(record)
 
     def _pop(self) -> bytes:
         record = self._waiting.popleft()[1]
-        self._waiting_octets -= len(record)
+        self._waiting_bytes -= len(record)
         return record
 
     def give_up(self, now: float) -> int:
-        """Drop the records that have waited for too long; return their number."""
+        """Drop the records that have timed out waiting for a key, and return how many there were."""
         before = self._unknown
         while self._waiting and self._waiting[0][0] <= now:
             self._unknown += 1
@@ -294,11 +299,11 @@ class GroupReceiver:
                 messages += self.open(record, now) or []
             else:
                 self._waiting.append((deadline, record))
-                self._waiting_octets += len(record)
+                self._waiting_bytes += len(record)
         return messages
 
 
-def _was_taken(number: int, epoch: _Epoch, epochs: tuple[_Epoch, ...]) -> bool:
+def _was_accepted(number: int, epoch: _Epoch, epochs: tuple[_Epoch, ...]) -> bool:
     """Whether another epoch with the same verifying key, or also without one, has accepted this record."""
     return any(
         one.verifying_key == epoch.verifying_key and one.window.is_past(number)
@@ -307,7 +312,7 @@ def _was_taken(number: int, epoch: _Epoch, epochs: tuple[_Epoch, ...]) -> bool:
     )
 
 
-def _spare(epochs: list[_Epoch]) -> _Epoch:
+def _pop_unused_epoch(epochs: list[_Epoch]) -> _Epoch:
     """Remove and return the oldest epoch that is not in use.
 
     When many members leave within a second, a sender distributes keys that it never uses, and continues with its

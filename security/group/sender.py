@@ -1,10 +1,10 @@
-"""The sending side of a sealed group: epochs, generations, and the members that get their keys.
+"""The sending side of a sealed group: epochs, generations, and the members to which their keys are distributed.
 
 ::
 
     a member joins             the next generation, if the current one was used: it cannot read earlier records
     a member leaves            a new epoch, sent to all others; in use when all have it, or after a second
-    many records, or time      the same
+    many records, or time      likewise
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ EPOCH_RECORDS: Final = 1 << 22
 EPOCH_LIFETIME: Final = 300.0
 """Seconds after which a sender begins a new epoch."""
 SWITCH_AFTER: Final = 1.0
-"""Most seconds that a sender waits for members to confirm the keys of its next epoch."""
+"""Maximum time in seconds that a sender waits for members to acknowledge the keys of its next epoch."""
 
 _LABEL = b"covey sealed multicast 1 signature"
 _process = object()
@@ -47,22 +47,21 @@ if hasattr(os, "register_at_fork"):
 class _OwnEpoch(Struct):
     name: bytes
     generation: Generation
-    """The current generation."""
     is_used: bool = False
 
 
 class GroupSender:
-    """Seals one sender's records, and queues the messages that bring its keys to the members.
+    """Seals one sender's records, and queues the messages that distribute its keys to the members.
 
     No number is ever used twice with one key: every epoch has a new random chain, and nothing is stored on disk. A
     forked process or a copy begins a new epoch before it seals or sends anything. A `signer` signs every record;
-    without one, the members trust each other not to pose as another sender.
+    without one, the members trust each other not to impersonate another sender.
     """
 
     def __init__(
         self, group: bytes, cipher: int, random: Callable[[int], bytes], signer: Ed25519Signer | None = None
     ) -> None:
-        self.on_hand_over: Callable[[], None] = _nothing
+        self.on_hand_over: Callable[[], None] = _noop
         """Called when `next_message` has something new, or `next_timeout` has changed from None."""
         self.may_sign = signer is not None
         """Whether to leave room for signatures in records."""
@@ -75,9 +74,9 @@ class GroupSender:
         self._original, self._process = weakref.ref(self), _process
         self._members: dict[str, None] = {}
         self._outgoing: deque[tuple[str, bytes]] = deque()
-        self._present = self._draw()
+        self._current = self._new_epoch()
         self._next: _OwnEpoch | None = None
-        self._lacking: set[str] = set()
+        self._unacknowledged: set[str] = set()
         self._switch_at = 0.0
         self._renew_at_number = EPOCH_RECORDS
         self._expires_at: float | None = None
@@ -98,55 +97,57 @@ class GroupSender:
 
     @property
     def is_renewing(self) -> bool:
-        """Whether a new epoch waits until the members have its keys; the old one is in use until then."""
+        """Whether a new epoch is waiting for the members to acknowledge its keys. The old one stays in use until
+        then.
+        """
         return self._next is not None
 
     def sign_by(self, signer: Ed25519Signer) -> None:
         """Sign every record from now on, in a new epoch, so that no member has keys for unsigned records."""
         self._signer = signer
         self.may_sign = True
-        self._begin_anew()
+        self._restart()
 
     def silence(self, spoken: Callable[[], None]) -> None:
-        """Stop sending keys to members; `spoken` is called whenever a record is sealed nevertheless."""
+        """Suspend key distribution; `spoken` is called whenever a record is sealed in the meantime."""
         self._silenced = spoken
-        self._begin_anew()
+        self._restart()
 
     def speak(self) -> None:
-        """Send keys to members again."""
+        """Resume key distribution."""
         if self._silenced is not None:
             self._silenced = None
-            self._begin_anew()
+            self._restart()
 
-    def _begin_anew(self) -> None:
-        self._next = self._draw()
+    def _restart(self) -> None:
+        self._next = self._new_epoch()
         self._switch()
         for member in self._members:
-            self._hand(member, self._present)
+            self._queue_keys(member, self._current)
 
-    def _leave_foreign_keys(self) -> None:
+    def _discard_inherited_keys(self) -> None:
         """Begin a new epoch in a forked process or a copy: the original continues to use the current keys."""
         if self._process is not _process or self._original() is not self:
             self._original, self._process = weakref.ref(self), _process
-            self._members, self._lacking, self._outgoing = dict(self._members), set(), deque()
-            self._begin_anew()
+            self._members, self._unacknowledged, self._outgoing = dict(self._members), set(), deque()
+            self._restart()
 
     # -- members
 
     def welcome(self, member: str) -> None:
         """Add a member and send it the keys; if it is a member already, send them again.
 
-        They never open earlier records: after a restart, a member could not distinguish those from replays.
+        The keys never decrypt earlier records: after a restart, a member could not distinguish those from replays.
         """
-        self._leave_foreign_keys()
-        present = self._present
+        self._discard_inherited_keys()
+        present = self._current
         if member not in self._members and present.is_used:
             present.generation = present.generation.next()
             present.is_used = False
         self._members[member] = None
-        self._hand(member, present)
+        self._queue_keys(member, present)
         if self._next is not None:
-            self._hand(member, self._next)
+            self._queue_keys(member, self._next)
 
     def dismiss(self, member: str, now: float) -> None:
         """Remove a member: it cannot read records that are sent more than a second from now."""
@@ -157,36 +158,38 @@ class GroupSender:
     def renew(self, now: float) -> None:
         """Begin a new epoch: its keys are sent to every member, and used when all have them.
 
-        It replaces an epoch that is not yet in use, and waits no longer than that would have. So members that join and
-        leave repeatedly cannot delay the removal of others.
+        It replaces an epoch that is not yet in use, and waits no longer than that one would have. So members that join
+        and leave repeatedly cannot delay the removal of others.
         """
-        self._leave_foreign_keys()
+        self._discard_inherited_keys()
         self._switch_at = (
             min(self._switch_at, now + SWITCH_AFTER) if self._next is not None else now + SWITCH_AFTER
         )
-        self._next = self._draw()
-        self._lacking = set(self._members) if self._silenced is None else set()
+        self._next = self._new_epoch()
+        self._unacknowledged = set(self._members) if self._silenced is None else set()
         for member in self._members:
-            self._hand(member, self._next)
-        if not self._lacking:
+            self._queue_keys(member, self._next)
+        if not self._unacknowledged:
             self._switch()
 
     def has_keys(self, member: str, key_id: bytes) -> None:
         """Record that a member has confirmed the keys with `key_id`."""
         if self._next is not None and key_id == self._next.generation.key_id:
-            self._lacking.discard(member)
-            if not self._lacking:
+            self._unacknowledged.discard(member)
+            if not self._unacknowledged:
                 self._switch()
 
     def next_message(self) -> tuple[str, bytes] | None:
-        """Return and remove the oldest queued (member, message), or return None."""
-        self._leave_foreign_keys()
+        """Pop the oldest queued (member, message), or return None."""
+        self._discard_inherited_keys()
         return self._outgoing.popleft() if self._outgoing else None
 
     # -- time
 
     def handle_timeout(self, now: float) -> None:
-        """Do what is due: begin a new epoch, or use it although some members have not confirmed its keys."""
+        """Run due timers: start a new epoch, or switch to it even though some members have not acknowledged its
+        keys.
+        """
         if self._next is not None:
             if now >= self._switch_at:
                 self._switch()
@@ -203,7 +206,7 @@ class GroupSender:
 
     def seal(self, content: bytes, now: float) -> bytes:
         """Return a record with `content`, the result of `messages.pack`."""
-        self._leave_foreign_keys()
+        self._discard_inherited_keys()
         if (
             self._next is not None
             or self._number >= self._renew_at_number
@@ -215,7 +218,7 @@ class GroupSender:
             self.on_hand_over()
         if self._silenced is not None:
             self._silenced()
-        present, number = self._present, self._number
+        present, number = self._current, self._number
         self._number = number + 1
         present.is_used = True
         header = present.generation.header(number, is_signed=self._signer is not None)
@@ -225,11 +228,11 @@ class GroupSender:
 
     # -- helpers
 
-    def _draw(self) -> _OwnEpoch:
+    def _new_epoch(self) -> _OwnEpoch:
         generation = Generation(self._random(CHAIN_SIZE), self._cipher, self._group)
         return _OwnEpoch(self._random(EPOCH_SIZE), generation)
 
-    def _hand(self, member: str, epoch: _OwnEpoch) -> None:
+    def _queue_keys(self, member: str, epoch: _OwnEpoch) -> None:
         if self._silenced is not None:
             return
         verifying_key = self._signer.public if self._signer is not None else bytes(32)
@@ -239,11 +242,11 @@ class GroupSender:
 
     def _switch(self) -> None:
         if self._next is not None:
-            self._present, self._next = self._next, None
-        self._lacking.clear()
+            self._current, self._next = self._next, None
+        self._unacknowledged.clear()
         self._renew_at_number = self._number + EPOCH_RECORDS
         self._expires_at = None
 
 
-def _nothing() -> None:
+def _noop() -> None:
     """Do nothing: the default callback."""

@@ -19,83 +19,85 @@ from ..hkdf import expand, extract
 from ..sodium import bind
 
 KEY_SIZE: Final = 32
-"""X25519 keys and shared secrets (section 12.1), cipher keys (section 4.2)."""
+"""Size of X25519 keys and shared secrets (section 12.1) and of cipher keys (section 4.2)."""
 TAG_SIZE: Final = 16
-"""Octets that a cipher adds to its content in a handshake (section 4.2)."""
-LARGEST_TAG: Final = 32
-"""Most octets that a cipher adds to a record."""
+"""Size of the authentication tag during the handshake (section 4.2)."""
+MAX_TAG_SIZE: Final = 32
+"""Maximum size of a record's authentication tag."""
 MAX_MESSAGE: Final = 65_535
 """Longest Noise message, and longest ciphertext of a record (section 3)."""
-LARGEST_NONCE: Final = 0xFFFF_FFFF_FFFF_FFFF
+MAX_NONCE: Final = 0xFFFF_FFFF_FFFF_FFFF
 """Reserved for rekeying; no message uses it (section 5.1)."""
 
 VERSION: Final = 1
 """First byte of HELLO's data."""
 HEADER_SIZE: Final = 4
-"""HELLO begins with these octets: version, pattern, cipher, hash."""
+"""HELLO begins with these bytes: version, pattern, cipher, hash."""
 COOKIE_SIZE: Final = 16
-"""Octets of the cookie in RETRY, which the client must repeat in its HELLO."""
+"""Size of the cookie in RETRY, which the client must echo in its HELLO."""
 GATE_SIZE: Final = 16
-"""Octets of the tag that authenticates HELLO before the server computes anything costly."""
+"""Size of the tag that authenticates HELLO before the server does any expensive work."""
 
 RECORDS_PROPERTY: Final = "X-Covey-Records"
-"""Metadata property with which both ends agree on the cipher of the records."""
-MAX_RECORD_CONTENT: Final = MAX_MESSAGE - LARGEST_TAG
-"""Most octets of content in one record."""
+"""Metadata property with which both ends negotiate the record cipher."""
+MAX_RECORD_CONTENT: Final = MAX_MESSAGE - MAX_TAG_SIZE
+"""Maximum plaintext size of one record."""
 RECORDS_PER_KEY: Final = 65_536
-"""Most records that are sealed with one key, at most 4 GiB."""
+"""Maximum number of records sealed with one key, which amounts to at most 4 GiB."""
 REKEY_INTERVAL: Final = 120.0
-"""Longest time for which a sender uses one key. Seconds."""
+"""Maximum lifetime of a sending key, in seconds."""
 
 
-Octets = bytes | memoryview
+BytesLike = bytes | memoryview
 
 
 class Aead(Protocol):
-    """A cipher with its key, for authenticated encryption with associated data, like those of `cryptography`."""
+    """A keyed AEAD cipher with the interface of those in `cryptography`."""
 
-    def encrypt(self, nonce: bytes, data: Octets, also: bytes | None, /) -> bytes:
+    def encrypt(self, nonce: bytes, data: BytesLike, also: bytes | None, /) -> bytes:
         """Return ciphertext and tag."""
         ...
 
-    def decrypt(self, nonce: bytes, data: Octets, also: bytes | None, /) -> bytes:
+    def decrypt(self, nonce: bytes, data: BytesLike, also: bytes | None, /) -> bytes:
         """Return the plaintext, or raise `cryptography.exceptions.InvalidTag`."""
         ...
 
-    def encrypt_into(self, nonce: bytes, data: Octets, also: bytes | None, buf: memoryview, /) -> int:
+    def encrypt_into(self, nonce: bytes, data: BytesLike, also: bytes | None, buf: memoryview, /) -> int:
         """Write ciphertext and tag to `buf`, which must have exactly their size; return that size."""
         ...
 
-    def decrypt_into(self, nonce: bytes, data: Octets, also: bytes | None, buf: memoryview, /) -> int:
+    def decrypt_into(self, nonce: bytes, data: BytesLike, also: bytes | None, buf: memoryview, /) -> int:
         """Write the plaintext to `buf`, which must have exactly its size; return that size. Raises as `decrypt`."""
         ...
 
 
 class CopyingAead:
-    """Copies the results of a cipher that cannot write to buffers, like those of `cryptography` before version 47."""
+    """Adapts a cipher that cannot write into buffers, as in `cryptography` before version 47, by copying its
+    results.
+    """
 
     def __init__(self, aead: Any) -> None:
         self.encrypt = aead.encrypt
         self.decrypt = aead.decrypt
 
-    def encrypt_into(self, nonce: bytes, data: Octets, also: bytes | None, buf: memoryview, /) -> int:
+    def encrypt_into(self, nonce: bytes, data: BytesLike, also: bytes | None, buf: memoryview, /) -> int:
         buf[:] = self.encrypt(nonce, data, also)
         return len(buf)
 
-    def decrypt_into(self, nonce: bytes, data: Octets, also: bytes | None, buf: memoryview, /) -> int:
+    def decrypt_into(self, nonce: bytes, data: BytesLike, also: bytes | None, buf: memoryview, /) -> int:
         buf[:] = self.decrypt(nonce, data, also)
         return len(buf)
 
 
-def writing_to_buffers(cipher: type[AESGCM | ChaCha20Poly1305]) -> Callable[[bytes], Aead]:
-    """Return a function that makes a cipher from a key; the cipher can write to buffers."""
+def with_buffer_output(cipher: type[AESGCM | ChaCha20Poly1305]) -> Callable[[bytes], Aead]:
+    """Return a factory for keyed ciphers that can write into buffers."""
     if hasattr(cipher, "encrypt_into"):
         return cipher
     return lambda key: CopyingAead(cipher(key))
 
 
 AEGIS_TAG_SIZE: Final = 32
-"""The longer of the two tag sizes in RFC 10032. Octets."""
+"""The longer of the two tag sizes in RFC 10032, in bytes."""
 _KEY_SIZE: Final = 16
 _NONCE_SIZE: Final = 16
 _ffi: Any
@@ -106,28 +108,28 @@ _NULL: Any = getattr(_ffi, "NULL", None)
 
 
 class Aegis:
-    """AEGIS-128L (RFC 10032), which seals records on processors with AES instructions; uses 16 octets of the key.
+    """AEGIS-128L (RFC 10032), which seals records on CPUs with AES instructions; uses 16 bytes of the key.
 
-    It takes a third of the time of AES-GCM, or the same time if AES-GCM can use AVX-512. PyNaCl's own functions return
-    new memory; this class writes to buffers, so it calls libsodium directly.
+    It is three times as fast as AES-GCM, or equally fast if AES-GCM can use AVX-512. PyNaCl's own functions allocate
+    their result; this class writes to buffers, so it calls libsodium directly.
     """
 
     def __init__(self, key: bytes) -> None:
         if len(key) < _KEY_SIZE:
-            raise ValueError(f"a key has {_KEY_SIZE} octets, not {len(key)}")
+            raise ValueError(f"a key has {_KEY_SIZE} bytes, not {len(key)}")
         self._key = key[:_KEY_SIZE]
 
-    def encrypt(self, nonce: bytes, data: Octets, also: bytes | None) -> bytes:
+    def encrypt(self, nonce: bytes, data: BytesLike, also: bytes | None) -> bytes:
         sealed = bytearray(len(data) + AEGIS_TAG_SIZE)
         self.encrypt_into(nonce, data, also, memoryview(sealed))
         return bytes(sealed)
 
-    def decrypt(self, nonce: bytes, data: Octets, also: bytes | None) -> bytes:
+    def decrypt(self, nonce: bytes, data: BytesLike, also: bytes | None) -> bytes:
         opened = bytearray(max(len(data) - AEGIS_TAG_SIZE, 0))
         self.decrypt_into(nonce, data, also, memoryview(opened))
         return bytes(opened)
 
-    def encrypt_into(self, nonce: bytes, data: Octets, also: bytes | None, buf: memoryview) -> int:
+    def encrypt_into(self, nonce: bytes, data: BytesLike, also: bytes | None, buf: memoryview) -> int:
         size, also = len(data), also or b""
         _check_sizes(nonce, len(buf), size + AEGIS_TAG_SIZE)
         _lib.crypto_aead_aegis128l_encrypt(
@@ -135,7 +137,7 @@ class Aegis:
         )
         return size + AEGIS_TAG_SIZE
 
-    def decrypt_into(self, nonce: bytes, data: Octets, also: bytes | None, buf: memoryview) -> int:
+    def decrypt_into(self, nonce: bytes, data: BytesLike, also: bytes | None, buf: memoryview) -> int:
         size, also = len(data), also or b""
         if size < AEGIS_TAG_SIZE:
             raise InvalidTag
@@ -154,12 +156,12 @@ class BoundAegis:
     def __init__(self, key: bytes) -> None:
         self._key = key[:_KEY_SIZE]
 
-    def encrypt(self, nonce: bytes, data: Octets, also: bytes | None) -> bytes:
+    def encrypt(self, nonce: bytes, data: BytesLike, also: bytes | None) -> bytes:
         from nacl.bindings import crypto_aead_aegis128l_encrypt
 
         return crypto_aead_aegis128l_encrypt(bytes(data), also, nonce, self._key)
 
-    def decrypt(self, nonce: bytes, data: Octets, also: bytes | None) -> bytes:
+    def decrypt(self, nonce: bytes, data: BytesLike, also: bytes | None) -> bytes:
         from nacl.bindings import crypto_aead_aegis128l_decrypt
         from nacl.exceptions import CryptoError
 
@@ -187,33 +189,33 @@ def new_aegis(key: bytes) -> Aead:
 
 
 def _check_sizes(nonce: bytes, room: int, wanted: int) -> None:
-    """Check sizes, because C code reads and writes as many octets as it expects."""
+    """Check sizes, because C code reads and writes as many bytes as it expects."""
     if len(nonce) != _NONCE_SIZE or room != wanted:
-        raise ValueError(f"a nonce of {len(nonce)} octets, or a buffer of {room} octets for {wanted}")
+        raise ValueError(f"a nonce of {len(nonce)} bytes, or a buffer of {room} bytes for {wanted}")
 
 
 _WITH_AES = frozenset({"x86_64", "amd64", "arm64"})
-"""Machines that have AES instructions, for systems whose kernel does not list them (macOS, Windows)."""
+"""Architectures assumed to have AES instructions where the kernel does not list CPU features (macOS, Windows)."""
 
 
 def fast_cipher() -> str:
-    """Return `AESGCM` if the processor has AES instructions, else `ChaChaPoly`, which is fast everywhere."""
+    """Return `AESGCM` if the CPU has AES instructions, else `ChaChaPoly`, which is fast everywhere."""
     features = _features()
     has_aes = platform.machine().lower() in _WITH_AES if features is None else "aes" in features
     return "AESGCM" if has_aes else "ChaChaPoly"
 
 
 def fast_stream_cipher() -> str:
-    """Return `AEGIS`, the fastest for records, if the processor has AES instructions, else `ChaChaPoly`.
+    """Return `AEGIS`, the fastest for records, if the CPU has AES instructions, else `ChaChaPoly`.
 
-    Without these instructions, AEGIS is many times slower, and its timing reveals facts about the key.
+    Without these instructions, AEGIS is many times slower, and its timing leaks information about the key.
     """
     return "AEGIS" if fast_cipher() == "AESGCM" and has_aegis() else "ChaChaPoly"
 
 
 @functools.cache
 def _features() -> frozenset[str] | None:
-    """Return the processor's features, or None if the kernel does not list them."""
+    """Return the CPU's features, or None if the kernel does not list them."""
     try:
         with open("/proc/cpuinfo", encoding="ascii", errors="replace") as file:
             lines = [line for line in file if line.lower().startswith(("flags", "features"))]
@@ -228,34 +230,34 @@ class Cipher(Value):
     name: str
     code: int
     aead: Callable[[bytes], Aead]
-    """Makes the cipher from a key of 32 bytes."""
+    """Creates the cipher from a 32-byte key."""
     nonce: Struct
-    """Zero bytes and the counter; ChaChaPoly counts in little, AESGCM in big endian."""
+    """Zero padding followed by the counter, which is little-endian for ChaChaPoly and big-endian for AESGCM."""
     tag_size: int = TAG_SIZE
 
 
-_CHACHAPOLY = Cipher("ChaChaPoly", 1, writing_to_buffers(ChaCha20Poly1305), Struct("<4xQ"))
-_AESGCM = Cipher("AESGCM", 2, writing_to_buffers(AESGCM), Struct(">4xQ"))
+_CHACHAPOLY = Cipher("ChaChaPoly", 1, with_buffer_output(ChaCha20Poly1305), Struct("<4xQ"))
+_AESGCM = Cipher("AESGCM", 2, with_buffer_output(AESGCM), Struct(">4xQ"))
 _AEGIS = Cipher("AEGIS", 3, new_aegis, Struct(">8xQ"), AEGIS_TAG_SIZE)
 _CIPHERS = {
     "ChaChaPoly": (_CHACHAPOLY, _CHACHAPOLY),
     "AESGCM": (_AESGCM, _AESGCM),
     "AEGIS": (_AESGCM, _AEGIS),  # Noise itself has no ciphers whose tags are longer than 16 bytes
 }
-"""For each name: the cipher of the handshake, and that of the records unless both ends agree on another one."""
+"""Maps each name to the handshake cipher and the default record cipher."""
 OFFERS_AEGIS = bytes((_AEGIS.code,))
-"""A client that is fast at AEGIS sends this in its sealed metadata."""
+"""A client with fast AEGIS sends this in its sealed metadata."""
 _HASHES = {"BLAKE2s": 1, "SHA256": 2}
-"""The byte of each hash in HELLO."""
+"""The code of each hash function in HELLO."""
 
 
 class Suite(Value):
     """The cipher and the hash of a handshake; the key exchange is always X25519 (section 12.1)."""
 
     cipher: Cipher
-    """The cipher of the handshake, ChaChaPoly or AESGCM."""
+    """The handshake cipher, ChaChaPoly or AESGCM."""
     records: Cipher
-    """The cipher of the records after the handshake: the same one, or AEGIS."""
+    """The record cipher used after the handshake: the same one, or AEGIS."""
     hash_name: str
     """BLAKE2s or SHA256; both have 32 bytes of output and blocks of 64."""
 
@@ -266,7 +268,7 @@ class Suite(Value):
 
     @property
     def codes(self) -> bytes:
-        """The bytes of the cipher and the hash in HELLO."""
+        """The cipher and hash codes in HELLO."""
         return bytes((self.records.code, _HASHES[self.hash_name]))
 
     def hash(self, data: bytes) -> bytes:
@@ -281,7 +283,7 @@ class Suite(Value):
 
 
 def suite_by_names(cipher: str, hash_name: str) -> Suite:
-    """Return the suite with these names. Raises OptionError: a name is unknown."""
+    """Return the suite with these names. Raises OptionError if a name is unknown."""
     if cipher == "AEGIS" and not has_aegis():
         raise OptionError("cipher", "AEGIS needs PyNaCl 1.6 or later")
     for option, name, known in (("cipher", cipher, _CIPHERS), ("hash", hash_name, _HASHES)):
@@ -299,13 +301,13 @@ def suite_by_codes(codes: bytes) -> Suite | None:
     return None
 
 
-def agreed_records(offered: bytes) -> Cipher:
+def negotiate_record_cipher(offered: bytes) -> Cipher:
     """Return the server's cipher for records when the client offers AEGIS: ChaChaPoly if AEGIS is slow here."""
     return _AEGIS if offered == OFFERS_AEGIS and fast_stream_cipher() == _AEGIS.name else _CHACHAPOLY
 
 
-def records_by_answer(answer: bytes) -> Cipher:
-    """Return the cipher that a server chose. Raises HandshakeFailed: it was not offered."""
+def record_cipher_from_reply(answer: bytes) -> Cipher:
+    """Return the cipher that a server chose. Raises HandshakeFailed if it was not offered."""
     for cipher in (_CHACHAPOLY, _AEGIS):
         if bytes((cipher.code,)) == answer:
             return cipher
@@ -313,7 +315,7 @@ def records_by_answer(answer: bytes) -> Cipher:
 
 
 def aead_by_code(code: int, key: bytes) -> Aead:
-    """Return Noise's cipher with this code and a key of 32 bytes. Raises OptionError: the code is unknown."""
+    """Return Noise's cipher with this code and a key of 32 bytes. Raises OptionError if the code is unknown."""
     for cipher in (_CHACHAPOLY, _AESGCM):
         if cipher.code == code:
             return cipher.aead(key)

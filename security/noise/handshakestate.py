@@ -12,7 +12,7 @@ from covey.errors import HandshakeFailed, ProtocolError, Tampered
 from covey.values import Value
 
 from ..z85 import is_canonical_key
-from .ciphers import KEY_SIZE, LARGEST_NONCE, MAX_MESSAGE, TAG_SIZE, Cipher, Suite
+from .ciphers import KEY_SIZE, MAX_MESSAGE, MAX_NONCE, TAG_SIZE, Cipher, Suite
 
 
 class CipherState:
@@ -31,13 +31,13 @@ class CipherState:
 
     @property
     def tag_size(self) -> int:
-        """How many octets longer a ciphertext is than its plaintext."""
+        """How many bytes longer a ciphertext is than its plaintext."""
         return self._cipher.tag_size
 
     def begin_records(self, records: Cipher | None = None) -> None:
         """Continue with the cipher for records, by default the suite's; if it is another one, with a new key.
 
-        The counter goes on.
+        The counter is not reset.
         """
         records = records or self._suite.records
         if records is not self._cipher:
@@ -47,50 +47,52 @@ class CipherState:
 
     def encrypt(self, associated: bytes, plaintext: bytes | memoryview) -> bytes:
         """Return ciphertext and tag."""
-        nonce = self._take_nonce()
+        nonce = self._next_nonce()
         sealed = self._aead.encrypt(self._pack(nonce), plaintext, associated)
         self.nonce = nonce + 1
         return sealed
 
     def encrypt_into(self, plaintext: bytes | memoryview, room: memoryview) -> None:
         """Write ciphertext and tag, without associated data, to `room`, which must have exactly their size."""
-        nonce = self._take_nonce()
+        nonce = self._next_nonce()
         self._aead.encrypt_into(self._pack(nonce), plaintext, None, room)
         self.nonce = nonce + 1
 
     def decrypt(self, associated: bytes, ciphertext: bytes | memoryview) -> bytes:
         """Return the plaintext. The counter increases only if that succeeds.
 
-        Raises ProtocolError: the ciphertext was sealed with another key, altered, replayed or out of order.
+        Raises ProtocolError if the ciphertext was sealed with another key, altered, replayed or out of order.
         """
-        nonce = self._take_nonce()
+        nonce = self._next_nonce()
         try:
             plaintext = self._aead.decrypt(self._pack(nonce), ciphertext, associated)
         except InvalidTag as error:
-            raise ProtocolError("NOISE: a ciphertext that does not open") from error
+            raise ProtocolError("NOISE: a ciphertext failed authentication") from error
         self.nonce = nonce + 1
         return plaintext
 
     def decrypt_into(self, ciphertext: memoryview, room: memoryview) -> None:
         """Write the plaintext, without associated data, to `room`, which must have exactly its size.
 
-        Raises Tampered: the ciphertext does not open; the contents of `room` are undefined then.
+        Raises Tampered if the ciphertext fails authentication, which leaves the contents of `room` undefined.
         """
-        nonce = self._take_nonce()
+        nonce = self._next_nonce()
         try:
             self._aead.decrypt_into(self._pack(nonce), ciphertext, None, room)
         except InvalidTag as error:
-            raise Tampered("NOISE: a record that does not open: altered, replayed or out of order") from error
+            raise Tampered(
+                "NOISE: a record failed authentication: altered, replayed or out of order"
+            ) from error
         self.nonce = nonce + 1
 
     def rekey(self) -> None:
-        """Replace the key by one that does not reveal the old one; the counter continues (section 4.2)."""
-        key = self._aead.encrypt(self._pack(LARGEST_NONCE), bytes(KEY_SIZE), b"")[:KEY_SIZE]
+        """Replace the key with one that does not reveal the old one; the counter continues (section 4.2)."""
+        key = self._aead.encrypt(self._pack(MAX_NONCE), bytes(KEY_SIZE), b"")[:KEY_SIZE]
         self._aead = self._cipher.aead(key)
 
-    def _take_nonce(self) -> int:
-        if self.nonce >= LARGEST_NONCE:
-            raise ProtocolError("NOISE: this connection has used up its nonces")
+    def _next_nonce(self) -> int:
+        if self.nonce >= MAX_NONCE:
+            raise ProtocolError("NOISE: this connection has exhausted its nonces")
         return self.nonce
 
 
@@ -138,7 +140,7 @@ class SymmetricState:
         name = protocol_name.encode("ascii")
         self._suite = suite
         self.handshake_hash = name.ljust(32, b"\0") if len(name) <= 32 else suite.hash(name)
-        """The transcript's digest, 32 bytes; once the handshake is over, unique to it (section 11.2)."""
+        """The transcript's digest, 32 bytes; once the handshake is complete, unique to it (section 11.2)."""
         self._chaining_key = self.handshake_hash
         self._cipher: CipherState | None = None
 
@@ -166,7 +168,7 @@ class SymmetricState:
         return sealed
 
     def decrypt_and_hash(self, sealed: bytes) -> bytes:
-        """Return the plaintext of `sealed`. Raises ProtocolError: it does not open."""
+        """Return the plaintext of `sealed`. Raises ProtocolError if it fails authentication."""
         plaintext = sealed
         if self._cipher is not None:
             plaintext = self._cipher.decrypt(self.handshake_hash, sealed)
@@ -174,7 +176,7 @@ class SymmetricState:
         return plaintext
 
     def split(self) -> tuple[CipherState, CipherState]:
-        """Return the ciphers of the traffic: from initiator to responder, and back."""
+        """Return the two transport ciphers: initiator to responder, and responder to initiator."""
         first, second = self._suite.hkdf(self._chaining_key, b"", 2)
         return CipherState(self._suite, first), CipherState(self._suite, second)
 
@@ -183,7 +185,7 @@ _Value = TypeVar("_Value")
 
 
 class StaticKey:
-    """An end's long-term key pair, loaded once for all its handshakes from the secret key, 32 bytes."""
+    """A long-term key pair, loaded from its 32-byte secret key once for all handshakes."""
 
     def __init__(self, secret: bytes) -> None:
         self.private = X25519PrivateKey.from_private_bytes(secret)
@@ -222,7 +224,7 @@ class HandshakeState(SymmetricState):
         self.remote_static = remote_static
         self.mix_hash(prologue)
         if pattern.knows_responder:
-            self.mix_hash(_present(remote_static if initiator else static.public))
+            self.mix_hash(_required(remote_static if initiator else static.public))
 
     @property
     def is_over(self) -> bool:
@@ -238,7 +240,9 @@ class HandshakeState(SymmetricState):
         return message
 
     def read_message(self, message: bytes) -> bytes:
-        """Return the payload of the other end's next message. Raises ProtocolError: malformed, or it does not open."""
+        """Return the payload of the peer's next message. Raises ProtocolError if it is malformed or fails
+        authentication.
+        """
         if len(message) > MAX_MESSAGE:
             raise HandshakeFailed(f"NOISE: a message of {len(message)} bytes, more than {MAX_MESSAGE}")
         rest = message
@@ -247,14 +251,14 @@ class HandshakeState(SymmetricState):
         return self.decrypt_and_hash(rest)
 
     def split(self) -> tuple[CipherState, CipherState]:
-        """Return the ciphers of the traffic: from initiator to responder, and back."""
+        """Return the two transport ciphers: initiator to responder, and responder to initiator."""
         if not self.is_over:
-            raise HandshakeFailed("NOISE: the handshake is not over")
+            raise HandshakeFailed("NOISE: the handshake is not complete")
         return super().split()
 
     def _next_tokens(self) -> list[str]:
         if self.is_over:
-            raise HandshakeFailed("NOISE: the handshake is over")
+            raise HandshakeFailed("NOISE: the handshake is already complete")
         self._step += 1
         return self._pattern.messages[self._step - 1].split()
 
@@ -290,13 +294,13 @@ class HandshakeState(SymmetricState):
             self.mix_key_and_hash(self._psk)
             return
         own, others = (token[0], token[1]) if self._initiator else (token[1], token[0])
-        secret = _present(self._ephemeral) if own == "e" else self._static.private
-        public = _present(self._remote_ephemeral if others == "e" else self.remote_static)
+        secret = _required(self._ephemeral) if own == "e" else self._static.private
+        public = _required(self._remote_ephemeral if others == "e" else self.remote_static)
         self.mix_key(_shared(secret, public))
 
 
 def is_public_key(key: bytes) -> bool:
-    """Whether `key` (32 bytes) is a valid public key, with which a shared secret is really secret."""
+    """Whether the 32-byte `key` is a valid public key: canonically encoded and not of low order."""
     try:  # any key of ours will do: whether a point is of low order does not depend on it
         _shared(X25519PrivateKey.generate(), key)
     except HandshakeFailed:
@@ -310,7 +314,7 @@ def _shared(secret: X25519PrivateKey, public: bytes) -> bytes:
     try:
         return secret.exchange(X25519PublicKey.from_public_bytes(public))
     except ValueError as error:  # a key of low order
-        raise HandshakeFailed("NOISE: a public key that gives no secrecy") from error
+        raise HandshakeFailed("NOISE: a low-order public key") from error
 
 
 def _take(data: bytes, size: int) -> tuple[bytes, bytes]:
@@ -319,7 +323,7 @@ def _take(data: bytes, size: int) -> tuple[bytes, bytes]:
     return data[:size], data[size:]
 
 
-def _present(value: _Value | None) -> _Value:
+def _required(value: _Value | None) -> _Value:
     """Return a value that the pattern guarantees to be set by now."""
     if value is None:
         raise AssertionError("a Noise pattern that uses a key before it is known")

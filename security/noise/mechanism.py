@@ -1,4 +1,4 @@
-"""Both ends of a NOISE connection: the handshake, and sealed traffic once it is over (`docs/wire/noise.md`)."""
+"""Both ends of a NOISE connection: the handshake, and sealed traffic once it is complete (`docs/wire/noise.md`)."""
 
 from __future__ import annotations
 
@@ -10,8 +10,8 @@ from typing import ClassVar
 from covey.errors import HandshakeFailed, StateError
 
 from ..commands import HELLO, INITIATE, READY, RETRY, WELCOME, decode_metadata, encode_metadata, make_command
-from ..handshake import CommandHandshake, Overdue
-from ..mechanism import Room, Sealing, fresh_room
+from ..handshake import CommandHandshake, PendingHandshakes
+from ..mechanism import BufferFactory, Sealing, new_buffer
 from .ciphers import (
     COOKIE_SIZE,
     GATE_SIZE,
@@ -22,8 +22,8 @@ from .ciphers import (
     VERSION,
     Cipher,
     Suite,
-    agreed_records,
-    records_by_answer,
+    negotiate_record_cipher,
+    record_cipher_from_reply,
     suite_by_codes,
 )
 from .handshakestate import PATTERNS, CipherState, HandshakeState, Pattern, StaticKey
@@ -34,7 +34,7 @@ _DIGEST = "sha256"
 
 
 def gate_key(psk: bytes, server_key: bytes) -> bytes:
-    """Return the key, 32 bytes, of the gate: a cheap proof in HELLO, checked before anything costly is computed.
+    """Return the 32-byte key of the gate, a cheap proof in HELLO that is checked before any expensive work.
 
     It is derived from the psk or else the server's public key, one of which a client must have. Other clients cost the
     server one hash and get no answer. In XX both are empty, and the gate only detects a damaged HELLO.
@@ -48,7 +48,7 @@ def gate_tag(key: bytes, hello: bytes) -> bytes:
 
 
 RandomBytes = Callable[[int], bytes]
-"""Returns this many unpredictable bytes."""
+"""Returns the given number of cryptographically random bytes."""
 _PROLOGUE = b"covey NOISE"
 """The beginning of the handshake's prologue; HELLO's header follows."""
 
@@ -68,18 +68,20 @@ class NoiseMechanism(CommandHandshake):
         self.remote_key: bytes = b""
         """The peer's authenticated public key, 32 bytes, once READY."""
 
-    def seal_records(self, plaintext: Sequence[bytes], room: Room = fresh_room) -> list[bytes | memoryview]:
+    def seal_records(
+        self, plaintext: Sequence[bytes], room: BufferFactory = new_buffer
+    ) -> list[bytes | memoryview]:
         """Return buffers with the records of one flush, any length; see `NoiseSealer.seal`."""
         if self._sealer is None:
-            raise StateError("NOISE: the handshake is not over")
+            raise StateError("NOISE: the handshake is not complete")
         return self._sealer.seal(plaintext, room)
 
     def open_records(
-        self, data: bytes | bytearray | memoryview, opened: list[memoryview], room: Room = fresh_room
+        self, data: bytes | bytearray | memoryview, opened: list[memoryview], room: BufferFactory = new_buffer
     ) -> None:
         """Append to `opened` the contents of all records that `data` completes; see `NoiseOpener.open`."""
         if self._opener is None:
-            raise StateError("NOISE: the handshake is not over")
+            raise StateError("NOISE: the handshake is not complete")
         self._opener.open(data, opened, room)
 
     def retire_key(self) -> None:
@@ -96,7 +98,9 @@ class NoiseMechanism(CommandHandshake):
 
 
 Verdict = Callable[[bytes, Mapping[str, bytes]], str]
-"""Takes a peer's authenticated key and its metadata; returns why it is refused, or an empty text to accept it."""
+"""Given a peer's authenticated key and metadata, returns the reason for refusing it, or an empty string to accept
+it.
+"""
 KeyCheck = Callable[[bytes], bool]
 """Returns whether to accept a server with this public key, 32 bytes."""
 
@@ -108,21 +112,21 @@ class ClientPlan:
     pattern: Pattern
     suite: Suite
     static: StaticKey
-    """Our lasting key pair."""
+    """Our long-term key pair."""
     server_key: bytes | None
     """The only server key that is accepted, or None."""
     psk: bytes
     """The pre-shared key; empty if the pattern has none."""
     is_trusted: KeyCheck | None
-    """Decides on the server's key."""
+    """Decides whether to trust the server's key."""
     offers_aegis: bool
-    """Whether to seal records with AEGIS if the server is fast at it, too."""
+    """Whether to seal records with AEGIS if the server also has fast AEGIS."""
     verdict: Verdict | None = None
-    """Decides on the server once its metadata have arrived."""
+    """Accepts or rejects the server once its metadata has arrived."""
 
 
 class NoiseClientMechanism(NoiseMechanism):
-    """The client, which sends its own key only to a server that it accepts."""
+    """The client side, which reveals its own key only to a server that it has accepted."""
 
     def __init__(self, plan: ClientPlan, metadata: Mapping[str, bytes], *, random: RandomBytes) -> None:
         super().__init__(random)
@@ -142,9 +146,9 @@ class NoiseClientMechanism(NoiseMechanism):
             random=random,
         )
         self._hello = header + self._noise.write_message()
-        self._say_hello()
+        self._send_hello()
 
-    def _say_hello(self, cookie: bytes = b"") -> None:
+    def _send_hello(self, cookie: bytes = b"") -> None:
         known = self._plan.server_key if self._plan.pattern.knows_responder else None
         said = self._hello + cookie
         self._send(make_command(HELLO, said + gate_tag(gate_key(self._plan.psk, known or b""), said)))
@@ -152,8 +156,8 @@ class NoiseClientMechanism(NoiseMechanism):
 
     def _dispatch(self, name: bytes, data: bytes) -> None:
         if name == RETRY and self._hello and len(data) == COOKIE_SIZE:
-            self._say_hello(data)
-            self._hello = b""  # only once: no correct server sends RETRY again
+            self._send_hello(data)
+            self._hello = b""  # only once: a conforming server never repeats RETRY
             return
         super()._dispatch(name, data)
 
@@ -175,7 +179,7 @@ class NoiseClientMechanism(NoiseMechanism):
         properties = decode_metadata(receiving.decrypt(b"", data))
         records = self._plan.suite.records
         if self._plan.offers_aegis and RECORDS_PROPERTY in properties:
-            records = records_by_answer(properties.pop(RECORDS_PROPERTY))
+            records = record_cipher_from_reply(properties.pop(RECORDS_PROPERTY))
         self._learn(properties)
         self.remote_key = self._noise.remote_static or b""
         self._begin_traffic(sending, receiving, records)
@@ -201,17 +205,17 @@ class ServerPlan:
     """The settings for all connections of one NoiseServer."""
 
     static: StaticKey
-    """Our lasting key pair."""
+    """Our long-term key pair."""
     psk: bytes
     """The pre-shared key; empty to use patterns without one."""
     psks: Callable[[], Sequence[bytes]] | None = None
     """Returns the pre-shared keys that are valid now, if they can change."""
-    overdue: Overdue = field(default_factory=Overdue)
+    overdue: PendingHandshakes = field(default_factory=PendingHandshakes)
     """Counts the handshakes that clients did not complete."""
 
 
 class NoiseServerMechanism(NoiseMechanism):
-    """The server, which accepts a client once its last message proves that the handshake is not a replay.
+    """The server side, which accepts a client once its last message proves that the handshake is not a replay.
 
     `asks` says whether an authenticator decides on the client's key.
     """
@@ -222,7 +226,7 @@ class NoiseServerMechanism(NoiseMechanism):
         super().__init__(random)
         self._plan = plan
         self._metadata = dict(metadata)
-        self._asks = asks
+        self._uses_authenticator = asks
         self._cookie = b""
         self._noise: HandshakeState | None = None
         self._ciphers: tuple[CipherState, CipherState] | None = None
@@ -292,11 +296,11 @@ class NoiseServerMechanism(NoiseMechanism):
         self.remote_key = noise.remote_static or b""
         properties = decode_metadata(said)
         if RECORDS_PROPERTY in properties:
-            self._records = agreed_records(properties.pop(RECORDS_PROPERTY))
+            self._records = negotiate_record_cipher(properties.pop(RECORDS_PROPERTY))
             self._metadata[RECORDS_PROPERTY] = bytes((self._records.code,))
         self._learn(properties)
-        if self._asks:
-            self._ask((self.remote_key,))
+        if self._uses_authenticator:
+            self._request_verdict((self.remote_key,))
         else:
             self._accepted()
 

@@ -1,14 +1,14 @@
-"""Records: everything of one flush, sealed together (`docs/wire/noise.md`, section "Records").
+"""The record layer, which seals everything in one flush together (`docs/wire/noise.md`, section "Records").
 
 ::
 
-    record   length(2, network order) ciphertext(length, a tag's to 65535)
+    record   length(2, network byte order) ciphertext(length, from the tag size to 65535)
 
 The ciphertext's tag covers the content and, through the cipher's counter, the record's place in the sequence. A record
 without content announces a new key for the records after it.
 
 Consecutive records are sealed or opened into one buffer, so that a flush needs one write, and the frames of a read are
-parsed from one piece, as without encryption.
+parsed from one contiguous buffer, as without encryption.
 """
 
 from __future__ import annotations
@@ -18,14 +18,14 @@ from struct import Struct
 
 from covey.errors import ProtocolError, Tampered
 
-from ..mechanism import Room, fresh_room
+from ..mechanism import BufferFactory, new_buffer
 from .ciphers import MAX_RECORD_CONTENT, RECORDS_PER_KEY
 from .handshakestate import CipherState
 
 _LENGTH = Struct("!H")
 _HEADER_SIZE = _LENGTH.size
-_LARGEST_TOGETHER = 768 * 1024
-"""A longer flush is sealed record by record in separate buffers: most of it will have to wait for the kernel."""
+_MAX_CONTIGUOUS_SIZE = 768 * 1024
+"""Larger flushes are sealed into one buffer per record, since most of the data must wait for the kernel anyway."""
 
 
 class NoiseSealer:
@@ -35,23 +35,23 @@ class NoiseSealer:
         self._cipher = cipher
         self._overhead = _HEADER_SIZE + cipher.tag_size
         self._last = cipher.nonce + RECORDS_PER_KEY - 1
-        self._is_old = False
+        self._is_expired = False
 
-    def seal(self, plaintext: Sequence[bytes], room: Room = fresh_room) -> list[bytes | memoryview]:
+    def seal(self, plaintext: Sequence[bytes], room: BufferFactory = new_buffer) -> list[bytes | memoryview]:
         """Return buffers with records that contain the joined `plaintext`; none if it is empty.
 
         A flush of at most 768 KiB is sealed in `room`, and returned as one `memoryview`. Raises ProtocolError once the
-        connection's nonces are used up.
+        connection's nonces are exhausted.
         """
         size = sum(map(len, plaintext))
-        if size > _LARGEST_TOGETHER:
-            return [*self._seal_apart(plaintext)]
+        if size > _MAX_CONTIGUOUS_SIZE:
+            return [*self._seal_separately(plaintext)]
         content = memoryview(plaintext[0] if len(plaintext) == 1 else b"".join(plaintext))
         cipher, overhead = self._cipher, self._overhead
         out = room(size + (size // MAX_RECORD_CONTENT + 1) * 2 * overhead)
         end = 0
         for start in range(0, size, MAX_RECORD_CONTENT):
-            if self._is_old or cipher.nonce >= self._last:
+            if self._is_expired or cipher.nonce >= self._last:
                 out[end : end + overhead] = self._rekey()
                 end += overhead
             piece = content[start : start + MAX_RECORD_CONTENT]
@@ -60,27 +60,27 @@ class NoiseSealer:
             cipher.encrypt_into(piece, out[begin + _HEADER_SIZE : end])
         return [out[:end]] if end else []
 
-    def _seal_apart(self, plaintext: Sequence[bytes]) -> Iterator[bytes]:
+    def _seal_separately(self, plaintext: Sequence[bytes]) -> Iterator[bytes]:
         """Yield records in separate buffers."""
         for content in _contents(plaintext):
-            if self._is_old or self._cipher.nonce >= self._last:
+            if self._is_expired or self._cipher.nonce >= self._last:
                 yield self._rekey()
             sealed = self._cipher.encrypt(b"", content)
             yield _LENGTH.pack(len(sealed))
             yield sealed
 
     def retire_key(self) -> None:
-        """Replace the key before the next record, because it has been in use for long enough."""
-        self._is_old = True
+        """Replace the key before the next record, because its lifetime has expired."""
+        self._is_expired = True
 
     def _rekey(self) -> bytes:
         """Replace the key; return the record that announces this."""
         cipher = self._cipher
-        said = _LENGTH.pack(cipher.tag_size) + cipher.encrypt(b"", b"")
+        record = _LENGTH.pack(cipher.tag_size) + cipher.encrypt(b"", b"")
         cipher.rekey()
         self._last = cipher.nonce + RECORDS_PER_KEY - 1
-        self._is_old = False
-        return said
+        self._is_expired = False
+        return record
 
 
 def _contents(buffers: Sequence[bytes]) -> Iterator[bytes | memoryview]:
@@ -103,25 +103,26 @@ def _contents(buffers: Sequence[bytes]) -> Iterator[bytes | memoryview]:
 
 
 class NoiseOpener:
-    """Opens one direction of a connection, and stores the beginning of a record until the rest arrives."""
+    """Decrypts one direction of a connection, buffering a partial record until the rest arrives."""
 
     def __init__(self, cipher: CipherState) -> None:
         self._cipher = cipher
         self._tag_size = cipher.tag_size
         self._end = cipher.nonce + RECORDS_PER_KEY
-        self._begun = bytearray()
-        """The beginning of an incomplete record, at most 65,536 octets."""
+        self._partial = bytearray()
+        """A partial record, at most 65,536 bytes."""
 
     def open(
-        self, data: bytes | bytearray | memoryview, opened: list[memoryview], room: Room = fresh_room
+        self, data: bytes | bytearray | memoryview, opened: list[memoryview], room: BufferFactory = new_buffer
     ) -> None:
-        """Append to `opened` the contents of the records that `data` completes, if any, as one piece in `room`.
+        """Append to `opened` the contents of the records that `data` completes, if any, as one contiguous view of
+        `room`.
 
-        Raises ProtocolError: a record is too short, does not open, is out of order, or was sealed with a key that
-        should have been replaced. The contents before it have been appended; the connection must be closed.
+        Raises ProtocolError if a record is too short, fails authentication, is out of order, or was sealed with a key
+        that should have been replaced. The contents before it have been appended; the connection must be closed.
         """
         cipher = self._cipher
-        out = room(len(self._begun) + len(data))
+        out = room(len(self._partial) + len(data))
         used = 0
         try:
             for sealed in self._records(memoryview(data)):
@@ -140,13 +141,13 @@ class NoiseOpener:
     def _records(self, view: memoryview) -> Iterator[memoryview]:
         """Yield the ciphertext of each record that `view` completes, then store the rest."""
         start = 0
-        if self._begun:
+        if self._partial:
             completed = self._complete(view)
             if completed is None:
                 return
             start = completed
-            begun, self._begun = self._begun, bytearray()
-            yield memoryview(begun)[_HEADER_SIZE:]
+            partial, self._partial = self._partial, bytearray()
+            yield memoryview(partial)[_HEADER_SIZE:]
         size = len(view)
         while size - start >= _HEADER_SIZE:
             begin = start + _HEADER_SIZE
@@ -155,19 +156,19 @@ class NoiseOpener:
                 break
             yield view[begin:end]
             start = end
-        self._begun += view[start:]
+        self._partial += view[start:]
 
     def _complete(self, view: memoryview) -> int | None:
-        """Add to the incomplete record; return where it ends in `view`, or None if it needs more data."""
-        begun = self._begun
+        """Extend the partial record. Return where it ends in `view`, or None if more data is needed."""
+        partial = self._partial
         taken = 0
-        if len(begun) < _HEADER_SIZE:
-            begun += view[:1]
+        if len(partial) < _HEADER_SIZE:
+            partial += view[:1]
             taken = 1
-            if len(begun) < _HEADER_SIZE:
+            if len(partial) < _HEADER_SIZE:
                 return None
-        end = taken + _HEADER_SIZE + self._checked(_LENGTH.unpack_from(begun)[0]) - len(begun)
-        begun += view[taken:end]
+        end = taken + _HEADER_SIZE + self._checked(_LENGTH.unpack_from(partial)[0]) - len(partial)
+        partial += view[taken:end]
         return end if end <= len(view) else None
 
     def _checked(self, length: int) -> int:

@@ -22,22 +22,23 @@ _PSK_SIZE = 32
 
 
 class NoiseClient:
-    """The client's end of connections that NOISE protects.
+    """The client side of NOISE-encrypted connections.
 
-    The pattern follows from the arguments: XXpsk3 with a pre-shared key, IK with the server's key, else XX.
+    The pattern depends on the arguments: XXpsk3 with a pre-shared key, IK with the server's key, else XX.
 
     Args:
         keys: our key pair (X25519, the same kind as CURVE's).
         server_key: the server's public key, Z85 text or 32 bytes, if known.
         psk: the pre-shared key, 32 bytes, if there is one; every program that has it can be the server.
-        is_trusted: decides on the server's public key before ours is sent.
-        cipher: ChaChaPoly or AESGCM. By default, both ends agree on the fastest one: AEGIS if both processors have
-            AES instructions, else ChaChaPoly. AEGIS does the same, but also uses AEGIS with servers that cannot agree.
+        is_trusted: decides whether to trust the server's public key before ours is sent.
+        cipher: ChaChaPoly or AESGCM. By default, both ends agree on the fastest one: AEGIS if both CPUs have AES
+            instructions, else ChaChaPoly. AEGIS negotiates in the same way, but also uses AEGIS with servers that
+            cannot negotiate.
         hash: SHA256 by default, or BLAKE2s.
 
     Raises:
-        OptionError: a key or name is invalid; or neither server_key nor psk nor is_trusted is given, so
-            that any program could pose as the server.
+        OptionError: a key or name is invalid; or neither server_key nor psk nor is_trusted is given, so that any
+            program could impersonate the server.
     """
 
     __slots__ = ("_new", "_plan", "keys")
@@ -57,18 +58,18 @@ class NoiseClient:
         cipher: str | None = None,
         hash: str | None = None,
     ) -> None:
-        # The encryption library is loaded here, not while a connection waits for the handshake.
+        # Load the crypto library now, so that the first handshake does not stall on the import.
         from .ciphers import fast_cipher, fast_stream_cipher, suite_by_names
         from .handshakestate import IK, XX, StaticKey, XXpsk3, is_public_key
         from .mechanism import ClientPlan, NoiseClientMechanism
 
         if server_key is None and psk is None and is_trusted is None:
             raise OptionError(
-                "server_key", "without it, a psk or is_trusted, anybody could pose as the server"
+                "server_key", "without it, a psk or is_trusted, anyone could impersonate the server"
             )
         known = None if server_key is None else decode_public_key("server_key", server_key)
         if known is not None and not is_public_key(known):
-            raise OptionError("server_key", "not a public key of X25519")
+            raise OptionError("server_key", "not an X25519 public key")
         self.keys = checked_keys(keys)
         self._new: type[NoiseClientMechanism] = NoiseClientMechanism
         self._plan = ClientPlan(
@@ -93,7 +94,7 @@ class NoiseClient:
 
 
 def checked_psk(psk: bytes | None) -> bytes:
-    """Return `psk`, or empty bytes for None. Raises OptionError: it is not 32 bytes long."""
+    """Return `psk`, or empty bytes for None. Raises OptionError if it is not 32 bytes long."""
     if psk is None:
         return b""
     if len(psk) != _PSK_SIZE:
@@ -102,13 +103,13 @@ def checked_psk(psk: bytes | None) -> bytes:
 
 
 class NoiseServer:
-    """The server's end of connections that NOISE protects; the client chooses cipher and hash.
+    """The server side of NOISE-encrypted connections; the client chooses cipher and hash.
 
     Args:
         keys: our key pair (X25519, the same kind as CURVE's).
         psk: the pre-shared key, 32 bytes. With it, only the pattern XXpsk3 is accepted, without it XX and IK.
-        authenticator: decides on a client by its public key (the request's one credential, 32 bytes).
-            With None, every client that has the psk is accepted, or, without a psk, every client.
+        authenticator: accepts or rejects a client by its public key (the request's one credential, 32 bytes). With
+            None, every client that has the psk is accepted, or, without a psk, every client.
         psks: returns the pre-shared keys that are valid now instead of `psk`, if they can change.
 
     Raises:
@@ -129,7 +130,7 @@ class NoiseServer:
         psk: bytes | None = None,
         psks: Callable[[], Sequence[bytes]] | None = None,
     ) -> None:
-        # The encryption library is loaded here, not while a client waits.
+        # Load the crypto library now, so that the first handshake does not stall on the import.
         from .handshakestate import StaticKey
         from .mechanism import NoiseServerMechanism, ServerPlan
 

@@ -1,17 +1,17 @@
-"""The secrets with which an authority's members seal their announcements: a new one for each revocation list.
+"""Announcement secrets for meshes with an authority. Each revocation list introduces a new one.
 
 ::
 
     secret of list n = SHA-256("covey epoch 1" 00, secret of list n + 1)
 
-Only the authority can compute later secrets, every member can compute earlier ones. So a new member can read a member
-that was offline for years, and a revoked one can read no member that has the new list. The nonce of a datagram has the
-number of its secret's list, masked so that strangers cannot read it (`docs/wire/protected-mesh.md`)::
+Only the authority can compute later secrets, but every member can compute earlier ones. So a new member can read a
+member that was offline for years, and a revoked one can read no member that has the new list. The nonce of a datagram
+carries the number of its secret's list, masked so that outsiders cannot read it (`docs/wire/protected-mesh.md`)::
 
     0              2               24
-    | number XOR m | random octets |      m = BLAKE2s(random octets, key of the first secret), 2 octets
+    | number XOR m | random bytes |      m = BLAKE2s(random bytes, key of the first secret), 2 bytes
 
-The *sheet* of each revocation list brings the new secret to the remaining members only::
+The *sheet* of each revocation list delivers the new secret to the remaining members only::
 
     public key (32)   for each member: short id of its key (8)  box (48)
 
@@ -42,20 +42,20 @@ if TYPE_CHECKING:
 
 _STEP = b"covey epoch 1\0"
 _UNREAD, _MISSED, _CERTAIN = 32, 64, 3
-"""Of so many datagrams so many must name the same list, which may be so much newer than ours."""
+"""A missed list is inferred if enough of the recent datagrams name it and it is not too far ahead of ours."""
 _NUMBER_SIZE = 2
 _RANDOM_SIZE = 22
 
 
 class EpochSecret(Value):
-    """The secret of one revocation list, from which those of all earlier lists follow."""
+    """The secret of one revocation list, from which those of all earlier lists can be derived."""
 
     _unshown: ClassVar = frozenset({"octets"})
 
     number: int
     """The list's number."""
     octets: bytes
-    """The secret, 32 octets."""
+    """The secret, 32 bytes."""
 
     def former(self, number: int) -> list[bytes]:
         """Return the secrets from this one back to that of list `number`, which must not be a later one."""
@@ -87,7 +87,7 @@ class EpochKeys:
         self.spoken = secret.number
         """The number of the list whose secret we seal with."""
         self._unread: BoundedTable[bytes, int] = BoundedTable(_UNREAD)
-        """The numbers of lists that we lack, by the nonces of the latest datagrams that name them."""
+        """The numbers of lists that we lack, keyed by the nonces of the latest datagrams that name them."""
 
     @property
     def newest(self) -> int:
@@ -101,7 +101,7 @@ class EpochKeys:
         return keys
 
     def learn(self, secret: EpochSecret) -> bool:
-        """Add a new secret, to open what is sealed with it; return whether it is new and belongs to our chain."""
+        """Add a secret for decrypting announcements. Return whether it is new and belongs to our chain."""
         if secret.number <= self.newest:
             return False
         *fresh, known = secret.former(self.newest)
@@ -116,7 +116,7 @@ class EpochKeys:
         return self._masked(self.spoken.to_bytes(_NUMBER_SIZE, "big"), rest) + rest, self._key(self.spoken)
 
     def opening(self, nonce: bytes) -> bytes | None:
-        """Return the key for a datagram with this nonce; None for a stranger's, or if we lack the list."""
+        """Return the key for a datagram with this nonce; None for an outsider's, or if we lack the list."""
         number = self._number_in(nonce)
         if number <= self.newest:
             return self._key(number)
@@ -126,7 +126,7 @@ class EpochKeys:
     def missing(self) -> int:
         """Return the number of a newer list that members use here and that we lack; 0 for none.
 
-        Datagrams of another mesh name lists at random, so one number must come several times.
+        Datagrams of another mesh name lists at random, so a number counts only if it is seen repeatedly.
         """
         numbers = Counter(one for one in self._unread.values() if self.newest < one <= self.newest + _MISSED)
         return next((number for number, count in numbers.most_common(1) if count >= _CERTAIN), 0)
@@ -162,7 +162,7 @@ _NONCE = bytes(24)
 
 
 def make_sheet(secret: bytes, members: Iterable[bytes]) -> bytes:
-    """Return a sheet with a secret for the owners of these public keys. Raises OptionError: there are too many."""
+    """Return a sheet with a secret for the owners of these public keys. Raises OptionError if there are too many."""
     from nacl.bindings import crypto_box
 
     public, own = new_key_pair()

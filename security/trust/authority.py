@@ -1,4 +1,4 @@
-"""Trust in an authority: the files in a member's folder.
+"""Security mode for a mesh with an authority: reads and updates the files in a member's folder.
 
 ::
 
@@ -58,7 +58,7 @@ _REPLACED = "a list that was signed with a key that the authority has replaced"
 
 
 class Papers(Value):
-    """The contents of a member's folder except its keys."""
+    """The signed documents in a member's folder."""
 
     membership: Membership
     revocations: RevocationList
@@ -77,7 +77,7 @@ class Papers(Value):
 
 
 class Authority:
-    """Trust in the members that the authority of a mesh has certified.
+    """Trusts the members that the mesh's authority has certified.
 
     Args:
         directory: the member's folder, made by `covey join request`, by default `~/.config/covey/MESH`.
@@ -86,14 +86,14 @@ class Authority:
     Raises:
         KeyFileError: a file is missing, damaged, or accessible to other users.
         WrongPassphrase: the passphrase does not open the key.
-        OptionError: the membership is for other keys, or of another authority than before.
+        OptionError: the membership is for other keys, or from a different authority than before.
     """
 
     def __init__(self, directory: str | os.PathLike[str], passphrase: PassphraseSource | None = None) -> None:
         self.directory: str = os.path.expanduser(os.fspath(directory))
         path = os.path.join(self.directory, KEY_FILE)
         if not (os.path.lexists(path) or os.path.lexists(path + SECRET_SUFFIX)):
-            raise KeyFileError(self.directory, _what_else(self.directory))
+            raise KeyFileError(self.directory, _explain_missing_membership(self.directory))
         self.keys = CurveKeys.load(path, passphrase)
         self.machine: str = machine_mark(self.keys.public_bytes)
         self.papers = self.read()
@@ -113,7 +113,7 @@ class Authority:
 
         Raises:
             KeyFileError: a file is missing or damaged.
-            OptionError: the membership is for other keys, or of another authority than before.
+            OptionError: the membership is for other keys, or from a different authority than before.
         """
         path = os.path.join(self.directory, MEMBERSHIP_FILE)
         if not os.path.lexists(path):
@@ -138,7 +138,7 @@ class Authority:
                 f"{path} was made for other keys than those in {KEY_FILE} beside it; "
                 f"have {request} approved, then: covey join accept",
             )
-        files = texts_of(os.path.join(self.directory, REVOCATIONS_FILE), self._kept_list)
+        files = texts_of(os.path.join(self.directory, REVOCATIONS_FILE), self._fallback_list_path)
         rotation = rotation_in({path: text, **files}, membership)
         self._check_authority(path, membership, rotation)
         revocations = membership.revocations
@@ -146,14 +146,14 @@ class Authority:
             try:
                 revocations = _later_list(revocations, place, text, _keys(membership, rotation))
             except KeyFileError:
-                # The kept list may be of another authority, which certified our key before.
-                if place != self._kept_list:
+                # The stored list may come from a different authority that certified our key earlier.
+                if place != self._fallback_list_path:
                     raise
         secret = secret_in(revocations, self.keys) or membership.announcement_secret(self.keys)
         return Papers(membership, revocations, secret, self._guests(), rotation)
 
     def _check_authority(self, path: str, membership: Membership, rotation: Rotation | None) -> None:
-        """Check that the membership is of the same authority as the first one that was read here."""
+        """Check that the membership comes from the same authority as the first one read in this folder."""
         place = os.path.join(self.directory, KNOWN_AUTHORITY_FILE)
         try:
             known = bytes.fromhex(read_key_file(place, secret=False))
@@ -164,11 +164,11 @@ class Authority:
             return
         if known != membership.authority and (rotation is None or known not in rotation.keys):
             words, former = (Fingerprint.of(one).words for one in (membership.authority, known))
-            mending = in_shell("covey", "join", "accept", path, "--dir", self.directory)
+            remedy = in_shell("covey", "join", "accept", path, "--dir", self.directory)
             raise OptionError(
                 "membership",
                 f"{path} is of another authority ({words}) than before ({former}); if its owner confirms these "
-                f"words: {mending}",
+                f"words: {remedy}",
             )
 
     def _guests(self) -> dict[str, bytes]:
@@ -185,7 +185,7 @@ class Authority:
         return guests
 
     @property
-    def _kept_list(self) -> str:
+    def _fallback_list_path(self) -> str:
         """The path of the newest list if the folder is read-only."""
         return state_path("members", key_id(self.keys.public_bytes).hex(), REVOCATIONS_FILE)
 
@@ -204,15 +204,15 @@ class Authority:
                 try:
                     present = newer_list(self.directory, path, text)
                     is_late = present is not None and present.number > RevocationList.decode(data).number
-                except KeyFileError as error:  # else the present one is damaged, and replaced
+                except KeyFileError as error:  # otherwise the existing one is damaged and gets replaced
                     is_late = error.reason == _REPLACED
                 if is_late:
                     return  # another program has just stored a newer one, which we will read soon
                 write_key_file(path, text, secret=False, overwrite=True)
         except KeyFileError as error:
             try:
-                os.makedirs(os.path.dirname(self._kept_list), mode=0o700, exist_ok=True)
-                write_key_file(self._kept_list, text, secret=False, overwrite=True)
+                os.makedirs(os.path.dirname(self._fallback_list_path), mode=0o700, exist_ok=True)
+                write_key_file(self._fallback_list_path, text, secret=False, overwrite=True)
             except (KeyFileError, OSError):
                 raise KeyFileError(
                     error.path,
@@ -224,13 +224,13 @@ class Authority:
 
 
 def remember_authority(directory: str, public_key: bytes) -> None:
-    """Store the authority that a member's folder accepts from now on. Raises KeyFileError: it cannot be written."""
+    """Store the authority that a member's folder accepts from now on. Raises KeyFileError if it cannot be written."""
     path = os.path.join(directory, KNOWN_AUTHORITY_FILE)
     write_key_file(path, public_key.hex() + "\n", secret=False, overwrite=True)
 
 
-def _what_else(directory: str) -> str:
-    """Return why `directory` has no membership, and what to do."""
+def _explain_missing_membership(directory: str) -> str:
+    """Explain why `directory` has no membership and what to do about it."""
     if os.path.isfile(directory):
         return f"a file; pass its folder instead: {os.path.dirname(directory) or '.'}"
     begin = "begin with: covey join request --mesh MESH"
@@ -242,7 +242,7 @@ def _what_else(directory: str) -> str:
 def newer_list(directory: str, path: str, text: str) -> RevocationList | None:
     """Return the list in a member's folder unless the one in `text` replaces it; `path` is for errors.
 
-    Raises KeyFileError: the folder has no membership, or its authority did not sign `text` with its current key.
+    Raises KeyFileError if the folder has no membership, or its authority did not sign `text` with its current key.
     """
     place, membership_path = (os.path.join(directory, name) for name in (REVOCATIONS_FILE, MEMBERSHIP_FILE))
     files = texts_of(membership_path, place)
@@ -260,7 +260,7 @@ def newer_list(directory: str, path: str, text: str) -> RevocationList | None:
 def rotation_in(files: Mapping[str, str], membership: Membership) -> Rotation | None:
     """Return the newest change of the key of the authority that issued a membership, or None.
 
-    `files` are texts by their paths. Raises KeyFileError: one is damaged.
+    `files` are texts by their paths. Raises KeyFileError if one is damaged.
     """
     found: list[Rotation] = []
     for path, text in files.items():
@@ -284,7 +284,7 @@ def _later_list(present: RevocationList, path: str, text: str, keys: Sequence[by
     """Return the list in a file if it replaces `present`, else `present`.
 
     Lists of the current key, the last in `keys`, replace those of old keys, whatever their numbers, and never the other
-    way round: somebody else may have an old key.
+    way round: someone else may have an old key.
     """
     found = _signed_list(path, text, present.mesh, keys)
     if not found.is_issued_by(keys[-1]):
@@ -304,7 +304,7 @@ def _signed_list(path: str, text: str, mesh: str, keys: Sequence[bytes]) -> Revo
 
 
 def texts_of(*paths: str) -> dict[str, str]:
-    """Return the texts of those files that exist. Raises KeyFileError: one cannot be read."""
+    """Return the texts of those files that exist. Raises KeyFileError if one cannot be read."""
     return {path: _read(path) for path in paths if os.path.lexists(path)}
 
 

@@ -1,4 +1,4 @@
-"""Documents that an authority signs: certificates, revocation lists, changes of its key (`docs/wire/certificate.md`).
+"""Documents that an authority signs: certificates, revocation lists and key rotations (`docs/wire/certificate.md`).
 
 ::
 
@@ -9,7 +9,7 @@
     change of key     "CVR" 01  mesh  first key(32)  steps(1) { next key(32)  signature of the key before(64) }
                       count(4)  ids of certificates(16 each, rising)  signature of the last key(64)
 
-Texts follow a length octet; times are Unix seconds; numbers are in network order.
+Strings are prefixed with a length byte, times are Unix times, and integers are in network byte order.
 """
 
 from __future__ import annotations
@@ -26,52 +26,52 @@ from .permissions import UNRESTRICTED, Permissions
 from .signing import ID_SIZE, SIGNATURE_SIZE, Document, Reader, Signer, enarmor, is_signed, text8
 
 MAX_CERTIFICATE = 8192
-"""Most octets of a certificate, which must fit into a handshake."""
+"""Maximum size of a certificate, which must fit in a handshake."""
 MAX_REVOKED = 20_000
-"""Most keys in one list."""
+"""Maximum number of keys in one list."""
 MAX_LISTS = 0xFFFF
-"""Most lists of one authority."""
+"""Maximum number of lists that one authority can issue."""
 MAX_SHEET = 1_200_000
-"""Most octets of a sheet, enough for 21,000 members."""
+"""Maximum size in bytes of a sheet, enough for 21,000 members."""
 MAX_REVOCATIONS = 284 + MAX_REVOKED * ID_SIZE + MAX_SHEET + SIGNATURE_SIZE
-"""Most octets of a list."""
+"""Maximum size in bytes of a list."""
 ROTATION_TITLE = "ROTATION"
 _CERTIFICATE, _LIST, _ROTATION = b"CVC\x01", b"CVL\x02", b"CVR\x01"
 _SERIAL_SIZE = 8
 _KEY_SIZE = 32
 _MAX_ROLES = 32
 _NEXT_KEY, _WHOLE = "next key 1", "rotation 1"
-_MOST_STEPS = 64
-_MOST_CERTIFICATES = 65_536
-_LONGEST_ROTATION = 512 + _MOST_STEPS * 96 + _MOST_CERTIFICATES * ID_SIZE + SIGNATURE_SIZE
+_MAX_STEPS = 64
+_MAX_CERTIFICATES = 65_536
+_MAX_ROTATION_SIZE = 512 + _MAX_STEPS * 96 + _MAX_CERTIFICATES * ID_SIZE + SIGNATURE_SIZE
 
 
 class Certificate(Document):
-    """The authority's statement on one member."""
+    """The authority's signed statement about one member."""
 
     purpose: ClassVar = "certificate 1"
     mesh: str
     name: str
     """The member's name, given by the authority."""
     serial: bytes
-    """8 random octets."""
+    """8 random bytes."""
     not_before: int
     not_after: int
-    """Unix seconds, both inclusive."""
+    """Bounds of the validity period in Unix time, both inclusive."""
     curve_key: bytes
-    """The member's public key for CURVE and NOISE, 32 octets."""
+    """The member's public key for CURVE and NOISE, 32 bytes."""
     signing_key: bytes
-    """Its Ed25519 public key, 32 octets."""
+    """Its Ed25519 public key, 32 bytes."""
     roles: tuple[str, ...] = ()
     permissions: Permissions = UNRESTRICTED
 
     def body(self) -> bytes:
-        """Return the signed octets. Raises OptionError: a field has an invalid value."""
+        """Return the signed bytes. Raises OptionError if a field has an invalid value."""
         if not 0 <= self.not_before <= self.not_after < 1 << 63:
             raise OptionError("valid", "ends before it begins")
         sizes = ((self.serial, _SERIAL_SIZE), (self.curve_key, _KEY_SIZE), (self.signing_key, _KEY_SIZE))
         if any(len(octets) != size for octets, size in sizes):
-            raise OptionError("certificate", "must have a serial of 8 and keys of 32 octets")
+            raise OptionError("certificate", "must have a serial of 8 and keys of 32 bytes")
         if len(self.roles) > _MAX_ROLES:
             raise OptionError("roles", f"at most {_MAX_ROLES}")
         times = self.not_before.to_bytes(8, "big") + self.not_after.to_bytes(8, "big")
@@ -80,13 +80,13 @@ class Certificate(Document):
         body = head + self.signing_key + text8("name", self.name) + roles + self.permissions.encode()
         if len(body) + SIGNATURE_SIZE > MAX_CERTIFICATE:
             raise OptionError(
-                "certificate", f"must have at most {MAX_CERTIFICATE} octets: fewer or shorter patterns"
+                "certificate", f"must have at most {MAX_CERTIFICATE} bytes: fewer or shorter patterns"
             )
         return body
 
     @classmethod
     def decode(cls, data: bytes) -> Self:
-        """Return the decoded certificate, without checking its signature. Raises ProtocolError: it is malformed."""
+        """Return the decoded certificate, without checking its signature. Raises ProtocolError if it is malformed."""
         what = "a member's certificate"
         reader = Reader(data, what, _CERTIFICATE, MAX_CERTIFICATE)
         mesh, serial = reader.text(), reader.take(_SERIAL_SIZE)
@@ -103,17 +103,17 @@ class Certificate(Document):
 
     @property
     def renew_from(self) -> int:
-        """When the last tenth of its life begins, in Unix seconds: from then on, its owner is reminded to renew it."""
+        """The Unix time at which the last tenth of the validity period starts and the owner is reminded to renew."""
         return self.not_after - (self.not_after - self.not_before) // 10
 
     def replaces(self, other: Certificate) -> bool:
-        """Whether this certificate is newer than another one for the same key: it begins later."""
+        """Whether this certificate supersedes another for the same key, that is, whether it starts later."""
         mine, others = ((one.not_before, one.not_after, one.serial) for one in (self, other))
         return mine > others
 
 
 def key_id(curve_key: bytes) -> bytes:
-    """Return the id of a public key in a list: the first 16 octets of its SHA-256."""
+    """Return the id of a public key in a list: the first 16 bytes of its SHA-256."""
     return hashlib.sha256(curve_key).digest()[:ID_SIZE]
 
 
@@ -135,14 +135,14 @@ class RevocationList(Document):
     number: int
     """Increases with every list; 0 for the empty one, which needs no signature."""
     issued: int
-    """Unix seconds."""
+    """When the list was issued, in Unix time."""
     revoked: frozenset[bytes] = frozenset()
     """Results of `key_id` or `certificate_id`."""
     sheet: bytes = b""
-    """Brings the remaining members the new secret for announcements; see `announcement_secrets`."""
+    """Delivers the new announcement secret to the remaining members; see `announcement_secrets`."""
 
     def body(self) -> bytes:
-        """Return the signed octets. Raises OptionError: there are too many keys, or too many lists."""
+        """Return the signed bytes. Raises OptionError if there are too many keys, or too many lists."""
         if len(self.revoked) > MAX_REVOKED:
             raise OptionError("revoked", f"at most {MAX_REVOKED} keys; create a new authority")
         if self.number > MAX_LISTS:
@@ -154,7 +154,7 @@ class RevocationList(Document):
 
     @classmethod
     def decode(cls, data: bytes) -> Self:
-        """Return the decoded list, without checking its signature. Raises ProtocolError: it is malformed."""
+        """Return the decoded list, without checking its signature. Raises ProtocolError if it is malformed."""
         what = "a revocation list"
         reader = Reader(data, what, _LIST, MAX_REVOCATIONS)
         mesh, number, issued, count = reader.text(), reader.number(8), reader.number(8), reader.number(4)
@@ -173,17 +173,17 @@ class RevocationList(Document):
 
 
 class Rotation(Value):
-    """Tells members that their authority has a new key: each key signs the next one.
+    """A key rotation, which notifies members of their authority's new key. Each key signs its successor.
 
-    Its signatures have been checked. It also lists the certificates of old keys that stay valid, so an old key that
-    leaks later cannot certify anybody.
+    Its signatures have already been verified. It also lists the certificates of old keys that stay valid, so an old key
+    that leaks later cannot certify anyone.
     """
 
     mesh: str
     keys: tuple[bytes, ...]
     """All keys, the current one last."""
     signatures: tuple[bytes, ...]
-    """The signature of each key but the last over the next one."""
+    """Each key's signature over its successor."""
     certificates: frozenset[bytes]
     data: bytes
     """The encoded document."""
@@ -192,18 +192,18 @@ class Rotation(Value):
     def make(
         cls, mesh: str, former: Self | None, old: Signer, new: Signer, certificates: Iterable[Certificate]
     ) -> Self:
-        """Return the change from the old key to the new one; these certificates stay valid.
+        """Return the rotation from the old key to the new one; the given certificates stay valid.
 
-        Raises OptionError: there were too many changes, or there are too many certificates.
+        Raises OptionError if there were too many rotations or there are too many certificates.
         """
         keys = (*(former.keys if former is not None else (old.public_bytes,)), new.public_bytes)
         signed = old.sign(_NEXT_KEY, text8("mesh", mesh) + new.public_bytes)
         signatures = (*(former.signatures if former is not None else ()), signed)
         ids = sorted({key_id(one.encode()) for one in certificates})
-        if len(signatures) > _MOST_STEPS or len(ids) > _MOST_CERTIFICATES:
+        if len(signatures) > _MAX_STEPS or len(ids) > _MAX_CERTIFICATES:
             raise OptionError(
                 "authority",
-                f"at most {_MOST_STEPS} keys and {_MOST_CERTIFICATES} certificates; create a new one",
+                f"at most {_MAX_STEPS} keys and {_MAX_CERTIFICATES} certificates; create a new one",
             )
         steps = b"".join(key + proof for key, proof in zip(keys[1:], signatures, strict=True))
         head = _ROTATION + text8("mesh", mesh) + keys[0] + bytes((len(signatures),)) + steps
@@ -212,9 +212,9 @@ class Rotation(Value):
 
     @classmethod
     def decode(cls, data: bytes) -> Self:
-        """Return the decoded document. Raises ProtocolError: it is malformed, or a signature is wrong."""
+        """Return the decoded document. Raises ProtocolError if it is malformed, or a signature is wrong."""
         what = "a change of the authority's key"
-        reader = Reader(data, what, _ROTATION, _LONGEST_ROTATION)
+        reader = Reader(data, what, _ROTATION, _MAX_ROTATION_SIZE)
         mesh, keys, signatures = reader.text(), [reader.take(_KEY_SIZE)], list[bytes]()
         for _ in range(reader.number(1)):
             keys.append(reader.take(_KEY_SIZE))
@@ -232,7 +232,7 @@ class Rotation(Value):
         return cls(mesh, tuple(keys), tuple(signatures), certificates, data)
 
     def follows(self, key: bytes) -> bool:
-        """Whether this replaces `key` by a later one."""
+        """Whether this replaces `key` with a later one."""
         return key in self.keys[:-1]
 
     def keeps(self, certificate: Certificate) -> bool:
@@ -243,13 +243,13 @@ class Rotation(Value):
 
 
 def document_text(title: str, data: bytes, rotation: bytes = b"") -> str:
-    """Return the text form of a document, with the encoded change of the authority's key unless that is empty."""
+    """Return the armored form of a document, followed by the encoded key rotation if there is one."""
     return enarmor(title, data) + (enarmor(ROTATION_TITLE, rotation) if rotation else "")
 
 
 def counts(certificate: Certificate, authority: bytes, rotation: Rotation | None) -> bool:
-    """Whether the authority stands by a certificate: its current key signed it, or an old one before it was replaced.
+    """Whether a certificate is still trusted: it was signed by the current key, or by an old key before the rotation.
 
-    `authority` is the current public key, `rotation` has the changes that led to it.
+    `authority` is the current public key, and `rotation` is the chain that led to it.
     """
     return certificate.is_issued_by(authority) or (rotation is not None and rotation.keeps(certificate))

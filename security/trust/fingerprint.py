@@ -22,7 +22,7 @@ class Fingerprint(Value):
 
     @classmethod
     def of(cls, *public_keys: bytes) -> Fingerprint:
-        """Return the fingerprint of keys of 32 octets, in this order."""
+        """Return the fingerprint of keys of 32 bytes, in this order."""
         return cls(hashlib.sha256(_CONTEXT + b"".join(public_keys)).digest()[:_SIZE])
 
     @property
@@ -34,7 +34,7 @@ class Fingerprint(Value):
     @property
     def words(self) -> str:
         """Ten words."""
-        return " ".join(WORDS[octet] for octet in self.octets)
+        return " ".join(WORDS[byte] for byte in self.octets)
 
     def __str__(self) -> str:
         return self.digits
@@ -62,4 +62,4 @@ WORDS: Final = tuple(  # one word per line would take 256 lines
     willow window winter wizard yellow yogurt zebra zenith zipper
     """.split()  # noqa: SIM905
 )
-"""256 words; each one's index is the octet that it represents."""
+"""The word list: each word's index is the byte value that it represents."""

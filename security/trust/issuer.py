@@ -2,7 +2,7 @@
 
 ::
 
-    FOLDER/authority             public key and mesh, which everybody may see
+    FOLDER/authority             public key and mesh, which everyone may see
     FOLDER/authority_secret      signing seed and announcement secret; owner-only, best under a passphrase
     FOLDER/members/KEY-ID        the newest certificate of each member
     FOLDER/revocations           the newest list
@@ -51,17 +51,17 @@ SIGNING_KEY_FILE = "authority_secret"
 """A folder with this file is an authority's."""
 _PUBLIC, _MEMBERS, _LIST, _ROTATION = "authority", "members", "revocations", "rotation"
 _CONTEXT = b"covey authority"
-_SHORTEST_PASSPHRASE = 8
-"""Characters. Everybody who has the file can try passphrases without limit, in 0.2 s each."""
-_FEWEST_DIGITS = 4
-"""The fewest digits of a fingerprint that select a member."""
+_MIN_PASSPHRASE_LENGTH = 8
+"""Minimum length in characters. Anyone who has the file can make unlimited guesses at 0.2 s each."""
+_MIN_DIGITS = 4
+"""Minimum length of a fingerprint prefix that selects a member."""
 
 
 class Issuer:
     """An authority with its signing key. `found` creates one, `load` opens one.
 
-    Several processes may use the same folder: changes are atomic, and made one after the other. All methods raise
-    KeyFileError if the folder cannot be read or written.
+    Several processes may use the same folder: changes are atomic and serialized. All methods raise KeyFileError if the
+    folder cannot be read or written.
     """
 
     def __init__(
@@ -72,20 +72,20 @@ class Issuer:
         self._signer = signer
         self._secret = secret
         self.rotation = rotation
-        """The changes of its key, for the members, or None."""
+        """The chain of key rotations to send to members, or None."""
         self.has_withdrawn = False
         """Whether a certificate was revoked because its owner got one that permits less."""
         self.notices: list[str] = []
         """Messages for the authority's owner."""
         self._journal: Journal | None = None
-        """The journal, while we have the lock on the folder."""
+        """The journal, while the folder is locked."""
 
     def __repr__(self) -> str:
         return f"Issuer({self.folder!r}, mesh={self.mesh!r})"
 
     @property
     def public_key(self) -> bytes:
-        """Its Ed25519 public key, 32 octets."""
+        """Its Ed25519 public key, 32 bytes."""
         return self._signer.public_bytes
 
     @property
@@ -102,14 +102,14 @@ class Issuer:
     ) -> Self:
         """Create an authority in a new or empty folder.
 
-        Raises OptionError: the mesh name is invalid, or the passphrase is easy to guess.
+        Raises OptionError if the mesh name is invalid, or the passphrase is easy to guess.
         """
         name = os.fspath(folder)
         check_name(mesh)
-        if passphrase is not None and (len(passphrase) < _SHORTEST_PASSPHRASE or len(set(passphrase)) < 4):
+        if passphrase is not None and (len(passphrase) < _MIN_PASSPHRASE_LENGTH or len(set(passphrase)) < 4):
             raise OptionError(
                 "passphrase",
-                f"is too easy to guess for an authority; use {_SHORTEST_PASSPHRASE} characters or more",
+                f"is too easy to guess for an authority; use {_MIN_PASSPHRASE_LENGTH} characters or more",
             )
         issuer = cls(name, mesh, Signer(os.urandom(SEED_SIZE)), os.urandom(SECRET_SIZE))
         _make_folder(name)
@@ -122,7 +122,7 @@ class Issuer:
     @classmethod
     @discreet
     def load(cls, folder: str | os.PathLike[str], passphrase: PassphraseSource | None) -> Self:
-        """Open the authority in a folder. Raises WrongPassphrase: the passphrase does not open it."""
+        """Open the authority in a folder. Raises WrongPassphrase if the passphrase is wrong."""
         name = os.fspath(folder)
         path = os.path.join(name, SIGNING_KEY_FILE)
         try:
@@ -144,7 +144,7 @@ class Issuer:
         kept = content.hex()
         if passphrase is not None:
             kept = lock(content, passphrase, _CONTEXT + self.public_key, cost)
-        banner = "#   The **Secret** key of a covey mesh's authority. Keep it where no network reaches.\n\n"
+        banner = "#   The **Secret** key of a covey mesh's authority. Keep it offline.\n\n"
         text = f'{banner}{self._public_text()}    kept = "{kept}"\n'
         write_key_file(os.path.join(self.folder, SIGNING_KEY_FILE), text, secret=True, overwrite=overwrite)
         self._write_public()
@@ -158,9 +158,9 @@ class Issuer:
 
     @discreet
     def rotate(self, passphrase: bytes | None, now: int, cost: Cost = DEFAULT_COST) -> RevocationList:
-        """Sign with a new key from now on; return the list that tells members. Valid certificates stay valid.
+        """Sign with a new key from now on; return the list that notifies members. Valid certificates stay valid.
 
-        The passphrase is for the new key; `now` is in Unix seconds. Raises OptionError: there were too many keys.
+        The passphrase is for the new key; `now` is in Unix seconds. Raises OptionError if there were too many keys.
         """
         with self.changing():
             current, new = self.revocations(), Signer(os.urandom(SEED_SIZE))
@@ -181,16 +181,16 @@ class Issuer:
 
     @property
     def first_key(self) -> bytes:
-        """The authority's first public key, which identifies it even after changes."""
+        """The authority's first public key, which identifies it even after rotations."""
         return self._public_keys[0]
 
     @property
     def rotation_data(self) -> bytes:
-        """The encoded changes of its key, for the members; empty if there were none."""
+        """The encoded key rotations to send to members; empty if there were none."""
         return b"" if self.rotation is None else self.rotation.data
 
     def _is_ours(self, paper: Certificate | RevocationList) -> bool:
-        """Whether one of the authority's keys signed it, also one that was replaced: see `counts`."""
+        """Whether any of the authority's keys signed it, including a retired one. Compare `counts`."""
         return any(paper.is_issued_by(key) for key in reversed(self._public_keys))
 
     @property
@@ -202,7 +202,7 @@ class Issuer:
     @contextlib.contextmanager
     def changing(self) -> Iterator[None]:
         """Lock the folder against other commands until the block ends, and complete interrupted changes."""
-        if self._journal is not None:  # in such a block already
+        if self._journal is not None:  # the lock is already held
             yield
             return
         with locked(self.folder):
@@ -219,13 +219,13 @@ class Issuer:
             return signature in self._journal.signatures
 
     def last_done(self) -> bytes:
-        """Return the signature of the journal's last line."""
+        """Return the signature on the journal's last line."""
         with self.changing():
             assert self._journal is not None
             return self._journal.signatures[-1]
 
     def _complete(self) -> None:
-        """Complete an interrupted command: write what the journal has and the other files lack."""
+        """Complete an interrupted command by replaying the journal entry that the other files lack."""
         for folder in (self.folder, os.path.join(self.folder, _MEMBERS)):
             remove_leftovers(folder)
         if self.public_key.hex() not in read_key_file(
@@ -256,13 +256,13 @@ class Issuer:
         if revoked != current.revoked or number > current.number:
             number = max(number, current.number) + 1  # members may already have another list with that number
         entry = replace(last, revoked=revoked, number=number)
-        self._carry_out(entry, self._next_list(entry, revoked) if number > current.number else None)
+        self._apply(entry, self._next_list(entry, revoked) if number > current.number else None)
         self.has_withdrawn |= bool(last.certificates and last.revoked)
         self.notices.append(f"completed an interrupted command: {', '.join(last.names)} {last.action}")
 
     def _commit(self, entry: Entry) -> None:
-        """Write an entry into the journal, carry it out, and check the result."""
-        assert self._journal is not None, "only while we have the lock on the folder"
+        """Append an entry to the journal, apply it, and check the result."""
+        assert self._journal is not None, "the folder must be locked"
         current = self.revocations()
         fresh = None
         if entry.number > current.number:  # may fail, so do this before anything is written
@@ -272,13 +272,13 @@ class Issuer:
                 "the last revocation list has a time in the future: check the clock of this machine"
             )
         self._journal.add(entry, self._signer)
-        self._carry_out(entry, fresh)
+        self._apply(entry, fresh)
         if not entry.revoked <= self.revocations().revoked:
             raise KeyFileError(
                 self.revocations_path, "was changed by another program at the same time; try again"
             )
 
-    def _carry_out(self, entry: Entry, fresh: RevocationList | None) -> None:
+    def _apply(self, entry: Entry, fresh: RevocationList | None) -> None:
         for one in filter(self._is_news, entry.members()):
             text = enarmor(CERTIFICATE_TITLE, one.encode())
             write_key_file(self._path_of(one), text, secret=False, overwrite=True)
@@ -326,7 +326,8 @@ class Issuer:
         """Sign and store a certificate; without a membership, its owner is a guest.
 
         The journal records the time `now` (Unix seconds), by default that at which the certificate begins. Raises
-        OptionError: the certificate is for another mesh, has invalid fields, or its key is revoked or another member's.
+        OptionError if the certificate is for another mesh, has invalid fields, or its key is revoked or another
+        member's.
         """
         if certificate.mesh != self.mesh:
             raise OptionError("mesh", f"this is the authority of {self.mesh!r}")
@@ -351,7 +352,7 @@ class Issuer:
                     certificate = replace(certificate, not_before=begins, not_after=end)
             signed = certificate.signed(self._signer)
             withdrawn = frozenset[bytes]()
-            if former is not None and _is_more(former, signed):
+            if former is not None and _permits_more(former, signed):
                 withdrawn = frozenset((certificate_id(former),))
                 self.has_withdrawn = True
             number = revocations.number + bool(withdrawn)
@@ -360,7 +361,7 @@ class Issuer:
             return signed
 
     def members(self) -> list[Certificate]:
-        """Return the newest certificate of each member ever approved, by name."""
+        """Return the newest certificate of each member ever approved, sorted by name."""
         folder = os.path.join(self.folder, _MEMBERS)
         try:
             paths = [os.path.join(folder, name) for name in os.listdir(folder) if not name.startswith(".")]
@@ -396,16 +397,17 @@ class Issuer:
         ]
 
     def find(self, wanted: str) -> list[Certificate]:
-        """Return the members with this fingerprint, else with this name, else whose fingerprints begin so.
+        """Find members by full fingerprint, then by name, then by fingerprint prefix.
 
-        In this order, because members propose their names: one could choose the beginning of another's fingerprint.
+        The order matters because members propose their own names, and one could choose a prefix of another's
+        fingerprint.
         """
         digits = wanted.replace(" ", "").lower()
         members = {Fingerprint.of(one.curve_key, one.signing_key).octets.hex(): one for one in self.members()}
         if digits in members:
             return [members[digits]]
         named = [one for one in members.values() if one.name == wanted]
-        if named or len(digits) < _FEWEST_DIGITS:
+        if named or len(digits) < _MIN_DIGITS:
             return named
         return [one for fingerprint, one in members.items() if fingerprint.startswith(digits)]
 
@@ -434,7 +436,7 @@ class Issuer:
         return os.path.join(self.folder, _LIST)
 
     def revoke(self, curve_keys: Iterable[bytes], issued: int) -> RevocationList:
-        """Revoke public keys permanently; return the new list. Raises OptionError: the list is full."""
+        """Revoke public keys permanently; return the new list. Raises OptionError if the list is full."""
         with self.changing():
             current = self.revocations()
             ids = frozenset(map(key_id, curve_keys)) - current.revoked
@@ -446,8 +448,8 @@ class Issuer:
     def merge(self, other: str | os.PathLike[str], now: int) -> RevocationList:
         """Add what is missing here from another copy of this authority's folder, or from a member's revocation list.
 
-        The returned list replaces both. What was signed by a key that the authority has replaced is left out, as
-        somebody else may have that key; `notices` names it. Raises OptionError: the merged list would be too long.
+        The returned list replaces both. Anything signed by a retired key is skipped and reported in `notices`, since
+        someone else may have that key. Raises OptionError: the merged list would be too long.
         """
         members, lists = self._read_copy(os.fspath(other))
         with self.changing():
@@ -456,7 +458,7 @@ class Issuer:
             theirs = max(lists, key=lambda one: one.number, default=current)
             revoked = frozenset[bytes]().union(*(one.revoked for one in lists))
             news = [one for one in members if self._is_news(one)]
-            more = (revoked | self._outdone(members)) - current.revoked
+            more = (revoked | self._superseded(members)) - current.revoked
             if news or more or (theirs.number >= current.number and theirs != current):
                 number = max(theirs.number, current.number) + 1
                 names = tuple(one.name for one in members if key_id(one.curve_key) in more or one in news)
@@ -467,7 +469,7 @@ class Issuer:
     def _without_old_keys(
         self, members: list[Certificate], lists: list[RevocationList], current: RevocationList
     ) -> tuple[list[Certificate], list[RevocationList]]:
-        """Return those that count, and report what the others would have changed."""
+        """Return the documents that are still trusted, and report what the others would have changed."""
         valid = [one for one in members if counts(one, self.public_key, self.rotation)]
         approved = [one.name for one in members if one not in valid and self._is_news(one)]
         recent = [one for one in lists if one.is_issued_by(self.public_key)]
@@ -484,7 +486,7 @@ class Issuer:
             if names:
                 self.notices.append(
                     f"left out the {action} of {', '.join(names)}: it was signed with a key that this authority has "
-                    f"replaced, which somebody else may have; if it was you, repeat it: {again}"
+                    f"replaced, which someone else may have; if it was you, repeat it: {again}"
                 )
         return valid, recent
 
@@ -519,11 +521,13 @@ class Issuer:
             )
         return journal.entries, faults
 
-    def _outdone(self, members: Iterable[Certificate]) -> set[bytes]:
+    def _superseded(self, members: Iterable[Certificate]) -> set[bytes]:
         """Return the ids of certificates, here or in `members`, that permit more than a newer one for the same key."""
         pairs = [(one, other) for one in members if (other := self._present(one)) is not None]
         pairs = [(one, other) if one.replaces(other) else (other, one) for one, other in pairs]
-        return {certificate_id(older) for newer, older in pairs if newer != older and _is_more(older, newer)}
+        return {
+            certificate_id(older) for newer, older in pairs if newer != older and _permits_more(older, newer)
+        }
 
     def confirm(self, now: int) -> RevocationList:
         """Sign the revocation list again, to show members that it is up to date. Raises OptionError: too many lists."""
@@ -532,7 +536,7 @@ class Issuer:
             return self.revocations()
 
     def _secret_of(self, number: int) -> bytes:
-        """Return the secret for announcements that belongs to list `number`."""
+        """Return the announcement secret for list `number`."""
         return EpochSecret(MAX_LISTS, self._secret).at(number).octets
 
     def _write_list(self, revocations: RevocationList) -> None:
@@ -541,7 +545,7 @@ class Issuer:
 
 
 def _rotation_in(folder: str, public_key: bytes) -> Rotation | None:
-    """Return the changes that led to the current key, or None; an interrupted change is ignored."""
+    """Return the rotations that led to the current key, or None. An interrupted rotation is ignored."""
     path = os.path.join(folder, _ROTATION)
     if not os.path.lexists(path):
         return None
@@ -550,13 +554,13 @@ def _rotation_in(folder: str, public_key: bytes) -> Rotation | None:
 
 
 def check_name(mesh: str) -> None:
-    """Check a name for an authority's mesh. Raises OptionError: it is invalid."""
+    """Check a name for an authority's mesh. Raises OptionError if it is invalid."""
     text8("mesh", mesh)
     if not mesh or '"' in mesh:
         raise OptionError("mesh", "must be a name without quotes")
 
 
-def _is_more(former: Certificate, certificate: Certificate) -> bool:
+def _permits_more(former: Certificate, certificate: Certificate) -> bool:
     """Whether an old certificate is still valid, and permits more than its replacement or has another name."""
     return former.not_after >= certificate.not_before and (
         former.not_after > certificate.not_after

@@ -27,11 +27,11 @@ from .signing import SIGNATURE_SIZE, Signer, is_signed
 JOURNAL_FILE = "journal"
 _PURPOSE = "journal 1"
 _FIRST = bytes(SIGNATURE_SIZE)
-"""Replaces the previous signature for the first line."""
+"""Takes the place of the previous signature for the first line."""
 
 
 class Entry(Value):
-    """One command, with all that is needed to carry it out."""
+    """One command, with everything needed to replay it."""
 
     _unshown: ClassVar = frozenset({"certificates"})
 
@@ -40,7 +40,7 @@ class Entry(Value):
     time: int
     """Unix seconds, by the clock of the authority's machine."""
     names: tuple[str, ...] = ()
-    """The names of the members concerned."""
+    """The names of the affected members."""
     certificates: tuple[bytes, ...] = ()
     """The certificates that are valid from then on."""
     revoked: frozenset[bytes] = frozenset()
@@ -62,7 +62,7 @@ class Entry(Value):
 
     @classmethod
     def decode(cls, data: bytes) -> Entry:
-        """Return the entry in a line. Raises ValueError: it is malformed."""
+        """Return the entry in a line. Raises ValueError if it is malformed."""
         try:
             found: dict[str, Any] = json.loads(data)
             return cls(
@@ -77,14 +77,14 @@ class Entry(Value):
             raise ValueError("not an entry of a journal") from error
 
     def members(self) -> list[Certificate]:
-        """Return the decoded certificates. Raises ProtocolError: one is malformed."""
+        """Return the decoded certificates. Raises ProtocolError if one is malformed."""
         return [Certificate.decode(one) for one in self.certificates]
 
 
 class Journal:
-    """The journal in an authority's folder, read once. Raises KeyFileError: it cannot be read.
+    """The journal in an authority's folder, read once. Raises KeyFileError if it cannot be read.
 
-    `public_keys` are all keys that the authority has had, 32 octets each, the current one last.
+    `public_keys` are all keys that the authority has had, 32 bytes each, the current one last.
     """
 
     def __init__(self, folder: str, public_keys: Sequence[bytes]) -> None:
@@ -102,7 +102,7 @@ class Journal:
         except OSError as error:
             raise KeyFileError(self.path, (error.strerror or str(error)).lower()) from error
         self._size = content.rfind(b"\n") + 1
-        """Octets up to the end of the last complete line; the rest was interrupted."""
+        """Offset of the end of the last complete line. Anything after it is an interrupted write."""
         before, keys = _FIRST, list(public_keys)
         for number, line in enumerate(content[: self._size].splitlines(), 1):
             text, _, digits = line.rpartition(b"\t")
@@ -123,7 +123,9 @@ class Journal:
             before = signature
 
     def add(self, entry: Entry, signer: Signer) -> None:
-        """Append an entry and sync it to disk. Raises KeyFileError: it cannot be written; the journal is unchanged."""
+        """Append an entry and sync it to disk. Raises KeyFileError if it cannot be written; the journal is
+        unchanged.
+        """
         text = entry.encode()
         signature = signer.sign(_PURPOSE, (self.signatures or [_FIRST])[-1] + text)
         line = text + b"\t" + signature.hex().encode("ascii") + b"\n"

@@ -1,7 +1,7 @@
 """NOISE between members with long-term keys: XXpsk3, in which each end checks the other's key and metadata.
 
-Only members have the pre-shared key, so a stranger who connects does not even see a public key. It does not make a node
-a member: that requires an accepted key, and a certificate if there is an authority.
+Only members have the pre-shared key, so an outsider who connects does not even see a public key. The key alone does not
+confer membership, which requires an accepted key, and a certificate if there is an authority.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ Properties: TypeAlias = Callable[[], Mapping[str, bytes]]
 
 
 class KeyNoiseServer(NoiseServer):
-    """Accepts members that have the `psk`, and sends them the properties of `shown`."""
+    """Accepts members that have the `psk`, and sends them the properties that `shown` returns."""
 
     def __init__(self, keys: CurveKeys, authenticator: Authenticator, psk: bytes, shown: Properties) -> None:
         super().__init__(keys, authenticator, psk=psk)
@@ -37,7 +37,9 @@ class KeyNoiseServer(NoiseServer):
 
 
 class KeyNoiseClient(NoiseClient):
-    """Connects to a member, and sends it the properties of `shown`; `verdict` decides on the server."""
+    """Connects to a member and sends it the properties that `shown` returns; `verdict` accepts or rejects the
+    server.
+    """
 
     def __init__(
         self, keys: CurveKeys, server_key: bytes, psk: bytes, verdict: Verdict, shown: Properties

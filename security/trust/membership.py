@@ -6,11 +6,12 @@
     membership   "CVM" 01  authority key(32)  sealed announcement secret(80)
                  length(2) certificate  length(4) revocation list  signature(64)
 
-The member signs the request with its own signing key, so it cannot request a certificate for another's. The request
-does not prove the CURVE key, but the certificate is useless without its secret half.
+The member signs the request with its own signing key, so it cannot request a certificate for someone else's. The
+request does not prove the CURVE key, but the certificate is useless without its secret half.
 
-The announcement secret seals the members' announcements, so that strangers cannot even identify the mesh. It is sealed
-to the member's CURVE key (NaCl's sealed box). It does not make a node a member: that requires the certificate.
+The announcement secret seals the members' announcements, so that outsiders cannot even identify the mesh. It is sealed
+to the member's CURVE key (NaCl's sealed box). The secret alone does not confer membership, which requires the
+certificate.
 """
 
 from __future__ import annotations
@@ -37,7 +38,7 @@ _KEY_SIZE = 32
 _SEALED_SIZE = SECRET_SIZE + 48
 _LONGEST = len(_MAGIC) + _KEY_SIZE + _SEALED_SIZE + 6 + MAX_CERTIFICATE + MAX_REVOCATIONS + SIGNATURE_SIZE
 _REQUEST_MAGIC = b"CVJ\x01"
-_LONGEST_REQUEST = len(_REQUEST_MAGIC) + 256 + 64 + SIGNATURE_SIZE
+_MAX_REQUEST_SIZE = len(_REQUEST_MAGIC) + 256 + 64 + SIGNATURE_SIZE
 
 
 class Membership(Value):
@@ -46,13 +47,13 @@ class Membership(Value):
     _unshown: ClassVar = frozenset({"sealed_secret"})
 
     authority: bytes
-    """The authority's Ed25519 public key, 32 octets. Users must check that it is the right one."""
+    """The authority's Ed25519 public key, 32 bytes. Users must check that it is the right one."""
     certificate: Certificate
     revocations: RevocationList
     sealed_secret: bytes
 
     def announcement_secret(self, keys: CurveKeys) -> EpochSecret:
-        """Return the secret for the mesh's announcements. Raises OptionError: it is for other keys."""
+        """Return the secret for the mesh's announcements. Raises OptionError if it is for other keys."""
         from nacl.bindings import crypto_box_seal_open
         from nacl.exceptions import CryptoError
 
@@ -76,7 +77,7 @@ class Membership(Value):
 
     @classmethod
     def decode(cls, data: bytes) -> Self:
-        """Return the decoded membership. Raises ProtocolError: it is malformed, or a signature in it is wrong."""
+        """Return the decoded membership. Raises ProtocolError if it is malformed, or a signature in it is wrong."""
         reader = Reader(data, _WHAT, _MAGIC, _LONGEST)
         authority, sealed = reader.take(_KEY_SIZE), reader.take(_SEALED_SIZE)
         certificate = Certificate.decode(reader.take(reader.number(2)))
@@ -101,7 +102,7 @@ class JoinRequest(Document):
 
     @classmethod
     def make(cls, name: str, keys: CurveKeys) -> Self:
-        """Return a signed request for `keys`. Raises OptionError: the name is too long or not printable."""
+        """Return a signed request for `keys`. Raises OptionError if the name is too long or not printable."""
         signer = Signer.of_member(keys)
         return cls(name, keys.public_bytes, signer.public_bytes).signed(signer)
 
@@ -111,13 +112,13 @@ class JoinRequest(Document):
         return Fingerprint.of(self.curve_key, self.signing_key)
 
     def body(self) -> bytes:
-        """Return the signed octets."""
+        """Return the signed bytes."""
         return _REQUEST_MAGIC + text8("name", self.name) + self.curve_key + self.signing_key
 
     @classmethod
     def decode(cls, data: bytes) -> Self:
-        """Return the decoded request. Raises ProtocolError: it is malformed, or its signature is wrong."""
-        reader = Reader(data, "a join request", _REQUEST_MAGIC, _LONGEST_REQUEST)
+        """Return the decoded request. Raises ProtocolError if it is malformed, or its signature is wrong."""
+        reader = Reader(data, "a join request", _REQUEST_MAGIC, _MAX_REQUEST_SIZE)
         name, curve_key, signing_key = reader.text(), reader.take(32), reader.take(32)
         request = cls(name, curve_key, signing_key, signature=reader.end()[1])
         if not is_canonical_key(curve_key):

@@ -1,7 +1,7 @@
-"""Node ids that are bound to a key, so that no other member can use the uuid of one with a long-term key.
+"""Node ids bound to a long-term key, so that one member cannot claim another's uuid.
 
-The last 7 octets of the uuid are the first 7 of SHA-256 over `covey node 1`, NUL and the public key. The others,
-except version and variant, are random, so that each process has its own id.
+The last 7 bytes of the uuid are the first 7 of SHA-256 over `covey node 1`, NUL and the public key. The others, except
+version and variant, are random, so that each process has its own id.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ _SILENT_VERSION = 0x40
 
 
 def make_id(curve_key: bytes, random: bytes, *, announces: bool = True) -> UUID:
-    """Return an id for the owner of `curve_key`, from 9 random octets; its version shows if the node `announces`."""
+    """Return an id for the owner of `curve_key`, from 9 random bytes; its version shows if the node `announces`."""
     octets = bytearray(random[:9] + _mark(curve_key))
     octets[6] = octets[6] & 0x0F | (_VERSION if announces else _SILENT_VERSION)
     octets[8] = octets[8] & 0x3F | _VARIANT
@@ -39,7 +39,7 @@ def _mark(curve_key: bytes) -> bytes:
 def machine_mark(curve_key: bytes) -> str:
     """Return 8 hexadecimal digits that differ between machines, or containers, that use the same key.
 
-    Copies of a disk have the same machine id, so this uses the id of the system's last start instead.
+    Cloned disks share a machine id, so this uses the boot id instead.
     """
     facts = [b"covey machine 1\0", curve_key]
     try:

@@ -1,8 +1,8 @@
 """Patterns of topics, groups and services: `temp/*`, `temp/**`.
 
-`*` matches any octets except `/`, `**` any octets, everything else itself. All patterns of a list are matched at once:
-one integer has a bit for each token of each pattern, which is set while the pattern matches up to there. So matching
-takes one step for each octet of the text, whatever the patterns are.
+`*` matches any run of bytes except `/`, `**` matches any run of bytes, and everything else matches itself. All patterns
+of a list are matched in parallel: one integer has a bit for each token of each pattern, which is set while the pattern
+matches up to there. So matching takes one step for each byte of the text, regardless of the patterns.
 """
 
 from __future__ import annotations
@@ -14,9 +14,9 @@ from covey.errors import OptionError
 from covey.values import Value
 
 MAX_PATTERNS = 64
-"""Most patterns in one list."""
+"""Maximum number of patterns in one list."""
 MAX_MATCHED: Final = 1024
-"""Most octets of a text; a longer one matches no pattern, so that a peer cannot keep us busy with one topic."""
+"""Maximum subject length in bytes. Longer subjects never match, so that a peer cannot tie up the CPU with one topic."""
 _SLASH = ord("/")
 _ANY_SEGMENT: Final = -1
 _ANY: Final = -2
@@ -24,9 +24,9 @@ _ANY: Final = -2
 
 def _tokens(pattern: str) -> list[int]:
     found: list[int] = []
-    for octet in pattern.encode("utf-8", "surrogatepass"):
-        if octet != ord("*"):
-            found.append(octet)
+    for byte in pattern.encode("utf-8", "surrogatepass"):
+        if byte != ord("*"):
+            found.append(byte)
         elif found and found[-1] == _ANY_SEGMENT:
             found[-1] = _ANY
         elif not found or found[-1] != _ANY:
@@ -39,7 +39,7 @@ class _Automaton:
 
     def __init__(self, patterns: tuple[str, ...]) -> None:
         self._starts = self._any = self._segment = self.ends = 0
-        self._octets: dict[int, int] = {}
+        self._literals: dict[int, int] = {}
         place = 1
         for pattern in patterns:
             self._starts |= place
@@ -49,23 +49,23 @@ class _Automaton:
                 elif token == _ANY_SEGMENT:
                     self._segment |= place
                 else:
-                    self._octets[token] = self._octets.get(token, 0) | place
+                    self._literals[token] = self._literals.get(token, 0) | place
                 place <<= 1
             self.ends |= place
             place <<= 1
 
     def after(self, text: bytes) -> int:
-        """Return the bits that are set after `text`; 0 if no pattern matches any text that begins so."""
+        """Return the bits that are set after `text`; 0 if no pattern matches any string with this prefix."""
         if len(text) > MAX_MATCHED:
             return 0
         stars = self._any | self._segment
         places = self._starts
         places |= (places & stars) << 1  # a star may match nothing, and no two stars are adjacent
-        for octet in text:
+        for byte in text:
             if not places:
                 return 0
-            following = (places & self._octets.get(octet, 0)) << 1
-            following |= places & (self._any if octet == _SLASH else stars)
+            following = (places & self._literals.get(byte, 0)) << 1
+            following |= places & (self._any if byte == _SLASH else stars)
             places = following | (following & stars) << 1
         return places
 
@@ -74,7 +74,7 @@ _automaton = lru_cache(maxsize=256)(_Automaton)
 
 
 class Patterns(Value):
-    """A list of patterns, or everything. Raises OptionError: more than 64 patterns."""
+    """A list of patterns, or everything. Raises OptionError for more than 64 patterns."""
 
     given: tuple[str, ...] | None = None
     """None for everything; empty for nothing."""
@@ -85,21 +85,21 @@ class Patterns(Value):
 
     @property
     def is_everything(self) -> bool:
-        """Whether every text matches."""
+        """Whether every string matches."""
         return self.given is None
 
     def allows(self, text: str | bytes) -> bool:
-        """Whether a pattern matches the whole text."""
+        """Whether a pattern matches the whole string."""
         if self.given is None:
             return True
         automaton = _automaton(self.given)
-        return bool(automaton.after(_octets(text)) & automaton.ends)
+        return bool(automaton.after(_literals(text)) & automaton.ends)
 
     def overlaps(self, prefix: str | bytes) -> bool:
-        """Whether a pattern matches a text that begins with `prefix`."""
+        """Whether a pattern matches some string that starts with `prefix`."""
         if self.given is None:
             return True
-        return bool(_automaton(self.given).after(_octets(prefix)))
+        return bool(_automaton(self.given).after(_literals(prefix)))
 
     def __str__(self) -> str:
         if self.given is None:
@@ -113,5 +113,5 @@ NOTHING: Final = Patterns(())
 """Matches nothing."""
 
 
-def _octets(text: str | bytes) -> bytes:
+def _literals(text: str | bytes) -> bytes:
     return text.encode("utf-8", "surrogatepass") if isinstance(text, str) else text

@@ -12,13 +12,13 @@ from .patterns import EVERYTHING, MAX_PATTERNS, NOTHING, Patterns
 from .signing import Reader, text8
 
 HEAR_ONLY: Final = "hear:"
-"""Before a pattern of groups: the member may join them, but not shout to them."""
+"""Prefix of a group pattern that lets the member join the groups but not shout to them."""
 _WHISPER = "whisper:"
-"""Before each pattern of members, which follow those of groups, because the format has no field for them."""
+"""Prefix of whisper patterns. The format has no field for them, so they follow the group patterns."""
 _ALL_GROUPS = "**"
-"""Stands for all groups if patterns of members follow."""
+"""Stands for all groups when whisper patterns follow."""
 _ALL = 0xFF
-"""Replaces a count: everything is permitted."""
+"""Takes the place of a count and means that everything is permitted."""
 
 
 class Action(enum.Enum):
@@ -81,14 +81,16 @@ class Permissions(Value):
         return Patterns(tuple(one.removeprefix(HEAR_ONLY) for one in heard))
 
     def include(self, other: Permissions) -> bool:
-        """Whether these permissions have all patterns of `other`; patterns are compared as texts."""
+        """Whether these permissions have all patterns of `other`; patterns are compared literally."""
         return all(
             mine is None or (theirs is not None and set(theirs) <= set(mine))
             for mine, theirs in ((self.of(action).given, other.of(action).given) for action in Action)
         )
 
     def encode(self) -> bytes:
-        """Return five lists, each a count and its texts; 255 means all. Raises OptionError: too many patterns."""
+        """Return five lists, each a count and its strings; 255 means all. Raises OptionError if there are too many
+        patterns.
+        """
         groups = self.groups
         if self.whisper.given is not None:
             given = (_ALL_GROUPS,) if groups.given is None else groups.given
@@ -97,7 +99,7 @@ class Permissions(Value):
 
     @classmethod
     def read(cls, reader: Reader) -> Self:
-        """Return the permissions that `reader` has next. Raises ProtocolError: they are malformed."""
+        """Read the permissions from `reader`. Raises ProtocolError if they are malformed."""
         publish, subscribe, groups, offer, call = (_read(reader) for _ in range(5))
         given, whisper = list(groups.given or ()), list[str]()
         while given and given[-1].startswith(_WHISPER):

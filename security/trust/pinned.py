@@ -1,4 +1,4 @@
-"""Pinned keys: a directory has the certificates of all accepted members, one per file, similar to `authorized_keys`."""
+"""Pinned keys: a directory holds the certificate of each accepted member, much like `authorized_keys`."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from .signed_seal import short_id
 from .signing import Signer
 
 MAX_PINS = 16_384
-"""Most certificates; further files are ignored."""
+"""Maximum number of certificates; further files are ignored."""
 _SALT = b"covey pinned 1"
 _KEY_SIZE = 32
 _HINT_SIZE = 8
@@ -30,21 +30,21 @@ class Pin(Value):
     public_key: bytes
     name: str
     signing_key: bytes | None
-    """Its Ed25519 key; None in certificates that covey did not make."""
+    """Its Ed25519 key; None in certificates that covey did not create."""
     path: str
 
 
 class Pinned:
-    """Trust in the keys of a directory.
+    """Trusts the keys whose certificates are in a directory.
 
     Args:
-        directory: has public certificates in czmq's format. Other files are reported and ignored, except
-            hidden files and secret certificates beside their public ones.
+        directory: holds public certificates in czmq's format. Other files are reported and ignored, except hidden files
+            and secret certificates next to their public ones.
         keys: our own pair, whose public certificate the other members need in their directories.
 
     Raises:
         OptionError: the directory cannot be read, or other users can write to it.
-        KeyFileError: the file of the keys cannot be read.
+        KeyFileError: the key file cannot be read.
     """
 
     def __init__(self, directory: str | os.PathLike[str], keys: CurveKeys | str | os.PathLike[str]) -> None:
@@ -52,7 +52,7 @@ class Pinned:
         self.keys = keys if isinstance(keys, CurveKeys) else CurveKeys.load(keys)
         self.machine: str = machine_mark(self.keys.public_bytes)
         self.pins, self.faults = self.read()
-        """The first results of `read`."""
+        """The result of the initial `read`."""
 
     def read(self) -> tuple[dict[bytes, Pin], list[str]]:
         """Return the current members by public key, and descriptions of files that are not valid certificates.
@@ -116,7 +116,7 @@ def _read_pin(path: str) -> Pin:
 class PinKeys:
     """Keys for announcements: each member seals with a key derived from its own public key and the mesh's name.
 
-    So only nodes that have pinned a member can read its announcements. The signature proves that the member made them.
+    So only nodes that have pinned a member can read its announcements. The signature proves that the member sent them.
     """
 
     def __init__(self, keys: CurveKeys, mesh: str) -> None:
@@ -156,7 +156,7 @@ class PinKeys:
 
 
 def pinned_psk(server_key: bytes, mesh: str) -> bytes:
-    """Return NOISE's pre-shared key for connections to the owner of a pinned key, 32 octets."""
+    """Return NOISE's pre-shared key for connections to the owner of a pinned key, 32 bytes."""
     info = b"noise psk\0" + mesh.encode("utf-8", "surrogatepass")
     return expand(extract(_SALT, server_key), info, _KEY_SIZE)
 

@@ -1,4 +1,4 @@
-"""The current members: the certificates received, and the newest revocation list. Times are passed as arguments."""
+"""The member registry: received certificates and the newest revocation list. The caller supplies the time."""
 
 from __future__ import annotations
 
@@ -12,9 +12,9 @@ from .certificate import Certificate, RevocationList, Rotation, counts
 from .signed_seal import short_id
 
 MAX_CERTIFICATES = 16_384
-"""Most certificates that are stored; beyond that, the least recently used one is dropped."""
+"""Maximum number of stored certificates; the least recently used one is evicted."""
 CLOCK_SKEW = 300
-"""Seconds by which a member's clock may be behind the authority's when a certificate begins."""
+"""Tolerance in seconds for a member's clock that lags the authority's at the start of a certificate's validity."""
 
 
 class Refusal(enum.Enum):
@@ -32,7 +32,7 @@ class Refusal(enum.Enum):
 
 
 class Objection(str):
-    """The reason for refusing a certificate, as a text that also has its parts as attributes."""
+    """The reason for refusing a certificate: a string that also exposes its parts as attributes."""
 
     __slots__ = ("name", "refusal")
     name: str
@@ -40,16 +40,16 @@ class Objection(str):
     refusal: Refusal
 
     def __new__(cls, refusal: Refusal, name: str = "") -> Self:
-        """Make the text; `name` may be empty."""
+        """Format the message; `name` may be empty."""
         words = super().__new__(cls, f"{refusal.value} of {name}" if name else refusal.value)
         words.refusal, words.name = refusal, name
         return words
 
 
 class Roll:
-    """Certificates by the public key that they are for.
+    """The known certificates, keyed by public key.
 
-    `authority` is its current key, an Ed25519 public key of 32 octets; `rotation` has the changes that led to it.
+    `authority` is the authority's current 32-byte Ed25519 public key, and `rotation` is the chain that led to it.
     """
 
     def __init__(
@@ -68,7 +68,7 @@ class Roll:
 
     @property
     def signed_at(self) -> int:
-        """The newest time that the authority signed, in Unix seconds; a clock that shows an earlier time is wrong."""
+        """The latest Unix time that the authority has signed. A clock that shows an earlier time is wrong."""
         return max(self.revocations.issued, self._begun)
 
     def examine(self, data: bytes, curve_key: bytes, now: float) -> Certificate | Objection:
@@ -108,9 +108,9 @@ class Roll:
         return certificate
 
     def follow(self, data: bytes) -> tuple[bytes, ...] | None:
-        """Take a new key of the authority; return the members' public keys that it excludes, or None if it is not new.
+        """Apply a key rotation. Return the public keys of the members that it excludes, or None if it is not new.
 
-        Raises ProtocolError: it is malformed, or of another authority.
+        Raises ProtocolError if it is malformed, or from another authority.
         """
         if self.rotation is not None and data == self.rotation.data:
             return None
@@ -157,11 +157,12 @@ class Roll:
         return self._certificates.get(self._by_id.get(identity, b""))
 
     def take_revocations(self, data: bytes) -> tuple[bytes, ...] | None:
-        """Take a list; return the members' public keys that it revokes, or None if it is not newer.
+        """Apply a revocation list. Return the public keys of the members that it revokes, or None if it is not newer.
 
-        A list of the authority's current key is newer than any of an old key, whose thief may choose its number.
+        A list signed by the current key supersedes any list signed by an old key, since whoever stole that key could
+        pick any number.
 
-        Raises ProtocolError: it is malformed, or this authority did not sign it for this mesh.
+        Raises ProtocolError if it is malformed, or this authority did not sign it for this mesh.
         """
         fresh = RevocationList.decode(data)
         if fresh == self.revocations:

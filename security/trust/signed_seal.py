@@ -7,7 +7,7 @@
      | CVS 01  | nonce      | ciphertext of: key id(8) signature(64) body   | tag  |
      +---------+------------+-----------------------------------------------+------+
 
-The cipher is XChaCha20-Poly1305. It also authenticates the first four octets and the place (where a record is stored;
+The cipher is XChaCha20-Poly1305. It also authenticates the first four bytes and the place (where a record is stored;
 empty for datagrams). The signature is Ed25519, over place length, place and body. It is checked last, so a forged
 datagram costs one lookup and one decryption.
 
@@ -18,9 +18,9 @@ Members with long-term keys send a brief announcement to all, and a full one to 
     to one       "CVA" 04 | nonce (24) | ciphertext of: sender's public key (32) box (16 + 256 k)            | tag (16)
                  box, between sender and receiver: lengths of body (2) and certificate (2), both, zeros
 
-Announcements to all are sealed and signed like beacons. Those to one member are sealed in the same way, so that
-strangers cannot identify the sender. They contain a NaCl box (X25519, XSalsa20-Poly1305, the same nonce), which no
-other node can read, former members included, and which needs no signature.
+Broadcast announcements are sealed and signed like beacons. Unicast ones are sealed in the same way, so that outsiders
+cannot identify the sender. They contain a NaCl box (X25519, XSalsa20-Poly1305, the same nonce), which no other node can
+read, former members included, and which needs no signature.
 """
 
 from __future__ import annotations
@@ -44,15 +44,15 @@ _TAG_SIZE = 16
 _CONTENT_AT = len(MAGIC) + _NONCE_SIZE
 _ID_SIZE = 8
 SIGNED_OVERHEAD = _CONTENT_AT + _ID_SIZE + SIGNATURE_SIZE + _TAG_SIZE
-"""Octets that sealing adds to a body, 116."""
-_LONGEST = 9216
-"""Octets; what members say to hubs has a certificate."""
+"""Per-announcement overhead, 116 bytes."""
+_MAX_SIZE = 9216
+"""Maximum size in bytes. Messages to hubs include a certificate."""
 _PURPOSE = "announcement 1"
-_REMEMBERED = 1024
+_MAX_CACHED_SIGNATURES = 1024
 
 
 def short_id(curve_key: bytes) -> bytes:
-    """Return the id of a public key in an announcement, 8 octets."""
+    """Return the id of a public key in an announcement, 8 bytes."""
     return key_id(curve_key)[:_ID_SIZE]
 
 
@@ -68,7 +68,7 @@ class SealingKeys(Protocol):
     """The keys for sealing and opening announcements, and for verifying their signatures."""
 
     def own(self, random: Callable[[int], bytes]) -> tuple[bytes, bytes]:
-        """Return a new nonce, 24 octets, from which members may recognize our key, and the key that we seal with."""
+        """Return a new nonce, 24 bytes, from which members may recognize our key, and the key that we seal with."""
         ...
 
     def opening(self, nonce: bytes) -> bytes | None:
@@ -110,7 +110,7 @@ class SignedSealer:
 
     def open_from(self, data: bytes, place: bytes = b"") -> Opened | None:
         """Return the content and sender of an announcement, or None if it is not from a member."""
-        if not data.startswith(MAGIC) or not SIGNED_OVERHEAD <= len(data) <= _LONGEST:
+        if not data.startswith(MAGIC) or not SIGNED_OVERHEAD <= len(data) <= _MAX_SIZE:
             return None
         nonce = data[len(MAGIC) : _CONTENT_AT]
         key = self._keys.opening(nonce)
@@ -125,17 +125,17 @@ class SignedSealer:
         if known is None:
             return Opened(body, None)
         curve_key, signing_key = known
-        if not self._is_right(data, signing_key, signature, _statement(place, body)):
+        if not self._verify_signature(data, signing_key, signature, _statement(place, body)):
             return None
         return Opened(body, curve_key)
 
-    def _is_right(self, data: bytes, signing_key: bytes, signature: bytes, statement: bytes) -> bool:
+    def _verify_signature(self, data: bytes, signing_key: bytes, signature: bytes, statement: bytes) -> bool:
         if self._verified.get(data) == signing_key:
             return True
         if not is_signed(signing_key, signature, _PURPOSE, statement):
             return False
         self._verified[data] = signing_key
-        if len(self._verified) > _REMEMBERED:
+        if len(self._verified) > _MAX_CACHED_SIGNATURES:
             self._verified.popitem(last=False)
         return True
 
@@ -150,16 +150,16 @@ _PLACE = b"announcement"
 _KEY_SIZE = 32
 _LENGTHS = 4
 _STEP = 256
-_ROOM = 5 * _STEP - _LENGTHS
-"""Most octets of body and certificate together, so that the datagram fits into an Ethernet frame."""
+_MAX_PAYLOAD_SIZE = 5 * _STEP - _LENGTHS
+"""Maximum combined size of body and certificate, so that the datagram fits in an Ethernet frame."""
 _OVERHEAD = _CONTENT_AT + _KEY_SIZE + 2 * _TAG_SIZE
-_LONGEST_BRIEF = 512
-_REMEMBERED_KEYS = 4096
-"""Most members for which the key shared with them is stored."""
+_MAX_BRIEF_SIZE = 512
+_MAX_CACHED_KEYS = 4096
+"""Maximum number of cached pairwise keys."""
 
 
 class MemberVerdicts(Protocol):
-    """A mode of trust's decisions on members."""
+    """The membership decisions that a security mode provides."""
 
     def shown_certificate(self) -> bytes:
         """Return our certificate; empty if we have none."""
@@ -168,7 +168,7 @@ class MemberVerdicts(Protocol):
     def refusal_of(self, public_key: bytes, certificate: bytes | None) -> str:
         """Return why a key's owner is refused, given its certificate; empty if it is accepted.
 
-        With None instead of a certificate, return an empty text also if the owner may still send one.
+        If the certificate is None, also return an empty string while the owner may still send one.
         """
         ...
 
@@ -178,7 +178,7 @@ class MemberVerdicts(Protocol):
 
 
 class MemberAnnouncements:
-    """Seals and opens the announcements of one member; `sealer` signs those to all."""
+    """Seals and opens the announcements of one member; `sealer` signs the broadcast ones."""
 
     def __init__(
         self,
@@ -199,23 +199,23 @@ class MemberAnnouncements:
         self._sealer = sealer
         self._random = random
         self._shared: OrderedDict[bytes, bytes] = OrderedDict()
-        self._papers = papers
+        self._verdicts = papers
         self.refusal_of, self.is_member = papers.refusal_of, papers.is_member
 
     @property
     def room(self) -> int:
-        """Most octets of a body for one member."""
-        return _ROOM - len(self._papers.shown_certificate())
+        """Maximum size of the body of a unicast announcement."""
+        return _MAX_PAYLOAD_SIZE - len(self._verdicts.shown_certificate())
 
     def seal(self, body: bytes) -> bytes:
-        """Return a datagram to all, with a brief `body`."""
+        """Return a broadcast datagram with a brief `body`."""
         return _TO_ALL + self._sealer.seal(body, _PLACE)[len(MAGIC) :]
 
     def seal_to(self, key: bytes, body: bytes) -> bytes | None:
         """Return a datagram with `body` for the owner of a key; None if the key is invalid."""
-        certificate = self._papers.shown_certificate()
-        if len(body) + len(certificate) > _ROOM:
-            certificate = b""  # it grew after `body` was made; members that have the old one use that
+        certificate = self._verdicts.shown_certificate()
+        if len(body) + len(certificate) > _MAX_PAYLOAD_SIZE:
+            certificate = b""  # the certificate grew after `body` was built; members fall back to the old one
         content = len(body).to_bytes(2, "big") + len(certificate).to_bytes(2, "big") + body + certificate
         content += bytes(-len(content) % _STEP)
         nonce, outer = self._sealing.own(self._random)
@@ -238,9 +238,9 @@ class MemberAnnouncements:
         """Return (body, sender, certificate), or None if the datagram is not from a member, or not for us.
 
         The sender is its authenticated public key, or None if we do not have its signing key (yet). The certificate may
-        be empty; it is None for an announcement to all.
+        be empty; it is None for a broadcast announcement.
         """
-        if datagram.startswith(_TO_ALL) and SIGNED_OVERHEAD <= len(datagram) <= _LONGEST_BRIEF:
+        if datagram.startswith(_TO_ALL) and SIGNED_OVERHEAD <= len(datagram) <= _MAX_BRIEF_SIZE:
             opened = self._sealer.open_from(MAGIC + datagram[len(_TO_ALL) :], _PLACE)
             return None if opened is None else (opened.body, opened.sender, None)
         if (
@@ -274,6 +274,6 @@ class MemberAnnouncements:
         shared = self._shared.get(key)
         if shared is None:
             shared = self._shared[key] = self._nacl.crypto_box_beforenm(key, self._secret)
-            if len(self._shared) > _REMEMBERED_KEYS:
+            if len(self._shared) > _MAX_CACHED_KEYS:
                 self._shared.popitem(last=False)
         return shared

@@ -1,4 +1,4 @@
-"""Signed documents: their signatures, their fields, and their text form, for mail and the clipboard.
+"""Signed documents: signatures, field encoding, and the ASCII armor used for mail and the clipboard.
 
 Signatures are Ed25519. Each is bound to a purpose, so that it is invalid for any other. The text is::
 
@@ -28,17 +28,17 @@ from ..key_file import read_key_file
 from ..sodium import signing_pair_of
 
 SIGNATURE_SIZE = 64
-"""Octets of a signature."""
+"""Size of a signature, in bytes."""
 SEED_SIZE = 32
 ID_SIZE = 16
-"""Octets of the id of a key or a certificate."""
+"""Size of a key id or certificate id, in bytes."""
 _SALT = b"covey signing 1"
 _MEMBER = b"member"
 _CONTEXT = b"covey "
 
 
 class Signer:
-    """A signing key pair, derived from a seed of 32 random octets. Raises OptionError: the seed has another size."""
+    """A signing key pair, derived from a seed of 32 random bytes. Raises OptionError if the seed has another size."""
 
     __hash__ = None  # type: ignore[assignment]
 
@@ -46,9 +46,9 @@ class Signer:
         if len(seed) != SEED_SIZE:
             raise OptionError("seed", f"must have {SEED_SIZE} bytes; got {len(seed)}")
         self.seed = seed
-        """The seed, 32 octets, which is all that must be stored."""
+        """The seed, 32 bytes, which is all that must be stored."""
         self.public_bytes, self._secret = signing_pair_of(seed)
-        """The public key, 32 octets."""
+        """The public key, 32 bytes."""
 
     @classmethod
     def of_member(cls, keys: CurveKeys) -> Self:
@@ -60,7 +60,7 @@ class Signer:
         return cls(expand(extract(_SALT, keys.secret_bytes), _MEMBER, SEED_SIZE))
 
     def sign(self, purpose: str, message: bytes) -> bytes:
-        """Return the signature, 64 octets, over `covey `, purpose, NUL and message."""
+        """Return the signature, 64 bytes, over `covey `, purpose, NUL and message."""
         from nacl.bindings import crypto_sign
 
         return crypto_sign(_statement(purpose, message), self._secret)[:SIGNATURE_SIZE]
@@ -78,7 +78,7 @@ class Signer:
 
 
 def is_signed(public_key: bytes, signature: bytes, purpose: str, message: bytes) -> bool:
-    """Whether a signature was made with the secret half of `public_key` for this purpose. Never raises."""
+    """Whether a signature was made with the private key for `public_key` for this purpose. Never raises."""
     from nacl.bindings import crypto_sign_open
     from nacl.exceptions import CryptoError
 
@@ -93,25 +93,29 @@ def _statement(purpose: str, message: bytes) -> bytes:
     return _CONTEXT + purpose.encode("ascii") + b"\0" + message
 
 
-_LONGEST_TEXT = 255
+_MAX_TEXT_LENGTH = 255
 
 
 def text8(name: str, text: str) -> bytes:
-    """Return a length octet and the text in UTF-8. Raises OptionError for `name`: over 255 octets, or not printable."""
+    """Encode a string as a length byte and UTF-8. Raises OptionError for `name` if it is over 255 bytes or not
+    printable.
+    """
     octets = text.encode("utf-8", "surrogatepass")
-    if len(octets) > _LONGEST_TEXT or not text.isprintable():
-        raise OptionError(name, f"must have at most {_LONGEST_TEXT} octets, all printable; got {text[:40]!r}")
+    if len(octets) > _MAX_TEXT_LENGTH or not text.isprintable():
+        raise OptionError(
+            name, f"must have at most {_MAX_TEXT_LENGTH} bytes, all printable; got {text[:40]!r}"
+        )
     return bytes((len(octets),)) + octets
 
 
 class Reader:
     """Reads the fields of a signed document in order. All methods raise ProtocolError if the document is malformed.
 
-    The document begins with `magic` and has at most `longest` octets; errors call it `what`.
+    The document begins with `magic` and has at most `max_size` bytes; errors call it `what`.
     """
 
-    def __init__(self, data: bytes, what: str, magic: bytes, longest: int) -> None:
-        if len(data) > longest:
+    def __init__(self, data: bytes, what: str, magic: bytes, max_size: int) -> None:
+        if len(data) > max_size:
             raise ProtocolError(f"{what} of {len(data)} octets")
         self._data = data
         self._what = what
@@ -120,7 +124,7 @@ class Reader:
             raise ProtocolError(f"not {what}, or of an unknown version")
 
     def take(self, size: int) -> bytes:
-        """Return the next `size` octets."""
+        """Return the next `size` bytes."""
         end = self._at + size
         if end > len(self._data):
             raise ProtocolError(f"{self._what} ends too early")
@@ -129,22 +133,22 @@ class Reader:
         return taken
 
     def number(self, size: int) -> int:
-        """Return an unsigned number of `size` octets in network order."""
+        """Return an unsigned number of `size` bytes in network byte order."""
         return int.from_bytes(self.take(size), "big")
 
     def text(self) -> str:
-        """Return a text after its length octet; it must be UTF-8 and printable."""
+        """Read a length-prefixed string, which must be printable UTF-8."""
         octets = self.take(self.number(1))
         try:
             text = octets.decode("utf-8")
         except UnicodeDecodeError:
-            raise ProtocolError(f"{self._what} has a text that is not UTF-8") from None
+            raise ProtocolError(f"{self._what} has a string that is not UTF-8") from None
         if not text.isprintable():
-            raise ProtocolError(f"{self._what} has a text that is not printable")
+            raise ProtocolError(f"{self._what} has a string that is not printable")
         return text
 
     def ids(self, count: int) -> frozenset[bytes]:
-        """Return ids of 16 octets, which must be in ascending order."""
+        """Return ids of 16 bytes, which must be in ascending order."""
         octets = self.take(count * ID_SIZE)
         ids = [octets[at : at + ID_SIZE] for at in range(0, len(octets), ID_SIZE)]
         if any(low >= high for low, high in pairwise(ids)):
@@ -152,10 +156,10 @@ class Reader:
         return frozenset(ids)
 
     def end(self) -> tuple[bytes, bytes]:
-        """Return all octets read so far, and the signature over them, which must end the document."""
+        """Return all bytes read so far, and the signature over them, which must end the document."""
         body, signature = self._data[: self._at], self.take(SIGNATURE_SIZE)
         if self._at != len(self._data):
-            raise ProtocolError(f"{self._what} has {len(self._data) - self._at} octets too many")
+            raise ProtocolError(f"{self._what} has {len(self._data) - self._at} trailing bytes")
         return body, signature
 
 
@@ -170,7 +174,7 @@ class Document(Value, kw_only=True):
 
     @abstractmethod
     def body(self) -> bytes:
-        """Return the signed octets. Raises OptionError: a field has an invalid value."""
+        """Return the signed bytes. Raises OptionError if a field has an invalid value."""
 
     def encode(self) -> bytes:
         """Return the encoded document with its signature."""
@@ -188,25 +192,25 @@ class Document(Value, kw_only=True):
 _Decoded = TypeVar("_Decoded")
 _LINE = 64
 MAX_ARMORED = 1 << 22
-"""Characters; the largest document, a membership with a full revocation list, has two million."""
+"""Maximum length in characters. The largest document, a membership with a full revocation list, has two million."""
 _BLOCK = re.compile(r"-----BEGIN COVEY ([A-Z ]{1,40})-----([A-Za-z0-9+/=\s]*)-----END COVEY \1-----")
 
 
 def enarmor(title: str, data: bytes) -> str:
-    """Return the text form of `data`; `title` is in capitals."""
+    """Return `data` in ASCII armor; `title` is in upper case."""
     text = base64.b64encode(data).decode("ascii")
     lines = "\n".join(text[at : at + _LINE] for at in range(0, len(text), _LINE))
     return f"-----BEGIN COVEY {title}-----\n{lines}\n-----END COVEY {title}-----\n"
 
 
 def find_armored(title: str, text: str) -> bytes | None:
-    """Return the data in the first block with this title, or None. Raises ProtocolError: the block is damaged."""
+    """Return the data in the first block with this title, or None. Raises ProtocolError if the block is damaged."""
     found = next((one for one in _BLOCK.finditer(text) if one.group(1) == title), None)
     return None if found is None else dearmor(title, found.group())
 
 
 def read_document(path: str, title: str, decode: Callable[[bytes], _Decoded]) -> _Decoded:
-    """Return the decoded document from a file in text form. Raises KeyFileError: it cannot be read or is malformed."""
+    """Return the decoded document from an armored file. Raises KeyFileError if it cannot be read or is malformed."""
     try:
         return decode(dearmor(title, read_key_file(path, secret=False, limit=MAX_ARMORED)))
     except ProtocolError as error:
@@ -214,7 +218,9 @@ def read_document(path: str, title: str, decode: Callable[[bytes], _Decoded]) ->
 
 
 def dearmor(title: str, text: str) -> bytes:
-    """Return the data in the first block of a text. Raises ProtocolError: no block, another title, or damaged."""
+    """Return the data in the first armored block. Raises ProtocolError if it is missing, damaged or has another
+    title.
+    """
     if len(text) > MAX_ARMORED:
         raise ProtocolError(f"a text of {len(text)} characters, longer than any COVEY {title}")
     found = _BLOCK.search(text)

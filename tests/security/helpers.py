@@ -1,4 +1,4 @@
-"""A wire made of two mechanisms, and what may go wrong on it."""
+"""Connects two mechanisms in memory, with hooks for tampering."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from covey.security.mechanism import AuthenticationReply, AuthenticationRequest,
 Verdict = Callable[[AuthenticationRequest], AuthenticationReply]
 
 REFUSALS = (HandshakeFailed, PeerRefused, AuthenticationFailed)
-"""All that a handshake may raise, whatever the peer sends."""
+"""The only exceptions that a handshake may raise, whatever the peer sends."""
 
 
 def accept(request: AuthenticationRequest) -> AuthenticationReply:
@@ -36,7 +36,7 @@ def decide(mechanism: Mechanism, verdict: Verdict = accept) -> None:
 
 
 def converse(one: Mechanism, two: Mechanism, verdict: Verdict = accept) -> list[bytes]:
-    """Carry commands between two mechanisms until both are silent; return all that was said."""
+    """Relay commands between two mechanisms until both are idle, and return the transcript."""
     said: list[bytes] = []
     decide(one, verdict)
     decide(two, verdict)

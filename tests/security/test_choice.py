@@ -17,13 +17,13 @@ def servers() -> ServerChoice:
     return ServerChoice(NoiseServer(SERVER), CurveServer(SERVER))
 
 
-def test_it_is_a_security_that_hides_its_secrets() -> None:
+def test_it_implements_security_and_hides_its_secrets() -> None:
     security: Security = servers()
     assert (security.mechanism, security.as_server) == ("NOISE", True)
     assert SERVER.secret not in repr(security)
 
 
-def test_a_server_becomes_what_the_client_names() -> None:
+def test_the_server_uses_the_mechanism_that_the_client_names() -> None:
     for name in ("NOISE", "CURVE"):
         chosen = servers().new_mechanism({}).for_peer(name)
         assert chosen is not None
@@ -31,21 +31,21 @@ def test_a_server_becomes_what_the_client_names() -> None:
     assert servers().new_mechanism({}).for_peer("NULL") is None
 
 
-def test_the_second_one_is_offered_only_when_it_may_be() -> None:
+def test_the_second_mechanism_is_offered_only_when_enabled() -> None:
     offered = [False, True]
     server = ServerChoice(NoiseServer(SERVER), CurveServer(SERVER), offers_second=lambda: offered.pop())
     assert server.new_mechanism({}).names == ("NOISE", "CURVE")
     assert server.new_mechanism({}).names == ("NOISE",)
 
 
-def test_nothing_is_said_before_the_choice() -> None:
+def test_nothing_is_sent_before_the_choice() -> None:
     mechanism = servers().new_mechanism({})
     assert drain(mechanism) == []
     with pytest.raises(HandshakeFailed):
         mechanism.receive_command(b"\x05HELLO")
 
 
-def test_somebody_else_may_be_asked_without_changing_the_servers() -> None:
+def test_replacing_the_authenticator_leaves_the_original_servers_unchanged() -> None:
     first, second = NoiseServer(SERVER), CurveServer(SERVER)
     choice = ServerChoice(first, second)
     choice.authenticator = accept

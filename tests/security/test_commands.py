@@ -18,7 +18,7 @@ from covey.security.commands import (
 )
 
 
-def test_a_command_is_a_counted_name_and_data() -> None:
+def test_a_command_is_a_length_prefixed_name_and_data() -> None:
     assert make_command(b"READY", b"data") == b"\x05READYdata"
     assert split_command(b"\x05READYdata") == (b"READY", b"data")
     assert split_command(b"\x00data") == (b"", b"data")
@@ -43,11 +43,11 @@ def test_an_error_whose_length_is_wrong_is_an_error(data: bytes) -> None:
         decode_error(data)
 
 
-def test_a_reason_cannot_command_a_terminal() -> None:
+def test_a_reason_cannot_control_a_terminal() -> None:
     assert decode_error(b"\x06\x1b[31mX") == "\\x1b[31mX"
 
 
-def test_of_a_long_text_only_the_beginning_is_shown() -> None:
+def test_long_text_is_truncated() -> None:
     assert printable(b"x" * 10_000_000) == "x" * 255 + "..."
 
 
@@ -68,7 +68,7 @@ def test_reads_what_libzmq_writes() -> None:
     assert decode_metadata(DEALER) == {"Socket-Type": b"DEALER", "Identity": b"ABC"}
 
 
-def test_nothing_is_no_property() -> None:
+def test_empty_metadata_has_no_properties() -> None:
     assert encode_metadata({}) == b""
     assert decode_metadata(b"") == {}
 
@@ -88,8 +88,8 @@ def test_names_are_case_sensitive_and_may_be_empty() -> None:
 
 
 @pytest.mark.parametrize("cut", range(1, len(DEALER)))
-def test_a_cut_is_noticed_or_falls_between_properties(cut: int) -> None:
-    # Right behind a length, without any of the value, libzmq passes the property over.
+def test_truncation_is_detected_unless_it_falls_between_properties(cut: int) -> None:
+    # libzmq skips a property whose length is not followed by any of its value.
     if cut in (16, 22, 35):
         assert decode_metadata(DEALER[:cut]) == ({} if cut == 16 else {"Socket-Type": b"DEALER"})
         return
@@ -102,7 +102,7 @@ def test_a_stray_byte_at_the_end_is_an_error() -> None:
         decode_metadata(DEALER + b"\x00")
 
 
-def test_two_socket_types_are_one_too_many() -> None:
+def test_two_socket_types_are_an_error() -> None:
     dealer = b"\x0bSocket-Type\x00\x00\x00\x06DEALER"
     assert decode_metadata(dealer * 2) == {"Socket-Type": b"DEALER"}
     with pytest.raises(ProtocolError, match="two socket types"):

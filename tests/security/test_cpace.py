@@ -27,7 +27,7 @@ def test_shares_and_key_are_those_of_the_draft():
     assert second.key(first.share, is_initiator=False, ours=b"ADb", theirs=b"ADa").hex() == expected
 
 
-def test_other_codes_channels_and_sessions_give_other_keys():
+def test_other_codes_channels_and_sessions_yield_different_keys():
     def key(code, channel=b"c", session=b"s"):
         one = CodeExchange(b"42-acorn-atlas", b"c", b"s", SECRET_A)
         other = CodeExchange(code, channel, session, SECRET_B)

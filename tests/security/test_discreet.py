@@ -29,14 +29,14 @@ WORD = b"correct horse"[::-1]
 """Written backwards here, because a traceback shows the lines of this file."""
 
 
-def told(error: BaseException) -> str:
-    """Return what a crash reporter shows, but for the frame of the test itself."""
+def crash_report(error: BaseException) -> str:
+    """Return what a crash reporter would show, except for the test's own frame."""
     frames = error.__traceback__.tb_next if error.__traceback__ is not None else None
     return "".join(TracebackException(type(error), error, frames, capture_locals=True).format())
 
 
 def assert_hides(error: BaseException, *secrets: bytes) -> None:
-    shown = told(error)
+    shown = crash_report(error)
     for secret in secrets:
         assert repr(secret)[2:-1] not in shown
 
@@ -61,7 +61,7 @@ def test_a_damaged_secret_is_not_shown(tmp_path: Path) -> None:
     change(path, digits, digits + "0")
     with pytest.raises(CoveyError) as caught:
         Secret.load(path)
-    assert digits not in told(caught.value)
+    assert digits not in crash_report(caught.value)
 
 
 @pytest.mark.parametrize(
@@ -73,14 +73,14 @@ def test_damaged_keys_are_not_shown(tmp_path: Path, old: str, new: str) -> None:
     change(tmp_path / "key_secret", old, new)
     with pytest.raises(CoveyError) as caught:
         CurveKeys.load(tmp_path / "key")
-    assert keys.secret not in told(caught.value)
+    assert keys.secret not in crash_report(caught.value)
 
 
 def test_keys_that_do_not_belong_together_are_not_shown() -> None:
     keys = CurveKeys.generate()
     with pytest.raises(CoveyError) as caught:
         CurveKeys(CurveKeys.generate().public, keys.secret)
-    assert keys.secret not in told(caught.value)
+    assert keys.secret not in crash_report(caught.value)
 
 
 def test_passphrases_are_not_shown(tmp_path: Path) -> None:
@@ -97,8 +97,8 @@ def test_passphrases_are_not_shown(tmp_path: Path) -> None:
         save_keys(CurveKeys.generate(), tmp_path / "key", {}, passphrase=b"battery staple", cost=CHEAP)
     errors.append(caught.value)
     for error in errors:
-        assert "staple" not in told(error)
-        assert str(error) in told(error)
+        assert "staple" not in crash_report(error)
+        assert str(error) in crash_report(error)
 
 
 def test_too_little_memory_shows_no_secret(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -116,7 +116,7 @@ def test_too_little_memory_shows_no_secret(tmp_path: Path, monkeypatch: pytest.M
 
 
 @pytest.mark.parametrize("failure", [MemoryError(), KeyboardInterrupt(), RuntimeError("unforeseen")])
-def test_unforeseen_errors_show_where_they_come_from_and_no_secret(
+def test_unexpected_errors_show_their_origin_but_no_secret(
     monkeypatch: pytest.MonkeyPatch, failure: BaseException
 ) -> None:
     keys = CurveKeys.generate()
@@ -124,7 +124,7 @@ def test_unforeseen_errors_show_where_they_come_from_and_no_secret(
     with pytest.raises(type(failure)) as caught:
         CurveKeys(keys.public, keys.secret)
     assert_hides(caught.value, keys.secret.encode(), keys.secret_bytes)
-    assert "self.secret_bytes" in told(caught.value)
+    assert "self.secret_bytes" in crash_report(caught.value)
 
 
 def test_a_handshake_that_fails_shows_no_lasting_secret_and_no_password() -> None:
@@ -144,7 +144,7 @@ def test_a_handshake_that_fails_shows_no_lasting_secret_and_no_password() -> Non
     assert_hides(caught.value, WORD)
 
 
-def test_what_the_system_said_is_kept(tmp_path: Path) -> None:
+def test_the_os_error_is_preserved(tmp_path: Path) -> None:
     with pytest.raises(CoveyError) as caught:
         Secret.generate().save(tmp_path / "nowhere" / "lab.secret")
     assert isinstance(caught.value.__cause__, FileNotFoundError)

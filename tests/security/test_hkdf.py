@@ -37,12 +37,12 @@ def test_without_salt_and_info() -> None:
     )
 
 
-def test_gives_no_more_than_it_can() -> None:
+def test_output_length_is_limited() -> None:
     assert len(expand(bytes(32), b"", 8160)) == 8160
     with pytest.raises(ValueError, match="8160"):
         expand(bytes(32), b"", 8161)
 
 
 @given(st.binary(max_size=200), st.binary(max_size=300))
-def test_is_made_of_the_hmac_of_everybody(salt: bytes, key_material: bytes) -> None:
+def test_matches_the_standard_hmac(salt: bytes, key_material: bytes) -> None:
     assert extract(salt, key_material) == hmac.digest(salt or bytes(32), key_material, "sha256")

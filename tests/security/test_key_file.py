@@ -48,7 +48,7 @@ def test_a_directory_into_which_others_can_write_pins_nobody(tmp_path: Path) -> 
         Pinned(tmp_path, keys)
 
 
-def test_a_missing_file_is_told_with_what_makes_one(tmp_path: Path) -> None:
+def test_a_missing_file_error_names_the_command_that_creates_it(tmp_path: Path) -> None:
     with pytest.raises(KeyFileError, match=f"covey secret new '{tmp_path}/my secret'"):
         Secret.load(tmp_path / "my secret")
     with pytest.raises(KeyFileError, match=f"covey keys new {tmp_path}/key$"):
@@ -57,7 +57,7 @@ def test_a_missing_file_is_told_with_what_makes_one(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
 @pytest.mark.parametrize("line_end", ["\n", "\r\n"])
-def test_copies_that_windows_made_are_read(tmp_path: Path, encoding: str, line_end: str) -> None:
+def test_windows_encodings_are_read(tmp_path: Path, encoding: str, line_end: str) -> None:
     secret, keys = Secret.generate(), CurveKeys.generate()
     secret.save(tmp_path / "lab.secret")
     keys.save(tmp_path / "key")
@@ -68,7 +68,7 @@ def test_copies_that_windows_made_are_read(tmp_path: Path, encoding: str, line_e
     assert load_public_key(tmp_path / "key") == keys.public_bytes
 
 
-def test_a_pin_is_its_public_certificate_whatever_lies_beside_it(tmp_path: Path) -> None:
+def test_a_pin_uses_its_public_certificate_regardless_of_sibling_files(tmp_path: Path) -> None:
     """`zmq.auth` and czmq make both halves in one directory, and not all of them guard the secret one."""
     pinned, other = CurveKeys.generate(), CurveKeys.generate()
     other.save(tmp_path / "one")
@@ -104,7 +104,7 @@ def test_files_of_other_users_are_refused(tmp_path: Path, monkeypatch: pytest.Mo
     os.chown(tmp_path / "s", 1234, 1234)
     with pytest.raises(KeyFileError, match="belongs to user 1234"):
         Secret.load(tmp_path / "s")
-    monkeypatch.setenv("SUDO_UID", "1234")  # who became root by sudo uses his own files
+    monkeypatch.setenv("SUDO_UID", "1234")  # a user who became root through sudo may use their own files
     Secret.load(tmp_path / "s")
 
 
@@ -117,10 +117,10 @@ def test_a_directory_of_pins_whose_folder_others_can_write_pins_nobody(tmp_path:
 
 @root_only
 @pytest.mark.parametrize("mode", [0o440, 0o444, 0o644, 0o400])
-def test_secrets_are_read_as_containers_have_them(
+def test_secrets_mounted_in_containers_are_read(
     tmp_path: Path, mount_read_only: Callable[[str], None], mode: int, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """Kubernetes shows a link to a link in a folder that everybody could write, if it were not mounted read-only."""
+    """Kubernetes shows a link to a link in a folder that everyone could write, if it were not mounted read-only."""
     data = tmp_path / "secrets" / "..data"
     data.mkdir(parents=True)
     secret = Secret.generate()
@@ -134,7 +134,7 @@ def test_secrets_are_read_as_containers_have_them(
 
 
 @root_only
-def test_advice_for_a_mounted_secret_is_none_that_fails(
+def test_advice_for_a_mounted_secret_is_applicable(
     tmp_path: Path, mount_read_only: Callable[[str], None]
 ) -> None:
     Secret.generate().save(tmp_path / "s")
@@ -146,7 +146,7 @@ def test_advice_for_a_mounted_secret_is_none_that_fails(
     assert "chmod" not in str(refused.value)
 
 
-def test_a_secret_is_not_written_where_there_are_no_permissions(
+def test_a_secret_is_not_written_to_a_file_system_without_permissions(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """As on a drive of Windows in WSL, on memory cards, and on many network drives."""
@@ -165,7 +165,7 @@ def test_a_secret_is_not_written_where_there_are_no_permissions(
         Secret.load(tmp_path / "copied")
 
 
-def test_a_secret_that_root_gave_to_our_group_is_read(tmp_path: Path) -> None:
+def test_a_root_owned_secret_readable_by_our_group_is_read(tmp_path: Path) -> None:
     secret = Secret.generate()
     secret.save(tmp_path / "s")
     (tmp_path / "s").chmod(0o440)
@@ -176,7 +176,7 @@ def test_a_secret_that_root_gave_to_our_group_is_read(tmp_path: Path) -> None:
             Secret.load(tmp_path / "s")
 
 
-def test_nobody_is_told_to_change_the_mode_of_what_holds_no_secret() -> None:
+def test_no_permission_advice_is_given_for_a_file_without_a_secret() -> None:
     for load in (Secret.load, CurveKeys.load):
         with pytest.raises(KeyFileError) as refused:
             load("/etc/passwd")
@@ -214,8 +214,8 @@ def test_certificates_in_latin_1_and_with_tabs_are_read(tmp_path: Path) -> None:
     assert describe(tmp_path / "key").metadata["name"] == "K\xfcche"
 
 
-def test_folders_above_the_home_are_not_looked_at(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """As OpenSSH has it: on Termux, for instance, they belong to another user."""
+def test_folders_above_the_home_are_not_checked(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """As in OpenSSH: on Termux, for instance, they belong to another user."""
     home = tmp_path / "shared" / "home"
     (home / "pins").mkdir(parents=True)
     (tmp_path / "shared").chmod(0o777)
@@ -264,7 +264,7 @@ def test_indentation_may_be_as_editors_leave_it(indent: str, margin: str) -> Non
 
 
 @pytest.mark.parametrize("text", ["= 1", 'a = "1', "a b", "a\n" * 2_001])
-def test_what_is_no_zpl_is_refused(text: str) -> None:
+def test_invalid_zpl_is_refused(text: str) -> None:
     with pytest.raises(ValueError, match=r"line"):
         parse_zpl(text)
 

@@ -1,4 +1,4 @@
-"""What strangers can do with what the members of a secret mesh say: nothing."""
+"""Outsiders can neither read nor forge the messages of a secret mesh."""
 
 from __future__ import annotations
 
@@ -33,13 +33,13 @@ BEACON_VECTOR = (
 )
 
 
-def test_comes_back_as_it_was() -> None:
+def test_a_beacon_round_trips() -> None:
     opened = SEALER.open(SEALER.seal(CONTENT))
     assert opened is not None
     assert SealedBeacon.decode(opened) == BEACON
 
 
-def test_members_agree_whoever_made_the_sealer() -> None:
+def test_independently_created_sealers_agree() -> None:
     assert BeaconSealer(Secret(bytes(range(32))), "lab").open(SEALER.seal(CONTENT)) == CONTENT
 
 
@@ -50,7 +50,7 @@ def test_another_secret_or_mesh_reads_nothing(stranger: BeaconSealer) -> None:
     assert datagram.startswith(BEACON_MAGIC)
 
 
-def test_a_stranger_sees_one_size_and_noise() -> None:
+def test_an_outsider_sees_fixed_size_random_data() -> None:
     first, second = SEALER.seal(CONTENT), SEALER.seal(CONTENT)
     assert len(first) == len(second) == SEALED_BEACON_SIZE == 108
     assert sum(a == b for a, b in zip(first[4:], second[4:], strict=True)) < 20
@@ -58,7 +58,7 @@ def test_a_stranger_sees_one_size_and_noise() -> None:
         assert clear not in first
 
 
-def test_is_nothing_to_zyre() -> None:
+def test_zyre_ignores_sealed_beacons() -> None:
     assert not SEALER.seal(CONTENT).startswith(b"ZRE")
     assert SEALER.open(b"ZRE\x01" + bytes(18)) is None
 
@@ -82,7 +82,7 @@ def test_every_flipped_byte_and_truncation_is_refused() -> None:
 
 @settings(max_examples=300)
 @given(st.binary(max_size=120) | st.binary(min_size=104, max_size=104).map(lambda body: b"CVY\x01" + body))
-def test_whatever_arrives_is_refused_quietly(datagram: bytes) -> None:
+def test_arbitrary_input_is_refused_quietly(datagram: bytes) -> None:
     assert SEALER.open(datagram) is None
 
 
@@ -128,7 +128,7 @@ def test_reserved_bytes_are_ignored() -> None:
 
 
 @pytest.mark.parametrize("size", [0, 1, 253, 254, 255, LONGEST_BODY])
-def test_a_body_survives_in_a_datagram_of_few_sizes(size: int) -> None:
+def test_a_body_round_trips_and_is_padded_to_few_sizes(size: int) -> None:
     sealer = AnnouncementSealer(SECRET, "lab")
     body = bytes(size)
     datagram = sealer.seal(body)
@@ -165,7 +165,7 @@ def record_sealer(mesh: str = "lab", purpose: str = "etcd") -> RecordSealer:
     return RecordSealer(SECRET, mesh, purpose, bytes)
 
 
-def test_a_record_opens_in_its_mesh_place_and_purpose_alone() -> None:
+def test_a_record_opens_only_for_its_mesh_place_and_purpose() -> None:
     record = record_sealer().seal(b"content", b"place")
     assert len(record) == 7 + SEAL_OVERHEAD
     assert record_sealer().open(record, b"place") == b"content"
@@ -179,7 +179,7 @@ def test_the_vector_of_the_documentation_holds() -> None:
     assert sealed.hex() == RECORD_VECTOR
 
 
-def test_a_changed_octet_is_noticed() -> None:
+def test_a_changed_byte_is_detected() -> None:
     record = record_sealer().seal(b"content", b"place")
     for position in range(len(record)):
         changed = record[:position] + bytes([record[position] ^ 1]) + record[position + 1 :]
@@ -188,6 +188,6 @@ def test_a_changed_octet_is_noticed() -> None:
 
 @settings(max_examples=200)
 @given(st.binary(max_size=200))
-def test_no_record_escapes(octets: bytes) -> None:
-    assert record_sealer().open(octets, b"place") is None
-    assert record_sealer().open(b"CVR\x01" + octets, b"place") is None
+def test_no_record_escapes(raw: bytes) -> None:
+    assert record_sealer().open(raw, b"place") is None
+    assert record_sealer().open(b"CVR\x01" + raw, b"place") is None

@@ -30,7 +30,7 @@ def speaking(security: Security, name: str, metadata: dict[str, bytes]) -> Mecha
 
 
 def meet(client: Security, server: Security) -> tuple[Mechanism, Mechanism]:
-    """Let a client and a server shake hands; the server's own authenticator decides."""
+    """Run a handshake between a client and a server; the server's own authenticator decides."""
 
     def verdict(request: AuthenticationRequest) -> AuthenticationReply:
         assert server.authenticator is not None
@@ -43,7 +43,7 @@ def meet(client: Security, server: Security) -> tuple[Mechanism, Mechanism]:
     return one, two
 
 
-def test_members_meet_without_having_heard_of_each_other() -> None:
+def test_members_connect_without_knowing_each_others_keys() -> None:
     alice, bob = member(), member()
     one, two = meet(alice.client_security(bob.keys.public_bytes), bob.server_security())
     assert are_ready(one, two)
@@ -68,13 +68,13 @@ def test_members_speak_noise_alone() -> None:
     assert server.for_peer("CURVE") is None
 
 
-def test_noise_takes_no_other_server_than_the_one_meant() -> None:
+def test_noise_accepts_only_the_expected_server() -> None:
     alice, bob, carol = member(), member(), member()
     with pytest.raises(HandshakeFailed, match="another key than expected"):
         meet(alice.client_security(carol.keys.public_bytes), bob.server_security())
 
 
-def test_only_keys_are_connected_to() -> None:
+def test_a_server_key_must_be_a_valid_public_key() -> None:
     with pytest.raises(OptionError):
         member().client_security(bytes(32))
 

@@ -16,19 +16,19 @@ def asking() -> NullMechanism:
     return Null(accept).new_mechanism(PULL)
 
 
-def test_is_a_security() -> None:
+def test_implements_security() -> None:
     security: Security = Null()
     assert (security.mechanism, security.as_server, security.authenticator) == ("NULL", False, None)
     assert NullMechanism.sealing is Sealing.NONE
 
 
-def test_says_ready_at_once() -> None:
+def test_sends_ready_immediately() -> None:
     mechanism = Null().new_mechanism(PUSH)
     assert drain(mechanism) == [READY_PUSH]
     assert mechanism.state is MechanismState.EXCHANGING
 
 
-def test_two_ends_learn_each_other() -> None:
+def test_both_sides_receive_the_peers_metadata() -> None:
     one, two = Null().new_mechanism(PUSH), Null().new_mechanism(PULL)
     converse(one, two)
     assert are_ready(one, two)
@@ -36,7 +36,7 @@ def test_two_ends_learn_each_other() -> None:
     assert two.peer_metadata == PUSH
 
 
-def test_asks_before_it_says_anything() -> None:
+def test_authenticates_before_sending_anything() -> None:
     mechanism = asking()
     assert mechanism.state is MechanismState.AUTHENTICATING
     assert drain(mechanism) == []
@@ -45,7 +45,7 @@ def test_asks_before_it_says_anything() -> None:
     assert (request.mechanism, request.credentials) == ("NULL", ())
 
 
-def test_two_ends_that_both_ask_do_not_wait_for_each_other() -> None:
+def test_two_authenticating_ends_do_not_deadlock() -> None:
     one, two = asking(), asking()
     converse(one, two)
     assert are_ready(one, two)
@@ -62,7 +62,7 @@ def test_the_peer_may_be_ready_before_the_verdict() -> None:
     assert mechanism.peer_metadata == {**PUSH, "X-From-Authenticator": b"yes"}
 
 
-def test_the_authenticators_word_precedes_the_peers() -> None:
+def test_authenticator_metadata_takes_precedence_over_the_peers() -> None:
     for peer_first in (True, False):
         mechanism = asking()
         if peer_first:
@@ -77,7 +77,7 @@ def test_the_authenticators_word_precedes_the_peers() -> None:
     ("status", "said"),
     [(400, [b"\x05ERROR\x03400"]), (500, [b"\x05ERROR\x03500"]), (300, []), (404, [b"\x05ERROR\x03500"])],
 )
-def test_a_refusal_is_said_with_its_status_unless_temporary(status: int, said: list[bytes]) -> None:
+def test_a_refusal_is_sent_with_its_status_unless_temporary(status: int, said: list[bytes]) -> None:
     mechanism = asking()
     with pytest.raises(AuthenticationFailed, match=f"{status} no"):
         decide(mechanism, refuse(status))
@@ -93,7 +93,7 @@ def test_a_verdict_that_comes_too_late_is_refused() -> None:
         mechanism.authenticate(AuthenticationReply(200))
 
 
-def test_keeps_the_peers_words_of_refusal() -> None:
+def test_keeps_the_peers_refusal_reason() -> None:
     mechanism = Null().new_mechanism(PUSH)
     with pytest.raises(PeerRefused) as caught:
         mechanism.receive_command(b"\x05ERROR\x08not you!")

@@ -23,13 +23,13 @@ def server() -> PlainServerMechanism:
     return PlainServer(accept).new_mechanism(ROUTER)
 
 
-def test_both_are_securities() -> None:
+def test_client_and_server_implement_security() -> None:
     securities: list[Security] = [PlainClient("u", "p"), PlainServer(accept)]
     assert [security.as_server for security in securities] == [False, True]
     assert {security.mechanism for security in securities} == {"PLAIN"}
 
 
-def test_says_what_libzmq_says() -> None:
+def test_sends_what_libzmq_sends() -> None:
     one, two = client(), server()
     said = converse(one, two)
     assert are_ready(one, two)
@@ -46,7 +46,7 @@ def test_the_authenticator_sees_user_and_password() -> None:
     assert drain(mechanism) == []
 
 
-def test_a_refused_user_is_told() -> None:
+def test_a_refused_user_receives_an_error() -> None:
     one, two = client(), server()
     with pytest.raises(AuthenticationFailed):
         converse(one, two, refuse(400))
@@ -61,10 +61,10 @@ def test_understands_the_error_that_libzmq_misspells() -> None:
     assert caught.value.reason == "400"
 
 
-def test_nothing_is_heard_while_the_verdict_is_out() -> None:
+def test_no_command_is_accepted_while_the_verdict_is_pending() -> None:
     mechanism = server()
     mechanism.receive_command(HELLO)
-    with pytest.raises(HandshakeFailed, match="awaited nothing"):
+    with pytest.raises(HandshakeFailed, match="expected nothing"):
         mechanism.receive_command(INITIATE)
 
 
@@ -84,13 +84,13 @@ def test_a_malformed_hello_fails(data: bytes) -> None:
         server().receive_command(b"\x05HELLO" + data)
 
 
-def test_a_welcome_says_nothing_else() -> None:
+def test_a_welcome_carries_no_data() -> None:
     with pytest.raises(HandshakeFailed):
         client().receive_command(b"\x07WELCOME!")
 
 
 @given(st.lists(st.binary(max_size=40) | st.sampled_from([HELLO, INITIATE, b"\x07WELCOME"]), max_size=5))
-def test_whatever_comes_only_refusals_are_raised(bodies: list[bytes]) -> None:
+def test_arbitrary_input_raises_only_handshake_errors(bodies: list[bytes]) -> None:
     for mechanism in (client(), server()):
         try:
             for body in bodies:

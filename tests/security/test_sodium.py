@@ -1,4 +1,4 @@
-"""libsodium called directly gives what PyNaCl's own bindings give, and so do they in its place."""
+"""Direct libsodium calls and the fallback both match PyNaCl's own bindings."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def way(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None
 
 @pytest.mark.usefixtures("way")
 @pytest.mark.parametrize("size", [0, 1, 64, 1300])
-def test_sealing_is_that_of_the_bindings(size: int) -> None:
+def test_sealing_matches_the_bindings(size: int) -> None:
     content = os.urandom(size)
     sealed = AeadKey(KEY).seal(content, b"context", NONCE)
     assert sealed == bindings.crypto_aead_xchacha20poly1305_ietf_encrypt(content, b"context", NONCE, KEY)
@@ -32,7 +32,7 @@ def test_sealing_is_that_of_the_bindings(size: int) -> None:
 
 
 @pytest.mark.usefixtures("way")
-def test_what_was_changed_does_not_open() -> None:
+def test_modified_input_fails_authentication() -> None:
     sealed = AeadKey(KEY).seal(b"content", b"context", NONCE)
     assert AeadKey(KEY).open(sealed, b"another", NONCE) is None
     assert AeadKey(KEY).open(sealed, b"context", bytes(24)) is None
@@ -49,22 +49,22 @@ def test_halves_of_a_pair_belong_together() -> None:
     assert signing_pair_of(KEY) == bindings.crypto_sign_seed_keypair(KEY)
 
 
-def test_c_is_never_given_too_little_to_read() -> None:
+def test_sizes_are_checked_before_calling_c() -> None:
     for size in (0, 31, 33):
-        with pytest.raises(ValueError, match="32 octets"):
+        with pytest.raises(ValueError, match="32 bytes"):
             AeadKey(bytes(size))
-        with pytest.raises(ValueError, match="32 octets"):
+        with pytest.raises(ValueError, match="32 bytes"):
             public_key_of(bytes(size))
-        with pytest.raises(ValueError, match="32 octets"):
+        with pytest.raises(ValueError, match="32 bytes"):
             signing_pair_of(bytes(size))
     for size in (0, 23, 25):
-        with pytest.raises(ValueError, match="24 octets"):
+        with pytest.raises(ValueError, match="24 bytes"):
             AeadKey(KEY).seal(b"", b"", bytes(size))
-        with pytest.raises(ValueError, match="24 octets"):
+        with pytest.raises(ValueError, match="24 bytes"):
             AeadKey(KEY).open(bytes(16), b"", bytes(size))
 
 
-def test_a_sodium_without_random_source_is_told(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_missing_random_source_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     class Broken:
         crypto_box_keypair = None
 
@@ -77,6 +77,8 @@ def test_a_sodium_without_random_source_is_told(monkeypatch: pytest.MonkeyPatch)
         sodium.bind("crypto_box_keypair")
 
 
-def test_a_pynacl_that_shows_less_is_used_by_its_bindings(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_falls_back_to_the_bindings_if_pynacl_lacks_the_private_module(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr("nacl._sodium.lib", object())
     assert sodium.bind("crypto_box_keypair") is None

@@ -1,4 +1,4 @@
-"""What is no key pair is refused when it is given, not when the first peer comes."""
+"""An invalid key pair is refused when it is passed in, not when the first peer connects."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from tests.security.helpers import converse
 
 
 @pytest.mark.parametrize("mechanism", [CurveServer, CurveClient, NoiseServer, NoiseClient])
-def test_the_name_of_a_key_file_is_no_key_pair(mechanism: Any) -> None:
+def test_the_name_of_a_key_file_is_not_a_key_pair(mechanism: Any) -> None:
     others = () if mechanism in (CurveServer, NoiseServer) else (CurveKeys.generate().public,)
     with pytest.raises(OptionError, match="CurveKeys"):
         mechanism("server.key", *others)
@@ -42,7 +42,7 @@ def test_a_servers_key_in_another_encoding_is_refused(mechanism: Any) -> None:
 
 
 @pytest.mark.parametrize(("mechanism", "accepts"), [(CurveClient, CurveServer), (NoiseClient, NoiseServer)])
-def test_a_client_cannot_show_one_key_under_two_names(mechanism: Any, accepts: Any) -> None:
+def test_a_client_cannot_present_one_key_in_two_encodings(mechanism: Any, accepts: Any) -> None:
     keys, server = CurveKeys.generate(), CurveKeys.generate()
     keys.public_bytes = second_name(keys.public_bytes)
     security = mechanism(keys, server.public_bytes)

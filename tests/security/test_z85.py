@@ -28,13 +28,13 @@ def test_agrees_with_libzmq() -> None:
 
 
 @pytest.mark.parametrize("data", [b"1", b"123", b"12345"])
-def test_refuses_to_encode_lengths_that_are_no_multiple_of_four(data: bytes) -> None:
+def test_refuses_to_encode_lengths_that_are_not_a_multiple_of_four(data: bytes) -> None:
     with pytest.raises(ValueError, match="multiple of 4"):
         encode_z85(data)
 
 
 @pytest.mark.parametrize("text", ["1", "1234", "123456", "1234~", "12 45", "é234", "#####", "%nSc1"])
-def test_refuses_text_that_stands_for_nothing(text: str) -> None:
+def test_refuses_invalid_text(text: str) -> None:
     with pytest.raises(ValueError, match="Z85"):
         decode_z85(text)
 

@@ -1,4 +1,4 @@
-"""Boxes in a kept buffer: the same octets as PyNaCl's checked functions make, and refusals."""
+"""Buffered boxes produce the same bytes as PyNaCl's checked functions, and reject the same input."""
 
 from __future__ import annotations
 
@@ -7,14 +7,14 @@ import random
 import pytest
 from nacl.exceptions import CryptoError
 
-from covey.security.curve.boxes import BOX_PADDING, CONTENT_PADDING, CheckedBox, KeptBox, new_box
+from covey.security.curve.boxes import BOX_PADDING, CONTENT_PADDING, BufferedBox, CheckedBox, new_box
 
 KEY = bytes(range(32))
 NONCES = [bytes(range(24)), bytes(range(1, 25))]
 
 
 def seal(box: CheckedBox, contents: list[bytes]) -> list[bytes]:
-    """Seal one behind the other in one buffer, with a gap of three octets in front of each."""
+    """Seal consecutive boxes in one buffer, each preceded by a three-byte gap."""
     buffer = bytearray()
     places = []
     for content, nonce in zip(contents, NONCES, strict=True):
@@ -32,16 +32,16 @@ def open_(box: CheckedBox, sealed: bytes, nonce: bytes) -> bytes:
 
 
 @pytest.mark.parametrize("size", [0, 1, 31, 32, 33, 1024, 70_000, 300_000])
-def test_both_ways_make_and_open_the_same_boxes(size: int) -> None:
+def test_both_implementations_produce_and_open_the_same_boxes(size: int) -> None:
     contents = [random.Random(size).randbytes(size), b"another"]
-    kept, checked = KeptBox(KEY), CheckedBox(KEY)
+    kept, checked = BufferedBox(KEY), CheckedBox(KEY)
     sealed = seal(kept, contents)
     assert sealed == seal(checked, contents)
     for box in (kept, checked):
         assert [open_(box, *one) for one in zip(sealed, NONCES, strict=True)] == contents
 
 
-@pytest.mark.parametrize("kind", [KeptBox, CheckedBox])
+@pytest.mark.parametrize("kind", [BufferedBox, CheckedBox])
 def test_an_altered_box_does_not_open_and_the_next_one_does(kind: type[CheckedBox]) -> None:
     box = kind(KEY)
     sealed, _ = seal(box, [b"secret", b""])
@@ -52,18 +52,18 @@ def test_an_altered_box_does_not_open_and_the_next_one_does(kind: type[CheckedBo
     assert open_(box, sealed, NONCES[0]) == b"secret"
 
 
-@pytest.mark.parametrize("kind", [KeptBox, CheckedBox])
+@pytest.mark.parametrize("kind", [BufferedBox, CheckedBox])
 def test_a_box_shorter_than_its_tag_does_not_open(kind: type[CheckedBox]) -> None:
     with pytest.raises(CryptoError):
         open_(kind(KEY), bytes(15), NONCES[0])
 
 
-@pytest.mark.parametrize("kind", [KeptBox, CheckedBox])
-def test_the_octets_before_a_box_do_not_matter(kind: type[CheckedBox]) -> None:
+@pytest.mark.parametrize("kind", [BufferedBox, CheckedBox])
+def test_padding_before_a_box_is_ignored(kind: type[CheckedBox]) -> None:
     box = kind(KEY)
     sealed, _ = seal(box, [b"secret", b""])
     assert box.open(b"MESSAGE and more" + sealed, NONCES[0]) == b"secret"
 
 
-def test_libsodium_itself_is_found_here() -> None:
-    assert isinstance(new_box(KEY), KeptBox)
+def test_libsodium_is_available_directly() -> None:
+    assert isinstance(new_box(KEY), BufferedBox)

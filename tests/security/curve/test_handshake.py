@@ -45,7 +45,7 @@ def pair() -> tuple[CurveClientMechanism, CurveServerMechanism]:
     return one, two
 
 
-def test_both_are_securities_that_hide_their_secret() -> None:
+def test_client_and_server_implement_security_and_hide_their_secret() -> None:
     securities: list[Security] = [CurveClient(CLIENT, SERVER.public), CurveServer(SERVER)]
     assert [security.as_server for security in securities] == [False, True]
     assert {security.mechanism for security in securities} == {"CURVE"}
@@ -54,7 +54,7 @@ def test_both_are_securities_that_hide_their_secret() -> None:
         assert security.new_mechanism({}).sealing is Sealing.MESSAGE
 
 
-def test_both_learn_each_other() -> None:
+def test_both_sides_receive_the_peers_metadata() -> None:
     one, two = client(), server()
     said = converse(one, two)
     assert are_ready(one, two)
@@ -63,7 +63,7 @@ def test_both_learn_each_other() -> None:
     assert [len(body) for body in said] == SIZES
 
 
-def test_nothing_of_the_metadata_or_the_clients_key_is_readable() -> None:
+def test_metadata_and_client_key_are_not_sent_in_cleartext() -> None:
     said = b"".join(converse(client(), server()))
     for clear in (b"DEALER", b"ABC", b"ROUTER", b"Socket-Type", CLIENT.public_bytes, SERVER.public_bytes):
         assert clear not in said
@@ -87,7 +87,7 @@ def test_the_authenticator_sees_the_proven_key_and_the_metadata() -> None:
     assert two.user_id == "somebody"
 
 
-def test_a_refused_client_is_told() -> None:
+def test_a_refused_client_receives_an_error() -> None:
     one, two = client(), server(asking=True)
     with pytest.raises(AuthenticationFailed):
         converse(one, two, refuse(400))
@@ -97,7 +97,7 @@ def test_a_refused_client_is_told() -> None:
     assert two.state is MechanismState.FAILED
 
 
-def test_a_client_with_the_wrong_server_key_is_dropped_without_a_word() -> None:
+def test_a_client_with_the_wrong_server_key_is_dropped_silently() -> None:
     one, two = client(CurveKeys.generate().public_bytes), server()
     with pytest.raises(HandshakeFailed):
         converse(one, two)
@@ -105,7 +105,7 @@ def test_a_client_with_the_wrong_server_key_is_dropped_without_a_word() -> None:
 
 
 @pytest.mark.parametrize("key", [bytes(32), b"\x01" + bytes(31)])
-def test_a_server_key_without_secrecy_is_refused(key: bytes) -> None:
+def test_a_low_order_server_key_is_refused(key: bytes) -> None:
     with pytest.raises(OptionError):
         CurveClient(CLIENT, key)
 
@@ -132,10 +132,10 @@ def test_a_vouch_for_another_connection_is_refused() -> None:
     _with_vouch(lambda _, server_key: new_keypair(os.urandom)[0] + server_key)
 
 
-def test_a_man_in_the_middle_cannot_pose_as_a_client() -> None:
-    """He talks to the server by himself and names the client's key, whose vouch he cannot seal."""
+def test_a_man_in_the_middle_cannot_impersonate_a_client() -> None:
+    """The attacker connects directly and claims the client's key, but cannot seal its vouch."""
     mallory = CurveKeys.generate()
-    _with_vouch(lambda public, server_key: public + server_key, signer=mallory, match="does not open")
+    _with_vouch(lambda public, server_key: public + server_key, signer=mallory, match="failed authentication")
 
 
 def test_a_man_in_the_middle_who_swaps_the_connection_keys_gets_no_session() -> None:
@@ -148,7 +148,7 @@ def test_a_man_in_the_middle_who_swaps_the_connection_keys_gets_no_session() -> 
     assert one.state is MechanismState.FAILED
 
 
-def test_a_recorded_cookie_does_not_open_at_another_connection() -> None:
+def test_a_recorded_cookie_is_rejected_on_another_connection() -> None:
     one, first, second = client(), server(), server()
     hello = drain(one)[0]
     first.receive_command(hello)
@@ -187,7 +187,7 @@ def _met(one: Mechanism, two: Mechanism) -> tuple[Mechanism, Mechanism]:
     return one, two
 
 
-def test_nothing_is_sealed_or_opened_before_the_end() -> None:
+def test_nothing_is_sealed_or_opened_before_the_handshake_completes() -> None:
     for mechanism in (client(), server()):
         with pytest.raises(StateError):
             mechanism.seal(0, b"x")
@@ -195,12 +195,12 @@ def test_nothing_is_sealed_or_opened_before_the_end() -> None:
             mechanism.open(bytes(40))
 
 
-def test_client_nonces_go_on_from_the_handshake() -> None:
+def test_client_nonces_continue_from_the_handshake() -> None:
     one, two = pair()
     assert [one.seal(0, b"")[8:16], two.seal(0, b"")[8:16]] == [bytes(7) + b"\x03", bytes(7) + b"\x02"]
 
 
-def test_frames_cross_with_their_flags() -> None:
+def test_frames_arrive_with_their_flags() -> None:
     one, two = pair()
     for sender, receiver in ((one, two), (two, one)):
         for flags in range(4):
@@ -225,7 +225,7 @@ def test_a_reflected_frame_does_not_open() -> None:
         one.open(one.seal(0, b"mine"))
 
 
-def test_each_flipped_bit_of_a_frame_is_noticed_and_does_no_harm() -> None:
+def test_any_flipped_bit_in_a_frame_is_detected() -> None:
     one, two = pair()
     body = one.seal(1, b"payload")
     for position in range(len(body)):
@@ -248,7 +248,7 @@ def test_the_counter_does_not_wrap() -> None:
         one._seal(b"", b"CurveZMQINITIATE", bytes(32))
 
 
-def test_no_frame_is_taken_behind_the_last_nonce() -> None:
+def test_no_frame_is_accepted_after_the_last_nonce() -> None:
     """A sender that did wrap is refused: what it seals then repeats nonces."""
     one, two = pair()
     one._next = 2**64 - 1
@@ -270,7 +270,7 @@ def test_the_two_directions_of_two_connections_share_nothing() -> None:
 
 
 def _with_vouch(said: object, *, signer: CurveKeys = CLIENT, match: str = "vouch") -> None:
-    """Let a client send an INITIATE whose vouch, sealed by `signer`, says what `said(C', S)` returns."""
+    """Let a client send an INITIATE whose vouch, sealed by `signer`, contains what `said(C', S)` returns."""
     assert callable(said)
     two = server()
     public, secret = new_keypair(os.urandom)
@@ -319,7 +319,7 @@ def test_every_reflection_and_repetition_ends_the_handshake() -> None:
             receiver.receive_command(body)
 
 
-def test_every_command_out_of_its_place_ends_the_handshake() -> None:
+def test_every_command_out_of_order_ends_the_handshake() -> None:
     for number in range(4):
         for other in range(4):
             if other == number:
@@ -331,7 +331,7 @@ def test_every_command_out_of_its_place_ends_the_handshake() -> None:
                 ends[(number + 1) % 2].receive_command(foreign)
 
 
-def test_a_whole_recording_played_to_another_connection_gives_no_session() -> None:
+def test_a_replayed_handshake_yields_no_session() -> None:
     said = converse(client(), server())
     victim, deceived = server(), client()
     drain(deceived)
@@ -353,7 +353,7 @@ def test_a_whole_recording_played_to_another_connection_gives_no_session() -> No
     ),
     st.booleans(),
 )
-def test_whatever_comes_only_refusals_are_raised(
+def test_arbitrary_input_raises_only_handshake_errors(
     commands: list[tuple[bytes, bytes]], at_server: bool
 ) -> None:
     mechanism = server() if at_server else client()
@@ -366,7 +366,7 @@ def test_whatever_comes_only_refusals_are_raised(
 
 
 def _step(one: CurveClientMechanism, two: CurveServerMechanism, step: int) -> bytes:
-    """Go on until command number `step` is about to arrive, and return it."""
+    """Continue until command number `step` is about to arrive, and return it."""
     ends = (one, two)
     body = drain(one)[0]
     for number in range(step):

@@ -49,7 +49,7 @@ def test_does_not_show_the_secret() -> None:
         hash(KEYS)
 
 
-def test_comes_back_from_its_files(tmp_path: Path) -> None:
+def test_keys_round_trip_through_their_files(tmp_path: Path) -> None:
     path = tmp_path / "node.cert"
     before = os.umask(0)
     try:
@@ -63,14 +63,14 @@ def test_comes_back_from_its_files(tmp_path: Path) -> None:
     assert stat.S_IMODE((tmp_path / "node.cert_secret").stat().st_mode) == 0o600
 
 
-def test_the_half_that_is_handed_out_gives_the_public_key(tmp_path: Path) -> None:
+def test_the_public_certificate_yields_the_public_key(tmp_path: Path) -> None:
     keys = CurveKeys.generate()
     keys.save(tmp_path / "server")
     (tmp_path / "server_secret").unlink()
     assert CurveKeys.load_public(tmp_path / "server") == keys.public
 
 
-def test_does_not_overwrite_unless_told(tmp_path: Path) -> None:
+def test_does_not_overwrite_by_default(tmp_path: Path) -> None:
     path = tmp_path / "node.cert"
     KEYS.save(path)
     for half in (path, tmp_path / "node.cert_secret"):
@@ -107,7 +107,7 @@ def test_a_secret_that_others_can_read_is_refused(tmp_path: Path) -> None:
         CurveKeys.load(tmp_path / "node.cert")
 
 
-def test_a_public_certificate_alone_is_no_key_pair(tmp_path: Path) -> None:
+def test_a_public_certificate_alone_is_not_a_key_pair(tmp_path: Path) -> None:
     KEYS.save(tmp_path / "node.cert")
     (tmp_path / "node.cert_secret").unlink()
     (tmp_path / "node.cert").chmod(0o600)

@@ -1,4 +1,4 @@
-"""Key files with a guarded secret."""
+"""Key files with a protected secret."""
 
 from __future__ import annotations
 
@@ -66,7 +66,7 @@ def test_nothing_secret_is_in_the_tracebacks(tmp_path: Path) -> None:
     assert keys.secret not in repr(keys)
 
 
-def test_plain_files_are_czmqs(tmp_path: Path) -> None:
+def test_unprotected_files_use_the_czmq_format(tmp_path: Path) -> None:
     keys = CurveKeys.generate()
     save_keys(keys, tmp_path / "k", META)
     assert CurveKeys.load(tmp_path / "k") == keys
@@ -113,7 +113,7 @@ def test_locking_is_bound_to_its_context() -> None:
     assert lock(b"content", b"pass", b"here", CHEAP) != text
 
 
-def test_files_say_nothing_that_breaks_them(tmp_path: Path) -> None:
+def test_metadata_that_would_corrupt_the_file_is_refused(tmp_path: Path) -> None:
     for name in ('a"b', "two\nlines", "a#b"):
         with pytest.raises(OptionError, match="printable"):
             save_keys(CurveKeys.generate(), tmp_path / "k", {"name": name})

@@ -1,4 +1,4 @@
-"""Senders, members, strangers and those who left, without a wire."""
+"""Senders, members, outsiders and removed members, without a network."""
 
 from __future__ import annotations
 
@@ -14,9 +14,9 @@ from covey.errors import CoveyError, OptionError, ProtocolError
 from covey.security.group.generation import HEADER
 from covey.security.group.messages import Have, Key, Want, decode, encode, group_of, pack, packed_size, unpack
 from covey.security.group.receiver import (
-    FORMER_LIFETIME,
     LOOK_AHEAD,
     MAX_WAITING,
+    PREVIOUS_EPOCH_GRACE,
     WAITING_TIME,
     WINDOW,
     ReplayWindow,
@@ -28,7 +28,7 @@ MESSAGE = [b"weather", b"sunny"]
 
 
 def carry(home: str, told: list[tuple[str, bytes]], members: dict[str, SealedGroup]) -> None:
-    """Carry hand-overs between members until nobody has anything to say."""
+    """Deliver key messages between members until none are left."""
     queue = [(home, to, what) for to, what in told]
     while queue:
         speaker, to, what = queue.pop(0)
@@ -66,7 +66,7 @@ def test_members_read_each_other(options: dict[str, object]) -> None:
     assert set(members["a"].senders) == {"b", "c"}
 
 
-def test_a_stranger_sees_neither_group_nor_content_nor_sender() -> None:
+def test_an_outsider_sees_neither_group_nor_content_nor_sender() -> None:
     members = company("a", "b")
     records = [say(members["a"], b"secret content") for _ in range(2)]
     for record in records:
@@ -101,7 +101,7 @@ def test_every_flipped_byte_and_truncation_is_refused_and_counted() -> None:
     assert hear(listener, record) == [MESSAGE]
 
 
-def test_replays_are_refused_and_disorder_is_not() -> None:
+def test_replays_are_refused_and_reordering_is_not() -> None:
     members = company("a", "b")
     records = [say(members["a"], bytes((number,))) for number in range(20)]
     for record in reversed(records):
@@ -113,7 +113,7 @@ def test_replays_are_refused_and_disorder_is_not() -> None:
 
 @given(st.lists(st.integers(0, 3 * WINDOW), max_size=200))
 @settings(max_examples=50)
-def test_the_window_takes_each_number_once(numbers: list[int]) -> None:
+def test_the_window_accepts_each_number_once(numbers: list[int]) -> None:
     window, taken = ReplayWindow(0), set[int]()
     for number in numbers:
         highest = max(taken, default=-1)
@@ -124,7 +124,7 @@ def test_the_window_takes_each_number_once(numbers: list[int]) -> None:
             taken.add(number)
 
 
-def test_who_comes_late_reads_nothing_that_was_said_before() -> None:
+def test_a_late_joiner_cannot_read_earlier_records() -> None:
     members = company("a", "b")
     before = say(members["a"], b"before")
     members["late"] = SealedGroup("lab")
@@ -137,7 +137,7 @@ def test_who_comes_late_reads_nothing_that_was_said_before() -> None:
     assert hear(members["b"], after) == [[b"weather", b"after"]]
 
 
-def test_who_left_reads_nothing_that_is_said_later() -> None:
+def test_a_removed_member_cannot_read_later_records() -> None:
     members = company("a", "b", "gone")
     carry("a", members["a"].dismiss("gone", 10.0), members)
     record = say(members["a"], b"among us", 10.0)
@@ -167,7 +167,7 @@ def test_members_that_come_and_go_keep_nobody_in_who_left() -> None:
     assert hear(members["left"], record) is hear(members["restless"], record) is None
 
 
-def test_members_that_leave_one_after_the_other_cost_the_others_nothing() -> None:
+def test_consecutive_departures_cause_no_loss_for_remaining_members() -> None:
     members = company("a", "b", "silent", *map(str, range(9)))
     assert hear(members["b"], say(members["a"])) == [MESSAGE]
     for number in range(9):
@@ -180,7 +180,7 @@ def test_members_that_leave_one_after_the_other_cost_the_others_nothing() -> Non
     assert not members["a"].sender.is_renewing
 
 
-def test_asking_makes_no_member() -> None:
+def test_requesting_keys_does_not_confer_membership() -> None:
     members = company("a", "b")
     assert members["a"].take("stranger", members["b"].asking()) == []
     assert [name for name, _ in members["a"].take("b", members["b"].asking())] == ["b"]
@@ -197,7 +197,7 @@ def test_age_and_volume_begin_a_new_epoch(monkeypatch: pytest.MonkeyPatch) -> No
     assert group.sender.next_timeout() is not None
 
 
-def test_numbers_never_come_twice_under_one_key() -> None:
+def test_record_numbers_never_repeat_under_one_key() -> None:
     members, seen = company("a", "b"), set[bytes]()
     for number in range(60):
         seen.add(say(members["a"], now=float(number))[: HEADER.size])
@@ -208,7 +208,7 @@ def test_numbers_never_come_twice_under_one_key() -> None:
     assert len(seen) == 60
 
 
-def test_records_wait_for_their_key_and_no_longer_than_they_may() -> None:
+def test_records_wait_for_their_key_until_a_timeout() -> None:
     sender, listener = SealedGroup("lab"), SealedGroup("lab")
     listener.welcome("a")
     told = sender.welcome("b")
@@ -223,7 +223,7 @@ def test_records_wait_for_their_key_and_no_longer_than_they_may() -> None:
     assert not listener.receiver.waits
 
 
-def test_generations_that_were_missed_are_found() -> None:
+def test_missed_generations_are_recovered() -> None:
     members = company("a", "b")
     for number in range(LOOK_AHEAD * 4):
         say(members["a"])
@@ -245,7 +245,7 @@ def test_a_member_cannot_sign_for_another() -> None:
 
 
 @given(st.lists(st.tuples(st.binary(max_size=255), st.binary(max_size=400)), max_size=12))
-def test_contents_come_back(messages: list[tuple[bytes, bytes]]) -> None:
+def test_contents_round_trip(messages: list[tuple[bytes, bytes]]) -> None:
     content = pack(messages)
     assert len(content) == sum(map(packed_size, messages))
     assert unpack(content) == [list(one) for one in messages]
@@ -260,7 +260,7 @@ def test_any_content_is_read_or_refused(data: bytes) -> None:
 
 
 @given(st.binary(max_size=120))
-def test_any_record_and_any_hand_over_is_read_or_refused(data: bytes) -> None:
+def test_any_record_and_any_key_message_is_read_or_refused(data: bytes) -> None:
     listener = SealedGroup("lab")
     for prefix in (b"", b"CVG\x01", b"CVG\x01\x01\x03lab", b"\x11\x00"):
         assert not hear(listener, prefix + data)
@@ -273,7 +273,7 @@ def test_any_record_and_any_hand_over_is_read_or_refused(data: bytes) -> None:
 @pytest.mark.parametrize(
     "said", [Key(2, b"epoch678", 1 << 60, bytes(range(32)), bytes(32)), Have(b"12345678"), Want()]
 )
-def test_hand_overs_come_back(said: Key | Have | Want) -> None:
+def test_key_messages_round_trip(said: Key | Have | Want) -> None:
     message = encode(b"lab", said)
     assert decode(message) == (b"lab", said)
     assert group_of(message) == b"lab"
@@ -283,7 +283,7 @@ def test_hand_overs_come_back(said: Key | Have | Want) -> None:
     assert bytes(range(32)).hex() not in repr(said)
 
 
-def test_what_cannot_be_used_is_refused() -> None:
+def test_invalid_arguments_are_refused() -> None:
     for name in ("", "x" * 256):
         with pytest.raises(OptionError):
             SealedGroup(name)
@@ -293,7 +293,7 @@ def test_what_cannot_be_used_is_refused() -> None:
         SealedGroup("lab").new_mechanism({})
 
 
-def test_a_hand_over_about_another_group_is_against_the_protocol() -> None:
+def test_a_key_message_for_another_group_is_a_protocol_error() -> None:
     members = company("a", "b")
     for message in (SealedGroup("else").asking(), SealedGroup("else").welcome("b")[0][1], b"", b"\x01"):
         with pytest.raises(ProtocolError):
@@ -315,13 +315,13 @@ def test_who_left_cannot_speak_by_the_keys_of_others_that_it_kept(speaks: bool) 
         assert hear(members["b"], say(members["a"], now=11.0), 11.0)
     generation = next(iter(stolen.values()))
     forged = generation.seal(generation.header(99, is_signed=False), 99, pack([MESSAGE]))
-    assert hear(members["b"], forged, 11.0 + FORMER_LIFETIME) == []
+    assert hear(members["b"], forged, 11.0 + PREVIOUS_EPOCH_GRACE) == []
 
 
 @pytest.mark.parametrize("sign", [False, True])
 @pytest.mark.parametrize("is_first", [False, True])
 def test_a_member_cannot_silence_another_by_handing_over_its_keys(sign: bool, is_first: bool) -> None:
-    """Members have each other's keys, so a malicious one can say that they are its own."""
+    """Members have each other's keys, so a malicious one can claim them as its own."""
     a, c = SealedGroup("lab", sign=sign), SealedGroup("lab", sign=sign)
     for member in ("a", "b"):
         c.welcome(member)
@@ -341,7 +341,7 @@ def test_a_member_cannot_silence_another_by_handing_over_its_keys(sign: bool, is
 
 
 @pytest.mark.parametrize("sign", [False, True])
-def test_keys_that_two_members_hand_over_open_a_record_once(sign: bool) -> None:
+def test_keys_distributed_by_two_members_open_a_record_once(sign: bool) -> None:
     a, c = SealedGroup("lab", sign=sign), SealedGroup("lab", sign=sign)
     for member in ("a", "b"):
         c.welcome(member)
@@ -386,7 +386,7 @@ def test_a_member_that_started_anew_takes_no_recordings(way: str) -> None:
 
 
 def _names(record: bytes) -> bytes:
-    """Return what names the key and number of a record."""
+    """Return the key id and number of a record."""
     return record[2 : HEADER.size]
 
 

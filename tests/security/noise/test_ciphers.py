@@ -9,13 +9,13 @@ import pytest
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM, ChaCha20Poly1305
 
-from covey.security.noise.ciphers import AEGIS_TAG_SIZE, Aegis, BoundAegis, CopyingAead, writing_to_buffers
+from covey.security.noise.ciphers import AEGIS_TAG_SIZE, Aegis, BoundAegis, CopyingAead, with_buffer_output
 
 KEY, NONCE = bytes(range(32)), bytes(12)
 
 
 class Older:
-    """A cipher of a `cryptography` that writes to no buffer."""
+    """A cipher from a `cryptography` version that cannot write into buffers."""
 
     def __init__(self, key: bytes) -> None:
         self.encrypt = AESGCM(key).encrypt
@@ -24,7 +24,7 @@ class Older:
 
 @pytest.mark.parametrize("cipher", [AESGCM, ChaCha20Poly1305, Older])
 def test_every_cipher_writes_to_buffers(cipher: type[AESGCM | ChaCha20Poly1305]) -> None:
-    aead = writing_to_buffers(cipher)(KEY)
+    aead = with_buffer_output(cipher)(KEY)
     sealed, text = memoryview(bytearray(20)), memoryview(bytearray(4))
     assert aead.encrypt_into(NONCE, b"text", b"with", sealed) == 20
     assert bytes(sealed) == aead.encrypt(NONCE, b"text", b"with")
@@ -35,8 +35,8 @@ def test_every_cipher_writes_to_buffers(cipher: type[AESGCM | ChaCha20Poly1305])
 
 
 def test_only_an_older_cipher_copies() -> None:
-    assert isinstance(writing_to_buffers(Older)(KEY), CopyingAead)  # type: ignore[arg-type]
-    assert writing_to_buffers(AESGCM) is AESGCM or not hasattr(AESGCM, "encrypt_into")
+    assert isinstance(with_buffer_output(Older)(KEY), CopyingAead)  # type: ignore[arg-type]
+    assert with_buffer_output(AESGCM) is AESGCM or not hasattr(AESGCM, "encrypt_into")
 
 
 # AEGIS-128L by the vectors of RFC 10032
@@ -45,21 +45,25 @@ VECTORS: list[dict[str, str]] = json.loads(FILE.read_text())
 AEGIS_KEY, AEGIS_NONCE = bytes(range(16)), bytes(16)
 
 
-def octets(vector: dict[str, str], *names: str) -> bytes:
+def field_bytes(vector: dict[str, str], *names: str) -> bytes:
     return b"".join([bytes.fromhex(vector.get(name, "")) for name in names])
 
 
 @pytest.mark.parametrize("kind", [Aegis, BoundAegis])
 @pytest.mark.parametrize("vector", VECTORS, ids=lambda vector: vector["name"])
 def test_vector(vector: dict[str, str], kind: type[Aegis | BoundAegis]) -> None:
-    aead, nonce, associated = kind(octets(vector, "key")), octets(vector, "nonce"), octets(vector, "ad")
-    sealed = octets(vector, "ct", "tag256")
+    aead, nonce, associated = (
+        kind(field_bytes(vector, "key")),
+        field_bytes(vector, "nonce"),
+        field_bytes(vector, "ad"),
+    )
+    sealed = field_bytes(vector, "ct", "tag256")
     if "error" in vector:
         with pytest.raises(InvalidTag):
             aead.decrypt(nonce, sealed, associated)
         return
-    assert aead.encrypt(nonce, octets(vector, "msg"), associated) == sealed
-    assert aead.decrypt(nonce, sealed, associated) == octets(vector, "msg")
+    assert aead.encrypt(nonce, field_bytes(vector, "msg"), associated) == sealed
+    assert aead.decrypt(nonce, sealed, associated) == field_bytes(vector, "msg")
 
 
 def test_it_writes_to_buffers_and_reads_from_them() -> None:
@@ -71,7 +75,7 @@ def test_it_writes_to_buffers_and_reads_from_them() -> None:
     assert bytes(text) == b"text"
 
 
-def test_whatever_was_changed_does_not_open() -> None:
+def test_modified_input_fails_authentication() -> None:
     sealed = Aegis(AEGIS_KEY).encrypt(AEGIS_NONCE, b"text", b"with")
     for position in range(len(sealed)):
         forged = bytearray(sealed)
@@ -98,7 +102,7 @@ def test_sizes_are_checked_before_c_relies_on_them() -> None:
         aead.decrypt_into(AEGIS_NONCE, room, None, memoryview(bytearray(3)))
 
 
-def test_libsodium_has_looked_what_the_processor_has() -> None:
+def test_libsodium_has_detected_cpu_features() -> None:
     alone = "import covey.security.noise.ciphers; from nacl._sodium import lib; print(lib.sodium_init())"
     already = subprocess.run([sys.executable, "-c", alone], capture_output=True, text=True, check=True)
     assert already.stdout == "1\n"
@@ -108,7 +112,7 @@ def test_libsodium_has_looked_what_the_processor_has() -> None:
     ("hidden", "cipher"), [("nacl._sodium", "AEGIS"), ("nacl.bindings.crypto_aead", "ChaChaPoly")]
 )
 def test_noise_works_without_pynacls_private_module(hidden: str, cipher: str) -> None:
-    """Where that has another name one day, or no AEGIS."""
+    """In case that module is renamed one day, or lacks AEGIS."""
     code = f"""if True:
         import sys, nacl.bindings
         if {hidden!r} == "nacl._sodium":

@@ -16,7 +16,7 @@ from covey.errors import (
 )
 from covey.security.commands import encode_metadata, split_command
 from covey.security.curve.keys import CurveKeys
-from covey.security.handshake import OVERDUE_LIMIT
+from covey.security.handshake import PENDING_HANDSHAKE_LIMIT
 from covey.security.mechanism import MechanismState, Sealing, Security
 from covey.security.noise import ciphers
 from covey.security.noise.mechanism import NoiseClientMechanism, NoiseServerMechanism, gate_key, gate_tag
@@ -50,7 +50,7 @@ Make = Callable[[], Ends]
 
 
 def step(ends: Ends, number: int) -> bytes:
-    """Go on until command `number` (0 HELLO ... 3 READY) is about to arrive, and return it."""
+    """Continue until command `number` (0 HELLO ... 3 READY) is about to arrive, and return it."""
     body = drain(ends[0])[0]
     for index in range(number):
         receiver = ends[(index + 1) % 2]
@@ -59,7 +59,7 @@ def step(ends: Ends, number: int) -> bytes:
     return body
 
 
-def test_both_are_securities_that_hide_their_secrets() -> None:
+def test_client_and_server_implement_security_and_hide_their_secrets() -> None:
     securities: list[Security] = [NoiseClient(CLIENT, psk=PSK), NoiseServer(SERVER, psk=PSK)]
     assert [security.as_server for security in securities] == [False, True]
     for security, keys in zip(securities, (CLIENT, SERVER), strict=True):
@@ -70,7 +70,7 @@ def test_both_are_securities_that_hide_their_secrets() -> None:
 
 
 @every_pattern
-def test_both_learn_each_other(make: Make) -> None:
+def test_both_sides_receive_the_peers_metadata(make: Make) -> None:
     one, two = make()
     said = converse(one, two)
     assert are_ready(one, two)
@@ -97,7 +97,7 @@ def test_a_payload_in_hello_is_refused() -> None:
 
 
 @every_pattern
-def test_records_cross_both_ways(make: Make) -> None:
+def test_records_flow_in_both_directions(make: Make) -> None:
     one, two = make()
     converse(one, two)
     for size in (1, 65_519, 65_520, 300_000):
@@ -114,7 +114,7 @@ def test_lasting_keys_of_both_ends_open_no_recorded_connection(make: Make) -> No
     ends = make()
     converse(*ends)
     recorded = b"".join(ends[0].seal_records([b"among members"]))
-    thieves = make()  # who has every key but those that were drawn for this one connection
+    thieves = make()  # an attacker with every key except this connection's ephemeral ones
     converse(*thieves)
     for thief in thieves:
         with pytest.raises(ProtocolError):
@@ -147,7 +147,7 @@ def test_records_are_sealed_by_aegis_where_both_are_fast_at_it(
 
     on(client_has_aes)
     if make == "AEGIS" and not client_has_aes:
-        return  # as it was asked for
+        return  # as requested
     client = NoiseClient(CLIENT, SERVER.public, cipher=None if make == "default" else make)
     one = client.new_mechanism(DEALER)
     on(server_has_aes)
@@ -163,7 +163,7 @@ def test_records_are_sealed_by_aegis_where_both_are_fast_at_it(
 
 
 @every_pattern
-def test_the_chosen_suite_cannot_be_changed_on_the_way(make: Make) -> None:
+def test_the_chosen_suite_cannot_be_changed_in_transit(make: Make) -> None:
     for position in range(6, 10):
         for value in range(4):
             one, two = make()
@@ -175,7 +175,7 @@ def test_the_chosen_suite_cannot_be_changed_on_the_way(make: Make) -> None:
 
 
 def test_the_prologue_binds_the_choice_even_behind_the_gate() -> None:
-    """XX has no key for its gate: let the attacker change the hash's code and mend the tag."""
+    """XX has no key for its gate: let the attacker change the hash's code and recompute the tag."""
     one, two = xx()
     hello = bytearray(drain(one)[0])
     hello[9] = 3 - hello[9]
@@ -230,7 +230,7 @@ def test_every_command_replayed_at_another_connection_gives_no_session(make: Mak
 
 
 @every_pattern
-def test_every_reflection_repetition_and_disorder_ends_the_handshake(make: Make) -> None:
+def test_every_reflection_repetition_and_reordering_ends_the_handshake(make: Make) -> None:
     for number in range(4):
         for other in range(4):
             ends = make()
@@ -249,7 +249,7 @@ def test_every_reflection_repetition_and_disorder_ends_the_handshake(make: Make)
                 receiver.receive_command(body)
 
 
-def test_the_psk_keeps_strangers_out_at_the_gate() -> None:
+def test_the_gate_rejects_clients_without_the_psk() -> None:
     server = NoiseServer(SERVER, psk=PSK)
     for client in (NoiseClient(CLIENT, psk=bytes(32)), NoiseClient(CLIENT, SERVER.public)):
         one, two = client.new_mechanism(DEALER), server.new_mechanism(ROUTER)
@@ -259,7 +259,7 @@ def test_the_psk_keeps_strangers_out_at_the_gate() -> None:
 
 
 def test_who_fails_at_the_gate_costs_no_curve(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Neither a key is made nor one looked at: all that is computed for a stranger is the gate's hash."""
+    """No key is generated or examined: an outsider costs only the gate's hash."""
     hellos = [
         drain(NoiseClient(CLIENT, psk=bytes(32)).new_mechanism(DEALER))[0],
         drain(NoiseClient(CLIENT, SERVER.public, psk=bytes(32)).new_mechanism(DEALER))[0],
@@ -278,9 +278,9 @@ def test_who_fails_at_the_gate_costs_no_curve(monkeypatch: pytest.MonkeyPatch) -
         assert drain(mechanism) == []
 
 
-def harassed(server: NoiseServer, hello: bytes) -> NoiseServer:
-    """Have a recorded HELLO played back to a server until it minds."""
-    for _ in range(OVERDUE_LIMIT):
+def flooded(server: NoiseServer, hello: bytes) -> NoiseServer:
+    """Replay a recorded HELLO to a server until it demands cookies."""
+    for _ in range(PENDING_HANDSHAKE_LIMIT):
         victim = server.new_mechanism(ROUTER)
         victim.receive_command(hello)
         assert split_command(drain(victim)[0])[0] == b"WELCOME"
@@ -300,7 +300,7 @@ def test_under_recorded_hellos_clients_answer_a_cookie_and_get_in(
 ) -> None:
     client = make_client()
     server = NoiseServer(SERVER, psk=PSK if client._plan.psk else None)
-    harassed(server, drain(client.new_mechanism(DEALER))[0])
+    flooded(server, drain(client.new_mechanism(DEALER))[0])
     one, two = client.new_mechanism(DEALER), server.new_mechanism(ROUTER)
     names = [split_command(body)[0] for body in converse(one, two)]
     assert names == [b"HELLO", b"RETRY", b"HELLO", b"WELCOME", b"INITIATE", b"READY"]
@@ -310,11 +310,11 @@ def test_under_recorded_hellos_clients_answer_a_cookie_and_get_in(
 def test_under_load_a_recorded_hello_costs_no_curve(monkeypatch: pytest.MonkeyPatch) -> None:
     client = NoiseClient(CLIENT, psk=PSK)
     recorded = drain(client.new_mechanism(DEALER))[0]
-    server = harassed(NoiseServer(SERVER, psk=PSK), recorded)
+    server = flooded(NoiseServer(SERVER, psk=PSK), recorded)
     one, two = client.new_mechanism(DEALER), server.new_mechanism(ROUTER)
     two.receive_command(drain(one)[0])
     one.receive_command(drain(two)[0])
-    answered = drain(one)[0]  # with a cookie that was for this connection alone
+    answered = drain(one)[0]  # with a cookie that is valid only for this connection
 
     def curve(*arguments: object, **options: object) -> None:
         pytest.fail("work for a recording")
@@ -329,29 +329,29 @@ def test_under_load_a_recorded_hello_costs_no_curve(monkeypatch: pytest.MonkeyPa
         assert drain(victim) == []
 
 
-def test_honest_clients_end_the_suspicion() -> None:
+def test_completed_handshakes_end_the_cookie_requirement() -> None:
     client, server = NoiseClient(CLIENT, psk=PSK), NoiseServer(SERVER, psk=PSK)
-    harassed(server, drain(client.new_mechanism(DEALER))[0])
+    flooded(server, drain(client.new_mechanism(DEALER))[0])
     commands = [len(converse(client.new_mechanism(DEALER), server.new_mechanism(ROUTER))) for _ in range(3)]
     assert commands == [6, 4, 4]
 
 
-def test_a_server_is_answered_once() -> None:
+def test_a_retry_is_answered_only_once() -> None:
     one = NoiseClient(CLIENT, psk=PSK).new_mechanism(DEALER)
     drain(one)
     retry = b"\x05RETRY" + bytes(16)
     one.receive_command(retry)
     assert len(drain(one)[0]) == 6 + 68 + 16
-    with pytest.raises(HandshakeFailed, match="awaited WELCOME, got RETRY"):
+    with pytest.raises(HandshakeFailed, match="expected WELCOME, got RETRY"):
         one.receive_command(retry)
     for malformed in (retry[:-1], retry + b"\0"):
         other = NoiseClient(CLIENT, psk=PSK).new_mechanism(DEALER)
-        with pytest.raises(HandshakeFailed, match="awaited WELCOME"):
+        with pytest.raises(HandshakeFailed, match="expected WELCOME"):
             other.receive_command(malformed)
 
 
 def test_a_server_without_the_psk_gets_no_session() -> None:
-    """It does not mind the gate; the client's last word and READY still need the psk."""
+    """Even if it ignores the gate, the client's last message and READY still need the psk."""
     one = NoiseClient(CLIENT, psk=PSK).new_mechanism(DEALER)
     two = NoiseServer(SERVER, psk=bytes(32)).new_mechanism(ROUTER)
     data = drain(one)[0][6:-16]
@@ -361,7 +361,7 @@ def test_a_server_without_the_psk_gets_no_session() -> None:
         two.receive_command(drain(one)[0])
 
 
-def test_a_psk_is_no_way_around_a_known_server_key() -> None:
+def test_a_psk_does_not_bypass_the_server_key_check() -> None:
     client = NoiseClient(CLIENT, CurveKeys.generate().public, psk=PSK)
     with pytest.raises(HandshakeFailed, match="another key than expected"):
         converse(client.new_mechanism(DEALER), NoiseServer(SERVER, psk=PSK).new_mechanism(ROUTER))
@@ -376,7 +376,7 @@ def test_a_server_that_is_not_trusted_never_sees_our_key() -> None:
     assert drain(one) == []
 
 
-def test_a_man_in_the_middle_with_his_own_key_gets_no_session() -> None:
+def test_a_man_in_the_middle_with_its_own_key_gets_no_session() -> None:
     mallory = NoiseServer(CurveKeys.generate())
     with pytest.raises(HandshakeFailed):
         converse(ik()[0], mallory.new_mechanism(ROUTER))
@@ -404,7 +404,7 @@ def test_the_authenticator_sees_the_proven_key_and_the_metadata() -> None:
     assert are_ready(one, two)
 
 
-def test_a_refused_client_is_told() -> None:
+def test_a_refused_client_receives_an_error() -> None:
     one, two = (
         NoiseClient(CLIENT, SERVER.public).new_mechanism(DEALER),
         NoiseServer(SERVER, accept).new_mechanism({}),
@@ -416,7 +416,7 @@ def test_a_refused_client_is_told() -> None:
 
 
 @every_pattern
-def test_nothing_is_sealed_or_opened_before_the_end(make: Make) -> None:
+def test_nothing_is_sealed_or_opened_before_the_handshake_completes(make: Make) -> None:
     for mechanism in make():
         with pytest.raises(StateError):
             mechanism.seal_records([b"x"])
@@ -424,8 +424,8 @@ def test_nothing_is_sealed_or_opened_before_the_end(make: Make) -> None:
             mechanism.open_records(b"x", [])
 
 
-def test_what_cannot_be_used_is_refused() -> None:
-    with pytest.raises(OptionError, match="anybody"):
+def test_invalid_arguments_are_refused() -> None:
+    with pytest.raises(OptionError, match="anyone"):
         NoiseClient(CLIENT)
     for key in (bytes(32), b"\x01" + bytes(31), b"short"):
         with pytest.raises(OptionError):
@@ -452,7 +452,7 @@ def test_what_cannot_be_used_is_refused() -> None:
     ),
     st.integers(0, 1),
 )
-def test_whatever_comes_only_refusals_are_raised(
+def test_arbitrary_input_raises_only_handshake_errors(
     make: Make, commands: list[tuple[bytes, bytes]], side: int
 ) -> None:
     mechanism = make()[side]
@@ -479,7 +479,7 @@ def ends_without_session(ends: Ends, number: int, changed: bytes) -> None:
     raise AssertionError("a session in spite of the change")
 
 
-def test_a_key_goes_with_one_hash_on_every_machine(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_key_uses_the_same_hash_on_every_machine(monkeypatch: pytest.MonkeyPatch) -> None:
     for features in (frozenset(), frozenset({"aes", "sha_ni"})):
         monkeypatch.setattr(ciphers, "_features", lambda features=features: features)
         assert "SHA256" in repr(NoiseClient(CLIENT, psk=PSK))

@@ -32,7 +32,7 @@ PAIRS = {
 
 
 @pytest.mark.parametrize("pattern", PAIRS)
-async def test_messages_cross(pattern: str) -> None:
+async def test_messages_are_delivered(pattern: str) -> None:
     client, server = PAIRS[pattern]
     async with (
         asyncio.timeout(60),
@@ -48,7 +48,7 @@ async def test_messages_cross(pattern: str) -> None:
             assert await dealer.recv_multipart() == [bytes(size), b"back"]
 
 
-async def test_subscriptions_cross() -> None:
+async def test_subscriptions_are_delivered() -> None:
     client, server = PAIRS["XXpsk3"]
     async with asyncio.timeout(60), covey.Pub(security=server) as pub, covey.Sub(security=client) as sub:
         sub.subscribe(b"temp/")
@@ -63,7 +63,7 @@ async def test_subscriptions_cross() -> None:
     [NoiseClient(CLIENT, psk=bytes(32)), NoiseClient(CLIENT, SERVER.public), None],
     ids=["other psk", "no psk", "NULL"],
 )
-async def test_strangers_do_not_get_in(stranger: Security | None) -> None:
+async def test_unauthenticated_clients_are_refused(stranger: Security | None) -> None:
     client, server = PAIRS["XXpsk3"]
     async with asyncio.timeout(60), covey.Pull(security=server) as pull, covey.Push(security=client) as push:
         endpoint = await pull.bind("tcp://127.0.0.1:*")
@@ -78,7 +78,7 @@ async def test_strangers_do_not_get_in(stranger: Security | None) -> None:
                     await outsider.wait_connected()
 
 
-async def test_what_waits_for_slow_readers_is_not_sealed_over() -> None:
+async def test_data_queued_for_slow_readers_is_not_overwritten() -> None:
     """Connections of a thread seal into the same memory, and the kernel takes only a part of what they send."""
     client, server = PAIRS["IK"]
     count = 300

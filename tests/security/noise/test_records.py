@@ -8,7 +8,7 @@ from nacl.bindings import crypto_aead_aegis128l_encrypt
 
 from covey.errors import ProtocolError
 from covey.security.noise import records
-from covey.security.noise.ciphers import LARGEST_NONCE, MAX_RECORD_CONTENT, suite_by_names
+from covey.security.noise.ciphers import MAX_NONCE, MAX_RECORD_CONTENT, suite_by_names
 from covey.security.noise.handshakestate import CipherState
 from covey.security.noise.records import NoiseOpener, NoiseSealer
 
@@ -43,13 +43,13 @@ def short_lived_keys(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.mark.parametrize("suite", SUITES)
 @pytest.mark.parametrize("size", [1, 100, MAX_RECORD_CONTENT, MAX_RECORD_CONTENT + 1, 3 * MAX_RECORD_CONTENT])
-def test_any_length_comes_back(suite: str, size: int) -> None:
+def test_any_length_round_trips(suite: str, size: int) -> None:
     sealer, opener = pair(suite)
     sealed = seal(sealer, bytes(size))
     count = -(-size // MAX_RECORD_CONTENT)
     assert len(sealed) == size + (2 + SUITES[suite].records.tag_size) * count
     assert opened(opener, sealed) == bytes(size)
-    assert len(opener._begun) == 0
+    assert len(opener._partial) == 0
 
 
 @given(st.lists(st.integers(0, 70_000), min_size=1, max_size=6))
@@ -66,11 +66,11 @@ def test_buffers_are_sealed_as_if_they_were_one(sizes: list[int]) -> None:
 def test_a_long_flush_is_cut_into_the_same_records(sizes: list[int], monkeypatch: pytest.MonkeyPatch) -> None:
     buffers = [bytes((index,)) * size for index, size in enumerate(sizes)]
     together = seal(pair()[0], *buffers)
-    monkeypatch.setattr(records, "_LARGEST_TOGETHER", 1000)
+    monkeypatch.setattr(records, "_MAX_CONTIGUOUS_SIZE", 1000)
     assert seal(pair()[0], *buffers) == together
 
 
-def test_flushes_and_reads_may_share_one_room() -> None:
+def test_flushes_and_reads_may_share_one_buffer() -> None:
     sealer, opener = pair()
     memory = memoryview(bytearray(400_000))
     for text in (b"a" * 200_000, b"b" * 70_000, b"c"):
@@ -80,7 +80,7 @@ def test_flushes_and_reads_may_share_one_room() -> None:
         assert [bytes(piece) for piece in contents] == [text]
 
 
-def test_nothing_to_say_is_no_record() -> None:
+def test_an_empty_flush_produces_no_record() -> None:
     sealer, opener = pair()
     assert sealer.seal([]) == sealer.seal([b""]) == sealer.seal([b"", b""]) == []
     assert opened(opener, b"") == b""
@@ -88,18 +88,18 @@ def test_nothing_to_say_is_no_record() -> None:
 
 @settings(max_examples=100)
 @given(st.lists(st.binary(min_size=1, max_size=300), max_size=8), st.integers(1, 50))
-def test_chunks_of_any_size_come_back(flushes: list[bytes], chunk: int) -> None:
+def test_chunks_of_any_size_round_trip(flushes: list[bytes], chunk: int) -> None:
     sealer, opener = pair()
     sealed = b"".join([seal(sealer, flush) for flush in flushes])
     contents = b""
     for start in range(0, len(sealed), chunk):
         contents += opened(opener, memoryview(sealed)[start : start + chunk])
-        assert len(opener._begun) <= 318
+        assert len(opener._partial) <= 318
     assert contents == b"".join(flushes)
-    assert len(opener._begun) == 0
+    assert len(opener._partial) == 0
 
 
-def test_every_flipped_byte_is_noticed() -> None:
+def test_every_flipped_byte_is_detected() -> None:
     sealer, opener = pair()
     sealed = seal(sealer, b"some text")
     for position in range(2, len(sealed)):
@@ -110,7 +110,7 @@ def test_every_flipped_byte_is_noticed() -> None:
     assert opened(opener, sealed) == b"some text"
 
 
-def test_what_opened_before_an_error_is_not_lost() -> None:
+def test_records_opened_before_an_error_are_not_lost() -> None:
     sealer, opener = pair()
     contents: list[memoryview] = []
     with pytest.raises(ProtocolError):
@@ -118,7 +118,7 @@ def test_what_opened_before_an_error_is_not_lost() -> None:
     assert contents == [b"good"]
 
 
-def test_a_changed_length_is_noticed_as_soon_as_there_is_enough() -> None:
+def test_a_changed_length_is_detected_once_enough_data_arrives() -> None:
     sealed = seal(pair()[0], b"some text")
     for length in range(len(sealed) + 40):
         if length != len(sealed) - 2:
@@ -126,7 +126,7 @@ def test_a_changed_length_is_noticed_as_soon_as_there_is_enough() -> None:
                 opened(pair()[1], length.to_bytes(2, "big") + sealed[2:] + bytes(60))
 
 
-def test_replay_reordering_and_a_gap_are_noticed() -> None:
+def test_replay_reordering_and_a_gap_are_detected() -> None:
     sealer, _ = pair()
     first, second = seal(sealer, b"1"), seal(sealer, b"2")
     for stream in (first + first, second, second + first):
@@ -135,7 +135,7 @@ def test_replay_reordering_and_a_gap_are_noticed() -> None:
 
 
 @pytest.mark.usefixtures("short_lived_keys")
-def test_volume_replaces_the_key() -> None:
+def test_the_key_is_replaced_after_the_record_limit() -> None:
     sealer, opener = pair()
     for number in range(20):
         sealed = seal(sealer, b"x")
@@ -145,7 +145,7 @@ def test_volume_replaces_the_key() -> None:
 
 @pytest.mark.usefixtures("short_lived_keys")
 @pytest.mark.parametrize("suite", SUITES)
-def test_one_long_flush_may_take_several_keys(suite: str) -> None:
+def test_one_long_flush_may_use_several_keys(suite: str) -> None:
     sealer, opener = pair(suite)
     for count in (11, 13):  # sealed in one room, and apart
         text = bytes(count * MAX_RECORD_CONTENT)
@@ -153,7 +153,7 @@ def test_one_long_flush_may_take_several_keys(suite: str) -> None:
 
 
 @pytest.mark.usefixtures("short_lived_keys")
-def test_a_key_that_ought_to_have_been_replaced_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_key_used_past_its_limit_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     opener = pair()[1]
     monkeypatch.undo()
     sealer = pair()[0]
@@ -163,9 +163,9 @@ def test_a_key_that_ought_to_have_been_replaced_is_refused(monkeypatch: pytest.M
         opened(opener, seal(sealer, b"x"))
 
 
-def test_aegis_begins_with_a_key_of_its_own() -> None:
+def test_aegis_starts_with_its_own_key() -> None:
     """As `docs/wire/noise.md` says, put together from PyNaCl's and cryptography's own functions."""
-    nonce = bytes(4) + LARGEST_NONCE.to_bytes(8, "big")
+    nonce = bytes(4) + MAX_NONCE.to_bytes(8, "big")
     key = AESGCM(KEY).encrypt(nonce, bytes(32), b"")[:16]
     sealed = crypto_aead_aegis128l_encrypt(b"some text", None, bytes(16), key)
     assert seal(pair("AEGIS")[0], b"some text") == len(sealed).to_bytes(2, "big") + sealed
@@ -194,7 +194,7 @@ def test_a_new_key_does_not_open_what_the_old_one_sealed() -> None:
 
 def test_nonces_do_not_wrap() -> None:
     cipher, other = (CipherState(SUITES["ChaChaPoly"], bytes(32)) for _ in range(2))
-    cipher.nonce = other.nonce = LARGEST_NONCE - 1
+    cipher.nonce = other.nonce = MAX_NONCE - 1
     assert other.decrypt(b"", cipher.encrypt(b"", b"last")) == b"last"
     for use in (cipher.encrypt, cipher.decrypt):
         with pytest.raises(ProtocolError, match="nonces"):
@@ -209,4 +209,4 @@ def test_any_bytes_open_or_raise_protocol_error(data: bytes) -> None:
         opener.open(data, contents)
     except ProtocolError:
         return
-    assert (contents, len(opener._begun)) == ([], len(data))
+    assert (contents, len(opener._partial)) == ([], len(data))

@@ -31,7 +31,7 @@ def state(vector: dict[str, Any], side: str) -> HandshakeState:
     )
 
 
-def test_all_twelve_are_here() -> None:
+def test_all_twelve_vectors_are_present() -> None:
     assert len({vector["protocol_name"] for vector in VECTORS}) == 12
 
 

@@ -1,4 +1,4 @@
-"""An authority, members and their papers, for tests."""
+"""An authority, members and their signed documents, for tests."""
 
 from __future__ import annotations
 

@@ -15,7 +15,7 @@ __all__ = ["Member"]
 
 
 class Member:
-    """One member and what it can do. Its `MemberVerdicts` are a roll."""
+    """One member. Its `MemberVerdicts` are backed by a member registry."""
 
     def __init__(self, name: str, secret: EpochSecret, *, permissions: Permissions = UNRESTRICTED) -> None:
         self.keys = CurveKeys.generate()

@@ -27,7 +27,7 @@ def keys(number: int) -> EpochKeys:
     return EpochKeys(TOP.at(number), "lab", Roll(AUTHORITY.public_bytes, "lab", EMPTY))
 
 
-def test_who_has_a_later_secret_understands_those_before_and_nobody_the_other_way_round() -> None:
+def test_a_later_secret_derives_earlier_ones_but_not_vice_versa() -> None:
     old, new = keys(2), keys(5)
     for _ in range(20):
         nonce, key = old.own(os.urandom)
@@ -40,7 +40,7 @@ def test_who_has_a_later_secret_understands_those_before_and_nobody_the_other_wa
         assert not old.is_behind(nonce)
 
 
-def test_a_secret_that_was_learnt_is_understood_at_once_and_spoken_when_told() -> None:
+def test_a_new_secret_opens_immediately_and_seals_only_when_selected() -> None:
     late, new = keys(2), keys(5)
     nonce, key = new.own(os.urandom)
     assert late.learn(TOP.at(5))
@@ -52,17 +52,17 @@ def test_a_secret_that_was_learnt_is_understood_at_once_and_spoken_when_told() -
     assert not new.is_behind(late.own(os.urandom)[0])
 
 
-def test_a_secret_of_another_chain_is_not_learnt() -> None:
+def test_a_secret_of_another_chain_is_not_accepted() -> None:
     member = keys(2)
     assert not member.learn(EpochSecret(5, b"X" * 32))
     assert member.newest == 2
 
 
-def test_the_number_of_the_list_does_not_show() -> None:
+def test_the_list_number_is_masked() -> None:
     member = keys(0)
     begins = [member.own(os.urandom)[0][:2] for _ in range(1000)]
     assert len(set(begins)) > 900
-    assert sum(octet.bit_count() for begin in begins for octet in begin) / 16_000 == pytest.approx(
+    assert sum(byte.bit_count() for begin in begins for byte in begin) / 16_000 == pytest.approx(
         0.5, abs=0.05
     )
 
@@ -80,7 +80,7 @@ def test_a_secret_does_not_show_in_a_repr() -> None:
 
 
 @given(st.integers(0, 12), st.integers(0, 12))
-def test_a_sheet_is_for_those_whom_it_names(staying: int, asked: int) -> None:
+def test_a_sheet_opens_only_for_its_recipients(staying: int, asked: int) -> None:
     members = [keys_of(1 + number) for number in range(staying)]
     sheet = make_sheet(b"S" * 32, (one.public_bytes for one in members))
     assert b"S" * 8 not in sheet
@@ -89,25 +89,25 @@ def test_a_sheet_is_for_those_whom_it_names(staying: int, asked: int) -> None:
 
 
 @given(st.binary(max_size=300))
-def test_whatever_a_sheet_holds_raises_nothing(sheet: bytes) -> None:
+def test_arbitrary_sheet_content_raises_nothing(sheet: bytes) -> None:
     assert secret_in(replace(EMPTY, sheet=sheet), keys_of(1)) is None
 
 
-def test_keys_that_begin_alike_do_not_hide_each_other(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_keys_with_the_same_short_id_do_not_shadow_each_other(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(secret_sheet, "short_id", lambda _: bytes(8))
     members = [CurveKeys.generate() for _ in range(3)]
     sheet = make_sheet(b"S" * 32, (one.public_bytes for one in members))
     assert secret_in(replace(EMPTY, sheet=sheet), members[2]) == EpochSecret(0, b"S" * 32)
 
 
-def test_a_sheet_has_an_end(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_sheet_size_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(secret_sheet, "MAX_SHEET", 32 + 2 * 56)
     make_sheet(b"S" * 32, [keys_of(1).public_bytes] * 2)
     with pytest.raises(OptionError, match="at most 2"):
         make_sheet(b"S" * 32, [keys_of(1).public_bytes] * 3)
 
 
-def test_a_list_that_members_use_and_do_not_send_is_noticed() -> None:
+def test_a_missed_list_is_inferred_from_announcements() -> None:
     revoked, member, stranger = keys(2), keys(5), keys(5)
     stranger.first = Secret(b"S" * 32)
     stranger._mask_key = stranger.first.derive("epoch", "lab")
@@ -115,7 +115,7 @@ def test_a_list_that_members_use_and_do_not_send_is_noticed() -> None:
         revoked.opening(stranger.own(os.urandom)[0])
         assert revoked.missing() == 0
     nonce = member.own(os.urandom)[0]
-    for _ in range(5):  # the same datagram by several ways
+    for _ in range(5):  # the same datagram over several routes
         revoked.opening(nonce)
     assert revoked.missing() == 0
     for _ in range(2):

@@ -56,7 +56,7 @@ def test_its_secret_is_the_owners_alone(tmp_path: Path) -> None:
     assert secret.read_text().split('kept = "')[1][:32] not in repr(issuer)
 
 
-def test_a_passphrase_is_needed_where_there_is_one(tmp_path: Path) -> None:
+def test_a_protected_authority_requires_its_passphrase(tmp_path: Path) -> None:
     issuer = found(tmp_path, b"correct horse")
     folder = tmp_path / "authority"
     assert Issuer.load(folder, lambda _: b"correct horse").public_key == issuer.public_key
@@ -68,12 +68,12 @@ def test_a_passphrase_is_needed_where_there_is_one(tmp_path: Path) -> None:
 
 def test_no_authority_is_overwritten(tmp_path: Path) -> None:
     found(tmp_path)
-    with pytest.raises(KeyFileError, match="exists already"):
+    with pytest.raises(KeyFileError, match="already exists"):
         found(tmp_path)
 
 
 @pytest.mark.parametrize("damage", ["", "metadata\n    mesh = lab\n", "no zpl at all = ["])
-def test_damaged_files_are_told(tmp_path: Path, damage: str) -> None:
+def test_damaged_files_are_reported(tmp_path: Path, damage: str) -> None:
     found(tmp_path)
     secret = tmp_path / "authority" / "authority_secret"
     secret.write_text(damage)
@@ -81,7 +81,7 @@ def test_damaged_files_are_told(tmp_path: Path, damage: str) -> None:
         Issuer.load(tmp_path / "authority", None)
 
 
-def test_foreign_lists_and_members_are_told(tmp_path: Path) -> None:
+def test_foreign_lists_and_members_are_reported(tmp_path: Path) -> None:
     issuer, other = found(tmp_path), found(tmp_path / "other")
     other.issue(certificate_for(KEYS))
     other.revoke([KEYS.public_bytes], NOW)
@@ -95,7 +95,7 @@ def test_foreign_lists_and_members_are_told(tmp_path: Path) -> None:
         issuer.members()
 
 
-def test_who_stays_is_told_a_new_secret_with_each_list(tmp_path: Path) -> None:
+def test_remaining_members_get_a_new_secret_with_each_list(tmp_path: Path) -> None:
     issuer = found(tmp_path)
     staying, stolen, expired, guest = (keys_of(number) for number in (1, 2, 3, 4))
     first = Membership.decode(issuer.issue(certificate_for(staying))).announcement_secret(staying)
@@ -124,7 +124,7 @@ def test_nobody_gets_a_certificate_for_a_members_key(tmp_path: Path) -> None:
     assert issuer.revocations().number == 0
 
 
-def test_a_name_that_looks_like_anothers_fingerprint_means_its_bearer(tmp_path: Path) -> None:
+def test_a_name_resembling_another_members_fingerprint_selects_the_named_member(tmp_path: Path) -> None:
     issuer, victim = found(tmp_path), certificate_for(KEYS)
     digits = Fingerprint.of(victim.curve_key, victim.signing_key).digits
     issuer.issue(victim)

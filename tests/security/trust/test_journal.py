@@ -1,4 +1,4 @@
-"""Commands that run at the same time, that are interrupted, and what is kept of them."""
+"""Concurrent and interrupted commands, and what the journal keeps of them."""
 
 from __future__ import annotations
 
@@ -116,7 +116,7 @@ def test_the_next_command_completes_a_revocation_that_was_interrupted(
     assert issuer.revocations().names(keys_of(1).public_bytes)
 
 
-def test_a_line_that_was_cut_by_a_power_failure_is_as_if_never_written(issuer: Issuer) -> None:
+def test_a_line_truncated_by_a_power_failure_is_ignored(issuer: Issuer) -> None:
     issuer.issue(certificate_for(keys_of(1)))
     journal = Path(issuer.folder, "journal")
     whole = journal.read_bytes()
@@ -139,7 +139,7 @@ def test_revoking_twice_changes_nothing(issuer: Issuer) -> None:
     assert again(issuer).revoke([keys_of(1).public_bytes], NOW + 5) == first
 
 
-def test_a_clock_that_was_set_back_is_told(issuer: Issuer) -> None:
+def test_a_clock_that_was_set_back_is_reported(issuer: Issuer) -> None:
     issuer.revoke([keys_of(1).public_bytes], NOW)
     assert issuer.revoke([keys_of(2).public_bytes], 5).issued == 5
     assert "check the clock" in issuer.notices[0]
@@ -165,7 +165,7 @@ def test_copies_that_went_separate_ways_are_merged(issuer: Issuer, tmp_path: Pat
     assert issuer.history()[1] == []
 
 
-def test_a_lost_revocation_list_is_made_again(issuer: Issuer) -> None:
+def test_a_lost_revocation_list_is_regenerated(issuer: Issuer) -> None:
     issuer.issue(certificate_for(keys_of(1)))
     issuer.revoke([keys_of(1).public_bytes], NOW)
     os.unlink(issuer.revocations_path)

@@ -1,4 +1,4 @@
-"""Announcements of members with lasting keys: who can read what, and what anybody else can do with it."""
+"""Announcements of members with long-term keys: who can read them, and what others can do with them."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def test_programs_of_one_member_understand_each_other(secret: EpochSecret) -> No
     assert a.announcements.open_from(datagram) == (b"groups and names", a.keys.public_bytes, a.certificate)
 
 
-def test_what_is_for_all_is_proven_once_the_certificate_was_seen(secret: EpochSecret) -> None:
+def test_a_broadcast_is_authenticated_once_the_certificate_is_known(secret: EpochSecret) -> None:
     a, b = Member("a", secret), Member("b", secret)
     datagram = a.announcements.seal(b"brief")
     assert b.announcements.open_from(datagram) == (b"brief", None, None)
@@ -46,7 +46,7 @@ def test_what_is_for_all_is_proven_once_the_certificate_was_seen(secret: EpochSe
     assert Member("b", EpochSecret(0, os.urandom(32))).announcements.open_from(datagram) is None
 
 
-def test_nothing_of_either_shows_outside(secret: EpochSecret) -> None:
+def test_neither_kind_leaks_plaintext(secret: EpochSecret) -> None:
     a, b = Member("member-a", secret), Member("member-b", secret)
     key = b.keys.public_bytes
     words = [uuid4().bytes, b"member-a", b"member-b", a.keys.public_bytes, key, short_id(a.keys.public_bytes)]
@@ -72,7 +72,7 @@ def test_no_bit_of_either_can_be_changed(secret: EpochSecret) -> None:
         assert b.announcements.open_from(other) is None
 
 
-def test_a_member_cannot_speak_to_all_as_another(secret: EpochSecret) -> None:
+def test_a_member_cannot_broadcast_as_another(secret: EpochSecret) -> None:
     a, b, cheat = Member("a", secret), Member("b", secret), Member("cheat", secret)
     for one in (a, cheat):
         b.refusal_of(one.keys.public_bytes, one.certificate)
@@ -82,7 +82,7 @@ def test_a_member_cannot_speak_to_all_as_another(secret: EpochSecret) -> None:
     assert b.announcements.open_from(forged) is None
 
 
-def test_the_room_is_what_the_certificate_leaves(secret: EpochSecret) -> None:
+def test_body_capacity_accounts_for_the_certificate(secret: EpochSecret) -> None:
     patterns = Patterns(tuple(f"topic/{number}" for number in range(40)))
     a, b = Member("a", secret, permissions=Permissions(patterns)), Member("b", secret)
     room = a.announcements.room
@@ -98,6 +98,6 @@ def test_the_room_is_what_the_certificate_leaves(secret: EpochSecret) -> None:
     assert b.announcements.open_from(more) == (bytes(room), a.keys.public_bytes, b"")
 
 
-def test_keys_that_nobody_can_hold_are_not_spoken_to(secret: EpochSecret) -> None:
+def test_nothing_is_sealed_for_invalid_keys(secret: EpochSecret) -> None:
     a = Member("a", secret)
     assert a.announcements.seal_to(bytes(32), b"x") is None

@@ -1,4 +1,4 @@
-"""Certificates, revocation lists, requests and memberships: what they say, and that nobody can change it."""
+"""Certificates, revocation lists, requests and memberships: their content, and that it cannot be altered."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ LIST = LIST.signed(AUTHORITY)
 REQUEST = JoinRequest.make("thermo-1", KEYS)
 MEMBERSHIP = Membership.grant(AUTHORITY, CERTIFICATE, LIST, b"S" * 32)
 
-PAPERS: list[tuple[bytes, Callable[[bytes], object]]] = [
+DOCUMENTS: list[tuple[bytes, Callable[[bytes], object]]] = [
     (CERTIFICATE.encode(), Certificate.decode),
     (LIST.encode(), RevocationList.decode),
     (REQUEST.encode(), JoinRequest.decode),
@@ -40,46 +40,44 @@ PAPERS: list[tuple[bytes, Callable[[bytes], object]]] = [
 ]
 
 
-def is_genuine(paper: object) -> bool:
-    """Whether a paper that could be read is the authority's, or the machine's own."""
-    if isinstance(paper, Certificate | RevocationList):
-        return paper.is_issued_by(AUTHORITY.public_bytes)
-    if isinstance(paper, Membership):
-        return paper.authority == AUTHORITY.public_bytes
+def is_genuine(document: object) -> bool:
+    """Whether a decoded document is the authority's, or the machine's own."""
+    if isinstance(document, Certificate | RevocationList):
+        return document.is_issued_by(AUTHORITY.public_bytes)
+    if isinstance(document, Membership):
+        return document.authority == AUTHORITY.public_bytes
     return True  # a request is checked as it is read
 
 
-@pytest.mark.parametrize(("data", "decode"), PAPERS)
-def test_papers_come_back_as_they_went(data: bytes, decode: Callable[[bytes], object]) -> None:
+@pytest.mark.parametrize(("data", "decode"), DOCUMENTS)
+def test_documents_round_trip(data: bytes, decode: Callable[[bytes], object]) -> None:
     assert is_genuine(decode(data))
-    paper = decode(data)
-    if not isinstance(paper, Membership):
-        assert paper.encode() == data  # type: ignore[attr-defined]
+    document = decode(data)
+    if not isinstance(document, Membership):
+        assert document.encode() == data  # type: ignore[attr-defined]
 
 
-@pytest.mark.parametrize(("data", "decode"), PAPERS)
+@pytest.mark.parametrize(("data", "decode"), DOCUMENTS)
 def test_no_bit_of_a_paper_can_be_changed(data: bytes, decode: Callable[[bytes], object]) -> None:
     for at in range(len(data)):
         forged = data[:at] + bytes((data[at] ^ 1,)) + data[at + 1 :]
         try:
-            paper = decode(forged)
+            document = decode(forged)
         except ProtocolError:
             continue
-        assert not is_genuine(paper), at
+        assert not is_genuine(document), at
 
 
-@pytest.mark.parametrize(("data", "decode"), PAPERS)
-def test_papers_cut_short_or_with_something_behind_are_refused(
-    data: bytes, decode: Callable[[bytes], object]
-) -> None:
+@pytest.mark.parametrize(("data", "decode"), DOCUMENTS)
+def test_truncated_or_extended_documents_are_refused(data: bytes, decode: Callable[[bytes], object]) -> None:
     for bad in [*(data[:size] for size in range(len(data))), data + b"\0", data * 2]:
         with pytest.raises(ProtocolError):
             decode(bad)
 
 
-@pytest.mark.parametrize(("data", "decode"), PAPERS)
+@pytest.mark.parametrize(("data", "decode"), DOCUMENTS)
 @given(noise=st.binary(max_size=300), at=st.integers(0, 400))
-def test_noise_is_refused_and_nothing_else(
+def test_random_input_is_refused_cleanly(
     data: bytes, decode: Callable[[bytes], object], noise: bytes, at: int
 ) -> None:
     for bad in (noise, data[:4] + noise, data[:at] + noise + data[at + len(noise) :]):
@@ -99,7 +97,7 @@ def test_a_certificate_says_who_may_do_what() -> None:
     assert read.permissions.allow(Action.SUBSCRIBE, b"anything")
 
 
-def test_another_authoritys_signature_is_none() -> None:
+def test_another_authoritys_signature_is_invalid() -> None:
     assert CERTIFICATE.is_issued_by(AUTHORITY.public_bytes)
     assert not CERTIFICATE.is_issued_by(Signer(b"B" * 32).public_bytes)
     assert not CERTIFICATE.is_issued_by(b"short")
@@ -114,8 +112,8 @@ def test_signatures_are_for_one_purpose() -> None:
     assert not is_signed(AUTHORITY.public_bytes, signature[:-1], "one", b"message")
 
 
-def test_what_does_not_fit_is_refused_before_it_is_signed() -> None:
-    with pytest.raises(OptionError, match="octets"):
+def test_oversized_fields_are_refused_before_signing() -> None:
+    with pytest.raises(OptionError, match="bytes"):
         certificate_for(KEYS, "n" * 256)
     with pytest.raises(OptionError, match="printable"):
         certificate_for(KEYS, "two\nlines")
@@ -149,13 +147,13 @@ def test_requests_have_a_fingerprint_to_compare() -> None:
     assert len(read.fingerprint.digits.replace(" ", "")) == 20
 
 
-def test_a_fingerprint_is_the_same_for_ever() -> None:
+def test_fingerprints_are_stable() -> None:
     fingerprint = Fingerprint.of(bytes(32), b"\x01" * 32)
     assert fingerprint.digits == "2b0c 427e 9e4a fef9 d15e"
     assert fingerprint.words.startswith("cement arrow dinner jungle")
 
 
-def test_words_cannot_be_taken_for_each_other() -> None:
+def test_fingerprint_words_are_not_confusable() -> None:
     assert len({word[:4] for word in WORDS}) == len(WORDS) == 256
     assert all(word.isascii() and word.islower() for word in WORDS)
 
@@ -189,7 +187,7 @@ def test_damaged_armor_is_refused() -> None:
         dearmor("JOIN REQUEST", "x" * (1 << 23))
 
 
-def test_the_largest_papers_survive_mail() -> None:
+def test_the_largest_documents_survive_mail() -> None:
     revoked = frozenset(number.to_bytes(16, "big") for number in range(MAX_REVOKED))
     largest = RevocationList("l" * 255, 1, 0, revoked, bytes(MAX_SHEET)).signed(AUTHORITY)
     membership = Membership.grant(AUTHORITY, CERTIFICATE, largest, b"S" * 32)
@@ -199,8 +197,8 @@ def test_the_largest_papers_survive_mail() -> None:
 
 @pytest.mark.parametrize("groups", [EVERYTHING, NOTHING, Patterns(("a", "hear:b"))])
 @pytest.mark.parametrize("whisper", [EVERYTHING, NOTHING, Patterns(("robot-*", "display"))])
-def test_permissions_to_whisper_stand_among_those_of_groups(groups: Patterns, whisper: Patterns) -> None:
-    """Readers of former versions know five lists and take them for names of groups."""
+def test_whisper_permissions_are_encoded_with_the_group_patterns(groups: Patterns, whisper: Patterns) -> None:
+    """Older readers know only five lists, and treat these patterns as group names."""
     permissions = Permissions(groups=groups, whisper=whisper)
     certificate = certificate_for(keys_of(1), permissions=permissions)
     read = Certificate.decode(certificate.encode())

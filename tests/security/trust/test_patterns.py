@@ -62,7 +62,7 @@ def test_nothing_and_everything() -> None:
 
 
 @given(st.text("ab/*", max_size=8), st.text("ab/", max_size=8), st.integers(0, 8))
-def test_overlapping_is_what_matching_needs(pattern: str, text: str, cut: int) -> None:
+def test_overlap_is_consistent_with_matching(pattern: str, text: str, cut: int) -> None:
     patterns = Patterns((pattern,))
     if patterns.allows(text):
         assert patterns.overlaps(text[:cut])
@@ -86,7 +86,7 @@ def test_a_list_matches_what_one_of_its_patterns_matches(patterns: list[str], te
     assert together.overlaps(text) == any(one.overlaps(text) for one in each)
 
 
-def test_a_hostile_text_costs_no_more_than_the_longest_that_matches() -> None:
+def test_a_hostile_subject_costs_no_more_than_the_longest_allowed() -> None:
     longest = "a" * MAX_MATCHED
     everything = Patterns(("**",))
     assert everything.allows(longest)

@@ -1,4 +1,4 @@
-"""Who is a member at a moment."""
+"""Membership at a given time."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def test_everything_else_is_refused_and_says_why() -> None:
     assert refusal(roll, certificate_for(KEYS).encode(), NOW + 2000) is Refusal.EXPIRED
 
 
-def test_certificates_run_out() -> None:
+def test_certificates_expire() -> None:
     roll = new_roll()
     roll.examine(certificate_for(KEYS).encode(), KEYS.public_bytes, NOW)
     assert roll.expired(NOW + 1000) == frozenset()
@@ -59,7 +59,7 @@ def test_certificates_run_out() -> None:
     assert roll.certificate_of(KEYS.public_bytes, NOW) == renewed
 
 
-def test_a_newer_list_puts_members_out_and_an_older_one_lets_nobody_back() -> None:
+def test_a_newer_list_revokes_members_and_an_older_one_restores_none() -> None:
     roll = new_roll()
     roll.examine(certificate_for(KEYS).encode(), KEYS.public_bytes, NOW)
     first = next_list(EMPTY, [OTHER.public_bytes], NOW).signed(AUTHORITY)
@@ -75,7 +75,7 @@ def test_a_newer_list_puts_members_out_and_an_older_one_lets_nobody_back() -> No
     assert last.name == "thermo-1"
 
 
-def test_lists_of_others_are_refused() -> None:
+def test_lists_from_other_authorities_are_refused() -> None:
     roll = new_roll()
     for forged in (
         next_list(EMPTY, [KEYS.public_bytes], NOW).signed(Signer(b"B" * 32)),
@@ -88,7 +88,7 @@ def test_lists_of_others_are_refused() -> None:
     assert roll.revocations.number == 0
 
 
-def test_it_remembers_so_many_certificates(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_number_of_stored_certificates_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(roll_module, "MAX_CERTIFICATES", 3)
     roll = new_roll()
     everybody = [keys_of(number) for number in range(1, 6)]

@@ -88,9 +88,7 @@ def test_nobody_else_can_change_the_key(issuer: Issuer) -> None:
 
 
 @pytest.mark.parametrize("at", [1, 2, 3, 4])
-def test_a_change_that_was_interrupted_is_completed_or_never_happened(
-    issuer: Issuer, monkeypatch: pytest.MonkeyPatch, at: int
-) -> None:
+def test_an_interrupted_rotation_is_atomic(issuer: Issuer, monkeypatch: pytest.MonkeyPatch, at: int) -> None:
     issuer.issue(certificate_for(keys_of(1)))
     first, written = issuer.public_key, []
     real = Issuer.__init__.__globals__["write_key_file"]
@@ -151,7 +149,7 @@ def test_merging_a_copy_brings_nothing_back_that_an_old_key_signed(issuer: Issue
     assert "repeat it: covey authority revoke" in told
 
 
-def test_an_approval_by_an_old_key_that_is_in_the_folder_counts_nowhere(
+def test_an_approval_signed_by_an_old_key_is_ignored_even_in_the_folder(
     issuer: Issuer, stolen: Issuer
 ) -> None:
     """As if an earlier version had merged it."""
@@ -167,14 +165,14 @@ def test_an_approval_by_an_old_key_that_is_in_the_folder_counts_nowhere(
     assert not issuer.rotation.keeps(evil)
 
 
-def test_a_copy_with_a_later_key_is_told(issuer: Issuer, stolen: Issuer) -> None:
+def test_a_copy_with_a_later_key_is_reported(issuer: Issuer, stolen: Issuer) -> None:
     for copy in (issuer.folder, issuer.revocations_path):
         with pytest.raises(KeyFileError, match="signed with a later key of this authority"):
             stolen.merge(copy, NOW)
 
 
 def test_a_list_of_the_new_key_replaces_any_of_the_old_one(issuer: Issuer, stolen: Issuer) -> None:
-    """The thief reached a member first, with a list that revokes everybody and has a large number."""
+    """The thief reached a member first, with a list that revokes everyone and has a large number."""
     member = Roll(stolen.public_key, "lab", stolen.revocations())
     stolen.revoke([keys_of(1).public_bytes], NOW)
     for _ in range(3):

@@ -1,4 +1,4 @@
-"""Seals that only members open, with signatures inside."""
+"""Signed announcements that only members can open."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ SECRET = EpochSecret(0, b"S" * 32)
 
 
 def member(number: int, *seen: int, secret: EpochSecret = SECRET) -> SignedSealer:
-    """Return the sealer of a member that saw the certificates of these."""
+    """Return the sealer of a member that knows the certificates of the given others."""
     roll = Roll(AUTHORITY.public_bytes, "lab", RevocationList("lab", 0, 0))
     for one in seen:
         keys = keys_of(one)
@@ -26,7 +26,7 @@ def member(number: int, *seen: int, secret: EpochSecret = SECRET) -> SignedSeale
     return SignedSealer(EpochKeys(secret, "lab", roll), Signer.of_member(keys), short_id(keys.public_bytes))
 
 
-def test_who_signed_is_known_once_its_certificate_was_seen() -> None:
+def test_the_signer_is_known_once_its_certificate_was_seen() -> None:
     data = member(2).seal(b"body", b"place")
     assert len(data) == len(b"body") + SIGNED_OVERHEAD
     assert member(1, 2).open_from(data, b"place") == Opened(b"body", BOB.public_bytes)
@@ -40,7 +40,7 @@ def test_records_cannot_be_moved() -> None:
     assert member(1, 2).open(data) is None
 
 
-def test_others_open_nothing() -> None:
+def test_outsiders_cannot_open_anything() -> None:
     data = member(2).seal(b"body")
     assert member(1, 2, secret=EpochSecret(0, b"T" * 32)).open(data) is None
     assert data != member(2).seal(b"body")
@@ -65,8 +65,8 @@ def test_forgeries_never_cost_a_signature(monkeypatch: pytest.MonkeyPatch) -> No
     assert len(looked) == 1
 
 
-def test_what_is_remembered_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(signed_seal, "_REMEMBERED", 3)
+def test_the_cache_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(signed_seal, "_MAX_CACHED_SIGNATURES", 3)
     hears, says = member(1, 2), member(2)
     for _ in range(10):
         hears.open(says.seal(b"body"))
