@@ -1,4 +1,4 @@
-"""Asks an authenticator about the peer of a link."""
+"""Authenticates the peer of a link by consulting the socket's authenticator."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ _log = logging.getLogger(__name__)
 
 
 def with_authenticator(security: Security, authenticator: Authenticator) -> Security:
-    """Return a copy of `security` that asks `authenticator`."""
+    """Return a copy of `security` that uses `authenticator`."""
     changed = copy.copy(security)
     cast("Any", changed).authenticator = authenticator
     return changed
@@ -34,13 +34,13 @@ def ask(
     spawn: Spawner,
     decided: Callable[[AuthenticationReply], None],
 ) -> None:
-    """Ask the socket's authenticator, and call `decided` with the verdict, at once or later.
+    """Consult the socket's authenticator, and call `decided` with the verdict, immediately or later.
 
     If the authenticator raises an error, the peer is refused with status 500; the socket continues to work.
 
     Args:
-        settings: the link's settings.
-        request: the mechanism's request.
+        settings: the link's settings, which supply the authenticator and the timeout.
+        request: the credentials that the mechanism collected.
         address: the peer's address.
         spawn: runs an asynchronous authenticator.
         decided: called with the verdict.
@@ -60,19 +60,19 @@ def ask(
     if isinstance(reply, AuthenticationReply):
         decided(reply)
     else:
-        patience = settings.connection.handshake_timeout
-        spawn(_await(reply, patience, address, decided), f"authenticate {address}")
+        timeout = settings.connection.handshake_timeout
+        spawn(_await(reply, timeout, address, decided), f"authenticate {address}")
 
 
 async def _await(
     reply: Awaitable[AuthenticationReply],
-    patience: float,
+    timeout: float,
     address: str,
     decided: Callable[[AuthenticationReply], None],
 ) -> None:
-    """Wait for a verdict, at most as long as a handshake may take."""
+    """Wait for a verdict, bounded by the handshake timeout."""
     try:
-        async with asyncio.timeout(patience or None):
+        async with asyncio.timeout(timeout or None):
             verdict = await reply
     except TimeoutError:
         verdict = AuthenticationReply(500, "the authenticator did not answer")

@@ -1,4 +1,4 @@
-"""Keeps one connection to an endpoint: connects, and after every loss connects again, with back-off."""
+"""Maintains one outgoing connection, reconnecting with exponential backoff whenever it is lost."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from .transport import StreamOptions, StreamTransport
 
 
 class Backoff:
-    """Delays that double from `base` up to `maximum`, each shortened by a random part of up to half.
+    """Delays that double from `base` up to `maximum`, each reduced by a random jitter of up to half.
 
     Args:
         base: first delay in seconds.
@@ -39,27 +39,27 @@ class Backoff:
         return delay * (1 - self._uniform() / 2)
 
     def reset(self) -> None:
-        """Start again at `base`, after a success."""
+        """Reset the delay to `base` after a success."""
         self._attempts = 0
 
 
 def jitter() -> float:
     """Return a random number in [0, 1)."""
-    import random  # takes a millisecond, and is not needed if the first attempt succeeds
+    import random  # the import takes a millisecond, and is not needed if the first attempt succeeds
 
     return random.random()
 
 
 class Connector:
-    """Tries until a socket is connected, passes it on, and starts again when `lost` is called.
+    """Retries until a socket is connected, hands it over, and starts again when `lost` is called.
 
     Args:
-        endpoint: where to connect to.
+        endpoint: the address to connect to.
         transport: the endpoint's transport.
-        options: options of the operating system's socket.
+        options: OS-level socket options.
         backoff: delays between attempts; reset by `succeeded`.
         connected: called with the connected socket.
-        retrying: called before each further attempt with the error and the delay in seconds; False ends the attempts.
+        retrying: called before each retry with the error and the delay in seconds; returns False to stop retrying.
         spawn: runs the task that connects.
     """
 
@@ -107,18 +107,18 @@ class Connector:
             else:
                 self._connected(sock)
         except Exception as error:
-            if not isinstance(error, OSError):  # TimeoutError is one
+            if not isinstance(error, OSError):  # includes TimeoutError
                 note("connecting", error)
             if sock is not None:
                 sock.close()
             self.lost(error)
 
     def succeeded(self) -> None:
-        """Note that the connection works: after a loss, start with the shortest delay."""
+        """Reset the backoff, because the connection works."""
         self._backoff.reset()
 
     def lost(self, error: Exception) -> None:
-        """Connect again after the next delay."""
+        """Reconnect after the next delay."""
         if self._stopped or self._timer is not None:
             return
         delay = self._backoff.next_delay()

@@ -1,4 +1,4 @@
-"""The common part of links to all receivers at an address: no handshake, no subscriptions, nothing to take back."""
+"""Base class for multicast links, which have no handshake, no subscriptions and no requeueing."""
 
 from __future__ import annotations
 
@@ -20,8 +20,8 @@ class BaseGroupLink:
         self._owner = owner
         self._closed = False
 
-    def _tell_ready(self, largest: int = 0, *, waits: bool = False) -> None:
-        """Tell the owner that it may send; for `largest` and `waits` see `PeerProperties`."""
+    def _notify_ready(self, largest: int = 0, *, waits: bool = False) -> None:
+        """Notify the owner that it may send; for `largest` and `waits` see `PeerProperties`."""
         where = self.address.partition("://")[2]
         self._owner.link_ready(
             self,
@@ -30,7 +30,7 @@ class BaseGroupLink:
 
     @property
     def in_flight(self) -> int:
-        """Messages that were taken and not yet sent completely."""
+        """Messages dequeued but not yet completely sent."""
         return 0
 
     def transmit(self, outbox: deque[Message]) -> None:
@@ -41,18 +41,18 @@ class BaseGroupLink:
         """Do nothing: all receivers get all messages, and filter them."""
 
     def pause_reading(self) -> None:
-        """Stop reading: the kernel stores what arrives. Without effect on a link that only sends."""
+        """Stop reading and let the kernel buffer incoming data. This has no effect on a send-only link."""
 
     def resume_reading(self) -> None:
-        """Read again."""
+        """Resume reading."""
 
-    def take_back(self) -> list[Message]:
-        """Return nothing: messages that were taken are lost when the link closes."""
+    def reclaim_unsent(self) -> list[Message]:
+        """Return nothing: dequeued messages are lost when the link closes."""
         return []
 
     @abstractmethod
     def close(self) -> None:
-        """Close at once."""
+        """Close immediately."""
 
     async def finish(self) -> None:
         """Close; receivers need no notice."""
@@ -60,4 +60,4 @@ class BaseGroupLink:
 
     @abstractmethod
     def statistics(self) -> object:
-        """Return the counters."""
+        """Return a snapshot of the counters."""

@@ -1,7 +1,7 @@
 """`inproc://`: connects sockets of one event loop without framing, copying or system calls.
 
 The receiver gets the same object that was sent. A socket may connect before the other one binds, and reconnects when
-the name is bound again. Names belong to an event loop: loops of other threads have their own.
+the name is bound again. Names belong to an event loop: each loop has its own namespace.
 """
 
 from __future__ import annotations
@@ -32,10 +32,10 @@ class _Names:
 
 
 _names: WeakKeyDictionary[asyncio.AbstractEventLoop, _Names] = WeakKeyDictionary()
-_lock = threading.Lock()  # for that table; its entries belong to the loops' threads
+_lock = threading.Lock()  # guards that table; each entry belongs to its loop's thread
 
 
-def _names_here() -> _Names:
+def _names_of_this_loop() -> _Names:
     loop = asyncio.get_running_loop()
     with _lock:
         return _names.setdefault(loop, _Names())
@@ -43,7 +43,7 @@ def _names_here() -> _Names:
 
 def loop_of(endpoint: str) -> asyncio.AbstractEventLoop | None:
     """Return the event loop in which a socket is bound to an endpoint, this one if possible, or None."""
-    if endpoint in _names_here().bound:
+    if endpoint in _names_of_this_loop().bound:
         return asyncio.get_running_loop()
     with _lock:
         others = [loop for loop, names in _names.items() if endpoint in names.bound]
@@ -54,10 +54,10 @@ class InprocTransport:
     """The scheme `inproc`. Implements `LinkTransport`."""
 
     def check(self, endpoint: str, *, for_bind: bool) -> str:
-        """Return the endpoint unchanged. Raises EndpointError: its name is too long."""
+        """Return the endpoint unchanged. Raises EndpointError if its name is too long."""
         _, name = split_endpoint(endpoint)
         if len(name.encode()) > _NAME_MAX:
-            raise EndpointError(endpoint, f"a name has at most {_NAME_MAX} octets")
+            raise EndpointError(endpoint, f"a name has at most {_NAME_MAX} bytes")
         return endpoint
 
     async def bind(
@@ -68,7 +68,7 @@ class InprocTransport:
         new_owner: Callable[[], LinkOwner],
     ) -> InprocBinding:
         """Bind the name, and connect all sockets that wait for it."""
-        names = _names_here()
+        names = _names_of_this_loop()
         if self.check(endpoint, for_bind=True) in names.bound:
             raise ResourceError(endpoint, "another socket of this event loop is bound to that name")
         binding = InprocBinding(endpoint, settings, new_owner, names)
@@ -81,7 +81,7 @@ class InprocTransport:
         self, endpoint: str, settings: LinkSettings, options: StreamOptions, owner: LinkOwner
     ) -> InprocDialer:
         """Return a dialer that connects `owner`."""
-        return InprocDialer(endpoint, settings, owner, _names_here())
+        return InprocDialer(endpoint, settings, owner, _names_of_this_loop())
 
 
 class InprocBinding:
@@ -124,7 +124,7 @@ class InprocDialer:
             self._names.waiting.setdefault(self.endpoint, {})[self] = None
 
     def join(self, binding: InprocBinding) -> None:
-        """Make the two links, if the two socket types are compatible."""
+        """Create the two links, if the two socket types are compatible."""
         self._joined_to = binding
         mine, theirs = self._settings.connection, binding.settings.connection
         here = InprocLink(self._owner, takes_subscriptions=mine.takes_subscriptions)
@@ -142,7 +142,7 @@ class InprocDialer:
         """Do nothing: there are no delays to reset."""
 
     def lost(self, error: Exception) -> None:
-        """Connect again as soon as the name is bound, unless the socket types are incompatible.
+        """Reconnect as soon as the name is bound, unless the socket types are incompatible.
 
         If the same socket is still bound, wait 0.1 s first.
         """
@@ -186,24 +186,24 @@ class InprocLink:
     the two high-water marks add up.
     """
 
-    __slots__ = ("_blocked", "_paused", "_takes_subscriptions", "closed", "owner", "peer", "received")
+    __slots__ = ("_accepts_subscriptions", "_blocked", "_paused", "closed", "owner", "peer", "received")
 
     def __init__(self, owner: LinkOwner, *, takes_subscriptions: bool) -> None:
         self.owner = owner
         self.peer: InprocLink = self
         self.closed = False
-        self._takes_subscriptions = takes_subscriptions
+        self._accepts_subscriptions = takes_subscriptions
         self._paused = False
         self._blocked = False
         self.received = 0
 
     @property
     def in_flight(self) -> int:
-        """Always 0: messages move at once."""
+        """Always 0: messages move immediately."""
         return 0
 
     def transmit(self, outbox: deque[Message]) -> None:
-        """Move messages into the other end's inbox as far as it has room."""
+        """Move messages into the other end's inbox until it is full."""
         peer = self.peer
         while outbox and not peer._paused and not self.closed:
             room = peer.owner.link_room()
@@ -235,7 +235,7 @@ class InprocLink:
 
     def send_subscription(self, topic: bytes, *, subscribe: bool) -> None:
         """Send the subscription, if the other end is a publisher."""
-        if self.peer._takes_subscriptions and not self.closed:
+        if self.peer._accepts_subscriptions and not self.closed:
             self.peer.deliver([(b"\x01" if subscribe else b"\x00") + topic])
 
     def send_missed(self, count: int) -> None:
@@ -247,7 +247,7 @@ class InprocLink:
         self._paused = True
 
     def resume_reading(self) -> None:
-        """Accept messages again, first those that wait at the other end."""
+        """Accept messages again, starting with those queued at the other end."""
         if self._paused and not self.closed:
             self._paused = False
             if self.peer._blocked:
@@ -259,18 +259,18 @@ class InprocLink:
         self.close()
 
     def close(self) -> None:
-        """Close both ends; the other owner is told in the next turn of the loop."""
+        """Close both ends; the other owner is notified in the next event loop iteration."""
         if self.closed:
             return
         self.closed = True
-        asyncio.get_running_loop().call_soon(self.peer.parted)
+        asyncio.get_running_loop().call_soon(self.peer.peer_closed)
 
-    def parted(self) -> None:
+    def peer_closed(self) -> None:
         """Close, because the other end has closed."""
         if not self.closed:
             self.closed = True
             self.owner.link_closed(self, None)
 
-    def take_back(self) -> list[Message]:
+    def reclaim_unsent(self) -> list[Message]:
         """Return nothing: no messages are in flight."""
         return []

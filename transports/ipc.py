@@ -1,6 +1,6 @@
 """`ipc://`: unix sockets, at a path, in the abstract namespace (`ipc://@name`), or in a new folder (`ipc://*`).
 
-A peer's address has its user, group and process, `localhost:UID:GID:PID`, which is also what libzmq passes to an
+A peer's address contains its user, group and process, `localhost:UID:GID:PID`, which is also what libzmq passes to an
 authenticator.
 """
 
@@ -33,23 +33,23 @@ _REASONS = {
 }
 """Reason and advice for each error of a failed bind."""
 _PAUSES = (0.0,) if TELLS_BUSY_LISTENERS else (0.0, *[0.05] * 10)
-"""Seconds before each look for a listener: a busy one may have refused the former."""
+"""Delays in seconds before each probe for a listener, since a busy one may have refused the previous probe."""
 _SEND_BUFFER = 1 << 20
-"""Octets. Linux's default has room for only three messages of 64 KiB."""
+"""Send buffer size in bytes. Linux's default holds only three 64 KiB messages."""
 
 
 class IpcTransport:
     """The scheme `ipc`. Implements `StreamTransport`."""
 
     def check(self, endpoint: str, *, for_bind: bool) -> str:
-        """Return the endpoint unchanged. Raises EndpointError: it cannot be that of a unix socket."""
+        """Return the endpoint unchanged. Raises EndpointError if it is not a valid unix socket address."""
         if not HAS_UNIX_SOCKETS:
             raise EndpointError(endpoint, "Python has no ipc:// on Windows; use tcp://127.0.0.1:PORT")
         _, path = split_endpoint(endpoint)
         if path == "*" and not for_bind:
             raise EndpointError(endpoint, "* is only for bind; use a path to connect")
         if len(os.fsencode(path)) > LONGEST_PATH:
-            raise EndpointError(endpoint, f"a unix socket's path has at most {LONGEST_PATH} octets")
+            raise EndpointError(endpoint, f"a unix socket's path has at most {LONGEST_PATH} bytes")
         if "\0" in path or path == "@":
             raise EndpointError(endpoint, "not a path or an abstract name")
         if path.startswith("@") and not HAS_ABSTRACT_NAMES:
@@ -57,7 +57,7 @@ class IpcTransport:
         return endpoint
 
     async def listen(self, endpoint: str, options: StreamOptions) -> list[ListeningSocket]:
-        """Bind and listen. A socket file without a listener is replaced, and ours is removed at the end."""
+        """Bind and listen. A stale socket file is replaced, and ours is removed on close."""
         _, path = split_endpoint(self.check(endpoint, for_bind=True))
         if options.use_fd >= 0:
             return [_adopt(endpoint, options)]
@@ -80,7 +80,7 @@ class IpcTransport:
         return sock
 
     def prepare(self, sock: socket.socket, options: StreamOptions) -> None:
-        """Set the buffers' sizes."""
+        """Set the socket's buffer sizes."""
         _set_buffers(sock, options)
 
     def peer_address(self, sock: socket.socket) -> str:
@@ -103,7 +103,7 @@ def _set_buffers(sock: socket.socket, options: StreamOptions) -> None:
 def _listen(endpoint: str, path: str, options: StreamOptions) -> ListeningSocket:
     directory = None
     if path == "*":
-        import tempfile  # takes long to load
+        import tempfile  # slow to import
 
         directory = tempfile.mkdtemp(prefix="covey-")
         path = os.path.join(directory, "socket")
@@ -120,14 +120,14 @@ def _listen(endpoint: str, path: str, options: StreamOptions) -> ListeningSocket
 
 
 def _adopt(endpoint: str, options: StreamOptions) -> ListeningSocket:
-    """Use a listening socket that another program made, such as a service manager; its file is not removed."""
+    """Use a listening socket that another program created, such as a service manager; its file is not removed."""
     sock = None
     try:
         sock = socket.socket(fileno=options.use_fd)
         sock.setblocking(False)
         if sock.family != getattr(socket, "AF_UNIX", None):
             raise OSError(errno.EAFNOSUPPORT, "it has another address family")
-        sock.listen(options.backlog)  # also if it listens already, which macOS does not tell
+        sock.listen(options.backlog)  # even if it is already listening, which macOS does not reveal
         name = os.fsdecode(sock.getsockname())
     except (OSError, ValueError) as error:
         if sock is not None:
@@ -172,6 +172,6 @@ def _remover(path: str, directory: str | None) -> Callable[[], None]:
             if directory is not None:
                 os.rmdir(directory)
         except OSError:
-            return  # gone already, or no longer ours to remove
+            return  # already gone, or no longer ours to remove
 
     return remove

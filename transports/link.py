@@ -66,12 +66,12 @@ Reporter = Callable[[str, LinkReport], None]
 
 
 def message_size(message: Message) -> int:
-    """Return how many bytes a message has."""
+    """Return the size of a message in bytes."""
     return len(message) if isinstance(message, bytes) else sum(map(len, message))
 
 
 class LinkSettings(Value):
-    """The settings of a socket that a transport needs to make links for it."""
+    """The settings of a socket that a transport needs to create links for it."""
 
     connection: ConnectionConfig
     security: Security
@@ -91,22 +91,22 @@ class Link(Protocol):
 
     @property
     def in_flight(self) -> int:
-        """Messages taken from the outbox that the kernel has not accepted completely."""
+        """Messages dequeued from the outbox that the kernel has not fully accepted."""
         ...
 
     def transmit(self, outbox: deque[Message]) -> None:
-        """Take messages from the left of `outbox` until it is empty or the kernel accepts no more.
+        """Send messages from the front of `outbox` until it is empty or the kernel accepts no more.
 
         If some are left, `LinkOwner.link_drained` is called later.
         """
         ...
 
     def send_subscription(self, topic: bytes, *, subscribe: bool) -> None:
-        """Send SUBSCRIBE or CANCEL, after the messages transmitted before."""
+        """Send SUBSCRIBE or CANCEL, after the messages already transmitted."""
         ...
 
     def pause_reading(self) -> None:
-        """Deliver no more messages until `resume_reading`; this puts back-pressure on the peer."""
+        """Deliver no more messages until `resume_reading`; this applies backpressure to the peer."""
         ...
 
     def resume_reading(self) -> None:
@@ -114,18 +114,18 @@ class Link(Protocol):
         ...
 
     def close(self) -> None:
-        """Close at once, without calling `link_closed`."""
+        """Close immediately, without calling `link_closed`."""
         ...
 
     async def finish(self) -> None:
         """Close once the peer has all transmitted messages. The outbox must be empty.
 
-        Cancel: closes at once.
+        Cancel: closes immediately.
         """
         ...
 
-    def take_back(self) -> list[Message]:
-        """Return the messages in flight of which no octet was sent, oldest first. Call it after the link has closed."""
+    def reclaim_unsent(self) -> list[Message]:
+        """Return the messages in flight that are entirely unsent, oldest first. Call it after the link has closed."""
         ...
 
 
@@ -133,11 +133,11 @@ class LinkOwner(Protocol):
     """The owner of a link, whose methods the link calls."""
 
     def link_ready(self, link: Link, properties: PeerProperties) -> None:
-        """The handshake is over; `transmit` may be called."""
+        """The handshake is complete; `transmit` may be called."""
         ...
 
     def link_messages(self, link: Link, messages: list[Message]) -> None:
-        """Messages arrived, at least one."""
+        """Handle one or more received messages."""
         ...
 
     def link_missed(self, count: int) -> None:

@@ -1,4 +1,4 @@
-"""Accepting connections on a listening stream socket."""
+"""Accepts connections on a listening stream socket."""
 
 from __future__ import annotations
 
@@ -14,9 +14,9 @@ from covey.unexpected import note
 from .transport import ListeningSocket
 
 _ACCEPTS_PER_WAKE = 16
-_PAUSE = 0.5  # seconds without accepting after descriptors have run out
-_MANY = 8
-"""This many connections refused in one turn cause that pause."""
+_PAUSE = 0.5  # seconds to stop accepting after running out of descriptors
+_MAX_REFUSALS = 8
+"""Accepting pauses once this many connections are refused in one event loop iteration."""
 _OUT_OF_RESOURCES = frozenset((errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM))
 
 
@@ -24,10 +24,10 @@ class Listener:
     """Accepts on one listening socket until closed.
 
     Args:
-        listening: the socket, which the listener closes at the end.
+        listening: the socket, which the listener closes when it is closed.
         accepted: called with each new, non-blocking socket; returns False if it refuses the connection.
         failed: called with the error when accepting fails.
-        refusal_pause: seconds without accepting after many connections were refused, so that others are served.
+        refusal_pause: seconds to stop accepting after many refusals, so that other work gets done.
     """
 
     def __init__(
@@ -67,11 +67,11 @@ class Listener:
             except Exception as error:
                 note("an incoming connection, which is closed", error)
                 sock.close()
-        if refused >= _MANY:
+        if refused >= _MAX_REFUSALS:
             self._pause(self._refusal_pause)
 
     def _pause(self, seconds: float) -> None:
-        """Stop accepting for a while; the socket stays readable, so the loop would call us again and again."""
+        """Stop accepting for a while; the socket stays readable, so the loop would otherwise spin."""
         self._watcher.remove_reader(self._sock.fileno())
         self._resume = self._loop.call_later(
             seconds, self._watcher.add_reader, self._sock.fileno(), self._on_readable

@@ -1,8 +1,8 @@
-"""Looks up host names without blocking anything else.
+"""Resolves host names without blocking the event loop or its thread pool.
 
 asyncio looks names up in its default thread pool, which also reads files, and waits for that pool at the end of the
-program. With a silent name server, that takes ten seconds or more per name. So lookups have their own threads: at most
-`MOST_THREADS`, and one for each name. A cancelled lookup delays nothing.
+program. With an unresponsive name server, that takes ten seconds or more per name. So lookups have their own threads:
+at most `MAX_THREADS`, and one per name. A cancelled lookup delays nothing.
 """
 
 from __future__ import annotations
@@ -15,25 +15,25 @@ from collections import deque
 
 from covey.system.interfaces import zone_number
 
-MOST_THREADS = 64
-"""Most names that are looked up at the same time; further ones wait, except `localhost`."""
+MAX_THREADS = 64
+"""Maximum number of concurrent lookups. Further names are queued, except `localhost`."""
 
 SocketAddress = tuple[socket.AddressFamily, tuple[object, ...]]
 """An address family, and an address for `connect`."""
-_Question = tuple[str, int, int, int]
+_Query = tuple[str, int, int, int]
 _Waiter = tuple[asyncio.AbstractEventLoop, asyncio.Future[list[SocketAddress]]]
 
 
 async def lookup(
     host: str, port: int, *, family: int = socket.AF_UNSPEC, kind: int = socket.SOCK_STREAM
 ) -> list[SocketAddress]:
-    """Return the addresses of a host, in the resolver's order. A numeric address is returned at once.
+    """Return the addresses of a host, in the resolver's order. A numeric address is returned immediately.
 
     Cancel: at any time; the thread ends when the resolver answers.
 
     Args:
         host: name or numeric address; a link-local one with its zone.
-        port: port for the addresses.
+        port: the port to put in the addresses.
         family: AF_INET or AF_INET6 for addresses of that family only.
         kind: type of the socket to be connected.
 
@@ -63,47 +63,47 @@ def numeric_family(host: str) -> socket.AddressFamily | None:
 
 
 class _Lookups:
-    """The lookups of this process that are running or wait for a thread."""
+    """This process's lookups, both running and queued."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._waiters: dict[_Question, list[_Waiter]] = {}
-        self._queue: deque[_Question] = deque()
+        self._waiters: dict[_Query, list[_Waiter]] = {}
+        self._queue: deque[_Query] = deque()
         self._threads = 0
 
-    def ask(self, question: _Question, waiter: _Waiter) -> None:
-        """Add a waiter for the answer; join a lookup of the same name, if there is one."""
+    def ask(self, query: _Query, waiter: _Waiter) -> None:
+        """Register a waiter, sharing any lookup of the same name that is in progress."""
         with self._lock:
-            if question in self._waiters:
-                self._waiters[question].append(waiter)
+            if query in self._waiters:
+                self._waiters[query].append(waiter)
                 return
-            self._waiters[question] = [waiter]
-            if self._threads >= MOST_THREADS and question[0] != "localhost":
-                self._queue.append(question)
+            self._waiters[query] = [waiter]
+            if self._threads >= MAX_THREADS and query[0] != "localhost":
+                self._queue.append(query)
                 return
             self._threads += 1
-        threading.Thread(target=self._work, args=(question,), name="covey lookup", daemon=True).start()
+        threading.Thread(target=self._work, args=(query,), name="covey lookup", daemon=True).start()
 
-    def _work(self, question: _Question | None) -> None:
-        """Answer a question, then others that wait for a thread."""
-        while question is not None:
-            answer = _resolve(*question)
+    def _work(self, query: _Query | None) -> None:
+        """Resolve a query, then any others that are queued."""
+        while query is not None:
+            answer = _resolve(*query)
             with self._lock:
-                waiters = self._waiters.pop(question)
-                question = self._next()
+                waiters = self._waiters.pop(query)
+                query = self._next()
             for loop, future in waiters:
                 try:
                     loop.call_soon_threadsafe(_settle, future, answer)
                 except RuntimeError:
-                    continue  # that loop was closed meanwhile
+                    continue  # that loop has since been closed
 
-    def _next(self) -> _Question | None:
-        """Return the next question that still has waiters; without one, the thread ends."""
+    def _next(self) -> _Query | None:
+        """Return the next query that still has waiters. If there is none, the thread exits."""
         while self._queue:
-            question = self._queue.popleft()
-            if any(not future.done() for _, future in self._waiters[question]):
-                return question
-            del self._waiters[question]
+            query = self._queue.popleft()
+            if any(not future.done() for _, future in self._waiters[query]):
+                return query
+            del self._waiters[query]
         self._threads -= 1
         return None
 
@@ -113,8 +113,8 @@ def _resolve(host: str, port: int, family: int, kind: int) -> list[SocketAddress
         found = socket.getaddrinfo(host, port, family=family, type=kind)
     except OSError as error:
         return error
-    except UnicodeError:  # a label that is empty or has more than 63 letters
-        return socket.gaierror(socket.EAI_NONAME, "no valid host name")
+    except UnicodeError:  # a label that is empty or has more than 63 characters
+        return socket.gaierror(socket.EAI_NONAME, "not a valid host name")
     return [(entry[0], entry[4]) for entry in found]
 
 

@@ -1,9 +1,9 @@
-"""Reuses memory: a buffer per thread for encryption, and freed blocks that the allocator keeps for the next message.
+"""Reduces allocation costs with a per-thread encryption buffer and by tuning the allocator to keep freed blocks.
 
 glibc's allocator gets every block of 128 KiB or more from the system and returns it when it is freed. It also returns
 free memory at the top of its heap. A program that moves messages of 64 KiB, or batches of small ones, then pays for
-new, zeroed pages each time, which halved the rate of an encrypted stream. Both limits rise to the size of the largest
-such block that was ever freed, so freeing a large one once is enough; its pages are never touched.
+new, zeroed pages each time, which halved the rate of an encrypted stream. Both thresholds rise to the size of the
+largest such block that was ever freed, so freeing a large one once is enough; its pages are never touched.
 """
 
 from __future__ import annotations
@@ -11,36 +11,36 @@ from __future__ import annotations
 import threading
 from functools import cache
 
-_LARGEST_KEPT = 8 << 20
-_LARGEST_ROOM = 1 << 20
+_MAX_KEPT_SIZE = 8 << 20
+_MAX_BUFFER_SIZE = 1 << 20
 
 
 @cache
 def keep_freed_memory() -> None:
     """Make the allocator keep freed blocks of up to 8 MiB, and up to 16 MiB of free memory in a heap.
 
-    With other allocators this has no effect and takes a moment. Only the first call does anything.
+    With other allocators this is cheap and has no effect. Only the first call does anything.
     """
-    bytes(_LARGEST_KEPT)
+    bytes(_MAX_KEPT_SIZE)
 
 
-class _Rooms(threading.local):
-    """The buffer of each thread."""
+class _ThreadBuffers(threading.local):
+    """Thread-local storage for the shared buffer."""
 
     view = memoryview(b"")
 
 
-_rooms = _Rooms()
+_thread_buffers = _ThreadBuffers()
 
 
-def shared_room(size: int) -> memoryview:
+def shared_buffer(size: int) -> memoryview:
     """Return this thread's shared buffer. The caller must have finished with it before the thread's next call.
 
-    New memory would have to be zeroed first, and would displace useful data from the processor's cache.
+    Fresh memory would have to be zeroed first, and would evict useful data from the CPU cache.
     """
-    view = _rooms.view
+    view = _thread_buffers.view
     if len(view) < size:
         view = memoryview(bytearray(size))
-        if size <= _LARGEST_ROOM:
-            _rooms.view = view
+        if size <= _MAX_BUFFER_SIZE:
+            _thread_buffers.view = view
     return view

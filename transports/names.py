@@ -1,4 +1,4 @@
-"""Endpoints that are names, such as `mesh://prices`. Sockets bound to a name are found and connected to over TCP."""
+"""Named endpoints such as `mesh://prices`. Sockets bound to a name are discovered and then reached over TCP."""
 
 from __future__ import annotations
 
@@ -17,21 +17,21 @@ class BoundSocket(Value):
     key: str
     """Unique for each bound socket; changes when it restarts."""
     endpoint: str
-    """`tcp://10.0.0.1:49152`."""
+    """The TCP endpoint, such as `tcp://10.0.0.1:49152`."""
     socket_type: str
-    """PUSH, PULL ..."""
+    """The socket type, such as PUSH or PULL."""
     security: Security | None
-    """The security for connections to it; None for that of the connecting socket."""
+    """The security for connections to it; None to use the connecting socket's."""
 
 
 class BoundName(Value):
-    """A name that others can find, with what the bound socket needs."""
+    """A published name, with the resources that the bound socket needs."""
 
     listening: Sequence[ListeningSocket]
     security: Security | None
-    """The security for accepted connections; None for that of the socket."""
+    """The security for accepted connections; None to use the socket's."""
     withdraw: Callable[[], None]
-    """Ends the offer."""
+    """Withdraws the name."""
 
 
 class NameService(Protocol):
@@ -51,23 +51,23 @@ class NameService(Protocol):
     async def offer(
         self, endpoint: str, socket_type: str, node: object, refuse: Callable[[str], None]
     ) -> BoundName:
-        """Listen on a free port, and make it known by a name.
+        """Listen on a free port and publish it under a name.
 
         Args:
-            endpoint: the name.
-            socket_type: the socket's type.
-            node: see above.
+            endpoint: the name to publish.
+            socket_type: the type to advertise for the socket.
+            node: the socket's `node=` argument.
             refuse: called with the user id of a peer that may no longer be connected.
 
         Raises:
-            CoveyError: it cannot be offered.
+            CoveyError: the name cannot be published.
         """
         ...
 
     async def follow(
         self, endpoint: str, node: object, found: Callable[[Sequence[BoundSocket]], None]
     ) -> Callable[[], None]:
-        """Call `found` with the sockets bound to a name, now and on each change; return a function that ends this.
+        """Call `found` with the sockets bound to a name, now and on each change; return a function that unsubscribes.
 
         Raises:
             CoveyError: sockets cannot be found.

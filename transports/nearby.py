@@ -27,7 +27,7 @@ class NearbyTransport(TcpTransport):
         self._ipc = IpcTransport()
 
     async def dial(self, endpoint: str, options: StreamOptions) -> socket.socket:
-        """Connect by the name if a process on this machine has it."""
+        """Connect to the abstract name if a local process holds it."""
         try:
             sock = await self._ipc.dial(self._name, options)
         except OSError:

@@ -1,4 +1,4 @@
-"""RADIO's messages as datagrams, the same over UDP and TIPC.
+"""The datagram encoding of RADIO messages, shared by UDP and TIPC.
 
 ::
 
@@ -17,7 +17,7 @@ _LENGTHS = tuple(bytes((size,)) for size in range(256))
 
 
 def encode_datagram(group: bytes, body: bytes) -> bytes:
-    """Return the datagram of a group whose name has at most 255 octets."""
+    """Return the datagram of a group whose name has at most 255 bytes."""
     return _LENGTHS[len(group)] + group + body
 
 
@@ -28,6 +28,6 @@ def decode_datagram(datagram: bytes | memoryview) -> tuple[bytes, bytes]:
         ProtocolError: the datagram is empty or ends within the name.
     """
     if not datagram or len(datagram) < 1 + datagram[0]:
-        raise ProtocolError(f"a RADIO datagram of {len(datagram)} octets ends within its group's name")
+        raise ProtocolError(f"a RADIO datagram of {len(datagram)} bytes ends inside the group name")
     end = 1 + datagram[0]
     return bytes(datagram[1:end]), bytes(datagram[end:])

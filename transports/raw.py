@@ -42,12 +42,12 @@ class RawConnection:
         ]
 
     def overhead(self, message: Message) -> int:
-        """Return the size of frame headers as a negative number, because there are none."""
+        """Return a negative overhead that cancels out the frame headers, which raw connections lack."""
         frames = [message] if isinstance(message, bytes) else message
         return sum(map(len, frames)) - wire_size(message)
 
     def next_event(self) -> ConnectionEvent | None:
-        """Return the event that the connection is ready, once."""
+        """Return the ready event on the first call, and None afterwards."""
         return self._events.pop() if self._events else None
 
     def encode_subscription(self, topic: bytes, *, subscribe: bool) -> list[bytes]:
@@ -65,12 +65,12 @@ class RawConnection:
     def authenticate(self, reply: AuthenticationReply, now: float) -> None:
         """Do nothing: there is no authenticator."""
 
-    def excuse_silence(self, now: float) -> None:
+    def reset_idle_timer(self, now: float) -> None:
         """Do nothing: there are no heartbeats."""
 
     def next_timeout(self) -> float | None:
-        """Return None: there is no time limit."""
+        """Return None: there is no timeout."""
         return None
 
     def handle_timeout(self, now: float) -> None:
-        """Do nothing."""
+        """Do nothing: there are no timers."""

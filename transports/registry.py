@@ -87,7 +87,7 @@ def stream_transport(endpoint: str) -> StreamTransport:
     """Return the transport of an endpoint over stream sockets.
 
     Raises:
-        EndpointError: no scheme, or one that is not a stream transport's.
+        EndpointError: the scheme is missing or is not a stream transport.
     """
     scheme, _ = split_endpoint(endpoint)
     if scheme not in STREAM_SCHEMES:

@@ -1,6 +1,6 @@
 """A multicast link with encryption: packs and seals outgoing messages, opens and unpacks incoming ones.
 
-It works between a pipe and the link of any multicast transport. To that link it passes ordinary messages for the group
+It sits between a pipe and the link of any multicast transport. To that link it passes ordinary messages for the group
 with an empty name, whose body is a record (`docs/wire/sealed-multicast.md`). So retransmitted packets have identical
 bytes, and the transports need no code for encryption.
 """
@@ -24,12 +24,12 @@ from .transport import GroupLink, StreamOptions
 from .zmtp.events import PeerProperties
 
 _NO_GROUP = b""
-_RECORD = 16 * 1024
-"""Octets of messages that are sealed together if the transport fragments messages; a larger one is sealed alone."""
+_MAX_RECORD_SIZE = 16 * 1024
+"""Maximum size of the messages batched into one record if the transport fragments. A larger message is sealed alone."""
 _HEADERS = 48
-"""Octets of the headers of IPv6 and UDP."""
-_AHEAD = 64
-"""Most records that wait for the transport; further messages stay in the owner's queue."""
+"""Size of the IPv6 and UDP headers."""
+_MAX_QUEUED_RECORDS = 64
+"""Maximum number of records queued for the transport; further messages stay in the owner's queue."""
 
 
 class SealedStatistics(Value):
@@ -40,17 +40,17 @@ class SealedStatistics(Value):
     forged: int
     unknown: int
     link: object
-    """The counters of the link below."""
+    """The counters of the underlying link."""
 
 
 class SealedGroupLink:
-    """Implements `GroupLink` towards the pipe, and `LinkOwner` towards the link below.
+    """Implements `GroupLink` towards the pipe, and `LinkOwner` towards the underlying link.
 
     Args:
-        group: the keys.
-        owner: the pipe.
-        datagram: largest datagram that is sent in one piece, in octets; 0 if the transport fragments messages.
-        report: called for records that do not open.
+        group: holds the keys for sealing and opening.
+        owner: the pipe that sends and receives through this link.
+        datagram: largest datagram that is sent in one piece, in bytes; 0 if the transport fragments messages.
+        report: called for records that fail authentication.
     """
 
     received = 0
@@ -65,16 +65,16 @@ class SealedGroupLink:
         self._below: GroupLink | None = None
         extra = OVERHEAD + 1 + (SIGNATURE_SIZE if group.sender.may_sign else 0)
         self._overhead = extra
-        self._room = max(datagram - extra, 0) if datagram else _RECORD
+        self._room = max(datagram - extra, 0) if datagram else _MAX_RECORD_SIZE
         self._records: deque[Message] = deque()
         self._inside: deque[int] = deque()  # number of messages in each record that was not sent yet
         self._timer: asyncio.TimerHandle | None = None
-        self._unwatch = group.watch(self._keys_came)
+        self._unwatch = group.watch(self._on_keys)
 
     # -- LinkOwner, towards the link below ----------------------------------------------------------------
 
     def link_ready(self, link: Link, properties: PeerProperties) -> None:
-        """Tell the owner that the link is ready, with the largest message reduced by the overhead."""
+        """Notify the owner that the link is ready, with the maximum message size reduced by the overhead."""
         self._below = cast("GroupLink", link)
         largest = properties.largest
         if largest:
@@ -82,7 +82,7 @@ class SealedGroupLink:
         self._owner.link_ready(self, replace(properties, largest=largest, mechanism=SealedGroup.mechanism))
 
     def link_messages(self, link: Link, messages: list[Message]) -> None:
-        """Open records; those that do not open are dropped, counted and reported."""
+        """Open records; those that fail authentication are dropped, counted and reported."""
         now = self._loop.time()
         before = self._group.counts()
         opened: list[Message] = []
@@ -90,7 +90,7 @@ class SealedGroupLink:
         for message in messages:
             if type(message) is list and len(message) == 2 and not message[0]:
                 opened += open_one(message[1], now) or ()
-        self._tell_refused(before)
+        self._report_refused(before)
         if self._group.receiver.waits and self._timer is None:
             self._timer = self._loop.call_later(0.5, self._give_up)
         if opened:
@@ -104,17 +104,17 @@ class SealedGroupLink:
         return self._owner.link_room()
 
     def link_drained(self, link: Link) -> None:
-        """Send the waiting records, then let the owner continue."""
+        """Send the queued records, then let the owner continue."""
         self._push()
         if not self._records:
             self._owner.link_drained(self)
 
     def link_closed(self, link: Link, error: Exception | None) -> None:
-        """Tell the owner that the link has closed."""
+        """Notify the owner that the link has closed."""
         self._stop()
         self._owner.link_closed(self, error)
 
-    def _keys_came(self) -> None:
+    def _on_keys(self) -> None:
         messages = cast("list[Message]", self._group.receiver.retry(self._loop.time()))
         if messages:
             self._owner.link_messages(self, messages)
@@ -127,7 +127,7 @@ class SealedGroupLink:
         if self._group.receiver.waits:
             self._timer = self._loop.call_later(0.5, self._give_up)
 
-    def _tell_refused(self, before: GroupCounts) -> None:
+    def _report_refused(self, before: GroupCounts) -> None:
         counts = self._group.counts()
         altered, replayed = counts.forged - before.forged, counts.replayed - before.replayed
         if not altered + replayed:
@@ -151,20 +151,20 @@ class SealedGroupLink:
         return sum(self._inside) + below
 
     def transmit(self, outbox: deque[Message]) -> None:
-        """Seal messages, a record at a time, until the link below accepts no more."""
+        """Seal messages, a record at a time, until the underlying link accepts no more."""
         now = self._loop.time()
         seal = self._group.sender.seal
-        while outbox and len(self._records) < _AHEAD:
+        while outbox and len(self._records) < _MAX_QUEUED_RECORDS:
             batch = self._take(outbox)
             self._records.append([_NO_GROUP, seal(pack(batch), now)])
             self._inside.append(len(batch))
-            if len(self._records) >= _AHEAD or not outbox:
+            if len(self._records) >= _MAX_QUEUED_RECORDS or not outbox:
                 self._push()
                 if self._records:
                     return
 
     def _take(self, outbox: deque[Message]) -> list[list[bytes]]:
-        """Take the next message and those after it that fit into the same record."""
+        """Dequeue the next message and those after it that fit in the same record."""
         batch = [cast("list[bytes]", outbox.popleft())]
         room = self._room - packed_size(batch[0])
         while outbox:
@@ -185,7 +185,7 @@ class SealedGroupLink:
             self._inside.popleft()
 
     def send_subscription(self, topic: bytes, *, subscribe: bool) -> None:
-        """Do nothing: receivers filter by themselves."""
+        """Do nothing: receivers do their own filtering."""
 
     def pause_reading(self) -> None:
         """Leave records in the kernel."""
@@ -193,35 +193,35 @@ class SealedGroupLink:
             self._below.pause_reading()
 
     def resume_reading(self) -> None:
-        """Read again."""
+        """Resume reading."""
         if self._below is not None:
             self._below.resume_reading()
 
-    def take_back(self) -> list[Message]:
+    def reclaim_unsent(self) -> list[Message]:
         """Return nothing: sealed messages cannot be sealed again."""
         return []
 
     def close(self) -> None:
-        """Close at once."""
+        """Close immediately."""
         self._stop()
         if self._below is not None:
             self._below.close()
 
     async def finish(self) -> None:
-        """Close after the link below has finished sending."""
+        """Close after the underlying link has finished sending."""
         self._stop()
         if self._below is not None:
             await self._below.finish()
 
     def _stop(self) -> None:
         self._unwatch()
-        self._unwatch = _nothing
+        self._unwatch = _noop
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
 
     def statistics(self) -> SealedStatistics:
-        """Return the counters."""
+        """Return a snapshot of the counters."""
         counts = self._group.counts()
         below = self._below.statistics() if self._below is not None else None
         return SealedStatistics(counts.opened, counts.replayed, counts.forged, counts.unknown, below)
@@ -236,5 +236,5 @@ def sealed_owner(
     return SealedGroupLink(group, owner, datagram, settings.report)
 
 
-def _nothing() -> None:
+def _noop() -> None:
     """Do nothing: the watcher was removed already."""

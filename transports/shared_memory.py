@@ -16,24 +16,24 @@ from covey.system.memory import create_memory, open_memory
 from .link import Message
 
 _SIZE = 8 << 20
-"""Octets for frames. The reader's position follows them."""
+"""Size of the frame area. The reader's position is stored after it."""
 _MAPPED = _SIZE + mmap.PAGESIZE
 LEAST_SHARED = 16 * 1024
-_MOST = _SIZE // 4
-"""Least and most octets of a frame that is sent through shared memory."""
+_MAX_SHARED_SIZE = _SIZE // 4
+"""Minimum and maximum size of a frame sent through shared memory."""
 _REFERENCE = Struct("=QQ")
-"""The number of octets written before the frame, and its size."""
+"""The number of bytes written before the frame, and its size."""
 
 
 class MemoryWriter:
-    """Memory for frames that the other end reads in order.
+    """The writing end of a shared-memory ring, which the peer reads in order.
 
     Attributes:
-        descriptor: the other end opens the memory with it; -1 once it has.
+        descriptor: the file descriptor through which the peer opens the memory; -1 once it has done so.
         takes_blocks: whether the other end also accepts references for messages of one frame.
 
     Raises:
-        OSError: the system refuses.
+        OSError: a system call fails.
     """
 
     def __init__(self) -> None:
@@ -54,7 +54,7 @@ class MemoryWriter:
             self.descriptor = -1
 
     def place(self, messages: list[Message]) -> list[Message]:
-        """Return the messages with references to their large frames; fewer than were given if the memory is full.
+        """Return the messages with large frames replaced by references, stopping early if the memory is full.
 
         A message that begins with an empty frame stands for one frame, given in pieces. It must be large enough.
         """
@@ -64,7 +64,7 @@ class MemoryWriter:
                 head, pieces, size = b"", [message], len(message) if self.takes_blocks else 0
             else:
                 head, pieces, size = message[0], message[1:], sum(map(len, message)) - len(message[0])
-            if not LEAST_SHARED <= size <= _MOST:
+            if not LEAST_SHARED <= size <= _MAX_SHARED_SIZE:
                 placed.append(message)
                 continue
             begin = self._written
@@ -101,7 +101,7 @@ class MemoryReader:
     def restore(self, messages: list[Message]) -> Iterator[Message | memoryview]:
         """Yield the messages with their references replaced by the frames.
 
-        A message of one frame is not copied. Its view is valid until the next message is asked for.
+        A message of one frame is not copied. Its view is valid until the next message is requested.
 
         Raises:
             ValueError: a reference is invalid.
@@ -113,7 +113,7 @@ class MemoryReader:
             begin, size = _REFERENCE.unpack(message[-1])
             at = begin % _SIZE
             if at + size > _SIZE or not size:
-                raise ValueError(f"a frame of {size} octets at {at} of the shared memory")
+                raise ValueError(f"a frame of {size} bytes at {at} of the shared memory")
             view = self._view[at : at + size]
             yield [message[0], bytes(view)] if message[0] else view
             self._read[0] = begin + size

@@ -16,7 +16,7 @@ import socket
 _VERSION, _CONNECT = 5, 1
 _NO_AUTHENTICATION, _PASSWORD = 0, 2
 _IPV4, _NAME, _IPV6 = 1, 3, 4
-_LONGEST = 255
+_MAX_FIELD_LENGTH = 255
 _REASONS = {
     1: "general failure",
     2: "not allowed by its rules",
@@ -30,7 +30,7 @@ _REASONS = {
 
 
 class ProxyRefused(OSError):
-    """The proxy did not make the connection; the text says why."""
+    """The proxy did not establish the connection; the message gives the reason."""
 
 
 async def connect_through(
@@ -55,8 +55,10 @@ async def connect_through(
             user, word = username.encode(), password.encode()
         except UnicodeEncodeError:
             raise ProxyRefused("user and password for a proxy must be valid Unicode text") from None
-        if max(len(user), len(word)) > _LONGEST:
-            raise ProxyRefused(f"user and password for a proxy may have at most {_LONGEST} octets each")
+        if max(len(user), len(word)) > _MAX_FIELD_LENGTH:
+            raise ProxyRefused(
+                f"user and password for a proxy may have at most {_MAX_FIELD_LENGTH} bytes each"
+            )
         await _send(sock, bytes((1, len(user))) + user + bytes((len(word),)) + word)
         if (await _receive(sock, 2))[1] != 0:
             raise ProxyRefused("the proxy refused user and password")
@@ -72,8 +74,10 @@ def _destination(host: str) -> bytes:
             name = host.encode("idna")
         except UnicodeError:
             raise ProxyRefused(f"{host!r} is not a host name") from None
-        if len(name) > _LONGEST:
-            raise ProxyRefused(f"a host name has at most {_LONGEST} octets, not {len(name)}") from None
+        if len(name) > _MAX_FIELD_LENGTH:
+            raise ProxyRefused(
+                f"a host name has at most {_MAX_FIELD_LENGTH} bytes, not {len(name)}"
+            ) from None
         return bytes((_NAME, len(name))) + name
     return bytes((_IPV4 if address.version == 4 else _IPV6,)) + address.packed
 
@@ -95,7 +99,7 @@ async def _send(sock: socket.socket, data: bytes) -> None:
 
 
 async def _receive(sock: socket.socket, count: int) -> bytes:
-    """Read exactly `count` octets: those after them come from the peer, and must stay in the kernel."""
+    """Read exactly `count` bytes. Anything after them belongs to the peer and must stay in the kernel buffer."""
     data = b""
     while len(data) < count:
         more = await asyncio.get_running_loop().sock_recv(sock, count - len(data))

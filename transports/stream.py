@@ -1,15 +1,15 @@
-"""A ZMTP connection over any stream socket (tcp, ipc, tipc): the asyncio part around the sans-I/O core.
+"""A ZMTP connection over any stream socket (tcp, ipc, tipc): the asyncio driver for the sans-I/O core.
 
 ::
 
     readable ──► read ──► _feed ──► core.receive_data ──► owner.link_messages     no room there: pause_reading
     outbox ──► transmit ──► core.encode ──► _write ──► the kernel             full: _unsent, until _on_writable
 
-What the protocol itself has to say, such as a handshake or a PONG, goes through `_write_control`.
+The protocol's own traffic, such as the handshake or a PONG, goes through `_write_control`.
 
-A connection has three stages: until `link_ready`, only the core speaks; then messages flow; and one call of
-`link_closed` ends it. An exception while reading or writing ends it, too, because a message that was read, sealed or
-sent in part cannot be repeated (`_reads`, `_writes`, `fail_soon`).
+A connection has three stages: until `link_ready`, only the core sends; then messages flow; and one call of
+`link_closed` ends it. An exception while reading or writing ends it, too, because a partially read, sealed or sent
+message cannot be retried (`_reads`, `_writes`, `fail_soon`).
 
 It reads and writes the socket itself instead of through an asyncio transport: all connections of a thread share one
 receive buffer, large bodies go to `sendmsg` uncopied, and messages that the kernel has not accepted can be counted
@@ -55,22 +55,22 @@ __all__ = ["Spawner", "StreamLink"]
 Method = TypeVar("Method", bound=Callable[..., None])
 
 _RECEIVE_BUFFER = 2048 * 1024  # for large messages: one that is split between two reads is copied twice
-_USUAL_READ = 512 * 1024  # octets per read of small messages; more would not stay in the processor's cache
-_BATCH_BYTES = 256 * 1024  # roughly the octets that are encoded at a time
-_SEALED_BATCH_BYTES = 512 * 1024  # the same when sealed: each flush ends with a record that is not full
+_USUAL_READ = 512 * 1024  # bytes per read of small messages; more would not fit in the CPU cache
+_BATCH_BYTES = 256 * 1024  # roughly the bytes that are encoded at a time
+_SEALED_BATCH_BYTES = 512 * 1024  # likewise when sealed: each flush ends with a partial record
 _BATCH_MESSAGES = 2048
 _FIRST_BATCH = 64
 _IOV_MAX = 512
-_LARGE = 16 * 1024  # octets of messages for which several reads are decoded together
-_LEAST_ANSWER = 4  # octets of the headers of two short frames
-_LAST_READS = 16  # most reads from a connection that is being closed
-_PROMPT_READS = 16  # of a handshake, which takes about six; further reads are delayed more and more
-_SLOWER = 0.02  # seconds by which each further read makes the pause longer
-_STALLED = 2.0
+_LARGE = 16 * 1024  # message size above which several reads are decoded together
+_MIN_REPLY_SIZE = 4  # size of the headers of two short frames
+_LAST_READS = 16  # maximum reads from a connection that is closing
+_PROMPT_READS = 16  # a handshake takes about six reads; further ones are increasingly delayed
+_READ_DELAY_STEP = 0.02  # seconds added to the delay by each further read
+_STALL_TIMEOUT = 2.0
 """Seconds without progress after which closing no longer waits for the peer's acknowledgements."""
-_NO_MEMORY = 0.0005
+_SHARED_MEMORY_RETRY = 0.0005
 """Seconds after which to check again for room in shared memory."""
-_CONTROL_BACKLOG = 64 * 1024  # octets of PONGs that a peer may leave unread before the connection is closed
+_CONTROL_BACKLOG = 64 * 1024  # bytes of PONGs that a peer may leave unread before the connection is closed
 
 _buffers = threading.local()
 
@@ -85,7 +85,7 @@ def _receive_buffer() -> memoryview:
 
 
 def _reads(method: Method) -> Method:
-    """Close the connection if a method raises: the rest of the received data could not be decoded in order."""
+    """Close the connection if a method raises: the rest of the received data could no longer be decoded in order."""
 
     @wraps(method)
     def guarded(self: StreamLink, *args: Any, **kwargs: Any) -> None:
@@ -93,14 +93,14 @@ def _reads(method: Method) -> Method:
             method(self, *args, **kwargs)
         except BaseException as error:
             self._fail(error)
-            if not isinstance(error, Exception):  # Ctrl-C, where the loop runs in the thread that waits
+            if not isinstance(error, Exception):  # Ctrl-C, if the loop runs in the waiting thread
                 raise
 
     return cast("Method", guarded)
 
 
 def _writes(method: Method) -> Method:
-    """Close the connection soon if a method raises: octets that were sealed or sent in part cannot be repeated."""
+    """Close the connection soon if a method raises: partially sealed or sent data cannot be retried."""
 
     @wraps(method)
     def guarded(self: StreamLink, *args: Any, **kwargs: Any) -> None:
@@ -115,12 +115,12 @@ def _writes(method: Method) -> Method:
 class StreamLink:
     """One ZMTP connection on a connected, non-blocking stream socket. Implements `Link`.
 
-    What happens on it must happen in order, so it is closed after an unexpected error, such as a lack of memory.
+    The byte stream cannot skip anything, so any unexpected error, such as running out of memory, closes the link.
 
     Args:
-        sock: connected and non-blocking; the link closes it at the end.
+        sock: connected and non-blocking; the link takes ownership of it.
         settings: the messaging socket's settings.
-        owner: its methods are called with messages and events.
+        owner: receives the link's messages and events.
         spawn: runs an asynchronous authenticator.
         address: the peer's address, for properties, authenticator and events.
     """
@@ -164,13 +164,13 @@ class StreamLink:
         self._watcher = socket_watcher(self._loop)
         self._core: Connection | RawConnection = _make_core(settings, self._loop.time())
         self._unsent: deque[bytes | bytearray | memoryview] = deque()
-        self._control = 0  # octets among them from the protocol, not from the owner
-        self._batch: list[Message] = []  # messages whose octets are in _unsent
+        self._control = 0  # how many of those bytes are protocol traffic
+        self._batch: list[Message] = []  # messages whose bytes are in _unsent
         self._batch_limit = _FIRST_BATCH
-        self._written = 0  # octets of that batch that the kernel has accepted
+        self._written = 0  # bytes of that batch that the kernel has accepted
         self._paused = self._closed = self._ready = False
         self._reads = 0  # number of reads before it was ready
-        self._has_large = False  # whether what was read last were large messages
+        self._has_large = False  # whether the last read contained large messages
         self._timer: asyncio.TimerHandle | None = None
         self._due: float | None = None
         self.sent = 0
@@ -181,7 +181,7 @@ class StreamLink:
 
     @_writes
     def start(self) -> None:
-        """Send the greeting and begin to read."""
+        """Send the greeting and start reading."""
         close_in_children(self._sock)
         self._watcher.add_reader(self._sock.fileno(), self.read)
         self._write_control()
@@ -190,12 +190,12 @@ class StreamLink:
 
     @property
     def is_unheard(self) -> bool:
-        """Whether the other machine does not acknowledge the data sent to it."""
+        """Whether the remote host has stopped acknowledging our data."""
         return is_unheard(self._sock)
 
     @property
     def is_receiving(self) -> bool:
-        """Whether a part of a message has arrived."""
+        """Whether a partial message has arrived."""
         return isinstance(self._core, Connection) and self._core.buffered > 0
 
     # -- reading ------------------------------------------------------------------------------------------
@@ -206,7 +206,7 @@ class StreamLink:
 
     @property
     def is_plain(self) -> bool:
-        """Whether frames are not sealed, no data waits to be read or sent, and no timer is set."""
+        """Whether frames are not sealed, no data is pending in either direction, and no timer is set."""
         return (
             self._ready
             and not (self._unsent or self._paused or self._closed)
@@ -215,7 +215,7 @@ class StreamLink:
         )
 
     def send_encoded(self, octets: bytes, message: Message) -> None:
-        """Send a message whose frames are encoded already; `is_plain` must be true."""
+        """Send a message whose frames are already encoded; `is_plain` must be true."""
         self._batch = [message]
         self._written = 0
         try:
@@ -224,7 +224,7 @@ class StreamLink:
             self.fail_soon(error)
 
     def read_answer(self) -> bytes | memoryview | None:
-        """Read; return the body of a message with an empty frame and another one, if that is all that has arrived.
+        """Read, and return the body if exactly one message of an empty delimiter and a body has arrived.
 
         `is_plain` must be true.
 
@@ -236,7 +236,7 @@ class StreamLink:
             count = self._sock.recv_into(view)
         except OSError:
             return None
-        if count >= _LEAST_ANSWER and view[0] == MORE and view[1] == 0:
+        if count >= _MIN_REPLY_SIZE and view[0] == MORE and view[1] == 0:
             begin = 4 if view[2] == 0 else 11
             size = view[3] if begin == 4 else int.from_bytes(view[3:11]) if view[2] == LONG else -1
             if size == count - begin:
@@ -248,13 +248,13 @@ class StreamLink:
     def deliver(self, octets: memoryview | None) -> None:
         """Process the data from `read_answer` that was not a body."""
         if octets is None:
-            self.read()  # gets the end of the connection or the error again
+            self.read()  # sees the EOF or the error again
         else:
             self.received += len(octets)
             self._feed(octets)
 
     def read(self) -> None:
-        """Read and deliver what has arrived. The event loop calls this; a thread that waits may do so earlier."""
+        """Read and deliver available data. The event loop calls this; a blocked thread may do so earlier."""
         try:
             view = _receive_buffer()
             try:
@@ -268,17 +268,17 @@ class StreamLink:
                 self._lost(None)
                 return
             if self._has_large and count >= _LARGE:
-                count += self._read_on(view[count:])
+                count += self._read_more(view[count:])
             self.received += count
             self._feed(view[:count])
             if not self._ready:
-                self._read_less()
-        except BaseException as error:  # as `_reads` does, but without its call
+                self._throttle_reading()
+        except BaseException as error:  # inlines `_reads` to save a call
             self._fail(error)
             if not isinstance(error, Exception):
                 raise
 
-    def _read_on(self, view: memoryview) -> int:
+    def _read_more(self, view: memoryview) -> int:
         """Read further data, so that fewer large messages are split, and more are delivered together."""
         count = 0
         try:
@@ -288,12 +288,12 @@ class StreamLink:
             pass  # no data is left, or the next read reports the end of the connection
         return count
 
-    def _read_less(self) -> None:
-        """Delay reading when a handshake arrives in many small pieces, so that such a peer does not keep us busy."""
+    def _throttle_reading(self) -> None:
+        """Throttle a peer that sends its handshake in many small pieces, so that it cannot tie up the CPU."""
         self._reads += 1
         if self._reads > _PROMPT_READS:
             self.pause_reading()
-            self._loop.call_later(_SLOWER * (self._reads - _PROMPT_READS), self.resume_reading)
+            self._loop.call_later(_READ_DELAY_STEP * (self._reads - _PROMPT_READS), self.resume_reading)
 
     def _feed(self, data: bytes | memoryview) -> None:
         """Decode and deliver messages, until none is complete or the owner accepts no more."""
@@ -339,18 +339,18 @@ class StreamLink:
             self._feed(b"")
 
     def pause_reading(self) -> None:
-        """Stop reading: the kernel stores what arrives."""
+        """Stop reading and let the kernel buffer incoming data."""
         if not self._paused and not self._closed:
             self._paused = True
             self._watcher.remove_reader(self._sock.fileno())
 
     def resume_reading(self) -> None:
-        """Read again, after delivering the messages that wait in the decoder."""
+        """Deliver the messages buffered in the decoder, then resume reading."""
         if self._paused and not self._closed:
-            self._go_on_reading()
+            self._continue_reading()
 
     @_reads
-    def _go_on_reading(self) -> None:
+    def _continue_reading(self) -> None:
         self._paused = False
         self._watcher.add_reader(self._sock.fileno(), self.read)
         if self._core.holds_messages:
@@ -360,7 +360,7 @@ class StreamLink:
 
     @property
     def in_flight(self) -> int:
-        """Messages taken from the outbox that the kernel has not accepted completely."""
+        """Messages dequeued from the outbox that the kernel has not fully accepted."""
         return len(self._batch)
 
     def transmit(self, outbox: deque[Message]) -> None:
@@ -382,25 +382,25 @@ class StreamLink:
                 if waiting > 1:
                     self._adapt_batches(len(batch), sum(map(len, buffers)) or 1)
         except BaseException as error:
-            self._batch = [b""] * (waiting - len(outbox))  # what was taken counts as lost
+            self._batch = [b""] * (waiting - len(outbox))  # dequeued messages count as lost
             self.fail_soon(error)
 
     def _adapt_batches(self, count: int, size: int) -> None:
-        """Choose how many messages the next batch has, given the messages and octets of the last one."""
+        """Size the next batch from the message count and byte count of the last one."""
         most = _SEALED_BATCH_BYTES if self._core.seals_stream else _BATCH_BYTES
         self._batch_limit = max(1, min(_BATCH_MESSAGES, self._batch_limit * 8, most * count // size))
 
     def _placed(self, memory: MemoryWriter, batch: list[Message], outbox: deque[Message]) -> list[Message]:
-        """Put large frames into shared memory. If it is full, the rest goes back into the outbox for a moment."""
+        """Put large frames into shared memory. If it is full, the rest is requeued in the outbox."""
         placed = memory.place(batch) if not self._wants_memory else []
         if len(placed) < len(batch):
             outbox.extendleft(reversed(batch[len(placed) :]))
             if not self._wants_memory:
                 self._wants_memory = True
-                self._loop.call_later(_NO_MEMORY, self._look_for_memory)
+                self._loop.call_later(_SHARED_MEMORY_RETRY, self._retry_shared_memory)
         return placed
 
-    def _look_for_memory(self) -> None:
+    def _retry_shared_memory(self) -> None:
         self._wants_memory = False
         if not self._closed and not self._unsent:
             self._owner.link_drained(self)
@@ -486,8 +486,8 @@ class StreamLink:
             if self._ready:
                 self._owner.link_drained(self)
 
-    def take_back(self) -> list[Message]:
-        """Return the messages of the last batch of which no octet was written."""
+    def reclaim_unsent(self) -> list[Message]:
+        """Return the messages of the last batch that are entirely unwritten."""
         batch, self._batch = self._batch, []
         if self._core.seals_stream:
             return []
@@ -516,15 +516,15 @@ class StreamLink:
         if self._closed:
             return
         if self._paused:
-            self._core.excuse_silence(self._loop.time())
+            self._core.reset_idle_timer(self._loop.time())
         self._core.handle_timeout(self._loop.time())
         self._write_control()
         self._arm_timer()
 
     def fail_soon(self, error: BaseException) -> None:
-        """Send nothing more, and close once the owner has returned; raise what is not an `Exception` again."""
+        """Stop sending, and close once control returns from the owner. Re-raise anything that is not an `Exception`."""
         if not self._closed:
-            self._written = sys.maxsize  # no message is taken back
+            self._written = sys.maxsize  # no message is requeued
             self._unsent = deque([b""])  # so that nothing more is taken from the outbox
             self._watcher.remove_writer(self._sock.fileno())
         self._loop.call_soon(self._fail, error)
@@ -532,7 +532,7 @@ class StreamLink:
             raise error
 
     def _fail(self, error: BaseException) -> None:
-        """Close. If the peer broke the protocol, or is refused, send the mechanism's last commands first."""
+        """Close. If the peer violated the protocol, or is refused, send the mechanism's last commands first."""
         if not isinstance(error, CoveyError):
             note("a connection, which is closed", error)
             self._lost(CoveyError(f"an unexpected error at this end: {type(error).__name__}"))
@@ -566,14 +566,14 @@ class StreamLink:
             self._owner.link_closed(self, error)
         except Exception as failure:
             note("the end of a connection", failure)
-            self._owner.link_closed(self, error)  # otherwise, the connection would never be made again
+            self._owner.link_closed(self, error)  # otherwise the socket would never reconnect
 
     async def finish(self) -> None:
-        """Close once the other machine has acknowledged all data; discard what arrives meanwhile.
+        """Close once the remote host has acknowledged all data, discarding anything received in the meantime.
 
         If a connection is closed while data arrives, the kernel resets it and drops the data that it has not sent yet.
 
-        Cancel: closes at once.
+        Cancel: closes immediately.
         """
         try:
             if not self._closed and unacknowledged(self._sock):
@@ -594,13 +594,13 @@ class StreamLink:
             now = self._loop.time()
             if left < least:
                 least, since = left, now
-            if now - since > _STALLED or not self._empty_kernel_buffer():
+            if now - since > _STALL_TIMEOUT or not self._empty_kernel_buffer():
                 return
             await asyncio.sleep(pause)
             pause = min(2 * pause, 0.05)
 
     def close(self) -> None:
-        """Close the socket at once."""
+        """Close the socket immediately."""
         if self._closed:
             return
         self._closed = True

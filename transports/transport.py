@@ -12,7 +12,7 @@ from .link import Link, LinkOwner, LinkSettings
 
 
 class StreamOptions(Value):
-    """Options of the operating system's socket; -1 leaves the system's default."""
+    """OS-level socket options; -1 keeps the system default."""
 
     backlog: int = 100
     sndbuf: int = -1
@@ -66,7 +66,7 @@ class StreamTransport(Protocol):
 
         Raises:
             EndpointError: it is malformed.
-            ResourceError: the system refuses.
+            ResourceError: a system call fails.
         """
         ...
 
@@ -91,7 +91,7 @@ class StreamTransport(Protocol):
         ...
 
     def peer_address(self, sock: socket.socket) -> str:
-        """Return the address of the other end, for people and authenticators."""
+        """Return the peer's address, for display and for authenticators."""
         ...
 
 
@@ -117,15 +117,15 @@ class Dialer(Protocol):
         ...
 
     def start(self) -> None:
-        """Begin to connect."""
+        """Start connecting."""
         ...
 
     def succeeded(self) -> None:
-        """Note that the link works."""
+        """Reset the backoff, because the link works."""
         ...
 
     def lost(self, error: Exception) -> None:
-        """Connect again: the link was lost."""
+        """Reconnect after the link was lost."""
         ...
 
     def stop(self) -> None:
@@ -151,11 +151,11 @@ class LinkTransport(Protocol):
         options: StreamOptions,
         new_owner: Callable[[], LinkOwner],
     ) -> Binding:
-        """Accept links at an endpoint; `new_owner` makes an owner for each.
+        """Accept links at an endpoint; `new_owner` creates an owner for each.
 
         Raises:
             EndpointError: it is malformed.
-            ResourceError: it is taken, or the system refuses.
+            ResourceError: the address is in use, or a system call fails.
         """
         ...
 
@@ -175,7 +175,7 @@ class GroupLink(Link, Protocol):
         ...
 
     def statistics(self) -> object:
-        """Return the counters."""
+        """Return a snapshot of the counters."""
         ...
 
 
@@ -202,8 +202,8 @@ class GroupTransport(Protocol):
         """Return a started link, after calling its owner's `link_ready`.
 
         Raises:
-            EndpointError: no interface fits.
-            ResourceError: the system refuses.
+            EndpointError: no interface matches.
+            ResourceError: a system call fails.
         """
         ...
 
@@ -215,7 +215,7 @@ class GroupDialer:
         self.endpoint = endpoint
 
     def start(self) -> None:
-        """Do nothing: the link exists already."""
+        """Do nothing: the link already exists."""
 
     def succeeded(self) -> None:
         """Do nothing: there are no delays to reset."""

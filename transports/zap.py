@@ -1,11 +1,11 @@
-"""Asks a ZAP handler, a REP or ROUTER socket bound to `inproc://zeromq.zap.01` in any thread of this process.
+"""Queries a ZAP handler, a REP or ROUTER socket bound to `inproc://zeromq.zap.01` in any thread of this process.
 
 ::
 
     request   "" "1.0" "1" domain address identity mechanism credential...
     reply     "" "1.0" "1" status text user-id metadata
 
-Spec: RFC 27. If libzmq differs, covey does the same: the request id is always 1, and `identity` is the accepting
+Spec: RFC 27. Where libzmq deviates, covey follows libzmq: the request id is always 1, and `identity` is the accepting
 socket's own routing id.
 """
 
@@ -42,11 +42,11 @@ async def ask_handler(request: AuthenticationRequest) -> AuthenticationReply:
     if home is None:
         return AuthenticationReply(500, "there is no ZAP handler")
     if home is not asyncio.get_running_loop():
-        return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(_ask_here(request), home))
-    return await _ask_here(request)
+        return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(_query_in_this_loop(request), home))
+    return await _query_in_this_loop(request)
 
 
-async def _ask_here(request: AuthenticationRequest) -> AuthenticationReply:
+async def _query_in_this_loop(request: AuthenticationRequest) -> AuthenticationReply:
     query = _Query(request)
     query.start()
     try:
@@ -91,7 +91,7 @@ class _Query:
         link.transmit(deque([self._frames]))
 
     def link_messages(self, link: Link, messages: list[Message]) -> None:
-        """Take the reply."""
+        """Handle the reply."""
         if not self.reply.done():
             self.reply.set_result(_read_reply(messages[0]))
 
@@ -99,7 +99,7 @@ class _Query:
         """Do nothing: a ZAP handler does not publish."""
 
     def link_room(self) -> int:
-        """Return room for the reply."""
+        """Return enough capacity for the reply."""
         return 1
 
     def link_drained(self, link: Link) -> None:

@@ -36,7 +36,7 @@ def node_address(number: int) -> str:
 
 
 def run(*argv: str) -> str:
-    """Run a system tool and return what it printed; its complaint is the error's text."""
+    """Run a system tool and return its output. On failure, its stderr becomes the error message."""
     done = subprocess.run(argv, capture_output=True, text=True, check=False)
     if done.returncode:
         raise RuntimeError(f"{' '.join(argv)}: {done.stdout}{done.stderr}")
@@ -76,7 +76,7 @@ class Node:
 
     @contextlib.contextmanager
     def entered(self) -> Iterator[None]:
-        """Make the sockets that this thread creates meanwhile belong to this node."""
+        """Create this thread's sockets on this node for the duration of the block."""
         home = os.open("/proc/thread-self/ns/net", os.O_RDONLY)
         try:
             with open(f"/run/netns/{self.name}", "rb") as there:
@@ -89,18 +89,18 @@ class Node:
             os.close(home)
 
     def impair(self, rule: str) -> None:
-        """Give what leaves this node a netem rule: `loss 5% delay 1ms`."""
+        """Apply a netem rule, such as `loss 5% delay 1ms`, to this node's outgoing traffic."""
         self.run("tc", "qdisc", "replace", "dev", self.device, "root", "netem", *rule.split())
 
     def heal(self) -> None:
-        """Take the netem rule away."""
+        """Remove the netem rule."""
         subprocess.run(
             self.command(["tc", "qdisc", "del", "dev", self.device, "root"]), capture_output=True, check=False
         )
 
 
 class Cluster:
-    """Two nodes with a bearer each, whose link is up; a context that removes them.
+    """Two nodes with a bearer each, whose link is up; a context manager that removes them on exit.
 
     Unless given addresses, the nodes have no IP whatsoever: neither loopback nor IPv6's link-local addresses.
 
@@ -156,7 +156,7 @@ class Cluster:
         return next(name for name in names if name != "broadcast-link")
 
     def cut(self) -> None:
-        """Lose every frame in both directions; the devices stay up, so only supervision can tell."""
+        """Drop every frame in both directions; the devices stay up, so only link supervision notices."""
         for node in self.nodes:
             node.impair("loss 100%")
 

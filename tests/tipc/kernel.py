@@ -49,8 +49,8 @@ RUN_SECONDS = 120.0
 KILL_SECONDS = 5.0
 POLL_SECONDS = 0.05
 
-# modprobe -d spares the link that /lib/modules would need on the host; usermodehelper needs the same.
-# The watchdog ends a guest whose parent was killed before it could clean up.
+# modprobe -d avoids the link that /lib/modules would need on the host; usermodehelper needs the same. The watchdog ends
+# a guest whose parent was killed before it could clean up.
 INIT = """\
 #!/bin/sh
 export PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
@@ -87,7 +87,7 @@ class KernelError(RuntimeError):
 
 @dataclass(slots=True, frozen=True)
 class KernelResult:
-    """What a command left behind."""
+    """The result of a command."""
 
     returncode: int
     stdout: str
@@ -103,7 +103,7 @@ class KernelResult:
 
 
 def kernel_missing() -> str | None:
-    """Say what is missing to start a test kernel; None when all is there."""
+    """Describe what is missing to start a test kernel, or return None."""
     if shutil.which(EXECUTABLE) is None or not any(MODULES.glob("*/modules.dep")):
         return "no user-mode kernel: install Debian's package user-mode-linux"
     if shutil.which("modprobe") is None or shutil.which("ip") is None:
@@ -112,14 +112,14 @@ def kernel_missing() -> str | None:
 
 
 class TestKernel:
-    """One boot of the guest, which ends with its command; a context that always cleans up.
+    """One boot of the guest, which ends with its command; a context manager that always cleans up.
 
     Args:
         argv: the command, run inside with the checkout as working directory.
         timeout: seconds for everything, boot included.
         modules: kernel modules to load before the command.
         environment: variables in addition to the host's.
-        files: name to text, what the command finds in the share.
+        files: file contents by name, placed in the share for the command.
     """
 
     __test__ = False
@@ -201,7 +201,7 @@ class TestKernel:
         """Wait for the end of the command.
 
         Raises:
-            KernelError: no boot, no time left, or a crash of the guest.
+            KernelError: the guest did not boot, timed out or crashed.
         """
         while self.pause():
             pass
@@ -247,7 +247,9 @@ class TestKernel:
 
 
 def _compile_sources() -> None:
-    """Write what the guest, to which the checkout is read-only, would compile for every program it starts."""
+    """Precompile the sources, which the guest would otherwise compile for every program because its checkout is
+    read-only.
+    """
     package = PROJECT / "src" / "covey"
     for folder in (package, PROJECT / "tests", *(each for each in package.iterdir() if each.is_dir())):
         compileall.compile_dir(folder.resolve(), quiet=2)

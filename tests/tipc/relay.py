@@ -27,7 +27,7 @@ REQUIRE_VARIABLE = "COVEY_REQUIRE_PEERS"
 SELECTION = "selection.json"
 REPORTS = "reports.jsonl"
 SUITE_SECONDS = 900.0
-"""A net for what hangs: all tests take a minute on an idle machine with two processors, four on a busy one."""
+"""A safety net for hangs. The tests take a minute on an idle two-CPU machine and four on a busy one."""
 STUCK_SECONDS = 45
 """After this long in one test, the guest's pytest prints all stacks."""
 

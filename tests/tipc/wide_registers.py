@@ -1,4 +1,4 @@
-"""What user-mode-linux needs on processors with more registers than it knows; `wide_registers.c` tells why."""
+"""A workaround for user-mode-linux on CPUs with more registers than it supports; `wide_registers.c` explains why."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ _SOURCE = Path(__file__).with_suffix(".c")
 
 
 def wide_registers(directory: Path) -> dict[str, str]:
-    """Return the variable by which a program gets the remedy, compiled into a directory; nothing where all is well."""
+    """Compile the workaround into a directory and return the variable that loads it, or nothing if it is not needed."""
     if " amx_tile" not in Path("/proc/cpuinfo").read_text():
         return {}
     library = directory / "wide_registers.so"

@@ -1,4 +1,4 @@
-"""Raw peers that misbehave: the socket refuses them, says so, and goes on serving others."""
+"""Raw peers that misbehave: the socket refuses them, reports it, and keeps serving others."""
 
 from __future__ import annotations
 
@@ -120,7 +120,7 @@ BAD_TRAFFIC = {
 
 
 @pytest.mark.parametrize("traffic", BAD_TRAFFIC.values(), ids=BAD_TRAFFIC.keys())
-async def test_bad_traffic_ends_the_connection_behind_good_messages(pull: Pull, traffic: bytes) -> None:
+async def test_bad_traffic_ends_the_connection_after_good_messages(pull: Pull, traffic: bytes) -> None:
     events = pull.events()
     raw = await Raw.open(where(pull))
     await raw.shake_hands()
@@ -132,7 +132,7 @@ async def test_bad_traffic_ends_the_connection_behind_good_messages(pull: Pull, 
     await still_serves(pull)
 
 
-async def test_a_peer_that_speaks_byte_by_byte_is_understood(pull: Pull) -> None:
+async def test_a_peer_that_sends_byte_by_byte_is_understood(pull: Pull) -> None:
     raw = await Raw.open(where(pull))
     await raw.send(GREETING + READY, piece=1)
     await raw.reader.readexactly(64 + len(READY))
@@ -141,7 +141,7 @@ async def test_a_peer_that_speaks_byte_by_byte_is_understood(pull: Pull) -> None
     raw.close()
 
 
-async def test_who_drips_his_handshake_is_read_ever_more_seldom(
+async def test_a_slow_drip_handshake_is_increasingly_throttled(
     pull: Pull, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     reads: list[int] = []
@@ -153,8 +153,8 @@ async def test_who_drips_his_handshake_is_read_ever_more_seldom(
 
     monkeypatch.setattr(Connection, "receive_data", counted)
     raw = await Raw.open(where(pull))
-    for octet in GREETING + READY:
-        await raw.send(bytes((octet,)))
+    for byte in GREETING + READY:
+        await raw.send(bytes((byte,)))
         for _ in range(3):  # so that it is read before the next one comes
             await asyncio.sleep(0)
     await raw.send(b"\0\x04good")
@@ -202,7 +202,7 @@ async def test_a_flood_of_unfinished_handshakes_is_bounded() -> None:
             one.close()
 
 
-async def test_a_peer_that_pings_but_never_reads_is_given_up() -> None:
+async def test_a_peer_that_pings_but_never_reads_is_disconnected() -> None:
     async with Push(sndbuf=4096, linger=0) as push:
         endpoint = await push.bind("tcp://127.0.0.1:*")
         host, _, port = endpoint.removeprefix("tcp://").rpartition(":")
@@ -230,7 +230,7 @@ async def test_a_peer_that_pings_but_never_reads_is_given_up() -> None:
             await soon(task)
 
 
-async def test_a_connecting_socket_survives_a_server_that_talks_nonsense() -> None:
+async def test_a_connecting_socket_survives_a_server_that_sends_garbage() -> None:
     answers = [b"HTTP/1.1 400 Bad Request\r\n\r\n" + bytes(60), b"", GREETING + b"\xff" * 100]
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

@@ -1,4 +1,4 @@
-"""inproc: names, joining in any order, objects handed over, marks that add up."""
+"""inproc: names, connecting in any order, passing objects by reference, and additive high-water marks."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from covey.messaging.events import HandshakeFailure, HandshakeSucceeded
 from tests.messaging.helpers import connected, soon
 
 
-async def test_the_very_object_arrives() -> None:
+async def test_the_same_object_arrives() -> None:
     async with connected(Pull(), Push(), endpoint="inproc://a") as (pull, push):
         body = bytes(1000)
         await push.send(body)
@@ -27,7 +27,7 @@ async def test_connecting_before_binding_works() -> None:
         assert await soon(pull.recv()) == b"early"
 
 
-async def test_who_is_bound_again_is_found_again() -> None:
+async def test_a_rebound_name_is_reconnected() -> None:
     async with Push() as push:
         await push.connect("inproc://again")
         for _ in range(3):
@@ -48,7 +48,7 @@ async def test_a_name_is_bound_once() -> None:
         await two.bind("inproc://name")
 
 
-async def test_the_marks_of_both_ends_add_up() -> None:
+async def test_the_high_water_marks_of_both_ends_add_up() -> None:
     async with connected(Pull(rcvhwm=7), Push(sndhwm=5), endpoint="inproc://hwm") as (pull, push):
         sent = 0
         try:
@@ -62,14 +62,14 @@ async def test_the_marks_of_both_ends_add_up() -> None:
         assert got == [b"%d" % number for number in range(sent)]
 
 
-async def test_back_pressure_lets_everything_through_in_order() -> None:
+async def test_backpressure_delivers_everything_in_order() -> None:
     async with connected(Pull(rcvhwm=3), Push(sndhwm=3), endpoint="inproc://flow") as (pull, push):
         task = asyncio.create_task(push.send_many(b"%d" % number for number in range(500)))
         assert [await soon(pull.recv()) for _ in range(500)] == [b"%d" % number for number in range(500)]
         await soon(task)
 
 
-async def test_types_that_cannot_talk_are_refused() -> None:
+async def test_incompatible_socket_types_are_refused() -> None:
     async with Push(linger=0) as push, Pub() as pub:
         events = push.events()
         await pub.bind("inproc://wrong")
@@ -107,7 +107,7 @@ async def test_subscribers_do_not_share_a_list() -> None:
         assert await soon(two.recv_multipart()) == [b"a", b"b"]
 
 
-async def test_messages_sent_before_parting_are_still_received() -> None:
+async def test_messages_sent_before_closing_are_still_received() -> None:
     async with Pair() as one:
         await one.bind("inproc://part")
         async with Pair() as two:
@@ -122,7 +122,7 @@ async def test_a_name_too_long_is_refused() -> None:
             await pull.bind("inproc://" + "x" * 257)
 
 
-async def test_who_is_refused_comes_back_without_haste() -> None:
+async def test_a_refused_socket_reconnects_after_a_delay() -> None:
     async with connected(Pair(), Pair(), endpoint="inproc://pair") as (one, two), Pair() as third:
         events = one.events()
         await third.connect("inproc://pair")

@@ -1,4 +1,4 @@
-"""ipc: files, abstract names, wildcards, what is left over from others."""
+"""ipc: files, abstract names, wildcards, and stale socket files."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ async def test_messages_cross_the_abstract_namespace() -> None:
         assert await soon(pull.recv()) == b"x"
 
 
-async def test_a_wildcard_makes_a_place_and_removes_it() -> None:
+async def test_a_wildcard_creates_a_directory_and_removes_it() -> None:
     async with Pull() as pull:
         where = Path((await pull.bind("ipc://*")).removeprefix("ipc://"))
         assert await asyncio.to_thread(where.is_socket)
@@ -49,14 +49,14 @@ async def test_a_stale_socket_file_is_taken_over(tmp_path: Path) -> None:
         assert await soon(pull.recv()) == b"x"
 
 
-async def test_a_living_socket_file_is_left_alone(tmp_path: Path) -> None:
+async def test_a_live_socket_file_is_left_alone(tmp_path: Path) -> None:
     async with Pull() as one, Pull() as two:
         where = await one.bind(f"ipc://{tmp_path}/s")
         with pytest.raises(ResourceError, match="listens"):
             await two.bind(where)
 
 
-async def test_a_listener_with_a_full_queue_is_not_taken_for_dead(
+async def test_a_listener_with_a_full_queue_is_not_mistaken_for_stale(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     path = str(tmp_path / "busy")
@@ -70,7 +70,7 @@ async def test_a_listener_with_a_full_queue_is_not_taken_for_dead(
             status = client.connect_ex(path)
 
         def accept(pause: float) -> None:
-            """Be less busy by the time of a second look."""
+            """Drain the backlog before the second probe."""
             if pause:
                 busy.accept()[0].close()
 
@@ -81,7 +81,7 @@ async def test_a_listener_with_a_full_queue_is_not_taken_for_dead(
         assert await asyncio.to_thread(os.path.exists, path)
 
 
-async def test_a_file_that_is_no_socket_is_left_alone(tmp_path: Path) -> None:
+async def test_a_file_that_is_not_a_socket_is_left_alone(tmp_path: Path) -> None:
     path = tmp_path / "data"
     await asyncio.to_thread(path.write_text, "precious")
     async with Pull() as pull:
@@ -97,7 +97,7 @@ async def test_the_peers_credentials_are_its_address(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("endpoint", ["ipc://" + "x" * 108, "ipc://@", "ipc://"])
-async def test_a_path_that_cannot_be_is_refused(endpoint: str) -> None:
+async def test_an_invalid_path_is_refused(endpoint: str) -> None:
     async with Pull() as pull:
         with pytest.raises(EndpointError):
             await pull.bind(endpoint)
@@ -124,14 +124,14 @@ async def test_a_listening_socket_passed_in_is_used_and_its_file_stays(tmp_path:
     assert (tmp_path / "s").exists()
 
 
-async def test_a_descriptor_that_is_no_unix_socket_is_refused(tmp_path: Path) -> None:
+async def test_a_descriptor_that_is_not_a_unix_socket_is_refused(tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as made:
         async with Pull(use_fd=made.fileno()) as pull:
             with pytest.raises(ResourceError, match="descriptor"):
                 await pull.bind(f"ipc://{tmp_path}/s")
 
 
-async def test_credentials_are_metadata_of_what_is_received(tmp_path: Path) -> None:
+async def test_credentials_appear_in_message_metadata(tmp_path: Path) -> None:
     async with Pull(peer_info=True) as pull, Push() as push:
         await push.connect(await pull.bind(f"ipc://{tmp_path}/s"))
         await push.send(b"x")
@@ -148,7 +148,7 @@ async def test_credentials_are_metadata_of_what_is_received(tmp_path: Path) -> N
         ("HAS_UNIX_SOCKETS", "ipc:///tmp/x", r"on Windows; use tcp://127\.0\.0\.1"),
     ],
 )
-async def test_what_a_system_lacks_is_an_error_that_says_what_to_use(
+async def test_an_unsupported_feature_raises_an_error_that_names_an_alternative(
     monkeypatch: pytest.MonkeyPatch, missing: str, endpoint: str, reason: str
 ) -> None:
     monkeypatch.setattr(ipc, missing, False)

@@ -1,4 +1,4 @@
-"""Accepting, also where more come than belong."""
+"""Accepting connections, including under a flood of unwanted ones."""
 
 from __future__ import annotations
 
@@ -16,9 +16,7 @@ CALLERS = 200
 
 
 @pytest.mark.parametrize(("belongs", "expected"), [(True, CALLERS), (False, listener._ACCEPTS_PER_WAKE)])
-async def test_a_crowd_that_is_turned_away_waits_until_others_had_their_turn(
-    belongs: bool, expected: int
-) -> None:
+async def test_accepting_pauses_after_many_refusals(belongs: bool, expected: int) -> None:
     came: list[socket.socket] = []
     failures: list[OSError] = []
     with ExitStack() as stack:

@@ -1,4 +1,4 @@
-"""Names are looked up without holding up anything else."""
+"""Names are looked up without blocking anything else."""
 
 from __future__ import annotations
 
@@ -11,12 +11,12 @@ from typing import Any
 
 import pytest
 
-from covey.transports.lookup import MOST_THREADS, lookup
+from covey.transports.lookup import MAX_THREADS, lookup
 
 
 @pytest.fixture
 def asked(monkeypatch: pytest.MonkeyPatch) -> Iterator[Counter[str]]:
-    """A resolver that answers for names that begin with `near`; for others not until the test is over."""
+    """A resolver that answers names starting with `near`, and blocks on others until the test ends."""
     over, names = threading.Event(), Counter[str]()
 
     def getaddrinfo(host: str, port: int, **_: object) -> list[Any]:
@@ -39,13 +39,13 @@ def asked(monkeypatch: pytest.MonkeyPatch) -> Iterator[Counter[str]]:
         ("fe80::1%1", (socket.AF_INET6, ("fe80::1", 5, 0, 1))),
     ],
 )
-async def test_a_numeric_address_asks_no_resolver(host: str, answer: object, asked: Counter[str]) -> None:
+async def test_a_numeric_address_skips_the_resolver(host: str, answer: object, asked: Counter[str]) -> None:
     assert await lookup(host, 5) == [answer]
     assert not asked
 
 
-async def test_names_that_nobody_answers_hold_up_no_others(asked: Counter[str]) -> None:
-    silent = [asyncio.create_task(lookup(f"away-{number}", 5)) for number in range(MOST_THREADS - 1)]
+async def test_unanswered_lookups_do_not_block_others(asked: Counter[str]) -> None:
+    silent = [asyncio.create_task(lookup(f"away-{number}", 5)) for number in range(MAX_THREADS - 1)]
     await asyncio.sleep(0)
     assert await lookup("near", 7) == [(socket.AF_INET, ("10.0.0.1", 7))]
     await asyncio.to_thread(int)  # nor files that are read in asyncio's threads
@@ -57,7 +57,7 @@ async def test_names_that_nobody_answers_hold_up_no_others(asked: Counter[str]) 
     await asyncio.wait(silent)
 
 
-async def test_a_name_is_looked_up_once_however_many_ask(asked: Counter[str]) -> None:
+async def test_concurrent_lookups_of_one_name_are_shared(asked: Counter[str]) -> None:
     impatient = asyncio.create_task(lookup("away", 5))
     await asyncio.sleep(0)
     impatient.cancel()
@@ -69,6 +69,6 @@ async def test_a_name_is_looked_up_once_however_many_ask(asked: Counter[str]) ->
 
 
 @pytest.mark.parametrize("host", ["a..b", "a" * 64, "no.such.name.invalid"])
-async def test_a_name_that_is_none_is_an_oserror(host: str) -> None:
+async def test_an_invalid_name_raises_oserror(host: str) -> None:
     with pytest.raises(socket.gaierror):
         await lookup(host, 5)

@@ -32,14 +32,14 @@ def test_reads_and_writes_what_libzmq_sends() -> None:
 
 
 @pytest.mark.parametrize("datagram", [b"", b"\x01", b"\xff" + bytes(254)])
-def test_refuses_what_ends_too_early(datagram: bytes) -> None:
+def test_refuses_truncated_datagrams(datagram: bytes) -> None:
     with pytest.raises(ProtocolError):
         decode_datagram(datagram)
 
 
 @settings(max_examples=300)
 @given(st.binary(max_size=300))
-def test_any_octets_are_read_or_refused(datagram: bytes) -> None:
+def test_arbitrary_bytes_are_read_or_refused(datagram: bytes) -> None:
     try:
         group, body = decode_datagram(datagram)
     except ProtocolError:

@@ -16,7 +16,7 @@ def restored(reader: MemoryReader, messages: list[Message]) -> list[Message]:
     return [bytes(one) if isinstance(one, memoryview) else one for one in reader.restore(messages)]
 
 
-def test_frames_of_all_sizes_come_out_as_they_went_in() -> None:
+def test_frames_of_all_sizes_round_trip() -> None:
     writer = MemoryWriter()
     reader = MemoryReader(os.getpid(), writer.descriptor)
     writer.release()
@@ -34,7 +34,7 @@ def test_frames_of_all_sizes_come_out_as_they_went_in() -> None:
     assert all(restored(reader, [sent]) == [original] for original, sent in waiting)
 
 
-def test_what_finds_no_room_is_not_placed() -> None:
+def test_messages_that_do_not_fit_are_not_placed() -> None:
     writer = MemoryWriter()
     reader = MemoryReader(os.getpid(), writer.descriptor)
     messages: list[Message] = [[b"head", bytes([number]) * 1_000_000] for number in range(20)]
@@ -46,7 +46,7 @@ def test_what_finds_no_room_is_not_placed() -> None:
     writer.release()
 
 
-def test_messages_of_one_frame_are_placed_for_those_who_accept_it() -> None:
+def test_single_frame_messages_are_placed_if_the_peer_accepts_them() -> None:
     writer = MemoryWriter()
     reader = MemoryReader(os.getpid(), writer.descriptor)
     messages: list[Message] = [bytes([number]) * 200_000 for number in range(50)]
@@ -79,7 +79,7 @@ def test_only_memory_for_frames_is_opened() -> None:
         MemoryReader(os.getpid(), 100_000)
 
 
-def test_a_reference_to_nothing_is_refused() -> None:
+def test_an_invalid_reference_is_refused() -> None:
     writer = MemoryWriter()
     reader = MemoryReader(os.getpid(), writer.descriptor)
     writer.release()

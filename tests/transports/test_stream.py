@@ -1,4 +1,4 @@
-"""A connection on which something unexpected happened is closed, so that no octet is taken for another."""
+"""An unexpected error closes the connection, so that the byte stream cannot lose its framing."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def fail_once(monkeypatch: pytest.MonkeyPatch, owner: Any, name: str) -> None:
     ("owner", "name"),
     [(FrameDecoder, "_begin_body"), (FrameDecoder, "_continue_body"), (Pipe, "link_messages")],
 )
-async def test_after_an_error_in_reading_no_message_has_the_octets_of_another(
+async def test_a_read_error_never_mixes_the_bytes_of_two_messages(
     monkeypatch: pytest.MonkeyPatch, owner: Any, name: str, is_sealed: bool
 ) -> None:
     server = CurveServer(KEYS) if is_sealed else None
@@ -61,7 +61,7 @@ async def test_after_an_error_in_reading_no_message_has_the_octets_of_another(
 
 
 @pytest.mark.parametrize(("owner", "name"), [(Connection, "encode"), (StreamLink, "_write")])
-async def test_what_an_error_in_sending_lost_is_counted_and_the_next_message_arrives(
+async def test_messages_lost_to_a_send_error_are_counted_and_the_next_one_arrives(
     monkeypatch: pytest.MonkeyPatch, owner: Any, name: str
 ) -> None:
     async with connected(Pull(), Push()) as (pull, push):

@@ -1,8 +1,8 @@
 """Loads numpy for PGM's checksums, if it is installed and a socket may be fast enough to benefit.
 
-That takes a tenth of a second, 18 MB, and a thread of OpenBLAS for each further processor. So it is done only for
-sockets with a high `rate`, and when they open, not in the middle of a stream. Another thread loads it, so that the loop
-is not blocked; until then, checksums are computed without numpy.
+Importing it costs a tenth of a second, 18 MB and one OpenBLAS thread per additional CPU. So it is done only for sockets
+with a high `rate`, and when they open, not in the middle of a stream. Another thread loads it, so that the loop is not
+blocked; until then, checksums are computed without numpy.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from typing import Final
 from covey.transports.pgm.checksum import use_numpy
 
 _FAST: Final = 100_000
-"""kbit/s. At this rate, numpy saves a hundredth of a processor's time."""
+"""Rate threshold in kbit/s, at which numpy saves 1% of a CPU."""
 
 
 def accelerate(rate: int) -> None:

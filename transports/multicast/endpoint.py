@@ -16,7 +16,7 @@ from covey.system.interfaces import interface_addresses
 from covey.values import Value
 
 DEFAULT_GROUP = "239.192.0.1"
-"""The group of endpoints without one, as in OpenPGM."""
+"""The group used when an endpoint names none, as in OpenPGM."""
 _MAX_GROUPS = 20
 
 
@@ -24,7 +24,7 @@ class MulticastAddress(Value):
     """The parts of an endpoint."""
 
     interface: str
-    """The interface as written; empty for that of the route."""
+    """The interface as written; empty to let the routing table choose."""
     groups: tuple[str, ...]
     """Groups to receive from; numeric."""
     send_group: str
@@ -36,7 +36,7 @@ class MulticastAddress(Value):
         return ":" in self.send_group
 
     def __str__(self) -> str:
-        """Return the endpoint in canonical form, without the scheme."""
+        """Format the endpoint in canonical form, without the scheme."""
         groups = ",".join(map(_bracketed, self.groups))
         tail = "" if self.groups == (self.send_group,) else ";" + _bracketed(self.send_group)
         return f"{self.interface};{groups}{tail}:{self.port}"
@@ -47,7 +47,7 @@ def _bracketed(address: str) -> str:
 
 
 def parse_multicast(endpoint: str) -> MulticastAddress:
-    """Parse a multicast endpoint. Raises EndpointError: it is malformed, or a group is not multicast."""
+    """Parse a multicast endpoint. Raises EndpointError if it is malformed, or a group is not multicast."""
     scheme, text = split_endpoint(endpoint)
     body, separator, port_text = text.rpartition(":")
     if not separator or "]" in port_text:
@@ -99,7 +99,7 @@ def _bare(text: str) -> str:
 
 
 def refuse_scope(endpoint: str, group: str) -> None:
-    """Refuse `ff02::1%eth0`: the interface goes before the group. Raises EndpointError: the group has a scope."""
+    """Raise EndpointError for a scoped group such as `ff02::1%eth0`: the interface must be written before the group."""
     bare, separator, scope = group.partition("%")
     if separator:
         raise EndpointError(endpoint, f"the interface goes before the group: {scope};[{bare}]")
@@ -125,7 +125,7 @@ class MulticastEndpoint(Value):
 
 
 def resolve_endpoint(endpoint: str) -> MulticastEndpoint:
-    """Parse an endpoint and find its interface. Raises EndpointError: it is malformed, or no interface matches."""
+    """Parse an endpoint and find its interface. Raises EndpointError if it is malformed, or no interface matches."""
     scheme, _ = split_endpoint(endpoint)
     if scheme not in SCHEMES:
         raise EndpointError(endpoint, "PGM endpoints look like epgm://INTERFACE;GROUP:PORT or pgm://...")

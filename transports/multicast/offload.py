@@ -1,4 +1,4 @@
-"""Sends runs of datagrams on a connected socket."""
+"""Sends batches of datagrams with UDP segmentation offload."""
 
 from __future__ import annotations
 
@@ -8,14 +8,14 @@ from covey.system.datagrams import BUSY, UNSUPPORTED, send_run
 
 
 class OffloadedSender:
-    """Sends runs of datagrams on a connected socket, and stores those that the kernel did not accept.
+    """Sends runs of datagrams on a connected socket, and buffers those that the kernel did not accept.
 
-    Datagrams that the system refuses for other reasons than a full buffer (a firewall, an interface that is down) are
+    Datagrams that the system refuses for reasons other than a full buffer (a firewall, an interface that is down) are
     dropped and counted.
     """
 
     def __init__(self, sock: socket.socket, *, batches: bool) -> None:
-        """Send on `sock`; `batches` says whether to try UDP_SEGMENT."""
+        """Send on `sock`; `batches` selects whether to try UDP_SEGMENT."""
         self._sock = sock
         self._batches = batches
         self._data = b""
@@ -26,7 +26,7 @@ class OffloadedSender:
 
     @property
     def is_stuck(self) -> bool:
-        """Whether datagrams wait for the socket to become writable; call `flush` then."""
+        """Whether datagrams are waiting for the socket to become writable; call `flush` then."""
         return self._position < len(self._data)
 
     @property
@@ -35,12 +35,12 @@ class OffloadedSender:
         return -(-(len(self._data) - self._position) // max(self._segment, 1))
 
     def send(self, data: bytes, segment: int) -> bool:
-        """Send `data` in datagrams of `segment` octets; return False if some of them must wait."""
+        """Send `data` in datagrams of `segment` bytes; return False if some of them must wait."""
         self._data, self._segment, self._position = data, segment, 0
         return self.flush()
 
     def flush(self) -> bool:
-        """Continue sending; return False if datagrams still wait."""
+        """Continue sending; return False if datagrams remain."""
         while self._position < len(self._data):
             try:
                 self._send_some()

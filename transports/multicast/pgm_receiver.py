@@ -1,4 +1,4 @@
-"""A receiver of PGM on asyncio."""
+"""A PGM receiver on asyncio."""
 
 from __future__ import annotations
 
@@ -21,10 +21,10 @@ from .acceleration import accelerate
 from .endpoint import MulticastEndpoint
 from .settings import receiver_settings
 from .sockets import open_group_socket, strip_ip
-from .timer import Alarm
+from .timer import DeadlineTimer
 from .upstream import UpstreamSockets
 
-_MOST: Final = 64
+_MAX_BATCH_SIZE: Final = 64
 
 
 class DatagramBatch:
@@ -35,13 +35,13 @@ class DatagramBatch:
         self._source = ""
         self._is_open = True
         self.segment = 0
-        """Octets of each datagram; 0 for a single one."""
+        """Size of each datagram in bytes; 0 for a single datagram."""
 
     def __bool__(self) -> bool:
         return bool(self._datagrams)
 
-    def takes(self, data: bytes, segment: int, source: str) -> bool:
-        """Add the data of one receive call, if it fits to the rest; return whether it does."""
+    def try_append(self, data: bytes, segment: int, source: str) -> bool:
+        """Append the data of one receive call if it is compatible with the batch, and return whether it was."""
         known = self._datagrams
         if not known:
             self._source, self.segment, self._is_open = source, segment, not segment
@@ -52,24 +52,25 @@ class DatagramBatch:
             if len(data) > size or not data:
                 return False
             self.segment = size
-            self._is_open = len(data) == size and len(known) < _MOST
+            self._is_open = len(data) == size and len(known) < _MAX_BATCH_SIZE
         known.append(data)
         return True
 
     def parts(self) -> tuple[bytes, str]:
-        """Return all octets and their sender."""
+        """Return all bytes and their sender."""
         known = self._datagrams
         return known[0] if len(known) == 1 else b"".join(known), self._source
 
 
-_READS_PER_TURN: Final = 256
-_OCTETS_PER_TURN: Final = 1 << 20
+_MAX_READS_PER_ITERATION: Final = 256
+_MAX_BYTES_PER_ITERATION: Final = 1 << 20
 
 
 class PgmReceiverLink(BaseGroupLink):
     """Receives from every sender of an endpoint's groups; ready from the start, because there is no handshake.
 
-    `report` is called when sources appear or leave, and for losses. Raises ResourceError: the system refuses a socket.
+    `report` is called when sources appear or leave, and for losses. Raises ResourceError if the system refuses a
+    socket.
     """
 
     def __init__(
@@ -105,16 +106,16 @@ class PgmReceiverLink(BaseGroupLink):
         self._core = PgmReceiver(
             endpoint.address.port, endpoint.send_group, receiver_settings(options, buffer), os.urandom
         )
-        self._alarm = Alarm(self._loop, self._on_time)
+        self._alarm = DeadlineTimer(self._loop, self._on_time)
         self._strips_ip = endpoint.raw and not endpoint.address.is_ipv6
         self._paused = False
         self._lag = 0.0
-        """Age of the last datagram read, while more wait to be read; 0.0 if all were read."""
+        """Age of the last datagram read while a backlog remains; 0.0 once the socket is drained."""
 
     def start(self) -> None:
-        """Begin to read, and tell the owner that the link is ready."""
+        """Start reading, and notify the owner that the link is ready."""
         self._set_readers()
-        self._tell_ready()
+        self._notify_ready()
 
     def _set_readers(self) -> None:
         for sock in self._sockets:
@@ -123,14 +124,14 @@ class PgmReceiverLink(BaseGroupLink):
     # --- Link ----------------------------------------------------------------------------------------------
 
     def pause_reading(self) -> None:
-        """Leave packets in the kernel's buffer, which puts back-pressure on covey's senders."""
+        """Leave packets in the kernel's buffer, which applies backpressure to covey's senders."""
         if not self._paused and not self._closed:
             self._paused = True
             for sock in self._sockets:
                 self._watcher.remove_reader(sock.fileno())
 
     def resume_reading(self) -> None:
-        """Read again."""
+        """Resume reading."""
         if self._paused and not self._closed:
             self._paused = False
             self._set_readers()
@@ -152,7 +153,7 @@ class PgmReceiverLink(BaseGroupLink):
             self._alarm.cancel()
 
     def statistics(self) -> ReceiverStatistics:
-        """Return the counters."""
+        """Return a snapshot of the counters."""
         return self._core.statistics()
 
     # --- data ----------------------------------------------------------------------------------------------
@@ -160,8 +161,8 @@ class PgmReceiverLink(BaseGroupLink):
     def _on_readable(self, sock: socket.socket) -> None:
         core, now, batch = self._core, self._loop.time(), DatagramBatch()
         core.group = self._sockets[sock]
-        octets, is_empty = 0, False
-        for _ in range(_READS_PER_TURN):
+        byte_count, is_empty = 0, False
+        for _ in range(_MAX_READS_PER_ITERATION):
             try:
                 data, segment, where = receive(sock)
             except OSError:
@@ -170,12 +171,12 @@ class PgmReceiverLink(BaseGroupLink):
             if self._strips_ip:
                 data = strip_ip(data)
             source = where[0]
-            if not batch.takes(data, segment, source):
+            if not batch.try_append(data, segment, source):
                 core.receive_datagram(*batch.parts(), now, batch.segment)
                 batch = DatagramBatch()
-                batch.takes(data, segment, source)
-            octets += len(data)
-            if octets >= _OCTETS_PER_TURN:
+                batch.try_append(data, segment, source)
+            byte_count += len(data)
+            if byte_count >= _MAX_BYTES_PER_ITERATION:
                 break
         if batch:
             core.receive_datagram(*batch.parts(), now, batch.segment)
@@ -186,7 +187,7 @@ class PgmReceiverLink(BaseGroupLink):
         self._settle()
 
     def _settle(self) -> None:
-        """Let the core do what is due, and pass on its packets and events."""
+        """Run the core's due timers, and forward its packets and events."""
         core, now = self._core, self._loop.time()
         timer = core.next_timer()
         if timer is not None and timer <= now:

@@ -1,4 +1,4 @@
-"""A sender of PGM on asyncio."""
+"""A PGM sender on asyncio."""
 
 from __future__ import annotations
 
@@ -28,13 +28,13 @@ from .offload import OffloadedSender
 from .settings import sender_settings
 from .siblings import SiblingSocket
 from .sockets import open_listening_sockets, open_sending_socket, socket_address, strip_ip
-from .timer import Alarm
+from .timer import DeadlineTimer
 
 
 def probe_receivers(sock: socket.socket, interface: Interface, receivers: Iterable[str]) -> None:
     """Send an empty datagram to each receiver, given as `ADDRESS PORT`, to check whether its port is still open.
 
-    From then on the kernel stores refusals, and `refused_by` must be called whenever the socket is readable.
+    From then on the kernel queues ICMP errors, and `refused_by` must be called whenever the socket is readable.
     """
     keep_refusals(sock)
     for receiver in receivers:
@@ -44,31 +44,35 @@ def probe_receivers(sock: socket.socket, interface: Interface, receivers: Iterab
 
 
 def refused_by(sock: socket.socket) -> list[str]:
-    """Return the receivers whose systems have refused a datagram since the last call."""
+    """Return the receivers whose hosts have rejected a datagram since the last call."""
     gone: list[str] = []
     while (where := receive_refusal(sock)) is not None:
         gone.append(f"{where[0]} {where[1]}")
     return gone
 
 
-_FULL: Final = 1024 * 1024
-"""Most octets that wait in the core; the owner keeps the rest."""
-_LOW: Final = 256 * 1024
-_URGENT: Final = 16 * 1024
-"""From this many octets in the core, they are sent at once, not in the loop's next turn: they fill datagrams ..."""
-_MANY: Final = 256
-"""... and from this many messages: otherwise the owner's queue would be full before the loop's next turn."""
+_HIGH_WATER: Final = 1024 * 1024
+"""Maximum number of bytes queued in the core. The rest stays in the owner's queue."""
+_LOW_WATER: Final = 256 * 1024
+_FLUSH_BYTES: Final = 16 * 1024
+"""With this many bytes queued, the core can fill datagrams and sends immediately instead of in the next loop
+iteration.
+"""
+_FLUSH_MESSAGES: Final = 256
+"""This many queued messages also trigger an immediate send, or the owner's queue would fill before the next
+iteration.
+"""
 _BATCH: Final = 1024
-"""Messages taken from the owner at a time."""
-_CALLS_PER_TURN: Final = 16
-"""Most system calls before the loop's other work, such as NAKs, gets its turn."""
+"""Number of messages dequeued from the owner at a time."""
+_MAX_CALLS_PER_ITERATION: Final = 16
+"""Maximum number of system calls before yielding to the loop's other work, such as NAKs."""
 _READS_PER_TURN: Final = 64
 
 
 class PgmSenderLink(BaseGroupLink):
     """Sends messages to a group; ready from the start, because there is no handshake.
 
-    Raises OptionError: `multicast_maxtpdu` is out of range. Raises ResourceError: the system refuses a socket.
+    Raises OptionError if `multicast_maxtpdu` is out of range. Raises ResourceError if the system refuses a socket.
     """
 
     def __init__(self, endpoint: MulticastEndpoint, options: StreamOptions, owner: LinkOwner) -> None:
@@ -95,21 +99,21 @@ class PgmSenderLink(BaseGroupLink):
         self._siblings = SiblingSocket(tsi, port, endpoint.interface.address)
         self._group = OffloadedSender(self._sending, batches=not raw and settings.segments > 1)
         self._core = Sender(session, settings, self._loop.time())
-        self._alarm = Alarm(self._loop, self._on_time)
+        self._alarm = DeadlineTimer(self._loop, self._on_time)
         self._pump_scheduled = False
         self._owner_waits = False
         self._owner_has_more = False
         self._done: asyncio.Future[None] | None = None
         self._has_probed = False
-        """Whether `probe_receivers` was called: from then on there may be refusals to read."""
+        """Whether `probe_receivers` was called: from then on there may be ICMP errors to read."""
 
     def start(self) -> None:
-        """Announce the session, and tell the owner that it may send."""
+        """Announce the session, and notify the owner that it may send."""
         for sock in self._listening:
             self._watcher.add_reader(sock.fileno(), self._on_feedback, sock)
-        self._watcher.add_reader(self._siblings.sock.fileno(), self._on_letter)
+        self._watcher.add_reader(self._siblings.sock.fileno(), self._on_forwarded)
         self._pump()
-        self._tell_ready()
+        self._notify_ready()
 
     # --- Link ----------------------------------------------------------------------------------------------
 
@@ -119,33 +123,33 @@ class PgmSenderLink(BaseGroupLink):
         return self._core.waiting_messages
 
     def transmit(self, outbox: deque[Message]) -> None:
-        """Take messages while the network keeps up; a datagram waits until the loop's next turn at most.
+        """Dequeue messages while the network keeps up. A datagram is delayed by at most one event loop iteration.
 
-        One call takes a limited amount, so that the receivers' feedback can be read in between.
+        Each call is bounded, so that receiver feedback can be read in between.
         """
         core = self._core
         self._owner_waits = self._owner_has_more = False
         taken = 0
-        while outbox and core.waiting < _FULL and taken < _FULL:
+        while outbox and core.waiting < _HIGH_WATER and taken < _HIGH_WATER:
             before = core.waiting
-            portion = _portion(outbox[0])
-            if len(outbox) <= portion:
+            batch_size = _batch_size(outbox[0])
+            if len(outbox) <= batch_size:
                 core.put(list(outbox))
                 outbox.clear()
             else:
                 take = outbox.popleft
-                core.put([take() for _ in range(portion)])
+                core.put([take() for _ in range(batch_size)])
             taken += core.waiting - before
-            if core.waiting >= _URGENT or core.waiting_messages >= _MANY:
+            if core.waiting >= _FLUSH_BYTES or core.waiting_messages >= _FLUSH_MESSAGES:
                 self._pump()
         if outbox or core.waiting_messages:
-            # only if messages are in flight: otherwise owner and link would wake each other for ever
+            # only if messages are in flight: otherwise owner and link would wake each other forever
             self._owner_waits = True
             self._owner_has_more = bool(outbox)
             self._schedule_pump()
 
     def close(self) -> None:
-        """Announce the end and close at once; receivers cannot get missing packets any more."""
+        """Announce the end of the session and close immediately; receivers can no longer get repairs."""
         if self._closed:
             return
         self._core.close(self._loop.time())
@@ -155,7 +159,7 @@ class PgmSenderLink(BaseGroupLink):
     async def finish(self) -> None:
         """Send all queued messages, announce the end, repair losses for a while, then close.
 
-        Cancel: closes at once.
+        Cancel: closes immediately.
         """
         if self._closed:
             return
@@ -181,7 +185,7 @@ class PgmSenderLink(BaseGroupLink):
         self._sending.close()
 
     def statistics(self) -> SenderStatistics:
-        """Return the counters."""
+        """Return a snapshot of the counters."""
         return replace(self._core.statistics(), refused=self._group.refused)
 
     # --- feedback ------------------------------------------------------------------------------------------
@@ -205,13 +209,13 @@ class PgmSenderLink(BaseGroupLink):
                 self._core.receiver_gone(source)
         self._pump()
 
-    def _on_letter(self) -> None:
+    def _on_forwarded(self) -> None:
         now = self._loop.time()
         for _ in range(_READS_PER_TURN):
-            letter = self._siblings.receive()
-            if letter is None:
+            forwarded = self._siblings.receive()
+            if forwarded is None:
                 break
-            self._core.receive_datagram(*letter, now)
+            self._core.receive_datagram(*forwarded, now)
         self._pump()
 
     # --- output --------------------------------------------------------------------------------------------
@@ -227,9 +231,9 @@ class PgmSenderLink(BaseGroupLink):
 
     def _on_time(self) -> None:
         self._core.handle_timer(self._loop.time())
-        if (doubtful := self._core.take_doubtful()) and not self.endpoint.raw:
+        if (suspects := self._core.pop_suspects()) and not self.endpoint.raw:
             self._has_probed = True
-            probe_receivers(self._listening[0], self.endpoint.interface, doubtful)
+            probe_receivers(self._listening[0], self.endpoint.interface, suspects)
         self._pump()
 
     def _pump(self) -> None:
@@ -238,7 +242,7 @@ class PgmSenderLink(BaseGroupLink):
             return
         core, group = self._core, self._group
         now = self._loop.time()
-        for _ in range(_CALLS_PER_TURN):
+        for _ in range(_MAX_CALLS_PER_ITERATION):
             out = core.next_datagrams(now)
             if out is None:
                 break
@@ -250,14 +254,14 @@ class PgmSenderLink(BaseGroupLink):
         self._alarm.set(core.next_timer())
         if core.is_done and self._done is not None and not self._done.done():
             self._done.set_result(None)
-        self._tell_owner()
+        self._notify_owner()
 
-    def _tell_owner(self) -> None:
-        """Tell the owner when there is room for more messages, or none is in flight any more."""
+    def _notify_owner(self) -> None:
+        """Notify the owner when there is room for more messages, or when none remain in flight."""
         core = self._core
         if not self._owner_waits or self._group.is_stuck:
             return
-        if core.waiting_messages == 0 or (self._owner_has_more and core.waiting < _LOW):
+        if core.waiting_messages == 0 or (self._owner_has_more and core.waiting < _LOW_WATER):
             self._owner_waits = False
             self._owner.link_drained(self)
 
@@ -267,7 +271,7 @@ class PgmSenderLink(BaseGroupLink):
             self._pump()
 
 
-def _portion(message: Message) -> int:
-    """Return how many messages like this one are taken at a time."""
+def _batch_size(message: Message) -> int:
+    """Return how many messages of this size to dequeue at a time."""
     size = len(message) if isinstance(message, bytes) else sum(map(len, message))
-    return max(1, min(_BATCH, _FULL // (size + 1)))
+    return max(1, min(_BATCH, _HIGH_WATER // (size + 1)))

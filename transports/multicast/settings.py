@@ -9,16 +9,16 @@ from covey.transports.pgm.constants import DATA_RESERVE, IPV4_HEADER, IPV6_HEADE
 from covey.transports.pgm.settings import ParitySettings, ReceiverSettings, SenderSettings
 from covey.transports.transport import StreamOptions
 
-_LARGEST_CALL: Final = 65_507
-_LEAST_TSDU: Final = 16
-_LARGEST_PACKET: Final = 65_535
-_MOST_SEGMENTS: Final = 64
+_MAX_SEND_SIZE: Final = 65_507
+_MIN_TSDU: Final = 16
+_MAX_PACKET_SIZE: Final = 65_535
+_MAX_SEGMENTS: Final = 64
 _MAX_MESSAGE: Final = 2**31 - 1
-_LEAST_WINDOW: Final = 1 << 20
-_MOST_WINDOW: Final = 64 << 20
+_MIN_WINDOW: Final = 1 << 20
+_MAX_WINDOW: Final = 64 << 20
 _UNLIMITED_WINDOW: Final = 32 << 20
 _DATAGRAM_COST: Final = 2400
-"""Octets of a socket's receive buffer that one full datagram takes, with the kernel's overhead."""
+"""Receive buffer space that one full datagram occupies, including kernel overhead."""
 _BUFFER_SHARE: Final = 0.75
 
 
@@ -26,22 +26,24 @@ def sender_settings(options: StreamOptions, *, is_ipv6: bool, raw: bool) -> Send
     """Return the settings of a sender, with TSDUs of the same size as libzmq's.
 
     Raises:
-        OptionError: packets of `multicast_maxtpdu` octets are too small for data, or too large to be sent.
+        OptionError: packets of `multicast_maxtpdu` bytes are too small for data, or too large to be sent.
     """
     headers = (IPV6_HEADER if is_ipv6 else IPV4_HEADER) + (0 if raw else UDP_HEADER)
     tsdu = options.multicast_maxtpdu - headers - DATA_RESERVE
-    if tsdu < _LEAST_TSDU or options.multicast_maxtpdu > _LARGEST_PACKET:
-        least = headers + DATA_RESERVE + _LEAST_TSDU
+    if tsdu < _MIN_TSDU or options.multicast_maxtpdu > _MAX_PACKET_SIZE:
+        minimum = headers + DATA_RESERVE + _MIN_TSDU
         given = options.multicast_maxtpdu
-        raise OptionError("multicast_maxtpdu", f"must be from {least} to {_LARGEST_PACKET} here; got {given}")
+        raise OptionError(
+            "multicast_maxtpdu", f"must be from {minimum} to {_MAX_PACKET_SIZE} here; got {given}"
+        )
     rate = options.rate * 125.0 if options.rate > 0 else None
     seconds = options.recovery_ivl / 1000
-    window = min(max(int(rate * seconds), _LEAST_WINDOW), _MOST_WINDOW) if rate else _UNLIMITED_WINDOW
+    window = min(max(int(rate * seconds), _MIN_WINDOW), _MAX_WINDOW) if rate else _UNLIMITED_WINDOW
     packet = tsdu + DATA_RESERVE
     parity = None
     if options.parity_group:
         parity = ParitySettings(group_size=options.parity_group, proactive=options.parity_packets)
-    segments = 1 if raw or parity else max(1, min(_MOST_SEGMENTS, _LARGEST_CALL // packet))
+    segments = 1 if raw or parity else max(1, min(_MAX_SEGMENTS, _MAX_SEND_SIZE // packet))
     return SenderSettings(
         tsdu=tsdu,
         segments=segments,
@@ -54,7 +56,7 @@ def sender_settings(options: StreamOptions, *, is_ipv6: bool, raw: bool) -> Send
 
 
 def check_parity(options: StreamOptions) -> None:
-    """Check the options for parity. Raises OptionError: they are invalid, or do not fit together."""
+    """Validate the parity options. Raises OptionError if they are invalid or inconsistent."""
     size = options.parity_group
     if size & (size - 1) or size == 1:
         raise OptionError("parity_group", f"must be a power of two from 2 to 128, or 0; got {size}")
@@ -63,7 +65,7 @@ def check_parity(options: StreamOptions) -> None:
 
 
 def receiver_settings(options: StreamOptions, receive_buffer: int) -> ReceiverSettings:
-    """Return the settings of a receiver whose socket has `receive_buffer` octets."""
+    """Return the settings of a receiver whose socket has `receive_buffer` bytes."""
     return ReceiverSettings(
         max_message=options.maxmsgsize if options.maxmsgsize >= 0 else _MAX_MESSAGE,
         give_up=options.recovery_ivl / 1000,

@@ -1,11 +1,11 @@
-"""Senders with the same address and port on one machine pass each other's NAKs on.
+"""Forwards NAKs between senders that share an address and port on one machine.
 
 The kernel delivers a datagram to any one of them. Each also has a Unix socket named after its session, to which the
 others forward its NAKs. Windows has no such sockets, so each sender should have its own port there.
 
 libzmq's senders are bound to the port on every address. The kernel prefers our sockets, which are bound to one address,
-so libzmq's would never receive a NAK. So NAKs for sessions that are not covey's are forwarded to another loopback
-address, which only libzmq's senders receive.
+so libzmq's would never receive a NAK. NAKs for sessions that are not covey's are therefore forwarded to another
+loopback address, which only libzmq's senders receive.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from covey.system.sockets import open_socket
 from covey.system.unix_sockets import HAS_UNIX_SOCKETS, close_private, open_unix_socket, private_name
 from covey.transports.pgm.constants import HEADER_SIZE, UPSTREAM_TYPES
 
-_LARGEST: Final = 4096
+_MAX_PACKET_SIZE: Final = 4096
 _LOOPBACK: Final = "::1"
 
 
@@ -39,7 +39,7 @@ class SiblingSocket:
         """Open the socket of the session `tsi` (GSI and source port), whose sender is bound to `address` and `port`."""
         self._tsi = tsi
         self._port = port
-        self._strangers = _other_address(address)
+        self._foreign_address = _other_address(address)
         if HAS_UNIX_SOCKETS:
             self.sock = open_unix_socket(socket.SOCK_DGRAM)
             self.sock.bind(self._name(tsi))
@@ -64,24 +64,26 @@ class SiblingSocket:
         try:
             self.sock.sendto(letter, self._name(tsi))
         except (ConnectionRefusedError, FileNotFoundError):
-            self._pass_to_strangers(packet)
+            self._forward_to_foreign_senders(packet)
         except OSError:
             return True  # its buffer is full: the receiver will send the NAK again
         return True
 
-    def _pass_to_strangers(self, packet: bytes) -> None:
-        """Send a packet to another program, from a new port each time, by which the kernel selects one of several."""
-        if not self._strangers:
+    def _forward_to_foreign_senders(self, packet: bytes) -> None:
+        """Forward a packet to another program. Each uses a new source port, because the kernel picks the recipient by
+        that port.
+        """
+        if not self._foreign_address:
             return
-        family = socket.AF_INET6 if ":" in self._strangers else socket.AF_INET
+        family = socket.AF_INET6 if ":" in self._foreign_address else socket.AF_INET
         with suppress(OSError), socket.socket(family, socket.SOCK_DGRAM) as sock:
             sock.setblocking(False)
-            sock.sendto(packet, (self._strangers, self._port))
+            sock.sendto(packet, (self._foreign_address, self._port))
 
     def receive(self) -> tuple[bytes, str] | None:
         """Return (packet, the receiver that sent it), or None if there is none."""
         try:
-            letter = self.sock.recv(_LARGEST)
+            letter = self.sock.recv(_MAX_PACKET_SIZE)
         except OSError:
             return None
         if not letter:

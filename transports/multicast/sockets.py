@@ -1,4 +1,4 @@
-"""The kernel's sockets for multicast.
+"""Opens and configures the OS sockets for multicast.
 
 A receiver binds to the group's own address, so that it does not get the traffic of other groups on the port, or NAKs
 for a sender on this machine. A sender has a second socket on its own unicast address for NAKs: the kernel prefers it to
@@ -25,7 +25,7 @@ from covey.system.sockets import bind_port, open_socket, set_traffic_class
 from covey.transports.transport import StreamOptions
 
 IP_PROTOCOL_PGM: Final = 113
-_SHORTEST_IP: Final = 20
+_MIN_IP_HEADER_SIZE: Final = 20
 _ALL_HOSTS_IPV4: Final = "224.0.0.1"
 _ALL_HOSTS_IPV6: Final = "ff02::1"
 _WANTED_RECEIVE_BUFFER: Final = 4 * 1024 * 1024
@@ -73,11 +73,11 @@ def _bind(endpoint: str, sock: socket.socket, interface: Interface, address: str
 
 def strip_ip(packet: bytes) -> bytes:
     """Return the payload of an IPv4 packet from a raw socket, or empty bytes if it is malformed."""
-    if len(packet) < _SHORTEST_IP or packet[0] >> 4 != 4:
+    if len(packet) < _MIN_IP_HEADER_SIZE or packet[0] >> 4 != 4:
         return b""
     head = (packet[0] & 15) * 4
     total = int.from_bytes(packet[2:4], "big")
-    return packet[head:total] if _SHORTEST_IP <= head <= total <= len(packet) else b""
+    return packet[head:total] if _MIN_IP_HEADER_SIZE <= head <= total <= len(packet) else b""
 
 
 def set_multicast(sock: socket.socket, interface: Interface | None, options: StreamOptions) -> None:
@@ -97,7 +97,7 @@ def set_multicast(sock: socket.socket, interface: Interface | None, options: Str
 def open_sending_socket(
     endpoint: str, interface: Interface, group: str, port: int, options: StreamOptions, *, raw: bool
 ) -> socket.socket:
-    """Return a socket connected to the group. Raises ResourceError: the system refuses."""
+    """Return a socket connected to the group. Raises ResourceError if a system call fails."""
     sock = _open(endpoint, interface, raw=raw)
     _bind(endpoint, sock, interface, interface.address, 0)
     try:
@@ -121,18 +121,18 @@ def open_listening_sockets(
     Raises:
         ResourceError: the system refuses the first. The second is optional (see `upstream`).
     """
-    ears: list[socket.socket] = []
+    listeners: list[socket.socket] = []
     for address in (interface.address, all_hosts(interface)):
         try:
             sock = _open(endpoint, interface, raw=raw)
             _bind(endpoint, sock, interface, address, 0 if raw else port)
         except ResourceError:
-            if not ears:
+            if not listeners:
                 raise
             break
         set_receive_buffer(sock, options.rcvbuf if options.rcvbuf >= 0 else _WANTED_RECEIVE_BUFFER)
-        ears.append(sock)
-    return ears
+        listeners.append(sock)
+    return listeners
 
 
 def all_hosts(interface: Interface) -> str:
@@ -144,7 +144,7 @@ def open_upstream_socket(endpoint: str, interface: Interface, *, raw: bool) -> s
     """Return the socket with which a receiver sends to senders, and to the group within one hop.
 
     Raises:
-        ResourceError: the system refuses.
+        ResourceError: a system call fails.
     """
     sock = _open(endpoint, interface, raw=raw)
     _bind(endpoint, sock, interface, interface.address, 0)
@@ -158,14 +158,14 @@ def open_group_socket(
     """Return a socket that receives only the group's datagrams on the interface.
 
     Raises:
-        ResourceError: the system refuses.
+        ResourceError: a system call fails.
     """
     sock = _open(endpoint, interface, raw=raw)
     anything = "::" if ":" in group else "0.0.0.0"
     _bind(endpoint, sock, interface, group if BINDS_TO_GROUPS else anything, 0 if raw else port)
     try:
         set_receive_buffer(sock, options.rcvbuf if options.rcvbuf >= 0 else _WANTED_RECEIVE_BUFFER)
-        set_multicast(sock, interface, options)  # on Windows, the receiver decides about the loopback
+        set_multicast(sock, interface, options)  # on Windows, the receiver controls multicast loopback
         join_group(sock, group, interface.address, interface.index)
     except OSError as error:
         sock.close()

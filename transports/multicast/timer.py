@@ -6,8 +6,8 @@ import asyncio
 from collections.abc import Callable
 
 
-class Alarm:
-    """Calls back at a deadline, or earlier: the callback must check which of its timers are due.
+class DeadlineTimer:
+    """Invokes a callback at or before a deadline. The callback must check which of its timers are due.
 
     Moving the deadline later costs nothing; the loop's timer is changed only when it moves earlier.
     """
@@ -19,21 +19,21 @@ class Alarm:
         self._when = 0.0
 
     def set(self, deadline: float | None) -> None:
-        """Call back at `deadline` (the loop's time); None for never."""
+        """Schedule the callback for `deadline` in loop time, or for never if it is None."""
         if deadline is None:
             self.cancel()
         elif self._handle is None or deadline < self._when:
             if self._handle is not None:
                 self._handle.cancel()
             self._when = deadline
-            self._handle = self._loop.call_at(deadline, self._ring)
+            self._handle = self._loop.call_at(deadline, self._fire)
 
     def cancel(self) -> None:
-        """Do not call back."""
+        """Cancel the pending callback."""
         if self._handle is not None:
             self._handle.cancel()
             self._handle = None
 
-    def _ring(self) -> None:
+    def _fire(self) -> None:
         self._handle = None
         self._call()

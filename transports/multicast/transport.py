@@ -24,7 +24,7 @@ from .settings import check_parity
 
 
 def open_sender(endpoint: str, options: StreamOptions, owner: LinkOwner) -> PgmSenderLink:
-    """Return a started sender on `epgm://` or `pgm://`. Raises ResourceError: the system refuses."""
+    """Return a started sender on `epgm://` or `pgm://`. Raises ResourceError if a system call fails."""
     link = PgmSenderLink(resolve_endpoint(endpoint), options, owner)
     link.start()
     return link
@@ -50,7 +50,9 @@ class PgmTransport:
     """Implements `GroupTransport`."""
 
     def check(self, endpoint: str, socket_type: str, *, for_bind: bool) -> str:
-        """Return the endpoint in canonical form. Raises EndpointError: malformed, or not for this socket type."""
+        """Return the endpoint in canonical form. Raises EndpointError if it is malformed, or not for this socket
+        type.
+        """
         scheme = endpoint.partition("://")[0]
         if socket_type not in _SENDERS | _RECEIVERS:
             kinds = "PUB, XPUB, SUB, XSUB, RADIO and DISH"
@@ -72,9 +74,9 @@ class PgmTransport:
             return open_sender(endpoint, options, owner)
 
         def report(event: Event) -> None:
-            told = _report(event)
-            if told is not None and settings.report is not None:
-                settings.report(endpoint, told)
+            reporter = _report(event)
+            if reporter is not None and settings.report is not None:
+                settings.report(endpoint, reporter)
 
         return open_receiver(endpoint, options, owner, report)
 

@@ -1,8 +1,8 @@
-"""The sockets with which a receiver sends to senders, even while their addresses cannot be resolved.
+"""The sockets that carry a receiver's feedback to senders, even while ARP resolution is pending.
 
-The kernel holds a datagram until it has the target's link-layer address, for which it asks once a second. If the
-network loses that request, NAKs and reports arrive a second late, and the stream stops or gets too far ahead. So until
-the first datagram was sent, each also goes to all hosts on the link, where covey's senders listen.
+The kernel holds a datagram until it has the target's link-layer address, which it requests once per second. If the
+network loses that request, NAKs and reports arrive a second late, and the stream stalls or runs too far ahead. So until
+the first datagram has left, each also goes to all hosts on the link, where covey's senders listen.
 """
 
 from __future__ import annotations
@@ -19,25 +19,25 @@ from .endpoint import MulticastEndpoint
 from .sockets import all_hosts, open_upstream_socket, socket_address
 
 _ROUTES: Final = 8
-"""Most ports from which requests are sent (see `Upstream.route`)."""
-_MOST_ASKED: Final = 1024
+"""Maximum number of source ports for requests (see `Upstream.route`)."""
+_MAX_PENDING_HOSTS: Final = 1024
 
 
 class UpstreamSockets:
-    """The sockets that send one receiver's packets. Raises ResourceError: the system refuses the first socket."""
+    """The sockets that send one receiver's packets. Raises ResourceError if the system refuses the first socket."""
 
     def __init__(self, endpoint: MulticastEndpoint) -> None:
         self._endpoint = endpoint
         self._port = 0 if endpoint.raw else endpoint.address.port
         self._sockets = [open_upstream_socket(endpoint.text, endpoint.interface, raw=endpoint.raw)]
-        self._most = _ROUTES
-        self._asked: set[str] = set()
-        """Hosts to which datagrams were passed to the kernel ..."""
+        self._max_routes = _ROUTES
+        self._attempted: set[str] = set()
+        """Hosts for which datagrams were handed to the kernel."""
         self._reached: set[str] = set()
-        """... and those among them to which one was really sent."""
+        """The subset of those hosts to which a datagram has actually been sent."""
 
     def send(self, packets: Iterable[Upstream]) -> None:
-        """Send packets. If the system refuses one, that is like a loss on the network: the core repeats it."""
+        """Send packets. A failed send is treated like loss on the network, and the core retransmits."""
         for packet in packets:
             sock, host = self._route(packet.route), packet.destination
             if host is None:
@@ -55,26 +55,28 @@ class UpstreamSockets:
 
     def _reaches(self, host: str) -> bool:
         """Whether the kernel has sent the earlier datagrams to `host`."""
-        if len(self._asked) >= _MOST_ASKED:
-            self._asked.clear()
+        if len(self._attempted) >= _MAX_PENDING_HOSTS:
+            self._attempted.clear()
             self._reached.clear()
         # While the address is unknown, the kernel holds the datagrams.
-        if host in self._asked and not (COUNTS_UNACKNOWLEDGED and any(map(unacknowledged, self._sockets))):
+        if host in self._attempted and not (
+            COUNTS_UNACKNOWLEDGED and any(map(unacknowledged, self._sockets))
+        ):
             self._reached.add(host)
             return True
-        self._asked.add(host)
+        self._attempted.add(host)
         return False
 
     def _route(self, number: int) -> socket.socket:
         """Return the socket of a route. Further sockets are opened when they are first needed, if possible."""
-        index, known = number % self._most, self._sockets
+        index, known = number % self._max_routes, self._sockets
         if index >= len(known):
             endpoint = self._endpoint
             try:
                 known.append(open_upstream_socket(endpoint.text, endpoint.interface, raw=endpoint.raw))
             except ResourceError:
-                # a request on a route that was used before is better than none
-                self._most = len(known)
+                # reusing a route is better than not sending the request
+                self._max_routes = len(known)
             index = len(known) - 1
         return known[index]
 

@@ -1,12 +1,13 @@
-"""The Internet checksum of PGM packets: fast in pure Python, and faster for many packets at once.
+"""The Internet checksum of PGM packets: fast in pure Python, and faster for many packets in bulk.
 
-The ones' complement sum of 16-bit words equals the whole packet, read as one number, modulo 65535, because 2**16 is
-1 modulo 65535. Reading it as a little-endian number is faster, and swaps the octets of the sum (RFC 1071 section 2);
+The ones' complement sum of 16-bit words equals the whole packet, read as one number, modulo 65535, because 2**16 is 1
+modulo 65535. Reading it as a little-endian number is faster, and swaps the bytes of the sum (RFC 1071 section 2);
 multiplying by 256 swaps them back. Folding the number in halves first (2**5824, 2**2912 and 2**1456 are 1 as well)
-saves most of the division: 1.7 microseconds for 1428 octets instead of 13 for a sum over words.
+saves most of the division: 1.7 microseconds for 1428 bytes instead of 13 for a sum over words.
 
 For many packets, numpy takes a tenth of the time of Python's integers. The owner of the sockets loads it and passes it
-to `use_numpy`, because importing it here would block a stream. Both ways return numbers that are equal modulo 65535.
+to `use_numpy`, because importing it here would block a stream. Both implementations return numbers that are equal
+modulo 65535.
 """
 
 from __future__ import annotations
@@ -22,9 +23,11 @@ from typing import Any, Final, Literal
 _MODULUS: Final = 0xFFFF
 _LOW_5824, _LOW_2912, _LOW_1456 = (1 << 5824) - 1, (1 << 2912) - 1, (1 << 1456) - 1
 _FOLDABLE: Final = 256
-"""Up to this many octets, the plain division is faster."""
+"""Up to this many bytes, the plain division is faster."""
 _PIECE: Final = 358
-"""Octets that are read as one number; even. Smaller pieces need more calls, larger ones a longer division."""
+"""Number of bytes read as one integer, which must be even. Smaller pieces need more calls, larger ones a longer
+division.
+"""
 _FOLD: Final = 1440
 """Bits to fold by, a multiple of 16: about half of a sum's."""
 _LOW: Final = (1 << _FOLD) - 1
@@ -35,9 +38,9 @@ _numpy: Any = None
 
 
 def word_sum(data: bytes | bytearray | memoryview) -> int:
-    """Return the sum of the 16-bit words of `data` modulo 65535; a single last octet is the high one of its word.
+    """Return the sum of the 16-bit words of `data` modulo 65535; an odd trailing byte is the high byte of its word.
 
-    It is 0 for a packet with the right checksum.
+    It is 0 for a packet with a correct checksum.
     """
     number = int.from_bytes(data, "little")
     if len(data) > _FOLDABLE:
@@ -53,13 +56,13 @@ def checksum_of(total: int) -> int:
 
 
 def use_numpy(numpy: ModuleType | None) -> None:
-    """Use numpy for sums from now on, or with None Python's integers."""
+    """Compute sums with numpy from now on, or with Python integers if None is passed."""
     global _numpy
     _numpy = numpy
 
 
 def sums_of_payloads(data: bytes | memoryview, size: int, count: int) -> list[int]:
-    """Return the little-endian word sums, modulo 65535, of the first `count` payloads of `size` octets."""
+    """Return the little-endian word sums, modulo 65535, of the first `count` payloads of `size` bytes."""
     numpy = _numpy
     if numpy is None or size % 2 or count == 1:
         return _sums_by_pieces(data, size, count)
@@ -70,7 +73,7 @@ def sums_of_payloads(data: bytes | memoryview, size: int, count: int) -> list[in
 
 
 def are_intact(data: bytes, begin: int, size: int, count: int) -> bool:
-    """Whether the checksums of `count` packets of `size` octets are right: then their total sum is zero."""
+    """Whether all `count` packets of `size` bytes have correct checksums, in which case their total sum is zero."""
     numpy = _numpy
     if numpy is None or size % 4:
         packets = _cut(size, size, count).unpack_from(data, begin)
@@ -80,7 +83,7 @@ def are_intact(data: bytes, begin: int, size: int, count: int) -> bool:
 
 
 def _sums_by_pieces(data: bytes | memoryview, size: int, count: int) -> list[int]:
-    """Sum up each payload in pieces and fold the sum, which is faster than dividing whole payloads."""
+    """Sum each payload in pieces and fold the sum, which is faster than dividing whole payloads."""
     pieces = _cut(size, _PIECE, count).unpack_from(data)
     each = len(pieces) // count
     numbers = list(map(int.from_bytes, pieces, repeat(_LITTLE)))
@@ -92,6 +95,6 @@ def _sums_by_pieces(data: bytes | memoryview, size: int, count: int) -> list[int
 
 @lru_cache(maxsize=256)
 def _cut(size: int, piece: int, count: int) -> struct.Struct:
-    """Return the layout that splits `count` packets of `size` octets into pieces."""
+    """Return the layout that splits `count` packets of `size` bytes into pieces."""
     sizes = (min(piece, size - begin) for begin in range(0, size, piece))
     return struct.Struct("".join(f"{each}s" for each in sizes) * count)

@@ -1,7 +1,7 @@
-"""Checks a source's statements about its window, because anybody on the link can forge them.
+"""Validates a source's claims about its window, because anyone on the link can forge them.
 
-A statement needs a second packet that confirms it if a forged one would do damage: if it jumps far ahead, gives up
-packets that can still be repaired, or makes later packets look old. Later statements of the source correct forged ones.
+A claim must be confirmed by a second packet if a forgery would be harmful: if it jumps far ahead, abandons packets that
+can still be repaired, or makes later packets look stale. The source's later claims correct forged ones.
 """
 
 from __future__ import annotations
@@ -30,17 +30,17 @@ class LeapGuard:
 
 
 NEAR: Final = 1024
-"""A gap of up to this many packets is accepted at once."""
+"""A gap of up to this many packets is accepted immediately."""
 _STALE: Final = 64
-"""An SPM that is older than the newest by this much was not just reordered."""
-_SURE: Final = 0.1
-"""Seconds for which all packets must be far ahead until the receiver follows them."""
-_OVERTAKEN: Final = 0.1
-"""Longest time by which later data may overtake an SPM; seconds."""
+"""An SPM this far behind the newest one cannot be explained by reordering."""
+_CONFIRMATION_TIME: Final = 0.1
+"""Seconds for which all packets must be far ahead before the receiver follows them."""
+_MAX_REORDER_TIME: Final = 0.1
+"""Maximum time in seconds by which later data may overtake an SPM."""
 
 
 class RepairClaims:
-    """The statements of one source."""
+    """The window claims of one source."""
 
     def __init__(self) -> None:
         self._leap = LeapGuard()
@@ -56,41 +56,41 @@ class RepairClaims:
     def admits(self, sequence: int, lead: int, limit: int, now: float) -> bool:
         """Whether to accept `sequence` as the newest one, after `lead`.
 
-        A jump of more than `limit`, which would give up the whole window, must be confirmed for a while in which the
-        stream does not continue at its old place.
+        A jump of more than `limit` would abandon the whole window. It must be confirmed over a period in which the
+        stream does not continue at its old position.
         """
         ahead = sequence - lead
         if ahead <= NEAR:
             return True
-        is_borne_out = self._leap.confirms(sequence)
+        is_confirmed = self._leap.confirms(sequence)
         if ahead <= limit:
-            return is_borne_out
-        if not is_borne_out or lead != self._leap_from:
+            return is_confirmed
+        if not is_confirmed or lead != self._leap_from:
             self._leap_from, self._leap_at = lead, now
-        if is_borne_out:
+        if is_confirmed:
             self._leap.confirms(sequence)
-        return is_borne_out and now - self._leap_at >= _SURE
+        return is_confirmed and now - self._leap_at >= _CONFIRMATION_TIME
 
-    def returns(self, told: int, expected: int, limit: int) -> bool:
-        """Whether SPMs show that the stream is far behind `expected`, which was forged."""
-        return expected - told > limit and self._back.confirms(told)
+    def returns(self, advertised: int, expected: int, limit: int) -> bool:
+        """Whether SPMs show that the stream is far behind `expected`, meaning that `expected` was forged."""
+        return expected - advertised > limit and self._back.confirms(advertised)
 
-    def contradicts_farewell(self, sequence: int, lead: int) -> bool:
-        """Whether new data shows that a source still exists, so that its farewell was forged."""
+    def contradicts_fin(self, sequence: int, lead: int) -> bool:
+        """Whether new data shows that a source still exists, so that its FIN was forged."""
         return 0 < sequence - lead <= LEAP_TOLERANCE and self._life.confirms(sequence)
 
     def raised(self, now: float) -> None:
-        """Note that the lead was moved, with a gap before it."""
+        """Record that the lead was moved, with a gap before it."""
         self._raised_at = now
 
-    def refutes(self, told: int, lead: int, now: float) -> bool:
-        """Whether an SPM with the leading edge `told` shows that `lead` was never sent, and was not just late."""
-        return told < lead and (lead - told > NEAR or now - self._raised_at > _OVERTAKEN)
+    def refutes(self, advertised: int, lead: int, now: float) -> bool:
+        """Whether an SPM with the leading edge `advertised` shows that `lead` was never sent, and was not just late."""
+        return advertised < lead and (lead - advertised > NEAR or now - self._raised_at > _MAX_REORDER_TIME)
 
-    def takes_spm(self, wire: int) -> bool:
+    def accepts_spm(self, wire: int) -> bool:
         """Whether to accept an SPM with this sequence number.
 
-        If several in a row look old, the newer one before them was forged.
+        If several consecutive SPMs look stale, the newer one before them was forged.
         """
         last = self._spm
         if last is not None and precedes(wire, last):
@@ -103,7 +103,9 @@ class RepairClaims:
         return True
 
     def trail(self, trail: int, expected: int) -> int:
-        """Return the confirmed trailing edge, given that in a packet and `expected`, the oldest packet that we lack."""
+        """Return the confirmed trailing edge, given the one in a packet and `expected`, the oldest packet that we
+        lack.
+        """
         if trail <= expected:
             self._trail = None
             return trail

@@ -1,6 +1,6 @@
-"""Numbers of PGM (RFC 3208) that several modules need.
+"""PGM protocol constants (RFC 3208) shared by several modules.
 
-Hot paths use plain ints. Offsets count from the first octet of the PGM header. All fields are in network byte order.
+Hot paths use plain ints. Offsets count from the first byte of the PGM header. All fields are in network byte order.
 """
 
 from __future__ import annotations
@@ -8,7 +8,7 @@ from __future__ import annotations
 import struct
 from typing import Final
 
-# Packet types (section 8, low nibble of octet 4)
+# Packet types (section 8, low nibble of byte 4)
 SPM: Final = 0x0
 """Source path message: window edges and the source's address, downstream."""
 POLL: Final = 0x1
@@ -41,7 +41,7 @@ DATA_OVERHEAD: Final = HEADER_SIZE + 8
 
 OPTIONS_PRESENT: Final = 0x01
 OPTIONS_NETWORK: Final = 0x02
-"""Some option is for network elements."""
+"""At least one option is significant to network elements."""
 OPTIONS_VAR_PKTLEN: Final = 0x40
 """A parity packet for TSDUs of different lengths."""
 OPTIONS_PARITY: Final = 0x80
@@ -54,17 +54,17 @@ OPT_RST: Final = 0x0F
 OPT_FLOW: Final = 0x61
 """covey's own option: in an SPM, a request for reports; in an ACK, the report. Other implementations ignore it."""
 MAX_NAK_LIST: Final = 62
-"""Most further sequence numbers in OPT_NAK_LIST."""
+"""Maximum number of additional sequence numbers in OPT_NAK_LIST."""
 PARITY_ON_DEMAND: Final = 0x01
 PARITY_PROACTIVE: Final = 0x02
 
-# libzmq's content of a TSDU (see `framing`)
+# libzmq's framing inside a TSDU (see `framing`)
 FRAMING_HEAD: Final = struct.Struct("!H")
 FRAMING_HEAD_SIZE: Final = 2
 NO_BOUNDARY: Final = 0xFFFF
 """Offset of a TSDU in which no message starts."""
 
-# Octets around a TSDU
+# Per-packet overhead
 IPV4_HEADER: Final = 20
 IPV6_HEADER: Final = 40
 UDP_HEADER: Final = 8

@@ -17,7 +17,7 @@ class SourceId(Value):
     address: str
     """The address that its packets come from, without port."""
     gsi: bytes
-    """Global source identifier, 6 octets."""
+    """Global source identifier, 6 bytes."""
     port: int
     """The session's source port inside PGM."""
 
@@ -29,17 +29,17 @@ class Departure(enum.Enum):
     """The reason why a source left."""
 
     FIN = "fin"
-    """It closed, and all its packets were delivered or given up."""
+    """It closed, and all its packets were delivered or declared lost."""
     RST = "rst"
     """It ended without completing the stream."""
     TIMEOUT = "timeout"
     """It was silent for too long."""
     EVICTED = "evicted"
-    """There were too many sources, and it had been silent for the longest time."""
+    """It was evicted as the longest-silent source when there were too many."""
 
 
 class Delivered(Struct):
-    """Messages of one source, in its order."""
+    """Messages from one source, in the order sent."""
 
     source: SourceId
     messages: list[Message]
@@ -79,9 +79,9 @@ class SenderStatistics(Value):
     packets: int
     """ODATA packets sent."""
     octets: int
-    """... and their octets, PGM headers included."""
+    """Total size of those packets in bytes, PGM headers included."""
     rate: float
-    """Octets of these packets per second, over the last second or more; 0.0 soon after the last one."""
+    """Bytes of these packets per second, over the last second or more; 0.0 soon after the last one."""
     messages: int
     naks: int
     """NAK packets for this sender."""
@@ -100,7 +100,7 @@ class SenderStatistics(Value):
     window_packets: int
     window_octets: int
     waiting_octets: int
-    """Stream octets not sent yet."""
+    """Stream bytes not sent yet."""
     receivers: int
     """Receivers that send reports."""
     receivers_given_up: int
@@ -118,24 +118,24 @@ class SourceStatistics(Value):
     """Data packets accepted, including repairs."""
     octets: int
     rate: float
-    """Octets per second, over the last second or more; 0.0 soon after the last packet."""
+    """Bytes per second, over the last second or more; 0.0 soon after the last packet."""
     duplicates: int
     naks: int
     requested: int
     repairs: int
     """Missing packets replaced by RDATA or parity."""
     recovered: int
-    """... of these by parity."""
+    """How many of those repairs used parity."""
     lost: int
     """Packets that could not be repaired."""
     resyncs: int
-    """How often the stream was invalid and decoding started again at a message boundary."""
+    """How often the stream was invalid and decoding resumed at a message boundary."""
     round_trip: float
     """Smoothed time from NAK to repair in seconds; 0.0 until measured."""
     missing: int
     """Packets that are missing and being requested now."""
     window_packets: int
-    """Packets stored until a missing one arrives."""
+    """Packets buffered while waiting for a missing one."""
 
 
 class ReceiverStatistics(Value):
@@ -148,6 +148,6 @@ class ReceiverStatistics(Value):
     """Packets that are not for a receiver, or belong to no session that it follows."""
     sources: tuple[SourceStatistics, ...]
     window_octets: int = 0
-    """Octets stored now until missing packets arrive, of all sources together, including parity."""
+    """Bytes currently buffered for all sources while waiting for missing packets, including parity."""
     shed: int = 0
-    """Octets released early because all sources together stored too much; the packets missing before them were lost."""
+    """Bytes released early because the total buffer limit was exceeded. The packets missing before them were lost."""

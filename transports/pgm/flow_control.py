@@ -4,10 +4,10 @@ PGM has no flow control, so a fast sender overflows a receiver's socket buffer, 
 covey's senders ask for reports (OPT_FLOW in SPMs), and its receivers answer with ACKs. The slowest reporter sets the
 limit; one that makes no progress is ignored after a while.
 
-Without reports, there may still be receivers. Reports and requests are delayed by a second or more if the network
-loses an ARP request, or if a process gets no processor time. So while a sender gets no reports, or no more, it sends
-so little for some seconds that all of it can be repaired afterwards. Only then does it conclude that its receivers, if
-there are any, never report (OpenPGM's do not), and sends at full speed.
+Without reports, there may still be receivers. Reports and requests are delayed by a second or more if the network loses
+an ARP request, or if a process gets no CPU time. So when reports are absent or stop, the sender throttles itself for a
+few seconds, enough that everything can still be repaired. Only then does it conclude that its receivers, if there are
+any, never report (OpenPGM's do not), and send at full speed.
 """
 
 from __future__ import annotations
@@ -17,16 +17,16 @@ from typing import Final
 from msgspec import Struct
 
 _MAX_RECEIVERS: Final = 4096
-_FORGIVE: Final = 30.0
-"""If no receiver was given up for this many seconds, the time to wait for one is reset to its first value."""
-_STRANGER: Final = 1.0
-"""Most seconds to wait for a receiver that never made progress, because anybody can forge one."""
+_TIMEOUT_RESET_AFTER: Final = 30.0
+"""The wait for a stalled receiver is reset to its initial value after this many seconds without dropping one."""
+_UNPROVEN_TIMEOUT: Final = 1.0
+"""Maximum time in seconds to wait for a receiver that never made progress, because anyone can forge one."""
 _SILENT_BURST: Final = 128
-"""Packets that may be sent at once while there are no reports."""
-_PAUSE: Final = 0.01
-"""Least seconds between two checks whether a blocked sender may continue."""
-_DOUBT: Final = 0.1
-"""Seconds without progress after which a receiver that blocks the sender is checked; also the time between checks."""
+"""Packets that may be sent in a burst while there are no reports."""
+_MIN_CHECK_INTERVAL: Final = 0.01
+"""Minimum interval in seconds between checks of whether a blocked sender may continue."""
+_PROBE_INTERVAL: Final = 0.1
+"""Seconds without progress before a receiver that blocks the sender is probed, and the interval between probes."""
 
 
 class _Reporter(Struct):
@@ -35,37 +35,37 @@ class _Reporter(Struct):
     window: int
     progressed_at: float
     has_progressed: bool = False
-    is_doubted: bool = False
+    is_suspect: bool = False
 
 
 class FlowControl:
-    """The reporters of one sender."""
+    """Tracks the receivers that send reports to one sender."""
 
     def __init__(self, first: int, span: int, timeout: float, silence: float, now: float) -> None:
-        """Begin without reporters at the sequence `first`.
+        """Start at sequence `first` with no reporters.
 
         The sender may be at most `span` packets ahead of the oldest one that a reporter lacks. Without reports, it may
-        send that many within `silence` seconds. A reporter is given up after `timeout` seconds without progress.
+        send that many within `silence` seconds. A reporter is dropped after `timeout` seconds without progress.
         """
         self._span = span
         self._timeout = timeout
-        self._patience = min(timeout, _STRANGER)
+        self._unproven_timeout = min(timeout, _UNPROVEN_TIMEOUT)
         self._given_up_at: float | None = None
         self._moving: dict[str, None] = {}
-        """Receivers that were given up after they had made progress: they are not forged."""
+        """Dropped receivers that had made progress, and so are not forged."""
         self._silence = silence
         self._silent_from, self._silent_at = first, now
-        """The next sequence, and the time, at which the reports ended."""
+        """The next sequence and the time when the reports stopped."""
         self._reporters: dict[str, _Reporter] = {}
         self._limit: int | None = None
         self.given_up = 0
-        self._doubtful: list[str] = []
+        self._suspects: list[str] = []
 
     def __len__(self) -> int:
         return len(self._reporters)
 
     def report(self, receiver: str, expected: int, lead: int, window: int, now: float) -> None:
-        """Take a report: `expected` is the oldest packet that the receiver lacks, `lead` the newest it has read."""
+        """Handle a report: `expected` is the oldest packet that the receiver lacks, `lead` the newest it has read."""
         self._limit = None
         reporter = self._reporters.get(receiver)
         if reporter is None:
@@ -75,7 +75,7 @@ class FlowControl:
             return
         if expected > reporter.expected or lead > reporter.lead:
             reporter.progressed_at = now
-            reporter.has_progressed, reporter.is_doubted = True, False
+            reporter.has_progressed, reporter.is_suspect = True, False
         reporter.expected = max(expected, reporter.expected)
         reporter.lead = max(lead, reporter.lead)
         reporter.window = window
@@ -96,33 +96,37 @@ class FlowControl:
     def give_up(self, sequence: int, blocked_since: float, now: float) -> float:
         """Drop reporters that have blocked `sequence` for too long; return the time of the next check.
 
-        After each one that never made progress, the time to wait for the next such one is halved. So forged receivers
-        can block a sender for twice the timeout, but not forever.
+        Each dropped reporter that never made progress halves the wait for the next such one. Forged receivers can
+        therefore block a sender for twice the timeout, but not forever.
         """
-        if self._given_up_at is not None and now - self._given_up_at > _FORGIVE:
-            self._patience = min(self._timeout, _STRANGER)
-        again = now + (min(_DOUBT, max(self._patience, _PAUSE)) if self._reporters else _PAUSE)
+        if self._given_up_at is not None and now - self._given_up_at > _TIMEOUT_RESET_AFTER:
+            self._unproven_timeout = min(self._timeout, _UNPROVEN_TIMEOUT)
+        again = now + (
+            min(_PROBE_INTERVAL, max(self._unproven_timeout, _MIN_CHECK_INTERVAL))
+            if self._reporters
+            else _MIN_CHECK_INTERVAL
+        )
         overdue: list[str] = []
         for receiver, each in self._reporters.items():
             if min(each.lead + each.window, each.expected + self._span) >= sequence:
                 continue
-            patience = self._timeout if each.has_progressed else self._patience
-            deadline = max(each.progressed_at, blocked_since) + patience
+            factor = self._timeout if each.has_progressed else self._unproven_timeout
+            deadline = max(each.progressed_at, blocked_since) + factor
             if deadline <= now:
                 overdue.append(receiver)
                 continue
             again = min(again, deadline)
-            if not each.is_doubted and now - max(each.progressed_at, blocked_since) >= _DOUBT:
-                each.is_doubted = True
-                self._doubtful.append(receiver)
+            if not each.is_suspect and now - max(each.progressed_at, blocked_since) >= _PROBE_INTERVAL:
+                each.is_suspect = True
+                self._suspects.append(receiver)
         if overdue:
             self._drop(overdue, sequence, now)
         return again
 
-    def take_doubtful(self) -> list[str]:
+    def pop_suspects(self) -> list[str]:
         """Return receivers that block the sender and may no longer exist; each is returned once."""
-        doubtful, self._doubtful = self._doubtful, []
-        return doubtful
+        suspects, self._suspects = self._suspects, []
+        return suspects
 
     def _drop(self, receivers: list[str], sequence: int, now: float) -> None:
         self._limit = None
@@ -130,7 +134,7 @@ class FlowControl:
         moving = [receiver for receiver in receivers if self._reporters.pop(receiver).has_progressed]
         if len(moving) < len(receivers):
             self._given_up_at = now
-            self._patience /= 2
+            self._unproven_timeout /= 2
         if moving:
             self._silent_at = now
             room = _MAX_RECEIVERS - len(self._moving)
@@ -139,7 +143,7 @@ class FlowControl:
             self._silent_from = sequence
 
     def forget(self, receiver: str) -> None:
-        """Drop a reporter that no longer exists. If it was the last one, the sender is not limited any more."""
+        """Drop a reporter that no longer exists. If it was the last one, the sender is no longer limited."""
         if self._reporters.pop(receiver, None):
             self._limit = None
             self._silent_at = -self._silence

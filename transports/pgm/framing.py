@@ -1,14 +1,13 @@
-"""libzmq's content of TSDUs: a continuous stream of ZMTP 1.0 frames, which may be split anywhere.
+"""libzmq's framing inside TSDUs: a continuous stream of ZMTP 1.0 frames that may be split anywhere.
 
 ::
 
-    TSDU:   | u16 offset | stream octets ... |
-    frame:  | u8 n < 255 | flags | n - 1 octets |     or     | 0xff | u64 n | flags | n - 1 octets |
+    TSDU:   | u16 offset | stream bytes ... |
+    frame:  | u8 n < 255 | flags | n - 1 bytes |     or     | 0xff | u64 n | flags | n - 1 bytes |
 
-`offset` is the position of the first *message* that starts in the TSDU's stream octets: a receiver that joins
-late, or after a loss, begins there. It is 0xffff if no message starts in the TSDU, and equals the number of
-stream octets if the TSDU ends with a message and is not full. Bit 0 of flags is set if more frames of the same
-message follow.
+`offset` is the position of the first *message* that starts in the TSDU's stream bytes: a receiver that joins late, or
+after a loss, begins there. It is 0xffff if no message starts in the TSDU, and equals the number of stream bytes if the
+TSDU ends with a message and is not full. Bit 0 of flags is set if more frames of the same message follow.
 """
 
 from __future__ import annotations
@@ -33,9 +32,9 @@ _FRAME_MORE: Final = 0x01
 _LONG_LENGTH: Final = 0xFF
 _MAX_SHORT_BODY: Final = 253
 _MAX_FRAMES: Final = 65_536
-"""Most frames of one message that a receiver accepts."""
+"""Maximum number of frames of one message that a receiver accepts."""
 _UNIFORM: Final = 8
-"""From this number of messages of one size, joining them together is faster."""
+"""Minimum number of equal-sized messages for which bulk joining is faster."""
 _LAST: Final = tuple(bytes((size + 1, 0)) for size in range(_MAX_SHORT_BODY + 1))
 _MORE: Final = tuple(bytes((size + 1, _FRAME_MORE)) for size in range(_MAX_SHORT_BODY + 1))
 
@@ -53,7 +52,7 @@ class Stretch(Struct):
     starts: Sequence[int]
 
     def offsets(self, capacity: int) -> list[int]:
-        """Return the offset fields of the TSDUs if the stretch is split into pieces of `capacity` octets."""
+        """Return the offset fields of the TSDUs if the stretch is split into pieces of `capacity` bytes."""
         starts, begins = self.starts, range(0, len(self.data), capacity)
         if isinstance(starts, range):
             found = self._uniform_offsets(starts, begins)
@@ -89,13 +88,13 @@ class Packer:
     def __init__(self) -> None:
         self._queue: list[Message] = []
         self._cursor = 0
-        self._alike: int | None = None
-        """Octets of every message in the queue, if all have one frame of the same size."""
+        self._uniform_size: int | None = None
+        """The common message size, if every queued message is a single frame of the same size."""
         self._rest: list[Buffer] = []
         self.octets = 0
 
     def __len__(self) -> int:
-        """Return the number of queued messages, including one that was sent in part."""
+        """Return the number of queued messages, including a partially sent one."""
         return len(self._queue) - self._cursor + bool(self._rest)
 
     def put(self, messages: Iterable[Message]) -> None:
@@ -103,15 +102,15 @@ class Packer:
         fresh = messages if type(messages) is list else list(messages)
         queue = self._queue
         size, octets = _measure(fresh)
-        self._alike = size if not queue or size == self._alike else None
+        self._uniform_size = size if not queue or size == self._uniform_size else None
         queue += fresh
         self.octets += octets
 
     def take(self, limit: int) -> Stretch:
-        """Remove and return the next `limit` octets of the stream (at least one), or all if there are fewer."""
+        """Remove and return the next `limit` bytes of the stream (at least one), or all if there are fewer."""
         parts: list[Buffer] = []
         room = self._take_rest(parts, limit)
-        count = self._count_alike(room)
+        count = self._count_uniform(room)
         if count >= _UNIFORM:
             data, starts = self._take_uniform(parts, limit - room, limit, count)
         else:
@@ -121,7 +120,7 @@ class Packer:
         return Stretch(data, starts)
 
     def _take_rest(self, parts: list[Buffer], limit: int) -> int:
-        """Take the rest of a message that was split; return the room left, at most 0 if its end was not reached."""
+        """Consume the rest of a message that was split; return the room left, at most 0 if its end was not reached."""
         if not self._rest:
             return limit
         pieces, self._rest = self._rest, []
@@ -163,17 +162,17 @@ class Packer:
         self._advance(cursor)
         return starts
 
-    def _count_alike(self, room: int) -> int:
-        """Return how many messages of one size begin in `room` octets; 0 if the sizes may differ."""
-        if self._alike is None or room <= 0:
+    def _count_uniform(self, room: int) -> int:
+        """Return how many messages of one size begin in `room` bytes; 0 if the sizes may differ."""
+        if self._uniform_size is None or room <= 0:
             return 0
-        step = self._alike + len(_head(self._alike, 0))
+        step = self._uniform_size + len(_head(self._uniform_size, 0))
         return min((room + step - 1) // step, len(self._queue) - self._cursor)
 
     def _take_uniform(
         self, parts: list[Buffer], filled: int, limit: int, count: int
     ) -> tuple[Buffer, Sequence[int]]:
-        """Take `count` single-frame messages of one size, after the rest of a split one, with a few C calls."""
+        """Dequeue `count` single-frame messages of one size, after the rest of a split one, with a few C calls."""
         queue, cursor = self._queue, self._cursor
         head = _head(len(queue[cursor]), 0)
         step = len(head) + len(queue[cursor])
@@ -206,27 +205,27 @@ def _pieces(message: list[bytes]) -> list[bytes]:
 def _measure(messages: Sequence[Message]) -> tuple[int | None, int]:
     """Return the common size of the messages (None if they differ), and their length in the stream."""
     if set(map(type, messages)) != {bytes}:
-        return None, sum(map(_octets, messages))
+        return None, sum(map(_byte_count, messages))
     sizes = set(map(len, messages))
     if len(sizes) == 1:
         size = sizes.pop()
         return size, len(messages) * (size + len(_head(size, 0)))
-    return None, sum(map(_octets, messages))
+    return None, sum(map(_byte_count, messages))
 
 
-def _octets(message: Message) -> int:
+def _byte_count(message: Message) -> int:
     if type(message) is bytes:
         size = len(message)
         return size + 2 if size <= _MAX_SHORT_BODY else size + 10
-    return sum(map(_octets, message))  # type: ignore[arg-type]
+    return sum(map(_byte_count, message))  # type: ignore[arg-type]
 
 
 _LONG_HEAD: Final = 10
 _BLOCK: Final = 32
 _FEW: Final = 8
-_SHORT_ENOUGH: Final = 8192
+_MAX_BULK_FRAME_SIZE: Final = 8192
 """Longest frame with a long header that is decoded together with others."""
-_SAME: Final = tuple(bytes((octet,)) * _BLOCK for octet in range(_LONG_LENGTH))
+_SAME: Final = tuple(bytes((byte,)) * _BLOCK for byte in range(_LONG_LENGTH))
 
 
 @cache
@@ -244,19 +243,19 @@ def _long_block(length: int) -> struct.Struct:
 class Unpacker:
     """The decoder of one source's stream, which starts only at message boundaries.
 
-    It raises no errors: after invalid data, it starts again at the next boundary, which `resyncs` counts.
+    It never raises: after invalid data it resynchronizes at the next boundary and increments `resyncs`.
     """
 
     def __init__(self, max_message: int) -> None:
         self._limit = max_message
         self._parts: list[Buffer] = []
         self._body = 0
-        """Octets of `_parts` before the body, if only the rest of a single-frame message is missing."""
+        """Number of bytes in `_parts` before the body, if only the rest of a single-frame message is missing."""
         self._have = 0
         self._need = 0
         """Length of the incomplete frame from the start of `_parts`; 0 between frames."""
-        self._octets = 0
-        """Octets of the frames in `frames`."""
+        self._byte_count = 0
+        """Total size of `frames` in bytes."""
         self.frames: list[bytes] = []
         """The frames of an incomplete message."""
         self.messages: list[Message] = []
@@ -265,14 +264,14 @@ class Unpacker:
         self.resyncs = 0
 
     def leave(self) -> None:
-        """Drop the incomplete message, after a loss or invalid data; decoding starts again at the next boundary."""
+        """Drop the incomplete message, after a loss or invalid data; decoding resumes at the next boundary."""
         self.is_joined = False
         self._clear()
         self.frames = []
-        self._octets = 0
+        self._byte_count = 0
 
     def feed(self, data: bytes, start: int) -> None:
-        """Decode the next stream octets. A message starts at `start`, at most `len(data)`; -1 if unknown."""
+        """Decode the next stream bytes. A message starts at `start`, at most `len(data)`; -1 if unknown."""
         if not self.is_joined:
             if start < 0:
                 return
@@ -311,7 +310,7 @@ class Unpacker:
         """Decode frames from `data`, which starts with one, and store the rest. Return False for an invalid frame."""
         position, end = 0, len(data)
         append, limit = self.messages.append, self._limit + 1
-        patience = 0
+        factor = 0
         while position < end:
             length = data[position]
             if length == _LONG_LENGTH:
@@ -333,12 +332,12 @@ class Unpacker:
                     return False
             else:
                 append(data[body:stop])
-                if patience:
-                    patience -= 1
+                if factor:
+                    factor -= 1
                 else:
                     same = self._decode_short if body - position < _LONG_HEAD else self._decode_long
                     after = same(data, stop, length)
-                    patience = 0 if after > stop else _BLOCK
+                    factor = 0 if after > stop else _BLOCK
                     stop = after
             position = stop
         return True
@@ -347,7 +346,7 @@ class Unpacker:
         """Decode consecutive single-frame messages with long headers and this `length`; return where they end."""
         head = b"%c%b\0" % (_LONG_LENGTH, length.to_bytes(8, "big"))
         end, append = len(data), self.messages.append
-        if length <= _SHORT_ENOUGH:
+        if length <= _MAX_BULK_FRAME_SIZE:
             step, layout = _LONG_HEAD + length - 1, _long_block(length)
             while (stop := position + step * _FEW) <= end:
                 cells = layout.unpack_from(data, position)
@@ -377,13 +376,13 @@ class Unpacker:
 
     def _frame(self, frame: bytes, flags: int) -> bool:
         self.frames.append(frame)
-        self._octets += len(frame)
-        if self._octets > self._limit or len(self.frames) > _MAX_FRAMES:
+        self._byte_count += len(frame)
+        if self._byte_count > self._limit or len(self.frames) > _MAX_FRAMES:
             return False
         if not flags & _FRAME_MORE:
             self.messages.append(self.frames)
             self.frames = []
-            self._octets = 0
+            self._byte_count = 0
         return True
 
     def _keep(self, data: bytes, position: int, need_to: int) -> bool:

@@ -16,15 +16,15 @@ from .receive_window import ReceiveWindow
 
 GROUP_SIZES: Final = frozenset({2, 4, 8, 16, 32, 64, 128})
 """The group sizes that a source may offer."""
-_LONGEST_WAIT: Final = 0.25
-"""Longest time to wait for the end of an incomplete group before its missing packets are requested singly; seconds."""
+_MAX_WAIT: Final = 0.25
+"""Maximum time in seconds to wait for the end of an incomplete group before requesting its packets individually."""
 _UNKNOWN_WAIT: Final = 0.05
-"""That time while the source's rate is unknown."""
+"""The same wait while the source's rate is unknown."""
 _PACE_MARGIN: Final = 2.0
 _PACE_SLACK: Final = 0.02
 _PACE_DECAY: Final = 0.25
-_PATIENCE: Final = 4.0
-"""Factor for the back-off if one packet is missing, so that one request for parity suppresses those of others."""
+_BACK_OFF_FACTOR: Final = 4.0
+"""Back-off multiplier when one packet is missing, so that one parity request suppresses those of other receivers."""
 
 
 class ParityPlan(Struct):
@@ -33,9 +33,9 @@ class ParityPlan(Struct):
     parity: list[int] = []
     """The numbers in a parity NAK: a group's first sequence, with the count of packets minus one in the low bits."""
     seen: list[int] = []
-    """For each group, the number of parity packets that arrived or are no longer awaited."""
+    """For each group, the number of parity packets that arrived or have timed out."""
     count: int = 0
-    """Parity packets requested in all."""
+    """Total number of parity packets requested."""
     singly: list[int] = []
 
 
@@ -45,7 +45,7 @@ class _ReceivedGroup(Struct):
     varying: bool | None = None
     """OPTIONS_VAR_PKTLEN of the parity packets; None before the first."""
     seen: int = 0
-    """Parity packets that arrived or are no longer awaited."""
+    """Parity packets that arrived or have timed out."""
     promised: int = 0
     """Parity packets that the source has sent or confirmed."""
     waits_until: float | None = None
@@ -66,9 +66,9 @@ class GroupRepair:
         self._floor = -(-first // self.group_size) * self.group_size
         self._groups: dict[int, _ReceivedGroup] = {}
         self.octets = 0
-        """Octets of the stored parity packets."""
+        """Total size of the stored parity packets."""
         self._pace = 0.0
-        """Seconds from one packet to the next, smoothed; 0.0 until known."""
+        """Smoothed inter-packet interval in seconds; 0.0 until known."""
         self._grown_at: tuple[int, float] | None = None
         """The newest group, and the time at which it began."""
 
@@ -93,7 +93,7 @@ class GroupRepair:
             self._at(group).data[sequence - group] = tsdu
 
     def grew(self, before: int, lead: int, now: float) -> None:
-        """Note that the newest packet is `lead`, and request parity for groups that have ended."""
+        """Record that the newest packet is `lead`, and request parity for groups that have ended."""
         group = self.group_of(lead)
         if self._grown_at is None:
             self._grown_at = (group, now)
@@ -103,12 +103,14 @@ class GroupRepair:
             self._grown_at = (group, now)
         group = self.group_of(before + 1)
         if self.end_of(group) <= lead:
-            self._hasten(group, now)
+            self._expedite(group, now)
 
-    def _hasten(self, group: int, now: float, *, again: bool = False) -> None:
-        """Request a group after a back-off, which is shorter the more it lacks, because the largest request counts."""
-        patience = _PATIENCE / max(self._lacking(group), 1)
-        self._detector.hasten(range(group, self.end_of(group) + 1), now, patience, again=again)
+    def _expedite(self, group: int, now: float, *, again: bool = False) -> None:
+        """Request a group after a back-off that shrinks with the number of missing packets, since only the largest
+        request matters.
+        """
+        factor = _BACK_OFF_FACTOR / max(self._lacking(group), 1)
+        self._detector.expedite(range(group, self.end_of(group) + 1), now, factor, again=again)
 
     def parity_arrived(self, sequence: int, header: PacketHeader, data: Data, now: float) -> None:
         """Store a parity packet if its group needs it; if earlier ones were lost, request more."""
@@ -127,7 +129,7 @@ class GroupRepair:
         known.seen = max(known.seen, index + 1)
         known.promised = max(known.promised, known.seen)
         if self._lacking(group) > 0 and not self._is_promised(group):
-            self._hasten(group, now, again=True)
+            self._expedite(group, now, again=True)
 
     # --- requests --------------------------------------------------------------------------------------------
 
@@ -154,13 +156,13 @@ class GroupRepair:
         return plan
 
     def _wait(self, group: int, lead: int, now: float) -> float:
-        """Return until when to wait for the end of an incomplete group; `now` if that would take too long."""
+        """Return the deadline for the end of an incomplete group, or `now` if waiting would take too long."""
         known = self._at(group)
         if known.waits_until is None:
             wait = _UNKNOWN_WAIT
             if self._pace:
                 rest = (self.end_of(group) - lead) * self._pace
-                wait = min(rest * _PACE_MARGIN + _PACE_SLACK, _LONGEST_WAIT) if rest < _LONGEST_WAIT else 0.0
+                wait = min(rest * _PACE_MARGIN + _PACE_SLACK, _MAX_WAIT) if rest < _MAX_WAIT else 0.0
             known.waits_until = now + wait
         return known.waits_until
 
@@ -172,7 +174,7 @@ class GroupRepair:
         return self.group_size - len(known.data) - len(known.parity)
 
     def confirmed(self, nak: Nak, expected: int, lead: int, now: float) -> None:
-        """Take an NCF for parity, or another receiver's NAK: the packets that it requests will be sent."""
+        """Handle an NCF for parity, or another receiver's NAK: the packets that it requests will be sent."""
         seen = ParitySeen.find(nak.options)
         told = seen.counts if seen is not None else ()
         is_ours = seen is None or seen.tag == self.tag
@@ -225,7 +227,7 @@ class GroupRepair:
         return filled
 
     def drop_parity(self) -> int:
-        """Drop the parity packets, which can be requested again; return their size in octets."""
+        """Drop the parity packets, which can be requested again; return their size in bytes."""
         for known in self._groups.values():
             known.parity, known.varying = {}, None
         octets, self.octets = self.octets, 0

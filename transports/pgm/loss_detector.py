@@ -25,7 +25,7 @@ from .settings import ReceiverSettings
 from .timers import BackOff, RoundTrip, Timers
 
 MAX_ACTIVE: Final = 512
-"""Limits the work caused by one packet, possibly forged, which shows that many others are missing."""
+"""Bounds the work that a single, possibly forged, packet can cause by revealing a large gap."""
 _BACK_OFF, _WAIT_CONFIRM, _WAIT_DATA = range(3)
 BACK_OFF_MAX: Final = 0.005
 """Longest random delay before a NAK; shorter once the round trip is known."""
@@ -38,10 +38,10 @@ _REORDER_MAX: Final = 0.02
 _REORDER_MARGIN: Final = 1.5
 _REORDER_DECAY: Final = 0.95
 _SLACK: Final = 0.125
-"""Packets due within this many round trips are requested together: slow sources get few, long NAKs."""
+"""Packets due within this many round trips are requested together: slow sources then get few, long NAKs."""
 _SLACK_MAX: Final = 0.1
-_LOOKED_AT: Final = 256
-_TRUST: Final = 3
+_MAX_SCANNED: Final = 256
+_MAX_PROMISES: Final = 3
 _EXTENSION: Final = 2.0
 _FIRST: Final = itemgetter(0)
 _MERGED: Final = 0.05
@@ -55,7 +55,7 @@ class _Missing(Struct):
     first_asked_at: float = 0.0
     promised_at: float = 0.0
     attempts: int = 0
-    is_patient: bool = False
+    is_extended: bool = False
     """Whether the wait for the current answer was extended."""
     is_overtaken: bool = False
     """Whether that wait was shortened, because answers to later requests have arrived."""
@@ -71,9 +71,9 @@ class RepairStep(Struct):
     ask: list[int] = []
     """Sequences to request now."""
     is_repeated: bool = False
-    """Whether some of them were requested before and not confirmed."""
+    """Whether any of them is a retry of an unconfirmed request."""
     lost: list[int] = []
-    """Sequences given up."""
+    """Sequences declared lost."""
     overdue: list[int] = []
     """Sequences whose repair was confirmed and has not arrived in time."""
 
@@ -94,7 +94,7 @@ class LossDetector:
         self._ask_at = 0.0
         """When to request all packets found missing at `_noted_at`."""
         self._reorder = 0.0
-        """Delay of packets that arrived late without a repair; decays."""
+        """Decaying estimate of the reordering delay, from packets that arrived late without a repair."""
 
     def __len__(self) -> int:
         return len(self._active)
@@ -104,11 +104,11 @@ class LossDetector:
 
     @property
     def round_trip(self) -> float:
-        """Smoothed seconds from NAK to repair."""
+        """Smoothed time from NAK to repair, in seconds."""
         return self._data.smoothed
 
     def add(self, first: int, last: int, now: float) -> None:
-        """Add the missing packets from `first` to `last`, which must be newer than all before."""
+        """Add the missing packets from `first` to `last`, which must be newer than all earlier ones."""
         room = MAX_ACTIVE - len(self._active)
         if self._ranges or last - first >= room:
             since = now
@@ -147,7 +147,7 @@ class LossDetector:
             if missing.attempts == 1:
                 self._data.measured(now - missing.asked_at)
             elif missing.attempts > 1:
-                self._data.doubted(now - missing.first_asked_at)
+                self._data.measured_ambiguously(now - missing.first_asked_at)
         elif missing.attempts == 0 or self._confirm.smoothed:
             late = (now - missing.since) * _REORDER_MARGIN
             self._reorder = min(max(self._reorder, late), _REORDER_MAX)
@@ -214,7 +214,7 @@ class LossDetector:
             self._ranges.append((first, sequence, since))
 
     def confirmed(self, sequence: int, now: float, *, is_ours: bool = True) -> None:
-        """Take an NCF for `sequence`: its repair will be sent, to this receiver's request or another's.
+        """Handle an NCF for `sequence`: its repair will be sent in response to this receiver's request or another's.
 
         If no repair follows, confirmations are accepted only a few times, and postpone the next request for a limited
         time, so that forged ones cannot prevent it. The round trip is measured only with answers to our requests
@@ -228,13 +228,13 @@ class LossDetector:
             if missing.state == _WAIT_CONFIRM:
                 if missing.attempts == 1 and is_ours:
                     self._confirm.measured(now - missing.asked_at)
-            elif missing.promises >= _TRUST:
+            elif missing.promises >= _MAX_PROMISES:
                 return
             else:
                 missing.promises += 1
             missing.state = _WAIT_DATA
             missing.promised_at = now
-            missing.is_patient = False
+            missing.is_extended = False
         self._timers.set(sequence, min(now + wait, missing.promised_at + _EXTENSION * wait))
 
     def postpone(self, sequence: int, deadline: float) -> None:
@@ -245,10 +245,11 @@ class LossDetector:
             missing.attempts = max(missing.attempts - 1, 0)
             self._timers.set(sequence, deadline)
 
-    def hasten(self, sequences: range, now: float, patience: float = 1.0, *, again: bool = False) -> None:
-        """Request those of `sequences` that wait for a back-off after a common one, `patience` times the usual.
+    def expedite(self, sequences: range, now: float, factor: float = 1.0, *, again: bool = False) -> None:
+        """Reschedule those of `sequences` that are backing off to one shared back-off, `factor` times the usual
+        length.
 
-        `again` includes those whose repair was confirmed.
+        With `again`, include those whose repair was confirmed.
         """
         deadline = 0.0
         for sequence in sequences:
@@ -257,13 +258,13 @@ class LossDetector:
                 missing.state == _BACK_OFF or (again and missing.state == _WAIT_DATA)
             ):
                 deadline = deadline or now + self._reorder + self._back_off.delay(
-                    self._confirm.smoothed, patience
+                    self._confirm.smoothed, factor
                 )
                 missing.state = _BACK_OFF
                 self._timers.set(sequence, deadline)
 
     def asked(self, sequences: range, now: float) -> None:
-        """Note that the missing ones of `sequences` were requested together with others."""
+        """Record that the missing ones of `sequences` were requested together with others."""
         for sequence in sequences:
             missing = self._active.get(sequence)
             if missing is not None and missing.state == _BACK_OFF:
@@ -271,7 +272,7 @@ class LossDetector:
 
     def _ask(self, sequence: int, missing: _Missing, now: float) -> None:
         missing.state = _WAIT_CONFIRM
-        missing.is_patient = missing.is_overtaken = False
+        missing.is_extended = missing.is_overtaken = False
         missing.attempts += 1
         missing.promises = 0
         missing.asked_at = now
@@ -280,7 +281,7 @@ class LossDetector:
 
     def oldest_confirmed(self) -> int | None:
         """Return a sequence whose repair we requested and the source confirmed, usually the oldest, or None."""
-        for sequence, missing in islice(self._active.items(), _LOOKED_AT):
+        for sequence, missing in islice(self._active.items(), _MAX_SCANNED):
             if missing.state == _WAIT_DATA and missing.attempts:
                 return sequence
         return None
@@ -290,17 +291,17 @@ class LossDetector:
         return self._timers.next()
 
     def handle_timer(self, now: float, lag: float = 0.0) -> RepairStep:
-        """Process the time `now`; the caller must send NAKs for the result's `ask`.
+        """Run the timers that are due at `now`; the caller must send NAKs for the result's `ask`.
 
-        `lag` is the age in seconds of the last packet read, if more wait to be read: answers that seem to be missing
-        may be among them.
+        `lag` is the age in seconds of the last packet read, while a backlog remains, which may contain answers that
+        seem to be missing.
         """
         verdict = RepairStep()
         slack = min(self._data.smoothed * _SLACK, _SLACK_MAX)
         again = 0.0
         for sequence in list(self._timers.due(now + slack)):
             missing = self._active[sequence]
-            if self._is_hopeless(missing, now):
+            if self._is_unrecoverable(missing, now):
                 del self._active[sequence]
                 verdict.lost.append(sequence)
             elif missing.state == _BACK_OFF:
@@ -308,7 +309,7 @@ class LossDetector:
                 verdict.ask.append(sequence)
                 verdict.is_repeated = verdict.is_repeated or missing.unconfirmed > 0
             elif (excess := self._excess(missing, lag)) > 0:
-                missing.is_patient = True
+                missing.is_extended = True
                 self._timers.set(sequence, now + excess)
             else:
                 if missing.state == _WAIT_CONFIRM:
@@ -327,12 +328,12 @@ class LossDetector:
 
     def _excess(self, missing: _Missing, lag: float) -> float:
         """Return the part of `lag` that the wait for an answer did not include; 0.0 if it was extended already."""
-        if not lag or missing.is_patient or missing.is_overtaken:
+        if not lag or missing.is_extended or missing.is_overtaken:
             return 0.0
         allowed = self._confirm if missing.state == _WAIT_CONFIRM else self._data
         return max(lag - allowed.smoothed, 0.0)
 
-    def _is_hopeless(self, missing: _Missing, now: float) -> bool:
+    def _is_unrecoverable(self, missing: _Missing, now: float) -> bool:
         settings = self._settings
         return (
             now - missing.since >= settings.give_up

@@ -8,7 +8,7 @@
     +-+-------------+---------------+---------+-+---+-+-------------+
     |E| option type |    length     |reserved |F|OPX|U|  specific   |
     +-+-------------+---------------+---------+-+---+-+-------------+
-    |                    value, length - 4 octets                   |
+    |                    value, length - 4 bytes                    |
     +---------------------------------------------------------------+
 
 E marks the last option. Reserved bits are ignored and preserved: OpenPGM sends uninitialized memory in them.
@@ -29,7 +29,7 @@ from . import constants as c
 
 MAX_OPTIONS: Final = 16
 _END: Final = 0x80
-"""Bit of the type octet that marks the last option."""
+"""Bit of the type byte that marks the last option."""
 _BLOCK_HEAD: Final = struct.Struct("!BBH")
 _HEAD: Final = struct.Struct("!BBBB")
 _U16: Final = struct.Struct("!H")
@@ -41,11 +41,11 @@ class PacketOption(Value):
     type: int
     """0x01 to 0x7f, without the end bit."""
     value: bytes = b""
-    """The octets after the head of four octets; up to 251."""
+    """The value after the four-byte header, up to 251 bytes."""
     specific: int = 0
-    """The fourth octet: U bit and option-specific bits."""
+    """The fourth byte: U bit and option-specific bits."""
     coding: int = 0
-    """The third octet: reserved bits, F bit, OPX."""
+    """The third byte: reserved bits, F bit, OPX."""
 
 
 def encode_options(options: Sequence[PacketOption]) -> bytes:
@@ -65,9 +65,11 @@ def encode_options(options: Sequence[PacketOption]) -> bytes:
 
 
 def decode_options(data: bytes, offset: int) -> tuple[tuple[PacketOption, ...], int]:
-    """Return the options of the block at `offset`, and the offset after the block. Raises PgmError: malformed."""
+    """Return the options of the block at `offset`, and the offset after the block. Raises PgmError if it is
+    malformed.
+    """
     if len(data) - offset < _BLOCK_HEAD.size:
-        raise PgmError("option block cut short", offset)
+        raise PgmError("option block truncated", offset)
     kind, length, total = _BLOCK_HEAD.unpack_from(data, offset)
     end = offset + total
     if kind or length != _BLOCK_HEAD.size or end > len(data):
@@ -78,7 +80,7 @@ def decode_options(data: bytes, offset: int) -> tuple[tuple[PacketOption, ...], 
         if len(options) == MAX_OPTIONS:
             raise PgmError("too many options", offset)
         if end - offset < _HEAD.size:
-            raise PgmError("option cut short", offset)
+            raise PgmError("option truncated", offset)
         kind, length, coding, specific = _HEAD.unpack_from(data, offset)
         if length < _HEAD.size or offset + length > end:
             raise PgmError(f"option {kind & ~_END:#04x} with a bad length of {length}", offset)
@@ -110,18 +112,18 @@ class OptionValue(Value):
 
     @classmethod
     def from_option(cls, option: PacketOption) -> Self:
-        """Decode an option. Raises PgmError: the value has a wrong size."""
+        """Decode an option. Raises PgmError if the value has the wrong size."""
         return cls(*cls._numbers(option))
 
     @classmethod
     def _numbers(cls, option: PacketOption) -> tuple[int, ...]:
         if len(option.value) != cls.layout.size:
-            raise PgmError(f"option {option.type:#04x} with {len(option.value)} octets of value")
+            raise PgmError(f"option {option.type:#04x} with {len(option.value)} bytes of value")
         return cls.layout.unpack(option.value)
 
     @classmethod
     def find(cls, options: Sequence[PacketOption]) -> Self | None:
-        """Return the decoded first option of this type, or None. Raises PgmError: it is malformed."""
+        """Return the decoded first option of this type, or None. Raises PgmError if it is malformed."""
         option = find_option(options, cls.kind)
         return None if option is None else cls.from_option(option)
 
@@ -134,13 +136,13 @@ class Fragment(OptionValue):
     first: int
     """Sequence number of the APDU's first packet."""
     offset: int
-    """Offset of this TSDU in the APDU; octets."""
+    """Byte offset of this TSDU in the APDU."""
     size: int
-    """Octets of the whole APDU."""
+    """Size of the whole APDU in bytes."""
 
 
 class NakList(OptionValue):
-    """OPT_NAK_LIST: further sequence numbers, at most 62."""
+    """OPT_NAK_LIST: additional sequence numbers, at most 62."""
 
     kind: ClassVar = 0x02
     sequences: tuple[int, ...]
@@ -154,7 +156,7 @@ class NakList(OptionValue):
         """Read the wire form; raises PgmError."""
         count, odd = divmod(len(option.value), 4)
         if odd or not 1 <= count <= c.MAX_NAK_LIST:
-            raise PgmError(f"NAK list of {len(option.value)} octets")
+            raise PgmError(f"NAK list of {len(option.value)} bytes")
         return cls(struct.unpack(f"!{count}I", option.value))
 
 
@@ -167,7 +169,7 @@ class JoinOption(OptionValue):
 
 
 class ParityParameters(OptionValue):
-    """OPT_PARITY_PRM: the parity that a source offers. The flags are in the fourth octet."""
+    """OPT_PARITY_PRM: the parity that a source offers. The flags are in the fourth byte."""
 
     kind: ClassVar = 0x08
     layout: ClassVar = struct.Struct("!I")
@@ -207,14 +209,14 @@ class FlowReport(OptionValue):
 class ParitySeen(OptionValue):
     """covey's option in parity NAKs and NCFs: the requester's number of parity packets, by group. `u16 tag | u8 ...`.
 
-    These packets arrived or are no longer awaited. The requester needs further ones, so the source can determine
-    whether it has sent them already, independent of delays. The largest request for a group counts, not the sum.
-    Other implementations ignore this option.
+    These packets arrived or have timed out. The count lets the source determine, regardless of delays, whether it has
+    already sent the ones that the requester still needs. The largest request for a group counts, not the sum. Other
+    implementations ignore this option.
     """
 
     kind: ClassVar = 0x62
     tag: int
-    """The requester's tag. The NCF repeats it, so that the requester can recognize and time the answer."""
+    """The requester's tag. The NCF echoes it, so that the requester can recognize and time the answer."""
     counts: tuple[int, ...]
 
     def to_option(self) -> PacketOption:
@@ -226,5 +228,5 @@ class ParitySeen(OptionValue):
         """Read the wire form; raises PgmError."""
         counts = option.value[_U16.size :]
         if not 1 <= len(counts) <= c.MAX_NAK_LIST + 1:
-            raise PgmError(f"option PARITY_SEEN of {len(option.value)} octets")
+            raise PgmError(f"option PARITY_SEEN of {len(option.value)} bytes")
         return cls(_U16.unpack_from(option.value)[0], tuple(counts))

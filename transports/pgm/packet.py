@@ -13,10 +13,10 @@
     +-------------------------------+-------------------------------+
     |   ... global source id        |          TSDU length          |
     +-------------------------------+-------------------------------+
-    |  type-specific part | options, if the options octet says so | TSDU
+    |  type-specific part | options, if the options byte says so | TSDU
 
 In upstream packets the two ports are swapped. The type-specific parts are as follows (sections 8, 13.3.1 and 15; ACK:
-draft-ietf-rmt-bb-pgmcc). Sequence numbers have 4 octets, network layer addresses (NLA) 8 or 20::
+draft-ietf-rmt-bb-pgmcc). Sequence numbers have 4 bytes, network layer addresses (NLA) 8 or 20::
 
     SPM             SPM sequence | trailing edge | leading edge | path NLA
     SPMR            nothing
@@ -66,28 +66,28 @@ class PacketHeader(Value):
     type: int
     """One of the types in `constants`."""
     gsi: bytes
-    """Global source identifier, 6 octets."""
+    """Global source identifier, 6 bytes."""
     flags: int = 0
-    """The options octet without its lowest bit, which shows whether options follow."""
+    """The options byte without its lowest bit, which shows whether options follow."""
     tsdu_size: int = 0
-    """Octets of data."""
+    """Size of the data in bytes."""
     checksum: int = 0
     """The checksum as received; 0 if the packet has none."""
 
     @property
     def tsi(self) -> bytes:
-        """The transport session: GSI and the source's port, 8 octets."""
+        """The transport session: GSI and the source's port, 8 bytes."""
         port = self.destination_port if self.type in c.UPSTREAM_TYPES else self.source_port
         return self.gsi + port.to_bytes(2, "big")
 
 
 def decode_header(data: bytes) -> PacketHeader:
-    """Return the header at the start of `data`. Raises PgmError: too short, or not version 0."""
+    """Return the header at the start of `data`. Raises PgmError if it is too short or not version 0."""
     if len(data) < c.HEADER_SIZE:
         raise PgmError("shorter than a header", len(data))
     source, destination, kind, flags, checksum, gsi, size = _HEADER.unpack_from(data)
     if kind & ~_TYPE_MASK:
-        raise PgmError(f"unknown version octet {kind:#04x}", 4)
+        raise PgmError(f"unknown version byte {kind:#04x}", 4)
     return PacketHeader(source, destination, kind, gsi, flags, size, checksum)
 
 
@@ -95,7 +95,7 @@ class _Body(Value):
     """The part after the header. The fields of the type-specific part come first, in the order of the packet."""
 
     layout: ClassVar[tuple[str, ...]] = ()
-    """Formats of `struct` for numbers, with one letter per field, and `_NLA` for packed addresses."""
+    """`struct` format characters, one per field, with `_NLA` for packed addresses."""
 
 
 class Data(_Body):
@@ -121,7 +121,7 @@ class Nak(_Body):
 
     @property
     def sequences(self) -> tuple[int, ...]:
-        """All sequence numbers, including those of the list. Raises PgmError: the list is malformed."""
+        """All sequence numbers, including those of the list. Raises PgmError if the list is malformed."""
         others = NakList.find(self.options)
         return (self.sequence,) if others is None else (self.sequence, *others.sequences)
 
@@ -156,7 +156,7 @@ class Ack(_Body):
 
 
 class Poll(_Body):
-    """A question to all receivers whose random id matches."""
+    """A poll of all receivers whose random id matches."""
 
     layout: ClassVar = ("!IHH", _NLA, "!III")
     sequence: int
@@ -219,7 +219,7 @@ def encode_packet(header: PacketHeader, body: Body) -> bytes:
 
 
 def decode_packet(data: bytes) -> Packet:
-    """Decode exactly one packet. Raises PgmError: unknown type, malformed, or wrong checksum.
+    """Decode exactly one packet. Raises PgmError if it is malformed or has an unknown type or a bad checksum.
 
     A checksum of zero (none) is accepted except for data, for which RFC 3208 requires one.
     """
@@ -238,11 +238,11 @@ def decode_packet(data: bytes) -> Packet:
         options, end = decode_options(data, end)
         header = replace(header, flags=header.flags & ~c.OPTIONS_PRESENT)
     if len(data) - end != header.tsdu_size:
-        raise PgmError(f"TSDU length {header.tsdu_size} where {len(data) - end} octets are left", 5)
+        raise PgmError(f"TSDU length {header.tsdu_size} where {len(data) - end} bytes are left", 5)
     if header.type in (c.ODATA, c.RDATA):
         return Packet(header, kind(*fields, bytes(data[end:]), options))
     if header.tsdu_size:
-        raise PgmError("data behind a control packet", end)
+        raise PgmError("data after a control packet", end)
     return Packet(header, kind(*fields, options=options))
 
 
@@ -264,22 +264,24 @@ def _decode_fields(kind: Any, data: bytes) -> tuple[list[Any], int]:
 
 
 def encode_nla(address: bytes) -> bytes:
-    """Return the 8 or 20 octets of `address` (packed, 4 or 16 octets)."""
+    """Return the 8 or 20 bytes of `address` (packed, 4 or 16 bytes)."""
     return _NLA_HEAD.pack(_FAMILIES[len(address)], 0) + address
 
 
 def decode_nla(data: bytes, offset: int) -> tuple[bytes, int]:
-    """Return the packed address at `offset` and the offset after it. Raises PgmError: truncated, or unknown family."""
+    """Return the packed address at `offset` and the offset after it. Raises PgmError if it is truncated or of an
+    unknown family.
+    """
     start = offset + _NLA_HEAD.size
     if start > len(data):
-        raise PgmError("address cut short", offset)
+        raise PgmError("address truncated", offset)
     family, _ = _NLA_HEAD.unpack_from(data, offset)
     size = _ADDRESS_SIZES.get(family)
     if size is None:
         raise PgmError(f"unknown address family {family}", offset)
     address = bytes(data[start : start + size])
     if len(address) != size:
-        raise PgmError("address cut short", offset)
+        raise PgmError("address truncated", offset)
     return address, start + size
 
 
@@ -304,5 +306,5 @@ def unwrap(wire: int, reference: int) -> int:
 
 
 def precedes(first: int, second: int) -> bool:
-    """Whether the 32-bit number `first` precedes `second`, if they may wrap."""
+    """Whether the 32-bit number `first` precedes `second`, allowing for wraparound."""
     return (first - second) & c.SEQUENCE_MASK >= _HALF

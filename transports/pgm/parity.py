@@ -1,7 +1,7 @@
 """Parity of transmission groups: a Reed-Solomon erasure code over their TSDUs (RFC 3208 section 11).
 
-TSDUs of different lengths are padded with zeros to the longest, and each gets its length, as two octets, after
-the padding; the parity packet then has OPTIONS_VAR_PKTLEN and is two octets longer than the longest TSDU.
+TSDUs of different lengths are padded with zeros to the longest, and each gets its length, as two bytes, after the
+padding; the parity packet then has OPTIONS_VAR_PKTLEN and is two bytes longer than the longest TSDU.
 
 The code is the systematic Reed-Solomon erasure code of RFC 3208, section 11, and RFC 5510. Its generator is the inverse
 of the first k columns of a Vandermonde matrix times the whole of it, v(i, j) being 2**(i * j). Column by column that is
@@ -76,7 +76,7 @@ def _distances_among(known: tuple[int, ...]) -> tuple[int, ...]:
 
 
 def combine(symbols: Sequence[bytes], factors: Sequence[int], size: int) -> bytes:
-    """Return the sum of symbols times factors, `size` octets; shorter symbols count as padded with zeros."""
+    """Return the sum of symbols times factors, `size` bytes; shorter symbols count as padded with zeros."""
     total = 0
     for symbol, factor in zip(symbols, factors, strict=True):
         product = symbol.translate(multiplication_table(factor)) if factor != 1 else symbol
@@ -95,7 +95,7 @@ _LENGTH: Final = 2
 
 
 def spare_packets(group_size: int) -> int:
-    """Return the number of different parity packets of a group: together with its data 255."""
+    """Return how many distinct parity packets a group can have: 255 minus its size."""
     return _ORDER - group_size
 
 
@@ -119,8 +119,8 @@ def recover(
 ) -> dict[int, bytes] | None:
     """Return the missing TSDUs of a group by index; data and parity must together have at least `group_size` packets.
 
-    `varying` is the parity packets' OPTIONS_VAR_PKTLEN. Returns None if the parity does not fit to this data: it is
-    forged, or has another size.
+    `varying` is the parity packets' OPTIONS_VAR_PKTLEN. Returns None if the parity does not match this data because it
+    is forged or has a different size.
     """
     wanted = [index for index in range(group_size) if index not in data]
     chosen = dict(list(parity.items())[: len(wanted)])

@@ -21,7 +21,7 @@ from .checksum import are_intact, word_sum
 PLAIN: Final = struct.Struct("!6sH6sHIIH")
 PLAIN_SIZE: Final = c.DATA_OVERHEAD + c.FRAMING_HEAD_SIZE
 _FIELDS: Final = 8
-"""Number of fields in a packet."""
+"""Number of unpacked fields per packet."""
 _PLAIN_HEADS: Final = (bytes((c.ODATA, 0)), bytes((c.RDATA, 0)))
 
 
@@ -29,12 +29,12 @@ class PlainRun(Struct):
     """Packets of one session and type, in the order of arrival."""
 
     head: bytes
-    """Ports, type and options octets: 6 octets."""
+    """Ports, type and options bytes: 6 bytes."""
     gsi: bytes
     sequences: Sequence[int]
     offsets: Sequence[int]
     payloads: Sequence[bytes]
-    """The stream octets of each packet."""
+    """The stream bytes of each packet."""
     trail: int
     """The trailing edge in the last packet."""
 
@@ -65,7 +65,7 @@ class PlainRun(Struct):
         return [self.part(begin, end) for begin, end in zip([0, *breaks], [*breaks, count], strict=True)]
 
     def part(self, begin: int, end: int) -> PlainRun:
-        """Return the packets from number `begin` to before `end`."""
+        """Return the packets from index `begin` up to but excluding `end`."""
         piece = slice(begin, end)
         sequences, offsets, payloads = self.sequences[piece], self.offsets[piece], self.payloads[piece]
         return PlainRun(self.head, self.gsi, sequences, offsets, payloads, self.trail)
@@ -87,9 +87,9 @@ class PlainRun(Struct):
 
 
 def scan_plain(data: bytes, position: int, step: int) -> tuple[PlainRun, int] | None:
-    """Return the run of packets at `position`, of `step` octets each, and where it ends.
+    """Return the run of packets at `position`, of `step` bytes each, and where it ends.
 
-    The last may be shorter. Returns None if the packet at `position` is of another kind, malformed, or has a wrong
+    The last may be shorter. Returns None if the packet at `position` is of another kind, malformed, or has a bad
     checksum.
     """
     end = len(data)

@@ -1,7 +1,7 @@
-"""Puts the packets of one source in order and decodes their messages.
+"""Reorders the packets of one source and decodes their messages.
 
-`expected` is the next sequence to deliver, `lead` the highest one known. Packets after a missing one are stored. A lost
-packet is stored as None, so that the loss is reported in order.
+`expected` is the next sequence to deliver, `lead` the highest one known. Packets after a missing one are buffered. A
+lost packet is stored as None, so that the loss is reported in order.
 """
 
 from __future__ import annotations
@@ -17,13 +17,13 @@ from .packet import Data
 from .settings import ReceiverSettings
 
 _MAX_FRAGMENTS: Final = 64
-"""Most packets of one fragmented APDU (OpenPGM: 16)."""
+"""Maximum number of packets of one fragmented APDU (OpenPGM: 16)."""
 _MAX_FRAGMENTED_APDU: Final = 65_536
-"""Most octets of one fragmented APDU (OpenPGM: 65 535)."""
+"""Maximum size in bytes of one fragmented APDU (OpenPGM: 65 535)."""
 
 
 class Fragmented(Struct):
-    """The TSDU of one fragment, waiting for its turn."""
+    """The TSDU of one fragment, buffered until it is next in order."""
 
     tsdu: bytes
     fragment: Fragment
@@ -33,7 +33,9 @@ class Fragmented(Struct):
 
 
 def as_item(data: Data) -> bytes | Fragmented:
-    """Return the TSDU of a data packet, with its position if it is a fragment. Raises PgmError: a malformed option."""
+    """Return the TSDU of a data packet, with its position if it is a fragment. Raises PgmError if an option is
+    malformed.
+    """
     fragment = Fragment.find(data.options)
     if fragment is None or (not fragment.offset and fragment.size == len(data.tsdu)):
         return data.tsdu
@@ -41,7 +43,9 @@ def as_item(data: Data) -> bytes | Fragmented:
 
 
 class FragmentJoiner:
-    """Joins the fragments of one APDU (OPT_FRAGMENT), in order. libzmq never sends any, and crashes if it gets one."""
+    """Reassembles the fragments of one APDU (OPT_FRAGMENT), in order. libzmq never sends any, and crashes if it gets
+    one.
+    """
 
     def __init__(self) -> None:
         self._parts: list[bytes] = []
@@ -49,7 +53,7 @@ class FragmentJoiner:
 
     @property
     def is_empty(self) -> bool:
-        """Whether no APDU is incomplete."""
+        """Whether no APDU is being reassembled."""
         return not self._parts
 
     def clear(self) -> None:
@@ -58,7 +62,9 @@ class FragmentJoiner:
         self._size = 0
 
     def add(self, piece: Fragmented) -> bytes | None:
-        """Add the next fragment; return the APDU once it is complete. Raises ValueError: out of order, or too large."""
+        """Add the next fragment; return the APDU once it is complete. Raises ValueError if it is out of order or too
+        large.
+        """
         fragment = piece.fragment
         if fragment.offset == 0:
             self.clear()
@@ -90,17 +96,17 @@ class ReceiveWindow:
     """The window of one source."""
 
     def __init__(self, first: int, settings: ReceiverSettings) -> None:
-        """Begin with `first` as the next sequence to deliver."""
+        """Start with `first` as the next sequence to deliver."""
         self._settings = settings
         self._unpacker = Unpacker(settings.max_message)
         self._joiner = FragmentJoiner()
         self._stored: dict[int, Item] = {}
         self.octets = 0
-        """Octets of the stored packets."""
+        """Total size of the buffered packets."""
         self.expected = first
         self.lead = first - 1
         self.losses: list[tuple[int, int, int]] = []
-        """(first, count, messages delivered before it) for lost packets whose turn has come."""
+        """(first, count, messages delivered before it) for lost packets that delivery has reached."""
         self.lost = 0
 
     def __len__(self) -> int:
@@ -119,21 +125,21 @@ class ReceiveWindow:
         """How often the stream was invalid."""
         return self._unpacker.resyncs
 
-    def take_messages(self) -> list[Message]:
-        """Return and remove the complete messages."""
+    def pop_messages(self) -> list[Message]:
+        """Remove and return the complete messages."""
         messages = self._unpacker.messages
         if messages:
             self._unpacker.messages = []
         return messages
 
     def accept_run(self, data: bytes, start: int, count: int) -> None:
-        """Deliver the stream octets of the next `count` packets; only when `is_plain`."""
+        """Deliver the stream bytes of the next `count` packets; only when `is_plain`."""
         self.expected += count
         self.lead = self.expected - 1
         self._unpacker.feed(data, start)
 
     def store_run(self, tsdus: list[bytes]) -> int:
-        """Store the packets after `lead`, and return their size in octets; only while an earlier one is missing."""
+        """Store the packets after `lead`, and return their size in bytes; only while an earlier one is missing."""
         first = self.lead + 1
         self.lead += len(tsdus)
         self._stored.update(zip(range(first, self.lead + 1), tsdus, strict=True))
@@ -149,7 +155,7 @@ class ReceiveWindow:
         self._advance()
 
     def accept_all(self, tsdus: dict[int, bytes]) -> int:
-        """Add missing packets, at most `lead`, and return their size in octets."""
+        """Add missing packets, at most `lead`, and return their size in bytes."""
         self._stored.update(tsdus)
         octets = sum(map(len, tsdus.values()))
         self.octets += octets
@@ -181,7 +187,9 @@ class ReceiveWindow:
         self._advance()
 
     def _stored_before(self, sequence: int) -> list[int]:
-        """Return the stored sequences before `sequence`, in order, by the faster of two ways: a window can be large."""
+        """Return the stored sequences before `sequence`, in order, using the faster of two methods because a window can
+        be large.
+        """
         stored = self._stored
         if sequence - self.expected < len(stored):
             return [each for each in range(self.expected, sequence) if each in stored]
@@ -202,7 +210,7 @@ class ReceiveWindow:
             losses.append((first, count, position))
 
     def limit_of(self, octets: int) -> int:
-        """Return the sequence before which to give up missing packets, to release at least `octets` if possible."""
+        """Return the sequence before which to abandon missing packets, to release at least `octets` if possible."""
         sequence = self.expected
         for sequence in sorted(self._stored):
             item = self._stored[sequence]
@@ -212,7 +220,7 @@ class ReceiveWindow:
         return sequence + 1
 
     def overflow(self) -> int | None:
-        """Return the sequence before which to give up missing packets if too much is stored, else None."""
+        """Return the sequence before which to abandon missing packets if too much is buffered, else None."""
         settings = self._settings
         if len(self._stored) <= settings.window_packets and self.octets <= settings.window_octets:
             return None
@@ -222,7 +230,7 @@ class ReceiveWindow:
         return min(self._stored)
 
     def leap(self, sequence: int) -> None:
-        """Give up all packets before `sequence`, which is far ahead, and expect it next."""
+        """Abandon all packets before `sequence`, which is far ahead, and expect it next."""
         self.lose_before(self.lead + 1)
         self._lose(sequence)
         self.lead = sequence - 1
@@ -236,7 +244,7 @@ class ReceiveWindow:
             self.lead = lead
 
     def return_to(self, sequence: int) -> None:
-        """Expect `sequence`, far back, next."""
+        """Rewind the window so that `sequence`, which is far behind, is expected next."""
         self._stored.clear()
         self.octets = 0
         self.expected = sequence
@@ -294,7 +302,7 @@ class ReceiveWindow:
 
 
 def _first_boundary(tsdus: list[bytes]) -> int:
-    """Return where the first message starts in the joined stream octets of TSDUs, or -1."""
+    """Return where the first message starts in the joined stream bytes of TSDUs, or -1."""
     filled = 0
     for tsdu in tsdus:
         offset, size = (tsdu[0] << 8) | tsdu[1], len(tsdu) - _HEAD

@@ -1,4 +1,4 @@
-"""The receiver of RFC 3208 as a state machine without I/O, for any number of sources at once.
+"""The receiver of RFC 3208 as a sans-I/O state machine, for any number of concurrent sources.
 
 After `receive_datagram` or `handle_timer`, its owner must process `next_event`, send `datagrams_to_send`, and set a
 timer to `next_timer`.
@@ -36,11 +36,11 @@ from .upstream import Upstream, UpstreamWriter
 Key = tuple[str, bytes]
 """Address and transport session (GSI and port). The address is needed because all hosts with libzmq share one GSI."""
 _PROVEN: Final = 16
-"""After this many packets, a source is proven and is not dropped for new ones."""
+"""After this many packets, a source is proven and cannot be evicted by new ones."""
 
 
 class SourceTable:
-    """The known sources. Proven ones stay until they time out; a new one may replace the oldest new one."""
+    """The known sources. Proven ones stay until they time out; a new one may evict the oldest unproven one."""
 
     def __init__(self, limit: int) -> None:
         self._limit = limit
@@ -85,13 +85,13 @@ class SourceTable:
         self._newcomers.pop(key, None)
 
 
-_PATIENCE: Final = 1.0
-_PAUSE: Final = 0.05
+_SPM_TIMEOUT: Final = 1.0
+_SPMR_INTERVAL: Final = 0.05
 """Seconds between two requests for an SPM."""
 
 
-class Introductions:
-    """Sources whose SPM has not arrived yet; if there are too many, the oldest are dropped.
+class PendingSources:
+    """Sources whose SPM has not arrived yet; if there are too many, the oldest are evicted.
 
     To get a source's history (OPT_JOIN), a receiver needs an SPM before it delivers any data, because older data could
     not follow. So it requests one. If none arrives, because requests were lost or the source does not support them, it
@@ -104,9 +104,9 @@ class Introductions:
         """For each source, the time of its first packet, and that of the next request."""
 
     def awaits(self, key: Key, now: float) -> bool:
-        """Whether to ignore data of an unknown source until its SPM arrives."""
+        """Whether to ignore an unknown source's data until its SPM arrives."""
         since, _ = self._waiting.setdefault(key, (now, now))
-        if now - since < _PATIENCE:
+        if now - since < _SPM_TIMEOUT:
             if len(self._waiting) > self._limit:
                 del self._waiting[next(iter(self._waiting))]
             return True
@@ -118,7 +118,7 @@ class Introductions:
         since, ask_at = self._waiting.get(key, (now, now))
         if now < ask_at:
             return False
-        self._waiting[key] = (since, now + _PAUSE)
+        self._waiting[key] = (since, now + _SPMR_INTERVAL)
         return True
 
     def made(self, key: Key) -> None:
@@ -126,24 +126,24 @@ class Introductions:
         self._waiting.pop(key, None)
 
 
-_RELIEF: Final = 0.75
-"""Part of the limit that stays in use after it was exceeded, so that the next packets do not exceed it again."""
+_LOW_WATER_FRACTION: Final = 0.75
+"""Fraction of the limit to shrink to once it is exceeded, so that the next few packets do not exceed it again."""
 
 
-class MemoryBound:
-    """Limits the memory of all sources together: beyond it, those that store the most give up missing packets."""
+class MemoryLimit:
+    """Caps the total memory of all sources. Above the cap, the largest consumers abandon their missing packets."""
 
     def __init__(self, limit: int) -> None:
-        """Set the limit in octets of packets, including parity."""
+        """Set the limit in bytes of packets, including parity."""
         self._limit = limit
         self._held: dict[PgmSource, int] = {}
         self.octets = 0
-        """Octets stored now."""
+        """Bytes stored now."""
         self.shed = 0
-        """Octets released because of the limit: they were delivered, and the packets missing before them were lost."""
+        """Bytes released because of the limit: they were delivered, and the packets missing before them were lost."""
 
     def account(self, source: PgmSource) -> bool:
-        """Update the octets that `source` stores; return whether the limit is exceeded."""
+        """Update the memory usage of `source`; return whether the limit is exceeded."""
         held = source.held
         before = self._held.pop(source, 0)
         if held:
@@ -156,8 +156,8 @@ class MemoryBound:
         self.octets -= self._held.pop(source, 0)
 
     def relieve(self, now: float) -> list[PgmSource]:
-        """Make the sources that store the most give up missing packets until there is room; return these sources."""
-        target = int(self._limit * _RELIEF)
+        """Make the sources that buffer the most abandon missing packets until there is room; return these sources."""
+        target = int(self._limit * _LOW_WATER_FRACTION)
         relieved: list[PgmSource] = []
         for source in sorted(self._held, key=self._held.__getitem__, reverse=True):
             if self.octets <= target:
@@ -171,7 +171,7 @@ class MemoryBound:
 
 
 _TOMBSTONE = 5.0
-"""Seconds for which a source is stored after it has left, so that a late packet does not add it again."""
+"""Seconds for which a departed source is remembered, so that a late packet does not add it again."""
 
 
 class PgmReceiver:
@@ -184,17 +184,17 @@ class PgmReceiver:
         settings: ReceiverSettings,
         random_bytes: Callable[[int], bytes],
     ) -> None:
-        """Begin without sources; packets for other ports than `destination_port` are ignored."""
+        """Start with no sources. Packets for ports other than `destination_port` are ignored."""
         self._port = destination_port
-        self._port_octets = destination_port.to_bytes(2, "big")
+        self._port_bytes = destination_port.to_bytes(2, "big")
         self.group = group
         """Packed address of the group of the next packets; requests to their sources must contain it."""
         self._settings = settings
         self._draw = random_bytes
         self._node = int.from_bytes(random_bytes(4), "big")
         self._sources = SourceTable(settings.max_sources)
-        self._introductions = Introductions(settings.max_sources) if settings.join_history else None
-        self._memory = MemoryBound(settings.total_octets)
+        self._introductions = PendingSources(settings.max_sources) if settings.join_history else None
+        self._memory = MemoryLimit(settings.total_octets)
         self._timers: Timers[Key] = Timers()
         self._events: deque[Event] = deque()
         self._outbox: list[Upstream] = []
@@ -202,16 +202,16 @@ class PgmReceiver:
         self._touched: dict[Key, PgmSource] = {}
         """Sources that may have new messages, events or packets to send."""
         self._recent: tuple[str, bytes, bytes, PgmSource, Key] | None = None
-        """Address, first octets and GSI of the last run of original data, with its source and key."""
+        """Address, first bytes and GSI of the last run of original data, with its source and key."""
         self._now = 0.0
         self._datagrams = self._malformed = self._ignored = 0
 
     # --- input ---------------------------------------------------------------------------------------------
 
     def receive_datagram(self, data: bytes, source: str, now: float, segment: int = 0) -> None:
-        """Take received data from a numeric address; malformed packets and those for others are counted and dropped.
+        """Handle received data from a numeric address; malformed packets and those for others are counted and dropped.
 
-        `data` is one packet, or several of `segment` octets each (the last may be shorter).
+        `data` is one packet, or several of `segment` bytes each (the last may be shorter).
         """
         position, size = 0, len(data)
         step = segment or max(size, 1)
@@ -235,7 +235,7 @@ class PgmReceiver:
             position = stop
 
     def _receive_next(self, data: bytes, address: str, now: float) -> bool:
-        """Take a single packet if it is the next one of the last source, which is the most common case."""
+        """Fast path for the most common case: the next in-order packet from the most recent source."""
         recent = self._recent
         if recent is None or len(data) < PLAIN_SIZE:
             return False
@@ -250,7 +250,7 @@ class PgmReceiver:
             or not checksum
             or source.departure is not None
             or word_sum(data)
-            or not source.take_next(data, offset, trail, now)
+            or not source.handle_next(data, offset, trail, now)
         ):
             return False
         self._touched[key] = source
@@ -258,17 +258,17 @@ class PgmReceiver:
 
     def _receive_run(self, run: PlainRun, address: str, now: float) -> None:
         head = run.head
-        if head[2:4] != self._port_octets:
+        if head[2:4] != self._port_bytes:
             self._ignored += len(run.sequences)
             return
         key = (address, run.gsi + head[:2])
-        source = self._sources.find(key) or self._meet_by_data(key, run.sequences[0], now)
+        source = self._sources.find(key) or self._admit_by_data(key, run.sequences[0], now)
         if source is None or (
             source.departure is not None and not self._returns(key, source, run.sequences[-1])
         ):
             self._ignored += len(run.sequences)
             return
-        source.take_run(run, now)
+        source.handle_run(run, now)
         if not run.is_repair:
             self._recent = (address, head, run.gsi, source, key)
         self._touched[key] = source
@@ -280,10 +280,10 @@ class PgmReceiver:
             self._ignored += 1
             return
         if is_upstream:
-            self._overhear(packet, header.tsi, now)
+            self._on_peer_request(packet, header.tsi, now)
             return
         key = (address, header.tsi)
-        source = self._sources.find(key) or self._meet_packet(key, packet, now)
+        source = self._sources.find(key) or self._admit_by_packet(key, packet, now)
         if source is None or (
             source.departure is not None
             and not (
@@ -316,8 +316,8 @@ class PgmReceiver:
         elif isinstance(body, Poll):
             source.on_poll(body, self._node, now)
 
-    def _overhear(self, packet: Packet, tsi: bytes, now: float) -> None:
-        """Take another receiver's request to the group, which we need not repeat."""
+    def _on_peer_request(self, packet: Packet, tsi: bytes, now: float) -> None:
+        """Handle another receiver's multicast request, which suppresses ours."""
         body = packet.body
         for source in self._sources.of_session(tsi):
             if isinstance(body, Spmr):
@@ -325,10 +325,10 @@ class PgmReceiver:
             elif isinstance(body, Nak) and packet.header.type == c.NAK:
                 source.on_confirmation(packet.header, body, now)
 
-    def _meet_packet(self, key: Key, packet: Packet, now: float) -> PgmSource | None:
+    def _admit_by_packet(self, key: Key, packet: Packet, now: float) -> PgmSource | None:
         body = packet.body
         if isinstance(body, Data) and packet.header.type in (c.ODATA, c.RDATA) and not packet.header.flags:
-            return self._meet_by_data(key, body.sequence, now)
+            return self._admit_by_data(key, body.sequence, now)
         if isinstance(body, Spm) and not (
             find_option(body.options, c.OPT_FIN) or find_option(body.options, c.OPT_RST)
         ):
@@ -339,7 +339,7 @@ class PgmReceiver:
             return source
         return None
 
-    def _meet_by_data(self, key: Key, first: int, now: float) -> PgmSource | None:
+    def _admit_by_data(self, key: Key, first: int, now: float) -> PgmSource | None:
         introductions = self._introductions
         if introductions is None or not introductions.awaits(key, now):
             return self._meet(key, first, now)
@@ -377,7 +377,7 @@ class PgmReceiver:
             for greedy in self._memory.relieve(now):
                 self._pass_on(greedy)
         self._pass_on(source)
-        self._outbox += source.take_outbox()
+        self._outbox += source.drain_outbox()
         if source.departure is None:
             self._timers.set(key, source.next_timer())
         elif key not in self._left:
@@ -388,7 +388,7 @@ class PgmReceiver:
     def _pass_on(self, source: PgmSource) -> None:
         """Collect a source's messages and losses as events."""
         window = source.window
-        messages = window.take_messages()
+        messages = window.pop_messages()
         if window.losses:
             messages = self._report_losses(source, messages)
         if messages:
@@ -416,7 +416,7 @@ class PgmReceiver:
         return self._events.popleft() if self._events else None
 
     def datagrams_to_send(self) -> Sequence[Upstream]:
-        """Return and remove the packets to send."""
+        """Remove and return the packets to send."""
         self._settle()
         outbox = self._outbox
         if outbox:
@@ -431,7 +431,7 @@ class PgmReceiver:
         return self._timers.next()
 
     def handle_timer(self, now: float, lag: float = 0.0) -> None:
-        """Process the time `now`; `lag` is as in `LossDetector.handle_timer`."""
+        """Run the timers that are due at `now`; `lag` is as in `LossDetector.handle_timer`."""
         self._now = now
         self._settle()
         for key in list(self._timers.due(now)):
@@ -452,10 +452,10 @@ class PgmReceiver:
         for source in self._sources.all():
             if source.departure is None:
                 source.leave()
-                self._outbox += source.take_outbox()
+                self._outbox += source.drain_outbox()
 
     def statistics(self) -> ReceiverStatistics:
-        """Return the counters."""
+        """Return a snapshot of the counters."""
         sources = tuple(source.statistics() for source in self._sources.all())
         memory = self._memory
         return ReceiverStatistics(

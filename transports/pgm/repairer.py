@@ -1,4 +1,4 @@
-"""The sender's answers to NAKs: finds or computes the packets for repairs (RFC 3208 section 5.2).
+"""Answers a sender's NAKs by looking up or computing repair packets (RFC 3208 section 5.2).
 
 Each packet is sent once for any number of requests. A packet that is requested repeatedly is sent less and less often,
 so that forged requests can make a sender repeat its window only a few times.
@@ -23,16 +23,16 @@ from .transmit_window import TransmitWindow, as_repair
 _MAX_PENDING: Final = 65_536
 _MAX_GROUPS: Final = 4096
 _GROWTH: Final = 1.5
-"""Factor for the pause after each further repair of a packet; receivers extend their waits in the same way."""
+"""Multiplier for the pause after each repeated repair of a packet. Receivers extend their timeouts at the same rate."""
 _LINGER_MAX: Final = 1.0
-_MEMORY: Final = 2.0
+_HISTORY_LIFETIME: Final = 2.0
 """Seconds after which the earlier repairs of a packet no longer count; longer than `_LINGER_MAX`."""
 
 
 class RepairQueue:
     """The requested sequences, oldest request first.
 
-    After a repair, a sequence is not repaired again for `linger` seconds, which increase with each repair.
+    After a repair, a sequence is not repaired again for `linger` seconds, a pause that grows with each repair.
     """
 
     def __init__(self, linger: float) -> None:
@@ -44,7 +44,7 @@ class RepairQueue:
     def __len__(self) -> int:
         return len(self._pending)
 
-    def ask(self, sequence: int, now: float) -> bool:
+    def request(self, sequence: int, now: float) -> bool:
         """Queue `sequence`; return False if it is queued or was just sent."""
         if sequence in self._pending or len(self._pending) >= _MAX_PENDING:
             return False
@@ -64,11 +64,11 @@ class RepairQueue:
         recent = self._recent
         before = recent.pop(sequence, None)
         linger = self._linger
-        if before is not None and before[0] + _MEMORY > now:
+        if before is not None and before[0] + _HISTORY_LIFETIME > now:
             linger = min(before[1] * _GROWTH, _LINGER_MAX)
         recent[sequence] = (now, linger)
         while (oldest := next(iter(recent))) != sequence and (
-            recent[oldest][0] + _MEMORY <= now or len(recent) > _MAX_PENDING
+            recent[oldest][0] + _HISTORY_LIFETIME <= now or len(recent) > _MAX_PENDING
         ):
             del recent[oldest]
 
@@ -88,11 +88,12 @@ class _RequestedGroup(Struct):
 
 
 class ParityQueue:
-    """The requested parity packets by group. Each packet sent has a new index, until all were used.
+    """The requested parity packets by group. Each packet sent has a new index, until the indices are exhausted.
 
-    If a requester reports how many packets it has (`seen`), it gets those beyond these that were not sent yet. So the
-    largest request counts, not the sum, independent of delays. For others, packets sent within `linger` are assumed to
-    be still on the way. After as many parity packets as a group has data, there is a pause.
+    If a requester reports how many packets it has (`seen`), it gets only the further ones that have not been sent yet.
+    The largest request therefore counts rather than the sum, regardless of delays. For other requesters, packets sent
+    within `linger` are assumed to be still in flight. The queue pauses after as many parity packets as a group has data
+    packets.
     """
 
     def __init__(self, linger: float, spare: int, size: int, first: int = 0) -> None:
@@ -108,7 +109,7 @@ class ParityQueue:
     def __len__(self) -> int:
         return len(self._pending)
 
-    def ask(self, group: int, count: int, now: float, seen: int | None = None) -> bool:
+    def request(self, group: int, count: int, now: float, seen: int | None = None) -> bool:
         """Queue `count` parity packets of `group` after the first `seen`; return False if they are queued or sent."""
         known = self._pending.get(group) or self._groups.get(group)
         if known is None:
@@ -153,12 +154,14 @@ class ParityQueue:
         return group, indices
 
 
-_PORTION = 8
-"""Parity packets computed at a time: each takes a good part of a millisecond for a large group, while data waits."""
+_PARITY_BATCH = 8
+"""Number of parity packets computed at a time. For a large group, each delays data by a sizable fraction of a
+millisecond.
+"""
 
 
 class Repairer:
-    """The repairs of one sender, selective and by parity."""
+    """Produces one sender's repairs, both selective and parity."""
 
     def __init__(self, session: SenderIdentity, settings: SenderSettings, window: TransmitWindow) -> None:
         self._session = session
@@ -179,7 +182,7 @@ class Repairer:
         self._ready: deque[bytes] = deque()
         self.requested = self.repairs = self.octets = self.parity = self.unrepairable = 0
 
-    def ask(self, sequences: Sequence[int], now: float) -> bool:
+    def request(self, sequences: Sequence[int], now: float) -> bool:
         """Queue repairs; return False if some sequence is not in the window."""
         window = self._window
         found = True
@@ -187,13 +190,13 @@ class Repairer:
             sequence = unwrap(wire, window.lead)
             self.requested += 1
             if window.trail <= sequence <= window.lead:
-                self._queue.ask(sequence, now)
+                self._queue.request(sequence, now)
             else:
                 self.unrepairable += sequence < window.trail
                 found = False
         return found
 
-    def ask_parity(self, sequences: Sequence[int], seen: Sequence[int], now: float) -> None:
+    def request_parity(self, sequences: Sequence[int], seen: Sequence[int], now: float) -> None:
         """Queue parity packets; the low bits of each sequence are the number of packets minus one.
 
         `seen` has the requester's number of parity packets for each group; empty if it does not report it.
@@ -206,7 +209,7 @@ class Repairer:
             self.requested += count
             group = unwrap(wire & ~low & c.SEQUENCE_MASK, self._window.lead)
             if self._holds(group):
-                self._parity_queue.ask(group, count, now, told)
+                self._parity_queue.request(group, count, now, told)
             elif group < self._window.trail:
                 self.unrepairable += count
 
@@ -245,7 +248,7 @@ class Repairer:
         return data, len(packets[0])
 
     def _collect(self) -> list[bytes]:
-        """Take ready packets that one system call can send: all of the same size, except for a shorter last one."""
+        """Collect ready packets that one system call can send: all of the same size, except for a shorter last one."""
         ready = self._ready
         packets: list[bytes] = []
         while ready and len(packets) < self._segments:
@@ -260,9 +263,9 @@ class Repairer:
         parity = self._parity_to_make or self._next_parity(now)
         if parity is not None:
             kind, group, indices = parity
-            later = indices[_PORTION:]
+            later = indices[_PARITY_BATCH:]
             self._parity_to_make = (kind, group, later) if later else None
-            self._make_parity(kind, group, indices[:_PORTION])
+            self._make_parity(kind, group, indices[:_PARITY_BATCH])
             return
         window = self._window
         while len(self._ready) < self._segments and (sequence := self._queue.peek()) is not None:

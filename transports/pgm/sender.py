@@ -1,7 +1,7 @@
-"""The source of RFC 3208 as a state machine without I/O.
+"""The source of RFC 3208 as a sans-I/O state machine.
 
-`put` adds messages; `next_datagrams` returns the next packets to send, most urgent first: NCFs, SPMs, repairs, data.
-A packet is built only when it may be sent, so SPMs never announce data that waits for the rate limit.
+`put` adds messages; `next_datagrams` returns the next packets to send, most urgent first: NCFs, SPMs, repairs, data. A
+packet is built only when it may be sent, so SPMs never announce data that the rate limit is holding back.
 """
 
 from __future__ import annotations
@@ -25,28 +25,30 @@ from .timers import RateMeter, SpmSchedule, TokenBucket
 from .transmit_window import DataBuilder, TransmitWindow
 
 _SPM_COPIES = 3
-"""SPMs at the start and at the end; several, because one may be lost."""
+"""Number of SPMs sent at the start and end of a session, in case some are lost."""
 _SPMR_PAUSE = 0.001
 _MAX_CONFIRMATIONS = 1024
 _REPAIRS_AHEAD = 65_536
-"""Octets of repairs after which data is sent: requests, which may be forged, must not stop the stream."""
+"""Data gets a turn after this many bytes of repairs, so that requests, which may be forged, cannot starve the
+stream.
+"""
 _CONFIRMATION_COST = 1024
-"""Octets that an NCF counts for in that limit, because it needs its own system call."""
+"""Cost in bytes charged per NCF against that limit, because each needs its own system call."""
 _HEARTBEAT_MIN = 0.005
 """Seconds from data to the first SPM; the interval doubles from there."""
 _HEARTBEAT_MAX = 8.0
 _AMBIENT = 0.5
-"""Most seconds between SPMs while data is sent."""
+"""Maximum time in seconds between SPMs while data is sent."""
 _FLOW_SILENCE = 3.5
 """Seconds for which a sender without reports sends slowly. Linux repeats a lost ARP request twice, once a second."""
 _HOLD = 1.0
 """Seconds for which a closed sender continues to send repairs."""
 _OVERHEAD = 28
-"""Octets of the IPv4 and UDP headers, which count for the rate."""
+"""Size of the IPv4 and UDP headers, which count towards the rate limit."""
 
 
 class Datagrams(Struct):
-    """Packets for the group: `data` must be split every `segment` octets, unless it is shorter."""
+    """Packets for the group: `data` must be split every `segment` bytes, unless it is shorter."""
 
     data: bytes
     segment: int
@@ -58,7 +60,7 @@ class Sender:
     def __init__(
         self, session: SenderIdentity, settings: SenderSettings, now: float, *, first: int = 0
     ) -> None:
-        """Start a session whose first packet has the number `first`; SPMs that announce it are due at once."""
+        """Start a session whose first packet has the number `first`; SPMs that announce it are due immediately."""
         self.session = session
         self._settings = settings
         self._packer = Packer()
@@ -81,7 +83,7 @@ class Sender:
         self.is_done = False
         """Whether a closed sender has finished."""
         self._repairs_ahead = 0
-        self._packets = self._octets = self._messages = self._spms = 0
+        self._packets = self._bytes_sent = self._messages = self._spms = 0
         self._naks = self._confirmations = self._malformed = 0
 
     def _make_flow(self, first: int, now: float) -> FlowControl | None:
@@ -94,14 +96,14 @@ class Sender:
     # --- input ---------------------------------------------------------------------------------------------
 
     def put(self, messages: Iterable[Message]) -> None:
-        """Queue messages; `waiting` has the number of octets that were not sent yet."""
+        """Queue messages; `waiting` has the number of bytes that were not sent yet."""
         before = len(self._packer)
         self._packer.put(messages)
         self._messages += len(self._packer) - before
 
     @property
     def waiting(self) -> int:
-        """Octets of the stream that were not sent yet."""
+        """Bytes of the stream that were not sent yet."""
         return self._packer.octets
 
     @property
@@ -121,7 +123,7 @@ class Sender:
             self._done_at = now + _HOLD
 
     def receive_datagram(self, data: bytes, source: str, now: float) -> None:
-        """Take a packet from a receiver (address and port). Malformed ones are counted, those for others ignored."""
+        """Handle a packet from a receiver (address and port). Malformed ones are counted, those for others ignored."""
         try:
             self._receive(decode_packet(data), source, now)
         except PgmError:
@@ -153,8 +155,8 @@ class Sender:
         self._confirm(header, nak)
         if header.flags & c.OPTIONS_PARITY:
             seen = ParitySeen.find(nak.options)
-            self._repairer.ask_parity(sequences, seen.counts if seen is not None else (), now)
-        elif not self._repairer.ask(sequences, now):
+            self._repairer.request_parity(sequences, seen.counts if seen is not None else (), now)
+        elif not self._repairer.request(sequences, now):
             self._spm_due = max(self._spm_due, 1)
         if self._done_at is not None:
             self._done_at = now + _HOLD
@@ -253,7 +255,7 @@ class Sender:
         window.append(run)
         self._rate.spend(len(run.data) + _OVERHEAD * run.count)
         self._packets += run.count
-        self._octets += len(run.data)
+        self._bytes_sent += len(run.data)
         self._meter.add(len(run.data), now)
         self._heartbeat.data_sent(now)
         self._repairer.data_sent(run.first, window.lead)
@@ -294,16 +296,16 @@ class Sender:
         return min(deadlines)
 
     def handle_timer(self, now: float) -> None:
-        """Process the time `now`; call `next_datagrams` afterwards."""
+        """Run the timers that are due at `now`; call `next_datagrams` afterwards."""
         self._window.expire(now)
         if self._blocked_since is not None and self._flow is not None and now >= self._give_up_at:
             self._give_up_at = self._flow.give_up(self._window.lead + 1, self._blocked_since, now)
         if self._done_at is not None and now >= self._done_at:
             self.is_done = True
 
-    def take_doubtful(self) -> list[str]:
-        """Return the receivers (`source` of `receive_datagram`) that may no longer exist; the caller checks them."""
-        return self._flow.take_doubtful() if self._flow is not None else []
+    def pop_suspects(self) -> list[str]:
+        """Return the receivers (`source` of `receive_datagram`) that may no longer exist; the caller probes them."""
+        return self._flow.pop_suspects() if self._flow is not None else []
 
     def receiver_gone(self, source: str) -> None:
         """Stop waiting for a receiver that no longer exists."""
@@ -311,11 +313,11 @@ class Sender:
             self._flow.forget(source)
 
     def statistics(self) -> SenderStatistics:
-        """Return the counters."""
+        """Return a snapshot of the counters."""
         window, repairer, flow = self._window, self._repairer, self._flow
         return SenderStatistics(
             packets=self._packets,
-            octets=self._octets,
+            octets=self._bytes_sent,
             rate=self._meter.rate,
             messages=self._messages,
             naks=self._naks,

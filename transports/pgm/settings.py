@@ -1,4 +1,4 @@
-"""The settings of senders and receivers. Times are in seconds, sizes in octets, rates in octets per second."""
+"""The settings of senders and receivers. Times are in seconds, sizes in bytes, rates in bytes per second."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ class SenderIdentity(Value):
     """The identity of a sender in its packets: its transport session and addresses."""
 
     gsi: bytes
-    """Global source identifier, 6 octets."""
+    """Global source identifier, 6 bytes."""
     source_port: int
     """With the GSI, the session's identity."""
     destination_port: int
@@ -45,17 +45,17 @@ class SenderSettings(Value):
     """The settings of one sender."""
 
     tsdu: int = 1428
-    """Octets of a TSDU; libzmq uses 1428 with an MTU of 1500 over UDP and IPv4."""
+    """Size of a TSDU. libzmq uses 1428 with an MTU of 1500 over UDP and IPv4."""
     segments: int = 45
     """Datagrams passed to the socket in one call, if the kernel splits them (UDP_SEGMENT); 1 to 64."""
     rate: float | None = None
     """Limit for original data, including the headers of IP and UDP; None for no limit."""
     window_octets: int = 32 * 1024 * 1024
-    """Most octets that are stored for repairs."""
+    """Maximum number of bytes retained for repairs."""
     window_seconds: float = 10.0
-    """Time for which packets are stored for repairs (libzmq's RECOVERY_IVL)."""
+    """How long packets are retained for repairs (libzmq's RECOVERY_IVL)."""
     linger: float = 0.003
-    """Time for which a packet is not repaired again, because all receivers get the first repair."""
+    """Hold-off before a packet is repaired again, since all receivers get the first repair."""
     flow: bool = True
     """Whether to wait for receivers that send reports; libzmq's do not."""
     flow_timeout: float = 1.5
@@ -69,22 +69,24 @@ class ReceiverSettings(Value):
     """The settings of one receiver, for all its sources."""
 
     max_message: int = 2**31 - 1
-    """Most octets of one message. After a larger one, decoding starts again at the next message boundary."""
+    """Maximum size in bytes of one message. After a larger one, decoding resumes at the next message boundary."""
     max_sources: int = 256
-    """Most sessions at the same time."""
+    """Maximum number of concurrent sessions."""
     window_packets: int = 65_536
-    """Most packets of one source that are stored while one is missing, and the width of the window."""
+    """Window width: the maximum number of packets buffered per source while one is missing."""
     window_octets: int = 64 * 1024 * 1024
-    """Most octets of one source that are stored while a packet is missing."""
+    """Maximum number of bytes buffered per source while a packet is missing."""
     total_octets: int = 128 * 1024 * 1024
-    """Most octets of all sources together; beyond that, those with the most octets give up missing packets first."""
+    """Maximum number of bytes buffered for all sources. Above it, the largest consumers abandon missing packets
+    first.
+    """
     source_timeout: float = 300.0
-    """Time of silence after which a source is removed (libzmq: 300)."""
+    """Idle timeout after which a source is removed (libzmq: 300)."""
     data_retries: int = 100
     """How often a packet is requested again if its repair was confirmed but does not arrive."""
     give_up: float = 10.0
-    """Time after which a missing packet is lost (libzmq's RECOVERY_IVL)."""
+    """Time after which a missing packet is declared lost (libzmq's RECOVERY_IVL)."""
     join_history: bool = False
     """Whether a late joiner requests the earlier packets that a source offers with OPT_JOIN."""
     flow_packets: int = 128
-    """Packets for which the socket's buffer certainly has room; this is reported to senders."""
+    """Number of packets that the socket buffer is guaranteed to hold, as advertised to senders."""

@@ -1,4 +1,4 @@
-"""A receiver's part for one source (RFC 3208 section 6)."""
+"""A receiver's state for one source (RFC 3208 section 6)."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ from .packet import Data, Nak, PacketHeader, Poll, Spm, unwrap
 from .plain import PLAIN_SIZE, PlainRun
 from .receive_window import Fragmented, ReceiveWindow, as_item
 from .settings import ReceiverSettings
-from .timers import ExtraRequests, RateMeter
+from .timers import RateMeter, WakeUpNaks
 from .upstream import Upstream, UpstreamWriter
 
 _MAX_POLL_DELAY: Final = 1.0
 _SPMR_DELAY: Final = 0.025
-"""Longest wait for an SPM before the receiver requests one; seconds."""
+"""Maximum time in seconds to wait for an SPM before requesting one."""
 
 
 class _Counts:
@@ -50,7 +50,7 @@ class PgmSource:
         random_bytes: Callable[[int], bytes],
         now: float,
     ) -> None:
-        """Begin to receive `source` at the sequence `first`; if no SPM arrives soon, it is requested."""
+        """Start receiving `source` at sequence `first`, and request an SPM if none arrives soon."""
         self.id = source
         self._settings = settings
         self._writer = writer
@@ -64,7 +64,7 @@ class PgmSource:
         """The last POLL for us, to be answered at `_poll_at`."""
         self._poll_at: float | None = None
         self._claims = RepairClaims()
-        self._extra_requests = ExtraRequests()
+        self._extra_requests = WakeUpNaks()
         self._outbox: list[Upstream] = []
         self.heard_at = now
         self.is_finishing = False
@@ -76,12 +76,11 @@ class PgmSource:
 
     # --- runs of plain packets -----------------------------------------------------------------------------
     #
-    # They need little work per packet. While a packet is missing, nothing can be delivered; if one packet in twenty is
-    # lost, that is always so. Then packets are stored together, gaps are noted, and the consequences are handled once
-    # for all of them.
+    # These need little work per packet. Nothing can be delivered while a packet is missing, which at 5% loss is always
+    # the case. Packets are then buffered in bulk, gaps are recorded, and the follow-up work is done once per run.
 
-    def take_next(self, packet: bytes, offset: int, trail: int, now: float) -> bool:
-        """Take a valid original data packet that follows the newest; return False if it must be decoded completely."""
+    def handle_next(self, packet: bytes, offset: int, trail: int, now: float) -> bool:
+        """Handle a valid original data packet that follows the newest; return False if it must be fully decoded."""
         self.heard_at = now
         if self._is_plain:
             payload = packet[PLAIN_SIZE:]
@@ -93,17 +92,17 @@ class PgmSource:
             return False
         return True
 
-    def take_run(self, run: PlainRun, now: float) -> None:
-        """Take packets in any order."""
+    def handle_run(self, run: PlainRun, now: float) -> None:
+        """Handle packets in any order."""
         self.heard_at = now
         if not run.is_repair:
             stored = False
             for stretch in run.stretches():
-                stored = self._take_stretch(stretch, now) or stored
+                stored = self._handle_stretch(stretch, now) or stored
             if stored:
                 self._settle(now, unwrap(run.trail, self.window.lead))
-        elif not self._only_stores() or not self._take_repairs(run, now):
-            self._take_singly(run, now)
+        elif not self._only_stores() or not self._handle_repairs(run, now):
+            self._handle_individually(run, now)
 
     @property
     def _is_plain(self) -> bool:
@@ -111,13 +110,13 @@ class PgmSource:
         return self._parity is None and self.window.is_plain
 
     def _only_stores(self, gap: int = 0) -> bool:
-        """Whether packets after the newest one, or after a small gap behind it, need only be stored."""
+        """Whether packets after the newest one, or after a small gap behind it, only need buffering."""
         if gap:
             return self._parity is None and gap < min(NEAR, self._settings.window_packets)
         return self._parity is None and self.window.expected <= self.window.lead
 
     def _deliver(self, data: bytes, start: int, count: int, trail: int) -> None:
-        """Deliver the stream octets of `count` packets in order; only if `_is_plain`."""
+        """Deliver the stream bytes of `count` packets in order; only if `_is_plain`."""
         self.window.accept_run(data, start, count)
         self.counts.took(count, len(data), self.heard_at)
         edge = unwrap(trail, self.window.lead)
@@ -129,8 +128,8 @@ class PgmSource:
         """Store packets after the newest one; only if `_only_stores`, and `_settle` must be called afterwards."""
         self.counts.took(len(tsdus), self.window.store_run(tsdus), now)
 
-    def _take_stretch(self, run: PlainRun, now: float) -> bool:
-        """Take consecutive packets of original data; return whether some were stored."""
+    def _handle_stretch(self, run: PlainRun, now: float) -> bool:
+        """Handle consecutive packets of original data; return whether some were stored."""
         gap = (run.sequences[0] - self.window.lead - 1) & c.SEQUENCE_MASK
         if not gap and self._is_plain:
             payloads = run.payloads
@@ -142,11 +141,11 @@ class PgmSource:
             self._store(run.tsdus(), now)
             return True
         else:
-            self._take_singly(run, now)
+            self._handle_individually(run, now)
         return False
 
-    def _take_repairs(self, run: PlainRun, now: float) -> bool:
-        """Take repairs together; return False if one is newer than all known packets."""
+    def _handle_repairs(self, run: PlainRun, now: float) -> bool:
+        """Handle repairs in bulk; return False if one is newer than all known packets."""
         window, counts = self.window, self.counts
         sequences = [unwrap(wire, window.lead) for wire in run.sequences]
         if max(sequences) > window.lead:
@@ -159,7 +158,7 @@ class PgmSource:
         self._settle(now, unwrap(run.trail, window.lead))
         return True
 
-    def _take_singly(self, run: PlainRun, now: float) -> None:
+    def _handle_individually(self, run: PlainRun, now: float) -> None:
         for wire, tsdu in zip(run.sequences, run.tsdus(), strict=True):
             sequence = unwrap(wire, self.window.lead)
             self._take(sequence, tsdu, now, is_repair=run.is_repair)
@@ -168,7 +167,7 @@ class PgmSource:
     # --- data ----------------------------------------------------------------------------------------------
 
     def on_data(self, header: PacketHeader, data: Data, now: float) -> None:
-        """Take any data packet."""
+        """Handle any data packet."""
         sequence = unwrap(data.sequence, self.window.lead)
         if header.flags & c.OPTIONS_PARITY:
             self._on_parity(sequence, header, data, now)
@@ -179,7 +178,7 @@ class PgmSource:
             self._finish()
 
     def _take(self, sequence: int, item: bytes | Fragmented, now: float, *, is_repair: bool) -> None:
-        """Take a packet if it is new and its sequence number is plausible."""
+        """Accept a packet if it is new and its sequence number is plausible."""
         window, counts, parity = self.window, self.counts, self._parity
         if sequence in window:
             counts.duplicates += 1
@@ -204,7 +203,7 @@ class PgmSource:
             self._extra_requests.repaired(now)
 
     def _leap(self, sequence: int, now: float) -> None:
-        """Give up all packets that are too far behind `sequence` for one window."""
+        """Abandon all packets that are too far behind `sequence` for one window."""
         if sequence - self.window.lead > self._settings.window_packets:
             self._detector.drop_before(sequence, now)
             self.window.leap(sequence)
@@ -220,7 +219,7 @@ class PgmSource:
             self._parity.grew(before, lead, now)
 
     def _follow(self, lead: int, now: float) -> bool:
-        """Take the newest sequence `lead` from an SPM; return False if it is not plausible."""
+        """Accept the newest sequence `lead` from an SPM; return False if it is not plausible."""
         window, claims, limit = self.window, self._claims, self._settings.window_packets
         if not claims.admits(lead, window.lead, limit, now):
             return False
@@ -243,19 +242,19 @@ class PgmSource:
             self._parity.drop_after(self.window.lead)
 
     def revives(self, wire: int) -> bool:
-        """Return whether to continue although the source's end was announced: new data shows that this was forged."""
-        if not self._claims.contradicts_farewell(unwrap(wire, self.window.lead), self.window.lead):
+        """Return whether new data shows that the source's FIN was forged, in which case reception continues."""
+        if not self._claims.contradicts_fin(unwrap(wire, self.window.lead), self.window.lead):
             return False
         self.departure, self.is_finishing = None, False
         return True
 
     @property
     def held(self) -> int:
-        """Octets of stored packets and parity."""
+        """Bytes of stored packets and parity."""
         return self.window.octets + (self._parity.octets if self._parity is not None else 0)
 
     def shed(self, octets: int, now: float) -> None:
-        """Release at least `octets`, if possible: first parity, then by giving up missing packets."""
+        """Release at least `octets`, if possible: first parity, then by abandoning missing packets."""
         if self._parity is not None:
             octets -= self._parity.drop_parity()
         if octets > 0 and self.window.octets:
@@ -264,7 +263,7 @@ class PgmSource:
             self._settle(now)
 
     def _settle(self, now: float, trail: int | None = None) -> None:
-        """Handle the consequences of a change of the window; the source cannot repair packets older than `trail`."""
+        """Do the follow-up work after the window changed. The source cannot repair packets older than `trail`."""
         if trail is not None:
             self._advance_trail(trail, now)
         window = self.window
@@ -303,8 +302,8 @@ class PgmSource:
     # --- control -------------------------------------------------------------------------------------------
 
     def on_spm(self, spm: Spm, now: float) -> None:
-        """Take an SPM, with the source's window."""
-        if not self._claims.takes_spm(spm.sequence):
+        """Handle an SPM, which advertises the source's window."""
+        if not self._claims.accepts_spm(spm.sequence):
             return
         self._spmr_at = None
         self._writer.learn(spm.nla)
@@ -329,7 +328,9 @@ class PgmSource:
         self._settle(now)
 
     def join_at(self, spm: Spm) -> None:
-        """Start at the oldest packet that the first SPM offers to late joiners. Raises PgmError: a malformed option."""
+        """Start at the oldest packet that the first SPM offers to late joiners. Raises PgmError if an option is
+        malformed.
+        """
         offer = JoinOption.find(spm.options)
         if offer is None or not self.window.is_plain:
             return
@@ -345,7 +346,7 @@ class PgmSource:
             self.departure = Departure.FIN
 
     def on_confirmation(self, header: PacketHeader, nak: Nak, now: float) -> None:
-        """Take an NCF, or another receiver's NAK: the packets in it will be repaired."""
+        """Handle an NCF, or another receiver's NAK: the packets in it will be repaired."""
         lead = self.window.lead
         if header.type == c.NCF:
             self._writer.heard()
@@ -359,7 +360,7 @@ class PgmSource:
             self._extra_requests.confirmed(now)
 
     def on_spmr(self) -> None:
-        """Note that another receiver has requested an SPM."""
+        """Record that another receiver has requested an SPM."""
         self._spmr_at = None
 
     def on_poll(self, poll: Poll, node: int, now: float) -> None:
@@ -370,8 +371,8 @@ class PgmSource:
 
     # --- output and time -----------------------------------------------------------------------------------
 
-    def take_outbox(self) -> Sequence[Upstream]:
-        """Return and remove the packets to send."""
+    def drain_outbox(self) -> Sequence[Upstream]:
+        """Remove and return the packets to send."""
         outbox, self._outbox = self._outbox, []
         return outbox
 
@@ -394,7 +395,7 @@ class PgmSource:
         return deadline
 
     def handle_timer(self, now: float, lag: float = 0.0) -> None:
-        """Process the time `now`; `lag` is as in `LossDetector.handle_timer`."""
+        """Run the timers that are due at `now`; `lag` is as in `LossDetector.handle_timer`."""
         if now - self.heard_at >= self._settings.source_timeout:
             self.departure = Departure.TIMEOUT
             return
@@ -434,7 +435,7 @@ class PgmSource:
         counts.requested += len(sequences)
 
     def statistics(self) -> SourceStatistics:
-        """Return the counters."""
+        """Return a snapshot of the counters."""
         counts, window, detector = self.counts, self.window, self._detector
         return SourceStatistics(
             source=self.id,

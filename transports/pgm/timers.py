@@ -11,9 +11,9 @@ _Key = TypeVar("_Key", bound=Hashable)
 
 
 class Timers(Generic[_Key]):
-    """One deadline per key; keys with the same deadline are due in their order.
+    """One deadline per key; keys with the same deadline fire in key order.
 
-    Most deadlines move far more often than they fall due. So moving one later only changes a dict; the heap is
+    Deadlines are postponed far more often than they expire, so postponing one only updates a dict. The heap is
     corrected when the old deadline is reached.
     """
 
@@ -77,7 +77,7 @@ class SpmSchedule:
         """When the next SPM is due."""
 
     def data_sent(self, now: float) -> None:
-        """Start with the shortest interval, so that a loss of the last packets is noticed soon."""
+        """Restart at the shortest interval, so that tail loss is detected quickly."""
         if self._ambient_at <= now and self.deadline > now:
             self._ambient_at = now + self._ambient
         self._interval = self._minimum
@@ -94,25 +94,25 @@ _BACK_OFF_MIN: Final = 0.0005
 _BACK_OFF_TRIPS: Final = 2.0
 """Back-off in round trips. With one, no request would be suppressed, because the NCF takes as long to arrive."""
 _WAIT_MIN: Final = 0.004
-"""Shortest wait for an answer; must exceed a sender's linger."""
-_DOUBTS: Final = 8
+"""Minimum response timeout, which must exceed a sender's linger."""
+_MAX_AMBIGUOUS_SAMPLES: Final = 8
 _FIRST_WAIT: Final = 0.02
 
 
 class RoundTrip:
-    """Smoothed time from a request to its answer, and the time to wait for one, similar to TCP's timer (RFC 6298)."""
+    """Estimates the round-trip time and the response timeout, much like TCP's retransmission timer (RFC 6298)."""
 
     def __init__(self, maximum: float) -> None:
         """Start without a measurement; `maximum` limits the wait if the round trip is less than half of it."""
         self._maximum = maximum
         self._variation = 0.0
-        self._doubts = 0
+        self._ambiguous_samples = 0
         self.smoothed = 0.0
         """Seconds; 0.0 until measured."""
 
     def measured(self, seconds: float) -> None:
-        """Add a measurement for a request that was sent only once."""
-        self._doubts = 0
+        """Add a sample from a request that was sent only once."""
+        self._ambiguous_samples = 0
         if self.smoothed == 0.0:
             self.smoothed = max(seconds, 1e-6)
             self._variation = seconds / 2
@@ -120,30 +120,30 @@ class RoundTrip:
         self._variation += (abs(seconds - self.smoothed) - self._variation) / 4
         self.smoothed += (seconds - self.smoothed) / 8
 
-    def doubted(self, seconds: float) -> None:
-        """Add the time since the first of several identical requests.
+    def measured_ambiguously(self, seconds: float) -> None:
+        """Add an ambiguous sample: the time since the first of several identical requests.
 
-        It is used only if there was no better measurement for a while: then answers take longer than we wait, and
-        this measurement makes the wait longer.
+        It is used only if there has been no clean sample for a while. That means responses are slower than our timeout,
+        which this sample then increases.
         """
-        self._doubts += 1
-        if self._doubts >= _DOUBTS:
+        self._ambiguous_samples += 1
+        if self._ambiguous_samples >= _MAX_AMBIGUOUS_SAMPLES:
             self.measured(seconds)
 
     def wait(self, attempts: int) -> float:
-        """Return the seconds to wait for the answer to attempt number `attempts`, from 1."""
+        """Return the timeout in seconds for attempt number `attempts`, counted from 1."""
         base = self.smoothed + 4 * self._variation if self.smoothed else _FIRST_WAIT
         longest = max(self._maximum, 2 * self.smoothed)
         return min(max(base, _WAIT_MIN) * 1.5 ** min(attempts - 1, 12), longest)
 
     @staticmethod
     def least(attempts: int) -> float:
-        """Return the least seconds to wait for the answer to attempt number `attempts`."""
+        """Return the minimum timeout in seconds for attempt number `attempts`."""
         return _WAIT_MIN * 1.5 ** min(attempts - 1, 12)
 
 
 class BackOff:
-    """Random delays before a NAK, which follow the measured round trip.
+    """Random delays before a NAK, scaled by the measured round trip.
 
     They have a truncated exponential distribution (RFC 5401): most are long, few are short. With many receivers, one
     with a short delay sends a NAK, and its NCF suppresses the others.
@@ -156,41 +156,41 @@ class BackOff:
         self._scale = math.expm1(self._lambda)
         self._draw = random_bytes
 
-    def delay(self, round_trip: float, patience: float = 1.0) -> float:
-        """Return a delay in seconds for a measured `round_trip` (0.0: unknown), `patience` times the usual."""
+    def delay(self, round_trip: float, factor: float = 1.0) -> float:
+        """Return a delay in seconds for a measured `round_trip` (0.0: unknown), `factor` times the usual."""
         limit = self._maximum
         if round_trip:
             limit = min(limit, max(_BACK_OFF_MIN, round_trip * _BACK_OFF_TRIPS))
         uniform = int.from_bytes(self._draw(4), "big") / 2**32
-        return patience * limit * math.log1p(uniform * self._scale) / self._lambda
+        return factor * limit * math.log1p(uniform * self._scale) / self._lambda
 
 
 _PATIENCE: Final = 0.004
-_LONGEST: Final = 0.1
+_MAX_PAUSE: Final = 0.1
 
 
-class ExtraRequests:
-    """The times at which to send NAKs that only wake a source with OpenPGM, so that it continues with repairs.
+class WakeUpNaks:
+    """Schedules NAKs whose only purpose is to wake an OpenPGM source so that it keeps sending repairs.
 
-    A libzmq publisher sends one repair each time it wakes up: for an upstream packet, or for a timer after up to
-    100 ms. A receiver that requests many packets at once would wait for seconds. So it answers each repair from such a
-    source with a NAK for the oldest packet that was confirmed but has not arrived, which causes the next repair. If a
-    packet was lost, the next such NAK follows after a pause, which increases.
+    A libzmq publisher sends one repair each time it wakes up: for an upstream packet, or for a timer after up to 100
+    ms. A receiver that requests many packets in one go would wait for seconds. So it answers each repair from such a
+    source with a NAK for the oldest packet that was confirmed but has not arrived, which triggers the next repair. If a
+    packet was lost, the next such NAK follows after a growing pause.
     """
 
     def __init__(self) -> None:
-        self._patience = _PATIENCE
+        self._pause = _PATIENCE
         self.deadline: float | None = None
         """The time of the next such NAK; None while no repair is expected."""
 
     def confirmed(self, now: float) -> None:
-        """Note that the source has confirmed a request."""
+        """Record that the source has confirmed a request."""
         if self.deadline is None:
-            self.deadline = now + self._patience
+            self.deadline = now + self._pause
 
     def repaired(self, now: float) -> None:
-        """Note that a repair arrived: the next NAK can be sent at once."""
-        self._patience = _PATIENCE
+        """Record that a repair arrived: the next NAK can be sent immediately."""
+        self._pause = _PATIENCE
         self.deadline = now
 
     def take(self, now: float, promised: Callable[[], int | None]) -> int | None:
@@ -200,10 +200,10 @@ class ExtraRequests:
         sequence = promised()
         if sequence is None:
             self.deadline = None
-            self._patience = _PATIENCE
+            self._pause = _PATIENCE
         else:
-            self.deadline = now + self._patience
-            self._patience = min(2 * self._patience, _LONGEST)
+            self.deadline = now + self._pause
+            self._pause = min(2 * self._pause, _MAX_PAUSE)
         return sequence
 
 
@@ -211,16 +211,16 @@ _SPAN: Final = 1.0
 
 
 class RateMeter:
-    """Measures octets per second, over the last complete span of a second or more."""
+    """Measures bytes per second over the last complete interval of at least one second."""
 
     def __init__(self, now: float) -> None:
         self._since = now
         self._octets = 0
         self.rate = 0.0
-        """Octets per second; 0.0 until the first span is over."""
+        """Bytes per second; 0.0 until the first interval is complete."""
 
     def add(self, octets: int, now: float) -> None:
-        """Count octets. Call it with 0 from time to time, so that the rate of a silent source falls to zero."""
+        """Count bytes. Call it with 0 from time to time, so that the rate of a silent source falls to zero."""
         self._octets += octets
         elapsed = now - self._since
         if elapsed >= _SPAN:
@@ -234,17 +234,17 @@ _BURST: Final = 0.002
 
 
 class TokenBucket:
-    """Limits octets per second. One call of `spend` may exceed the available tokens; the debt delays the next one."""
+    """Limits bytes per second. One call of `spend` may exceed the available tokens; the debt delays the next one."""
 
     def __init__(self, rate: float | None, now: float, *, burst: float = 65536.0) -> None:
-        """Make a full bucket of at least `burst` octets; `rate` is in octets per second, None for no limit."""
+        """Create a full bucket of at least `burst` bytes; `rate` is in bytes per second, None for no limit."""
         self._rate = rate
         self._burst = max(burst, (rate or 0.0) * _BURST)
         self._tokens = self._burst
         self._then = now
 
     def allows(self, now: float) -> bool:
-        """Whether octets may be sent now."""
+        """Whether bytes may be sent now."""
         if self._rate is None:
             return True
         self._tokens = min(self._burst, self._tokens + (now - self._then) * self._rate)
@@ -257,7 +257,7 @@ class TokenBucket:
             self._tokens -= octets
 
     def ready_at(self) -> float:
-        """Return the time at which octets may be sent again; 0.0 if there is no limit."""
+        """Return the time at which bytes may be sent again; 0.0 if there is no limit."""
         if self._rate is None:
             return 0.0
         return self._then + max(0.0, -self._tokens + 1) / self._rate

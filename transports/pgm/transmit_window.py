@@ -1,4 +1,4 @@
-"""The packets of a sender: builds them in runs, its hot path, and stores them for repairs.
+"""Builds a sender's packets in runs (the hot path), and retains them for repairs.
 
 A packet is `sport dport | 04 00 | checksum | GSI TSDU-length | sequence | trail | offset | stream octets`.
 Within a run, only the checksum, the sequence and the offset differ, so the other fields are packed and summed once.
@@ -37,13 +37,13 @@ class Run(Struct):
 
 
 class TransmitWindow:
-    """The runs from `trail` to `lead`, limited in octets and seconds; the newest run is always kept."""
+    """The runs from `trail` to `lead`, limited in bytes and seconds; the newest run is always kept."""
 
     def __init__(self, first: int, octets: int, seconds: float) -> None:
         self._limit = octets
         self._seconds = seconds
         self.octets = 0
-        """Octets stored now."""
+        """Bytes stored now."""
         self._runs: deque[Run] = deque()
         self._firsts: deque[int] = deque()
         self.trail = first
@@ -86,7 +86,7 @@ _CHECKSUM: Final = struct.Struct("!H")
 _TRAIL_OFFSET: Final = c.HEADER_SIZE + 4
 _MODULUS: Final = 0xFFFF
 _SWAP: Final = 256
-"""Multiplying by this, modulo 65535, swaps the octets."""
+"""Multiplying by this, modulo 65535, swaps the bytes."""
 
 
 @lru_cache(maxsize=256)
@@ -102,7 +102,7 @@ class DataBuilder:
         self._prefix = _PORTS.pack(source_port, destination_port, c.ODATA, 0)
         self._fixed_sum = word_sum(self._prefix + gsi)
         self.capacity = tsdu - c.FRAMING_HEAD_SIZE
-        """Stream octets of a full packet."""
+        """Stream bytes of a full packet."""
 
     def build(self, stretch: Stretch, first: int, trail: int, now: float) -> Run:
         """Return a run of packets with `stretch`, numbered from `first`."""

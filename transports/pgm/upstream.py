@@ -1,4 +1,4 @@
-"""The packets from a receiver to a source: NAKs, SPM requests, poll responses and reports."""
+"""Builds the packets that a receiver sends to a source: NAKs, SPM requests, poll responses and reports."""
 
 from __future__ import annotations
 
@@ -19,10 +19,10 @@ class Upstream(Struct):
     data: bytes
     destination: str | None
     route: int = 0
-    """The number of the port to send from, modulo the number of ports; another one is tried if there is no answer.
+    """Index of the source port, modulo the number of ports. An unanswered request is retried from another port.
 
-    Several libzmq sockets on one host share their port, and the kernel selects one for a NAK by the sending port:
-    from the same port, the wrong one would always get it.
+    Several libzmq sockets on one host share their port, and the kernel selects one for a NAK by the sending port, so
+    retries from the same port would always reach the wrong one.
     """
 
 
@@ -38,7 +38,7 @@ class UpstreamWriter:
         self._route = 0
         self._is_heard = True
         self._flow_packets = flow_packets
-        self._told = (0, 0)
+        self._reported = (0, 0)
         self.wants_reports = False
         """Whether the source's SPMs request reports, as only covey's senders do."""
 
@@ -52,11 +52,11 @@ class UpstreamWriter:
             self._destination = unpack_address(nla)
 
     def heard(self) -> None:
-        """Note that the source confirmed a request."""
+        """Record that the source confirmed a request."""
         self._is_heard = True
 
     def repeat(self) -> None:
-        """Note that a request must be repeated: use another route, unless other requests were confirmed since."""
+        """Record that a request must be repeated: use another route, unless other requests were confirmed since."""
         if not self._is_heard:
             self._route += 1
 
@@ -83,7 +83,9 @@ class UpstreamWriter:
         return result
 
     def spmr(self) -> list[Upstream]:
-        """Return the request for an SPM: to the group, which suppresses other receivers' ones, and to the source."""
+        """Return the request for an SPM: to the group, which suppresses other receivers' requests, and to the
+        source.
+        """
         packet = encode_packet(self._header(c.SPMR), Spmr())
         return [Upstream(packet, None), Upstream(packet, self._destination)]
 
@@ -98,12 +100,12 @@ class UpstreamWriter:
         if not self.wants_reports:
             return False
         step = max(self._flow_packets // 4, 1)
-        lead, expected = self._told
+        lead, expected = self._reported
         return window.lead - lead >= step or window.expected - expected >= step
 
     def report(self, window: ReceiveWindow, *, leaving: bool = False) -> Upstream:
         """Return a report of our progress; `leaving` tells the source not to wait for us any more."""
-        self._told = (window.lead, window.expected)
+        self._reported = (window.lead, window.expected)
         room = 0 if leaving else self._flow_packets
         report = FlowReport(window.expected & c.SEQUENCE_MASK, room).to_option()
         options = (report, PacketOption(c.OPT_FIN)) if leaving else (report,)

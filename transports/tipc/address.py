@@ -10,12 +10,11 @@ endpoint                     meaning                                            
 `tipc://<*>`                 a socket address that the kernel chooses               bind
 ===========================  =====================================================  ===================
 
-Like libzmq, the parser reads the start of the text and ignores the rest: blanks may precede a number, the
-closing bracket may be missing, and a range may have a domain, which has no effect. Numbers that libzmq would
-silently wrap around are refused. Two additions, which libzmq refuses: `@node` after a service limits a bind to
-clients on this node, and a connect to services on this node; `@cluster` is the default. A service without a
-domain is looked up in the whole cluster; libzmq looks in domain 1.0.0, which finds nothing unless nodes were
-given such addresses by hand.
+Like libzmq, the parser reads the start of the text and ignores the rest: whitespace may precede a number, the closing
+bracket may be missing, and a range may have a domain, which has no effect. Numbers that libzmq would silently wrap
+around are refused. There are two additions, which libzmq refuses: `@node` after a service limits a bind to clients on
+this node, and a connect to services on this node; `@cluster` is the default. A service without a domain is looked up in
+the whole cluster; libzmq looks in domain 1.0.0, which finds nothing unless nodes were given such addresses by hand.
 """
 
 from __future__ import annotations
@@ -81,7 +80,7 @@ class ServiceAddress(Value):
     type: int
     instance: int
     domain: int = 0
-    """The 32-bit address of the node to look on; 0 for all."""
+    """The 32-bit address of the node to search; 0 for all."""
     scope: Scope = Scope.CLUSTER
     """With NODE, only services on this node are found."""
 
@@ -129,7 +128,9 @@ def format_node(node: int) -> str:
 
 
 def parse(endpoint: str) -> TipcAddress:
-    """Parse a `tipc://` endpoint. Raises EndpointError: it has none of the forms above, or a number is out of range."""
+    """Parse a `tipc://` endpoint. Raises EndpointError if it has none of the forms above, or a number is out of
+    range.
+    """
     if not endpoint.startswith(SCHEME):
         raise EndpointError(endpoint, f"does not start with {SCHEME}")
     text = endpoint[len(SCHEME) :]
@@ -144,7 +145,7 @@ def parse(endpoint: str) -> TipcAddress:
 def parse_for_bind(endpoint: str) -> ServiceRange | Ephemeral:
     """Parse an endpoint for bind.
 
-    Raises EndpointError: it is malformed, or a socket address, which only the kernel can assign.
+    Raises EndpointError if it is malformed, or a socket address, which only the kernel can assign.
     """
     address = parse(endpoint)
     if isinstance(address, SocketAddress):
@@ -153,7 +154,7 @@ def parse_for_bind(endpoint: str) -> ServiceRange | Ephemeral:
 
 
 def parse_for_connect(endpoint: str) -> ServiceAddress | SocketAddress:
-    """Parse an endpoint for connect. Raises EndpointError: it is malformed, `<*>` or a range."""
+    """Parse an endpoint for connect. Raises EndpointError if it is malformed, `<*>` or a range."""
     address = parse(endpoint)
     if isinstance(address, Ephemeral):
         raise EndpointError(endpoint, "<*> is only for bind")

@@ -1,11 +1,11 @@
-"""This machine's support for TIPC, and the kernel's names for nodes and links.
+"""Detects TIPC support on this machine, and looks up the kernel's names for nodes and links.
 
 The topology service reports only their numbers; two requests return the names::
 
     SIOCGETLINKNAME                       SIOCGETNODEID
     0  node's 32-bit address              0  node's 32-bit address
-    4  number of our bearer               4  node's identity, 16 octets, answered
-    8  the link's name, 68 octets, answered
+    4  number of our bearer               4  node's identity, 16 bytes, output
+    8  the link's name, 68 bytes, output
 
 All integers are in the machine's byte order. Source: linux/tipc.h.
 """
@@ -33,13 +33,13 @@ _NODE_REQUEST = Struct("=I16s")
 
 def link_name(node: int, bearer: int) -> str:
     """Return the name of our link to a node, `NODE:DEVICE-NODE:DEVICE`; empty if the link no longer exists."""
-    answer = _ask(GET_LINK_NAME, _LINK_REQUEST.pack(node, bearer, b""))
+    answer = _ioctl(GET_LINK_NAME, _LINK_REQUEST.pack(node, bearer, b""))
     return answer[8:].partition(b"\0")[0].decode("utf-8", "replace")
 
 
 def node_identity(node: int) -> str:
     """Return the configured name of a node in the cluster; empty if the kernel no longer has it."""
-    return identity_text(_ask(GET_NODE_IDENTITY, _NODE_REQUEST.pack(node, b""))[4:])
+    return identity_text(_ioctl(GET_NODE_IDENTITY, _NODE_REQUEST.pack(node, b""))[4:])
 
 
 def identity_text(raw: bytes) -> str:
@@ -49,8 +49,8 @@ def identity_text(raw: bytes) -> str:
     return text if text.isprintable() and text.isascii() else raw.hex()
 
 
-def _ask(request: int, argument: bytes) -> bytes:
-    """Return the argument with the kernel's answer in it; empty if there is none."""
+def _ioctl(request: int, argument: bytes) -> bytes:
+    """Run an ioctl and return the filled-in argument, or empty bytes if there is no result."""
     if sys.platform == "win32":
         return b""
     import fcntl
@@ -107,7 +107,7 @@ class Availability(Value):
     links: tuple[TipcLink, ...] = ()
 
     def describe(self) -> str:
-        """Return one line for people: node, bearers and links, or what is missing and how to fix it."""
+        """Return a human-readable line: node, bearers and links, or what is missing and how to fix it."""
         if not self.available:
             return self.reason
         name = self.identity or (format_node(self.node) if self.node else "without identity")
@@ -125,7 +125,7 @@ class Availability(Value):
 
 
 def probe() -> Availability:
-    """Ask the kernel. This is quick, also without TIPC, and raises no errors."""
+    """Query the kernel. This is fast even without TIPC, and never raises."""
     try:
         with open_socket(socket.SOCK_RDM) as sock:
             node = own_node(sock)

@@ -9,7 +9,7 @@ A *service range* (`tipc://{type,lower,upper}`) is similar to multicast over `ud
 to an instance in the range gets a copy. Links lose nothing, but a receiver whose buffer is full misses messages,
 which is not reported.
 
-Datagrams have RADIO's messages in the format of `udp://` (RFC 48), with TIPC's larger limit.
+Datagrams carry RADIO's messages in the format of `udp://` (RFC 48), with TIPC's larger limit.
 
 Source: linux/tipc.h (TIPC_GROUP_JOIN), and the section on group messaging of the TIPC programmer's guide.
 """
@@ -59,13 +59,11 @@ MAX_GROUP = 255
 
 
 def encode(group: bytes, body: bytes) -> bytes:
-    """Return the datagram. Raises OptionError: the name has more than 255 octets, or the datagram more than 66000."""
+    """Return the datagram. Raises OptionError if the name has more than 255 bytes, or the datagram more than 66000."""
     if len(group) > MAX_GROUP:
-        raise OptionError("group", f"must have at most {MAX_GROUP} octets; got {len(group)}")
+        raise OptionError("group", f"must have at most {MAX_GROUP} bytes; got {len(group)}")
     if 1 + len(group) + len(body) > MAX_DATAGRAM:
-        raise OptionError(
-            "data", f"must have, with its group, at most {MAX_DATAGRAM - 1} octets over tipc://"
-        )
+        raise OptionError("data", f"must have, with its group, at most {MAX_DATAGRAM - 1} bytes over tipc://")
     return encode_datagram(group, body)
 
 
@@ -74,8 +72,8 @@ GROUP_JOIN = 135
 GROUP_MEMBER_EVENTS = 2
 MEMBERSHIP_EVENT = socket.MSG_OOB
 MEMBER_LEFT = 0x80  # MSG_EOR, which Python lacks on some systems
-READS_PER_TURN = 128
-SENDS_PER_TURN = 256
+MAX_READS_PER_ITERATION = 128
+MAX_SENDS_PER_ITERATION = 256
 
 _GROUP_REQUEST = Struct("=4I")  # type, instance, scope, flags
 
@@ -95,7 +93,7 @@ class MulticastStatistics(Value):
 
 
 def parse_multicast(endpoint: str) -> ServiceAddress | ServiceRange:
-    """Parse the endpoint of a communication group or of a service range. Raises EndpointError: it is neither."""
+    """Parse the endpoint of a communication group or of a service range. Raises EndpointError if it is neither."""
     address = parse(endpoint)
     if isinstance(address, ServiceAddress | ServiceRange):
         return address
@@ -129,10 +127,12 @@ class TipcGroupLink(BaseGroupLink):
         self._room: asyncio.Future[None] | None = None
         self._sent = self._received = self._malformed = self._unheard = self._waits = 0
 
-    # -- life
+    # -- lifecycle
 
     def start(self) -> None:
-        """Join or bind, and tell the owner that it may send. Raises ResourceError: no TIPC, or the kernel refuses."""
+        """Join or bind, and notify the owner that it may send. Raises ResourceError if TIPC is unavailable or a system
+        call fails.
+        """
         self._loop = asyncio.get_running_loop()
         sock = open_socket(socket.SOCK_RDM)
         try:
@@ -146,10 +146,10 @@ class TipcGroupLink(BaseGroupLink):
             raise ResourceError(self.address, reason, error.errno) from error
         self._socket = sock
         self._loop.add_reader(sock, self._read)
-        self._tell_ready(MAX_DATAGRAM - 1, waits=isinstance(self._address, ServiceAddress))
+        self._notify_ready(MAX_DATAGRAM - 1, waits=isinstance(self._address, ServiceAddress))
 
     def close(self) -> None:
-        """Leave at once; functions that wait for room are called, and find the socket closed."""
+        """Leave immediately; pending writability callbacks run and find the socket closed."""
         if self._socket is None:
             return
         self._loop.remove_reader(self._socket)
@@ -159,7 +159,7 @@ class TipcGroupLink(BaseGroupLink):
         self._wake()
 
     def statistics(self) -> MulticastStatistics:
-        """Return the counters."""
+        """Return a snapshot of the counters."""
         return MulticastStatistics(self._sent, self._received, self._malformed, self._unheard, self._waits)
 
     # -- sending
@@ -167,7 +167,8 @@ class TipcGroupLink(BaseGroupLink):
     def send_nowait(self, group: bytes, body: bytes) -> bool:
         """Send to all; return False if the slowest member's window, or a link, has no room now.
 
-        Raises OptionError: the message is too large. Raises ResourceError: the socket is closed, or the kernel refuses.
+        Raises OptionError if the message is too large. Raises ResourceError if the socket is closed, or a system call
+        fails.
         """
         datagram = encode(group, body)
         if self._socket is None:
@@ -207,7 +208,7 @@ class TipcGroupLink(BaseGroupLink):
         """Send until `outbox` is empty or the slowest member has no room."""
         if self._blocked or self._socket is None:
             return
-        for _ in range(SENDS_PER_TURN):
+        for _ in range(MAX_SENDS_PER_ITERATION):
             if not outbox:
                 return
             group, body = outbox[0]
@@ -238,7 +239,7 @@ class TipcGroupLink(BaseGroupLink):
             self._loop.remove_reader(self._socket)
 
     def resume_reading(self) -> None:
-        """Read again."""
+        """Resume reading."""
         if self._paused and self._socket is not None:
             self._paused = False
             self._loop.add_reader(self._socket, self._read)
@@ -247,7 +248,7 @@ class TipcGroupLink(BaseGroupLink):
         if sys.platform == "win32":
             return
         view = memoryview(self._buffer)
-        for _ in range(READS_PER_TURN):
+        for _ in range(MAX_READS_PER_ITERATION):
             if self._socket is None or self._paused:
                 return
             try:
@@ -259,19 +260,23 @@ class TipcGroupLink(BaseGroupLink):
                 return
             if flags & MEMBERSHIP_EVENT and flags & MEMBER_LEFT:
                 self._wake()  # it may have been the slow one
-                self._tell(VanishedReport(str(from_tuple(sender)), "left, died or is out of reach"))
+                self._report_membership(
+                    VanishedReport(str(from_tuple(sender)), "left, died or is unreachable")
+                )
             elif flags & MEMBERSHIP_EVENT:
-                self._tell(AppearedReport(str(from_tuple(sender))))
+                self._report_membership(AppearedReport(str(from_tuple(sender))))
             elif size and self._receives:
-                self._take(view[:size])
+                self._handle_datagram(view[:size])
 
-    def _tell(self, report: LinkReport) -> None:
-        """Report a change of the communication group; the existing members are also reported when we join."""
+    def _report_membership(self, report: LinkReport) -> None:
+        """Report a membership change in the communication group; the existing members are also reported when we
+        join.
+        """
         if self._report is not None:
             self._report(self.address, report)
 
-    def _take(self, datagram: memoryview) -> None:
-        """Decode a message, and collect those of one turn of the loop."""
+    def _handle_datagram(self, datagram: memoryview) -> None:
+        """Decode a message, and collect those of one event loop iteration."""
         try:
             group, body = decode(datagram)
         except ProtocolError:
@@ -301,7 +306,9 @@ class TipcGroupTransport:
     """RADIO and DISH on `tipc://{...}`; bind and connect are equivalent. Implements `GroupTransport`."""
 
     def check(self, endpoint: str, socket_type: str, *, for_bind: bool) -> str:
-        """Return the endpoint in canonical form. Raises EndpointError: malformed, or not for a RADIO or DISH."""
+        """Return the endpoint in canonical form. Raises EndpointError if it is malformed, or not for a RADIO or
+        DISH.
+        """
         if socket_type not in ("RADIO", "DISH"):
             raise EndpointError(
                 endpoint, f"multicast over tipc:// is for RADIO and DISH, not for {socket_type}"
@@ -317,7 +324,7 @@ class TipcGroupTransport:
         *,
         for_bind: bool,
     ) -> GroupLink:
-        """Return a started link. Raises ResourceError: the kernel has no TIPC, or refuses."""
+        """Return a started link. Raises ResourceError if the kernel has no TIPC, or refuses."""
         receives = settings.connection.socket_type == "DISH"
         link = TipcGroupLink(parse_multicast(endpoint), owner, settings.report, receives=receives)
         link.start()

@@ -1,9 +1,8 @@
 """Opens, binds and connects sockets of the TIPC family without blocking the loop.
 
-Connecting succeeds only when the other side *accepts*: a slow listener delays its clients.
-The kernel reports the end of a connection: at once if the peer's process or socket is gone, within the link
-tolerance (by default 1.5 s) if its node is. After all data was read, reading fails with a reset instead of an
-end of file.
+Connecting succeeds only when the peer *accepts*: a slow listener delays its clients. The kernel reports the end of a
+connection: immediately if the peer's process or socket is gone, within the link tolerance (by default 1.5 s) if its
+node is. After all data was read, reading fails with a reset instead of an end of file.
 """
 
 from __future__ import annotations
@@ -90,7 +89,7 @@ class TipcSocket(socket.socket):
 
 
 def open_socket(kind: int = socket.SOCK_STREAM) -> TipcSocket:
-    """Return a non-blocking TIPC socket. Raises ResourceError: the kernel has no TIPC, or no more sockets."""
+    """Return a non-blocking TIPC socket. Raises ResourceError if the kernel has no TIPC, or is out of sockets."""
     family = getattr(socket, "AF_TIPC", None)
     if family is None:
         raise ResourceError("TIPC", _FOREIGN_SYSTEM, errno.EAFNOSUPPORT)
@@ -109,7 +108,9 @@ def own_node(sock: socket.socket) -> int:
 
 
 def listen(address: ServiceRange | Ephemeral, backlog: int) -> tuple[TipcSocket, SocketAddress]:
-    """Return a listening stream socket and its own address. Raises ResourceError: no TIPC, or a refused address."""
+    """Return a listening stream socket and its own address. Raises ResourceError if TIPC is unavailable or the address
+    is refused.
+    """
     sock = open_socket()
     try:
         if isinstance(address, ServiceRange):

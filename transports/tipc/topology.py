@@ -1,4 +1,4 @@
-"""The topology service, with which the kernel reports services, nodes and links of the cluster.
+"""The topology service, through which the kernel reports services, nodes and links of the cluster.
 
 A client connects a sequenced-packet socket to the service {1,1} of its own node and writes subscriptions;
 the kernel answers with events for as long as the connection lasts. All integers are 32 bits in the client's
@@ -6,13 +6,13 @@ byte order.
 
 ::
 
-    subscription, 28 octets                     event, 48 octets
+    subscription, 28 bytes                     event, 48 bytes
     0  service type                             0  event: 1 published, 2 withdrawn
     4  lowest instance                          4  lowest instance bound (may lie outside)
     8  highest instance                         8  highest instance bound
-    12 timeout in ms, FFFFFFFF for ever         12 port of the socket that is bound
+    12 timeout in ms, FFFFFFFF: forever         12 port of the socket that is bound
     16 filter: 1 every match                    16 node of that socket
-    20 handle, 8 octets, echoed                 20 the subscription that it answers
+    20 handle, 8 bytes, echoed                 20 the subscription that it answers
 
 The kernel itself binds the types 0 and 2: an instance of type 0 for each reachable node, and one of type 2 for
 the peer of each link that is up (its port field then has the local bearer in the lower half).
@@ -43,8 +43,8 @@ TYPE_NODE_STATE = 0
 TYPE_LINK_STATE = 2
 PUBLISHED = 1
 WITHDRAWN = 2
-READS_PER_TURN = 64
-"""Limit, so that a flood of events does not block the loop."""
+MAX_READS_PER_ITERATION = 64
+"""Bounds the reads per iteration, so that a flood of events cannot block the loop."""
 
 _SUBSCRIPTION = Struct("=5I8x")
 _EVENT = Struct("=6I24x")
@@ -99,9 +99,9 @@ def encode_subscription(service_type: int) -> bytes:
 
 
 def decode_event(packet: bytes) -> TopologyEvent:
-    """Return the event in a packet of the service. Raises ProtocolError: it is not an event."""
+    """Return the event in a packet of the service. Raises ProtocolError if it is not an event."""
     if len(packet) != EVENT_SIZE:
-        raise ProtocolError(f"a topology event of {len(packet)} octets, not {EVENT_SIZE}")
+        raise ProtocolError(f"a topology event of {len(packet)} bytes, not {EVENT_SIZE}")
     kind, lower, upper, port, node, service = _EVENT.unpack(packet)
     if kind not in (PUBLISHED, WITHDRAWN):
         raise ProtocolError(f"a topology event of unknown kind {kind}")
@@ -127,7 +127,7 @@ class TopologyClient:
         self._socket: socket.socket | None = None
 
     async def __aenter__(self) -> Self:
-        """Connect to the kernel's service. Raises ResourceError: the kernel has no TIPC, or its service refuses."""
+        """Connect to the kernel's service. Raises ResourceError if the kernel has no TIPC, or its service refuses."""
         try:
             self._socket = await connect(TOPOLOGY_SERVICE, socket.SOCK_SEQPACKET)
         except OSError as error:
@@ -148,7 +148,7 @@ class TopologyClient:
             self._socket = None
 
     def subscribe(self, service_type: int) -> None:
-        """Ask for ServicePublished and ServiceWithdrawn."""
+        """Subscribe to ServicePublished and ServiceWithdrawn."""
         if self._socket is not None:
             try:  # never blocks: the connection is local to this node
                 self._socket.send(encode_subscription(service_type))
@@ -156,15 +156,15 @@ class TopologyClient:
                 self._fail(error)
 
     def subscribe_nodes(self) -> None:
-        """Ask for NodeUp and NodeDown."""
+        """Subscribe to NodeUp and NodeDown."""
         self.subscribe(TYPE_NODE_STATE)
 
     def subscribe_links(self) -> None:
-        """Ask for LinkUp and LinkDown."""
+        """Subscribe to LinkUp and LinkDown."""
         self.subscribe(TYPE_LINK_STATE)
 
     def _read(self) -> None:
-        for _ in range(READS_PER_TURN):
+        for _ in range(MAX_READS_PER_ITERATION):
             if self._socket is None:
                 return
             try:

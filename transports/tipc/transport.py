@@ -18,12 +18,12 @@ from .sockets import connect, listen, open_socket
 
 
 class TipcTransport:
-    """Makes connections, which `stream.StreamLink` handles. Implements `StreamTransport`."""
+    """Creates connections, which `stream.StreamLink` handles. Implements `StreamTransport`."""
 
     def check(self, endpoint: str, *, for_bind: bool) -> str:
-        """Return the endpoint in canonical form. Raises EndpointError: it is malformed.
+        """Return the endpoint in canonical form. Raises EndpointError if it is malformed.
 
-        Raises ResourceError: this kernel has no TIPC, so that connecting could never succeed.
+        Raises ResourceError if this kernel has no TIPC, so that connecting could never succeed.
         """
         address = parse_for_bind(endpoint) if for_bind else parse_for_connect(endpoint)
         open_socket().close()
@@ -35,7 +35,7 @@ class TipcTransport:
         return [ListeningSocket(sock, str(where))]
 
     async def dial(self, endpoint: str, options: StreamOptions) -> socket.socket:
-        """Connect once. Raises OSError: no socket is bound there yet, or it refuses; a later attempt may succeed."""
+        """Connect once. Raises OSError if no socket is bound there yet, or it refuses; a later attempt may succeed."""
         try:
             async with asyncio.timeout(options.connect_timeout or None):
                 sock = await connect(parse_for_connect(endpoint))

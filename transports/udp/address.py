@@ -43,7 +43,7 @@ class UdpAddress(Value):
 
 
 def parse_udp(endpoint: str, *, for_bind: bool) -> UdpAddress:
-    """Parse an endpoint. Raises EndpointError: it is malformed, or cannot be bound or connected to."""
+    """Parse an endpoint. Raises EndpointError if it is malformed, or cannot be bound or connected to."""
     _, text = split_endpoint(endpoint)
     interface, separator, target = text.rpartition(";")
     if separator and not interface:

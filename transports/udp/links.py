@@ -1,4 +1,4 @@
-"""The links of `udp://`. Each wake-up handles many datagrams; one system call takes a run of the same size."""
+"""The links of `udp://`. Each wake-up handles many datagrams; one system call sends a run of equal-sized ones."""
 
 from __future__ import annotations
 
@@ -33,19 +33,19 @@ class UdpStatistics(Value):
 
 
 MAX_DATAGRAM: Final = 8192
-"""Size of libzmq's buffers: most octets of a RADIO datagram, with the group's length octet and name."""
+"""Size of libzmq's buffers: the maximum size of a RADIO datagram, including the group's length byte and name."""
 MAX_BODY: Final = 65_507
-"""Most octets of a DGRAM message: the limit of UDP over IPv4."""
+"""Maximum size in bytes of a DGRAM message: the limit of UDP over IPv4."""
 _READS_PER_TURN: Final = 256
-_MESSAGES_PER_TURN: Final = 4096
-_CALLS_PER_TURN: Final = 64
+_MAX_MESSAGES_PER_ITERATION: Final = 4096
+_MAX_CALLS_PER_ITERATION: Final = 64
 _MOST_SEGMENTS: Final = 64
 _LARGEST_CALL: Final = 65_000
 _HEADERS: Final = 48  # IPv6 and UDP
 
 
 class _UdpLink(BaseGroupLink):
-    """A link with one non-blocking socket, which it closes at the end."""
+    """A link with one non-blocking socket, which it owns."""
 
     def __init__(self, address: str, sock: socket.socket, owner: LinkOwner) -> None:
         super().__init__(address, owner)
@@ -55,7 +55,7 @@ class _UdpLink(BaseGroupLink):
         self._sent = self._refused = self._received = self._malformed = 0
 
     def close(self) -> None:
-        """Close at once."""
+        """Close immediately."""
         if not self._closed:
             self._closed = True
             self._watcher.remove_reader(self._sock.fileno())
@@ -63,15 +63,15 @@ class _UdpLink(BaseGroupLink):
             self._sock.close()
 
     def statistics(self) -> UdpStatistics:
-        """Return the counters."""
+        """Return a snapshot of the counters."""
         return UdpStatistics(self._sent, self._refused, self._received, self._malformed)
 
 
 class UdpReader(_UdpLink):
     """Reads datagrams from a bound socket and passes them to its owner; calls `report` for malformed ones."""
 
-    _largest = 0
-    """Most octets of a message to send; 0 if the link cannot send."""
+    _max_size = 0
+    """Maximum size in bytes of a message to send; 0 if the link cannot send."""
 
     def __init__(self, address: str, sock: socket.socket, owner: LinkOwner, report: Reporter | None) -> None:
         super().__init__(address, sock, owner)
@@ -80,9 +80,9 @@ class UdpReader(_UdpLink):
         enable_runs(sock)
 
     def start(self) -> None:
-        """Begin to read, and tell the owner that the link is ready."""
+        """Start reading, and notify the owner that the link is ready."""
         self._listen()
-        self._tell_ready(self._largest)
+        self._notify_ready(self._max_size)
 
     def _listen(self) -> None:
         self._watcher.add_reader(self._sock.fileno(), self._on_readable)
@@ -94,7 +94,7 @@ class UdpReader(_UdpLink):
     def _on_readable(self) -> None:
         messages: list[Message] = []
         malformed = 0
-        room = min(self._owner.link_room(), _MESSAGES_PER_TURN)
+        room = min(self._owner.link_room(), _MAX_MESSAGES_PER_ITERATION)
         for _ in range(_READS_PER_TURN):
             if len(messages) >= room:
                 break
@@ -125,7 +125,7 @@ class UdpReader(_UdpLink):
             self._watcher.remove_reader(self._sock.fileno())
 
     def resume_reading(self) -> None:
-        """Read again."""
+        """Resume reading."""
         if self._paused and not self._closed:
             self._paused = False
             self._listen()
@@ -143,35 +143,35 @@ class UdpDishLink(UdpReader):
             return None
 
 
-def read_address(octets: bytes) -> tuple[str, int]:
+def read_address(raw: bytes) -> tuple[str, int]:
     """Return host and port of `1.2.3.4:5` or `[::1]:5`, with or without the NUL that libzmq appends.
 
     Raises:
         UsageError: it has another form.
     """
-    host, _, port_text = octets.rstrip(b"\0").decode("latin-1").rpartition(":")
+    host, _, port_text = raw.rstrip(b"\0").decode("latin-1").rpartition(":")
     bare = host[1:-1] if host.startswith("[") and host.endswith("]") else host
     try:
         ipaddress.ip_address(bare)
     except ValueError:
         raise UsageError(
-            f"the first frame must be an address such as 192.0.2.1:5555; got {octets[:80]!r}"
+            f"the first frame must be an address such as 192.0.2.1:5555; got {raw[:80]!r}"
         ) from None
     port = parse_number(port_text, 65535)
     if not port:
-        raise UsageError(f"the first frame must be an address with a port; got {octets[:80]!r}")
+        raise UsageError(f"the first frame must be an address with a port; got {raw[:80]!r}")
     return bare, port
 
 
 class UdpDgramLink(UdpReader):
     """Sends and receives `[address, body]` on one bound socket."""
 
-    _largest = MAX_BODY
+    _max_size = MAX_BODY
 
     def _read_datagram(self, datagram: bytes, source: Any) -> Message | None:
         host, port = source[:2]
         if len(source) == 4 and source[3] and "%" not in host:
-            host = f"{host}%{source[3]}"  # a link-local address needs its interface, for answers
+            host = f"{host}%{source[3]}"  # a link-local address needs its interface, for replies
         return [(f"[{host}]:{port}" if ":" in host else f"{host}:{port}").encode(), datagram]
 
     def transmit(self, outbox: deque[Message]) -> None:
@@ -197,18 +197,18 @@ class UdpDgramLink(UdpReader):
 class UdpRadioLink(_UdpLink):
     """Sends to one host or group, on a connected socket.
 
-    Datagrams of up to `mtu` octets, including headers, may be passed to the kernel in runs (UDP_SEGMENT).
+    Datagrams of up to `mtu` bytes, including headers, may be passed to the kernel in runs (UDP_SEGMENT).
     """
 
     def __init__(self, address: str, sock: socket.socket, mtu: int, owner: LinkOwner) -> None:
         super().__init__(address, sock, owner)
-        self._largest_in_run = mtu - _HEADERS if SENDS_RUNS else 0
+        self._max_size_in_run = mtu - _HEADERS if SENDS_RUNS else 0
         self._group = OffloadedSender(sock, batches=True)
         self._waits = False
 
     def start(self) -> None:
-        """Tell the owner that it may send."""
-        self._tell_ready(MAX_DATAGRAM - 1)
+        """Notify the owner that it may send."""
+        self._notify_ready(MAX_DATAGRAM - 1)
 
     @property
     def in_flight(self) -> int:
@@ -216,8 +216,8 @@ class UdpRadioLink(_UdpLink):
         return self._group.waiting
 
     def transmit(self, outbox: deque[Message]) -> None:
-        """Send until `outbox` is empty, the kernel accepts no more, or the loop's other work should get its turn."""
-        for _ in range(_CALLS_PER_TURN):
+        """Send until `outbox` is empty, the kernel accepts no more, or it is time to yield to the event loop."""
+        for _ in range(_MAX_CALLS_PER_ITERATION):
             if self._waits or self._closed or not outbox:
                 return
             run = self._take_run(outbox)
@@ -227,13 +227,13 @@ class UdpRadioLink(_UdpLink):
                 self._watcher.add_writer(self._sock.fileno(), self._on_writable)
         if outbox and not self._waits:
             self._waits = True
-            self._loop.call_soon(self._go_on)
+            self._loop.call_soon(self._continue_sending)
 
     def _take_run(self, outbox: deque[Message]) -> list[bytes]:
-        """Take the first message and those of the same size after it."""
+        """Dequeue the first message and any that follow it with the same size."""
         first = encode_datagram(*outbox.popleft())
         run, size = [first], len(first)
-        most = min(_MOST_SEGMENTS, _LARGEST_CALL // size) if size <= self._largest_in_run else 1
+        most = min(_MOST_SEGMENTS, _LARGEST_CALL // size) if size <= self._max_size_in_run else 1
         while outbox and len(run) < most:
             group, body = outbox[0]
             if 1 + len(group) + len(body) != size:  # type: ignore[arg-type]
@@ -245,14 +245,14 @@ class UdpRadioLink(_UdpLink):
     def _on_writable(self) -> None:
         if self._group.flush():
             self._watcher.remove_writer(self._sock.fileno())
-            self._go_on()
+            self._continue_sending()
 
-    def _go_on(self) -> None:
+    def _continue_sending(self) -> None:
         self._waits = False
         if not self._closed:
             self._owner.link_drained(self)
 
     def statistics(self) -> UdpStatistics:
-        """Return the counters."""
+        """Return a snapshot of the counters."""
         refused = self._group.refused
         return UdpStatistics(self._sent - refused - self._group.waiting, refused)

@@ -1,4 +1,4 @@
-"""The kernel's sockets for `udp://`."""
+"""Opens and configures the OS sockets for `udp://`."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from .address import UdpAddress
 def open_sending(endpoint: str, address: UdpAddress, options: StreamOptions) -> socket.socket:
     """Return a non-blocking socket connected to a host or a group.
 
-    Raises EndpointError: no interface matches. Raises ResourceError: the system refuses.
+    Raises EndpointError: no interface matches. Raises ResourceError if a system call fails.
     """
     if address.is_multicast:
         interface = resolve_interface(endpoint, address.interface, address.host, address.port)

@@ -10,19 +10,21 @@ from .address import parse_udp
 from .links import UdpDgramLink, UdpDishLink, UdpRadioLink
 from .sockets import open_receiving, open_sending
 
-_WAYS = {"RADIO": False, "DISH": True, "DGRAM": True}  # whether the type binds
+_TYPE_BINDS = {"RADIO": False, "DISH": True, "DGRAM": True}  # whether the type binds
 
 
 class UdpTransport:
     """Implements `GroupTransport`."""
 
     def check(self, endpoint: str, socket_type: str, *, for_bind: bool) -> str:
-        """Return the endpoint in canonical form. Raises EndpointError: malformed, or not for this socket type."""
-        if socket_type not in _WAYS:
+        """Return the endpoint in canonical form. Raises EndpointError if it is malformed, or not for this socket
+        type.
+        """
+        if socket_type not in _TYPE_BINDS:
             raise EndpointError(endpoint, f"udp:// is for RADIO, DISH and DGRAM, not for {socket_type}")
-        if _WAYS[socket_type] is not for_bind:
-            way = "binds to" if for_bind is False else "connects to"
-            raise EndpointError(endpoint, f"a {socket_type} {way} udp://, never the reverse")
+        if _TYPE_BINDS[socket_type] is not for_bind:
+            verb = "binds to" if for_bind is False else "connects to"
+            raise EndpointError(endpoint, f"a {socket_type} {verb} udp://, never the reverse")
         return str(parse_udp(endpoint, for_bind=for_bind))
 
     def open(
@@ -34,7 +36,9 @@ class UdpTransport:
         *,
         for_bind: bool,
     ) -> GroupLink:
-        """Return a started link. Raises EndpointError: no interface matches. Raises ResourceError: system error."""
+        """Return a started link. Raises EndpointError if no interface matches, and ResourceError if a system call
+        fails.
+        """
         address = parse_udp(endpoint, for_bind=for_bind)
         if not for_bind:
             sock = open_sending(endpoint, address, options)

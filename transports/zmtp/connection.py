@@ -9,7 +9,7 @@ The owner passes received data to `receive_data`, then processes `next_event` un
 `data_to_send`. It calls `handle_timeout` at the time `next_timeout`. After any exception, it must send what
 `data_to_send` still returns, then close.
 
-Spec: RFC 37; if libzmq differs, covey does the same as libzmq.
+Spec: RFC 37; where libzmq deviates, covey follows libzmq.
 """
 
 from __future__ import annotations
@@ -30,7 +30,14 @@ from covey.errors import (
     ProtocolError,
 )
 from covey.security.commands import printable
-from covey.security.mechanism import AuthenticationReply, Mechanism, MechanismState, Room, Sealing, fresh_room
+from covey.security.mechanism import (
+    AuthenticationReply,
+    BufferFactory,
+    Mechanism,
+    MechanismState,
+    Sealing,
+    new_buffer,
+)
 from covey.values import Value
 
 from .commands import (
@@ -63,9 +70,9 @@ class ConnectionConfig(Value):
     heartbeat_timeout: float = 0.0
     heartbeat_ttl: float = 0.0
     max_message_size: int = -1
-    """Largest frame body in octets, -1 for no limit."""
+    """Largest frame body in bytes, -1 for no limit."""
     skips_large: bool = False
-    """Whether the owner takes `frames.SKIPPED` for a frame that does not fit into memory."""
+    """Whether the owner accepts `frames.SKIPPED` for a frame that does not fit in memory."""
     takes_subscriptions: bool = False
     """Whether to accept SUBSCRIBE and CANCEL (PUB, XPUB), or with `by_group` JOIN and LEAVE."""
     by_group: bool = False
@@ -73,12 +80,12 @@ class ConnectionConfig(Value):
     metadata: dict[str, bytes] = field(default_factory=dict)
     encode: Callable[[Sequence[Message]], list[bytes]] = encode_messages
     """Encodes a batch of messages if frames are not sealed."""
-    room: Room = fresh_room
-    """Returns the buffer for sealing a flush or opening a read. Its contents are used up before the next call."""
+    room: BufferFactory = new_buffer
+    """Returns the buffer for sealing a flush or opening a read. Its contents are consumed before the next call."""
 
 
-_LONGEST_IDENTITY = 1024
-"""Octets of the frame that is an old peer's whole handshake; the specification allows 255."""
+_MAX_IDENTITY_FRAME_SIZE = 1024
+"""Maximum size of the frame that forms a legacy peer's entire handshake. The specification allows 255."""
 
 
 class ConnectionState(enum.Enum):
@@ -91,11 +98,11 @@ class ConnectionState(enum.Enum):
 
 
 _TRAFFIC, _UNSEALED, _SEALED_STREAM = ConnectionState.TRAFFIC, Sealing.NONE, Sealing.STREAM
-"""For each read and write: Python 3.11 takes as long to look up a member of an enum as to call a function."""
+"""Aliases for the hot path: in Python 3.11, looking up an enum member costs as much as a function call."""
 
 
 class Connection:
-    """The protocol of one connection; the module's docstring explains its use."""
+    """The protocol state of one connection. See the module docstring for how to drive it."""
 
     __slots__ = (
         "_config",
@@ -107,8 +114,8 @@ class Connection:
         "_has_plain_frames",
         "_heartbeat",
         "_injected",
+        "_legacy_peer",
         "_mechanism",
-        "_old_peer",
         "_peer_minor",
         "_read_subscription",
         "_sealed",
@@ -142,7 +149,7 @@ class Connection:
         )
         self.out: list[bytes] = [self._exchange.begin()]
         """The next result of `data_to_send`."""
-        self._old_peer: PeerVersion | None = None
+        self._legacy_peer: PeerVersion | None = None
         self._has_plain_frames = False
         self._injected: list[Message] = []
         self._encode = config.encode
@@ -154,12 +161,12 @@ class Connection:
     # -- receiving ------------------------------------------------------------------------------------
 
     def receive_data(self, data: bytes | memoryview, now: float, limit: int = 1_000_000) -> list[Message]:
-        """Take received data, and return the messages that it completes; with zero octets, only decode stored data.
+        """Feed received data and return the messages that it completes. With empty data, only decode what is buffered.
 
         Args:
             data: copied before return.
             now: monotonic seconds.
-            limit: most messages to return, at least 1; the rest is stored.
+            limit: maximum number of messages to return, at least 1. The rest is buffered.
 
         Returns:
             Complete messages in order.
@@ -188,8 +195,8 @@ class Connection:
         try:
             if self.state is ConnectionState.GREETING:
                 self._receive_greeting()
-            if self._old_peer is not None and self.state is ConnectionState.HANDSHAKE:
-                self._receive_old_identity(self._old_peer)
+            if self._legacy_peer is not None and self.state is ConnectionState.HANDSHAKE:
+                self._receive_legacy_identity(self._legacy_peer)
                 return
             while (
                 self.state is ConnectionState.HANDSHAKE
@@ -219,7 +226,7 @@ class Connection:
         self._early = self._early[version.consumed :]
         self.state = ConnectionState.HANDSHAKE
         if version.greeting is None:
-            self._old_peer = version
+            self._legacy_peer = version
             return
         greeting = version.greeting
         self._choose_mechanism(greeting.mechanism)
@@ -241,22 +248,22 @@ class Connection:
         self._sealed = SealedFrames(mechanism, self._traffic_command)
         self._stream = SealedStream(mechanism, self._config.room)
 
-    def _receive_old_identity(self, peer: PeerVersion) -> None:
-        """Take the single frame that is an old peer's whole handshake."""
+    def _receive_legacy_identity(self, peer: PeerVersion) -> None:
+        """Handle the single frame that forms a legacy peer's entire handshake."""
         if peer.major == 1:
-            frame = split_v1(self._early, 0, _LONGEST_IDENTITY)
+            frame = split_v1(self._early, 0, _MAX_IDENTITY_FRAME_SIZE)
             if frame is None:
-                if len(self._early) > 2 * _LONGEST_IDENTITY:
+                if len(self._early) > 2 * _MAX_IDENTITY_FRAME_SIZE:
                     raise HandshakeFailed("the peer does not speak ZMTP")
                 return
             flags, identity, end = frame
             if flags:
-                raise HandshakeFailed("the peer does not speak ZMTP: its first octets are not an identity")
+                raise HandshakeFailed("the peer does not speak ZMTP: its first bytes are not an identity")
             self._early = self._early[end:]
             decoder = V1Decoder(self._config.max_message_size)
             self._decoder, self._encode = decoder, encode_v1
         else:
-            whole = split_frame(self._early, _LONGEST_IDENTITY)
+            whole = split_frame(self._early, _MAX_IDENTITY_FRAME_SIZE)
             if whole is None:
                 return
             identity, self._early = whole
@@ -292,7 +299,7 @@ class Connection:
             self._decoder = FrameDecoder(self._traffic_command, limit, is_sealed=True)
         self._has_plain_frames = (
             self._mechanism.sealing is Sealing.NONE
-            and self._old_peer is None
+            and self._legacy_peer is None
             and self._config.max_message_size < 0
         )
         properties = PeerProperties(
@@ -302,12 +309,12 @@ class Connection:
             user_id=self._mechanism.user_id,
             minor=self._peer_minor,
             metadata=dict(metadata),
-            major=self._old_peer.major if self._old_peer is not None else 3,
+            major=self._legacy_peer.major if self._legacy_peer is not None else 3,
         )
         self._events.append(HandshakeDone(properties))
 
     def authenticate(self, reply: AuthenticationReply, now: float) -> None:
-        """Take the authenticator's verdict; call `receive_data` with zero octets afterwards.
+        """Apply the authenticator's verdict; call `receive_data` with empty data afterwards.
 
         Raises:
             AuthenticationFailed: the peer is refused.
@@ -330,7 +337,7 @@ class Connection:
     # -- traffic ------------------------------------------------------------------------------------------
 
     def _receive_traffic(self, data: bytes | memoryview, limit: int) -> list[Message]:
-        """Decode; an error after valid messages is stored in `failure` until they are delivered."""
+        """Decode frames; an error after valid messages is stored in `failure` until they are delivered."""
         messages: list[Message] = []
         try:
             sealing = self._mechanism.sealing
@@ -356,7 +363,7 @@ class Connection:
 
     def _traffic_command(self, body: bytes, messages: list[Message]) -> None:
         """Handle a command; unknown and malformed ones are ignored, as in libzmq."""
-        if self._old_peer is not None:
+        if self._legacy_peer is not None:
             return  # 1.0 and 2.0 have no commands
         if body.startswith(PING):
             parts = ping_parts(body)
@@ -374,7 +381,7 @@ class Connection:
     # -- sending ------------------------------------------------------------------------------------
 
     def encode(self, messages: Sequence[Message]) -> Buffers:
-        """Return buffers with `messages`, framed and sealed, in order. TRAFFIC only."""
+        """Return buffers with `messages`, framed and sealed, in order. Valid only in the TRAFFIC state."""
         sealing = self._mechanism.sealing
         if sealing is _UNSEALED:
             return self._encode(messages)
@@ -392,7 +399,7 @@ class Connection:
 
     def encode_missed(self, count: int) -> Buffers:
         """Return buffers with MISSED; none for ZMTP 3.0 and older, which may not support unknown commands."""
-        if self._old_peer is not None or self._peer_minor == 0:
+        if self._legacy_peer is not None or self._peer_minor == 0:
             return []
         return self._seal_command(encode_missed(count))
 
@@ -407,27 +414,29 @@ class Connection:
 
     @property
     def is_plain(self) -> bool:
-        """Whether frames are of version 3, not sealed and not limited in size, and the next octet begins a message."""
+        """Whether frames are ZMTP 3, unsealed and unlimited in size, and the next byte starts a message."""
         decoder: Any = self._decoder  # a FrameDecoder, as the frames are plain
         return self._has_plain_frames and not self._early and decoder.is_between_messages
 
     @property
     def buffered(self) -> int:
-        """Octets of messages that were received and are not returned yet."""
+        """Number of bytes received but not yet returned as messages."""
         return self._decoder.buffered
 
     @property
     def holds_messages(self) -> bool:
-        """Whether `receive_data` stopped at its limit, so that calling it with zero octets may return more messages."""
+        """Whether `receive_data` stopped at its limit, so that calling it with empty data may return more messages."""
         return self._decoder.at_limit
 
     @property
     def seals_stream(self) -> bool:
-        """Whether a flush is sealed as a whole, so that no message can be taken back once a part of it was sent."""
+        """Whether a flush is sealed as a whole, so that no message can be requeued once part of the flush has been
+        sent.
+        """
         return self._mechanism.sealing is Sealing.STREAM
 
     def overhead(self, message: Message) -> int:
-        """Return the octets that sealing adds to a message, for counting the messages that were sent."""
+        """Return the bytes that sealing adds to a message, for counting the messages that were sent."""
         if self._mechanism.sealing is not Sealing.MESSAGE:
             return v1_overhead(message) if self._encode is encode_v1 else 0
         frames = (message,) if isinstance(message, bytes) else message
@@ -439,14 +448,14 @@ class Connection:
         )
 
     def data_to_send(self) -> list[bytes]:
-        """Return and remove the data that the protocol itself must send (greeting, handshake, PING, PONG)."""
+        """Remove and return the data that the protocol itself must send (greeting, handshake, PING, PONG)."""
         out = self.out
         if out:
             self.out = []
         return out
 
     def next_event(self) -> ConnectionEvent | None:
-        """Return and remove the oldest event, or return None."""
+        """Remove and return the oldest event, or return None."""
         return self._events.pop(0) if self._events else None
 
     # -- time ---------------------------------------------------------------------------------------------
@@ -457,12 +466,12 @@ class Connection:
             return self._timeout_at
         return self._stream.next_timeout(self._heartbeat.next_timeout())
 
-    def excuse_silence(self, now: float) -> None:
-        """Reset the measured silence, because the owner was not reading."""
+    def reset_idle_timer(self, now: float) -> None:
+        """Restart the idle timer, because the owner was not reading."""
         self._heartbeat.heard(now)
 
     def handle_timeout(self, now: float) -> None:
-        """Do what is due: send a PING, or end a connection that is silent.
+        """Run due timers: send a PING, or close an idle connection.
 
         Raises:
             HandshakeFailed: the handshake took too long.
@@ -476,5 +485,5 @@ class Connection:
         if silence is not None:
             self.state = ConnectionState.CLOSED
             raise ProtocolError(f"the peer fell silent {silence:.1f} s ago")
-        if self._heartbeat.take_ping(now):
+        if self._heartbeat.poll_ping(now):
             self.out.extend(self._seal_command(encode_ping(self._config.heartbeat_ttl)))

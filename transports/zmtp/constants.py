@@ -1,4 +1,4 @@
-"""The numbers and names in ZMTP's protocol (RFC 37), with libzmq's differences."""
+"""ZMTP protocol constants (RFC 37), including libzmq's deviations."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ MAX_FRAME_SIZE: Final = 2**47 - 1
 # covey's own limit: RFC 37 has none, and a peer could fill the memory with empty frames.
 MAX_FRAMES_PER_MESSAGE: Final = 100_000
 
-# Greeting, RFC 37 section "Version Negotiation": octets.
+# Greeting sizes in bytes, RFC 37 section "Version Negotiation".
 SIGNATURE_SIZE: Final = 10
 GREETING_SIZE: Final = 64
 
@@ -34,7 +34,7 @@ SOCKET_TYPE_NUMBERS: Final = {
     "XSUB": 10,
 }
 
-# Traffic commands, RFC 37 section "Commands": name-length octet and name.
+# Traffic commands, RFC 37 section "Commands": name-length byte and name.
 PING: Final = b"\x04PING"
 PONG: Final = b"\x04PONG"
 SUBSCRIBE: Final = b"\x09SUBSCRIBE"
@@ -42,5 +42,5 @@ CANCEL: Final = b"\x06CANCEL"
 JOIN: Final = b"\x04JOIN"
 LEAVE: Final = b"\x05LEAVE"
 ERROR: Final = b"\x05ERROR"
-# covey's own command: the number of messages (8 octets) that a subscriber missed because its queue was full.
+# covey's own command: the number of messages (8 bytes) that a subscriber missed because its queue was full.
 MISSED: Final = b"\x06MISSED"

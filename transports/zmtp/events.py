@@ -28,7 +28,7 @@ class PeerProperties(Value):
     everybody: bool = False
     """Whether this stands for all receivers at a multicast address, which get all messages."""
     largest: int = 0
-    """Most octets of a message and its group together, 0 for no limit."""
+    """Maximum size in bytes of a message and its group together, 0 for no limit."""
     waits: bool = False
     """Whether sending waits for the slowest receiver, instead of dropping messages."""
 
@@ -40,7 +40,7 @@ class AuthenticationNeeded(Value):
 
 
 class HandshakeDone(Value):
-    """The handshake is over: messages can be sent and received."""
+    """The handshake is complete: messages can be sent and received."""
 
     properties: PeerProperties
 

@@ -1,9 +1,9 @@
-"""ZMTP 3.x frames. Many are processed at a time, because each operation on a single message is slow in Python.
+"""Encodes and decodes ZMTP 3.x frames. They are processed in bulk, because per-message work is slow in Python.
 
 ::
 
     flags(1)  bit 0 MORE, bit 1 LONG, bit 2 COMMAND
-    size      1 octet, or 8 (network order) when LONG
+    size      1 byte, or 8 (network byte order) when LONG
     body
 
 A message is `bytes` if it has one frame, and `list[bytes]` if it has several.
@@ -29,30 +29,31 @@ Message = bytes | list[bytes]
 
 _LONG_HEADER = Struct(">BQ")
 _SHORT_HEADER_SIZE = 2
-_EMPTY_AND_SHORT = 2 * _SHORT_HEADER_SIZE  # octets of an empty frame and a short header
+_EMPTY_AND_SHORT = 2 * _SHORT_HEADER_SIZE  # size of an empty frame plus a short header
 _EMPTY_FIRST = bytes((MORE, 0, 0))  # an empty frame, and the flags of a short last one
 _LONG_SIZE = Struct(">Q")
 _SHORT_HEADERS = tuple([tuple([bytes((flags, size)) for size in range(256)]) for flags in (0, MORE)])
 _JOIN_LIMIT = 16 * 1024  # larger bodies are passed to the kernel directly, not copied into a batch
 _RUN_BODY_MAX = 4096  # larger bodies are decoded one by one, without copying the data around them first
-_RUN_LEAST = 256  # less data is decoded one by one in the time that it takes to look for a run
+_MIN_RUN_BYTES = 256  # below this, decoding frame by frame is as fast as looking for a run
 _RUN_RETRY = 128  # messages to decode one by one before looking for a run again
 _SKIP_MIN = 1 << 20  # smaller frames are never skipped
-_SKIP_START = 16  # octets of a skipped frame that are delivered if it is the only one
+_SKIP_START = 16  # bytes of a skipped frame that are delivered if it is the only one
 
 
 class _Skipped(bytes):
-    """An empty frame that differs from others by its identity."""
+    """An empty frame that is distinguished by object identity."""
 
 
 SKIPPED: bytes = _Skipped()
 """Stands for the last frame of a message if there was no memory for it. It follows the other frames, or the first 16
-octets of that frame if there are no others."""
+bytes of that frame if there are no others.
+"""
 
 
 @lru_cache(1024)
 def encode_frame_header(size: int, flags: int = 0) -> bytes:
-    """Return the header of a frame whose body has `size` octets."""
+    """Return the header of a frame whose body has `size` bytes."""
     if size <= SHORT_FRAME_MAX:
         return bytes((flags, size))
     return _LONG_HEADER.pack(flags | LONG, size)
@@ -64,7 +65,7 @@ def encode_command(body: bytes) -> bytes:
 
 
 def wire_size(message: Message) -> int:
-    """Return how many octets a message takes on an unsealed connection."""
+    """Return how many bytes a message takes on an unsealed connection."""
     frames = (message,) if isinstance(message, bytes) else message
     return sum(len(frame) + (2 if len(frame) <= SHORT_FRAME_MAX else 9) for frame in frames)
 
@@ -78,7 +79,7 @@ def encode_messages(messages: Sequence[Message]) -> list[bytes]:
     if len(messages) == 1 and type(first) is bytes and (size := len(first)) < _JOIN_LIMIT:
         return [(_SHORT_HEADERS[0][size] if size <= SHORT_FRAME_MAX else encode_frame_header(size)) + first]
     if len(messages) < RUN_MIN:
-        return _join_small(_encode_singly(messages))
+        return _join_small(_encode_individually(messages))
     if type(first) is bytes and len(first) < _JOIN_LIMIT and len({*map(len, messages)}) == 1:
         header = encode_frame_header(len(first))
         try:
@@ -90,11 +91,11 @@ def encode_messages(messages: Sequence[Message]) -> list[bytes]:
         return _encode_columns([cast("Sequence[bytes]", messages)])
     if kinds.count(list) == len(kinds) and [*map(len, messages)].count(len(first)) == len(kinds):
         return _encode_columns([*zip(*cast("Sequence[list[bytes]]", messages), strict=True)])
-    return _join_small(_encode_singly(messages))
+    return _join_small(_encode_individually(messages))
 
 
 def _encode_columns(columns: list[Sequence[bytes]]) -> list[bytes]:
-    """Encode messages with the same number of frames. A column has the first, second ... frame of every message."""
+    """Encode messages with the same number of frames. Column n holds the nth frame of every message."""
     *heads, bodies = columns
     count, step = len(bodies), 2 * len(columns)
     sizes = [*map(len, bodies)]
@@ -120,7 +121,7 @@ def _encode_columns(columns: list[Sequence[bytes]]) -> list[bytes]:
     return _join_small(out)
 
 
-def _encode_singly(messages: Sequence[Message]) -> list[bytes]:
+def _encode_individually(messages: Sequence[Message]) -> list[bytes]:
     """Return header and body of every frame."""
     out: list[bytes] = []
     append = out.append
@@ -168,7 +169,7 @@ def split_frame(data: bytes, max_size: int) -> tuple[bytes, bytes] | None:
             return None
         begin, size = _LONG_HEADER.size, _LONG_SIZE.unpack_from(data, 1)[0]
     if size > max_size:
-        raise ProtocolError(f"a frame of {size} octets, of which at most {max_size} are allowed here")
+        raise ProtocolError(f"a frame of {size} bytes, of which at most {max_size} are allowed here")
     if len(data) < begin + size:
         return None
     return data[begin : begin + size], data[begin + size :]
@@ -179,9 +180,9 @@ class FrameDecoder:
 
     Args:
         on_command: called with (body, messages so far); may append a message for the command.
-        max_size: largest frame body in octets, -1 for no limit.
-        is_sealed: each frame contains one sealed frame. Its header is not sealed, so a flag other than LONG shows
-            that an attacker has changed it.
+        max_size: largest frame body in bytes, -1 for no limit.
+        is_sealed: each frame contains one sealed frame. Its header is not sealed, so a flag other than LONG shows that
+            an attacker has tampered with it.
         skips: whether to deliver `SKIPPED` for a large last frame instead of raising MemoryError.
     """
 
@@ -217,26 +218,26 @@ class FrameDecoder:
         self._position = 0
         self._parts: list[bytes] | None = None  # frames of a message that is not complete
         self._body = BytesIO()  # the start of a large frame that is not complete
-        self._missing = 0  # octets that this frame still needs
+        self._missing = 0  # bytes that this frame still needs
         self._more = 0  # its flags
         self.at_limit = False  # whether the last feed stopped at the limit of messages
 
     @property
     def is_between_messages(self) -> bool:
-        """Whether all data is decoded, and the next octet begins a message."""
+        """Whether all data is decoded, and the next byte begins a message."""
         return not (self._data or self._missing or self._parts)
 
     @property
     def buffered(self) -> int:
-        """Octets stored until more arrive, or the owner accepts more messages."""
+        """Number of bytes buffered until more data arrives or the owner accepts more messages."""
         return len(self._data) - self._position + self._body.tell()
 
     def feed(self, data: bytes | memoryview, messages: list[Message], limit: int) -> None:
-        """Decode stored data and `data` until `messages` has `limit` entries; store the rest.
+        """Decode buffered data and `data` until `messages` has `limit` entries; buffer the rest.
 
         Args:
             data: any length; copied before return.
-            messages: complete messages are appended here, also those before an error.
+            messages: complete messages are appended here, including those before an error.
             limit: at least 1.
 
         Raises:
@@ -283,12 +284,12 @@ class FrameDecoder:
             self._position = 0
 
     def _decode_some(self, messages: list[Message], limit: int) -> bool:
-        """Decode a run of messages with the same layout, or some frames; return False if no complete one is left."""
+        """Decode a run of messages with the same layout, or some frames; return False if no complete frame remains."""
         data, before = self._data, self._position
         left = len(data) - before
         if left < _SHORT_HEADER_SIZE:
             return False
-        if left >= _RUN_LEAST and self._parts is None and self._decode_run(messages, limit):
+        if left >= _MIN_RUN_BYTES and self._parts is None and self._decode_run(messages, limit):
             return True
         if type(data) is not bytes and (left <= _RUN_BODY_MAX or not _is_large(data, before)):
             self._data = bytes(data[before:])
@@ -344,7 +345,7 @@ class FrameDecoder:
             position = after
             if flags & unusual or len(parts or ()) >= MAX_FRAMES_PER_MESSAGE:
                 self._position = position
-                self._take_frame(flags, body, messages)
+                self._handle_frame(flags, body, messages)
                 parts = self._parts
             elif flags & MORE:
                 if parts is None:
@@ -359,7 +360,9 @@ class FrameDecoder:
         self._position = position
 
     def _begin_body(self, flags: int, size: int, begin: int) -> int:
-        """Store the beginning of a frame. Memory is only allocated for received data, not for the header's size."""
+        """Buffer the start of a frame. Memory is allocated only for data received, never for the size that the header
+        claims.
+        """
         self._check_sealed(flags)
         self._missing = size - self._body.write(self._data[begin:])
         self._more = flags
@@ -379,7 +382,7 @@ class FrameDecoder:
         # `getvalue` makes no copy, so a large frame needs its memory only once.
         body = SKIPPED if self._is_skipping else self._body.getvalue()
         self._body, self._is_skipping = BytesIO(), False
-        self._take_frame(self._more, body, messages)
+        self._handle_frame(self._more, body, messages)
         return True
 
     def _collect(self, piece: bytes | memoryview) -> None:
@@ -393,14 +396,14 @@ class FrameDecoder:
         ):
             self._body.write(piece)
             return
-        start = bytes(self._body.getbuffer()[:_SKIP_START])  # a buffer that cannot grow loses its content
+        start = bytes(self._body.getbuffer()[:_SKIP_START])  # a buffer that fails to grow loses its content
         try:
             self._body.write(piece)
         except MemoryError:
             self._body, self._is_skipping = BytesIO(), True
             self._parts = self._parts or [start]
 
-    def _take_frame(self, flags: int, body: bytes, messages: list[Message]) -> None:
+    def _handle_frame(self, flags: int, body: bytes, messages: list[Message]) -> None:
         """Process one frame: a command, a part of a message, or its last frame."""
         self._check_sealed(flags)
         if flags & COMMAND:
@@ -428,11 +431,9 @@ class FrameDecoder:
 
     def _refuse_size(self, size: int) -> None:
         if self._is_sealed and size > MAX_FRAME_SIZE:
-            raise Tampered(f"a sealed frame of {size} octets: its header was altered")
-        limit = (
-            f"over maxmsgsize {self.max_size}" if self.max_size >= 0 else "more than any machine can store"
-        )
-        raise ProtocolError(f"a frame of {size} octets, {limit}")
+            raise Tampered(f"a sealed frame of {size} bytes: its header was altered")
+        limit = f"over maxmsgsize {self.max_size}" if self.max_size >= 0 else "more than any machine can hold"
+        raise ProtocolError(f"a frame of {size} bytes, {limit}")
 
 
 def _is_large(data: bytes | memoryview, position: int) -> bool:

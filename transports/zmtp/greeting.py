@@ -1,4 +1,4 @@
-"""The ZMTP 3.x greeting: the first 64 octets in each direction.
+"""The ZMTP 3.x greeting: the first 64 bytes in each direction.
 
 ::
 
@@ -26,20 +26,20 @@ class Greeting(Value):
     """The fields of a greeting."""
 
     mechanism: str
-    """NULL, PLAIN, CURVE, NOISE: up to 20 octets of ASCII."""
+    """NULL, PLAIN, CURVE, NOISE: up to 20 bytes of ASCII."""
     as_server: bool = False
     major: int = 3
     minor: int = 1
 
     def encode(self) -> bytes:
-        """Return the 64 octets."""
+        """Return the 64 bytes."""
         head = _SIGNATURE + bytes((self.major, self.minor)) + self.mechanism.encode().ljust(20, b"\0")
         # Like libzmq, we always send as-server 0: options determine which end is the server.
         return head.ljust(GREETING_SIZE, b"\0")
 
     @classmethod
     def decode(cls, data: bytes) -> Greeting:
-        """Decode 64 octets.
+        """Decode 64 bytes.
 
         Raises:
             HandshakeFailed: not a greeting of ZMTP 3.
@@ -54,10 +54,10 @@ class Greeting(Value):
 
 
 def check_signature(data: bytes) -> None:
-    """Check the signature's octets that have arrived.
+    """Validate as much of the signature as has arrived.
 
     Raises:
         HandshakeFailed: the peer does not speak ZMTP.
     """
     if data[0] != 0xFF or (len(data) >= SIGNATURE_SIZE and not data[9] & 1):
-        raise HandshakeFailed("the peer does not speak ZMTP: its first octets are not a signature")
+        raise HandshakeFailed("the peer does not speak ZMTP: its first bytes are not a signature")

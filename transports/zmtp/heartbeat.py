@@ -1,4 +1,4 @@
-"""Heartbeats: PINGs at an interval, and the time of silence after which a connection is closed.
+"""Heartbeats: periodic PINGs, and the idle timeout after which a connection is closed.
 
 Spec: RFC 37, section "Connection Heartbeating". Times are monotonic seconds.
 """
@@ -9,7 +9,7 @@ import math
 
 
 class Heartbeat:
-    """The timers of one connection's heartbeats; times are passed as arguments.
+    """The timers of one connection's heartbeats; the caller supplies the time.
 
     Args:
         interval: seconds between PINGs, 0 for none.
@@ -32,17 +32,17 @@ class Heartbeat:
             self._next_ping = now + self._interval
 
     def heard(self, now: float) -> None:
-        """Note that data arrived."""
+        """Record that data arrived."""
         self._heard_at = now
         self._dead_at = None
 
     def promised(self, ttl: float) -> None:
-        """Take a PING's time to live: after this time of silence, the connection must be closed."""
+        """Apply a PING's time to live: the connection must be closed after that much silence."""
         if ttl:
             self._dead_at = self._heard_at + ttl
 
     def next_timeout(self) -> float | None:
-        """Return the time at which something is due, or None."""
+        """Return the time of the next deadline, or None."""
         if self._next_ping is None or self._dead_at is None:
             return self._dead_at if self._next_ping is None else self._next_ping
         return min(self._next_ping, self._dead_at)
@@ -53,7 +53,7 @@ class Heartbeat:
             return now - self._heard_at
         return None
 
-    def take_ping(self, now: float) -> bool:
+    def poll_ping(self, now: float) -> bool:
         """Return whether a PING is due; if so, the caller must send it."""
         if self._next_ping is None or now < self._next_ping:
             return False

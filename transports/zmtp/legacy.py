@@ -2,7 +2,7 @@
 
 ::
 
-    length   1 octet (1..254), or FF and 8 octets in network order; counts flags and body
+    length   1 byte (1..254), or FF and 8 bytes in network byte order; counts flags and body
     flags    bit 0 MORE, the others reserved
     body
 
@@ -38,7 +38,7 @@ def encode_v1(messages: Sequence[Message]) -> list[bytes]:
 
 
 def v1_overhead(message: Message) -> int:
-    """Return how many more octets a message takes than in ZMTP 2 and 3."""
+    """Return how many more bytes a message takes than in ZMTP 2 and 3."""
     frames = [message] if isinstance(message, bytes) else message
     return sum(
         (2 if len(frame) + 1 < _LONG else 10) - (2 if len(frame) <= SHORT_FRAME_MAX else 9)
@@ -62,7 +62,7 @@ def split_v1(data: bytes | bytearray, at: int, max_size: int) -> tuple[int, byte
     if size == 0:
         raise ProtocolError("a ZMTP 1.0 frame without flags")
     if size - 1 > MAX_FRAME_SIZE or 0 <= max_size < size - 1:
-        raise ProtocolError(f"a frame of {size - 1} octets, over maxmsgsize {max_size}")
+        raise ProtocolError(f"a frame of {size - 1} bytes, over maxmsgsize {max_size}")
     end = begin + size
     if end > len(data):
         return None
@@ -82,11 +82,11 @@ class V1Decoder:
 
     @property
     def buffered(self) -> int:
-        """Octets stored until more arrive, or the owner accepts more messages."""
+        """Number of bytes buffered until more data arrives or the owner accepts more messages."""
         return len(self._data)
 
     def feed(self, data: bytes | memoryview, messages: list[Message], limit: int) -> None:
-        """Decode stored data and `data` until `messages` has `limit` entries; store the rest.
+        """Decode buffered data and `data` until `messages` has `limit` entries; buffer the rest.
 
         Raises:
             ProtocolError: a frame is too large or violates ZMTP 1.0.
@@ -95,11 +95,11 @@ class V1Decoder:
         position = 0
         while len(messages) < limit and (frame := split_v1(self._data, position, self.max_size)) is not None:
             flags, body, position = frame
-            self._take(flags, body, messages)
+            self._handle_frame(flags, body, messages)
         del self._data[:position]
         self.at_limit = len(messages) >= limit and bool(self._data)
 
-    def _take(self, flags: int, body: bytes, messages: list[Message]) -> None:
+    def _handle_frame(self, flags: int, body: bytes, messages: list[Message]) -> None:
         if flags & MORE:
             if len(self._parts) >= MAX_FRAMES_PER_MESSAGE:
                 raise ProtocolError(f"a message of more than {MAX_FRAMES_PER_MESSAGE} frames")

@@ -9,36 +9,36 @@ from struct import Struct
 from .constants import LONG, MORE
 
 RUN_MIN = 8
-"""Fewest messages of one layout that are processed as a run."""
+"""Minimum number of messages with one layout that are processed as a run."""
 LONG_HEADER_SIZE = 9
-"""Octets of a long frame's header; a short frame's has two."""
-_MOST_FRAMES = 8  # of a message in a run
-_LONGEST_RUN = 4096
+"""Size of a long frame's header. A short frame's header has two bytes."""
+_MAX_FRAMES = 8  # per message in a run
+_MAX_RUN_LENGTH = 4096
 _GROUP = 16  # single-frame messages that one call splits
 _LONG_SIZE = Struct(">Q")
 
 Layout = tuple[tuple[int, int], ...]
-"""For each frame of a message: the octets of its header, and of its body."""
+"""The header size and body size of each frame of a message."""
 
 
-def layout_of(data: bytes | memoryview, position: int, largest: int) -> Layout | None:
+def layout_of(data: bytes | memoryview, position: int, max_size: int) -> Layout | None:
     """Return the layout of the message at `position`, or None if it is incomplete or cannot be in a run.
 
     Args:
         data: received data.
         position: the beginning of a message.
-        largest: most octets that a body may have.
+        max_size: maximum size of a body.
     """
     frames: list[tuple[int, int]] = []
     end = len(data)
-    while position + LONG_HEADER_SIZE <= end and len(frames) < _MOST_FRAMES:
+    while position + LONG_HEADER_SIZE <= end and len(frames) < _MAX_FRAMES:
         flags = data[position]
         if flags & ~(MORE | LONG):
             return None
         header, size = 2, data[position + 1]
         if flags & LONG:
             header, size = LONG_HEADER_SIZE, _LONG_SIZE.unpack_from(data, position + 1)[0]
-        if size > largest:
+        if size > max_size:
             return None
         frames.append((header, size))
         position += header + size
@@ -47,25 +47,25 @@ def layout_of(data: bytes | memoryview, position: int, largest: int) -> Layout |
     return None
 
 
-def count_equal(data: bytes, position: int, layout: Layout, stride: int, most: int) -> int:
-    """Return how many messages from `position` on have the layout of the first, at most `most`.
+def count_equal(data: bytes, position: int, layout: Layout, stride: int, limit: int) -> int:
+    """Return how many messages starting at `position` have the layout of the first, at most `limit`.
 
     Args:
-        data: complete messages, at least `most` if they are equal.
+        data: complete messages, at least `limit` if they are equal.
         position: the beginning of the first message.
         layout: the layout of that message.
-        stride: octets of a message.
-        most: at least 1.
+        stride: size of one message.
+        limit: upper bound on the result, at least 1.
     """
-    most = min(most, _LONGEST_RUN)
+    limit = min(limit, _MAX_RUN_LENGTH)
     for size, body in layout:
         for at in range(position, position + size):
-            column = data[at : at + most * stride : stride]
+            column = data[at : at + limit * stride : stride]
             first = column[:1]
-            if column != first * most:
-                most -= len(column.lstrip(first))
+            if column != first * limit:
+                limit -= len(column.lstrip(first))
         position += size + body
-    return most
+    return limit
 
 
 def cut_run(
@@ -89,16 +89,16 @@ def cut_bodies(data: bytes | memoryview, position: int, header: int, size: int, 
     return bodies + [bytes(data[at : at + size]) for at in range(grouped + header, end, stride)]
 
 
-def cut_short(data: bytes, position: int, messages: list[bytes | list[bytes]], most: int) -> int:
-    """Append at most `most` messages of one or two short frames, up to one that is different or incomplete.
+def cut_short(data: bytes, position: int, messages: list[bytes | list[bytes]], limit: int) -> int:
+    """Append at most `limit` messages of one or two short frames, stopping at one that is different or incomplete.
 
     Returns:
         The position after the last appended message.
     """
     end = len(data)
-    last = end - 1  # a header has two octets
+    last = end - 1  # a header has two bytes
     append = messages.append
-    for _ in range(most):
+    for _ in range(limit):
         if position >= last:
             break
         flags, begin = data[position], position + 2

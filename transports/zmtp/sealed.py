@@ -10,14 +10,16 @@ from collections.abc import Callable, Sequence
 from typing import cast
 
 from covey.errors import ProtocolError
-from covey.security.mechanism import Mechanism, Room, Sealing
+from covey.security.mechanism import BufferFactory, Mechanism, Sealing
 
 from .constants import COMMAND, LONG, MAX_FRAMES_PER_MESSAGE, MORE
 from .frames import FrameDecoder, Message, encode_frame_header, split_frame
 from .legacy import V1Decoder
 
 Buffers = Sequence[bytes | bytearray | memoryview]
-"""Data to send, in order. A `memoryview` is the only buffer, and shared: what is not sent at once must be copied."""
+"""Data to send, in order. A `memoryview` is always the only buffer and is shared, so anything not sent immediately must
+be copied.
+"""
 
 
 class SealedStream:
@@ -25,12 +27,12 @@ class SealedStream:
 
     Args:
         mechanism: seals and opens.
-        room: returns the buffer for this. Its contents are sent, copied or decoded before the next use.
+        room: returns the scratch buffer. Its contents are sent, copied or decoded before the next use.
     """
 
     __slots__ = ("_mechanism", "_retire_at", "_room")
 
-    def __init__(self, mechanism: Mechanism, room: Room) -> None:
+    def __init__(self, mechanism: Mechanism, room: BufferFactory) -> None:
         self._mechanism = mechanism
         self._room = room
         self._retire_at: float | None = None
@@ -43,10 +45,10 @@ class SealedStream:
     def receive(
         self, data: bytes | memoryview, decoder: FrameDecoder | V1Decoder, messages: list[Message], limit: int
     ) -> None:
-        """Open `data`, and decode its contents and stored data until `messages` has `limit` entries.
+        """Open `data`, and decode its contents and buffered data until `messages` has `limit` entries.
 
         Raises:
-            ProtocolError: a record does not open; the messages before it have been appended.
+            ProtocolError: a record fails authentication; the messages before it have been appended.
         """
         broken: ProtocolError | None = None
         opened: list[memoryview] = []
@@ -65,7 +67,7 @@ class SealedStream:
         return self._mechanism.seal_records(frames, self._room)
 
     def seal_command(self, frame: bytes) -> list[bytes]:
-        """Return a command's records, in a new buffer: the shared one may have data that is being decoded."""
+        """Return a command's records, in a new buffer: the shared one may hold data that is being decoded."""
         return [b"".join(self._mechanism.seal_records([frame]))]
 
     def next_timeout(self, other: float | None) -> float | None:
@@ -76,13 +78,13 @@ class SealedStream:
         return min(due, other)
 
     def handle_timeout(self, now: float) -> None:
-        """Replace the sending key if its lifetime is over."""
+        """Replace the sending key if it has expired."""
         if self._retire_at is not None and now >= self._retire_at:
             self._mechanism.retire_key()
             self._retire_at = now + self._mechanism.key_lifetime
 
 
-SEAL_OVERHEAD = 33  # octets that a CURVE MESSAGE adds to its content, RFC 26
+SEAL_OVERHEAD = 33  # bytes that a CURVE MESSAGE adds to its content, RFC 26
 _INNER_COMMAND = 2
 
 
@@ -93,7 +95,7 @@ def split_handshake(data: bytes, mechanism: Mechanism) -> tuple[bytes, bytes] | 
         ProtocolError: it is longer than the mechanism allows; or the mechanism protects the connection, and the
             frame's header was altered.
     """
-    frame = split_frame(data, mechanism.longest_command)
+    frame = split_frame(data, mechanism.max_command_size)
     if frame is not None and mechanism.sealing is not Sealing.NONE and data[0] & ~LONG != COMMAND:
         raise ProtocolError("a frame in the handshake that is not a command")
     return frame
@@ -120,7 +122,7 @@ def _as_frames(messages: Sequence[Message]) -> tuple[bytes, list[bytes]]:
 
 
 class SealedFrames:
-    """Opens sealed frames and joins them to messages.
+    """Opens sealed frames and assembles them into messages.
 
     Args:
         mechanism: opens the frames.
@@ -138,7 +140,7 @@ class SealedFrames:
         """Open each of `sealed` and append complete messages to `opened`.
 
         Raises:
-            Tampered: a frame does not open.
+            Tampered: a frame fails authentication.
             ProtocolError: a message has too many parts, or a command has several.
         """
         flags = bytearray()
@@ -149,9 +151,9 @@ class SealedFrames:
             if self._parts is None and not any(flags):
                 opened += payloads
             else:
-                self._sort(flags, payloads, opened)
+                self._handle_frames(flags, payloads, opened)
 
-    def _sort(self, flags: bytearray, payloads: list[bytes], opened: list[Message]) -> None:
+    def _handle_frames(self, flags: bytearray, payloads: list[bytes], opened: list[Message]) -> None:
         """Process frames one by one: commands, parts of messages, and their last frames."""
         for flag, payload in zip(flags, payloads, strict=True):
             if flag & _INNER_COMMAND:

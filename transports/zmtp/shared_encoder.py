@@ -8,7 +8,7 @@ from .frames import Message, encode_messages
 
 
 class SharedEncoder:
-    """Stores the last batch, and returns the same buffers if it gets the same batch again.
+    """Caches the last batch, and returns the same buffers if it gets the same batch again.
 
     Comparing batches is fast: the same objects are compared by address, and others usually differ at the first one.
     """

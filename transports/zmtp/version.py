@@ -1,12 +1,12 @@
 """Detects the peer's version of ZMTP and adapts our greeting to it.
 
-The first ten octets are valid in every version: a signature in 2.0 and 3.x, and in 1.0 the header of a long
-frame with our identity. So they are sent first; the rest depends on the peer's octets::
+The first ten bytes are valid in every version: a signature in 2.0 and 3.x, and in 1.0 the header of a long frame with
+our identity. So they are sent first; the rest depends on the peer's bytes::
 
-    peer's octets                    it speaks    we continue with
-    first is not FF, or 9 is even    1.0          our identity's body
-    octet 10 (revision) is 0 or 1    1.0 or 2.0   03, socket type, identity frame
-    octet 10 is 2 or more            3.x          03, the rest of the greeting
+    peer's bytes                    it speaks    we continue with
+    first is not FF, or 9 is even   1.0          our identity's body
+    byte 10 (revision) is 0 or 1    1.0 or 2.0   03, socket type, identity frame
+    byte 10 is 2 or more            3.x          03, the rest of the greeting
 
 Older versions are accepted only without protection: 1.0 and 2.0 have no mechanisms, so an attacker who could
 force them would disable every protection.
@@ -24,7 +24,7 @@ from .frames import encode_frame_header
 from .greeting import MECHANISM_END, Greeting, check_signature
 from .legacy import encode_v1
 
-_OLD_GREETING_SIZE = 12  # signature, revision, socket type
+_LEGACY_GREETING_SIZE = 12  # signature, revision, socket type
 _VERSION_END = 12  # signature, major, minor
 _TYPE_NAMES = {number: name for name, number in SOCKET_TYPE_NUMBERS.items()}
 
@@ -35,11 +35,11 @@ class PeerVersion(Value):
     major: int
     """1, 2 or 3."""
     consumed: int
-    """Octets of its greeting."""
+    """Bytes of its greeting."""
     greeting: Greeting | None = None
     """The greeting of a peer with ZMTP 3."""
     socket_type: str = ""
-    """The socket type of an old peer, from its number; empty if unknown."""
+    """The socket type of a legacy peer, from its number; empty if unknown."""
 
 
 class VersionExchange:
@@ -47,12 +47,12 @@ class VersionExchange:
 
     Args:
         greeting: our greeting.
-        choice: mechanisms from which the peer's greeting selects one. If there are any, we send our greeting only up
-            to the mechanism until we have the peer's. A peer that names another mechanism does not get the rest, so
-            that libzmq tries again: it may be accepted later.
-        socket_type: our socket type, for old peers.
-        identity: our identity, for old peers.
-        may_downgrade: whether old peers are accepted.
+        choice: mechanisms from which the peer's greeting selects one. If there are any, we send our greeting only up to
+            the mechanism until we have the peer's. A peer that names another mechanism does not get the rest, so that
+            libzmq retries, as it may be accepted later.
+        socket_type: our socket type, for legacy peers.
+        identity: our identity, for legacy peers.
+        may_downgrade: whether legacy peers are accepted.
     """
 
     __slots__ = ("_choice", "_greeting", "_identity", "_may_downgrade", "_sent", "_socket_type")
@@ -75,7 +75,7 @@ class VersionExchange:
         self._sent = 0
 
     def begin(self) -> bytes:
-        """Return the octets to send before any have arrived from the peer."""
+        """Return the bytes to send before any have arrived from the peer."""
         if self._may_downgrade:
             return self._send_to(SIGNATURE_SIZE)
         return self._send_to(_VERSION_END if self._choice else GREETING_SIZE)
@@ -85,7 +85,7 @@ class VersionExchange:
         return self._greeting[begin : self._sent]
 
     def receive(self, early: bytes) -> tuple[bytes, PeerVersion | None]:
-        """Return (octets to send, the peer's version or None), given all octets that have arrived so far.
+        """Return (bytes to send, the peer's version or None), given all bytes that have arrived so far.
 
         Raises:
             HandshakeFailed: not ZMTP, or a version that is not accepted here.
@@ -107,7 +107,7 @@ class VersionExchange:
             return out + self._rest_for(early), _version_3(early)
         if not self._may_downgrade:
             raise HandshakeFailed(f"the peer speaks ZMTP revision {early[SIGNATURE_SIZE]}, too old")
-        return self._receive_old(early, out)
+        return self._receive_legacy(early, out)
 
     def _rest_for(self, early: bytes) -> bytes:
         """Return the rest of our greeting."""
@@ -118,20 +118,20 @@ class VersionExchange:
             self._greeting = self._greeting[:_VERSION_END] + wanted + self._greeting[MECHANISM_END:]
         return self._send_to(GREETING_SIZE)
 
-    def _receive_old(self, early: bytes, out: bytes) -> tuple[bytes, PeerVersion | None]:
+    def _receive_legacy(self, early: bytes, out: bytes) -> tuple[bytes, PeerVersion | None]:
         major = early[SIGNATURE_SIZE] + 1
-        if self._sent < _OLD_GREETING_SIZE:
-            self._sent = _OLD_GREETING_SIZE
+        if self._sent < _LEGACY_GREETING_SIZE:
+            self._sent = _LEGACY_GREETING_SIZE
             out += bytes((SOCKET_TYPE_NUMBERS[self._socket_type],))
             out += (
                 encode_v1([self._identity])[0]
                 if major == 1
                 else encode_frame_header(len(self._identity)) + self._identity
             )
-        if len(early) < _OLD_GREETING_SIZE:
+        if len(early) < _LEGACY_GREETING_SIZE:
             return out, None
         name = _TYPE_NAMES.get(early[SIGNATURE_SIZE + 1], "")
-        return out, PeerVersion(major, _OLD_GREETING_SIZE, socket_type=name)
+        return out, PeerVersion(major, _LEGACY_GREETING_SIZE, socket_type=name)
 
 
 def _version_3(early: bytes) -> PeerVersion | None:

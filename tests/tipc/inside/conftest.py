@@ -13,7 +13,7 @@ from tests.tipc.relay import relay_folder
 TOLERANCE_MS = 500
 """How long the link of these nodes may be silent; the kernel's own 1500 would only make tests slower."""
 LOSSY = "loss 5% delay 1ms"
-"""One frame in twenty is lost and the rest is delayed by a millisecond, in each direction."""
+"""One frame in twenty is lost and the rest are delayed by a millisecond, in each direction."""
 
 
 def pytest_configure(config: pytest.Config) -> None:

@@ -1,4 +1,4 @@
-"""Endpoints, read by us and by libzmq."""
+"""Endpoint parsing, compared with libzmq's."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def test_reads_the_same_endpoints_as_libzmq() -> None:
     done = subprocess.run(argv, input=json.dumps(texts), capture_output=True, text=True, check=True)
     theirs = dict(zip(texts, json.loads(done.stdout), strict=True))
     for text, (binds, connects) in theirs.items():
-        # libzmq takes a range to connect to, and then retries for ever what the kernel refuses
+        # libzmq accepts a range for connect, then retries forever while the kernel refuses it
         is_range = binds and isinstance(parse(f"tipc://{text}"), ServiceRange)
         ours = (reads(parse_for_bind, text), reads(parse_for_connect, text))
         assert ours == (binds, connects and not is_range), text

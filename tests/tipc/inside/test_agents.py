@@ -29,7 +29,7 @@ def secret_file(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @contextlib.asynccontextmanager
 async def running(node: Node, *argv: str) -> AsyncIterator[Process]:
-    """Run `covey` on a node, and kill it in the end."""
+    """Run `covey` on a node, and kill it afterwards."""
     process = await asyncio.create_subprocess_exec(*node.command([*COVEY, *argv]), stdout=PIPE)
     try:
         yield process
@@ -52,7 +52,7 @@ async def until(process: Process, *kinds: str) -> dict[str, dict[str, Any]]:
     return found
 
 
-def test_there_is_no_ip(cluster: Cluster) -> None:
+def test_the_guests_have_no_ip_network(cluster: Cluster) -> None:
     for node in cluster.nodes:
         assert "inet" not in node.run("ip", "address")
         assert node.run("ip", "route") == node.run("ip", "-6", "route") == ""
@@ -95,7 +95,7 @@ async def test_agents_meet_lose_and_regain_each_other(cluster: Cluster, secret_f
             assert (await until(far, "entered"))["entered"]["name"] == "here"
 
 
-async def test_what_one_publishes_the_other_prints(cluster: Cluster, secret_file: Path) -> None:
+async def test_a_published_message_is_printed_by_the_other_agent(cluster: Cluster, secret_file: Path) -> None:
     here, there = cluster.nodes
     mesh = ["--mesh", "lab", "--secret-file", str(secret_file)]
     async with (

@@ -1,4 +1,4 @@
-"""`covey bench tipc`: beside libzmq in the same kernel."""
+"""`covey bench tipc`: compared with libzmq in the same kernel."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ import sys
 from tests.tipc.cluster import Node
 
 
-def test_the_bench_gives_figures_for_both(here: Node) -> None:
-    """How fast each is on a quiet machine, `python -m benchmarks.tipc` tells."""
+def test_the_bench_reports_both_transports(here: Node) -> None:
+    """Run `python -m benchmarks.tipc` on an idle machine for the actual speeds."""
     argv = [
         "bench",
         "tipc",

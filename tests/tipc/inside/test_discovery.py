@@ -40,7 +40,7 @@ async def member(
     secret: Secret | None = None,
     watch: Callable[[TopologyEvent], None] | None = None,
 ) -> AsyncIterator[tuple[UUID, asyncio.Queue[Sighting]]]:
-    """Announce somebody on a node, and give its uuid and what it sights."""
+    """Announce a member on a node, and yield its uuid and its sightings."""
     seen: asyncio.Queue[Sighting] = asyncio.Queue()
     announcement = Announcement(uuid4(), 5000, b"k" * 32 if secret else None)
     codec = SealedBeacons(BeaconSealer(secret, mesh), 1) if secret else None

@@ -1,4 +1,4 @@
-"""What the other tests of this folder take for granted about the guest."""
+"""Checks the assumptions that the other tests in this folder make about the guest."""
 
 from __future__ import annotations
 

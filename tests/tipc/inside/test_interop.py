@@ -226,7 +226,7 @@ async def test_curve(peer: Peer, way: Way) -> None:
             assert await theirs.recv_many(COUNT) == [[number] for number in numbers()]
 
 
-async def test_a_listener_that_comes_later_is_found(peer: Peer) -> None:
+async def test_a_late_listener_is_found(peer: Peer) -> None:
     endpoint = f"tipc://{{{next(_types)},4}}"
     async with covey.Push(reconnect_ivl=50) as push, asyncio.timeout(60):
         await push.connect(endpoint)
@@ -237,7 +237,7 @@ async def test_a_listener_that_comes_later_is_found(peer: Peer) -> None:
 
 
 async def fill(push: covey.Push) -> None:
-    """Send until there is no more room anywhere."""
+    """Send until every buffer is full."""
     while True:
         try:
             push.send_nowait(bytes(100_000))
@@ -246,11 +246,11 @@ async def fill(push: covey.Push) -> None:
         await asyncio.sleep(0)
 
 
-async def test_a_socket_without_readers_closes_without_holding_up_the_loop(peer: Peer) -> None:
+async def test_a_socket_without_readers_closes_without_blocking_the_loop(peer: Peer) -> None:
     push = covey.Push(linger=0, sndhwm=100)
     theirs = await peer.open("PULL", rcvhwm=1)
     await Way(*LINKS[0]).link(push, theirs)
     await fill(push)
     await push.close()
-    # It is a thread that the kernel holds up, for seconds.
+    # The kernel blocks a thread for seconds here.
     assert "close tipc" in {thread.name for thread in threading.enumerate()}

@@ -1,4 +1,4 @@
-"""Messages to many, on two nodes."""
+"""Multicast across two nodes."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ LARGE = bytes(1000)
 
 
 class Member(TipcGroupLink):
-    """A link that owns itself and keeps what it is told."""
+    """A link that is its own owner and records its callbacks."""
 
     def __init__(self, address: ServiceAddress | ServiceRange, *, receives: bool) -> None:
         super().__init__(address, self, self._keep, receives=receives)
@@ -103,7 +103,7 @@ async def test_a_group_of_four_loses_nothing_keeps_order_and_sees_one_leave(here
         assert radio.statistics().sent == MESSAGES
 
 
-async def test_a_slow_member_holds_the_group_back_until_it_reads_or_leaves(here: Node, there: Node) -> None:
+async def test_a_slow_member_blocks_the_group_until_it_reads_or_leaves(here: Node, there: Node) -> None:
     group = ServiceAddress(9301, 0)
     async with (
         asyncio.timeout(30),
@@ -155,13 +155,13 @@ async def test_a_cancelled_send_was_not_sent_and_harms_no_other(here: Node) -> N
         assert listener.messages[-1] == (b"patient", LARGE)
 
 
-async def test_a_group_without_members_hears_nothing(here: Node) -> None:
+async def test_a_group_without_members_receives_nothing(here: Node) -> None:
     async with opened(here, ServiceAddress(9303, 0), receives=False) as (radio, _):
         await radio.send(b"g", b"anybody?")
         assert radio.statistics().unheard == 1
 
 
-async def test_a_service_range_reaches_whoever_binds_a_part_of_it(here: Node, there: Node) -> None:
+async def test_a_service_range_reaches_every_socket_bound_inside_it(here: Node, there: Node) -> None:
     async with (
         asyncio.timeout(60),
         opened(here, ServiceRange(9304, 0, 10)) as (_, low),
@@ -182,7 +182,9 @@ async def test_a_service_range_reaches_whoever_binds_a_part_of_it(here: Node, th
         assert (b"g", b"to the high one") not in low.messages
 
 
-async def test_what_is_too_large_is_refused_and_the_largest_arrives(here: Node, there: Node) -> None:
+async def test_oversized_messages_are_refused_and_the_largest_allowed_arrives(
+    here: Node, there: Node
+) -> None:
     group = ServiceAddress(9305, 0)
     async with (
         asyncio.timeout(60),
@@ -197,7 +199,7 @@ async def test_what_is_too_large_is_refused_and_the_largest_arrives(here: Node, 
         assert len(listener.messages[0][1]) == 65998
 
 
-async def test_a_closed_socket_says_so(here: Node) -> None:
+async def test_a_closed_socket_raises_an_error(here: Node) -> None:
     async with opened(here, ServiceAddress(9306, 0)) as (member, _):
         pass
     with pytest.raises(ResourceError, match="closed"):

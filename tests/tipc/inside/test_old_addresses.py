@@ -22,7 +22,7 @@ def old() -> Iterator[Cluster]:
         yield nodes
 
 
-async def test_both_find_the_same_nodes_by_the_same_domains(old: Cluster) -> None:
+async def test_covey_and_libzmq_resolve_domains_alike(old: Cluster) -> None:
     here, there = old.nodes
     with there.entered():
         peer = await Libzmq.launch("debian")

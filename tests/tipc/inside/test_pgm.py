@@ -23,7 +23,7 @@ RULES = {
 }
 FAST = {"rate": 100_000, "recovery_ivl": 2000}
 SHAPES = [(10, 20, 1), (900, 200, 1), (300, 30, 3), (100_000, 2, 1)]
-"""Octets of a frame, messages, frames of a message."""
+"""Size in bytes of a frame, messages, frames of a message."""
 TOPIC = b"topic"
 
 
@@ -35,7 +35,7 @@ def lan() -> Iterator[Cluster]:
 
 @pytest.fixture(params=RULES)
 def rough(request: pytest.FixtureRequest, lan: Cluster) -> Iterator[tuple[Node, Node]]:
-    """Two hosts between which packets suffer, both ways."""
+    """Two hosts with impaired links in both directions."""
     for node in lan.nodes:
         node.impair(RULES[request.param])
     here, there = lan.nodes
@@ -68,7 +68,7 @@ async def foreign(process: Libzmq, kind: str, **options: int | str) -> AsyncIter
 
 
 async def meet() -> None:
-    """Give both ends the time to hear each other's first SPMs."""
+    """Give both ends time to receive each other's first SPMs."""
     await asyncio.sleep(0.3)
 
 

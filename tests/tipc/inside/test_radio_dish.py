@@ -20,14 +20,14 @@ RANGE = "tipc://{9410,0,9}"
 
 
 async def until_members(events: object, count: int) -> None:
-    """Wait until so many members were seen."""
+    """Wait until this many members were seen."""
     while count:
         event = await anext(events)  # type: ignore[call-overload]
         count -= isinstance(event, SenderAppeared)
 
 
 async def until_bound(count: int) -> None:
-    """Wait until this node knows of so many sockets that are bound to the range; RADIO and DISH are not told."""
+    """Wait until this node knows of this many sockets that are bound to the range; RADIO and DISH are not notified."""
     known: asyncio.Queue[TopologyEvent] = asyncio.Queue()
     async with TopologyClient(known.put_nowait) as topology:
         topology.subscribe(9410)
@@ -77,7 +77,7 @@ async def test_four_members_get_ten_thousand_messages_in_order_and_one_is_seen_l
             pass
 
 
-async def test_everybody_in_a_range_hears_the_groups_it_joined(here: Node, there: Node) -> None:
+async def test_every_socket_in_a_range_receives_the_groups_it_joined(here: Node, there: Node) -> None:
     async with Radio() as radio, Dish() as near, Dish() as far, asyncio.timeout(60):
         near.join("a")
         far.join("b")
@@ -106,7 +106,7 @@ async def test_plain_connections_serve_radio_and_dish_too(here: Node) -> None:
 
 @pytest.mark.usefixtures("lossy")
 @pytest.mark.parametrize("where", [GROUP, RANGE])
-async def test_sealed_messages_reach_members_alone(here: Node, there: Node, where: str) -> None:
+async def test_sealed_messages_reach_only_members(here: Node, there: Node, where: str) -> None:
     speaker, listener, stranger = SealedGroup("lab"), SealedGroup("lab"), SealedGroup("lab")
     listener.welcome("speaker")
     for _, message in speaker.welcome("listener"):

@@ -56,7 +56,7 @@ async def reaches(node: Node, address: TipcAddress) -> int:
 
 
 async def until_known(node: Node, service: int, count: int = 1) -> None:
-    """Wait until a node knows of so many sockets of a service: the names of another one come over the link."""
+    """Wait until a node knows of this many sockets of a service: another node's bindings arrive over the link."""
     events: asyncio.Queue[TopologyEvent] = asyncio.Queue()
     async with asyncio.timeout(60), watching(node, events) as topology:
         topology.subscribe(service)
@@ -101,7 +101,7 @@ async def test_a_socket_that_does_not_listen_refuses(cluster: Cluster) -> None:
     assert await reaches(here, where) == -errno.ECONNREFUSED
 
 
-async def test_connecting_waits_for_accept_without_holding_up_the_loop(cluster: Cluster) -> None:
+async def test_connecting_waits_for_accept_without_blocking_the_loop(cluster: Cluster) -> None:
     here, there = cluster.nodes
     with there.entered():
         listener, where = listen(Ephemeral(), 10)

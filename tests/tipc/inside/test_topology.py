@@ -85,7 +85,7 @@ async def test_a_cut_link_is_reported_and_again_when_it_heals(cluster: Cluster) 
             pass
 
 
-def test_the_kernel_ends_the_connection_of_one_who_writes_nonsense() -> None:
+def test_the_kernel_disconnects_a_client_that_writes_garbage() -> None:
     with socket.socket(socket.AF_TIPC, socket.SOCK_SEQPACKET) as sock:
         sock.settimeout(60)
         sock.connect(TOPOLOGY_SERVICE.to_tuple())

@@ -43,7 +43,7 @@ async def test_messages_reach_the_other_node(there: Node, sends: Any, receives: 
             assert await one.recv() == b"and back"
 
 
-async def test_questions_are_answered(there: Node) -> None:
+async def test_requests_are_answered(there: Node) -> None:
     async with asyncio.timeout(60), covey.Req() as req, covey.Rep() as rep:
         await link(rep, req, there)
         await req.send(b"?")
@@ -66,7 +66,7 @@ async def test_questions_are_answered(there: Node) -> None:
         assert await asking.recv_from() == (other, b"?!")
 
 
-async def test_subscriptions_travel(there: Node) -> None:
+async def test_subscriptions_reach_the_other_node(there: Node) -> None:
     async with asyncio.timeout(60), covey.XPub() as xpub, covey.XSub() as xsub:
         await link(xpub, xsub, there)
         await xsub.send(b"\x01t")

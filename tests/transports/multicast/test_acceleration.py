@@ -45,12 +45,12 @@ async def test_numpy_is_loaded_for_sockets_that_may_be_fast(
     assert asked == [True, True] * loads
 
 
-def test_sums_are_made_by_numpy_once_it_is_there() -> None:
+def test_sums_use_numpy_once_it_is_loaded() -> None:
     code = LOAD.format(rate=-1) + "load_numpy().join()\nfrom covey.transports.pgm import checksum as sums\n"
     assert _run(code + "print(sums._numpy is sys.modules['numpy'])") == "True"
 
 
-def test_nothing_is_missing_without_numpy() -> None:
+def test_everything_works_without_numpy() -> None:
     code = "import sys; sys.modules['numpy'] = None" + LOAD.format(rate=-1) + "load_numpy().join()\n"
     code += (
         "from covey.transports.pgm.checksum import sums_of_payloads\nprint(sums_of_payloads(bytes(8), 4, 2))"

@@ -13,7 +13,7 @@ def gathered(*received: tuple[bytes, int, str]) -> list[tuple[bytes, str, int]]:
     return [*made, (*batch.parts(), batch.segment)]
 
 
-def test_datagrams_of_one_size_go_together() -> None:
+def test_datagrams_of_one_size_are_batched() -> None:
     assert gathered((b"aa", 0, "x"), (b"bb", 0, "x")) == [(b"aabb", "x", 2)]
 
 
@@ -26,12 +26,12 @@ def test_senders_are_kept_apart() -> None:
     assert gathered((b"aa", 0, "x"), (b"bb", 0, "y")) == [(b"aa", "x", 0), (b"bb", "y", 0)]
 
 
-def test_what_the_kernel_put_together_stays_alone() -> None:
+def test_kernel_coalesced_datagrams_are_not_batched_further() -> None:
     received = [(b"aabb", 2, "x"), (b"cc", 0, "x"), (b"ddee", 2, "x")]
     assert gathered(*received) == [(b"aabb", "x", 2), (b"cc", "x", 0), (b"ddee", "x", 2)]
 
 
-def test_empty_datagrams_stay_alone() -> None:
+def test_empty_datagrams_are_not_batched() -> None:
     assert gathered((b"", 0, "x"), (b"a", 0, "x"), (b"", 0, "x")) == [
         (b"", "x", 0),
         (b"a", "x", 0),
@@ -39,5 +39,5 @@ def test_empty_datagrams_stay_alone() -> None:
     ]
 
 
-def test_a_batch_has_an_end() -> None:
+def test_batch_size_is_limited() -> None:
     assert [len(data) for data, _, _ in gathered(*[(b"a", 0, "x")] * 200)] == [65, 65, 65, 5]

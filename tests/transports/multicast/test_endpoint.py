@@ -28,7 +28,7 @@ from tests.conftest import LanFactory
         ("[ff08::1]:5555", MulticastAddress("", ("ff08::1",), "ff08::1", 5555)),
     ],
 )
-def test_the_forms_that_libzmq_takes_are_read(text: str, address: MulticastAddress) -> None:
+def test_parses_the_forms_that_libzmq_accepts(text: str, address: MulticastAddress) -> None:
     assert parse_multicast(f"epgm://{text}") == address
     assert parse_multicast(f"epgm://{address}") == address
 
@@ -51,13 +51,13 @@ def test_the_forms_that_libzmq_takes_are_read(text: str, address: MulticastAddre
         ("eth0;" + ",".join(["239.1.1.1"] * 21) + ":5555", "at most 20"),
     ],
 )
-def test_what_is_wrong_is_said(text: str, reason: str) -> None:
+def test_errors_name_the_problem(text: str, reason: str) -> None:
     with pytest.raises(EndpointError, match=reason):
         parse_multicast(f"epgm://{text}")
 
 
 @given(st.text(max_size=40))
-def test_noise_raises_nothing_but_the_documented_error(text: str) -> None:
+def test_random_input_raises_only_the_documented_error(text: str) -> None:
     try:
         parse_multicast(f"epgm://{text}")
     except EndpointError:
@@ -75,7 +75,7 @@ def test_an_interface_is_found_by_name_address_and_network(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", ["nowhere0", "10.1.1.1", "10.0.0.0/8", "lo,239.1.1.1"])
-def test_an_unknown_interface_is_named_in_the_error_beside_those_there_are(name: str) -> None:
+def test_an_unknown_interface_error_lists_the_available_ones(name: str) -> None:
     with pytest.raises(EndpointError, match=rf"'{name}' .*; available: lo \(127.0.0.1\)"):
         resolve_endpoint(f"epgm://{name};239.192.1.1:5555")
 

@@ -60,7 +60,7 @@ class Owner:
                 await self._changed.wait()
 
 
-async def test_a_link_with_nothing_to_send_leaves_the_loop_alone(endpoint: str) -> None:
+async def test_an_idle_link_schedules_no_work(endpoint: str) -> None:
     owner = Owner()
     sender = open_sender(endpoint, StreamOptions(rate=-1), owner)
     sender.transmit(owner.outbox)
@@ -93,7 +93,7 @@ async def test_messages_arrive_in_order(endpoint: str) -> None:
     receiver.close()
 
 
-async def test_small_messages_of_one_turn_share_a_packet(endpoint: str) -> None:
+async def test_small_messages_of_one_loop_iteration_share_a_packet(endpoint: str) -> None:
     owner, listener = Owner(), Owner()
     receiver = open_receiver(endpoint, StreamOptions(rate=-1), listener)
     sender = open_sender(endpoint, StreamOptions(rate=-1), owner)
@@ -105,7 +105,7 @@ async def test_small_messages_of_one_turn_share_a_packet(endpoint: str) -> None:
     receiver.close()
 
 
-async def test_a_flood_comes_back_to_the_owner_in_portions(endpoint: str) -> None:
+async def test_a_flood_is_delivered_in_batches(endpoint: str) -> None:
     owner, listener = Owner(), Owner()
     receiver = open_receiver(endpoint, StreamOptions(rate=-1), listener)
     sender = open_sender(endpoint, StreamOptions(rate=-1), owner)
@@ -120,7 +120,7 @@ async def test_a_flood_comes_back_to_the_owner_in_portions(endpoint: str) -> Non
     receiver.close()
 
 
-async def test_what_receivers_say_is_heard_while_a_large_queue_goes_out(endpoint: str) -> None:
+async def test_feedback_is_read_while_a_large_queue_drains(endpoint: str) -> None:
     owner = Owner()
     sender = open_sender(endpoint, StreamOptions(rate=-1), owner)
     sender._core._flow = None  # nobody is waited for
@@ -130,7 +130,7 @@ async def test_what_receivers_say_is_heard_while_a_large_queue_goes_out(endpoint
     sender.close()
 
 
-async def test_a_full_owner_holds_the_sender_up(endpoint: str) -> None:
+async def test_a_full_receiver_applies_backpressure_to_the_sender(endpoint: str) -> None:
     owner, listener = Owner(), Owner(room=50)
     receiver = open_receiver(endpoint, StreamOptions(rate=-1, rcvbuf=200_000), listener)
     sender = open_sender(endpoint, StreamOptions(rate=-1), owner)
@@ -159,7 +159,7 @@ async def test_a_receiver_that_died_is_not_waited_for(endpoint: str) -> None:
         await each.until(lambda each=each: len(each.inbox) == 1)  # type: ignore[misc]
     dead._close_sockets()
     sender._core._flow._timeout = 60.0  # type: ignore[union-attr]
-    sender._core._flow._patience = 60.0  # type: ignore[union-attr]
+    sender._core._flow._unproven_timeout = 60.0  # type: ignore[union-attr]
     owner.outbox.extend([bytes(1300)] * 2000)
     sender.transmit(owner.outbox)
     await listener.until(lambda: len(listener.inbox) == 2001)
@@ -169,7 +169,7 @@ async def test_a_receiver_that_died_is_not_waited_for(endpoint: str) -> None:
     alive.close()
 
 
-async def test_finishing_says_goodbye_and_waits_for_late_requests(endpoint: str) -> None:
+async def test_finishing_sends_fin_and_waits_for_late_requests(endpoint: str) -> None:
     owner, listener, events = Owner(), Owner(), list[Event]()
     receiver = open_receiver(endpoint, StreamOptions(rate=-1), listener, events.append)
     sender = open_sender(endpoint, StreamOptions(rate=-1), owner)
@@ -185,7 +185,7 @@ async def test_finishing_says_goodbye_and_waits_for_late_requests(endpoint: str)
     sender.close()
 
 
-async def test_cancelling_the_goodbye_closes_at_once(endpoint: str) -> None:
+async def test_cancelling_finish_closes_immediately(endpoint: str) -> None:
     sender = open_sender(endpoint, StreamOptions(rate=-1), Owner())
     sender.transmit(deque([b"last"]))
     task = asyncio.create_task(sender.finish())
@@ -196,7 +196,7 @@ async def test_cancelling_the_goodbye_closes_at_once(endpoint: str) -> None:
     sender.close()
 
 
-async def test_other_groups_on_the_port_are_not_heard() -> None:
+async def test_other_groups_on_the_port_are_not_received() -> None:
     port = next(_ports)
     owner, listener, other = Owner(), Owner(), Owner()
     right = open_receiver(f"epgm://lo;239.192.1.1:{port}", StreamOptions(rate=-1), listener)
@@ -209,7 +209,7 @@ async def test_other_groups_on_the_port_are_not_heard() -> None:
         link.close()
 
 
-async def test_one_receiver_hears_several_groups() -> None:
+async def test_one_receiver_receives_several_groups() -> None:
     port = next(_ports)
     listener = Owner()
     receiver = open_receiver(f"epgm://lo;239.192.1.1,239.192.1.2:{port}", StreamOptions(rate=-1), listener)
@@ -225,7 +225,7 @@ async def test_one_receiver_hears_several_groups() -> None:
         sender.close()
 
 
-async def test_what_is_lost_of_any_group_is_asked_for() -> None:
+async def test_losses_in_any_group_are_requested() -> None:
     port = next(_ports)
     listener = Owner()
     receiver = open_receiver(f"epgm://lo;239.192.1.1,239.192.1.2:{port}", StreamOptions(rate=-1), listener)
@@ -241,7 +241,7 @@ async def test_what_is_lost_of_any_group_is_asked_for() -> None:
     sender.close()
 
 
-async def test_a_link_ignores_what_only_streams_need(endpoint: str) -> None:
+async def test_a_link_ignores_stream_only_calls(endpoint: str) -> None:
     receiver = open_receiver(endpoint, StreamOptions(rate=-1), Owner())
     sender = open_sender(endpoint, StreamOptions(rate=-1), Owner())
     for link in (receiver, sender):
@@ -249,7 +249,7 @@ async def test_a_link_ignores_what_only_streams_need(endpoint: str) -> None:
         link.pause_reading()
         link.pause_reading()
         link.resume_reading()
-        assert link.take_back() == []
+        assert link.reclaim_unsent() == []
     outbox: deque[Message] = deque([b"nobody reads this"])
     receiver.transmit(outbox)
     assert not outbox
@@ -258,7 +258,7 @@ async def test_a_link_ignores_what_only_streams_need(endpoint: str) -> None:
     sender.close()
 
 
-async def test_noise_on_the_sockets_is_counted(endpoint: str) -> None:
+async def test_garbage_on_the_sockets_is_counted(endpoint: str) -> None:
     listener = Owner()
     receiver = open_receiver(endpoint, StreamOptions(rate=-1), listener)
     sender = open_sender(endpoint, StreamOptions(rate=-1), Owner())

@@ -56,7 +56,7 @@ def test_runs_arrive_as_datagrams(gro: bool, batches: bool) -> None:
 
 
 class FakeSocket:
-    """A socket that fails as told."""
+    """A socket that fails on demand."""
 
     def __init__(self, *errors: int) -> None:
         self.errors = list(errors)
@@ -88,7 +88,7 @@ def test_a_kernel_without_segmentation_gets_single_datagrams() -> None:
     assert sender.refused == 0
 
 
-def test_what_a_full_socket_did_not_take_is_sent_later() -> None:
+def test_data_refused_by_a_full_socket_is_sent_later() -> None:
     sock = FakeSocket(0, 0, errno.EAGAIN, errno.ENOBUFS)
     sender = OffloadedSender(sock, batches=False)  # type: ignore[arg-type]
     assert not sender.send(DATA, 100)
@@ -99,7 +99,7 @@ def test_what_a_full_socket_did_not_take_is_sent_later() -> None:
     assert sock.sent == CUT
 
 
-def test_what_the_system_refuses_counts_as_lost() -> None:
+def test_send_errors_count_as_loss() -> None:
     sock = FakeSocket(0, errno.EPERM, errno.ENETDOWN)
     sender = OffloadedSender(sock, batches=False)  # type: ignore[arg-type]
     assert sender.send(DATA, 100)

@@ -32,7 +32,7 @@ def test_packets_without_room_for_data_are_refused(is_ipv6: bool, least: int) ->
     )
 
 
-def test_units_are_zeromqs() -> None:
+def test_units_match_zeromq() -> None:
     settings = sender_settings(StreamOptions(rate=8000, recovery_ivl=2500), is_ipv6=False, raw=False)
     assert settings.rate == 1_000_000.0
     assert settings.window_seconds == 2.5
@@ -44,13 +44,13 @@ def test_no_rate_means_no_limit() -> None:
     assert sender_settings(StreamOptions(rate=-1), is_ipv6=False, raw=False).rate is None
 
 
-def test_parity_and_raw_sockets_send_singly() -> None:
-    # a network that drops whole runs would take a group's data and its parity at once
+def test_parity_and_raw_sockets_send_one_datagram_per_call() -> None:
+    # a network that drops whole runs would take a group's data and its parity immediately
     assert sender_settings(StreamOptions(rate=-1, parity_group=64), is_ipv6=False, raw=False).segments == 1
     assert sender_settings(StreamOptions(rate=-1), is_ipv6=False, raw=True).segments == 1
 
 
-def test_a_receiver_reports_what_its_buffer_takes() -> None:
+def test_a_receiver_advertises_its_buffer_capacity() -> None:
     assert receiver_settings(StreamOptions(rate=-1), 212_992).flow_packets == 66
     assert receiver_settings(StreamOptions(rate=-1), 8 << 20).flow_packets > 2000
     assert receiver_settings(StreamOptions(rate=-1, maxmsgsize=10), 0).max_message == 10

@@ -23,7 +23,7 @@ def nak_for(tsi: bytes) -> bytes:
     return encode_packet(header, Nak(1, bytes(4), bytes(4)))
 
 
-def test_a_nak_for_another_session_is_passed_on() -> None:
+def test_a_nak_for_another_session_is_forwarded() -> None:
     first, second = SiblingSocket(FIRST, 5555, HERE), SiblingSocket(SECOND, 5555, HERE)
     assert not first.forward(nak_for(FIRST), "10.0.0.1 7")
     assert first.forward(nak_for(SECOND), "10.0.0.1 7")
@@ -34,7 +34,7 @@ def test_a_nak_for_another_session_is_passed_on() -> None:
 
 
 @pytest.mark.parametrize(("address", "everywhere"), [("127.0.0.1", "0.0.0.0"), ("fe80::1%eth0", "::")])
-def test_a_nak_for_none_of_ours_goes_to_who_hears_the_port_on_every_address(
+def test_a_nak_for_a_foreign_session_is_forwarded_to_wildcard_listeners(
     address: str, everywhere: str
 ) -> None:
     family = socket.AF_INET6 if ":" in everywhere else socket.AF_INET
@@ -58,7 +58,7 @@ def test_where_the_loopback_has_one_address_naks_go_to_another_interface(
     assert siblings._other_address("127.0.0.1") == ""
 
 
-def test_a_nak_never_comes_back_to_the_sender_that_passes_it_on() -> None:
+def test_a_forwarded_nak_never_returns_to_the_forwarder() -> None:
     with socket.socket(socket.AF_INET6, socket.SOCK_DGRAM) as own:
         own.bind(("::1", 0))
         own.setblocking(False)
@@ -69,7 +69,7 @@ def test_a_nak_never_comes_back_to_the_sender_that_passes_it_on() -> None:
         alone.close()
 
 
-def test_the_same_session_on_another_port_is_another() -> None:
+def test_the_same_session_on_another_port_is_distinct() -> None:
     first, second = SiblingSocket(FIRST, 5555, HERE), SiblingSocket(SECOND, 5556, HERE)
     assert first.forward(nak_for(SECOND), "x")
     assert second.receive() is None
@@ -77,14 +77,14 @@ def test_the_same_session_on_another_port_is_another() -> None:
     second.close()
 
 
-def test_what_is_not_upstream_is_left_to_the_core() -> None:
+def test_downstream_packets_are_left_to_the_core() -> None:
     alone = SiblingSocket(FIRST, 5555, HERE)
     assert not alone.forward(b"short", "x")
     assert not alone.forward(encode_packet(PacketHeader(1, 2, ODATA, b"zzzzzz"), Data(1, 1)), "x")
     alone.close()
 
 
-def test_an_empty_letter_does_not_hurt() -> None:
+def test_an_empty_forwarded_datagram_is_harmless() -> None:
     first, second = SiblingSocket(FIRST, 5555, HERE), SiblingSocket(SECOND, 5555, HERE)
     first.sock.sendto(b"", second._name(SECOND))
     assert second.receive() == (b"", "")
@@ -94,7 +94,7 @@ def test_an_empty_letter_does_not_hurt() -> None:
     second.close()
 
 
-def test_without_abstract_names_letter_boxes_are_files_that_vanish(
+def test_without_abstract_names_socket_files_are_used_and_removed(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(unix_sockets, "HAS_ABSTRACT_NAMES", False)
@@ -112,7 +112,7 @@ def test_without_abstract_names_letter_boxes_are_files_that_vanish(
     os.rmdir(folder)
 
 
-def test_without_unix_sockets_nothing_is_passed_on(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_without_unix_sockets_nothing_is_forwarded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(siblings, "HAS_UNIX_SOCKETS", False)
     alone = SiblingSocket(FIRST, 5555, HERE)
     assert not alone.forward(nak_for(FIRST), "10.0.0.1 7")

@@ -11,7 +11,7 @@ def packet(head: int, total: int, size: int) -> bytes:
     return (bytes((0x40 | head, 0)) + total.to_bytes(2, "big")).ljust(head * 4, b"\0") + b"p" * size
 
 
-def test_the_header_and_what_follows_the_packet_are_cut_off() -> None:
+def test_the_ip_header_and_trailing_bytes_are_stripped() -> None:
     assert strip_ip(packet(5, 24, 10)) == b"pppp"
     assert strip_ip(packet(6, 25, 1)) == b"p"
 
@@ -22,5 +22,5 @@ def test_a_malformed_packet_carries_nothing(bad: bytes) -> None:
 
 
 @given(st.binary(max_size=80))
-def test_noise_is_survived(noise: bytes) -> None:
+def test_survives_random_input(noise: bytes) -> None:
     assert len(strip_ip(noise)) <= max(len(noise) - 20, 0)

@@ -2,13 +2,13 @@ from __future__ import annotations
 
 import asyncio
 
-from covey.transports.multicast.timer import Alarm
+from covey.transports.multicast.timer import DeadlineTimer
 
 
-async def test_rings_at_the_earliest_deadline() -> None:
+async def test_fires_at_the_earliest_deadline() -> None:
     loop = asyncio.get_running_loop()
     rung = asyncio.Event()
-    alarm = Alarm(loop, rung.set)
+    alarm = DeadlineTimer(loop, rung.set)
     alarm.set(loop.time() + 1000)
     alarm.set(loop.time() + 0.001)
     alarm.set(loop.time() + 500)
@@ -16,10 +16,10 @@ async def test_rings_at_the_earliest_deadline() -> None:
         await rung.wait()
 
 
-async def test_a_cancelled_alarm_is_silent() -> None:
+async def test_a_cancelled_timer_does_not_fire() -> None:
     loop = asyncio.get_running_loop()
     calls: list[int] = []
-    alarm = Alarm(loop, lambda: calls.append(1))
+    alarm = DeadlineTimer(loop, lambda: calls.append(1))
     alarm.set(loop.time())
     alarm.set(None)
     alarm.cancel()

@@ -18,7 +18,7 @@ from tests.conftest import LanFactory
 from tests.transports.multicast.test_links import Owner
 
 
-def test_requests_go_by_the_ports_there_are_when_no_further_one_can_be_had(
+def test_requests_reuse_existing_ports_when_no_more_can_be_opened(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     def refuse(*_arguments: object, **_options: object) -> socket.socket:

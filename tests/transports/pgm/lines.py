@@ -1,4 +1,4 @@
-"""What work costs, counted so that no load of the machine disturbs it."""
+"""Measures work in a way that does not depend on machine load."""
 
 from __future__ import annotations
 

@@ -19,12 +19,12 @@ PORT = 5555
 GROUP = bytes((239, 192, 1, 1))
 
 Filter = Callable[[bytes, str], bool]
-"""Says whether a packet to a host gets through."""
+"""Decides whether a packet reaches a host."""
 
 
 @dataclass
-class Weather:
-    """What the network does to packets."""
+class Impairments:
+    """Network impairments: loss, duplication, reordering and delay."""
 
     loss: float = 0.0
     duplication: float = 0.0
@@ -41,19 +41,19 @@ class ReceiverHost:
     receiver: PgmReceiver
     events: list[Event] = field(default_factory=list)
     buffer: int = 2600
-    """Packets that its socket keeps while it stands still."""
+    """Packets that its socket buffers while it is stalled."""
     unread: list[tuple[str, bytes]] = field(default_factory=list)
-    stands_still: bool = False
-    """Whether it gets no processor."""
+    is_stalled: bool = False
+    """Whether it is starved of CPU."""
 
     def hear(self, packet: bytes, origin: str, now: float) -> None:
-        if not self.stands_still:
+        if not self.is_stalled:
             self.receiver.receive_datagram(packet, origin, now)
         elif len(self.unread) < self.buffer:
             self.unread.append((origin, packet))
 
     def wake(self, now: float) -> None:
-        self.stands_still = False
+        self.is_stalled = False
         unread, self.unread = self.unread, []
         for origin, packet in unread:
             self.receiver.receive_datagram(packet, origin, now)
@@ -83,9 +83,9 @@ class SenderHost:
 class SimNet:
     """Hosts on one segment; `run` jumps the clock from event to event."""
 
-    def __init__(self, seed: int, weather: Weather | None = None) -> None:
+    def __init__(self, seed: int, impairments: Impairments | None = None) -> None:
         self.random = random.Random(seed)
-        self.weather = weather or Weather()
+        self.impairments = impairments or Impairments()
         self.now = 1000.0
         self.senders: list[SenderHost] = []
         self.receivers: list[ReceiverHost] = []
@@ -112,20 +112,20 @@ class SimNet:
         return host
 
     def at(self, delay: float, call: Callable[[], None]) -> None:
-        """Do something later."""
+        """Schedule a callback."""
         heapq.heappush(self._calls, (self.now + delay, next(self._serial), call))
 
     def _send(self, origin: str, target: str, packet: bytes) -> None:
-        weather, draw = self.weather, self.random.random
+        impairments, draw = self.impairments, self.random.random
         if self.filter is not None and not self.filter(packet, target):
             return
-        if draw() < weather.loss:
+        if draw() < impairments.loss:
             return
-        copies = 2 if draw() < weather.duplication else 1
+        copies = 2 if draw() < impairments.duplication else 1
         for _ in range(copies):
-            delay = weather.delay + weather.jitter * draw()
-            if draw() < weather.reordering:
-                delay += weather.late * draw()
+            delay = impairments.delay + impairments.jitter * draw()
+            if draw() < impairments.reordering:
+                delay += impairments.late * draw()
             heapq.heappush(self._queue, (self.now + delay, next(self._serial), origin, target, packet))
 
     def _to_group(self, origin: str, packet: bytes) -> None:
@@ -151,7 +151,7 @@ class SimNet:
                 receiver.events.append(event)
 
     def _awake(self) -> list[ReceiverHost]:
-        return [each for each in self.receivers if not each.stands_still]
+        return [each for each in self.receivers if not each.is_stalled]
 
     def _next(self, limit: float) -> float:
         times = [limit]
@@ -165,7 +165,7 @@ class SimNet:
         return max(min(times), self.now)
 
     def run(self, seconds: float, until: Callable[[], bool] | None = None) -> None:
-        """Let time pass, at most so much, or until a condition holds."""
+        """Advance the clock up to a limit, or until a condition holds."""
         limit = self.now + seconds
         self.pump()
         idle = 0

@@ -53,13 +53,13 @@ def check(data: bytes, size: int, count: int) -> None:
 
 
 @given(st.binary(min_size=1, max_size=5000), st.integers(1, 3000))
-def test_each_payload_has_the_sum_that_it_has_alone(data: bytes, size: int) -> None:
+def test_bulk_sums_match_individual_sums(data: bytes, size: int) -> None:
     check(data, min(size, len(data)), max(len(data) // size, 1))
 
 
 @pytest.mark.parametrize("size", SIZES)
 @pytest.mark.parametrize("octet", [0, 1, 0x7F, 0xFF])
-def test_no_carry_is_lost_of_equal_octets(size: int, octet: int) -> None:
+def test_no_carry_is_lost_with_equal_bytes(size: int, octet: int) -> None:
     check(bytes((octet,)) * (size * 3 + 1), size, 3)
 
 
@@ -68,7 +68,7 @@ def test_no_carry_is_lost_of_equal_octets(size: int, octet: int) -> None:
     st.integers(8, 40),
     st.integers(0, 9),
 )
-def test_packets_are_intact_until_an_octet_changes(contents: list[bytes], size: int, begin: int) -> None:
+def test_packets_are_intact_until_a_byte_changes(contents: list[bytes], size: int, begin: int) -> None:
     packets = bytearray(begin)
     for content in contents:
         packet = bytearray(content[:size])

@@ -17,7 +17,7 @@ Tsdu = tuple[int, bytes]
 
 
 def pack(messages: list[Message], capacity: int = CAPACITY, limit: int = 10 * CAPACITY) -> list[Tsdu]:
-    """Return (offset, stream octets) of every TSDU."""
+    """Return (offset, stream bytes) of every TSDU."""
     packer = Packer()
     packer.put(messages)
     result: list[Tsdu] = []
@@ -82,12 +82,12 @@ def test_the_end_of_a_message_in_an_unfilled_packet_is_a_boundary() -> None:
     assert unpack(pack([b"next"]), unpacker) == [b"next"]
 
 
-def test_the_end_of_a_message_at_the_end_of_a_full_packet_is_none() -> None:
+def test_the_end_of_a_message_at_the_end_of_a_full_packet_is_not_a_boundary() -> None:
     assert pack([bytes(CAPACITY * 2 - 10)])[-1][0] == NO_BOUNDARY
 
 
 @pytest.mark.parametrize("size", [0, 1, 32, 253, 254, 255, 1024, 70_000])
-def test_many_equal_messages_take_the_fast_path_to_the_same_octets(size: int) -> None:
+def test_the_fast_path_for_equal_messages_yields_the_same_bytes(size: int) -> None:
     sent: list[Message] = [bytes([number % 251]) * size for number in range(100)]
     slow = b"".join(data for message in sent for _, data in pack([message]))
     assert b"".join(data for _, data in pack(sent)) == slow
@@ -103,7 +103,7 @@ def test_mixed_traffic_around_equal_runs_is_kept_in_order() -> None:
     assert unpack(pack(sent, limit=3 * CAPACITY)) == sent
 
 
-def test_the_queue_counts_its_octets() -> None:
+def test_the_queue_counts_its_bytes() -> None:
     packer = Packer()
     packer.put([b"abc", [b"a", bytes(254)], b""])
     assert packer.octets == 5 + 3 + 264 + 2
@@ -163,14 +163,14 @@ class TestHostileStreams:
         assert not unpacker.is_joined
         assert unpacker.frames == []
 
-    def test_an_invented_length_swallows_nothing_beyond_the_next_boundary(self) -> None:
+    def test_a_forged_length_swallows_nothing_beyond_the_next_boundary(self) -> None:
         unpacker = Unpacker(2**31)
         unpacker.feed(b"\xff" + (1 << 30).to_bytes(8, "big") + b"\0forged", 0)
         assert unpack(pack([b"real"]), unpacker) == [b"real"]
         assert unpacker.resyncs == 1
 
     @given(st.lists(st.tuples(st.binary(max_size=60), st.integers(-1, 70)), max_size=20))
-    def test_noise_is_survived(self, noise: list[tuple[bytes, int]]) -> None:
+    def test_survives_random_input(self, noise: list[tuple[bytes, int]]) -> None:
         unpacker = Unpacker(1000)
         for data, start in noise:
             unpacker.feed(data, min(start, len(data)))

@@ -1,7 +1,7 @@
-"""Packets that others forge in a source's name: its traffic goes on, and none costs more than its due.
+"""Packets forged in a source's name neither stop its traffic nor cost excessive work.
 
-Nothing in PGM proves who sent a packet, so whoever is on the link can write data into a stream (a sealed group is the
-remedy). Everything else that he may say is taken back by what the source itself goes on to say.
+Nothing in PGM proves who sent a packet, so anyone on the link can write data into a stream (a sealed group is the
+remedy). Any other forged claim is corrected by the source's later packets.
 """
 
 from __future__ import annotations
@@ -34,9 +34,9 @@ from tests.transports.pgm.pcap import PGM_CAPTURES, read_capture
 from tests.transports.pgm.test_receiver import GROUP, GSI, NLA, PORT, SENDER, SPORT, Bench, make_data, rectify
 
 PACE = 0.05
-"""Seconds between two packets of the real source, which also tells its window so often."""
-MOST_LINES = 12_000
-"""Of Python for one packet, its repair requests and timers included: a few milliseconds."""
+"""Seconds between two packets of the real source, which also advertises its window at this interval."""
+MAX_LINES = 12_000
+"""Budget in lines of Python per packet, including repair requests and timers: a few milliseconds."""
 
 
 def control(kind: int, body: Any, flags: int = 0) -> bytes:
@@ -60,7 +60,7 @@ def ncf(*sequences: int, kind: int = c.NCF, flags: int = 0, options: tuple[Packe
 
 
 class Stream:
-    """A real source with holes in its stream, which it repairs when asked, and somebody who forges its packets."""
+    """A real source with gaps in its stream, which it repairs on request, and an attacker who forges its packets."""
 
     def __init__(self, bench: Bench, *, loss: bool = True) -> None:
         self.bench = bench
@@ -70,7 +70,7 @@ class Stream:
         bench.spm(0, -1)
 
     def step(self) -> None:
-        """Send one packet, or lose it, say how far it came, and answer what is asked for."""
+        """Send or lose one packet, advertise the window, and answer requests."""
         number, self.sent = self.sent, self.sent + 1
         if not (self.loss and number % 5 == 3):
             self.bench.data(number)
@@ -125,9 +125,9 @@ FORGED_DATA = {name for name in FORGED if name.startswith("data") or "APDU" in n
 
 
 @pytest.mark.parametrize("name", FORGED)
-def test_real_traffic_goes_on_and_nothing_of_it_is_lost(name: str) -> None:
+def test_real_traffic_continues_without_loss(name: str) -> None:
     stream = Stream(Bench(), loss=True)
-    for number in range(320):  # longer than a hole stays open
+    for number in range(320):  # longer than a gap stays open
         stream.step()
         if number == 10:
             for packet in FORGED[name](stream.sent):
@@ -141,7 +141,7 @@ def test_real_traffic_goes_on_and_nothing_of_it_is_lost(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", [name for name in FORGED if name not in FORGED_DATA])
-def test_a_flood_of_it_does_not_stop_real_traffic(name: str) -> None:
+def test_a_flood_of_forged_packets_does_not_stop_real_traffic(name: str) -> None:
     stream = Stream(Bench(), loss=False)
     spent = forged = 0
     for _ in range(40):
@@ -154,12 +154,12 @@ def test_a_flood_of_it_does_not_stop_real_traffic(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", FORGED)
-def test_after_it_real_packets_cost_what_they_cost_before(name: str) -> None:
+def test_real_packets_cost_no_more_after_forged_ones(name: str) -> None:
     stream = Stream(Bench(), loss=False)
     for _ in range(20):
         stream.step()
     for packet in FORGED[name](stream.sent):
-        assert lines_of(lambda packet=packet: stream.bench.hear(packet)) < MOST_LINES  # type: ignore[misc]
+        assert lines_of(lambda packet=packet: stream.bench.hear(packet)) < MAX_LINES  # type: ignore[misc]
     for _ in range(10):
         stream.step()
     honest = Stream(Bench(), loss=False)
@@ -172,29 +172,29 @@ def test_after_it_real_packets_cost_what_they_cost_before(name: str) -> None:
     assert costs[0] <= costs[1] + 20
 
 
-def test_promises_that_are_never_kept_do_not_keep_a_hole_from_being_asked_for() -> None:
+def test_forged_confirmations_do_not_suppress_naks() -> None:
     bench = Bench()
     bench.spm(0, -1)
     bench.data(0)
     bench.data(2)
-    said: list[Packet] = []
+    output: list[Packet] = []
     for _ in range(500):
         bench.hear(ncf(1))
-        said += [packet for packet, _ in bench.sleep(0.001)]
-    assert [packet for packet in said if isinstance(packet.body, Nak)]
+        output += [packet for packet, _ in bench.sleep(0.001)]
+    assert [packet for packet in output if isinstance(packet.body, Nak)]
 
 
-def test_promises_of_parity_that_never_comes_do_not_either() -> None:
+def test_forged_parity_confirmations_do_not_suppress_naks() -> None:
     bench = Bench()
     bench.spm(0, -1, ParityParameters(c.PARITY_ON_DEMAND, 4).to_option())
     for sequence in (0, 1, 3, 4):
         bench.data(sequence)
     forged = ncf(3, flags=c.OPTIONS_PARITY, options=(ParitySeen(9, (200,)).to_option(),))
-    said: list[Packet] = []
+    output: list[Packet] = []
     for _ in range(500):
         bench.hear(forged)
-        said += [packet for packet, _ in bench.sleep(0.001)]
-    assert [packet for packet in said if isinstance(packet.body, Nak)]
+        output += [packet for packet, _ in bench.sleep(0.001)]
+    assert [packet for packet in output if isinstance(packet.body, Nak)]
 
 
 def test_a_long_list_of_promised_parity_costs_a_bounded_amount_and_no_memory() -> None:
@@ -204,9 +204,9 @@ def test_a_long_list_of_promised_parity_costs_a_bounded_amount_and_no_memory() -
     bench.data(2)
     sequences = [group * 128 + 127 for group in range(63)]
     flood = ncf(*sequences, flags=c.OPTIONS_PARITY)
-    assert lines_of(lambda: bench.hear(flood)) < MOST_LINES
+    assert lines_of(lambda: bench.hear(flood)) < MAX_LINES
     again = ncf(*[127] * 63, flags=c.OPTIONS_PARITY)
-    assert lines_of(lambda: bench.hear(again)) < MOST_LINES
+    assert lines_of(lambda: bench.hear(again)) < MAX_LINES
 
 
 def test_polls_are_answered_one_at_a_time_however_many_come() -> None:
@@ -214,11 +214,11 @@ def test_polls_are_answered_one_at_a_time_however_many_come() -> None:
     bench.data(0)
     for number in range(1000):
         bench.hear(control(c.POLL, Poll(number, 1, 0, NLA, 1_000_000, 0, 0)))
-    said = [packet for packet, _ in bench.sleep(2.0) if isinstance(packet.body, Polr)]
-    assert len(said) == 1
+    output = [packet for packet, _ in bench.sleep(2.0) if isinstance(packet.body, Polr)]
+    assert len(output) == 1
 
 
-def test_a_source_that_goes_on_after_a_forged_farewell_is_announced_again() -> None:
+def test_a_source_that_continues_after_a_forged_fin_is_announced_again() -> None:
     stream = Stream(Bench(), loss=False)
     stream.step()
     stream.bench.hear(spm(5000, 0, 0, PacketOption(c.OPT_FIN)))
@@ -230,7 +230,7 @@ def test_a_source_that_goes_on_after_a_forged_farewell_is_announced_again() -> N
 
 
 def mutants(name: str, count: int) -> Iterator[bytes]:
-    """Return captured packets, changed here and there and cut, most of them with a checksum that fits."""
+    """Return randomly mutated and truncated captured packets, most with a valid checksum."""
     draw = random.Random(name)
     packets = read_capture(name)
     for _ in range(count):
@@ -257,25 +257,25 @@ def test_no_mutated_packet_costs_much_to_read_or_to_answer(name: str) -> None:
         def take(mutant: bytes = mutant) -> None:
             bench.receiver.receive_datagram(mutant, SENDER, bench.now)
             bench.drain()
-            bench.said()
+            bench.output()
 
         worst = max(worst, lines_of(take))
         bench.sleep(0.001)
-    assert worst < MOST_LINES
+    assert worst < MAX_LINES
 
 
 TOTAL = 200_000
 
 
 def hold(bench: Bench, source: int, packets: int, size: int = 1000) -> None:
-    """Let one of many sources send packets behind a hole."""
+    """Let one of many sources send packets behind a gap."""
     gsi = source.to_bytes(6, "big")
     for sequence in (0, *range(2, packets + 2)):
         tsdu = b"\0\0\xff%b\0" % (size - 11).to_bytes(8, "big") + bytes(size - 12)
         bench.hear(encode_packet(PacketHeader(SPORT, PORT, c.ODATA, gsi), Data(sequence, 0, tsdu)))
 
 
-def test_what_many_sources_keep_behind_holes_is_bounded_in_all() -> None:
+def test_total_buffering_behind_gaps_is_bounded() -> None:
     bench = Bench(ReceiverSettings(total_octets=TOTAL))
     most = 0
     for source in range(100):
@@ -285,12 +285,12 @@ def test_what_many_sources_keep_behind_holes_is_bounded_in_all() -> None:
     assert TOTAL / 2 < most <= TOTAL
     seen = bench.receiver.statistics()
     assert seen.shed >= 100 * 20_000 - TOTAL
-    # what waited was delivered, what it waited for was lost and told
+    # the buffered data was delivered, and the missing packets were reported lost
     assert {count for _, count in bench.losses()} == {1}
     assert len(bench.messages()) >= 20 * len(bench.losses())
 
 
-def test_the_greediest_source_gives_way_and_the_others_go_on() -> None:
+def test_the_largest_consumer_sheds_data_and_the_others_continue() -> None:
     bench = Bench(ReceiverSettings(total_octets=TOTAL))
     hold(bench, 1, 10)
     hold(bench, 2, 300)
@@ -302,7 +302,7 @@ def test_the_greediest_source_gives_way_and_the_others_go_on() -> None:
     assert bench.receiver.statistics().sources[0].window_packets == 0
 
 
-def test_parity_that_is_not_needed_yet_counts_and_goes_first() -> None:
+def test_unneeded_parity_counts_and_is_shed_first() -> None:
     bench = Bench(ReceiverSettings(total_octets=TOTAL))
     bench.spm(0, -1, ParityParameters(c.PARITY_ON_DEMAND, 128).to_option())
     for number in range(1, 120):
@@ -313,7 +313,7 @@ def test_parity_that_is_not_needed_yet_counts_and_goes_first() -> None:
     assert bench.losses() == []
 
 
-def test_sources_that_leave_are_not_counted_any_more() -> None:
+def test_sources_that_leave_are_no_longer_counted() -> None:
     bench = Bench(ReceiverSettings(total_octets=TOTAL, max_sources=10))
     for source in range(50):
         hold(bench, source, 3)

@@ -1,4 +1,4 @@
-"""Requests and reports that nobody honest makes: a sender's stream goes on, and what it sends for them is bounded."""
+"""Under forged requests and reports, a sender's stream continues and its responses stay bounded."""
 
 from __future__ import annotations
 
@@ -69,21 +69,21 @@ FLOODS: dict[str, Callable[[random.Random], bytes]] = {
 
 
 @pytest.mark.parametrize("name", FLOODS)
-def test_a_flood_of_requests_gets_each_packet_a_few_times_and_ever_more_rarely(name: str) -> None:
+def test_a_request_flood_repairs_each_packet_only_a_few_times_with_backoff(name: str) -> None:
     bench = opened(parity=name.startswith("parity"))
     draw = random.Random(name)
     repairs = 0
     for _ in range(round(WINDOW / 0.01)):
         for _ in range(2):
             bench.sender.receive_datagram(FLOODS[name](draw), "10.0.0.66", bench.now)
-        said = bench.sleep(0.01)
-        repairs += len(sequences_of(said, c.RDATA))
+        output = bench.sleep(0.01)
+        repairs += len(sequences_of(output, c.RDATA))
     # without a bound it would be each packet every three milliseconds, 3,333 times
     assert repairs < 30 * PACKETS
 
 
 @pytest.mark.parametrize("name", FLOODS)
-def test_data_goes_on_under_a_flood_of_requests(name: str) -> None:
+def test_data_continues_under_a_flood_of_requests(name: str) -> None:
     bench = opened(parity=name.startswith("parity"))
     draw = random.Random(name)
     bench.sender.put([bytes(1426 * 500 - 10)])
@@ -113,8 +113,8 @@ def test_a_request_costs_a_bounded_amount(name: str) -> None:
         assert lines_of(lambda packet=packet: bench.sender.receive_datagram(packet, "10.0.0.66", 0.0)) < 3000  # type: ignore[misc]
 
 
-def test_a_request_for_much_parity_is_answered_in_portions_that_cost_little() -> None:
-    for factor in range(256):  # these and the weights are worked out once in the life of a process
+def test_a_large_parity_request_is_answered_in_cheap_batches() -> None:
+    for factor in range(256):  # these and the weights are computed once per process
         multiplication_table(factor)
     weights(tuple(range(128)), 128)
     bench = Bench(SenderSettings(flow=False, segments=1, parity=ParitySettings(128)))
@@ -126,14 +126,14 @@ def test_a_request_for_much_parity_is_answered_in_portions_that_cost_little() ->
     assert bench.sender.statistics().parity == 128
 
 
-def test_a_request_for_what_was_not_sent_is_answered_by_the_window() -> None:
+def test_a_request_for_unsent_data_is_answered_with_the_window() -> None:
     bench = opened()
     bench.sender.receive_datagram(nak(1000), "10.0.0.2", bench.now)
     spms = [each.body for each in bench.sleep(0.002) if isinstance(each.body, Spm)]
     assert [each.lead for each in spms] == [PACKETS - 1]
 
 
-def test_requests_for_spms_get_one_a_millisecond_at_most() -> None:
+def test_spm_requests_are_answered_at_most_once_per_millisecond() -> None:
     bench = opened()
     request = encode_packet(PacketHeader(PORT, 777, c.SPMR, b"abcdef"), Spmr())
     spms = 0
@@ -144,7 +144,7 @@ def test_requests_for_spms_get_one_a_millisecond_at_most() -> None:
     assert spms <= 110
 
 
-def test_invented_receivers_hold_the_sender_up_for_twice_the_timeout_in_all() -> None:
+def test_forged_receivers_block_the_sender_for_at_most_twice_the_timeout() -> None:
     bench = Bench(SenderSettings(flow=True, flow_timeout=1.0))
     bench.sleep(0.1)
     bench.sender.receive_datagram(report(0, 64), "10.0.0.2 1", bench.now)

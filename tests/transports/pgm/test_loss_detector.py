@@ -23,7 +23,7 @@ def advance(detector: LossDetector, now: float) -> tuple[float, list[int], list[
     return now, verdict.ask, verdict.lost
 
 
-def test_one_gap_is_asked_for_at_once_after_a_short_back_off() -> None:
+def test_a_gap_is_requested_in_one_nak_after_a_short_back_off() -> None:
     detector = make()
     detector.add(5, 9, 0.0)
     now, ask, _ = advance(detector, 0.0)
@@ -31,7 +31,7 @@ def test_one_gap_is_asked_for_at_once_after_a_short_back_off() -> None:
     assert ask == [5, 6, 7, 8, 9]
 
 
-def test_what_arrives_is_not_asked_for() -> None:
+def test_a_packet_that_arrives_is_not_requested() -> None:
     detector = make()
     detector.add(5, 6, 0.0)
     assert detector.arrived(5, 0.0, is_repair=False)
@@ -39,7 +39,7 @@ def test_what_arrives_is_not_asked_for() -> None:
     assert advance(detector, 0.0)[1] == [6]
 
 
-def test_a_confirmation_silences_the_back_off() -> None:
+def test_a_confirmation_suppresses_the_nak() -> None:
     detector = make()
     detector.add(5, 5, 0.0)
     detector.confirmed(5, 0.0)
@@ -49,7 +49,7 @@ def test_a_confirmation_silences_the_back_off() -> None:
     assert advance(detector, now)[1] == [5]
 
 
-def test_an_answer_that_may_lie_unread_is_waited_for_once_more() -> None:
+def test_the_timeout_is_extended_once_while_a_read_backlog_exists() -> None:
     prompt, late = make(), make()
     for detector in (prompt, late):
         detector.add(5, 5, 0.0)
@@ -65,7 +65,7 @@ def test_an_answer_that_may_lie_unread_is_waited_for_once_more() -> None:
     assert asked_at < now + 0.2
 
 
-def test_an_unconfirmed_nak_is_repeated_ever_more_slowly() -> None:
+def test_an_unconfirmed_nak_is_repeated_with_backoff() -> None:
     detector = make()
     detector.add(5, 5, 0.0)
     now = 0.0
@@ -135,7 +135,7 @@ def test_a_gap_of_any_width_costs_little_memory() -> None:
     assert MAX_ACTIVE in detector
 
 
-def test_waiting_ranges_are_cut_by_what_arrives() -> None:
+def test_pending_ranges_are_split_by_arriving_packets() -> None:
     detector = make()
     detector.add(0, MAX_ACTIVE - 1, 0.0)
     detector.add(10_000, 10_010, 0.0)
@@ -149,7 +149,7 @@ def test_waiting_ranges_are_cut_by_what_arrives() -> None:
     ]
 
 
-def test_what_left_the_window_is_forgotten() -> None:
+def test_packets_that_left_the_window_are_forgotten() -> None:
     detector = make()
     detector.add(0, 9, 0.0)
     detector.drop_before(7, 0.0)
@@ -158,16 +158,16 @@ def test_what_left_the_window_is_forgotten() -> None:
     assert detector.next_timer() is None
 
 
-def test_a_postponed_packet_can_be_hastened() -> None:
+def test_a_postponed_packet_can_be_expedited() -> None:
     detector = make()
     detector.add(3, 3, 0.0)
     now, _, _ = advance(detector, 0.0)
     detector.postpone(3, now + 5)
-    detector.hasten(range(3, 4), now)
+    detector.expedite(range(3, 4), now)
     assert advance(detector, now)[0] < now + 0.01
 
 
-def test_ranges_noted_one_after_another_are_kept_as_few() -> None:
+def test_adjacent_ranges_are_merged() -> None:
     detector = make()
     detector.add(0, MAX_ACTIVE - 1, 0.0)
     tracemalloc.start()
@@ -188,8 +188,8 @@ def test_ranges_noted_one_after_another_are_kept_as_few() -> None:
     assert MAX_ACTIVE + 503 in detector
 
 
-def asked_for_in_turn() -> tuple[LossDetector, float]:
-    """Return a detector that asked for 100 and then for 101, of a source that takes 50 ms, and the time."""
+def requested_in_sequence() -> tuple[LossDetector, float]:
+    """Return the time and a detector that requested 100 and then 101 from a source with a 50 ms round trip."""
     detector = make()
     for number in range(20):
         detector.add(number, number, float(number))
@@ -205,8 +205,8 @@ def asked_for_in_turn() -> tuple[LossDetector, float]:
     return detector, now
 
 
-def test_what_a_later_repair_overtook_is_asked_for_again_soon() -> None:
-    detector, now = asked_for_in_turn()
+def test_a_request_overtaken_by_a_later_repair_is_retried_early() -> None:
+    detector, now = requested_in_sequence()
     assert detector.repaired([101], now) == 1
     while not (step := advance(detector, now))[1]:
         now = step[0]
@@ -214,7 +214,7 @@ def test_what_a_later_repair_overtook_is_asked_for_again_soon() -> None:
     assert step[0] - 100.0 < 0.03
 
 
-def test_what_was_asked_for_later_may_take_its_time() -> None:
-    detector, now = asked_for_in_turn()
+def test_a_later_request_keeps_its_full_timeout() -> None:
+    detector, now = requested_in_sequence()
     detector.repaired([100], now)
     assert (detector.next_timer() or 0.0) - now > 0.04

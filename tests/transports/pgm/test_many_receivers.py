@@ -1,4 +1,4 @@
-"""One sender and twenty receivers that each lose packets of their own: what repairs and requests cost."""
+"""The cost of repairs and requests with one sender and twenty receivers that lose packets independently."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import pytest
 from covey.transports.pgm.events import SenderStatistics
 from covey.transports.pgm.settings import ParitySettings, ReceiverSettings, SenderSettings
 from tests.transports.pgm.lines import lines_of
-from tests.transports.pgm.simnet import ReceiverHost, SimNet, Weather
+from tests.transports.pgm.simnet import Impairments, ReceiverHost, SimNet
 
 SIZE = 1024
 TICK = 0.01
@@ -24,7 +24,7 @@ class Stream:
 
     receivers: int = 20
     rate: float = 2e6
-    """Octets a second."""
+    """Bytes per second."""
     seconds: float = 0.4
     group: int = 32
     proactive: int = 0
@@ -32,7 +32,7 @@ class Stream:
     jitter: float = 0.0002
 
     def start(self) -> SimNet:
-        net = SimNet(1, Weather(loss=LOSS, delay=self.delay, jitter=self.jitter))
+        net = SimNet(1, Impairments(loss=LOSS, delay=self.delay, jitter=self.jitter))
         parity = ParitySettings(self.group, proactive=self.proactive)
         net.add_sender("10.0.0.1", SenderSettings(segments=1, parity=parity))
         for number in range(self.receivers):
@@ -41,7 +41,7 @@ class Stream:
         return net
 
     def run(self) -> SimNet:
-        """Send, and check that everything arrived at everybody, in order."""
+        """Send, and check that every receiver got everything in order."""
         net = self.start()
         burst = round(self.rate * TICK / SIZE)
         total = burst * round(self.seconds / TICK)
@@ -62,7 +62,7 @@ def taken(host: ReceiverHost) -> int:
 
 
 def share(sent: SenderStatistics) -> float:
-    """Return repairs as a share of the data; octets, and all that is sent again or on top counts."""
+    """Return the repair bytes, including parity, as a fraction of the data bytes."""
     return sent.repair_octets / sent.octets
 
 
@@ -77,14 +77,14 @@ def share(sent: SenderStatistics) -> float:
         pytest.param(Stream(delay=0.05), id="a round trip of 100 ms"),
     ],
 )
-def test_repairs_by_parity_are_what_the_worst_off_receiver_needs(stream: Stream) -> None:
+def test_parity_repairs_match_the_needs_of_the_worst_receiver(stream: Stream) -> None:
     sent = stream.run().senders[0].sender.statistics()
-    # the largest of twenty binomial numbers, 2.4 of 32 in the mean, plus what gets lost of the parity itself
+    # the largest of twenty binomial numbers, 2.4 of 32 on average, plus lost parity
     assert share(sent) < 0.12
 
 
-def test_without_parity_it_is_the_sum_of_what_all_lost() -> None:
-    net = SimNet(1, Weather(loss=LOSS))
+def test_without_parity_repairs_are_the_sum_of_all_losses() -> None:
+    net = SimNet(1, Impairments(loss=LOSS))
     net.add_sender("10.0.0.1")
     for number in range(20):
         net.add_receiver(f"10.0.0.{number + 2}")

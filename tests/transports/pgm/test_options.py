@@ -49,11 +49,11 @@ def test_an_option_of_the_wrong_size_is_refused(value: Fragment) -> None:
         type(value).from_option(PacketOption(option.type, option.value[:-1]))
 
 
-def test_no_options_take_no_room() -> None:
+def test_no_options_take_no_space() -> None:
     assert encode_options([]) == b""
 
 
-def test_reserved_octets_are_kept() -> None:
+def test_reserved_bytes_are_kept() -> None:
     block = bytes.fromhex("00040010820c57000000000400000005")
     options, _ = decode_options(block, 0)
     assert encode_options(options) == block
@@ -62,12 +62,12 @@ def test_reserved_octets_are_kept() -> None:
 @pytest.mark.parametrize(
     "block",
     [
-        "0004",  # cut short
+        "0004",  # truncated
         "01040008 8e040000",  # does not start with OPT_LENGTH
         "00050008 8e040000",  # OPT_LENGTH of another length
         "000400ff 8e040000",  # longer than the packet
         "00040004",  # no option at all
-        "00040008 8e000000",  # an option of length zero: Debian's subscriber spins for ever on it
+        "00040008 8e000000",  # an option of length zero: Debian's subscriber spins forever on it
         "00040008 8e030000",
         "00040008 8e050000",  # past the block
         "00040008 0e040000",  # no end mark
@@ -87,7 +87,7 @@ def test_too_many_options_are_refused() -> None:
 
 
 @given(st.binary(max_size=64))
-def test_noise_raises_nothing_but_the_documented_error(noise: bytes) -> None:
+def test_random_input_raises_only_the_documented_error(noise: bytes) -> None:
     try:
         options, end = decode_options(noise, 0)
     except PgmError:

@@ -74,7 +74,7 @@ def test_every_type_survives_the_round_trip(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", PGM_CAPTURES)
-def test_captured_packets_are_decoded_and_written_again_octet_by_octet(name: str) -> None:
+def test_captured_packets_round_trip_byte_for_byte(name: str) -> None:
     broken = 0
     for captured in packets(name):
         try:
@@ -130,7 +130,7 @@ def _with_checksum(packet: bytes) -> bytes:
     cut=st.integers(0, 40),
     tail=st.binary(max_size=12),
 )
-def test_mutations_raise_nothing_but_the_documented_error(
+def test_mutations_raise_only_the_documented_error(
     sample: bytes, changes: list[tuple[int, int]], cut: int, tail: bytes
 ) -> None:
     packet = bytearray(sample[: len(sample) - cut] + tail)
@@ -146,7 +146,7 @@ def test_mutations_raise_nothing_but_the_documented_error(
 
 
 @given(st.binary(max_size=80))
-def test_noise_raises_nothing_but_the_documented_error(noise: bytes) -> None:
+def test_random_input_raises_only_the_documented_error(noise: bytes) -> None:
     with pytest.raises(PgmError):
         decode_packet(noise)
     try:
@@ -165,7 +165,7 @@ def test_a_single_flipped_bit_is_noticed() -> None:
                 decode_packet(bytes(flipped))
 
 
-def test_control_packets_may_do_without_a_checksum_but_data_may_not() -> None:
+def test_control_packets_may_omit_the_checksum_but_data_may_not() -> None:
     spm = bytearray(encode_packet(PacketHeader(1, 2, c.SPM, GSI), Spm(1, 2, 3, V4)))
     spm[6:8] = b"\0\0"
     assert decode_packet(bytes(spm)).header.checksum == 0
@@ -190,10 +190,10 @@ def test_the_error_says_what_is_wrong(change: tuple[int, int], reason: str) -> N
         decode_packet(_with_checksum(bytes(packet)))
 
 
-def test_data_behind_a_control_packet_is_refused() -> None:
+def test_data_after_a_control_packet_is_refused() -> None:
     packet = encode_packet(PacketHeader(1, 2, c.SPM, GSI), Spm(1, 2, 3, V4)) + b"xx"
     packet = packet[:14] + b"\0\x02" + packet[16:]
-    with pytest.raises(PgmError, match="behind a control packet"):
+    with pytest.raises(PgmError, match="after a control packet"):
         decode_packet(_with_checksum(packet))
 
 

@@ -21,7 +21,7 @@ from covey.transports.pgm.parity import (
 
 
 @given(st.sampled_from([2, 4, 8]), st.booleans(), st.integers(0, 2**32))
-def test_what_was_lost_is_recovered(k: int, varying: bool, seed: int) -> None:
+def test_lost_packets_are_recovered(k: int, varying: bool, seed: int) -> None:
     draw = random.Random(seed)
     tsdus = [draw.randbytes(draw.randrange(40) if varying else 30) for _ in range(k)]
     gone = draw.sample(range(k), draw.randrange(1, k + 1))
@@ -32,7 +32,7 @@ def test_what_was_lost_is_recovered(k: int, varying: bool, seed: int) -> None:
     assert found == {index: tsdus[index] for index in gone}
 
 
-def test_only_differing_lengths_cost_two_octets() -> None:
+def test_only_differing_lengths_cost_two_bytes() -> None:
     (same,), differs = encode_parity([b"abc", b"def"], [0])
     assert (len(same), differs) == (3, False)
     (other,), differs = encode_parity([b"abc", b"de"], [0])
@@ -45,10 +45,10 @@ def test_only_differing_lengths_cost_two_octets() -> None:
         ({0: b"abc"}, {}, False),  # not enough
         ({0: b"abc"}, {0: b"a"}, False),  # shorter than the data
         ({0: b"abc"}, {0: b""}, True),  # no room for a length
-        ({0: b"a"}, {0: b"a\xff\xff"}, True),  # a length that cannot be
+        ({0: b"a"}, {0: b"a\xff\xff"}, True),  # an impossible length
     ],
 )
-def test_parity_that_cannot_belong_here_recovers_nothing(
+def test_mismatched_parity_recovers_nothing(
     data: dict[int, bytes], parity: dict[int, bytes], varying: bool
 ) -> None:
     assert recover(data, parity, 2, varying=varying) is None
@@ -82,7 +82,7 @@ def slow_power(exponent: int) -> int:
 
 
 def generator(k: int, n: int) -> list[list[int]]:
-    """V(k,k)^-1 x V(k,n) by Gauss's elimination, v(i, j) = 2^(i * j): RFC 5510 taken at its word."""
+    """V(k,k)^-1 x V(k,n) by Gaussian elimination, v(i, j) = 2^(i * j): a literal implementation of RFC 5510."""
     rows = [[slow_power(i * j) for j in range(n)] for i in range(k)]
     for column in range(k):
         pivot = next(row for row in range(column, k) if rows[row][column])

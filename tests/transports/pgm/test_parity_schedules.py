@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from covey.transports.pgm import constants as c
 from covey.transports.pgm.framing import Message
 from covey.transports.pgm.settings import ParitySettings, SenderSettings
-from tests.transports.pgm.simnet import SimNet, Weather
+from tests.transports.pgm.simnet import Impairments, SimNet
 from tests.transports.pgm.test_schedules import all_delivered, make_messages, send_paced, talk
 
 
@@ -21,8 +21,8 @@ def draw_parity(draw: random.Random) -> ParitySettings:
     return ParitySettings(draw.choice((2, 4, 8, 16, 32)), proactive=proactive, on_demand=on_demand)
 
 
-def draw_weather(draw: random.Random) -> Weather:
-    return Weather(
+def draw_impairments(draw: random.Random) -> Impairments:
+    return Impairments(
         loss=draw.choice((0, 0.02, 0.1, 0.2)),
         duplication=draw.choice((0, 0.1)),
         reordering=draw.choice((0, 0, 0.2)),
@@ -32,12 +32,12 @@ def draw_weather(draw: random.Random) -> Weather:
 
 
 @pytest.mark.parametrize("block", range(10))
-def test_everything_arrives_in_order_in_any_weather(block: int) -> None:
+def test_everything_arrives_in_order_under_any_network_conditions(block: int) -> None:
     for seed in range(block * 60, block * 60 + 60):
         draw = random.Random(seed)
         sender = SenderSettings(parity=draw_parity(draw), segments=draw.choice((1, 45)))
         first = draw.choice((0, 5, 2**32 - 10, 2**32 - 33, 2**31 - 10, 12345))
-        talk(seed, draw_weather(draw), sender, draw.choice((1, 1, 2, 4)), count=40, first=first)
+        talk(seed, draw_impairments(draw), sender, draw.choice((1, 1, 2, 4)), count=40, first=first)
 
 
 @settings(max_examples=30)
@@ -50,13 +50,13 @@ def test_everything_arrives_in_order_in_any_weather(block: int) -> None:
     duplication=st.floats(0, 0.3),
     first=st.integers(0, 2**32 - 1),
 )
-def test_no_weather_breaks_the_order(
+def test_no_network_conditions_break_the_order(
     seed: int, group: int, proactive: int, loss: float, jitter: float, duplication: float, first: int
 ) -> None:
     parity = ParitySettings(group, proactive=proactive)
     talk(
         seed,
-        Weather(loss, duplication, jitter=jitter),
+        Impairments(loss, duplication, jitter=jitter),
         SenderSettings(parity=parity),
         2,
         count=30,
@@ -68,7 +68,7 @@ def test_no_weather_breaks_the_order(
 def test_a_late_joiner_misses_nothing_after_its_first_message(first: int) -> None:
     for seed in range(25):
         draw = random.Random(seed)
-        net = SimNet(seed, Weather(loss=0.1, jitter=0.001))
+        net = SimNet(seed, Impairments(loss=0.1, jitter=0.001))
         host = net.add_sender("10.0.0.1", SenderSettings(parity=draw_parity(draw)), first=first)
         messages = make_messages(seed, 80)
         send_paced(net, host, messages, seed)
@@ -83,10 +83,10 @@ def test_a_late_joiner_misses_nothing_after_its_first_message(first: int) -> Non
         assert late.lost() == 0
 
 
-def test_a_restarted_sender_is_received_from_its_first_message_whatever_was_left_of_the_old_one() -> None:
+def test_a_restarted_sender_is_received_from_its_first_message_despite_stale_state() -> None:
     for seed in range(25):
         draw = random.Random(seed)
-        net = SimNet(seed, Weather(loss=0.1, duplication=0.1, jitter=0.001))
+        net = SimNet(seed, Impairments(loss=0.1, duplication=0.1, jitter=0.001))
         old = net.add_sender("10.0.0.1", SenderSettings(parity=draw_parity(draw)))
         hosts = [net.add_receiver(f"10.0.0.{number}") for number in (2, 3)]
         net.run(0.2)
@@ -115,7 +115,7 @@ def test_a_restarted_sender_is_received_from_its_first_message_whatever_was_left
 
 @pytest.mark.parametrize("kind", [c.NAK, c.NCF, c.RDATA, c.SPM])
 def test_losing_one_kind_of_packet_only_delays(kind: int) -> None:
-    net = SimNet(6, Weather(loss=0.05))
+    net = SimNet(6, Impairments(loss=0.05))
     draw = random.Random(6)
     net.filter = lambda packet, _: packet[4] != kind or draw.random() > 0.5
     host = net.add_sender("10.0.0.1", SenderSettings(parity=ParitySettings(16)))
@@ -128,7 +128,7 @@ def test_losing_one_kind_of_packet_only_delays(kind: int) -> None:
 
 
 def test_more_loss_than_a_group_has_parity_packets_is_repaired_too() -> None:
-    net = SimNet(3, Weather(loss=0.6))
+    net = SimNet(3, Impairments(loss=0.6))
     host = net.add_sender("10.0.0.1", SenderSettings(parity=ParitySettings(128)))
     listener = net.add_receiver("10.0.0.2")
     net.run(1.0)

@@ -24,7 +24,7 @@ def scan(data: bytes, position: int = 0) -> tuple[PlainRun, int]:
     return found
 
 
-def test_a_whole_run_is_read_at_once_and_its_short_end_apart() -> None:
+def test_a_whole_run_is_read_in_bulk_and_its_short_tail_separately() -> None:
     sent = packets(bytes(1000))
     run, stop = scan(b"".join(sent))
     assert run.in_order
@@ -57,14 +57,14 @@ def test_order_holds_across_the_wrap() -> None:
     assert scan(b"".join(packets(bytes(1000), first=2**32 - 3)))[0].in_order
 
 
-def test_a_run_out_of_order_is_told_apart() -> None:
+def test_a_run_out_of_order_is_detected() -> None:
     sent = packets(bytes(500))
     run, _ = scan(sent[0] + sent[2] + sent[1])
     assert run.sequences == (0, 2, 1)
     assert not run.in_order
 
 
-def test_packets_of_several_kinds_are_read_singly() -> None:
+def test_packets_of_several_kinds_are_read_individually() -> None:
     sent = packets(bytes(190))
     repair = as_repair(sent[0], 0)
     run, stop = scan(sent[0] + repair)
@@ -73,7 +73,7 @@ def test_packets_of_several_kinds_are_read_singly() -> None:
     assert (run.is_repair, stop) == (True, 252)
 
 
-def test_a_wrong_checksum_spoils_its_packet_only() -> None:
+def test_a_bad_checksum_affects_only_its_packet() -> None:
     sent = bytearray(b"".join(packets(bytes(500))))
     sent[300] ^= 1
     data = bytes(sent)
@@ -83,14 +83,14 @@ def test_a_wrong_checksum_spoils_its_packet_only() -> None:
     assert scan(data, 378)[0].sequences == (3, 4)
 
 
-def test_a_missing_checksum_is_no_plain_packet() -> None:
+def test_a_packet_without_a_checksum_is_not_plain() -> None:
     sent = packets(bytes(190))
     sent[1] = sent[1][:6] + b"\0\0" + sent[1][8:]
     assert scan(b"".join(sent))[0].sequences == (0,)
     assert scan_plain(b"".join(sent), 126, 126) is None
 
 
-def test_other_packets_and_scraps_are_left_alone() -> None:
+def test_other_packets_and_fragments_are_left_alone() -> None:
     assert scan_plain(b"", 0, 1) is None
     assert scan_plain(bytes(36), 0, 36) is None
     assert scan_plain(packets(b"")[0][:25], 0, 25) is None

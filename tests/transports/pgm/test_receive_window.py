@@ -22,50 +22,50 @@ def put(window: ReceiveWindow, *sequences: int) -> None:
 def test_packets_out_of_order_are_put_in_order() -> None:
     window = make()
     put(window, 0, 3, 1, 2)
-    assert window.take_messages() == [b"0", b"1", b"2", b"3"]
+    assert window.pop_messages() == [b"0", b"1", b"2", b"3"]
     assert window.is_plain
 
 
-def test_a_hole_holds_what_follows() -> None:
+def test_a_gap_holds_back_later_packets() -> None:
     window = make()
     put(window, 0, 2)
-    assert window.take_messages() == [b"0"]
+    assert window.pop_messages() == [b"0"]
     assert 2 in window
     assert 1 not in window
     assert not window.is_plain
 
 
-def test_a_hole_given_up_is_reported_in_its_place() -> None:
+def test_an_abandoned_gap_is_reported_in_stream_order() -> None:
     window = make()
     put(window, 0, 1, 4, 5)
     window.accept(2, None)
     assert window.losses == [(2, 1, 2)]
     window.accept(3, None)
-    assert window.take_messages() == [b"0", b"1", b"4", b"5"]
+    assert window.pop_messages() == [b"0", b"1", b"4", b"5"]
     assert window.losses == [(2, 2, 2)]
     assert window.lost == 2
 
 
-def test_a_later_hole_given_up_first_waits_for_its_turn() -> None:
+def test_a_later_gap_abandoned_first_is_reported_in_order() -> None:
     window = make()
     put(window, 1, 3)
     window.accept(2, None)
     assert window.losses == []
     put(window, 0)
-    assert window.take_messages() == [b"0", b"1", b"3"]
+    assert window.pop_messages() == [b"0", b"1", b"3"]
     assert window.losses == [(2, 1, 2)]
 
 
-def test_all_holes_before_the_trail_are_given_up() -> None:
+def test_all_gaps_before_the_trail_are_abandoned() -> None:
     window = make()
     put(window, 2, 5, 9)
     window.lose_before(7)
-    assert window.take_messages() == [b"2", b"5"]
+    assert window.pop_messages() == [b"2", b"5"]
     assert window.losses == [(0, 2, 0), (3, 2, 1), (6, 1, 2)]
     assert window.expected == 7
 
 
-def test_too_much_behind_a_hole_asks_to_give_it_up() -> None:
+def test_overflow_behind_a_gap_asks_to_abandon_it() -> None:
     window = make(window_packets=3)
     put(window, 2, 3, 4)
     assert window.overflow() is None
@@ -76,22 +76,22 @@ def test_too_much_behind_a_hole_asks_to_give_it_up() -> None:
     assert window.overflow() == 2
 
 
-def test_a_tsdu_of_one_octet_breaks_the_stream_not_the_receiver() -> None:
+def test_a_tsdu_of_one_byte_breaks_the_stream_not_the_receiver() -> None:
     window = make()
     window.lead = 3
     window.accept(0, tsdu(b"a"))
     window.accept(1, b"\0")
     window.accept(2, b"")
     window.accept(3, tsdu(b"b"))
-    assert window.take_messages() == [b"a", b"b"]
+    assert window.pop_messages() == [b"a", b"b"]
 
 
-def test_an_offset_past_the_end_is_no_boundary() -> None:
+def test_an_offset_past_the_end_is_not_a_boundary() -> None:
     window = make()
     window.lead = 1
     window.accept(0, b"\x00\x09\x02\x00a")
     window.accept(1, tsdu(b"b"))
-    assert window.take_messages() == [b"b"]
+    assert window.pop_messages() == [b"b"]
 
 
 def test_fragments_become_one_apdu() -> None:
@@ -101,10 +101,10 @@ def test_fragments_become_one_apdu() -> None:
     for number, start in enumerate((0, 40, 80)):
         part = whole[start : start + 40]
         window.accept(number, Fragmented(part, Fragment(0, start, len(whole))))
-    assert window.take_messages() == [b"x" * 100]
+    assert window.pop_messages() == [b"x" * 100]
 
 
-def test_fragments_out_of_place_are_dropped() -> None:
+def test_fragments_out_of_order_are_dropped() -> None:
     window = make()
     window.lead = 4
     window.accept(0, tsdu(b"a"))
@@ -112,7 +112,7 @@ def test_fragments_out_of_place_are_dropped() -> None:
     window.accept(2, Fragmented(b"ab", Fragment(2, 0, 2**32 - 1)))
     window.accept(3, Fragmented(b"ab", Fragment(3, 0, 100)))
     window.accept(4, tsdu(b"b"))
-    assert window.take_messages() == [b"a", b"b"]
+    assert window.pop_messages() == [b"a", b"b"]
     assert window.is_plain
 
 
@@ -120,6 +120,6 @@ def test_a_leap_reports_everything_skipped() -> None:
     window = make()
     put(window, 0, 2)
     window.leap(100_000)
-    assert window.take_messages() == [b"0", b"2"]
+    assert window.pop_messages() == [b"0", b"2"]
     assert window.lost == 1 + 99_997
     assert (window.expected, window.lead) == (100_000, 99_999)

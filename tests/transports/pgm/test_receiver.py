@@ -62,20 +62,20 @@ class Bench:
         body = Spm(self.spms, trail, lead & 0xFFFFFFFF, NLA, options)
         self.hear(encode_packet(PacketHeader(SPORT, PORT, c.SPM, GSI), body), source)
 
-    def said(self) -> list[tuple[Packet, str | None]]:
+    def output(self) -> list[tuple[Packet, str | None]]:
         sent: list[Upstream] = list(self.receiver.datagrams_to_send())
         return [(decode_packet(each.data), each.destination) for each in sent]
 
     def sleep(self, seconds: float) -> list[tuple[Packet, str | None]]:
-        """Let time pass and return all that was said."""
-        end, said = self.now + seconds, self.said()
+        """Advance the clock and return everything sent."""
+        end, output = self.now + seconds, self.output()
         while (timer := self.receiver.next_timer()) is not None and timer <= end:
             self.now = max(timer, self.now)
             self.receiver.handle_timer(self.now)
             self.drain()
-            said += self.said()
+            output += self.output()
         self.now = end
-        return said
+        return output
 
     def messages(self) -> list[Message]:
         return [message for each in self.events if isinstance(each, Delivered) for message in each.messages]
@@ -89,8 +89,8 @@ def make_data(sequence: int, text: bytes, trail: int = 0, kind: int = c.ODATA) -
     return encode_packet(PacketHeader(SPORT, PORT, kind, GSI), Data(sequence, trail, tsdu))
 
 
-def naks(said: list[tuple[Packet, str | None]]) -> list[tuple[int, ...]]:
-    return [each.body.sequences for each, _ in said if isinstance(each.body, Nak)]
+def naks(output: list[tuple[Packet, str | None]]) -> list[tuple[int, ...]]:
+    return [each.body.sequences for each, _ in output if isinstance(each.body, Nak)]
 
 
 def rectify(packet: bytearray) -> bytes:
@@ -134,7 +134,7 @@ def test_captured_basic_traffic_is_delivered() -> None:
     assert bench.events[-1].reason is Departure.FIN  # type: ignore[union-attr]
 
 
-def test_a_captured_loss_for_good_is_reported_and_passed() -> None:
+def test_a_captured_unrecoverable_loss_is_reported_and_skipped() -> None:
     bench = replay("unrecoverable_rdata")
     numbers = [int(message[:8]) for message in bench.messages() if isinstance(message, bytes)]
     bench.sleep(15)
@@ -143,7 +143,7 @@ def test_a_captured_loss_for_good_is_reported_and_passed() -> None:
     assert bench.losses() == [(3, 1)]
 
 
-def test_captured_fragments_are_put_together() -> None:
+def test_captured_fragments_are_reassembled() -> None:
     bench = replay("ct_fragment")
     source = bench.receiver.statistics().sources[0]
     assert source.packets == 9
@@ -180,14 +180,14 @@ def test_mutated_captures_disturb_no_other_sender(name: str) -> None:
 # --- repair ---------------------------------------------------------------------------------------------------
 
 
-def test_a_gap_is_asked_for_at_the_sources_address() -> None:
+def test_a_gap_is_requested_at_the_sources_address() -> None:
     bench = Bench()
     bench.spm(0, -1)
     bench.data(0)
     bench.data(3)
-    said = bench.sleep(0.006)
-    assert naks(said) == [(1, 2)]
-    nak, destination = next((packet, to) for packet, to in said if packet.header.type == c.NAK)
+    output = bench.sleep(0.006)
+    assert naks(output) == [(1, 2)]
+    nak, destination = next((packet, to) for packet, to in output if packet.header.type == c.NAK)
     assert destination == SENDER
     assert isinstance(nak.body, Nak)
     assert (nak.body.source, nak.body.group) == (NLA, GROUP)
@@ -203,14 +203,14 @@ def test_long_gaps_take_several_naks() -> None:
     assert [sequence for each in asked for sequence in each] == list(range(1, 101))
 
 
-def test_a_gap_is_asked_for_before_any_spm_came() -> None:
+def test_a_gap_is_requested_before_any_spm_has_arrived() -> None:
     bench = Bench()
     bench.data(0)
     bench.data(2)
     assert naks(bench.sleep(0.006)) == [(1,)]
 
 
-def test_an_ncf_silences_the_nak() -> None:
+def test_an_ncf_suppresses_the_nak() -> None:
     bench = Bench()
     bench.data(0)
     bench.data(2)
@@ -221,7 +221,7 @@ def test_an_ncf_silences_the_nak() -> None:
     assert bench.messages() == [b"0", b"1", b"2"]
 
 
-def test_another_receivers_nak_silences_ours() -> None:
+def test_another_receivers_nak_suppresses_ours() -> None:
     bench = Bench()
     bench.data(0)
     bench.data(2)
@@ -230,7 +230,7 @@ def test_another_receivers_nak_silences_ours() -> None:
 
 
 @pytest.mark.parametrize("second", ["SPM", "data"])
-def test_a_trail_that_passes_a_hole_gives_it_up_as_soon_as_two_packets_say_so(second: str) -> None:
+def test_a_gap_is_abandoned_once_two_packets_move_the_trail_past_it(second: str) -> None:
     bench = Bench()
     bench.data(0)
     bench.data(2)
@@ -247,7 +247,7 @@ def test_a_trail_that_passes_a_hole_gives_it_up_as_soon_as_two_packets_say_so(se
     ]
 
 
-def test_a_hole_is_given_up_after_its_time() -> None:
+def test_a_gap_is_abandoned_after_its_timeout() -> None:
     bench = Bench(ReceiverSettings(give_up=0.5))
     bench.data(0)
     bench.data(2)
@@ -256,7 +256,7 @@ def test_a_hole_is_given_up_after_its_time() -> None:
     assert bench.messages() == [b"0", b"2"]
 
 
-def test_a_full_window_gives_the_oldest_hole_up() -> None:
+def test_a_full_window_abandons_the_oldest_gap() -> None:
     bench = Bench(ReceiverSettings(window_packets=10))
     bench.data(0)
     for sequence in range(2, 13):
@@ -268,15 +268,15 @@ def test_a_full_window_gives_the_oldest_hole_up() -> None:
 # --- joining and leaving --------------------------------------------------------------------------------------
 
 
-def test_an_spm_is_asked_for_when_none_comes() -> None:
+def test_an_spm_is_requested_when_none_arrives() -> None:
     bench = Bench()
     bench.data(5)
-    said = [(packet, to) for packet, to in bench.sleep(0.03) if isinstance(packet.body, Spmr)]
-    assert [to for _, to in said] == [None, SENDER]
+    output = [(packet, to) for packet, to in bench.sleep(0.03) if isinstance(packet.body, Spmr)]
+    assert [to for _, to in output] == [None, SENDER]
 
 
 @pytest.mark.parametrize("who", ["source", "receiver"])
-def test_an_spm_or_anothers_request_silences_ours(who: str) -> None:
+def test_an_spm_or_another_receivers_request_suppresses_ours(who: str) -> None:
     bench = Bench()
     bench.data(5)
     if who == "source":
@@ -306,7 +306,7 @@ def test_a_reset_ends_the_session() -> None:
     assert bench.messages() == [b"0"]
 
 
-def test_a_source_that_left_is_not_brought_back_by_late_packets_but_by_new_ones() -> None:
+def test_a_departed_source_is_revived_by_new_packets_but_not_by_late_ones() -> None:
     bench = Bench()
     bench.data(0)
     for _ in range(3):
@@ -320,7 +320,7 @@ def test_a_source_that_left_is_not_brought_back_by_late_packets_but_by_new_ones(
     assert bench.messages() == [b"0", b"1"]
 
 
-def test_a_finished_source_leaves_when_its_holes_are_closed() -> None:
+def test_a_finished_source_leaves_when_its_gaps_are_closed() -> None:
     bench = Bench()
     bench.spm(0, -1)
     bench.spm(0, 1, PacketOption(c.OPT_FIN))
@@ -339,7 +339,7 @@ def test_a_silent_source_is_forgotten() -> None:
     assert bench.events[-1].reason is Departure.TIMEOUT
 
 
-def test_two_hosts_with_the_same_session_are_told_apart() -> None:
+def test_two_hosts_with_the_same_session_are_distinguished() -> None:
     bench = Bench()
     bench.hear(make_data(0, b"a"), "10.0.0.1")
     bench.hear(make_data(7, b"b"), "10.0.0.2")
@@ -359,7 +359,7 @@ def test_packets_for_another_port_are_ignored() -> None:
 # --- polls and reports ----------------------------------------------------------------------------------------
 
 
-def test_a_poll_that_means_us_is_answered_after_a_delay() -> None:
+def test_a_poll_that_matches_us_is_answered_after_a_delay() -> None:
     bench = Bench()
     bench.data(0)
     everyone = Poll(3, 1, 0, NLA, 10_000, 0, 0)
@@ -378,16 +378,16 @@ def test_a_poll_for_others_is_not_answered() -> None:
     assert not [packet for packet, _ in bench.sleep(0.1) if isinstance(packet.body, Polr)]
 
 
-def test_reports_go_only_to_those_who_ask() -> None:
+def test_reports_go_only_to_sources_that_request_them() -> None:
     bench = Bench(ReceiverSettings(flow_packets=8))
     bench.spm(0, -1)
     for sequence in range(8):
         bench.data(sequence)
-    assert not [packet for packet, _ in bench.said() if isinstance(packet.body, Ack)]
+    assert not [packet for packet, _ in bench.output() if isinstance(packet.body, Ack)]
     bench.spm(0, 7, PacketOption(c.OPT_FLOW))
     for sequence in range(8, 12):
         bench.data(sequence)
-    acks = [packet.body.rx_max for packet, _ in bench.said() if isinstance(packet.body, Ack)]
+    acks = [packet.body.rx_max for packet, _ in bench.output() if isinstance(packet.body, Ack)]
     assert acks == [7, 9, 11]
 
 
@@ -405,7 +405,7 @@ def test_one_forged_packet_far_ahead_moves_nothing() -> None:
     assert naks(bench.sleep(0.1)) == []
 
 
-def test_a_stream_that_really_leapt_is_followed() -> None:
+def test_a_stream_that_really_jumped_is_followed() -> None:
     bench = Bench()
     bench.data(0)
     for sequence in range(2**30, 2**30 + 5):
@@ -415,7 +415,7 @@ def test_a_stream_that_really_leapt_is_followed() -> None:
     assert bench.losses() == [(1, 2**30 + 3)]
 
 
-def test_a_stream_that_was_led_astray_is_found_again_by_what_its_source_says() -> None:
+def test_the_source_corrects_a_forged_jump() -> None:
     bench = Bench()
     bench.data(0)
     for sequence in range(2**30, 2**30 + 5):
@@ -427,7 +427,7 @@ def test_a_stream_that_was_led_astray_is_found_again_by_what_its_source_says() -
     assert bench.messages()[-2:] == [b"3", b"4"]
 
 
-def test_a_trail_beyond_the_lead_is_not_believed() -> None:
+def test_a_trail_beyond_the_lead_is_ignored() -> None:
     bench = Bench()
     bench.data(0)
     bench.data(1, trail=2**30)
@@ -441,7 +441,7 @@ def test_a_trail_beyond_the_lead_is_not_believed() -> None:
     [b"\0", b"", b"\x05\x00\x02\x00a", b"\0\0\0\0", b"\0\0" + b"\xff" + b"\xff" * 8 + b"\0"],
     ids=["one octet", "none", "offset past the end", "length zero", "endless message"],
 )
-def test_what_kills_debians_subscriber_does_not_hurt(tsdu: bytes) -> None:
+def test_packets_that_crash_debians_subscriber_are_harmless(tsdu: bytes) -> None:
     bench = Bench()
     bench.data(0)
     bench.hear(encode_packet(PacketHeader(SPORT, PORT, c.ODATA, GSI), Data(1, 0, tsdu)))
@@ -459,7 +459,7 @@ def test_a_fragment_of_an_apdu_that_never_ends_is_dropped() -> None:
     assert bench.messages() == [b"0", b"2"]
 
 
-def test_a_flood_of_invented_sessions_does_not_evict_a_proven_source() -> None:
+def test_a_flood_of_forged_sessions_does_not_evict_a_proven_source() -> None:
     bench = Bench(ReceiverSettings(max_sources=16))
     for sequence in range(20):
         bench.data(sequence)
@@ -482,7 +482,7 @@ def test_parity_parameters_out_of_range_are_ignored() -> None:
     assert naks(bench.sleep(0.006)) == [(1,)]
 
 
-def test_forged_parity_does_not_hurt() -> None:
+def test_forged_parity_is_harmless() -> None:
     bench = Bench()
     bench.spm(0, -1, ParityParameters(1, 4).to_option())
     draw = random.Random(3)
@@ -509,14 +509,14 @@ def test_many_datagrams_of_one_buffer_are_read_together() -> None:
     assert bench.receiver.statistics().datagrams == run.count
 
 
-def test_a_spoilt_packet_in_a_buffer_costs_only_itself() -> None:
+def test_a_corrupt_packet_does_not_affect_the_rest_of_its_buffer() -> None:
     packer = Packer()
     packer.put([bytes([number]) * 1424 for number in range(10)])
     run = DataBuilder(GSI, SPORT, PORT, 1436).build(packer.take(10**6), 0, 0, 0.0)
-    spoilt = bytearray(run.data)
-    spoilt[run.segment * 4 + 100] ^= 1
+    corrupt = bytearray(run.data)
+    corrupt[run.segment * 4 + 100] ^= 1
     bench = Bench()
-    bench.receiver.receive_datagram(bytes(spoilt), SENDER, bench.now, run.segment)
+    bench.receiver.receive_datagram(bytes(corrupt), SENDER, bench.now, run.segment)
     bench.drain()
     assert len(bench.messages()) == 4
     assert bench.receiver.statistics().malformed == 1
@@ -525,7 +525,7 @@ def test_a_spoilt_packet_in_a_buffer_costs_only_itself() -> None:
 
 
 def routes(bench: Bench, seconds: float) -> list[int]:
-    """Let time pass and return the routes of the NAKs."""
+    """Advance the clock and return the routes of the NAKs."""
     end = bench.now + seconds
     found: list[int] = []
     while (timer := bench.receiver.next_timer()) is not None and timer <= end:
@@ -536,7 +536,7 @@ def routes(bench: Bench, seconds: float) -> list[int]:
     return found
 
 
-def test_an_unanswered_request_is_repeated_by_other_routes() -> None:
+def test_an_unanswered_request_is_retried_on_other_routes() -> None:
     bench = Bench()
     bench.spm(0, -1)
     bench.data(0)
@@ -579,7 +579,7 @@ def test_each_repair_wakes_the_source_for_the_next() -> None:
     assert bench.messages() == [b"%d" % number for number in range(5)]
 
 
-def test_a_source_of_ours_needs_no_waking() -> None:
+def test_a_covey_source_needs_no_waking() -> None:
     bench = Bench()
     bench.spm(0, -1, PacketOption(c.OPT_FLOW))
     bench.data(0)
@@ -594,7 +594,7 @@ def test_a_source_of_ours_needs_no_waking() -> None:
 
 
 def steps(bench: Bench, packet: bytes) -> int:
-    """Return how many lines run while a packet is taken."""
+    """Return how many lines run while a packet is processed."""
     count = lines_of(lambda: bench.receiver.receive_datagram(packet, SENDER, bench.now))
     bench.drain()
     return count
@@ -644,18 +644,18 @@ def test_an_option_of_length_zero_costs_next_to_nothing() -> None:
         assert bench.receiver.statistics().malformed == 1
 
 
-def test_a_full_window_of_holes_costs_no_more_for_each_packet() -> None:
+def test_a_window_full_of_gaps_does_not_raise_the_cost_per_packet() -> None:
     bench = Bench(ReceiverSettings(window_packets=4000))
     bench.data(0)
     for sequence in range(2, 8002, 2):
         bench.data(sequence)
     costs = [steps(bench, make_data(sequence, b"x")) for sequence in range(8002, 8022, 2)]
     assert bench.losses() == [(sequence, 1) for sequence in range(1, 21, 2)]
-    # a pass over what is asked for at a time is fine, passes over the window are not
+    # scanning the active requests is fine, but scanning the window is not
     assert max(costs) < 3000
 
 
-def test_an_address_of_another_family_is_not_believed() -> None:
+def test_an_address_of_another_family_is_ignored() -> None:
     bench = Bench()
     header = PacketHeader(SPORT, PORT, c.SPM, GSI)
     bench.hear(encode_packet(header, Spm(1, 0, 0xFFFFFFFF, bytes(15) + b"\1", (PacketOption(c.OPT_FLOW),))))
@@ -664,12 +664,12 @@ def test_an_address_of_another_family_is_not_believed() -> None:
     )
     bench.data(0)
     bench.data(2)
-    said = bench.sleep(0.1)
-    assert {type(packet.body) for packet, _ in said} >= {Ack, Nak, Polr}
-    assert {to for _, to in said} <= {SENDER, None}
+    output = bench.sleep(0.1)
+    assert {type(packet.body) for packet, _ in output} >= {Ack, Nak, Polr}
+    assert {to for _, to in output} <= {SENDER, None}
 
 
-def test_forged_parity_parameters_hold_until_the_source_speaks_again() -> None:
+def test_forged_parity_parameters_last_until_the_next_genuine_spm() -> None:
     bench = Bench()
     bench.spm(0, -1, ParityParameters(c.PARITY_ON_DEMAND, 4).to_option())
     bench.spm(0, -1)

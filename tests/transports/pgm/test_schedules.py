@@ -1,4 +1,4 @@
-"""Whole conversations on a simulated network: seeded, so that every failure can be seen again."""
+"""Whole conversations on a simulated network: seeded, so that every failure is reproducible."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from covey.transports.pgm import constants as c
 from covey.transports.pgm.events import Departure, LostPackets, SourceJoined, SourceLeft
 from covey.transports.pgm.framing import Message
 from covey.transports.pgm.settings import ParitySettings, ReceiverSettings, SenderSettings
-from tests.transports.pgm.simnet import ReceiverHost, SenderHost, SimNet, Weather
+from tests.transports.pgm.simnet import Impairments, ReceiverHost, SenderHost, SimNet
 
 SIZES = (0, 3, 32, 250, 254, 1400, 3000)
 
@@ -42,7 +42,7 @@ def all_delivered(receivers: list[ReceiverHost], count: int) -> bool:
 
 def talk(
     seed: int,
-    weather: Weather,
+    impairments: Impairments,
     sender: SenderSettings | None = None,
     receivers: int = 1,
     *,
@@ -50,7 +50,7 @@ def talk(
     first: int = 0,
 ) -> SimNet:
     """Send messages to receivers that were there from the start; all must arrive, in order, and once."""
-    net = SimNet(seed, weather)
+    net = SimNet(seed, impairments)
     host = net.add_sender("10.0.0.1", sender, first=first)
     hosts = [net.add_receiver(f"10.0.0.{number + 2}") for number in range(receivers)]
     net.run(1.0, lambda: all(each.events for each in hosts))
@@ -63,21 +63,21 @@ def talk(
     return net
 
 
-STORM = Weather(loss=0.1, duplication=0.1, reordering=0.2, jitter=0.001)
+STORM = Impairments(loss=0.1, duplication=0.1, reordering=0.2, jitter=0.001)
 
 
 @pytest.mark.parametrize("block", range(20))
-def test_everything_arrives_in_order_in_any_weather(block: int) -> None:
+def test_everything_arrives_in_order_under_any_network_conditions(block: int) -> None:
     for seed in range(block * 100, block * 100 + 100):
         draw = random.Random(seed)
-        weather = Weather(
+        impairments = Impairments(
             loss=draw.choice((0, 0.01, 0.05, 0.1, 0.2)),
             duplication=draw.choice((0, 0.1)),
             reordering=draw.choice((0, 0, 0.2)),
             delay=draw.choice((0.00005, 0.001)),
             jitter=draw.choice((0, 0.0005)),
         )
-        talk(seed, weather, count=40, first=draw.choice((0, 0, 2**32 - 10, 2**31 - 10, 12345)))
+        talk(seed, impairments, count=40, first=draw.choice((0, 0, 2**32 - 10, 2**31 - 10, 12345)))
 
 
 @pytest.mark.parametrize("seed", range(8))
@@ -98,7 +98,7 @@ def test_parity_repairs_what_several_receivers_lost(seed: int) -> None:
     group=st.sampled_from([None, 2, 8, 32]),
     first=st.integers(0, 2**32 - 1),
 )
-def test_no_weather_breaks_the_order(
+def test_no_network_conditions_break_the_order(
     seed: int,
     loss: float,
     duplication: float,
@@ -109,8 +109,8 @@ def test_no_weather_breaks_the_order(
     first: int,
 ) -> None:
     parity = ParitySettings(group, proactive=1) if group else None
-    weather = Weather(loss, duplication, reordering, jitter=jitter)
-    talk(seed, weather, SenderSettings(parity=parity), receivers, count=25, first=first)
+    impairments = Impairments(loss, duplication, reordering, jitter=jitter)
+    talk(seed, impairments, SenderSettings(parity=parity), receivers, count=25, first=first)
 
 
 def test_several_senders_do_not_disturb_each_other() -> None:
@@ -129,7 +129,7 @@ def test_several_senders_do_not_disturb_each_other() -> None:
 
 def test_a_late_joiner_starts_at_a_message_boundary_and_misses_nothing_after() -> None:
     for seed in range(30):
-        net = SimNet(seed, Weather(loss=0.05))
+        net = SimNet(seed, Impairments(loss=0.05))
         host = net.add_sender("10.0.0.1")
         messages = make_messages(seed, 80)
         send_paced(net, host, messages, seed)
@@ -157,10 +157,10 @@ def test_a_late_joiner_may_ask_for_history() -> None:
 
 @pytest.mark.parametrize("loss", [0.0, 0.2])
 @pytest.mark.parametrize("offers", [True, False])
-def test_history_comes_first_also_when_data_is_heard_first(loss: float, offers: bool) -> None:
+def test_history_comes_first_even_if_data_arrives_first(loss: float, offers: bool) -> None:
     messages: list[Message] = [b"%d" % number for number in range(300)]
     for seed in range(4):
-        net = SimNet(seed, Weather(loss=loss))
+        net = SimNet(seed, Impairments(loss=loss))
         host = net.add_sender("10.0.0.1", SenderSettings(join_offer=offers, flow=False))
         for number, message in enumerate(messages):
             net.at(0.003 * number, lambda message=message, host=host: host.sender.put([message]))  # type: ignore[misc]
@@ -173,7 +173,7 @@ def test_history_comes_first_also_when_data_is_heard_first(loss: float, offers: 
         assert late.lost() == 0
 
 
-def test_a_source_that_sends_no_spm_is_received_all_the_same() -> None:
+def test_a_source_that_sends_no_spm_is_still_received() -> None:
     net = SimNet(1)
     host = net.add_sender("10.0.0.1", SenderSettings(flow=False))
     net.filter = lambda packet, _: packet[4] != c.SPM
@@ -189,7 +189,7 @@ def test_a_source_that_sends_no_spm_is_received_all_the_same() -> None:
 
 
 def test_a_restarted_sender_is_another_source() -> None:
-    net = SimNet(2, Weather(loss=0.05))
+    net = SimNet(2, Impairments(loss=0.05))
     first = net.add_sender("10.0.0.1")
     listener = net.add_receiver("10.0.0.2")
     net.run(0.1)
@@ -204,9 +204,9 @@ def test_a_restarted_sender_is_another_source() -> None:
     assert [type(each) for each in listener.events if not hasattr(each, "messages")] == [SourceJoined] * 2
 
 
-def test_a_closing_sender_says_so_and_goes_on_repairing() -> None:
+def test_a_closing_sender_sends_fin_and_keeps_repairing() -> None:
     for seed in range(20):
-        net = SimNet(seed, Weather(loss=0.3))
+        net = SimNet(seed, Impairments(loss=0.3))
         host = net.add_sender("10.0.0.1")
         listener = net.add_receiver("10.0.0.2")
         net.run(0.2)
@@ -219,7 +219,7 @@ def test_a_closing_sender_says_so_and_goes_on_repairing() -> None:
         assert host.sender.next_timer() is None
 
 
-def test_a_packet_that_cannot_be_repaired_is_reported_and_the_stream_goes_on() -> None:
+def test_a_packet_that_cannot_be_repaired_is_reported_and_the_stream_continues() -> None:
     net = SimNet(4)
     host = net.add_sender("10.0.0.1", SenderSettings(window_octets=4000, flow=False))
     listener = net.add_receiver("10.0.0.2")
@@ -257,7 +257,7 @@ def test_the_end_of_a_burst_is_repaired_by_heartbeats() -> None:
 
 @pytest.mark.parametrize("kind", [c.NAK, c.NCF, c.SPM, c.RDATA])
 def test_losing_one_kind_of_packet_only_delays(kind: int) -> None:
-    net = SimNet(6, Weather(loss=0.05))
+    net = SimNet(6, Impairments(loss=0.05))
     draw = random.Random(6)
     net.filter = lambda packet, _: packet[4] != kind or draw.random() > 0.5
     host = net.add_sender("10.0.0.1")
@@ -269,7 +269,7 @@ def test_losing_one_kind_of_packet_only_delays(kind: int) -> None:
     assert listener.messages() == messages
 
 
-def test_a_lost_packet_is_asked_for_by_one_receiver_only() -> None:
+def test_a_lost_packet_is_requested_by_one_receiver_only() -> None:
     net = SimNet(7)
     host = net.add_sender("10.0.0.1")
     hosts = [net.add_receiver(f"10.0.0.{number + 2}") for number in range(20)]
@@ -284,8 +284,8 @@ def test_a_lost_packet_is_asked_for_by_one_receiver_only() -> None:
     assert sent.naks < 5 * 10
 
 
-def test_a_flat_out_sender_waits_for_its_slowest_receiver() -> None:
-    net = SimNet(8, Weather(delay=0.0005))
+def test_an_unthrottled_sender_waits_for_its_slowest_receiver() -> None:
+    net = SimNet(8, Impairments(delay=0.0005))
     host = net.add_sender("10.0.0.1")
     slow = net.add_receiver("10.0.0.2", ReceiverSettings(flow_packets=64))
     net.run(0.1)
@@ -329,7 +329,7 @@ def test_a_receiver_that_closes_is_not_waited_for() -> None:
     assert host.sender.statistics().receivers == 0
 
 
-def test_a_rate_is_kept() -> None:
+def test_the_rate_limit_is_enforced() -> None:
     net = SimNet(11)
     host = net.add_sender("10.0.0.1", SenderSettings(rate=1_000_000.0))
     listener = net.add_receiver("10.0.0.2")

@@ -28,7 +28,7 @@ class Bench:
         self.now = 100.0
         self.sender = Sender(SESSION, settings or SenderSettings(flow=False), self.now)
 
-    def said(self) -> list[Packet]:
+    def output(self) -> list[Packet]:
         packets: list[Packet] = []
         while (out := self.sender.next_datagrams(self.now)) is not None:
             assert len(out.data) <= 65_507
@@ -39,13 +39,13 @@ class Bench:
         return packets
 
     def sleep(self, seconds: float) -> list[Packet]:
-        end, said = self.now + seconds, self.said()
+        end, output = self.now + seconds, self.output()
         while (timer := self.sender.next_timer()) is not None and timer <= end:
             self.now = max(timer, self.now)
             self.sender.handle_timer(self.now)
-            said += self.said()
+            output += self.output()
         self.now = end
-        return said
+        return output
 
     def nak(self, *sequences: int, flags: int = 0, group: bytes = GROUP, gsi: bytes = b"abcdef") -> None:
         options = (NakList(sequences[1:]).to_option(),) if len(sequences) > 1 else ()
@@ -70,44 +70,44 @@ def test_small_messages_share_a_packet() -> None:
     bench = Bench()
     bench.sleep(0.002)
     bench.sender.put([b"one", b"two", [b"three", b"four"]])
-    (packet,) = bench.said()
+    (packet,) = bench.output()
     assert isinstance(packet.body, Data)
     assert packet.body.tsdu == b"\0\0\x04\0one\x04\0two\x06\x01three\x05\0four"
 
 
-def test_a_nak_is_confirmed_first_and_repaired_then() -> None:
+def test_a_nak_is_confirmed_and_then_repaired() -> None:
     bench = Bench()
     bench.sender.put([bytes(5000)])
     bench.sleep(0.002)
     bench.nak(2, 3)
-    packets = bench.said()
+    packets = bench.output()
     assert kinds(packets) == [c.NCF, c.RDATA, c.RDATA]
     assert isinstance(packets[0].body, Nak)
     assert packets[0].body.sequences == (2, 3)
     assert packets[0].header.source_port == 777
 
 
-def test_what_was_just_repaired_is_only_confirmed() -> None:
+def test_a_recently_repaired_packet_is_only_confirmed() -> None:
     bench = Bench()
     bench.sender.put([b"x"])
     bench.sleep(0.002)
     bench.nak(0)
-    bench.said()
+    bench.output()
     bench.nak(0)
-    assert kinds(bench.said()) == [c.NCF]
+    assert kinds(bench.output()) == [c.NCF]
     bench.now += 0.01
     bench.nak(0)
-    assert c.RDATA in kinds(bench.said())
+    assert c.RDATA in kinds(bench.output())
 
 
-def test_a_nak_for_what_is_gone_is_answered_by_the_window() -> None:
+def test_a_nak_for_expired_data_is_answered_with_the_window() -> None:
     bench = Bench(SenderSettings(flow=False, window_octets=2000))
     for _ in range(5):
         bench.sender.put([bytes(1000)])
-        bench.said()
+        bench.output()
     bench.now += 0.002
     bench.nak(0)
-    packets = bench.said()
+    packets = bench.output()
     assert kinds(packets)[:2] == [c.NCF, c.SPM]
     assert isinstance(packets[1].body, Spm)
     assert packets[1].body.trail > 0
@@ -120,22 +120,22 @@ def test_naks_that_are_not_for_us_are_ignored(wrong: dict[str, bytes]) -> None:
     bench.sender.put([b"x"])
     bench.sleep(0.002)
     bench.nak(0, **wrong)  # type: ignore[arg-type]
-    assert bench.said() == []
+    assert bench.output() == []
 
 
-def test_an_spm_request_is_answered_at_once_but_not_more_often_than_needed() -> None:
+def test_spm_requests_are_answered_immediately_but_rate_limited() -> None:
     bench = Bench()
     bench.sleep(0.1)
     request = encode_packet(PacketHeader(PORT, 777, c.SPMR, b"abcdef"), Spmr())
     bench.now += 0.01
-    bench.said()
+    bench.output()
     bench.now += 0.002
     for _ in range(100):
         bench.sender.receive_datagram(request, "10.0.0.2", bench.now)
-    assert kinds(bench.said()) == [c.SPM]
+    assert kinds(bench.output()) == [c.SPM]
 
 
-def test_noise_is_counted_and_dropped() -> None:
+def test_garbage_is_counted_and_dropped() -> None:
     bench = Bench()
     bench.sender.receive_datagram(b"noise", "10.0.0.2", bench.now)
     assert bench.sender.statistics().malformed == 1
@@ -184,12 +184,12 @@ def test_a_flood_of_naks_is_answered_within_bounds() -> None:
     draw = random.Random(1)
     for _ in range(5000):
         bench.nak(*draw.sample(range(100), 20))
-    packets = bench.said()
+    packets = bench.output()
     assert len([each for each in packets if each.header.type == c.RDATA]) <= 100
     assert len([each for each in packets if each.header.type == c.NCF]) <= 1024
 
 
-def test_closing_sends_what_is_queued_and_then_says_so() -> None:
+def test_closing_flushes_the_queue_and_then_sends_fin() -> None:
     bench = Bench()
     bench.sleep(0.002)
     bench.sender.put([b"last"])
@@ -213,7 +213,7 @@ def test_naks_keep_a_closed_sender_alive() -> None:
     assert not bench.sender.is_done
 
 
-def test_the_window_forgets_with_time() -> None:
+def test_the_window_expires_old_packets() -> None:
     bench = Bench(SenderSettings(flow=False, window_seconds=2.0))
     bench.sender.put([b"x"])
     bench.sleep(0.1)
@@ -229,7 +229,7 @@ def test_a_generated_session_has_a_random_identity() -> None:
     assert 1 <= first.source_port <= 65535
 
 
-def test_the_rate_is_that_of_now_and_falls_to_zero_in_silence() -> None:
+def test_the_rate_is_current_and_falls_to_zero_when_idle() -> None:
     bench = Bench()
     for _ in range(20):
         bench.sender.put([bytes(1000)])

@@ -1,22 +1,22 @@
-"""A flat-out sender and receivers that are not heard for a while: nothing may be lost for it."""
+"""An unthrottled sender loses nothing when its receivers' reports stop for a while."""
 
 from __future__ import annotations
 
 import pytest
 
 from covey.transports.pgm.settings import ReceiverSettings, SenderSettings
-from tests.transports.pgm.simnet import SenderHost, SimNet, Weather
+from tests.transports.pgm.simnet import Impairments, SenderHost, SimNet
 
 SMALL = SenderSettings(window_octets=4 << 20)
 """What a sender at full speed overwrites within a tenth of a second."""
 BUFFER = 300
 TURN = 0.01
 BURST = 400
-"""Messages that the application writes in a turn, as far as there is room."""
+"""Maximum number of messages that the application writes per iteration."""
 
 
 def flood(net: SimNet, host: SenderHost, seconds: float) -> list[bytes]:
-    """Publish as fast as it goes for so long; return what will have been published."""
+    """Publish at full speed for the given time, and return what will have been published."""
     messages: list[bytes] = []
     end = net.now + seconds
 
@@ -34,8 +34,8 @@ def flood(net: SimNet, host: SenderHost, seconds: float) -> list[bytes]:
 
 @pytest.mark.parametrize("seed", range(4))
 @pytest.mark.parametrize("deaf", [2.1])
-def test_first_reports_that_come_late_cost_time_only(seed: int, deaf: float) -> None:
-    net = SimNet(seed, Weather(loss=(0.0, 0.01, 0.05, 0.1)[seed % 4]))
+def test_late_first_reports_cause_delay_but_no_loss(seed: int, deaf: float) -> None:
+    net = SimNet(seed, Impairments(loss=(0.0, 0.01, 0.05, 0.1)[seed % 4]))
     host = net.add_sender("10.0.0.1", SMALL)
     listener = net.add_receiver("10.0.0.2", ReceiverSettings(flow_packets=BUFFER))
     begun = net.now
@@ -49,8 +49,8 @@ def test_first_reports_that_come_late_cost_time_only(seed: int, deaf: float) -> 
 
 @pytest.mark.parametrize("seed", range(4))
 @pytest.mark.parametrize("pause", [1.0, 4.0])
-def test_a_receiver_that_gets_no_processor_for_a_while_loses_nothing(seed: int, pause: float) -> None:
-    net = SimNet(seed, Weather(loss=(0.0, 0.01, 0.05, 0.1)[seed % 4]))
+def test_a_receiver_starved_of_cpu_loses_nothing(seed: int, pause: float) -> None:
+    net = SimNet(seed, Impairments(loss=(0.0, 0.01, 0.05, 0.1)[seed % 4]))
     host = net.add_sender("10.0.0.1", SMALL)
     listener = net.add_receiver("10.0.0.2", ReceiverSettings(flow_packets=BUFFER))
     listener.buffer = BUFFER * 4 // 3
@@ -58,7 +58,7 @@ def test_a_receiver_that_gets_no_processor_for_a_while_loses_nothing(seed: int, 
     messages = flood(net, host, pause + 0.2)
     net.run(0.1)
     assert len(listener.messages()) > 1000
-    listener.stands_still = True
+    listener.is_stalled = True
     net.run(pause)
     listener.wake(net.now)
     net.run(10.0, lambda: len(listener.messages()) == len(messages))
@@ -66,22 +66,22 @@ def test_a_receiver_that_gets_no_processor_for_a_while_loses_nothing(seed: int, 
     assert listener.lost() == 0
 
 
-def test_one_of_two_that_gets_no_processor_for_a_second_loses_nothing() -> None:
-    net = SimNet(1, Weather(loss=0.01))
+def test_one_of_two_receivers_starved_of_cpu_for_a_second_loses_nothing() -> None:
+    net = SimNet(1, Impairments(loss=0.01))
     host = net.add_sender("10.0.0.1", SMALL)
     hosts = [net.add_receiver(f"10.0.0.{n}", ReceiverSettings(flow_packets=BUFFER)) for n in (2, 3)]
     hosts[1].buffer = BUFFER * 4 // 3
     net.run(0.05)
     messages = flood(net, host, 1.4)
     net.run(0.1)
-    hosts[1].stands_still = True
+    hosts[1].is_stalled = True
     net.run(1.2)
     hosts[1].wake(net.now)
     net.run(10.0, lambda: all(len(each.messages()) == len(messages) for each in hosts))
     assert [each.messages() for each in hosts] == [messages] * 2
 
 
-def test_a_sender_that_nobody_answers_is_soon_as_fast_as_it_can_be() -> None:
+def test_a_sender_without_reports_soon_reaches_full_speed() -> None:
     net = SimNet(1)
     host = net.add_sender("10.0.0.1", SMALL)
     flood(net, host, 4.0)

@@ -9,12 +9,12 @@ from hypothesis import strategies as st
 
 from covey.transports.pgm.timers import (
     BackOff,
-    ExtraRequests,
     RateMeter,
     RoundTrip,
     SpmSchedule,
     Timers,
     TokenBucket,
+    WakeUpNaks,
 )
 
 operations = st.lists(
@@ -23,7 +23,7 @@ operations = st.lists(
 
 
 @given(operations)
-def test_behaves_like_a_dict_that_is_searched(steps: list[tuple[str, int, int]]) -> None:
+def test_behaves_like_a_linear_search_over_a_dict(steps: list[tuple[str, int, int]]) -> None:
     timers: Timers[int] = Timers()
     model: dict[int, float] = {}
     for what, key, when in steps:
@@ -70,7 +70,7 @@ def test_data_starts_the_cadence_over() -> None:
     assert heartbeat.deadline == now + 0.005
 
 
-def test_steady_data_does_not_silence_spms() -> None:
+def test_steady_data_does_not_suppress_spms() -> None:
     heartbeat = SpmSchedule(0.005, 8.0, 0.5, 0.0)
     heartbeat.spm_sent(0.0)
     now = 0.0
@@ -80,7 +80,7 @@ def test_steady_data_does_not_silence_spms() -> None:
     assert now == pytest.approx(0.5, abs=0.01)
 
 
-def test_delays_are_bounded_and_lean_to_the_end() -> None:
+def test_delays_are_bounded_and_skewed_towards_the_maximum() -> None:
     back_off = BackOff(0.005, 10, random.Random(1).randbytes)
     delays = [back_off.delay(0.0) for _ in range(2000)]
     assert min(delays) >= 0
@@ -116,47 +116,47 @@ def test_waits_grow_with_each_attempt_up_to_the_maximum() -> None:
 
 
 def one() -> int:
-    """Return the sequence of a repair that is on its way."""
+    """Return the sequence of a repair that is in flight."""
     return 1
 
 
-def test_nothing_is_prodded_before_something_is_promised() -> None:
-    assert ExtraRequests().deadline is None
-    assert ExtraRequests().take(1.0, one) is None
+def test_no_wake_up_nak_is_sent_before_a_confirmation() -> None:
+    assert WakeUpNaks().deadline is None
+    assert WakeUpNaks().take(1.0, one) is None
 
 
-def test_a_repair_is_answered_at_once() -> None:
-    prodder = ExtraRequests()
-    prodder.repaired(1.0)
-    assert prodder.take(1.0, one) == 1
-    assert prodder.take(1.0, one) is None
+def test_a_repair_is_answered_immediately() -> None:
+    waker = WakeUpNaks()
+    waker.repaired(1.0)
+    assert waker.take(1.0, one) == 1
+    assert waker.take(1.0, one) is None
 
 
-def test_a_promise_not_kept_is_recalled_ever_more_slowly() -> None:
-    prodder = ExtraRequests()
-    prodder.confirmed(1.0)
+def test_a_missing_confirmed_repair_is_requested_with_backoff() -> None:
+    waker = WakeUpNaks()
+    waker.confirmed(1.0)
     now, pauses = 1.0, []
     for _ in range(8):
-        assert prodder.deadline is not None
-        pauses.append(prodder.deadline - now)
-        now = prodder.deadline
-        assert prodder.take(now, one) == 1
+        assert waker.deadline is not None
+        pauses.append(waker.deadline - now)
+        now = waker.deadline
+        assert waker.take(now, one) == 1
     assert pauses == sorted(pauses)
     assert 0.05 < pauses[-1] <= 0.11
-    prodder.repaired(now)
-    assert prodder.take(now, one) == 1
-    assert prodder.deadline is not None
-    assert prodder.deadline - now < 0.01
+    waker.repaired(now)
+    assert waker.take(now, one) == 1
+    assert waker.deadline is not None
+    assert waker.deadline - now < 0.01
 
 
-def test_it_rests_when_nothing_is_promised_any_more() -> None:
-    prodder = ExtraRequests()
-    prodder.repaired(1.0)
-    assert prodder.take(1.0, lambda: None) is None
-    assert prodder.take(9.0, one) is None
+def test_it_stops_when_no_confirmed_repair_is_outstanding() -> None:
+    waker = WakeUpNaks()
+    waker.repaired(1.0)
+    assert waker.take(1.0, lambda: None) is None
+    assert waker.take(9.0, one) is None
 
 
-def test_a_rate_is_kept_over_time() -> None:
+def test_a_rate_is_enforced_over_time() -> None:
     bucket = TokenBucket(1_000_000, 0.0, burst=2000)
     now, sent = 0.0, 0
     while now < 1.0:
@@ -184,7 +184,7 @@ def test_waiting_until_it_is_ready_is_enough() -> None:
     assert bucket.allows(ready + 1e-6)
 
 
-def test_the_rate_is_that_of_the_last_whole_span() -> None:
+def test_the_rate_covers_the_last_complete_interval() -> None:
     meter = RateMeter(10.0)
     meter.add(500, 10.5)
     assert meter.rate == 0.0

@@ -31,7 +31,7 @@ def test_an_empty_window_trails_its_lead_by_one() -> None:
     assert window.find(0) is None
 
 
-def test_octets_are_bounded() -> None:
+def test_bytes_are_bounded() -> None:
     window = TransmitWindow(0, 80, 10.0)
     for first in range(0, 100, 5):
         window.append(run(first, 5))
@@ -58,7 +58,7 @@ def test_the_newest_run_always_stays() -> None:
 pytestmark = pytest.mark.usefixtures("numpy_or_none")
 
 
-def test_builds_the_captured_packets_octet_by_octet() -> None:
+def test_builds_the_captured_packets_byte_for_byte() -> None:
     originals = [each.payload for each in read_capture("basic") if each.payload[4] == ODATA]
     gsi = decode_packet(originals[0]).header.gsi
     builder = DataBuilder(gsi, decode_packet(originals[0]).header.source_port, 5555, 1428)
@@ -112,6 +112,6 @@ def test_the_repairs_of_openpgm_are_equal_to_ours() -> None:
 
 
 def _as_original(repair: bytes) -> bytes:
-    """Turn the type back; the checksum follows by the same rule."""
+    """Restore the original type, updating the checksum by the same rule."""
     checksum = (int.from_bytes(repair[6:8], "big") + 0x100 - 1) % 0xFFFF + 1
     return repair[:4] + bytes((ODATA,)) + repair[5:6] + checksum.to_bytes(2, "big") + repair[8:]

@@ -94,7 +94,7 @@ def test_reads_what_libzmq_reads(text: str, address: TipcAddress) -> None:
 
 
 @pytest.mark.parametrize("text", REFUSED)
-def test_refuses_what_cannot_be_meant(text: str) -> None:
+def test_refuses_invalid_endpoints(text: str) -> None:
     with pytest.raises(EndpointError) as caught:
         parse(f"tipc://{text}")
     assert caught.value.endpoint == f"tipc://{text}"

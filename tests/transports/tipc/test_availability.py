@@ -35,7 +35,7 @@ def test_opening_a_socket_without_tipc_carries_the_same_message() -> None:
     assert caught.value.errno == errno.EAFNOSUPPORT
 
 
-def test_a_system_without_the_family_is_told_apart(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_system_without_the_family_is_distinguished(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delattr(socket, "AF_TIPC")
     with pytest.raises(ResourceError, match="Linux"):
         sockets.open_socket()

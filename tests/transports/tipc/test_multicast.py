@@ -31,7 +31,7 @@ def test_only_protocol_errors_escape(datagram: bytes) -> None:
 @pytest.mark.parametrize(
     ("group", "body"), [(bytes(256), b""), (b"", bytes(MAX_DATAGRAM)), (b"g", bytes(65999))]
 )
-def test_refuses_what_does_not_fit(group: bytes, body: bytes) -> None:
+def test_refuses_oversized_messages(group: bytes, body: bytes) -> None:
     with pytest.raises(OptionError):
         encode(group, body)
 

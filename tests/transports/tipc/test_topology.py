@@ -44,7 +44,7 @@ def test_reports_nodes_and_links() -> None:
 
 
 @pytest.mark.parametrize("packet", [b"", bytes(47), bytes(49), event(4, 0, 0, 0, 0, 0)])
-def test_refuses_what_is_no_event(packet: bytes) -> None:
+def test_refuses_malformed_events(packet: bytes) -> None:
     with pytest.raises(ProtocolError):
         decode_event(packet)
 

@@ -45,13 +45,13 @@ async def test_connecting_says_how_to_load_tipc_and_leaves_the_socket_usable() -
 
 
 @pytest.mark.parametrize("endpoint", ["tipc://<1.2.3:4>", "tipc://bogus"])
-async def test_an_endpoint_that_cannot_be_bound_is_named_before_the_kernel_is_asked(endpoint: str) -> None:
+async def test_an_invalid_bind_endpoint_is_refused_before_any_system_call(endpoint: str) -> None:
     with pytest.raises(EndpointError):
         await TipcTransport().listen(endpoint, StreamOptions())
 
 
 @pytest.mark.parametrize("endpoint", ["tipc://<*>", "tipc://{5560,0,9}", "tipc://bogus"])
-def test_an_endpoint_that_cannot_be_connected_to_is_named_before_the_kernel_is_asked(endpoint: str) -> None:
+def test_an_invalid_connect_endpoint_is_refused_before_any_system_call(endpoint: str) -> None:
     with pytest.raises(EndpointError):
         TipcTransport().check(endpoint, for_bind=False)
 

@@ -43,6 +43,6 @@ def test_reads_what_libzmq_reads(
         ("udp://[ff02::42%eth0]:5555", True),
     ],
 )
-def test_refuses_what_cannot_work(endpoint: str, *, for_bind: bool) -> None:
+def test_refuses_invalid_endpoints(endpoint: str, *, for_bind: bool) -> None:
     with pytest.raises(EndpointError):
         parse_udp(endpoint, for_bind=for_bind)

@@ -29,7 +29,7 @@ def test_a_socket_that_sends_as_well_has_the_options_of_multicast(endpoint: str)
         ("udp://192.0.2.1:5555", "no interface of this machine has that address"),
     ],
 )
-def test_what_cannot_be_bound_is_said_without_asking_a_name_server(endpoint: str, reason: str) -> None:
+def test_an_unbindable_host_is_refused_without_a_dns_lookup(endpoint: str, reason: str) -> None:
     with pytest.raises(CoveyError, match=reason):
         open_receiving(endpoint, parse_udp(endpoint, for_bind=True), StreamOptions())
 

@@ -1,4 +1,4 @@
-"""A listening end that speaks several mechanisms, octet by octet."""
+"""A listening end that speaks several mechanisms, byte by byte."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def test_the_client_chooses(client: Security, pieces: int | None) -> None:
         assert target.received == [b"hello", [b"a", bytes(70_000)]]
 
 
-def test_nothing_of_the_choice_shows_before_the_clients_greeting() -> None:
+def test_the_mechanism_is_not_revealed_before_the_clients_greeting() -> None:
     server = listening()
     begun = server.drain()
     assert begun == Greeting("NOISE").encode()[:VERSION_END]
@@ -49,7 +49,7 @@ def test_nothing_of_the_choice_shows_before_the_clients_greeting() -> None:
 
 
 @pytest.mark.parametrize("wanted", [Null(), CurveClient(CLIENT, CurveKeys.generate().public)])
-def test_who_may_not_come_in_does_not(wanted: Security) -> None:
+def test_unauthorized_clients_are_refused(wanted: Security) -> None:
     one, two = End(config(), wanted), listening()
     WirePair(one, two).run()
     assert two.error is not None

@@ -62,7 +62,7 @@ def deliver(source: End, target: End, messages: list[Message]) -> None:
 
 @pytest.mark.parametrize("pieces", [None, 1, 7])
 @pytest.mark.parametrize("name", MECHANISMS)
-def test_two_ends_shake_hands_and_talk(name: str, pieces: int | None) -> None:
+def test_two_ends_complete_the_handshake_and_exchange_messages(name: str, pieces: int | None) -> None:
     wire = pair(name, metadata={"Identity": b"me"})
     wire.run(pieces=pieces)
     assert wire.left.peer is not None
@@ -110,7 +110,7 @@ def test_a_mutated_handshake_raises_only_covey_errors(name: str, data: st.DataOb
 
 @pytest.mark.parametrize("name", ["CURVE", "NOISE"])
 def test_no_bit_of_a_sealed_handshakes_frame_headers_can_be_changed(name: str) -> None:
-    for flight in (2, 3, 4, 5):  # HELLO to READY; the greetings go before
+    for flight in (2, 3, 4, 5):  # HELLO to READY; the greetings come first
         for bit in range(8):
 
             def mangle(number: int, flying: bytes, flight: int = flight, bit: int = bit) -> bytes:
@@ -143,7 +143,7 @@ def test_mechanisms_that_differ_are_refused() -> None:
     assert "PLAIN" in str(wire.right.error)
 
 
-def test_a_socket_type_that_does_not_fit_is_refused_in_words() -> None:
+def test_an_incompatible_socket_type_is_refused_with_a_reason() -> None:
     settings_ = config("PUSH")
     left = End(settings_, Null())
     right = End(
@@ -155,7 +155,7 @@ def test_a_socket_type_that_does_not_fit_is_refused_in_words() -> None:
     assert right.core.state is ConnectionState.CLOSED
 
 
-def test_null_with_an_authenticator_asks_before_the_peer_said_a_word() -> None:
+def test_null_with_an_authenticator_authenticates_before_the_peer_sends_a_command() -> None:
     wire = WirePair(End(config(), Null()), End(config(), Null(accept)))
     wire.right.verdict = None
     wire.run()
@@ -169,7 +169,7 @@ def test_null_with_an_authenticator_asks_before_the_peer_said_a_word() -> None:
 
 
 @pytest.mark.parametrize("name", ["PLAIN"])
-def test_a_refused_peer_is_told_the_status(name: str) -> None:
+def test_a_refused_peer_receives_the_status(name: str) -> None:
     wire = pair(name)
     wire.right.verdict = AuthenticationReply(400)
     wire.run()
@@ -178,7 +178,7 @@ def test_a_refused_peer_is_told_the_status(name: str) -> None:
     assert wire.left.error.reason == "400"
 
 
-def test_traffic_right_behind_the_last_handshake_command_is_decoded() -> None:
+def test_traffic_directly_after_the_last_handshake_command_is_decoded() -> None:
     end = End(config(), Null())
     ready = encode_command(b"\x05READY\x0bSocket-Type\0\0\0\x04PUSH")
     end.take(Greeting("NULL").encode() + ready + b"\x00\x01a\x00\x01b")
@@ -204,7 +204,7 @@ def test_what_follows_hello_is_bounded_too() -> None:
     assert "at most 16384" in str(wire.right.error)
 
 
-def test_a_peer_that_goes_on_before_it_is_let_in_is_cut_off() -> None:
+def test_a_peer_that_keeps_sending_before_it_is_accepted_is_disconnected() -> None:
     wire = WirePair(End(config(), Null()), End(config(), Null(accept)))
     wire.right.verdict = None
     wire.run()
@@ -214,7 +214,7 @@ def test_a_peer_that_goes_on_before_it_is_let_in_is_cut_off() -> None:
 
 
 @pytest.mark.parametrize("name", MECHANISMS)
-def test_subscriptions_reach_publishers_in_their_place(name: str) -> None:
+def test_subscriptions_reach_publishers_in_stream_order(name: str) -> None:
     wire = pair(name, takes_subscriptions=True)
     wire.run()
     core = wire.left.core
@@ -253,7 +253,7 @@ def test_a_ping_is_answered_with_its_context_cut_to_16() -> None:
     assert wire.right.drain() == encode_command(b"\x04PONG" + b"c" * 16)
 
 
-def test_an_error_command_in_traffic_says_the_peers_words() -> None:
+def test_an_error_command_in_traffic_reports_the_peers_reason() -> None:
     wire = pair("NULL")
     wire.run()
     wire.right.take(encode_command(b"\x05ERROR\x03bad"))
@@ -294,7 +294,7 @@ def test_the_limit_holds_messages_back(name: str) -> None:
     assert not core.holds_messages
 
 
-def test_a_sealed_message_played_back_is_refused() -> None:
+def test_a_replayed_sealed_message_is_refused() -> None:
     wire = pair("CURVE")
     wire.run()
     stream = b"".join(wire.left.core.encode([b"once"]))
@@ -315,12 +315,12 @@ def test_a_sealed_message_in_several_outer_frames_is_refused() -> None:
     "body", [b"\x04PING\0\1", b"\x05ERROR\x03bad", b"\x09SUBSCRIBEA", b"\x07UNKNOWN", b""]
 )
 @pytest.mark.parametrize("name", ["CURVE", "NOISE"])
-def test_a_command_put_into_a_sealed_connection_is_tampering(name: str, body: bytes) -> None:
+def test_a_command_injected_into_a_sealed_connection_is_tampering(name: str, body: bytes) -> None:
     wire = pair(name, takes_subscriptions=True)
     wire.run()
     due = wire.right.core.next_timeout()
     wire.right.take(encode_command(body))
-    if wire.right.error is None:  # NOISE has read a length, and waits for so much
+    if wire.right.error is None:  # NOISE has read a length, and waits for that many bytes
         wire.right.take(bytes(65536))
     assert isinstance(wire.right.error, Tampered)
     assert wire.right.received == []
@@ -353,7 +353,7 @@ def test_a_handshake_that_takes_too_long_fails() -> None:
         end.core.handle_timeout(30.0)
 
 
-def test_a_silent_peer_is_pinged_and_then_given_up() -> None:
+def test_a_silent_peer_is_pinged_and_then_disconnected() -> None:
     wire = pair("NULL", heartbeat_interval=2.0, heartbeat_timeout=5.0, heartbeat_ttl=6.0)
     wire.run()
     core = wire.left.core
@@ -367,7 +367,7 @@ def test_a_silent_peer_is_pinged_and_then_given_up() -> None:
         core.handle_timeout(7.0)
 
 
-def test_a_timeout_of_nothing_never_gives_up() -> None:
+def test_a_zero_timeout_never_expires() -> None:
     wire = pair("NULL", heartbeat_interval=2.0, heartbeat_timeout=0.0)
     wire.run()
     for now in (2.0, 4.0, 60.0):
@@ -385,7 +385,7 @@ def test_any_traffic_is_a_sign_of_life() -> None:
     assert wire.left.core.state is ConnectionState.TRAFFIC
 
 
-def test_a_pings_time_to_live_is_kept() -> None:
+def test_a_pings_time_to_live_is_honoured() -> None:
     wire = pair("NULL")
     wire.run()
     wire.right.now = 10.0
@@ -395,10 +395,10 @@ def test_a_pings_time_to_live_is_kept() -> None:
         wire.right.core.handle_timeout(10.5)
 
 
-def test_silence_is_excused_while_the_owner_does_not_read() -> None:
+def test_the_idle_timer_is_reset_while_the_owner_does_not_read() -> None:
     wire = pair("NULL", heartbeat_interval=2.0)
     wire.run()
     wire.left.core.handle_timeout(2.0)
-    wire.left.core.excuse_silence(4.0)
+    wire.left.core.reset_idle_timer(4.0)
     wire.left.core.handle_timeout(4.0)
     assert wire.left.core.state is ConnectionState.TRAFFIC

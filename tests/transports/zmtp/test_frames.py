@@ -71,7 +71,7 @@ def test_any_chunking_decodes_to_the_same_messages(sent: list[Message], sizes: l
 
 @settings(max_examples=200, deadline=None)
 @given(st.binary(max_size=300), st.integers(-1, 300))
-def test_garbage_raises_nothing_but_protocol_errors(data: bytes, max_size: int) -> None:
+def test_garbage_raises_only_protocol_errors(data: bytes, max_size: int) -> None:
     try:
         for message in decode(data, max_size=max_size):
             frames = [message] if isinstance(message, bytes) else message
@@ -81,7 +81,7 @@ def test_garbage_raises_nothing_but_protocol_errors(data: bytes, max_size: int) 
 
 
 @given(messages)
-def test_wire_size_is_what_encoding_makes(sent: list[Message]) -> None:
+def test_wire_size_matches_the_encoding(sent: list[Message]) -> None:
     assert sum(map(wire_size, sent)) == sum(map(len, encode_messages(sent)))
 
 
@@ -98,7 +98,7 @@ def test_a_run_of_equal_frames_decodes_like_single_ones(size: int, count: int) -
 @pytest.mark.parametrize("sizes", [(12, 32), (12, 1024), (0, 0), (5, 0, 300), (1,) * 9, (12, 20_000)])
 @pytest.mark.parametrize("count", [1, 7, 8, 70, 500])
 @pytest.mark.parametrize("is_one_topic", [True, False])
-def test_messages_of_several_frames_in_a_row_come_back(
+def test_consecutive_multipart_messages_round_trip(
     sizes: tuple[int, ...], count: int, is_one_topic: bool
 ) -> None:
     first = b"t" if is_one_topic else b""
@@ -116,7 +116,7 @@ def test_messages_of_several_frames_in_a_row_come_back(
     assert out == sent
 
 
-def test_a_message_with_as_many_frames_as_others_have_octets_stays_whole() -> None:
+def test_a_message_with_as_many_frames_as_others_have_bytes_stays_whole() -> None:
     sent: list[Message] = [*[b"ab"] * 9, [b"c", b"d"], b"ef"]
     assert decode(b"".join(encode_messages(sent))) == sent
 
@@ -203,7 +203,7 @@ def test_a_message_of_endless_frames_is_refused() -> None:
         decode(b"\x01\x00" * (MAX_FRAMES_PER_MESSAGE + 2))
 
 
-def test_what_came_before_an_error_stays_decoded() -> None:
+def test_messages_before_an_error_stay_decoded() -> None:
     decoder = FrameDecoder(collect)
     out: list[Message] = []
     with pytest.raises(ProtocolError):
@@ -229,7 +229,7 @@ def test_split_frame_refuses_what_is_too_large() -> None:
 
 
 @pytest.mark.parametrize("rest", [b"\0", b"\1\0", b"\0\5abc"])
-def test_a_decoder_tells_whether_a_message_has_begun(rest: bytes) -> None:
+def test_a_decoder_reports_whether_a_message_has_begun(rest: bytes) -> None:
     decoder = FrameDecoder(lambda body, messages: None)
     decoder.feed(b"\0\1a", [], 10)
     assert decoder.is_between_messages

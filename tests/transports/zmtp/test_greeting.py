@@ -1,4 +1,4 @@
-"""The greeting: 64 octets, and what is no greeting."""
+"""The 64-byte greeting, and malformed ones."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from covey.errors import HandshakeFailed
 from covey.transports.zmtp.greeting import Greeting
 
 
-def test_a_greeting_has_64_octets_and_reads_back() -> None:
+def test_a_greeting_has_64_bytes_and_round_trips() -> None:
     data = Greeting("CURVE").encode()
     assert len(data) == 64
     assert data[:12] == b"\xff\0\0\0\0\0\0\0\x01\x7f\x03\x01"

@@ -56,7 +56,7 @@ def test_the_overhead_of_1_0_frames_is_known(sent: list[Message]) -> None:
     assert sum(wire_size(one) + v1_overhead(one) for one in sent) == len(b"".join(encode_v1(sent)))
 
 
-def test_a_2_0_peer_is_spoken_to_as_libzmq_does() -> None:
+def test_a_2_0_peer_is_handled_as_in_libzmq() -> None:
     end = End(config("ROUTER", metadata={"Identity": b"me"}), Null())
     assert end.drain() == b"\xff\0\0\0\0\0\0\0\x03\x7f"
     end.take(SIGNATURE)
@@ -71,14 +71,14 @@ def test_a_2_0_peer_is_spoken_to_as_libzmq_does() -> None:
     assert end.core.next_timeout() is None
 
 
-def test_a_2_0_peer_of_a_type_that_does_not_fit_is_refused() -> None:
+def test_a_2_0_peer_of_an_incompatible_type_is_refused() -> None:
     settings_ = config("PULL")
     end = End(type(settings_)(socket_type="PULL", peer_types=frozenset(("PUSH",))), Null())
     end.take(SIGNATURE + b"\x01" + SUB + b"\x00\x00")
     assert isinstance(end.error, HandshakeFailed)
 
 
-def test_a_1_0_peer_is_known_by_its_missing_signature() -> None:
+def test_a_1_0_peer_is_detected_by_its_missing_signature() -> None:
     end = End(config("ROUTER", metadata={"Identity": b"me"}), Null())
     first = end.drain()
     end.take(b"\x04\x00you" + b"\x03\x00hi")
@@ -99,13 +99,13 @@ def test_a_1_0_peer_with_a_long_identity_frame_is_understood() -> None:
     assert end.received == [b"hi"]
 
 
-def test_a_publisher_takes_a_1_0_subscriber_to_want_everything() -> None:
+def test_a_publisher_subscribes_a_1_0_peer_to_everything() -> None:
     end = End(config("XPUB", takes_subscriptions=True), Null())
     end.take(b"\x01\x00")
     assert end.received == [b"\x01"]
 
 
-def test_a_1_0_subscriber_with_a_revision_speaks_for_itself() -> None:
+def test_a_1_0_subscriber_with_a_revision_sends_its_own_subscriptions() -> None:
     end = End(config("XPUB", takes_subscriptions=True), Null())
     end.take(SIGNATURE + b"\x00" + SUB + b"\x01\x00")
     assert end.peer is not None
@@ -113,12 +113,12 @@ def test_a_1_0_subscriber_with_a_revision_speaks_for_itself() -> None:
 
 
 @pytest.mark.parametrize("frame", [b"\x00", b"\xff" + bytes(8), b"\xff\x7f" + b"\xff" * 7 + b"\x00"])
-def test_a_1_0_frame_that_cannot_be_is_refused_at_its_length(frame: bytes) -> None:
+def test_an_invalid_1_0_frame_is_refused_at_its_length(frame: bytes) -> None:
     with pytest.raises(ProtocolError):
         V1Decoder().feed(frame, [], 1)
 
 
-def test_commands_of_a_2_0_peer_mean_nothing() -> None:
+def test_commands_of_a_2_0_peer_are_ignored() -> None:
     end = End(config("XPUB", takes_subscriptions=True), Null())
     end.take(SIGNATURE + b"\x01" + SUB + b"\x00\x00")
     end.drain()
@@ -127,7 +127,7 @@ def test_commands_of_a_2_0_peer_mean_nothing() -> None:
 
 
 @pytest.mark.parametrize("start", [SIGNATURE + b"\x01" + PUSH, b"\x01\x00", SIGNATURE + b"\x00" + PUSH])
-def test_old_peers_cannot_force_protection_away(start: bytes) -> None:
+def test_legacy_peers_cannot_downgrade_security(start: bytes) -> None:
     end = End(config("PULL"), CurveServer(CurveKeys.generate()))
     end.take(start + b"\x00\x00" * 40)
     assert isinstance(end.error, HandshakeFailed)
@@ -156,7 +156,7 @@ def test_subscriptions_to_a_3_0_peer_are_messages() -> None:
 @given(
     st.sampled_from([b"", SIGNATURE, SIGNATURE + b"\x00", SIGNATURE + b"\x01" + PUSH]), st.binary(max_size=80)
 )
-def test_garbage_behind_an_old_greeting_raises_only_covey_errors(start: bytes, data: bytes) -> None:
+def test_garbage_after_a_legacy_greeting_raises_only_covey_errors(start: bytes, data: bytes) -> None:
     end = End(config("PULL"), Null())
     for byte in start + data:
         end.take(bytes([byte]))
@@ -169,7 +169,7 @@ async def _talk(endpoint: str, data: bytes) -> tuple[asyncio.StreamReader, async
     return reader, writer
 
 
-async def test_sockets_serve_old_peers_beside_new_ones() -> None:
+async def test_sockets_serve_legacy_peers_alongside_new_ones() -> None:
     async with Pull() as pull, Router() as router, Pub() as pub:
         _, push = await _talk(
             await pull.bind("tcp://127.0.0.1:*"), SIGNATURE + b"\x01" + PUSH + b"\0\0\0\x01a"

@@ -18,12 +18,12 @@ ALL_TYPES = frozenset(
 
 
 def config(socket_type: str = "DEALER", **settings: object) -> ConnectionConfig:
-    """A configuration that takes any peer."""
+    """A configuration that accepts any peer."""
     return ConnectionConfig(socket_type=socket_type, peer_types=ALL_TYPES, **settings)  # type: ignore[arg-type]
 
 
 class End:
-    """One core, what it received and what became of it."""
+    """One core, what it received and its outcome."""
 
     def __init__(self, settings: ConnectionConfig, security: Security, now: float = 0.0) -> None:
         metadata = {"Socket-Type": settings.socket_type.encode(), **settings.metadata}
