@@ -1,10 +1,10 @@
-"""Limits for peers that have not authenticated: failed handshakes of each address, and unfinished ones of all.
+"""Rate limits for unauthenticated peers: failed handshakes per address, and half-open handshakes in total.
 
-A source is an address without its port. Each connection that ends before its handshake is complete costs the source
-one token, whatever the reason. Connections of a source without tokens are closed at accept, before a byte is read or a
-key is used. Tokens return with time and by successful handshakes. All sources together have a limit, too, so that an
-attacker gains little by using many addresses: above it, connections of sources that failed several times within the
-last seconds are closed at accept.
+A source is an address without its port, and each source has a token bucket. Every connection that ends before
+completing its handshake costs one token, whatever the reason. Connections from a source with no tokens are closed on
+accept, before any byte is read or any key is used. Tokens are refilled over time and by successful handshakes. There is
+also a global limit, so that an attacker gains little from using many addresses. Above it, sources that failed several
+times in the last few seconds are refused on accept.
 """
 
 from __future__ import annotations
@@ -25,22 +25,22 @@ from .events import Monitor, Refused
 from .pipe import Pipe
 
 BURST = 256
-"""Failed handshakes that a source may have at once. A whole mesh with an outdated secret may share one address."""
+"""Burst of failed handshakes allowed per source. A whole mesh with an outdated secret may share one address."""
 RATE = 10.0
-"""Failed handshakes that a source may add per second; they cost about a hundredth of a core."""
-COMMON_BURST = 1024
-"""Failed handshakes that all sources together may have at once."""
-COMMON_RATE = 250.0
-"""Failed handshakes that all sources together may add per second; they cost about a tenth of a core."""
-_MOMENT = 10.0
-_FEW = 4
-"""Above the common limit, a source may still fail this often within `_MOMENT` seconds: probes of members do."""
+"""Sustained failed handshakes per second allowed per source, which cost about 1% of a core."""
+GLOBAL_BURST = 1024
+"""Burst of failed handshakes allowed across all sources."""
+GLOBAL_RATE = 250.0
+"""Sustained failed handshakes per second allowed across all sources, which cost about 10% of a core."""
+_RECENT_WINDOW = 10.0
+_RECENT_FAILURE_LIMIT = 4
+"""Above the global limit, a source may still fail this often within `_RECENT_WINDOW` seconds, as members' probes do."""
 MAX_SOURCES = 1024
-"""Sources that are remembered; the one that failed longest ago is forgotten first."""
-TELL_EVERY = 10.0
-"""Seconds between two reports about the same source."""
-_TELL_NEXT = 0.2
-"""Seconds between reports about any two sources."""
+"""Maximum number of tracked sources. The one whose last failure is oldest is evicted first."""
+REPORT_INTERVAL = 10.0
+"""Minimum interval in seconds between reports about the same source."""
+_MIN_REPORT_GAP = 0.2
+"""Minimum interval in seconds between any two reports."""
 
 
 class _Source(msgspec.Struct):
@@ -48,37 +48,37 @@ class _Source(msgspec.Struct):
     at: float
     """When `tokens` was last updated, in monotonic seconds."""
     since: float = 0.0
-    lately: int = 0
+    recent_failures: int = 0
     """Failures since then, and since the last success."""
-    untold: int = 0
-    """Refused connections that were not reported yet."""
-    tell_at: float = 0.0
+    unreported: int = 0
+    """Refused connections that have not been reported yet."""
+    report_at: float = 0.0
 
 
 class Refusals(Value):
-    """A report: how many connections of a source were refused since the last one."""
+    """A report of how many connections from a source were refused since the previous report."""
 
     source: str
     count: int
 
 
 class Admission:
-    """Decides on connections at accept. Time in monotonic seconds.
+    """Decides whether to admit each accepted connection. Times are monotonic seconds.
 
     Attributes:
-        refused: connections refused since the start.
+        refused: total number of connections refused.
     """
 
-    __slots__ = ("_at", "_burst", "_failures", "_most", "_rate", "_sources", "_tell_at", "refused")
+    __slots__ = ("_at", "_burst", "_failures", "_limit", "_rate", "_report_at", "_sources", "refused")
 
-    def __init__(self, *, burst: int = BURST, rate: float = RATE, most: int = MAX_SOURCES) -> None:
+    def __init__(self, *, burst: int = BURST, rate: float = RATE, limit: int = MAX_SOURCES) -> None:
         self._burst = burst
         self._rate = rate
-        self._most = most
+        self._limit = limit
         self._sources: dict[str, _Source] = {}
         self._failures = 0.0
         self._at = 0.0
-        self._tell_at = 0.0
+        self._report_at = 0.0
         self.refused = 0
 
     def __len__(self) -> int:
@@ -89,11 +89,13 @@ class Admission:
         known = self._sources.get(source)
         if known is None:
             return True
-        is_good = known.lately < _FEW or now - known.since >= _MOMENT
-        if self._refilled(known, now).tokens >= 1.0 and (is_good or self._borne(now) <= COMMON_BURST):
+        is_good = known.recent_failures < _RECENT_FAILURE_LIMIT or now - known.since >= _RECENT_WINDOW
+        if self._refilled(known, now).tokens >= 1.0 and (
+            is_good or self._global_failures(now) <= GLOBAL_BURST
+        ):
             return True
         self.refused += 1
-        known.untold += 1
+        known.unreported += 1
         return False
 
     def failed(self, source: str, now: float) -> None:
@@ -101,34 +103,34 @@ class Admission:
         known = self._sources.pop(source, None) or _Source(float(self._burst), now)
         self._sources[source] = known
         self._refilled(known, now).tokens = max(0.0, known.tokens - 1.0)
-        if now - known.since >= _MOMENT:
-            known.since, known.lately = now, 0
-        known.lately += 1
-        self._failures = min(self._borne(now) + 1.0, 2.0 * COMMON_BURST)
-        if len(self._sources) > self._most:
+        if now - known.since >= _RECENT_WINDOW:
+            known.since, known.recent_failures = now, 0
+        known.recent_failures += 1
+        self._failures = min(self._global_failures(now) + 1.0, 2.0 * GLOBAL_BURST)
+        if len(self._sources) > self._limit:
             del self._sources[next(iter(self._sources))]
 
     def succeeded(self, source: str) -> None:
-        """Give one token back, as members may share an address with others."""
+        """Refund one token, because members may share an address with other hosts."""
         known = self._sources.get(source)
         if known is not None:
             known.tokens = min(float(self._burst), known.tokens + 1.0)
-            known.lately = 0
+            known.recent_failures = 0
 
-    def to_tell(self, source: str, now: float) -> Refusals | None:
+    def due_report(self, source: str, now: float) -> Refusals | None:
         """Return a report about a source after a refusal, None if the last report is too recent."""
         known = self._sources.get(source)
-        if known is None or not known.untold or now < max(known.tell_at, self._tell_at):
+        if known is None or not known.unreported or now < max(known.report_at, self._report_at):
             return None
-        self._tell_at = now + _TELL_NEXT
-        told = Refusals(source, known.untold)
-        known.untold = 0
-        known.tell_at = now + TELL_EVERY
-        return told
+        self._report_at = now + _MIN_REPORT_GAP
+        report = Refusals(source, known.unreported)
+        known.unreported = 0
+        known.report_at = now + REPORT_INTERVAL
+        return report
 
-    def _borne(self, now: float) -> float:
-        """Return how many recent failures all sources together have."""
-        self._failures = max(0.0, self._failures - (now - self._at) * COMMON_RATE)
+    def _global_failures(self, now: float) -> float:
+        """Return the number of recent failures across all sources."""
+        self._failures = max(0.0, self._failures - (now - self._at) * GLOBAL_RATE)
         self._at = now
         return self._failures
 
@@ -139,7 +141,7 @@ class Admission:
 
 
 MAX_HALF_OPEN = 512
-"""Accepted connections of a socket that may be in their handshake at a time."""
+"""Maximum number of accepted connections per socket that may be in their handshake at the same time."""
 P = TypeVar("P")
 L = TypeVar("L")
 
@@ -148,13 +150,13 @@ class HalfOpen(Generic[P, L]):
     """Connections with an unfinished handshake, with a limit for accepted ones.
 
     Args:
-        most: accepted connections that may be unfinished at a time.
+        limit: maximum number of accepted connections with an unfinished handshake.
     """
 
-    __slots__ = ("_counts", "_links", "_most", "_total")
+    __slots__ = ("_counts", "_limit", "_links", "_total")
 
-    def __init__(self, most: int = MAX_HALF_OPEN) -> None:
-        self._most = most
+    def __init__(self, limit: int = MAX_HALF_OPEN) -> None:
+        self._limit = limit
         self._links: dict[P, tuple[L, str | None]] = {}
         self._counts: Counter[str] = Counter()
         self._total = 0
@@ -166,14 +168,14 @@ class HalfOpen(Generic[P, L]):
         return iter(self._links)
 
     def add(self, pipe: P, link: L, source: str | None) -> None:
-        """Add a link whose handshake begins; `source` is None if this end connected."""
+        """Add a link that is starting its handshake. `source` is None for outgoing connections."""
         self._links[pipe] = link, source
         if source is not None:
             self._counts[source] += 1
             self._total += 1
 
     def pop(self, pipe: P) -> L | None:
-        """Remove a pipe whose handshake is over; return its link, None if the pipe is not in the list."""
+        """Remove a pipe whose handshake has ended and return its link, or None if the pipe is not tracked."""
         link, source = self._links.pop(pipe, (None, None))
         if source is not None:
             self._total -= 1
@@ -183,8 +185,8 @@ class HalfOpen(Generic[P, L]):
         return link
 
     def surplus(self) -> P | None:
-        """Return the pipe to close before another is accepted: the oldest one of the source with the most."""
-        if self._total < self._most:
+        """Return the pipe to evict before accepting another: the oldest one from the source that has the most."""
+        if self._total < self._limit:
             return None
         largest = max(self._counts, key=self._counts.__getitem__)
         return next(pipe for pipe, (_, source) in self._links.items() if source == largest)
@@ -198,7 +200,7 @@ class Handshakes:
     """The unfinished handshakes of one socket, and the limits on them.
 
     Args:
-        monitor: receives an event about refusals, at most one in ten seconds for each source; so does the log.
+        monitor: receives an event about refusals, at most once per ten seconds per source, as does the log.
         guarded: whether failures count. They do not without authentication, as there is nothing to guess.
     """
 
@@ -212,12 +214,12 @@ class Handshakes:
 
     @property
     def refused(self) -> int:
-        """Connections that were closed at accept."""
+        """Number of connections that were closed on accept."""
         return self._admission.refused
 
     @property
     def waiting(self) -> list[Pipe]:
-        """The pipes whose handshake is not over."""
+        """The pipes whose handshake is in progress."""
         return list(self._half_open)
 
     def admits(self, endpoint: str, address: str) -> bool:
@@ -225,22 +227,22 @@ class Handshakes:
         source, now = without_port(address), asyncio.get_running_loop().time()
         if self._admission.admits(source, now):
             return True
-        told = self._admission.to_tell(source, now)
-        if told is not None:
-            self._monitor.emit(Refused(endpoint, address, told.count, _REASON))
-            _log.warning("%s: %s, %s; connections refused: %d", endpoint, _REASON, source, told.count)
+        report = self._admission.due_report(source, now)
+        if report is not None:
+            self._monitor.emit(Refused(endpoint, address, report.count, _REASON))
+            _log.warning("%s: %s, %s; connections refused: %d", endpoint, _REASON, source, report.count)
         return False
 
     def surplus(self) -> Pipe | None:
-        """Return the pipe to close before another handshake begins, None if there is room."""
+        """Return the pipe to evict before another handshake begins, or None if there is room."""
         return self._half_open.surplus()
 
     def begin(self, pipe: Pipe, link: StreamLink) -> None:
-        """Add a handshake that begins."""
+        """Start tracking a handshake."""
         self._half_open.add(pipe, link, None if pipe.connecting else without_port(pipe.address))
 
     def end(self, pipe: Pipe) -> StreamLink | None:
-        """Remove a handshake that is over or given up; return its link if it was unfinished."""
+        """Stop tracking a completed or abandoned handshake. Return its link if it was still unfinished."""
         return self._half_open.pop(pipe)
 
     def succeeded(self, pipe: Pipe) -> None:

@@ -34,13 +34,13 @@ class Passwords:
         self._table = table
 
     def __call__(self, request: AuthenticationRequest) -> AuthenticationReply:
-        """Return the verdict."""
+        """Check the request's user name and password."""
         if request.mechanism != "PLAIN" or len(request.credentials) != 2:
             return _refused("only PLAIN is accepted")
         user, given = request.credentials
         name = user.decode("utf-8", "replace")
         known = self._table.get(name)
-        # Compare in constant time, and for unknown users as well, so that the delay of an answer reveals nothing.
+        # Compare in constant time, and for unknown users as well, so that response timing reveals nothing.
         is_right = hmac.compare_digest(given, (known or "").encode())
         if known is None or not is_right:
             return _refused("wrong user or password")
@@ -50,7 +50,7 @@ class Passwords:
 class CertificateDirectory:
     """Accepts peers whose public key is in a directory of czmq certificates (CURVE). The key in Z85 is the user id.
 
-    The directory is checked for every peer and read again after a change.
+    The directory is checked for every peer and reloaded after a change.
 
     Args:
         path: the directory. Files that are not certificates are ignored.
@@ -63,7 +63,7 @@ class CertificateDirectory:
         self._lock = asyncio.Lock()
 
     async def __call__(self, request: AuthenticationRequest) -> AuthenticationReply:
-        """Return the verdict."""
+        """Check the request's user name and password."""
         if request.mechanism not in ("CURVE", "NOISE") or len(request.credentials) != 1:
             return _refused("only public keys are accepted")
         async with self._lock:
@@ -98,7 +98,7 @@ class CertificateDirectory:
 
 
 class Asking:
-    """Accepts the peers that a function accepts. It receives the request, and may be a coroutine function.
+    """Delegates the decision to a function, which receives the request and may be a coroutine function.
 
     Args:
         function: returns False to refuse the peer, and True or its user id to accept it.
@@ -110,7 +110,7 @@ class Asking:
         self.function = function
 
     async def __call__(self, request: AuthenticationRequest) -> AuthenticationReply:
-        """Return the verdict."""
+        """Check the request's user name and password."""
         answer = self.function(request)
         verdict = await answer if isawaitable(answer) else answer
         if verdict is False:

@@ -4,8 +4,8 @@
 
     new_pipe ──> dialers (if this end connects) ──> handshakes ──> pipes ──> leaving ──> forgotten
 
-A pipe that connects stays in `dialers`, and goes through a handshake again after each loss. Without the option
-`immediate`, it is in `pipes` from the start, so that messages can wait in it.
+An outgoing pipe stays in `dialers` and repeats the handshake after each disconnect. Unless the option `immediate` is
+set, it is in `pipes` from the start, so that messages can be queued in it.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from covey.security.null import Null
 from covey.transports.authentication import with_authenticator
 from covey.transports.connector import Backoff, Connector, jitter
 from covey.transports.link import AppearedReport, LinkReport, LinkSettings, LostReport, MalformedReport
-from covey.transports.memory import shared_room
+from covey.transports.memory import shared_buffer
 from covey.transports.stream import StreamLink
 from covey.transports.transport import Dialer, StreamTransport
 from covey.transports.zmtp.connection import ConnectionConfig
@@ -43,20 +43,20 @@ _CLOSED = "the socket was closed"
 
 
 class Connections:
-    """Makes, holds and ends the connections of one socket, and counts what happens on them.
+    """Opens, tracks and closes the connections of one socket, and keeps their statistics.
 
     Args:
-        socket: has the options, and is told when pipes come and go.
-        host: gets the calls of the pipes. It is the same socket, so that messages do not pass through this class.
-        security: of connections that have none of their own.
+        socket: supplies the options, and is notified when pipes are added and removed.
+        host: receives the pipes' callbacks. It is the same socket, so that messages do not pass through this class.
+        security: the default for connections that do not have their own.
 
     Attributes:
-        pipes: those that the socket may use, in the order of their arrival.
-        dialers: of the pipes that this end connects.
-        leaving: pipes that the socket has parted with, but that still have messages to send.
-        handshakes: those that are not finished.
-        monitor: gets the socket's events.
-        changed: wakes tasks when a peer has come or gone.
+        pipes: the pipes that the socket may use, in order of arrival.
+        dialers: the dialer of each outgoing pipe.
+        leaving: pipes that are detached from the socket but still have messages to send.
+        handshakes: the handshakes in progress.
+        monitor: publishes the socket's events.
+        changed: wakes tasks when a peer connects or disconnects.
         closed: whether the socket has begun to close.
         dropped: number of messages that will never arrive.
         missed: number of messages that publishers dropped because the socket was too slow.
@@ -77,7 +77,7 @@ class Connections:
         self.closed = self._needs_handler = False
         self.dropped = self.missed = self._handshakes_failed = self._lost_packets = self._malformed = 0
         self._past_sent = self._past_received = 0
-        """Messages of the pipes that are gone."""
+        """Message totals of pipes that no longer exist."""
 
     # -- connecting and accepting -------------------------------------------------------------------------
 
@@ -86,12 +86,12 @@ class Connections:
         socket = self.socket
         kind = ConflatingPipe if socket.conflates() else Pipe
         pipe = kind(self._host, endpoint, connecting=connecting, limits=socket.limits)
-        pipe.tells_peer = socket.peer_info
+        pipe.tags_messages = socket.peer_info
         pipe.at_once = socket.sends_at_once
         return pipe
 
     def dial(self, pipe: Pipe, dialer: Dialer) -> None:
-        """Start to connect a new pipe, unless the socket refuses another peer."""
+        """Start connecting a new pipe, unless the socket refuses another peer."""
         self.socket.pipe_dialling(pipe)
         self.dialers[pipe] = dialer
         if reason := self.socket.refusal(pipe):
@@ -104,7 +104,7 @@ class Connections:
     def connector(
         self, endpoint: str, pipe: Pipe, retry: Callable[[Exception, float], bool] | None = None
     ) -> Connector:
-        """Return what connects a pipe to a stream endpoint, and again after each loss as long as `retry` agrees."""
+        """Return a dialer that connects a pipe to a stream endpoint, and reconnects for as long as `retry` allows."""
         transport = self.socket.transport_to(endpoint)
         return Connector(
             endpoint,
@@ -117,7 +117,7 @@ class Connections:
         )
 
     def retry(self, pipe: Pipe, error: Exception, delay: float) -> bool:
-        """Return whether to try a connection again, and report it."""
+        """Return whether to retry a connection, and emit the matching event."""
         stops = _STOP_REFUSED | (_STOP_LEAVING if pipe.leaving else 0)
         refused = isinstance(error, ConnectionRefusedError) and self.socket.reconnect_stop & stops
         failed = isinstance(error, HandshakeFailed) and self.socket.reconnect_stop & _STOP_HANDSHAKE
@@ -136,7 +136,7 @@ class Connections:
     def acceptor(
         self, transport: StreamTransport, endpoint: str, security: Security | None = None
     ) -> Callable[[system.socket], bool]:
-        """Return the function that takes the connections to an endpoint; it returns False if it refuses one."""
+        """Return the accept callback for an endpoint. The callback returns False if it refuses a connection."""
 
         def begin(sock: system.socket) -> None:
             address = transport.peer_address(sock)
@@ -201,7 +201,7 @@ class Connections:
             by_group=socket.by_group,
             metadata=metadata,
             encode=socket.encode_messages,
-            room=shared_room,
+            room=shared_buffer,
         )
         config = socket.connection_config(config)
         return LinkSettings(
@@ -229,10 +229,10 @@ class Connections:
         )
         return with_authenticator(security, ask_handler) if self._needs_handler else security
 
-    # -- what happens to links ----------------------------------------------------------------------------
+    # -- link events ----------------------------------------------------------------------------------------
 
     def ready(self, pipe: Pipe) -> None:
-        """Add a peer whose handshake is over."""
+        """Add a peer whose handshake is complete."""
         self.handshakes.succeeded(pipe)
         dialer = self.dialers.get(pipe) or self.leaving.get(pipe)
         if dialer is not None:
@@ -256,11 +256,11 @@ class Connections:
             self.socket.pipe_attached(pipe)
 
     def lost(self, pipe: Pipe, error: Exception | None, lost: int) -> None:
-        """Report a lost connection, and connect again if this end had connected."""
+        """Report a lost connection, and reconnect if it was outgoing."""
         reason = str(error) if error is not None else "the peer closed the connection"
         unfinished = self.handshakes.end(pipe)
-        stood = unfinished is None and not isinstance(error, HandshakeFailed)
-        if not stood:
+        was_established = unfinished is None and not isinstance(error, HandshakeFailed)
+        if not was_established:
             if unfinished is not None:
                 unfinished.close()
             self.handshakes.failed(pipe)
@@ -283,7 +283,7 @@ class Connections:
         else:
             if self.socket.immediate:
                 self._drop(pipe, reason)
-            if stood:
+            if was_established:
                 self.socket.pipe_interrupted(pipe)
             dialer.lost(error or CoveyError(reason))
         self.changed.wake_all()
@@ -301,10 +301,10 @@ class Connections:
         else:
             self.monitor.emit(happened.SenderVanished(endpoint, report.sender, report.reason))
 
-    # -- parting ------------------------------------------------------------------------------------------
+    # -- disconnecting ------------------------------------------------------------------------------------
 
     def refuse(self, pipe: Pipe, reason: str) -> None:
-        """Close the connection to a peer, and report the reason; connect again if this end had connected."""
+        """Close the connection to a peer and report the reason. Reconnect if it was outgoing."""
         self.monitor.emit(happened.Disconnected(pipe.endpoint, pipe.address, reason))
         dialer = self.dialers.get(pipe)
         if dialer is None:
@@ -316,13 +316,13 @@ class Connections:
 
     def refuse_peers(self, is_meant: Callable[[PeerProperties], bool], reason: str) -> int:
         """Disconnect the peers that `is_meant` selects, drop their queued messages, and return their number."""
-        meant = [pipe for pipe in self.pipes if pipe.properties is not None and is_meant(pipe.properties)]
-        for pipe in meant:
+        selected = [pipe for pipe in self.pipes if pipe.properties is not None and is_meant(pipe.properties)]
+        for pipe in selected:
             self.refuse(pipe, reason)
-        return len(meant)
+        return len(selected)
 
     def part(self, pipe: Pipe, reason: str, linger: int) -> None:
-        """Remove a pipe from the socket, and go on sending its queued messages for at most `linger` milliseconds."""
+        """Detach a pipe from the socket, and keep sending its queued messages for at most `linger` milliseconds."""
         dialer = self.dialers.get(pipe)
         if linger == 0 or (pipe.link is None and not (dialer is not None and pipe.unsent)):
             self.forget(pipe, reason)
@@ -331,9 +331,9 @@ class Connections:
         self.leaving[pipe] = dialer
         pipe.leave()
         self._detach(pipe)
-        self.tasks.spawn(self._see_off(pipe, reason, linger), f"finish {pipe.endpoint}")
+        self.tasks.spawn(self._drain_and_close(pipe, reason, linger), f"finish {pipe.endpoint}")
 
-    async def _see_off(self, pipe: Pipe, reason: str, linger: int) -> None:
+    async def _drain_and_close(self, pipe: Pipe, reason: str, linger: int) -> None:
         """Send the queued messages, then close the connection so that the peer receives all of them."""
         try:
             async with asyncio.timeout(linger / 1000 if linger > 0 else None):
@@ -375,16 +375,18 @@ class Connections:
             del self.pipes[pipe]
             self.socket.pipe_detached(pipe)
 
-    async def part_with_all(self, linger: int) -> None:
-        """Part with every pipe, and wait until their messages are sent; at most `linger` milliseconds, if positive."""
+    async def close_all_gracefully(self, linger: int) -> None:
+        """Detach every pipe and wait until their messages are sent, for at most `linger` milliseconds if it is
+        positive.
+        """
         for pipe in dict.fromkeys([*self.handshakes.waiting, *self.pipes]):  # some are in both
             self.part(pipe, _CLOSED, linger)
-        with suppress(TimeoutError, SocketClosed):  # closed meanwhile by another call
+        with suppress(TimeoutError, SocketClosed):  # another call has closed it in the meantime
             async with asyncio.timeout(linger / 1000 if linger > 0 else None):
                 while self.leaving:
                     await self.changed.wait()
 
-    def forget_all(self) -> None:
+    def close_all(self) -> None:
         """Close every connection now."""
         for pipe in [*self.handshakes.waiting, *self.pipes, *self.leaving, *self.dialers]:
             self.forget(pipe, _CLOSED)
@@ -400,7 +402,7 @@ class Connections:
             self.monitor.emit(happened.Dropped(pipe.endpoint, count, reason))
 
     def statistics(self) -> SocketStatistics:
-        """Return the counters."""
+        """Return a snapshot of the counters."""
         connections = tuple(_pipe_statistics(pipe) for pipe in [*self.pipes, *self.leaving])
         return SocketStatistics(
             messages_sent=self._past_sent + sum(one.messages_sent for one in connections),
@@ -416,7 +418,7 @@ class Connections:
 
 
 def _group_statistics(pipe: Pipe) -> object:
-    """Return the counters of a multicast link, None for other links."""
+    """Return the counters of a multicast link, or None for other links."""
     if pipe.properties is None or pipe.link is None or not pipe.properties.everybody:
         return None
     return cast("GroupLink", pipe.link).statistics()

@@ -28,7 +28,7 @@ _DISOWNED = object()  # marks a pipe whose routing id now belongs to a newer con
 
 
 class Dealer(Conflating, Probing, Hiccup, SendsHello, BalancedSender, Receiver[list[bytes]]):
-    """Sends to its peers in turn and receives from all of them, in no particular order.
+    """Sends to its peers round-robin and receives from all of them, in no particular order.
 
     ::
 
@@ -47,8 +47,8 @@ class Dealer(Conflating, Probing, Hiccup, SendsHello, BalancedSender, Receiver[l
 class Router(Probing, SendsHello, AddressedSender, Receiver[list[bytes]]):
     """Addresses its peers by routing id, the first frame of each message received and sent.
 
-    A peer chooses its routing id with the option `routing_id`. Without one, the ROUTER gives it an id of five bytes
-    for as long as the connection lives. To answer, send a message with the same first frame::
+    A peer chooses its routing id with the option `routing_id`. Without one, the ROUTER gives it an id of five bytes for
+    the lifetime of the connection. To answer, send a message with the same first frame::
 
         async with covey.Router() as echo:
             await echo.bind("tcp://127.0.0.1:5555")
@@ -72,7 +72,7 @@ class Router(Probing, SendsHello, AddressedSender, Receiver[list[bytes]]):
                                 await workers.send_multipart([worker, client, *question])
                                 break
                             except covey.NoRoute:
-                                pass                              # it has left: take the next
+                                pass                              # it has left: try the next
 
                 async def bring_back():
                     async for worker, *frames in workers:
@@ -152,7 +152,7 @@ class Router(Probing, SendsHello, AddressedSender, Receiver[list[bytes]]):
     def _enter(self, pipe: Pipe) -> None:
         identity = pipe.properties.identity if pipe.properties is not None else b""
         if pipe.state is _DISOWNED:
-            pipe.state = None  # the pipe has a new connection
+            pipe.state = None  # the pipe has reconnected
         if pipe.identity and self._routes.get(pipe.identity) is pipe:
             if pipe.state is _NAMED or identity in (b"", pipe.identity):
                 return
@@ -168,7 +168,7 @@ class Router(Probing, SendsHello, AddressedSender, Receiver[list[bytes]]):
         self._routes[pipe.identity] = pipe
 
     def _disown(self, pipe: Pipe) -> None:
-        """Keep the connection open, as libzmq does: a peer that is disconnected would return and take the id again."""
+        """Keep the connection open, as libzmq does: a disconnected peer would reconnect and reclaim the id."""
         pipe.identity = b""
         pipe.state = _DISOWNED
         self._connections.monitor.emit(Disconnected(pipe.endpoint, pipe.address, _HANDED_OVER))
@@ -178,7 +178,7 @@ class Router(Probing, SendsHello, AddressedSender, Receiver[list[bytes]]):
         return b"\0" + self._next_identity.to_bytes(4)
 
     def pipe_interrupted(self, pipe: Pipe) -> None:
-        """Report that the connection to a peer broke; this end will connect again."""
+        """Report that the connection to a peer broke; this end will reconnect."""
         super().pipe_interrupted(pipe)
         if self.router_notify & 2 and self._routes.get(pipe.identity) is pipe:
             self.inject(pipe, [pipe.identity, b""])
@@ -189,16 +189,16 @@ class Router(Probing, SendsHello, AddressedSender, Receiver[list[bytes]]):
         if self._routes.get(pipe.identity) is pipe:
             del self._routes[pipe.identity]
             if pipe.properties is not None and not self.closed:
-                self._tell_of_leaving(pipe)
+                self._notify_disconnect(pipe)
 
-    def _tell_of_leaving(self, pipe: Pipe) -> None:
+    def _notify_disconnect(self, pipe: Pipe) -> None:
         if self.disconnect_msg and not pipe.connecting:
             self.inject(pipe, [pipe.identity, self.disconnect_msg])
         if self.router_notify & 2:
             self.inject(pipe, [pipe.identity, b""])
 
     def pipe_received(self, pipe: Pipe, messages: list[Message]) -> list[Any]:
-        """Put the routing id in front of each message; drop messages of a peer whose routing id was taken over."""
+        """Prepend the routing id to each message; drop messages of a peer whose routing id was taken over."""
         if pipe.state is _DISOWNED:
             self.count_dropped(pipe, len(messages), _HANDED_OVER)
             return []
@@ -254,7 +254,7 @@ class Router(Probing, SendsHello, AddressedSender, Receiver[list[bytes]]):
         raise UsageError("a ROUTER sends to an address: send_multipart_nowait([routing_id, data])")
 
     async def send_many(self, messages: Iterable[Sequence[Payload]]) -> int:
-        """Send many messages, each as for `send_multipart`, and return their number."""
+        """Send many messages, each in the form used by `send_multipart`, and return their number."""
         count = 0
         for frames in messages:
             await self.send_multipart(frames)

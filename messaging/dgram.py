@@ -49,7 +49,7 @@ class Dgram(AddressedSender, Receiver[list[bytes]]):
 
         Raises:
             UsageError: there are not two frames, or the first is not an address.
-            MessageTooLarge: the body has more than 65507 octets.
+            MessageTooLarge: the body has more than 65507 bytes.
             StateError: the socket is not bound to an address of that family.
             SocketClosed: the socket was closed.
         """

@@ -1,4 +1,4 @@
-"""A socket's endpoints: finds the transport for each one, and listens there or has `Connections` connect to it."""
+"""A socket's endpoints: finds the transport for each one, then listens on it or has `Connections` connect to it."""
 
 from __future__ import annotations
 
@@ -54,14 +54,14 @@ def checked_security(security: Security | None) -> Security | None:
 
 
 class Endpoints:
-    """Does the work of a socket's `bind`, `connect`, `unbind` and `disconnect`, which `Socket` documents.
+    """Implements a socket's `bind`, `connect`, `unbind` and `disconnect`, which `Socket` documents.
 
     Args:
-        connections: of the socket.
+        connections: the socket's connections, to which new pipes are added.
         node: the `covey.Node` whose mesh resolves `mesh://` endpoints, or None.
 
     Attributes:
-        bindings: what listens, by resolved endpoint.
+        bindings: the listeners, keyed by resolved endpoint.
     """
 
     def __init__(self, connections: Connections, node: object) -> None:
@@ -70,7 +70,7 @@ class Endpoints:
         self._node = node
         self.bindings: dict[str, list[Binding]] = {}
         self._bound_as: dict[str, str] = {}
-        """Resolved endpoints by the endpoints given to `bind`."""
+        """Maps each endpoint passed to `bind` to its resolved form."""
 
     async def bind(self, endpoint: str) -> str:
         """Listen on an endpoint, and return it resolved."""
@@ -96,7 +96,7 @@ class Endpoints:
         return resolved
 
     async def connect(self, endpoint: str, security: Security | None) -> None:
-        """Start to connect to an endpoint; `security` replaces the socket's."""
+        """Start connecting to an endpoint; `security` overrides the socket's."""
         group = group_transport(endpoint, by_group=self._socket.by_group)
         if group is not None:
             self._open_group(group, endpoint, for_bind=False)
@@ -126,7 +126,7 @@ class Endpoints:
         return any(dialer.endpoint == canonical for dialer in self._connections.dialers.values())
 
     async def unbind(self, endpoint: str) -> None:
-        """Stop listening on an endpoint, and part with its connections."""
+        """Stop listening on an endpoint, and gracefully close its connections."""
         endpoint = self._bound_as.pop(endpoint, endpoint)
         if self._close_groups(endpoint, is_binding=True):
             self._connections.monitor.emit(happened.Unbound(endpoint))
@@ -144,7 +144,7 @@ class Endpoints:
         self._connections.monitor.emit(happened.Unbound(endpoint))
 
     async def disconnect(self, endpoint: str) -> None:
-        """Part with the connections to an endpoint."""
+        """Gracefully close the connections to an endpoint."""
         group = group_transport(endpoint, by_group=self._socket.by_group)
         if group is not None:
             canonical = group.check(endpoint, self._socket.socket_type, for_bind=False)
@@ -193,7 +193,7 @@ class Endpoints:
         endpoint: str,
         security: Security | None,
     ) -> list[Listener]:
-        """Start to accept connections at listening sockets."""
+        """Start accepting connections on listening sockets."""
 
         def failed(error: OSError) -> None:
             self._connections.monitor.emit(happened.AcceptFailed(endpoint, str(error)))
@@ -214,7 +214,7 @@ class Endpoints:
         return "NULL" if security is None else security.mechanism
 
     def _open_group(self, transport: GroupTransport, endpoint: str, *, for_bind: bool) -> str:
-        """Open a multicast link, which is ready at once; return the resolved endpoint."""
+        """Open a multicast link, which is ready immediately; return the resolved endpoint."""
         mechanism = self._mechanism
         is_sealed = mechanism == _SEALED_GROUP and self._socket.by_group
         if mechanism != "NULL" and not is_sealed:

@@ -28,19 +28,19 @@ class Unbound(SocketEvent):
 
 
 class Accepted(SocketEvent):
-    """A connection came in; its handshake begins."""
+    """An incoming connection was accepted, and its handshake is starting."""
 
     peer_address: str
 
 
 class AcceptFailed(SocketEvent):
-    """The system refused to accept a connection."""
+    """The OS failed to accept a connection."""
 
     reason: str
 
 
 class Connected(SocketEvent):
-    """A connection was made; its handshake begins."""
+    """An outgoing connection was established, and its handshake is starting."""
 
     peer_address: str
 
@@ -60,7 +60,7 @@ class HandshakeFailure(SocketEvent):
 
 
 class Refused(SocketEvent):
-    """Connections were closed at accept: `count` since the last such event for this peer's address."""
+    """Connections were closed on accept: `count` since the last such event for this peer's address."""
 
     peer_address: str
     count: int
@@ -76,7 +76,7 @@ class Disconnected(SocketEvent):
 
 
 class Retried(SocketEvent):
-    """Connecting failed; the next try is in `delay` seconds."""
+    """Connecting failed; the next attempt is in `delay` seconds."""
 
     reason: str
     delay: float
@@ -96,7 +96,7 @@ class Dropped(SocketEvent):
 
 
 class Missed(SocketEvent):
-    """Messages that a publisher dropped because this socket was too slow to take them."""
+    """Messages that a publisher dropped because this socket was too slow to receive them."""
 
     count: int
 
@@ -143,7 +143,7 @@ class EventStream:
     """One listener's events: an async iterator that ends when the socket is closed.
 
     Attributes:
-        missed: events that were lost because this queue was full.
+        missed: number of events that were lost because this queue was full.
     """
 
     def __init__(self, monitor: Monitor) -> None:
@@ -201,7 +201,7 @@ class Monitor:
         self._ended = False
 
     def call(self, callback: Callable[[SocketEvent], None]) -> None:
-        """Call `callback` with every event, as long as the socket lives."""
+        """Call `callback` with every event, for the lifetime of the socket."""
         self._callbacks.append(callback)
 
     def open(self) -> EventStream:
@@ -238,15 +238,15 @@ class PipeStatistics(Value):
     bytes_received: int
     dropped: int
     outbox: int
-    """Messages that wait to be sent."""
+    """Messages queued for sending."""
     inbox: int
-    """Messages that wait to be received."""
+    """Messages queued for the application."""
     multicast: Any = None
     """Counters of a multicast link: UdpStatistics, pgm's SenderStatistics or ReceiverStatistics, ..."""
 
 
 class SocketStatistics(Value):
-    """Counters of a socket since its creation, and of its present peers."""
+    """Counters of a socket since its creation, and of its current peers."""
 
     messages_sent: int
     messages_received: int
@@ -260,4 +260,4 @@ class SocketStatistics(Value):
     missed: int = 0
     """Messages that publishers dropped because this socket was too slow; libzmq's do not report them."""
     refused: int = 0
-    """Connections closed at accept because too many handshakes from their address had failed."""
+    """Connections closed on accept because too many handshakes from their address had failed."""

@@ -1,9 +1,9 @@
-"""Collects successive messages for the same subscribers in one list, and writes the list to every pipe at once.
+"""Batches consecutive messages for the same subscribers in one list, and writes that list to every pipe.
 
-Writing each message to each pipe takes a publisher most of its time. While successive messages go to the same pipes
+Writing each message to each pipe would dominate a publisher's CPU time. While successive messages go to the same pipes
 and all of these have room, a message is only appended to a list, called a run. Every pipe receives the run in the next
-iteration of the event loop, or before anything else is written to one of the pipes. If every subscriber wants
-everything, as multicast addresses do, topics are not even compared.
+event loop iteration, or before anything else is written to one of the pipes. If every subscriber wants everything, as
+multicast addresses do, topics are not even compared.
 """
 
 from __future__ import annotations
@@ -15,12 +15,14 @@ from covey.transports.link import Message, message_size
 from .pipe import LARGE, Pipe, schedule
 from .subscriptions import SubscriptionTable
 
-_FEW = 2  # least number of pipes for which a run pays off if topics are compared
-_MOST = 1023  # most messages of a run without comparing topics, so that the event loop can run other tasks
+_MIN_PIPES = 2  # minimum number of pipes for which a run pays off if topics are compared
+_MAX_RUN_LENGTH = (
+    1023  # maximum length of a run without topic matching, so that the event loop can run other tasks
+)
 
 
 class FanOut:
-    """The current run of messages."""
+    """Accumulates the current run of messages."""
 
     __slots__ = ("_full_at", "_is_for_all", "_loop", "_pipes", "_table", "messages", "open_until")
 
@@ -36,15 +38,15 @@ class FanOut:
         """While the run has fewer messages, small ones may be appended to `messages` regardless of topic."""
 
     @property
-    def is_used_up(self) -> bool:
-        """Whether a run without comparison of topics is full, so that the event loop must run other tasks."""
+    def is_exhausted(self) -> bool:
+        """Whether a run without topic matching is full, so that the sender must yield to the event loop."""
         return self._is_for_all and bool(self.messages) and len(self.messages) >= self.open_until
 
     def take(self, message: Message, pipes: tuple[Pipe, ...]) -> bool:
         """Queue a message for `pipes`; return False if the caller must write it to each of them.
 
         Args:
-            message: the message.
+            message: the message to queue.
             pipes: its receivers; the same tuple object as last time if they are unchanged.
         """
         if pipes is not self._pipes:
@@ -65,14 +67,14 @@ class FanOut:
         self.settle()
         pipes = self._pipes
         self._is_for_all = self._table.everybody is pipes
-        if len(pipes) < (1 if self._is_for_all else _FEW) or any(pipe.full for pipe in pipes):
+        if len(pipes) < (1 if self._is_for_all else _MIN_PIPES) or any(pipe.full for pipe in pipes):
             return False
         room = min(pipe.room for pipe in pipes) - 1
         if room <= 0:
             return False
         self._full_at = room
         if self._is_for_all:
-            self._full_at = min(room, _MOST)
+            self._full_at = min(room, _MAX_RUN_LENGTH)
             self.open_until = self._full_at - 1
         if self._loop is None:
             self._loop = asyncio.get_running_loop()

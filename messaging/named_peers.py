@@ -1,8 +1,8 @@
-"""Connecting to a name: one connection to each socket that is bound to the name, even as sockets come and go.
+"""Connects to a name: one connection to each socket that is bound to it, as such sockets come and go.
 
-One pipe exists from `connect` on, so that a program may send before any socket is bound. Pipes for further sockets are
+One pipe is created by `connect`, so that a program may send before any socket is bound. Pipes for further sockets are
 added when their connection is ready. When a socket is gone, its pipe connects to a new socket. If there is no new one,
-but others are connected, one of them receives the messages that were not sent yet.
+but others are connected, one of them receives the messages that have not been sent yet.
 """
 
 from __future__ import annotations
@@ -16,8 +16,8 @@ from covey.transports.names import BoundSocket, NameService
 from .connections import Connections
 from .pipe import Pipe
 
-_FIRST_PAUSE, _LONGEST_PAUSE = 0.1, 10.0
-"""Seconds before the next attempt to connect to a socket that is announced but does not answer, while others do."""
+_INITIAL_RETRY_DELAY, _MAX_RETRY_DELAY = 0.1, 10.0
+"""Bounds of the retry delay, in seconds, for an announced socket that does not answer while others do."""
 _GONE = "the socket that was bound there is gone"
 
 
@@ -25,7 +25,7 @@ class NamedPeers:
     """The connections of one socket to one name.
 
     Args:
-        connections: of the connecting socket.
+        connections: the connecting socket's connections, to which new pipes are added.
         endpoint: the name, as an endpoint.
     """
 
@@ -35,16 +35,16 @@ class NamedPeers:
         self.dialers: dict[Pipe, NamedDialer] = {}
         self._loop = asyncio.get_running_loop()
         self._bound: dict[str, BoundSocket] = {}
-        self._left_alone: dict[str, asyncio.TimerHandle] = {}
+        self._backing_off: dict[str, asyncio.TimerHandle] = {}
         self._pauses: dict[str, float] = {}
         self._stop_following: Callable[[], None] = lambda: None
         self._is_due = False
 
     async def follow(self, service: NameService, node: object) -> None:
-        """Begin to look for sockets.
+        """Start watching for bound sockets.
 
         Raises:
-            CoveyError: the search cannot start.
+            CoveyError: discovery cannot start.
         """
         self._stop_following = await service.follow(self.endpoint, node, self._found)
 
@@ -54,22 +54,22 @@ class NamedPeers:
         return made
 
     def _found(self, bound: Sequence[BoundSocket]) -> None:
-        """Replace the list of bound sockets; leave out those of incompatible types."""
+        """Replace the list of bound sockets, skipping those of incompatible types."""
         types = self.connections.socket.peer_types
         self._bound = {one.key: one for one in bound if one.socket_type in types}
-        self.look_soon()
+        self.schedule_assignment()
 
-    def look_soon(self) -> None:
-        """Assign sockets to pipes in the next iteration of the event loop."""
+    def schedule_assignment(self) -> None:
+        """Assign sockets to pipes in the next event loop iteration."""
         if not self._is_due:
             self._is_due = True
-            self._loop.call_soon(self._look)
+            self._loop.call_soon(self._assign)
 
-    def _look(self) -> None:
+    def _assign(self) -> None:
         self._is_due = False
         if not self.dialers:
             return
-        known = {key: one for key, one in self._bound.items() if key not in self._left_alone}
+        known = {key: one for key, one in self._bound.items() if key not in self._backing_off}
         for dialer in self.dialers.values():
             if dialer.target is not None and dialer.target.key not in known and not dialer.is_busy:
                 dialer.turn_to(None)
@@ -80,7 +80,7 @@ class NamedPeers:
             if free:
                 dialer.turn_to(free.pop(0))
             elif connected:
-                self._spare(dialer, connected[0])
+                self._retire(dialer, connected[0])
         if not self.connections.closed:
             for bound in free:
                 self._add(bound)
@@ -94,8 +94,8 @@ class NamedPeers:
             connections.dialers[pipe] = dialer = self.dialer(pipe)
             dialer.turn_to(bound)
 
-    def _spare(self, dialer: NamedDialer, other: BoundSocket) -> None:
-        """Remove a pipe without a socket; `other` gets its unsent messages if the socket type allows any receiver."""
+    def _retire(self, dialer: NamedDialer, other: BoundSocket) -> None:
+        """Remove a pipe that has no target; `other` gets its unsent messages if the socket type allows any receiver."""
         pipe, socket = dialer.pipe, self.connections.socket
         if not pipe.unsent or not socket.sends_in_turn:
             self.connections.forget(pipe, _GONE)
@@ -104,12 +104,12 @@ class NamedPeers:
         if not pipe.leaving and not socket.awaits(pipe):
             self.connections.part(pipe, _GONE, -1)
 
-    # -- what happens to connections
+    # -- connection events
 
     def succeeded(self, bound: BoundSocket) -> None:
-        """Reset the pause of a socket that answered, and assign pipes again."""
+        """Reset the retry delay of a socket that answered, and reassign pipes."""
         self._pauses.pop(bound.key, None)
-        self.look_soon()
+        self.schedule_assignment()
 
     def may_retry(self, dialer: NamedDialer, error: Exception, delay: float) -> bool:
         """Return whether to connect to the same socket again; otherwise the pipe gets another one."""
@@ -119,26 +119,26 @@ class NamedPeers:
             pipe.link is not None for pipe in self.dialers if pipe is not dialer.pipe
         ):
             return self.connections.retry(dialer.pipe, error, delay)
-        if target.key in self._bound and target.key not in self._left_alone:
-            pause = self._pauses.get(target.key, _FIRST_PAUSE)
-            self._pauses[target.key] = min(2 * pause, _LONGEST_PAUSE)
-            self._left_alone[target.key] = self._loop.call_later(pause, self._try_again, target.key)
+        if target.key in self._bound and target.key not in self._backing_off:
+            pause = self._pauses.get(target.key, _INITIAL_RETRY_DELAY)
+            self._pauses[target.key] = min(2 * pause, _MAX_RETRY_DELAY)
+            self._backing_off[target.key] = self._loop.call_later(pause, self._retry, target.key)
         dialer.turn_to(None)
-        self.look_soon()
+        self.schedule_assignment()
         return False
 
-    def _try_again(self, key: str) -> None:
-        del self._left_alone[key]
-        self._look()
+    def _retry(self, key: str) -> None:
+        del self._backing_off[key]
+        self._assign()
 
     def stopped(self, dialer: NamedDialer) -> None:
-        """Forget a pipe; after the last one, end the search."""
+        """Forget a pipe; after the last one, stop watching."""
         self.dialers.pop(dialer.pipe, None)
         if not self.dialers:
             self._stop_following()
-            for timer in self._left_alone.values():
+            for timer in self._backing_off.values():
                 timer.cancel()
-            self._left_alone.clear()
+            self._backing_off.clear()
 
 
 class NamedDialer:
@@ -156,7 +156,7 @@ class NamedDialer:
 
     @property
     def endpoint(self) -> str:
-        """The name."""
+        """The name, as an endpoint."""
         return self._peers.endpoint
 
     @property
@@ -166,10 +166,10 @@ class NamedDialer:
 
     def start(self) -> None:
         """Connect as soon as a socket is found."""
-        self._peers.look_soon()
+        self._peers.schedule_assignment()
 
     def turn_to(self, target: BoundSocket | None) -> None:
-        """Connect to `target` from now on; None to connect to no socket."""
+        """Switch to `target`, or to no socket if it is None."""
         if self._connector is not None:
             self._connector.stop()
             self._connector = None
@@ -182,13 +182,13 @@ class NamedDialer:
             self._connector.start()
 
     def succeeded(self) -> None:
-        """Note that the handshake succeeded."""
+        """Record that the handshake succeeded."""
         if self._connector is not None and self.target is not None:
             self._connector.succeeded()
             self._peers.succeeded(self.target)
 
     def lost(self, error: Exception) -> None:
-        """Connect again, to the same socket or another one."""
+        """Reconnect, to the same socket or another one."""
         if self._connector is not None:
             self._connector.lost(error)
 

@@ -1,12 +1,12 @@
 """One peer of a socket: an outbox, an inbox and their high-water marks, in front of a link.
 
-The pipe of a connecting end exists from `connect` on and survives the loss of its link; the pipe of an
-accepted connection lives as long as the connection. High-water marks count whole messages; a full outbox
-counts as writable again when half of it is free, as in libzmq.
+The pipe of a connecting end is created by `connect` and survives the loss of its link; the pipe of an accepted
+connection lives as long as the connection. High-water marks count whole messages; a full outbox counts as writable
+again when half of it is free, as in libzmq.
 
-A second pair of marks counts bytes, so that a slow peer cannot fill the memory. In the outbox, only messages of
-`LARGE` bytes and more are counted, since the first mark limits the others. For the inbox, the link counts the received
-bytes. A queue below its mark accepts a message of any size.
+A second pair of marks counts bytes, so that a slow peer cannot exhaust memory. In the outbox, only messages of at least
+`LARGE` bytes are counted, since the first mark limits the others. For the inbox, the link counts the received bytes. A
+queue below its mark accepts a message of any size.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ class ReceivedMessage(Value):
 
     frames: list[bytes]
     peer: PeerProperties | None
-    """The sender's user id, metadata, address ...; None for messages that the socket itself created."""
+    """The sender's user id, metadata, address and so on; None for messages that the socket itself created."""
 
     @property
     def user_id(self) -> str:
@@ -50,10 +50,10 @@ class Tagged:
 
 
 LARGE = 16 * 1024
-"""Size in bytes from which a message counts for the marks in bytes."""
+"""Minimum size of a message that counts towards the byte-based high-water marks."""
 LARGEST_FRAME = "X-Largest-Frame"
-"""Property in which a socket sends its `maxmsgsize` to its peers, in 8 bytes. libzmq ignores it."""
-_LONGEST_RUN = 1024  # most messages that a pipe queues before a flush, however high its mark
+"""Metadata property with which a socket advertises its `maxmsgsize`, as 8 bytes. libzmq ignores it."""
+_MAX_BATCH = 1024  # maximum number of messages queued before a flush, however high the mark is
 
 
 class Limits(NamedTuple):
@@ -69,7 +69,7 @@ class Limits(NamedTuple):
     """Bytes in the inbox."""
 
 
-def _largest_frame(message: Message) -> int:
+def _max_frame_size(message: Message) -> int:
     return len(message) if isinstance(message, bytes) else max(map(len, message))
 
 
@@ -86,7 +86,7 @@ def any_large(messages: Sequence[Message]) -> bool:
 
 
 def schedule(loop: asyncio.AbstractEventLoop, callback: Callable[[], None]) -> None:
-    """Call `callback` in the next iteration of the event loop.
+    """Call `callback` in the next event loop iteration.
 
     Raises:
         StateError: the loop is closed.
@@ -101,7 +101,7 @@ def schedule(loop: asyncio.AbstractEventLoop, callback: Callable[[], None]) -> N
 
 
 class PipeHost(Protocol):
-    """The socket, from a pipe's side. Called in the loop's thread."""
+    """The socket as seen by a pipe. Its methods are called in the loop's thread."""
 
     def pipe_ready(self, pipe: Pipe) -> None:
         """The pipe's link finished its handshake (again, after a reconnect)."""
@@ -179,7 +179,7 @@ class Pipe:
         "security",
         "sent",
         "state",
-        "tells_peer",
+        "tags_messages",
         "uncounted",
     )
 
@@ -193,30 +193,32 @@ class Pipe:
         """For an accepted connection, this is before the peer could send anything but its greeting."""
         self.outbox: deque[Message] = deque()
         self.inbox: deque[Any] = deque()
-        self._taken = 0  # messages that left the outbox, ever
+        self._taken = 0  # total number of messages that have left the outbox
         # Large messages in the outbox: number of earlier messages, size.
         self._large: deque[tuple[int, int]] = deque()
         self._large_bytes = 0
         self._inbox_begins = 0  # the link's count of received bytes when the inbox was last empty
-        # An inbox with too many bytes is filled again when it has this number of entries.
+        # An inbox that exceeded its byte limit resumes reading when it is down to this many entries.
         self._resume_at = -1
         self._sent_waiter: asyncio.Future[None] | None = None
         self.leaving = False
         """Whether the socket is disconnecting from the peer, and only sends the queued messages."""
         self.security: Security | None = None
-        """Security of this connection; None for the socket's."""
-        self._capacity = 0  # the high-water mark less the messages in the link
-        self._flush_at = 0  # number of messages in the outbox that causes a flush
+        """This connection's security, or None to use the socket's."""
+        self._capacity = 0  # the high-water mark minus the messages in the link
+        self._flush_at = 0  # number of messages in the outbox that triggers a flush
         self.open_until = 0
-        """While the outbox has fewer messages, small ones may be appended without `write`: a flush is scheduled."""
-        self._count_room(0)
+        """While the outbox has fewer messages, small ones may be appended without `write`, because a flush is already
+        scheduled.
+        """
+        self._update_capacity(0)
         self.full = False
         self.link: Link | None = None
         self.properties: PeerProperties | None = None
         self.address = ""
         self.identity = b""
         self.state: Any = None
-        self.tells_peer = False
+        self.tags_messages = False
         self.uncounted = 0  # entries of the inbox that the mark does not count (subscriptions, at an XPUB)
         self._scheduled = False
         self.at_once = False
@@ -226,13 +228,13 @@ class Pipe:
         self.largest = 0
         """Size of the largest frame that the peer accepts, in bytes; 0 if it has sent no limit."""
         self.missed = 0
-        """Dropped messages that were not reported to the peer yet."""
+        """Dropped messages that have not been reported to the peer yet."""
 
     # -- out ----------------------------------------------------------------------------------------------
 
     @property
     def room(self) -> int:
-        """How many more messages fit into the outbox."""
+        """How many more messages fit in the outbox."""
         return self._capacity - len(self.outbox)
 
     def write(self, message: Message) -> bool:
@@ -252,7 +254,7 @@ class Pipe:
         if len(outbox) < self.open_until and not is_large:
             outbox.append(message)
             return False
-        if self.largest and (size := _largest_frame(message)) > self.largest:
+        if self.largest and (size := _max_frame_size(message)) > self.largest:
             raise MessageTooLarge(size, self.largest, "a frame for this peer (its option maxmsgsize)")
         if not self._scheduled and not self.at_once:
             schedule(self._loop, self.flush)
@@ -272,7 +274,9 @@ class Pipe:
         return False
 
     def send_encoded(self, link: StreamLink, octets: bytes, message: Message) -> None:
-        """Send an encoded message past the queue, which must be empty; the link's `is_plain` must be true."""
+        """Send an encoded message directly, bypassing the queue, which must be empty; the link's `is_plain` must be
+        true.
+        """
         link.send_encoded(octets, message)
         self.sent += 1
         self._taken += 1
@@ -281,7 +285,7 @@ class Pipe:
         """Return the messages that the peer accepts; drop and count the others."""
         if not self.largest:
             return messages
-        good = [message for message in messages if _largest_frame(message) <= self.largest]
+        good = [message for message in messages if _max_frame_size(message) <= self.largest]
         if len(good) < len(messages):
             reason = f"a frame has more than the {self.largest} bytes that the peer accepts (its option maxmsgsize)"
             self.host.count_dropped(self, len(messages) - len(good), reason)
@@ -323,7 +327,7 @@ class Pipe:
         link = self.link
         try:
             if link is None:
-                self._count_room(0)
+                self._update_capacity(0)
                 return
             before = len(self.outbox)
             link.transmit(self.outbox)
@@ -331,30 +335,30 @@ class Pipe:
             self.sent += taken
             self._taken += taken
             in_flight = link.in_flight
-            self._count_room(in_flight)
+            self._update_capacity(in_flight)
             if not self.outbox and not in_flight:
                 self._scheduled = False
                 self.host.pipe_flushed(self)
             if self.full:
-                self._look_for_room()
+                self._notify_if_writable()
         except Exception as error:
             if not isinstance(link, StreamLink):
                 raise
             link.fail_soon(error)  # which calls back
 
-    def _count_room(self, in_flight: int) -> None:
-        """Update the room in the outbox after its marks, or the number of messages in the link, changed."""
+    def _update_capacity(self, in_flight: int) -> None:
+        """Recompute the outbox capacity after its marks or the number of messages in the link changed."""
         large = self._large
         while large and large[0][0] <= self._taken:
             self._large_bytes -= large.popleft()[1]
         limits = self._limits
         waiting = len(self.outbox)
         self._capacity = limits.sent - in_flight if self._large_bytes < limits.sent_bytes else waiting
-        self._flush_at = min(self._capacity, waiting + _LONGEST_RUN)
+        self._flush_at = min(self._capacity, waiting + _MAX_BATCH)
         self.open_until = 0
 
-    def _look_for_room(self) -> None:
-        """Report that there is room again once half of the outbox is free."""
+    def _notify_if_writable(self) -> None:
+        """Report that the pipe is writable again once half of the outbox is free."""
         limits = self._limits
         if self.full and self.room >= (limits.sent + 1) // 2 and self._large_bytes <= limits.sent_bytes // 2:
             self.full = False
@@ -371,8 +375,8 @@ class Pipe:
             self._sent_waiter = self._loop.create_future()
             await self._sent_waiter
 
-    def end_waiting(self) -> None:
-        """End `wait_sent` if nothing is left."""
+    def wake_sent_waiter(self) -> None:
+        """Wake `wait_sent` if nothing is left to send."""
         waiter, self._sent_waiter = self._sent_waiter, None
         if waiter is not None and not waiter.done():
             waiter.set_result(None)
@@ -380,7 +384,7 @@ class Pipe:
     # -- in -----------------------------------------------------------------------------------------------
 
     def taken(self) -> None:
-        """Note that the socket took entries from the inbox; read again when half of it is free."""
+        """Record that the socket consumed inbox entries, and resume reading once half of the inbox is free."""
         link, waiting = self.link, len(self.inbox)
         if self.uncounted:
             self.uncounted = min(self.uncounted, waiting)
@@ -402,19 +406,19 @@ class Pipe:
         self.taken()
 
     def set_limits(self, limits: Limits) -> None:
-        """Change the high-water marks of a living pipe."""
+        """Change the high-water marks of a live pipe."""
         self._limits = limits
-        self._count_room(self.link.in_flight if self.link is not None else 0)
-        self._look_for_room()
+        self._update_capacity(self.link.in_flight if self.link is not None else 0)
+        self._notify_if_writable()
         self.taken()
 
     def reset(self) -> None:
         """Drop the queued messages."""
         self._taken += len(self.outbox)
         self.outbox.clear()
-        self._count_room(0)
+        self._update_capacity(0)
         self.full = False
-        self.end_waiting()
+        self.wake_sent_waiter()
 
     def leave(self) -> None:
         """Stop receiving; queued messages are still sent."""
@@ -446,7 +450,7 @@ class Pipe:
             return
         self.received += len(messages)
         fresh = self.host.pipe_received(self, messages)
-        if self.tells_peer:
+        if self.tags_messages:
             fresh = [Tagged(entry, self.properties) for entry in fresh]
         if fresh:
             empty = not self.inbox
@@ -462,7 +466,7 @@ class Pipe:
         self.host.pipe_missed(self, count)
 
     def link_room(self) -> int:
-        """Return how many more messages fit into the inbox."""
+        """Return how many more messages fit in the inbox."""
         if not self.inbox:
             return self._limits.received
         waiting, link = len(self.inbox), self.link
@@ -474,13 +478,13 @@ class Pipe:
         return self._limits.received
 
     def link_drained(self, link: Link) -> None:
-        """Continue to send."""
+        """Resume sending."""
         self.flush()
 
     def link_closed(self, link: Link, error: Exception | None) -> None:
-        """Forget the link; keep the messages that it did not begin to send."""
+        """Detach the link, and requeue the messages that it had not started to send."""
         in_flight = link.in_flight
-        kept = link.take_back()
+        kept = link.reclaim_unsent()
         self.outbox.extendleft(reversed(kept))
         self.sent -= len(kept)
         self._taken -= len(kept)
@@ -491,11 +495,11 @@ class Pipe:
         if self.link is link:
             self.link = None
         self._scheduled = True
-        self._count_room(0)
-        self._look_for_room()
+        self._update_capacity(0)
+        self._notify_if_writable()
         self.host.pipe_lost(self, error, in_flight - len(kept))
         if not self.unsent:
-            self.end_waiting()
+            self.wake_sent_waiter()
 
     def close(self) -> None:
         """Close the link, if there is one."""

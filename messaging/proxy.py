@@ -1,4 +1,4 @@
-"""Passing messages between two sockets: brokers, forwarders, streamers."""
+"""Forwards messages between two sockets, for brokers, forwarders and streamers."""
 
 from __future__ import annotations
 
@@ -29,28 +29,28 @@ class ProxyStatistics(Value):
 
 
 class _Counter:
-    __slots__ = ("octets", "parts")
+    __slots__ = ("byte_count", "parts")
 
     def __init__(self) -> None:
         self.parts = 0
-        self.octets = 0
+        self.byte_count = 0
 
     def count(self, frames: list[bytes]) -> None:
         self.parts += len(frames)
-        self.octets += sum(map(len, frames))
+        self.byte_count += sum(map(len, frames))
 
     @property
     def value(self) -> tuple[int, int]:
-        return self.parts, self.octets
+        return self.parts, self.byte_count
 
 
 class Proxy:
-    """Passes messages in both directions, as far as the two types can receive and send; can be paused and stopped.
+    """Forwards messages in each direction that the two socket types allow. It can be paused and stopped.
 
     Args:
         frontend: the first socket.
         backend: the second socket; may be the same.
-        capture: receives a copy of every message before it is passed on.
+        capture: receives a copy of every message before it is forwarded.
     """
 
     def __init__(self, frontend: Socket, backend: Socket, capture: Socket | None = None) -> None:
@@ -60,15 +60,17 @@ class Proxy:
         self._may_run = asyncio.Event()
         self._may_run.set()
         self._stopped = asyncio.Event()
-        self._counters = {(end, way): _Counter() for end in ("front", "back") for way in ("received", "sent")}
+        self._counters = {
+            (end, direction): _Counter() for end in ("front", "back") for direction in ("received", "sent")
+        }
         self._lost = 0
 
     def pause(self) -> None:
-        """Stop passing messages until `resume`."""
+        """Stop forwarding messages until `resume`."""
         self._may_run.clear()
 
     def resume(self) -> None:
-        """Pass messages again."""
+        """Resume forwarding."""
         self._may_run.set()
 
     def stop(self) -> None:
@@ -76,7 +78,7 @@ class Proxy:
         self._stopped.set()
 
     def statistics(self) -> ProxyStatistics:
-        """Return the counters."""
+        """Return a snapshot of the counters."""
         values = {key: counter.value for key, counter in self._counters.items()}
         return ProxyStatistics(
             frontend_received=values["front", "received"],
@@ -87,7 +89,7 @@ class Proxy:
         )
 
     async def run(self, control: Socket | None = None) -> None:
-        """Pass messages on until `stop`, or until one of the sockets is closed.
+        """Forward messages until `stop`, or until one of the sockets is closed.
 
         Args:
             control: a socket that receives the commands PAUSE, RESUME, TERMINATE and STATISTICS; a REP answers each.
@@ -95,20 +97,22 @@ class Proxy:
         Raises:
             UsageError: the two types cannot exchange messages in either direction.
 
-        Cancel: a message that was already received is passed on if there is room, otherwise counted as lost.
+        Cancel: a message that was already received is forwarded if there is room, otherwise counted as lost.
         """
-        if not _can_pass(self._frontend, self._backend) and not _can_pass(self._backend, self._frontend):
+        if not _can_forward(self._frontend, self._backend) and not _can_forward(
+            self._backend, self._frontend
+        ):
             raise UsageError(f"{self._frontend!r} and {self._backend!r} cannot exchange messages")
-        ways = [self._pass_on(self._frontend, self._backend, "front", "back")]
+        directions = [self._forward(self._frontend, self._backend, "front", "back")]
         if self._backend is not self._frontend:
-            ways.append(self._pass_on(self._backend, self._frontend, "back", "front"))
+            directions.append(self._forward(self._backend, self._frontend, "back", "front"))
         if control is not None:
-            ways.append(self._obey(control))
+            directions.append(self._handle_control(control))
         with suppress(SocketClosed):
-            await run_until_one_ends(*ways, self._stopped.wait())
+            await run_until_one_ends(*directions, self._stopped.wait())
 
-    async def _pass_on(self, source: Any, target: Any, came_from: str, goes_to: str) -> None:
-        if not _can_pass(source, target):
+    async def _forward(self, source: Any, target: Any, came_from: str, goes_to: str) -> None:
+        if not _can_forward(source, target):
             await self._stopped.wait()
             return
         received, sent = self._counters[came_from, "received"], self._counters[goes_to, "sent"]
@@ -116,15 +120,15 @@ class Proxy:
             await self._may_run.wait()
             frames = await source.recv_multipart()
             received.count(frames)
-            async with self._in_hand(target, frames):
+            async with self._forward_on_cancel(target, frames):
                 if self._capture is not None:
                     await self._capture.send_multipart(frames)
                 await target.send_multipart(frames)
             sent.count(frames)
 
     @asynccontextmanager
-    async def _in_hand(self, target: Any, frames: list[bytes]) -> AsyncIterator[None]:
-        """Try once more to pass a message on if the proxy is cancelled while it waits for room."""
+    async def _forward_on_cancel(self, target: Any, frames: list[bytes]) -> AsyncIterator[None]:
+        """Try once more to forward a message if the proxy is cancelled while it waits for room."""
         try:
             yield
         except asyncio.CancelledError:
@@ -134,7 +138,7 @@ class Proxy:
                 self._lost += 1
             raise
 
-    async def _obey(self, control: Any) -> None:
+    async def _handle_control(self, control: Any) -> None:
         answers = control.socket_type == "REP"
         while True:
             command = await control.recv()
@@ -161,14 +165,15 @@ class Proxy:
         return [_COUNTERS.pack(number) for pair in pairs for number in pair]
 
 
-def _can_pass(source: object, target: object) -> bool:
+def _can_forward(source: object, target: object) -> bool:
     return hasattr(source, "recv_multipart") and hasattr(target, "send_multipart")
 
 
 async def proxy(
     frontend: Socket, backend: Socket, capture: Socket | None = None, control: Socket | None = None
 ) -> None:
-    """Pass messages between two sockets until cancelled, until `control` receives TERMINATE, or one of them is closed.
+    """Forward messages between two sockets until cancelled, until `control` receives TERMINATE, or one of them is
+    closed.
 
     ::
 

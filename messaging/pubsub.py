@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
     from .option_types import Arguments
 
-_CHUNK = 1024  # messages of a batch call before other tasks can run
+_CHUNK = 1024  # messages that a batch call sends before yielding to other tasks
 
 
 class Publisher(AddressedSender):
@@ -56,18 +56,18 @@ class Publisher(AddressedSender):
         self.encode_messages = SharedEncoder().encode
 
     def chooses(self) -> bool:
-        """Return whether an option changes the receivers of messages."""
+        """Return whether an option affects who receives a message."""
         return self.invert_matching or self.conflates()
 
     def option_changed(self, name: str) -> None:
-        """Evaluate the options here, not for every message."""
+        """Cache the options, so that they are not evaluated for every message."""
         super().option_changed(name)
         self.give_out()
         self._chooses = self.chooses()
         self._waits_for_room = self.xpub_nodrop
 
     async def send(self, data: Payload) -> None:
-        """Send a message of one frame, which begins with its topic, to every subscriber of the topic.
+        """Send a single-frame message, which starts with its topic, to every subscriber of that topic.
 
         A subscriber with a full queue misses the message; that is counted and reported (`Dropped`).
         """
@@ -75,20 +75,20 @@ class Publisher(AddressedSender):
         if type(data) is bytes and len(run.messages) < run.open_until and len(data) < LARGE:
             run.messages.append(data)
         else:
-            await self._send_singly(as_payload(data))
+            await self._send_individually(as_payload(data))
 
     async def send_multipart(self, frames: Sequence[Payload]) -> None:
-        """Send a message of several frames; the first is the topic."""
+        """Send a multipart message; the first is the topic."""
         message = as_message(frames)
         run = self._run
         if len(run.messages) < run.open_until and len(message[-1]) < LARGE:  # type: ignore[arg-type]
             run.messages.append(message)
         else:
-            await self._send_singly(message)
+            await self._send_individually(message)
 
-    async def _send_singly(self, message: Message) -> None:
+    async def _send_individually(self, message: Message) -> None:
         """Send a message that cannot join the current run; after a full run, let other tasks run first."""
-        if next(self._turns) or self._run.is_used_up:
+        if next(self._turns) or self._run.is_exhausted:
             await asyncio.sleep(0)
         if self._connections.closed:
             self._check_open()
@@ -96,7 +96,7 @@ class Publisher(AddressedSender):
             await self._wait(self._writers)
 
     def send_nowait(self, data: Payload) -> None:
-        """Send a message of one frame without waiting.
+        """Send a single-frame message without waiting.
 
         Raises:
             WouldBlock: a subscriber's queue is full (`xpub_nodrop`).
@@ -104,7 +104,7 @@ class Publisher(AddressedSender):
         self._distribute_now(as_payload(data))
 
     def send_multipart_nowait(self, frames: Sequence[Payload]) -> None:
-        """Send a message of several frames without waiting.
+        """Send a multipart message without waiting.
 
         Raises:
             WouldBlock: a subscriber's queue is full (`xpub_nodrop`).
@@ -114,7 +114,7 @@ class Publisher(AddressedSender):
     async def send_many(self, messages: Iterable[Payload | Sequence[Payload]]) -> int:
         """Send many messages and return their number.
 
-        Cancel: only the first of them were sent, in order.
+        Cancel: a prefix of the messages was sent, in order.
         """
         count = 0
         upcoming = iter(messages)
@@ -132,7 +132,7 @@ class Publisher(AddressedSender):
             if everybody is not None:
                 sent = self._distribute_run(chunk[done:] if done else chunk, everybody)
             else:
-                sent = self._distribute_singly(chunk, done)
+                sent = self._distribute_individually(chunk, done)
             done += sent
             if done < len(chunk):
                 await self._wait(self._writers)
@@ -163,8 +163,8 @@ class Publisher(AddressedSender):
             pipe.write_many(part)
             sent += len(part)
 
-    def _distribute_singly(self, chunk: list[Message], begin: int) -> int:
-        """Send messages singly from `begin` on until a full queue requires waiting; return how many."""
+    def _distribute_individually(self, chunk: list[Message], begin: int) -> int:
+        """Send messages one at a time, starting at `begin`, until a full queue requires waiting; return how many."""
         for index in range(begin, len(chunk)):
             if not self._distribute(chunk[index]):
                 return index - begin
@@ -204,7 +204,7 @@ class Publisher(AddressedSender):
         return [pipe for pipe in self._pipes if pipe not in matching]
 
     def give_out(self) -> None:
-        """Write the messages that were queued for all pipes to each of them."""
+        """Flush the current run of messages to every pipe."""
         self._run.settle()
 
     def pipe_writable(self, pipe: Pipe) -> None:
@@ -224,7 +224,7 @@ class Publisher(AddressedSender):
 
     @property
     def topics_count(self) -> int:
-        """Number of different topics with subscribers."""
+        """Number of distinct topics with subscribers."""
         return len(self._table)
 
     # -- subscriptions ------------------------------------------------------------------------------------
@@ -258,7 +258,7 @@ class Publisher(AddressedSender):
         return self._table.add(topic, pipe)[0]
 
     def check_topics(self, table: SubscriptionTable[Pipe], pipe: Pipe) -> None:
-        """Check the number of a peer's subscriptions, so that it cannot fill the memory.
+        """Check the number of a peer's subscriptions, so that it cannot exhaust memory.
 
         Raises:
             ProtocolError: it has too many.
@@ -275,7 +275,7 @@ class Publisher(AddressedSender):
         return self._table.remove_peer(pipe)
 
     def socket_closed(self, error: SocketClosed) -> None:
-        """Raise `error` in all calls that wait."""
+        """Raise `error` in all waiting calls."""
         super().socket_closed(error)
         self._subscribed.fail(error)
 
@@ -300,10 +300,10 @@ class Pub(Conflating, Publisher):
         return []
 
 
-_UNREAD_SUBSCRIPTIONS = 1_000_000  # of one peer; not below its limit of topics
+_UNREAD_SUBSCRIPTIONS = 1_000_000  # per peer; must not be below its topic limit
 
 
-class _Told:
+class _SenderEntry:
     """An inbox entry with the peer that sent it (`xpub_manual`)."""
 
     __slots__ = ("message", "pipe")
@@ -343,8 +343,8 @@ class XPub(Publisher, Receiver[Any]):
 
     def __init__(self, **options: Unpack[Arguments]) -> None:
         super().__init__(**options)
-        self._asked_for: SubscriptionTable[Pipe] = SubscriptionTable()  # requested, not yet granted (manual)
-        self._last_told: Pipe | None = None
+        self._requested: SubscriptionTable[Pipe] = SubscriptionTable()  # requested, not yet granted (manual)
+        self._last_sender: Pipe | None = None
         self._next_to_last = False
 
     # -- xpub_manual --------------------------------------------------------------------------------------
@@ -359,7 +359,7 @@ class XPub(Publisher, Receiver[Any]):
         Raises:
             StateError: `xpub_manual` is not set, or the sender is gone.
         """
-        peer = self._told_by()
+        peer = self._last_subscriber()
         self.give_out()
         self._table.add(as_topic(topic), peer)
         self._subscribed.wake_all()
@@ -370,19 +370,19 @@ class XPub(Publisher, Receiver[Any]):
         Raises:
             StateError: `xpub_manual` is not set, or the sender is gone.
         """
-        peer = self._told_by()
+        peer = self._last_subscriber()
         self.give_out()
         self._table.remove(as_topic(topic), peer)
 
-    def _told_by(self) -> Pipe:
+    def _last_subscriber(self) -> Pipe:
         if not self._is_manual:
             raise StateError("subscribe() and unsubscribe() of an XPUB need the option xpub_manual")
-        if self._last_told is None or self._last_told not in self._pipes:
+        if self._last_sender is None or self._last_sender not in self._pipes:
             raise StateError("no subscription was received, or its sender is gone")
-        return self._last_told
+        return self._last_sender
 
     def chooses(self) -> bool:
-        """Return whether an option changes the receivers of messages."""
+        """Return whether an option affects who receives a message."""
         return super().chooses() or self.xpub_manual_last_value
 
     def _recipients(self, topic: bytes) -> Iterable[Pipe]:
@@ -390,7 +390,7 @@ class XPub(Publisher, Receiver[Any]):
         if not self._next_to_last:
             return pipes
         self._next_to_last = False
-        return [pipe for pipe in pipes if pipe is self._last_told]
+        return [pipe for pipe in pipes if pipe is self._last_sender]
 
     # -- from subscribers ---------------------------------------------------------------------------------
 
@@ -398,10 +398,10 @@ class XPub(Publisher, Receiver[Any]):
         if self._is_manual:
             topic = message[1:]
             if message[0] == 0:
-                self._asked_for.remove(topic, pipe)
+                self._requested.remove(topic, pipe)
             else:
-                self.check_topics(self._asked_for, pipe)
-                self._asked_for.add(topic, pipe)
+                self.check_topics(self._requested, pipe)
+                self._requested.add(topic, pipe)
             return True
         told = super()._subscription(pipe, message)
         return told or self.xpub_verboser or (self.xpub_verbose and message[0] == 1)
@@ -411,28 +411,30 @@ class XPub(Publisher, Receiver[Any]):
         seen = super().pipe_received(pipe, messages)
         told = sum(type(message) is bytes and message[:1] in (b"\x01", b"\x00") for message in seen)
         pipe.uncounted = min(pipe.uncounted + told, _UNREAD_SUBSCRIPTIONS)
-        return [_Told(pipe, message) for message in seen] if self._is_manual else seen
+        return [_SenderEntry(pipe, message) for message in seen] if self._is_manual else seen
 
     def wraps_entries(self) -> bool:
         """Return whether inbox entries contain more than the message."""
         return super().wraps_entries() or self._is_manual
 
     def _deliver(self, message: Any) -> list[bytes]:
-        if isinstance(message, _Told):
-            self._last_told = message.pipe
+        if isinstance(message, _SenderEntry):
+            self._last_sender = message.pipe
             plain = message.message
             self._next_to_last = self.xpub_manual_last_value and plain[:1] == b"\x01"
             return super()._deliver(plain)
         return super()._deliver(message)
 
     def _gone(self, pipe: Pipe) -> list[bytes]:
-        """Report cancellations; those of topics with other subscribers only with `xpub_verboser` or `xpub_manual`."""
-        everything = (self._asked_for if self._is_manual else self._table).topics(pipe)
-        self._asked_for.remove_peer(pipe)
+        """Report cancellations; those of topics that still have subscribers are reported only with `xpub_verboser` or
+        `xpub_manual`.
+        """
+        everything = (self._requested if self._is_manual else self._table).topics(pipe)
+        self._requested.remove_peer(pipe)
         unique = super()._gone(pipe)
         topics = everything if self._is_manual or self.xpub_verboser else unique
         if not self.closed and not (pipe.properties is not None and pipe.properties.everybody):
             for topic in topics:
                 entry = b"\0" + topic
-                self.inject(pipe, _Told(pipe, entry) if self._is_manual else entry)
+                self.inject(pipe, _SenderEntry(pipe, entry) if self._is_manual else entry)
         return topics

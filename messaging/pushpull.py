@@ -10,7 +10,7 @@ from .shared_options import Conflating
 
 
 class Push(Conflating, BalancedSender):
-    """Sends each message to one of its PULL peers in turn; waits while all queues are full.
+    """Sends each message to one of its PULL peers round-robin; waits while all queues are full.
 
     ::
 
@@ -24,7 +24,7 @@ class Push(Conflating, BalancedSender):
 
 
 class Pull(Conflating, Receiver[Any]):
-    """Receives from its PUSH peers, one message from each in turn.
+    """Receives from its PUSH peers, with fair queuing.
 
     ::
 

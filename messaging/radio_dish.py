@@ -1,7 +1,7 @@
 """RADIO and DISH: messages to named groups, received by every DISH that joined the group (RFC 48).
 
 On a connection, a message is two frames, group and body, and a DISH sends JOIN and LEAVE commands. Over multicast, a
-message is one datagram, or two frames in a PGM stream, and every DISH filters by itself.
+message is one datagram, or two frames in a PGM stream, and every DISH does its own filtering.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ MAX_GROUP = 255
 P = TypeVar("P")
 
 
-def group_octets(group: str | bytes) -> bytes:
+def group_bytes(group: str | bytes) -> bytes:
     """Return a group's name in bytes, as it is sent.
 
     Raises:
@@ -36,15 +36,15 @@ def group_octets(group: str | bytes) -> bytes:
     """
     if not isinstance(group, (str, bytes)):
         raise OptionError("group", f"must be a str or bytes; got {type(group).__name__}")
-    octets = group.encode(errors="surrogateescape") if isinstance(group, str) else group
-    if len(octets) > MAX_GROUP:
-        raise OptionError("group", f"must have at most {MAX_GROUP} octets; got {len(octets)}")
-    return octets
+    encoded = group.encode(errors="surrogateescape") if isinstance(group, str) else group
+    if len(encoded) > MAX_GROUP:
+        raise OptionError("group", f"must have at most {MAX_GROUP} bytes; got {len(encoded)}")
+    return encoded
 
 
-def group_as_text(octets: bytes) -> str:
-    """Return a group's name as text; `group_octets` restores the bytes even if they are not UTF-8."""
-    return octets.decode(errors="surrogateescape")
+def group_as_text(encoded: bytes) -> str:
+    """Return a group's name as text; `group_bytes` restores the bytes even if they are not UTF-8."""
+    return encoded.decode(errors="surrogateescape")
 
 
 class GroupTable(Generic[P]):
@@ -97,7 +97,7 @@ class GroupTable(Generic[P]):
         if found is None:
             found = tuple({**self._everywhere, **self._peers.get(group, {})})
             if group in self._peers:
-                # So that the cache cannot become larger than the number of joined groups.
+                # This keeps the cache no larger than the number of joined groups.
                 self._cache[group] = found
         return found
 
@@ -128,7 +128,7 @@ class Radio(AddressedSender):
         super().__init__(**options)
         self._table: GroupTable[Pipe] = GroupTable()
         self._joined = WaitQueue()
-        self._largest = 0
+        self._max_size = 0
         self._turns = turns()
 
     async def send(self, data: Payload, group: str | bytes = "") -> None:
@@ -141,7 +141,7 @@ class Radio(AddressedSender):
 
         Raises:
             OptionError: the group's name is too long.
-            MessageTooLarge: the message does not fit into a datagram (udp://, tipc://).
+            MessageTooLarge: the message does not fit in a datagram (udp://, tipc://).
             SocketClosed: the socket was closed.
         """
         message = self._as_message(data, group)
@@ -166,7 +166,7 @@ class Radio(AddressedSender):
     async def send_many(self, messages: Iterable[Payload], group: str | bytes = "") -> int:
         """Send many messages to one group and return their number.
 
-        Cancel: only the first of them were sent, in order.
+        Cancel: a prefix of the messages was sent, in order.
         """
         count = 0
         for data in messages:
@@ -179,14 +179,14 @@ class Radio(AddressedSender):
 
         A multicast address always counts as one peer, as its listeners are unknown.
         """
-        wanted = group_octets(group)
+        wanted = group_bytes(group)
         while sum(pipe.link is not None for pipe in self._table.members(wanted)) < count:
             await self._wait(self._joined)
 
     def _as_message(self, data: Payload, group: str | bytes) -> list[bytes]:
-        name, body = group_octets(group), as_payload(data)
-        if self._largest and len(name) + len(body) > self._largest:
-            raise MessageTooLarge(len(name) + len(body), self._largest)
+        name, body = group_bytes(group), as_payload(data)
+        if self._max_size and len(name) + len(body) > self._max_size:
+            raise MessageTooLarge(len(name) + len(body), self._max_size)
         return [name, body]
 
     def _distribute(self, message: list[bytes]) -> bool:
@@ -225,7 +225,7 @@ class Radio(AddressedSender):
 
     def _join(self, pipe: Pipe, group: bytes) -> None:
         if len(group) > MAX_GROUP:
-            raise ProtocolError(f"the name of a group has {len(group)} octets, more than {MAX_GROUP}")
+            raise ProtocolError(f"the name of a group has {len(group)} bytes, more than {MAX_GROUP}")
         if self._table.groups_of(pipe) >= _GROUPS_PER_PEER:
             raise ProtocolError(f"one peer joined more than {_GROUPS_PER_PEER} groups")
         self._table.join(group, pipe)
@@ -238,7 +238,7 @@ class Radio(AddressedSender):
 
     def _measure(self) -> None:
         limits = [pipe.properties.largest for pipe in self._pipes if pipe.properties is not None]
-        self._largest = min(filter(None, limits), default=0)
+        self._max_size = min(filter(None, limits), default=0)
 
     def pipe_writable(self, pipe: Pipe) -> None:
         """Report the number of missed messages to the receiver."""
@@ -246,7 +246,7 @@ class Radio(AddressedSender):
         super().pipe_writable(pipe)
 
     def socket_closed(self, error: SocketClosed) -> None:
-        """Raise `error` in all calls that wait."""
+        """Raise `error` in all waiting calls."""
         super().socket_closed(error)
         self._joined.fail(error)
 
@@ -274,7 +274,7 @@ class Dish(Receiver[bytes]):
 
     @property
     def groups(self) -> tuple[str, ...]:
-        """The joined groups, in the order of joining."""
+        """The joined groups, in the order in which they were joined."""
         return tuple(map(group_as_text, self._groups))
 
     def join(self, group: str | bytes) -> None:
@@ -284,12 +284,12 @@ class Dish(Receiver[bytes]):
             OptionError: the name has more than 255 bytes.
             StateError: the group is already joined.
         """
-        name = group_octets(group)
+        name = group_bytes(group)
         self._check_open()
         if name in self._groups:
             raise StateError(f"group {group_as_text(name)!r} is already joined")
         self._groups[name] = None
-        self._tell(name, join=True)
+        self._send_membership(name, join=True)
 
     def leave(self, group: str | bytes) -> None:
         """Stop receiving messages of `group`, including those that have already arrived.
@@ -297,13 +297,13 @@ class Dish(Receiver[bytes]):
         Raises:
             StateError: the group is not joined.
         """
-        name = group_octets(group)
+        name = group_bytes(group)
         self._check_open()
         if name not in self._groups:
             raise StateError(f"group {group_as_text(name)!r} is not joined")
         del self._groups[name]
         self.recheck()
-        self._tell(name, join=False)
+        self._send_membership(name, join=False)
 
     async def recv_with_group(self) -> tuple[str, bytes]:
         """Return (group, message) of the next message.
@@ -319,7 +319,7 @@ class Dish(Receiver[bytes]):
         group, body = getattr(entry, "entry", entry)
         return group_as_text(group), body
 
-    def _tell(self, group: bytes, *, join: bool) -> None:
+    def _send_membership(self, group: bytes, *, join: bool) -> None:
         for pipe in self._pipes:
             if pipe.link is not None:
                 pipe.link.send_subscription(group, subscribe=join)

@@ -1,4 +1,4 @@
-"""Receiving: one queue from many inboxes, with messages from each peer in turn."""
+"""Receiving with fair queuing: merges many inboxes into one queue, taking from each peer round-robin."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ Item = TypeVar("Item")
 """The type that `async for` yields. `Any` is `bytes`, or a list of frames if a message has several."""
 
 _FAIR_ROUNDS = 64
-"""Messages taken from each of several peers before the list of peers with messages is updated."""
+"""Number of round-robin rounds before the list of readable peers is refreshed."""
 
 
 class Receiver(Socket, Generic[Item]):
@@ -150,7 +150,7 @@ class Receiver(Socket, Generic[Item]):
         """Check that the socket may receive now; the default always allows it.
 
         Raises:
-            StateError: a socket that sends and receives in turn must send first.
+            StateError: a socket that alternates between sending and receiving must send first.
         """
 
     @property
@@ -211,7 +211,7 @@ class Receiver(Socket, Generic[Item]):
     async def _wait_readable(self) -> None:
         await self._wait(self._readers)
         if self._readers and self._waiting_messages() > 1:
-            self._readers.wake(1)  # messages that came after this wake-up woke no other task
+            self._readers.wake(1)  # messages that arrived after this wake-up did not wake another task
 
     def _waiting_messages(self) -> int:
         return len(self._ready) + sum(len(pipe.inbox) for pipe in self._readable)
@@ -236,7 +236,7 @@ class Receiver(Socket, Generic[Item]):
         return True
 
     def recheck(self) -> None:
-        """Check every message that has already arrived with `is_wanted` before it is received."""
+        """Check every message that has already arrived with `is_wanted` before it is delivered."""
         if self._unchecked is None:
             self._unchecked = deque()
         self._unchecked.extend(self._ready)
@@ -259,7 +259,7 @@ class Receiver(Socket, Generic[Item]):
         return False
 
     def _interleave(self) -> None:
-        """Take one message of each peer in turn, so that no peer waits behind another's queue."""
+        """Take one message from each peer round-robin, so that no peer waits behind another's queue."""
         readable = self._readable
         append = self._ready.append
         touched = list(readable)
@@ -278,19 +278,19 @@ class Receiver(Socket, Generic[Item]):
         return messages
 
     def inject(self, pipe: Pipe, entry: Any) -> None:
-        """Put an entry that the peer did not send into its inbox."""
+        """Insert a locally generated entry into a peer's inbox."""
         empty = not pipe.inbox
         pipe.inbox.append(entry)
         if empty:
             self.pipe_readable(pipe)
 
     def pipe_readable(self, pipe: Pipe) -> None:
-        """Queue the pipe for its turn and wake a waiting task."""
+        """Add the pipe to the fair queue and wake a waiting task."""
         self._readable.append(pipe)
         if self._readers:
             self._readers.wake(len(pipe.inbox))
 
     def socket_closed(self, error: SocketClosed) -> None:
-        """Raise `error` in all calls that wait for a message."""
+        """Raise `error` in all calls waiting for a message."""
         super().socket_closed(error)
         self._readers.fail(error)

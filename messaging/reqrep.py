@@ -26,18 +26,18 @@ if TYPE_CHECKING:
 
     from .option_types import Arguments
 
-_NUMBER_SIZE = 4  # bytes of a request's number (req_correlate)
-_SHORT = 16 * 1024  # bodies of fewer bytes bypass the queues, at the cost of one more copy
+_NUMBER_SIZE = 4  # size of a request's number (req_correlate)
+_SHORT = 16 * 1024  # smaller bodies bypass the queues, at the cost of one extra copy
 _EMPTY_FRAME = encode_frame_header(0, MORE)
 
 
-def _short_way(socket: Socket) -> tuple[Pipe, StreamLink] | None:
+def _fast_path_peer(socket: Socket) -> tuple[Pipe, StreamLink] | None:
     """Return the only peer if messages to and from it can bypass all queues."""
     if len(socket._pipes) != 1:
         return None
     pipe = next(iter(socket._pipes))
     link = pipe.link
-    if type(link) is not StreamLink or pipe.outbox or pipe.inbox or pipe.tells_peer or not link.is_plain:
+    if type(link) is not StreamLink or pipe.outbox or pipe.inbox or pipe.tags_messages or not link.is_plain:
         return None
     if pipe.largest:  # its limit is checked only in the queues
         return None
@@ -47,7 +47,7 @@ def _short_way(socket: Socket) -> tuple[Pipe, StreamLink] | None:
 class _Lockstep(Receiver[Any]):
     """A socket that must send after each message it receives.
 
-    A task that waits for one continues while the connection is being read, without another turn of the event loop.
+    A task waiting for a message is resumed directly from the read callback, saving an event loop iteration.
     """
 
     _readers: ResumingQueue
@@ -57,7 +57,7 @@ class _Lockstep(Receiver[Any]):
         self._readers = ResumingQueue()
 
     def pipe_readable(self, pipe: Pipe) -> None:
-        """Queue the pipe for its turn, and let a waiting task continue."""
+        """Add the pipe to the fair queue, and resume a waiting task."""
         self._readable.append(pipe)
         self._readers.resume(len(pipe.inbox))
 
@@ -79,7 +79,7 @@ class _Lockstep(Receiver[Any]):
 
 
 class Req(Probing, BalancedSender, _Lockstep):
-    """Sends requests to its REP (or ROUTER) peers in turn; a `recv` must follow each `send`.
+    """Sends requests to its REP (or ROUTER) peers round-robin; a `recv` must follow each `send`.
 
     ::
 
@@ -108,7 +108,7 @@ class Req(Probing, BalancedSender, _Lockstep):
         """Send a request directly to the only peer; return False if the caller must use `send_nowait`."""
         if self._waiting or len(data) >= _SHORT or self._ready or self._readable:
             return False
-        found = _short_way(self)
+        found = _fast_path_peer(self)
         if found is None or self.option_values.get("req_correlate"):
             return False
         pipe, link = found
@@ -118,13 +118,13 @@ class Req(Probing, BalancedSender, _Lockstep):
         return True
 
     async def send(self, data: Payload) -> None:
-        """Send a request of one frame; wait while there is no peer."""
+        """Send a single-frame request; wait while there is no peer."""
         if type(data) is not bytes or not self.exchange_send(data):
             await super().send(data)
 
     def exchange_link(self) -> StreamLink | None:
         """Return the connection on which `exchange_receive` may be called once it is readable."""
-        found = _short_way(self) if self._waiting and not self._ready else None
+        found = _fast_path_peer(self) if self._waiting and not self._ready else None
         if found is None or found[0] is not self._asked or self.option_values.get("req_correlate"):
             return None
         return found[1]
@@ -140,7 +140,7 @@ class Req(Probing, BalancedSender, _Lockstep):
         return body
 
     def give_back(self, reply: Message) -> None:
-        """Take a received reply back, which the next call is to return."""
+        """Push back a received reply, so that the next call returns it."""
         self._ready.appendleft(reply)
         vars(self).update(_waiting=True)
 
@@ -155,25 +155,25 @@ class Req(Probing, BalancedSender, _Lockstep):
         return super().can_send and (self.req_relaxed or not self._waiting)
 
     def awaits(self, pipe: Pipe) -> bool:
-        """Return whether the reply of that peer is outstanding."""
+        """Return whether a reply from that peer is outstanding."""
         return pipe is self._asked
 
     def _outgoing(self, message: Message) -> Message:
-        self._check_may_ask()
+        self._check_may_send()
         envelope = [b""]
         if self.req_correlate:
             self._number = (self._number + 1) & 0xFFFFFFFF
             envelope = [self._number.to_bytes(4), b""]
         return [*envelope, message] if isinstance(message, bytes) else [*envelope, *message]
 
-    def _check_may_ask(self) -> None:
+    def _check_may_send(self) -> None:
         if self._waiting and not self.req_relaxed:
             raise StateError(
                 "a REQ socket must receive the reply before it sends again, unless req_relaxed is set"
             )
 
     def _push(self, message: Message) -> bool:
-        self._check_may_ask()
+        self._check_may_send()
         pipes = self._writable
         pipe = pipes[0] if pipes else None
         if not super()._push(message):
@@ -223,7 +223,7 @@ class Req(Probing, BalancedSender, _Lockstep):
         return [frames[0] if len(frames) == 1 else frames]
 
     def pipe_received(self, pipe: Pipe, messages: list[Message]) -> list[Any]:
-        """Keep the reply of the peer that received the request, without its envelope; drop other messages.
+        """Keep the reply from the peer that received the request, without its envelope; drop other messages.
 
         As in libzmq, a reply may have a number even if the request had none; the number is checked afterwards.
         """
@@ -256,7 +256,7 @@ class _Request:
 
 
 class Rep(_Lockstep):
-    """Answers requests of its REQ (or DEALER) peers; a `send` must follow each `recv`.
+    """Answers requests from its REQ (or DEALER) peers; a `send` must follow each `recv`.
 
     ::
 
@@ -279,7 +279,7 @@ class Rep(_Lockstep):
         request = self._request
         if request is None or request.envelope != [b""] or len(data) >= _SHORT:
             return False
-        found = _short_way(self)
+        found = _fast_path_peer(self)
         if found is None or found[0] is not request.pipe:
             return False
         self.__dict__["_request"] = None
@@ -288,7 +288,7 @@ class Rep(_Lockstep):
 
     def exchange_link(self) -> StreamLink | None:
         """Return the connection on which `exchange_receive` may be called once it is readable."""
-        found = _short_way(self) if self._request is None and not self._ready else None
+        found = _fast_path_peer(self) if self._request is None and not self._ready else None
         return found[1] if found is not None else None
 
     def exchange_receive(self, link: StreamLink) -> bytes | memoryview | None:
@@ -301,7 +301,7 @@ class Rep(_Lockstep):
         return body
 
     def give_back(self, _request: Message) -> None:
-        """Take the last request back, which the next call is to return."""
+        """Push back the last request, so that the next call returns it."""
         self._ready.appendleft(self._request)
         self._request = None
 
@@ -343,7 +343,7 @@ class Rep(_Lockstep):
             raise
 
     async def recv_many(self, limit: int = 1000) -> Sequence[Message]:
-        """Return a list with the next request, only one, as it must be answered before the next."""
+        """Return a list with just the next request, since it must be answered before another is received."""
         frames = await self.recv_multipart()
         return [frames[0] if len(frames) == 1 else frames]
 
@@ -393,7 +393,7 @@ class Rep(_Lockstep):
             raise StateError("a REP socket must receive a request before it sends")
         pipe = request.pipe
         if pipe not in self._pipes or pipe.full:
-            self.count_dropped(pipe, 1, "the peer that asked is gone or does not read")
+            self.count_dropped(pipe, 1, "the requester is gone or is not reading")
         else:
             pipe.write([*request.envelope, *body])
         self._request = None

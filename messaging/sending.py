@@ -1,4 +1,4 @@
-"""Sending to each peer in turn: peers with a full queue are skipped; if all queues are full, sending waits."""
+"""Round-robin sending: peers with a full queue are skipped, and sending waits if all queues are full."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ def as_message(frames: Sequence[Payload]) -> Message:
 
 
 class AddressedSender(Socket):
-    """A socket whose messages go to certain peers, so that sending may have to wait for one of them."""
+    """A socket whose messages go to specific peers, so that sending may have to wait for one of them."""
 
     def __init__(self, **options: Unpack[Arguments]) -> None:
         super().__init__(**options)
@@ -72,16 +72,16 @@ class AddressedSender(Socket):
         return True
 
     def pipe_writable(self, pipe: Pipe) -> None:
-        """Wake the tasks that wait for room."""
+        """Wake the tasks waiting for room."""
         self._writers.wake_all()
 
     def pipe_detached(self, pipe: Pipe) -> None:
-        """Wake the tasks that wait for room, as the peer is gone."""
+        """Wake the tasks waiting for room, as the peer is gone."""
         super().pipe_detached(pipe)
         self._writers.wake_all()
 
     def socket_closed(self, error: SocketClosed) -> None:
-        """Wake the tasks that wait for room."""
+        """Wake the tasks waiting for room."""
         super().socket_closed(error)
         self._writers.fail(error)
 
@@ -99,7 +99,7 @@ class BalancedSender(Socket):
         self._must_yield = False  # a queue was flushed inside send: let other tasks run
 
     async def send(self, data: Payload) -> None:
-        """Queue a message of one frame for the next peer; wait while there is no peer or every peer's queue is full.
+        """Queue a single-frame message for the next peer; wait while there is no peer or every peer's queue is full.
 
         Cancel: the message was not queued.
 
@@ -123,7 +123,7 @@ class BalancedSender(Socket):
             await self._wait_writable()
 
     async def send_multipart(self, frames: Sequence[Payload]) -> None:
-        """Queue a message of several frames, which arrive together or not at all.
+        """Queue a multipart message, which arrive together or not at all.
 
         Cancel: the message was not queued.
         """
@@ -137,7 +137,7 @@ class BalancedSender(Socket):
             await self._wait_writable()
 
     def send_nowait(self, data: Payload) -> None:
-        """Queue a message of one frame without waiting.
+        """Queue a single-frame message without waiting.
 
         Raises:
             WouldBlock: every peer's queue is full, or there is no peer.
@@ -147,7 +147,7 @@ class BalancedSender(Socket):
             raise WouldBlock("every peer's queue is full, or there is no peer")
 
     def send_multipart_nowait(self, frames: Sequence[Payload]) -> None:
-        """Queue a message of several frames without waiting.
+        """Queue a multipart message without waiting.
 
         Raises:
             WouldBlock: every peer's queue is full, or there is no peer.
@@ -267,7 +267,7 @@ class BalancedSender(Socket):
         self._writers.wake_all()
 
     def socket_closed(self, error: SocketClosed) -> None:
-        """Raise `error` in all calls that wait for room."""
+        """Raise `error` in all calls waiting for room."""
         super().socket_closed(error)
         self._writers.fail(error)
 

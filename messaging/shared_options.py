@@ -1,4 +1,4 @@
-"""Options of several socket types: keeping only the newest message, and automatic messages to or about peers."""
+"""Options shared by several socket types: keeping only the newest message, and automatic messages to or about peers."""
 
 from __future__ import annotations
 
@@ -48,10 +48,12 @@ class SendsHello(Socket):
 
 
 class Hiccup(Receiver[Any]):
-    """A socket that can put a message into its own inbox when a connection that it made breaks."""
+    """A socket that can put a message into its own inbox when a connection that it initiated breaks."""
 
     hiccup_msg = Option(
-        b"", "Message that the socket itself delivers when a connection that it made is lost.", number=114
+        b"",
+        "Message that the socket itself delivers when a connection that it initiated is lost.",
+        number=114,
     )
 
     def pipe_interrupted(self, pipe: Pipe) -> None:

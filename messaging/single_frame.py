@@ -1,4 +1,4 @@
-"""The types whose messages have one frame: SCATTER, GATHER, CHANNEL, CLIENT, SERVER and PEER (RFCs 41, 49, 51, 52)."""
+"""The single-frame socket types: SCATTER, GATHER, CHANNEL, CLIENT, SERVER and PEER (RFCs 41, 49, 51, 52)."""
 
 from __future__ import annotations
 
@@ -26,14 +26,14 @@ if TYPE_CHECKING:
 
 
 def keep_single(socket: Socket, pipe: Pipe, messages: list[Message]) -> list[Any]:
-    """Return the messages of one frame; drop and count the others."""
+    """Return the single-frame messages; drop and count the others."""
     single = [message for message in messages if isinstance(message, bytes)]
     socket.count_dropped(pipe, len(messages) - len(single), "a message of several frames")
     return single
 
 
 class SingleFrameSender(BalancedSender):
-    """Sends messages of one frame to its peers in turn."""
+    """Sends single-frame messages to its peers round-robin."""
 
     async def send_multipart(self, frames: Sequence[Payload]) -> None:
         """Send a message, which must have exactly one frame.
@@ -68,15 +68,15 @@ class SingleFrameSender(BalancedSender):
 
 
 class SingleFrameReceiver(Receiver[bytes]):
-    """Receives messages of one frame; others are dropped and counted."""
+    """Receives single-frame messages; others are dropped and counted."""
 
     def pipe_received(self, pipe: Pipe, messages: list[Message]) -> list[Any]:
-        """Keep messages of one frame."""
+        """Keep single-frame messages."""
         return keep_single(self, pipe, messages)
 
 
 class Scatter(SingleFrameSender):
-    """Sends each message to one of its GATHER peers in turn; waits while all queues are full.
+    """Sends each message to one of its GATHER peers round-robin; waits while all queues are full.
 
     ::
 
@@ -90,7 +90,7 @@ class Scatter(SingleFrameSender):
 
 
 class Gather(SingleFrameReceiver):
-    """Receives from its SCATTER peers, one message from each in turn.
+    """Receives from its SCATTER peers, with fair queuing.
 
     ::
 
@@ -104,7 +104,7 @@ class Gather(SingleFrameReceiver):
 
 
 class Channel(SingleFrameSender, SingleFrameReceiver, Pair):
-    """Exchanges messages of one frame with exactly one other CHANNEL.
+    """Exchanges single-frame messages with exactly one other CHANNEL.
 
     ::
 
@@ -120,7 +120,7 @@ class Channel(SingleFrameSender, SingleFrameReceiver, Pair):
 class NumberedPeers(SendsHello, AddressedSender, Receiver[tuple[int, bytes]]):
     """Receives `(routing_id, data)` and sends `data` to a routing id."""
 
-    disconnect_msg = Option(b"", "Received as a message of the peer when it disconnects.", number=111)
+    disconnect_msg = Option(b"", "Delivered as if from the peer when it disconnects.", number=111)
 
     def __init__(self, **options: Unpack[Arguments]) -> None:
         super().__init__(**options)
@@ -205,12 +205,12 @@ class NumberedPeers(SendsHello, AddressedSender, Receiver[tuple[int, bytes]]):
             self.inject(pipe, [pipe.identity, self.disconnect_msg])
 
     def pipe_received(self, pipe: Pipe, messages: list[Message]) -> list[Any]:
-        """Put the sender's number in front of each message; drop messages of several frames."""
+        """Prepend the sender's number to each message; drop multipart messages."""
         return [[pipe.identity, message] for message in keep_single(self, pipe, messages)]
 
 
 class Client(Hiccup, SendsHello, SingleFrameSender, SingleFrameReceiver):
-    """Sends to its SERVER peers in turn and receives from all of them.
+    """Sends to its SERVER peers round-robin and receives from all of them.
 
     ::
 
@@ -254,11 +254,11 @@ class Peer(Hiccup, NumberedPeers):
     peer_types = frozenset(("PEER",))
 
     def as_received(self, pipe: Pipe, message: bytes) -> Any:
-        """Put the peer's number in front."""
+        """Prepend the peer's number."""
         return [pipe.identity, message]
 
     async def connect_peer(self, endpoint: str, *, security: Security | None = None) -> int:
-        """Connect and return the peer's number; messages may be sent to it at once.
+        """Connect and return the peer's number; messages may be sent to it immediately.
 
         Raises:
             EndpointError: the endpoint is invalid.

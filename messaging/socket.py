@@ -1,6 +1,6 @@
-"""What all socket types share: the calls to bind, connect, watch and close a socket.
+"""The base class of all socket types, with the calls to bind, connect, monitor and close a socket.
 
-`Socket` leaves most of the work to its `Endpoints` and `Connections`. Pipes call the socket itself (`PipeHost`), so
+`Socket` delegates most of the work to its `Endpoints` and `Connections`. Pipes call the socket itself (`PipeHost`), so
 that a message reaches the socket type directly; the socket passes the state of their links on to `Connections`.
 """
 
@@ -44,15 +44,15 @@ _CALLS = frozenset(
     """.split()  # noqa: SIM905 - a literal would take a line a name
 )
 """The public methods and attributes, for tab completion, which adds the options."""
-_CANCELLED_LINGER = 1000  # limit of lingering after a cancellation, in milliseconds
+_CANCELLED_LINGER = 1000  # maximum linger after a cancellation, in milliseconds
 
 
 class Socket(SocketType):
     """Base of every socket type. Use sockets in `async with`, or call `await close()`.
 
     Args:
-        security: `CurveServer(...)`, `CurveClient(...)`, ...; None for NULL, which does not protect.
-        node: the `covey.Node` whose mesh resolves `mesh://` endpoints; None for the mesh that the environment sets.
+        security: `CurveServer(...)`, `CurveClient(...)`, ...; None for NULL, which is unencrypted.
+        node: the `covey.Node` whose mesh resolves `mesh://` endpoints; None for the mesh configured in the environment.
         options: see the table in docs/options.md.
 
     Raises:
@@ -62,7 +62,7 @@ class Socket(SocketType):
     warns_of_unsent = True
     """Whether `close` logs the number of unsent messages."""
     warns_after = 5.0
-    """Seconds after which a `close` that still waits for them logs the reason."""
+    """Seconds after which a `close` that is still waiting for unsent messages logs why."""
 
     _loop: asyncio.AbstractEventLoop | None = None
     _failure: BaseException | None = None
@@ -86,26 +86,27 @@ class Socket(SocketType):
     # -- endpoints ----------------------------------------------------------------------------------------
 
     async def bind(self, endpoint: str) -> str:
-        """Listen on `endpoint` and return it resolved: with its port for `tcp://127.0.0.1:*`.
+        """Listen on `endpoint` and return its resolved form, such as the actual port for `tcp://127.0.0.1:*`.
 
         Raises:
             EndpointError: the endpoint is invalid.
-            ResourceError: the system refuses: the port is in use, permission is missing, or the address does not exist.
+            ResourceError: the port is in use, permission is missing, or the address does not exist.
         """
         self._enter_loop()
         return await self._endpoints.bind(endpoint)
 
     async def connect(self, endpoint: str, *, security: Security | None = None) -> None:
-        """Connect to `endpoint` in the background, and again after each loss, until `disconnect` or `close`.
+        """Connect to `endpoint` in the background, reconnecting whenever the connection is lost, until `disconnect` or
+        `close`.
 
         Args:
             endpoint: the address of the peer.
-            security: for this connection, for example `CurveClient(keys, server_key)` with this server's key; None for
-                the socket's.
+            security: overrides the socket's security for this connection, for example `CurveClient(keys, server_key)`
+                with this server's key.
 
         Raises:
             EndpointError: the endpoint is invalid.
-            ResourceError: the system refuses to open a multicast socket.
+            ResourceError: a multicast socket cannot be opened.
         """
         self._enter_loop()
         await self._endpoints.connect(endpoint, security)
@@ -133,7 +134,7 @@ class Socket(SocketType):
         self._connections.security = security
 
     def adopt(self, sock: system.socket, address: str) -> None:
-        """Take a connected socket as if it had come to an endpoint; `address` is that of its other end."""
+        """Adopt a connected socket as if it had been accepted on an endpoint; `address` is the peer's address."""
         from covey.transports.tcp import AdoptedTransport
 
         self._connections.acceptor(AdoptedTransport(address), f"tcp://{address}")(sock)
@@ -145,17 +146,17 @@ class Socket(SocketType):
     # -- PipeHost -----------------------------------------------------------------------------------------
 
     def pipe_ready(self, pipe: Pipe) -> None:
-        """Add a peer whose handshake is over."""
+        """Add a peer whose handshake is complete."""
         self._connections.ready(pipe)
 
     def pipe_lost(self, pipe: Pipe, error: Exception | None, lost: int) -> None:
-        """Report a lost connection, and connect again if this end had connected."""
+        """Report a lost connection, and reconnect if it was outgoing."""
         self._connections.lost(pipe, error, lost)
 
     def pipe_flushed(self, pipe: Pipe) -> None:
         """Finish disconnecting from a peer after its last message was sent."""
         if pipe.leaving:
-            pipe.end_waiting()
+            pipe.wake_sent_waiter()
 
     def pipe_missed(self, pipe: Pipe, count: int) -> None:
         """Count and report messages that a publisher dropped because this socket was too slow."""
@@ -169,7 +170,9 @@ class Socket(SocketType):
     # -- for socket types ---------------------------------------------------------------------------------
 
     def offer(self, pipe: Pipe, message: Message) -> None:
-        """Write to one of several receivers; it misses the message if its queue is full or the message is too large."""
+        """Write to one of several receivers, which misses the message if its queue is full or the message is too
+        large.
+        """
         if pipe.full:
             self._connections.count_dropped(pipe, 1, "the receiver's queue is full")
             return
@@ -179,7 +182,7 @@ class Socket(SocketType):
             self._connections.count_dropped(pipe, 1, str(error))
 
     def tell_missed(self, pipe: Pipe) -> None:
-        """Send a subscriber with room again the number of messages that it missed. libzmq ignores it."""
+        """Report the number of missed messages to a subscriber whose queue has drained. libzmq ignores the report."""
         link = pipe.link
         if pipe.missed and isinstance(link, (StreamLink, InprocLink)):
             link.send_missed(pipe.missed)
@@ -206,7 +209,7 @@ class Socket(SocketType):
             raise SocketClosed(f"the {self.socket_type} socket is closed")
 
     def _enter_loop(self) -> None:
-        """Tie the socket to the running event loop, at its first `bind` or `connect`.
+        """Attach the socket to the running event loop, at its first `bind` or `connect`.
 
         Raises:
             SocketClosed: the socket was closed.
@@ -237,7 +240,7 @@ class Socket(SocketType):
 
     @property
     def can_receive(self) -> bool:
-        """Whether receiving returns or raises at once, without waiting."""
+        """Whether receiving returns or raises immediately, without waiting."""
         return False
 
     @property
@@ -273,21 +276,22 @@ class Socket(SocketType):
         self._connections.monitor.call(callback)
 
     def statistics(self) -> SocketStatistics:
-        """Return the counters."""
+        """Return a snapshot of the counters."""
         self.give_out()
         return self._connections.statistics()
 
     # -- closing ------------------------------------------------------------------------------------------
 
     async def close(self, linger: int | None = None) -> int:
-        """Send queued messages for at most `linger` milliseconds (None: as the option says), then close the socket.
+        """Send queued messages for at most `linger` milliseconds (by default, the socket's option), then close the
+        socket.
 
         If several tasks close it, the shortest `linger` applies.
 
         Returns:
             The number of messages that were not sent; 0 if another call closed the socket.
 
-        Cancel: the socket closes at once and drops its queued messages.
+        Cancel: the socket closes immediately and drops its queued messages.
         """
         if self._has_ended:
             return 0
@@ -297,7 +301,7 @@ class Socket(SocketType):
             self._dropped_before = self._connections.dropped
         limit = self.linger if linger is None else linger
         if self._loop is not asyncio.get_running_loop():
-            limit = 0  # nothing can be sent in an event loop that does not run
+            limit = 0  # nothing can be sent in an event loop that is not running
         try:
             await self._endpoints.stop_listening()
             if limit != 0:
@@ -308,13 +312,13 @@ class Socket(SocketType):
         return abandoned
 
     async def _linger(self, limit: int) -> None:
-        warning = asyncio.get_running_loop().call_later(self.warns_after, self._warn_of_lingering)
+        warning = asyncio.get_running_loop().call_later(self.warns_after, self._warn_about_linger)
         try:
-            await self._connections.part_with_all(limit)
+            await self._connections.close_all_gracefully(limit)
         finally:
             warning.cancel()
 
-    def _warn_of_lingering(self) -> None:
+    def _warn_about_linger(self) -> None:
         waiting = {pipe.endpoint: pipe.unsent for pipe in self._connections.leaving}
         _log.warning(
             "closing a %s socket waits for messages to be sent (the option linger can limit that): %s",
@@ -328,7 +332,7 @@ class Socket(SocketType):
             return 0
         self._has_ended = True
         self._endpoints.bindings.clear()
-        self._connections.forget_all()
+        self._connections.close_all()
         abandoned = self._connections.dropped - self._dropped_before
         if abandoned and self.warns_of_unsent:
             _log.warning("a %s socket was closed with messages unsent: %d", self.socket_type, abandoned)
@@ -347,7 +351,7 @@ class Socket(SocketType):
     ) -> None:
         """Close the socket; after a cancellation, wait for at most one second, whatever `linger` is."""
         if kind is None or issubclass(kind, Exception):
-            self._failure = error  # waiting without limit would hide the error
+            self._failure = error  # waiting indefinitely would hide the error
             try:
                 await self.close()
             finally:

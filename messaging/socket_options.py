@@ -36,11 +36,11 @@ ABSENT = {
     "blocky": "use `linger`",
     "only_first_subscribe": "only messages of one frame can be subscriptions",
     "loopback_fastpath, busy_poll": "they are specific to single operating systems",
-    "in_batch_size, out_batch_size": "the sizes of batches adapt by themselves",
+    "in_batch_size, out_batch_size": "batch sizes adapt automatically",
     "vmci_*, norm_*, wss_*": "these transports are not supported",
     "topics_count": "a read-only attribute of publishers and subscribers",
 }
-"""Names of missing options, with wildcards, and their replacements."""
+"""Maps unsupported option names, which may contain wildcards, to their replacements."""
 
 
 class SocketOptions(OptionHolder):
@@ -48,33 +48,33 @@ class SocketOptions(OptionHolder):
 
     sndhwm = Option(
         1000,
-        "Most messages in the send queue of one peer; 0 for no limit.",
+        "Maximum number of messages in each peer's send queue; 0 for no limit.",
         unit="messages",
         number=23,
         low=0,
     )
     rcvhwm = Option(
         1000,
-        "Most messages in the receive queue of one peer; 0 for no limit.",
+        "Maximum number of messages in each peer's receive queue; 0 for no limit.",
         unit="messages",
         number=24,
         low=0,
     )
     sndhwm_bytes = Option(
         256 << 20,
-        "Most bytes of large messages (16 KiB and more) in the send queue of one peer; 0 for no limit.",
+        "Maximum total size of large messages (16 KiB and up) in each peer's send queue; 0 for no limit.",
         unit="bytes",
         low=0,
     )
     rcvhwm_bytes = Option(
         256 << 20,
-        "Most bytes in the receive queue of one peer; 0 for no limit.",
+        "Maximum total size of each peer's receive queue; 0 for no limit.",
         unit="bytes",
         low=0,
     )
     linger = Option(
         -1,
-        "How long close(), disconnect() and unbind() go on sending queued messages; 0 drops them, -1 sends all.",
+        "How long close(), disconnect() and unbind() keep sending queued messages; 0 drops them, -1 sends all.",
         unit="ms",
         number=17,
         low=-1,
@@ -83,7 +83,7 @@ class SocketOptions(OptionHolder):
     routing_id = Option(b"", "The name by which a ROUTER addresses this socket.", number=5, high=255)
     maxmsgsize = Option(
         -1,
-        "Largest frame to accept; a larger one ends the connection. -1 for no limit.",
+        "Largest frame to accept; a larger one closes the connection. -1 for no limit.",
         unit="bytes",
         number=22,
         low=-1,
@@ -92,11 +92,11 @@ class SocketOptions(OptionHolder):
         30_000, "How long a handshake may take; 0 for no limit.", unit="ms", number=66, low=0
     )
     reconnect_ivl = Option(
-        100, "First delay before connecting again; -1 to connect only once.", unit="ms", number=18, low=-1
+        100, "Initial reconnect delay; -1 to connect only once.", unit="ms", number=18, low=-1
     )
     reconnect_ivl_max = Option(
         2_000,
-        "The delay doubles up to this; 0 keeps it at reconnect_ivl (libzmq's default).",
+        "The reconnect delay doubles up to this; 0 keeps it at reconnect_ivl (libzmq's default).",
         unit="ms",
         number=21,
         low=0,
@@ -104,21 +104,21 @@ class SocketOptions(OptionHolder):
     heartbeat_ivl = Option(0, "How often a PING is sent; 0 for never.", unit="ms", number=75, low=0)
     heartbeat_timeout = Option(
         -1,
-        "Silence after a PING that ends a connection; -1 for heartbeat_ivl, 0 for never.",
+        "Timeout for any traffic after a PING; -1 for heartbeat_ivl, 0 for never.",
         unit="ms",
         number=77,
         low=-1,
     )
     heartbeat_ttl = Option(
         0,
-        "Silence after which the peer closes the connection; 0 for no limit.",
+        "Idle time after which the peer closes the connection; 0 for no limit.",
         unit="ms",
         number=76,
         low=0,
         high=6_553_599,
     )
     backlog = Option(
-        100, "Most connections that the system queues until they are accepted.", number=19, low=1
+        100, "Maximum number of connections that the OS queues until they are accepted.", number=19, low=1
     )
     sndbuf = Option(-1, "The kernel's send buffer; -1 for its default.", unit="bytes", number=11, low=-1)
     rcvbuf = Option(-1, "The kernel's receive buffer; -1 for its default.", unit="bytes", number=12, low=-1)
@@ -128,14 +128,16 @@ class SocketOptions(OptionHolder):
     )
     tcp_keepalive = Option(-1, "TCP keep-alive: 1 on, 0 off, -1 the system's.", number=34, low=-1, high=1)
     tcp_keepalive_cnt = Option(
-        -1, "Unanswered probes that end a connection; -1 the system's.", number=35, low=-1
+        -1, "Unanswered probes that close a connection; -1 for the OS default.", number=35, low=-1
     )
     tcp_keepalive_idle = Option(
-        -1, "Silence before the first probe; -1 the system's.", unit="s", number=36, low=-1
+        -1, "Idle time before the first probe; -1 for the OS default.", unit="s", number=36, low=-1
     )
-    tcp_keepalive_intvl = Option(-1, "Time between probes; -1 the system's.", unit="s", number=37, low=-1)
+    tcp_keepalive_intvl = Option(
+        -1, "Time between probes; -1 for the OS default.", unit="s", number=37, low=-1
+    )
     tcp_maxrt = Option(
-        0, "How long sent data may stay unacknowledged; 0 the system's.", unit="ms", number=80, low=0
+        0, "How long sent data may stay unacknowledged; 0 for the OS default.", unit="ms", number=80, low=0
     )
     tos = Option(0, "Type of service (IPv4) or traffic class (IPv6).", number=57, low=0, high=255)
     bindtodevice = Option("", "Name of the network interface to use; empty for all.", number=92, high=15)
@@ -143,26 +145,26 @@ class SocketOptions(OptionHolder):
     socks_username = Option("", "User name for the proxy.", number=99, high=255)
     socks_password = Option("", "Password for the proxy.", number=100, high=255)
     use_fd = Option(-1, "Descriptor of a listening socket for bind() to use.", number=89, low=-1)
-    priority = Option(0, "Priority of packets (SO_PRIORITY); 0 the system's.", number=112, low=0)
+    priority = Option(0, "Packet priority (SO_PRIORITY); 0 for the OS default.", number=112, low=0)
     reconnect_stop = Option(
         0,
-        "When to stop connecting: 1 refused, 2 handshake failed, 4 refused after disconnect(); add them up.",
+        "When to stop connecting: 1 refused, 2 handshake failed, 4 refused after disconnect(); values can be added.",
         number=109,
         low=0,
         high=7,
     )
     metadata: Option[dict[str, bytes]] = Option(
-        {}, "Additional properties, named X-..., that every peer is sent.", number=95
+        {}, "Additional properties, named X-..., that are sent to every peer.", number=95
     )
     peer_info = Option(
-        False, "Keep the sender's properties with each message, for recv_message(); costs some time."
+        False, "Keep the sender's properties with each message, for recv_message(); adds some overhead."
     )
-    multicast_hops = Option(1, "Routers that a multicast packet may pass.", number=25, low=1, high=255)
+    multicast_hops = Option(1, "Maximum number of hops of a multicast packet.", number=25, low=1, high=255)
     multicast_loop = Option(True, "Receivers on the sending host also get multicast packets.", number=96)
     multicast_maxtpdu = Option(1500, "Largest multicast packet.", unit="bytes", number=84, low=68)
     rate = Option(
         100,
-        "Speed limit of PGM; -1 to follow the speed of covey's receivers (libzmq's do not report theirs).",
+        "PGM rate limit; -1 to follow the speed of covey's receivers (libzmq's do not report theirs).",
         unit="kbit/s",
         number=8,
         low=-1,
@@ -204,7 +206,7 @@ class SocketOptions(OptionHolder):
 
     @classmethod
     def hint_for(cls, name: str) -> str:
-        """Return what to use instead of an option of libzmq, or else the nearest option that exists."""
+        """Return the replacement for an unsupported libzmq option, or else the closest existing option name."""
         for names, reason in ABSENT.items():
             if any(fnmatchcase(name.lower(), pattern) for pattern in names.split(", ")):
                 return reason
@@ -266,7 +268,9 @@ class SocketOptions(OptionHolder):
 
     @property
     def limits(self) -> Limits:
-        """The high-water marks of each pipe. Without a limit in messages, only an explicit option limits bytes."""
+        """The high-water marks of each pipe. If the message count is unlimited, bytes are limited only by an explicit
+        option.
+        """
         given = self.option_values
         sent = self.sndhwm_bytes if self.sndhwm or "sndhwm_bytes" in given else 0
         received = self.rcvhwm_bytes if self.rcvhwm or "rcvhwm_bytes" in given else 0

@@ -1,4 +1,4 @@
-"""What a socket type can define: how it appears to peers, and what it does when pipes come and go."""
+"""The hooks that a socket type overrides: how it appears to peers, and how it reacts when pipes come and go."""
 
 from __future__ import annotations
 
@@ -18,10 +18,12 @@ from .socket_options import SocketOptions
 
 
 class SocketType(SocketOptions):
-    """All that `Connections` and `Endpoints` know of their socket. Socket types override these defaults."""
+    """The interface through which `Connections` and `Endpoints` see their socket. Socket types override these
+    defaults.
+    """
 
     socket_type: ClassVar[str]
-    """The name on the wire: PUSH, PULL, ..."""
+    """The socket type's name on the wire, such as PUSH or PULL."""
     peer_types: ClassVar[frozenset[str]]
     """Socket types that it can connect to."""
     sends_identity: ClassVar[bool] = False
@@ -31,20 +33,22 @@ class SocketType(SocketOptions):
     speaks_raw: ClassVar[bool] = False
     """Whether its connections carry raw bytes, without ZMTP."""
     sends_at_once: ClassVar[bool] = False
-    """Whether each message is sent at once. REQ and REP do: no other message can follow to share the system call."""
+    """Whether each message is sent immediately. REQ and REP do this, since no other message can follow to share the
+    system call.
+    """
     sends_in_turn: ClassVar[bool] = False
     """Whether a message that was queued for one peer may be sent to another."""
     connects_once: ClassVar[bool] = False
     """Whether a second `connect` to the same endpoint does nothing, as in libzmq; for inproc it always connects."""
 
     shares_port: tuple[bytes, Callable[[system.socket], None]] | None = None
-    """First octets of connections that are not ZMTP, and the function that takes them; None if there are none."""
+    """The first bytes of non-ZMTP connections on this port and the function that handles them, or None."""
     encode_messages: Callable[[Sequence[Message]], list[bytes]] = staticmethod(encode_messages)
 
     # -- how it connects ----------------------------------------------------------------------------------
 
     def connection_config(self, usual: ConnectionConfig) -> ConnectionConfig:
-        """Return the configuration of a new connection, given the one that follows from the options."""
+        """Return the configuration of a new connection, given the one derived from the options."""
         return usual
 
     def transport_to(self, endpoint: str) -> StreamTransport:
@@ -56,14 +60,14 @@ class SocketType(SocketOptions):
         return False
 
     def refusal(self, pipe: Pipe) -> str:
-        """Return the reason to refuse another peer beside the present ones; empty to accept it."""
+        """Return the reason to refuse another peer in addition to the current ones, or an empty string to accept it."""
         return ""
 
     def awaits(self, pipe: Pipe) -> bool:
-        """Return whether an answer is expected from this very peer."""
+        """Return whether a reply is expected from this particular peer."""
         return False
 
-    # -- the life of a pipe, in order ---------------------------------------------------------------------
+    # -- pipe lifecycle, in order -------------------------------------------------------------------------
 
     def pipe_dialling(self, pipe: Pipe) -> None:
         """A pipe is about to connect."""
@@ -75,7 +79,7 @@ class SocketType(SocketOptions):
         """A pipe's link is ready, for the first time or again."""
 
     def pipe_interrupted(self, pipe: Pipe) -> None:
-        """A connecting pipe lost a link that was ready, and will connect again."""
+        """A connecting pipe lost a link that was ready, and will reconnect."""
 
     def pipe_closing(self, pipe: Pipe) -> None:
         """A pipe is about to be closed; it still has its counters and its unsent messages."""
@@ -84,7 +88,7 @@ class SocketType(SocketOptions):
         """A pipe was removed."""
 
     def socket_closed(self, error: SocketClosed) -> None:
-        """Raise `error` in all calls that wait in the socket type's own queues."""
+        """Raise `error` in all calls waiting in the socket type's own queues."""
 
     # -- messages -----------------------------------------------------------------------------------------
 
@@ -99,4 +103,4 @@ class SocketType(SocketOptions):
         """An outbox is no longer full."""
 
     def give_out(self) -> None:
-        """Move messages that the socket type still holds into its pipes."""
+        """Flush any messages that the socket type is still holding into its pipes."""

@@ -74,7 +74,7 @@ class Stream(AddressedSender, Receiver[list[bytes]]):
     def pipe_opened(self, pipe: Pipe) -> None:
         """Report that the connection is open."""
         super().pipe_opened(pipe)
-        self._tell(pipe)
+        self._notify(pipe)
 
     def pipe_interrupted(self, pipe: Pipe) -> None:
         """Report that the connection broke, and drop its unsent bytes, which do not belong to the next one."""
@@ -82,21 +82,21 @@ class Stream(AddressedSender, Receiver[list[bytes]]):
         unsent = pipe.unsent
         pipe.reset()
         self.count_dropped(pipe, unsent, "the connection broke")
-        self._tell(pipe)
+        self._notify(pipe)
         self._writers.wake_all()
 
     def pipe_detached(self, pipe: Pipe) -> None:
         """Forget a connection."""
         super().pipe_detached(pipe)
         if self._routes.pop(pipe.identity, None) is not None and pipe.properties is not None:
-            self._tell(pipe)
+            self._notify(pipe)
 
-    def _tell(self, pipe: Pipe) -> None:
+    def _notify(self, pipe: Pipe) -> None:
         if self.stream_notify and not self.closed:
             self.inject(pipe, [pipe.identity, b""])
 
     def pipe_received(self, pipe: Pipe, messages: list[Message]) -> list[Any]:
-        """Put the routing id in front of each received chunk."""
+        """Prepend the routing id to each received chunk."""
         return [[pipe.identity, chunk] for chunk in messages]
 
     async def send_multipart(self, frames: Sequence[Payload]) -> None:

@@ -37,26 +37,26 @@ class _Subscriber(Receiver[Any]):
 
     @property
     def topics_count(self) -> int:
-        """Number of different subscribed topics."""
+        """Number of distinct subscribed topics."""
         return len(self._topics)
 
     def _subscribe(self, topic: bytes) -> None:
         self._topics.add(topic)
         # Repeated subscriptions are sent, too, as in libzmq: publishers keep a set.
-        self._tell(topic, subscribe=True)
+        self._send_subscription(topic, subscribe=True)
 
     def _unsubscribe(self, topic: bytes) -> None:
         is_gone = self._topics.remove(topic)
         if is_gone:
             self.recheck()
         if is_gone or self.tells_every_unsubscribe():
-            self._tell(topic, subscribe=False)
+            self._send_subscription(topic, subscribe=False)
 
     def tells_every_unsubscribe(self) -> bool:
         """Return whether a cancellation is sent even if the topic is still subscribed."""
         return False
 
-    def _tell(self, topic: bytes, *, subscribe: bool) -> None:
+    def _send_subscription(self, topic: bytes, *, subscribe: bool) -> None:
         for pipe in self._pipes:
             if pipe.link is not None:
                 pipe.link.send_subscription(topic, subscribe=subscribe)
@@ -150,7 +150,7 @@ class XSub(_Subscriber):
         self.send_nowait(data)
 
     async def send_multipart(self, frames: Sequence[Payload]) -> None:
-        """Send a message of several frames to the publishers."""
+        """Send a multipart message to the publishers."""
         self.send_multipart_nowait(frames)
 
     def send_nowait(self, data: Payload) -> None:
@@ -158,7 +158,7 @@ class XSub(_Subscriber):
         self._upstream(as_payload(data))
 
     def send_multipart_nowait(self, frames: Sequence[Payload]) -> None:
-        """Send a message of several frames to the publishers, without waiting."""
+        """Send a multipart message to the publishers, without waiting."""
         self._upstream(as_message(frames))
 
     def _upstream(self, message: Message) -> None:

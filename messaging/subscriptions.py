@@ -1,4 +1,4 @@
-"""Finding the subscribers of a message by topic prefixes."""
+"""Matches a message's topic against subscribers' prefixes."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ P = TypeVar("P")
 Topic = bytes | bytearray | memoryview | str
 _CACHE_LIMIT = 4096
 _FEW_PREFIXES = 16
-_TOPICS_PER_PEER = 1_000_000  # enough for applications, too few to fill the memory
+_TOPICS_PER_PEER = 1_000_000  # enough for applications, too few to exhaust memory
 
 
 def as_topic(topic: Topic) -> bytes:
@@ -30,8 +30,8 @@ def as_topic(topic: Topic) -> bytes:
 class SubscriptionTable(Generic[P]):
     """The topic prefixes of many peers; a set for each peer, as in libzmq.
 
-    To match a message, its topic is cut to every length that some prefix has, and looked up. The cost depends on the
-    number of different lengths, not of prefixes.
+    To match a message, its topic is truncated to each prefix length in use and looked up. The cost depends on the
+    number of distinct lengths, not on the number of prefixes.
     """
 
     def __init__(self) -> None:
@@ -39,7 +39,7 @@ class SubscriptionTable(Generic[P]):
         self._topics: dict[P, set[bytes]] = {}
         self._lengths: Counter[int] = Counter()
         self._order: tuple[int, ...] = ()
-        self._longest = 0
+        self._max_length = 0
         self._cache: dict[bytes, tuple[P, ...]] = {}
 
     def __len__(self) -> int:
@@ -110,7 +110,7 @@ class SubscriptionTable(Generic[P]):
         self._cache.clear()
         if len(self._order) != len(self._lengths):
             self._order = tuple(sorted(self._lengths))
-            self._longest = self._order[-1] if self._order else 0
+            self._max_length = self._order[-1] if self._order else 0
 
     @property
     def everybody(self) -> tuple[P, ...] | None:
@@ -119,7 +119,7 @@ class SubscriptionTable(Generic[P]):
 
     def match(self, topic: bytes) -> tuple[P, ...]:
         """Return the peers that subscribed to a prefix of `topic`, each once."""
-        key = topic[: self._longest]
+        key = topic[: self._max_length]
         found = self._cache.get(key)
         if found is None:
             found = self._match(key)
@@ -141,7 +141,7 @@ class SubscriptionTable(Generic[P]):
 
 
 class PrefixSet:
-    """A subscriber's own prefixes. A prefix that was added several times must be removed as often."""
+    """A subscriber's own prefixes. A prefix that was added several times must be removed as many times."""
 
     def __init__(self) -> None:
         self._counts: Counter[bytes] = Counter()
@@ -164,7 +164,7 @@ class PrefixSet:
         self._of_length[len(topic)] += 1
         if self._of_length[len(topic)] == 1:
             self._lengths = tuple(sorted(self._of_length))
-        self._look_whether_few()
+        self._update_fast_path()
         return True
 
     def remove(self, topic: bytes) -> bool:
@@ -179,11 +179,11 @@ class PrefixSet:
         if not self._of_length[len(topic)]:
             del self._of_length[len(topic)]
             self._lengths = tuple(sorted(self._of_length))
-        self._look_whether_few()
+        self._update_fast_path()
         return True
 
-    def _look_whether_few(self) -> None:
-        """If there are few prefixes, list them for `startswith`, which is faster than cutting and looking up."""
+    def _update_fast_path(self) -> None:
+        """If there are few prefixes, list them for `startswith`, which is faster than slicing and lookup."""
         self._few = tuple(self._counts) if len(self._counts) <= _FEW_PREFIXES else None
 
     @property

@@ -9,7 +9,7 @@ from contextvars import Context
 from itertools import cycle
 from typing import Any, ClassVar
 
-_EVERY = 256
+_YIELD_INTERVAL = 256
 
 
 def turns() -> Iterator[bool]:
@@ -17,11 +17,11 @@ def turns() -> Iterator[bool]:
 
     Otherwise a coroutine that never has to wait would block all other tasks, and the sending of its own messages.
     """
-    return cycle([False] * (_EVERY - 1) + [True])
+    return cycle([False] * (_YIELD_INTERVAL - 1) + [True])
 
 
 class WaitQueue:
-    """Futures of coroutines that wait for one condition, woken in order of arrival.
+    """Futures of coroutines waiting for one condition, woken in order of arrival.
 
     A cancelled coroutine passes its wake-up on.
     """
@@ -63,7 +63,7 @@ class WaitQueue:
                     pass
 
     def wake(self, count: int) -> None:
-        """Wake the first `count` coroutines that still wait."""
+        """Wake the first `count` coroutines that are still waiting."""
         waiters = self._waiters
         while waiters and count > 0:
             waiter = waiters[0]
@@ -77,7 +77,7 @@ class WaitQueue:
         self.wake(len(self._waiters))
 
     def fail(self, error: Exception) -> None:
-        """Raise `error` in all coroutines that wait now or later."""
+        """Raise `error` in all coroutines that are waiting now or wait later."""
         self._error = error
         for waiter in self._waiters:
             if not waiter.done():
@@ -86,7 +86,7 @@ class WaitQueue:
 
 
 class _Waiter(asyncio.Future[None]):
-    """A future whose task can continue at once instead of in the next iteration of the event loop."""
+    """A future whose task can resume immediately instead of in the next event loop iteration."""
 
     _resume: tuple[Callable[[Any], object], Context | None] = lambda _: None, None
 
@@ -97,7 +97,9 @@ class _Waiter(asyncio.Future[None]):
         super().add_done_callback(callback, context=context)
 
     def resume(self) -> None:
-        """End the wait. If no task is running, the waiting one runs until its next wait before this returns."""
+        """Complete the wait. If no task is running, the waiting task runs up to its next suspension before this
+        returns.
+        """
         callback, context = self._resume
         if context is None or asyncio.current_task(self.get_loop()) is not None:
             self.set_result(None)
@@ -113,7 +115,7 @@ class _Waiter(asyncio.Future[None]):
                 super().add_done_callback(callback, context=context)
             raise
         except (KeyboardInterrupt, SystemExit) as error:
-            self.get_loop().call_soon(_raise, error)  # ends the loop, not the caller
+            self.get_loop().call_soon(_raise, error)  # stops the loop, not the caller
 
 
 def _raise(error: BaseException) -> None:
@@ -121,14 +123,14 @@ def _raise(error: BaseException) -> None:
 
 
 class ResumingQueue(WaitQueue):
-    """A `WaitQueue` whose coroutines can also continue at once."""
+    """A `WaitQueue` whose coroutines can also resume immediately."""
 
     __slots__ = ()
 
     waiter_type = _Waiter
 
     def resume(self, count: int) -> None:
-        """Wake the first `count` coroutines; if no task is running, the very first continues before this returns."""
+        """Wake the first `count` coroutines; if no task is running, the first one resumes before this returns."""
         waiters = self._waiters
         while waiters:
             first = waiters.popleft()
@@ -148,7 +150,7 @@ class ResumingQueue(WaitQueue):
 class TaskSet:
     """Keeps references to tasks that are started from callbacks, where a TaskGroup cannot be used.
 
-    A task that raises is a bug: it is reported to the loop's exception handler at once.
+    A task that raises is a bug: it is reported to the loop's exception handler immediately.
     """
 
     def __init__(self) -> None:
@@ -167,7 +169,7 @@ class TaskSet:
             task.get_loop().call_exception_handler({"message": message, "exception": error, "task": task})
 
     async def close(self) -> None:
-        """Cancel every task and wait until it has ended."""
+        """Cancel every task and wait until all have finished."""
         here = asyncio.current_task()
         while tasks := [task for task in self._tasks if task is not here and not task.done()]:
             for task in tasks:

@@ -147,14 +147,14 @@ class BeaconService:
             self._watch.stop()
         if self._announcer is not None:
             self._announcer.detach()
-            self._see_off(self._announcer.beyond())
+            self._drain_and_close(self._announcer.beyond())
         if self._change is not None:
             self._change.cancel()
         self._core.leave()
         self._transmit()
         self._sockets.close()
 
-    def _see_off(self, places: list[Place]) -> None:
+    def _drain_and_close(self, places: list[Place]) -> None:
         """Send goodbyes to nodes beyond the link."""
         for datagram in self._core.goodbyes() if places else ():
             for place in places:

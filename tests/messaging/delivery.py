@@ -1,8 +1,8 @@
 """Numbered messages from PUSH to PULL, with calls that are cancelled and connections that come and go.
 
-The sender counts a message as sent when `send` returned, and sends it again when `send` was cancelled; the
-receiver counts what a call returned before it was cancelled. So a message that a cancelled call took along
-is missing, and one that it queued all the same comes twice.
+The sender counts a message as sent when `send` returned, and sends it again when `send` was cancelled; the receiver
+counts what a call returned before it was cancelled. So a message that a cancelled call consumed is missing, and one
+that it queued anyway arrives twice.
 """
 
 from __future__ import annotations
@@ -25,11 +25,11 @@ _LARGE = bytes(40_000)
 _LARGE_EVERY = 5003
 _BURST = 1500
 _REDIAL = 0.08
-_TURNS = 4  # turns of the loop at most until a call is cancelled
+_TURNS = 4  # maximum number of event loop iterations before a call is cancelled
 
 
 def body_of(number: int) -> bytes:
-    """Return the message of that number; sizes change, in runs and without."""
+    """Return the message with that number. Sizes vary, sometimes in runs of equal size."""
     filler = _LARGE if number % _LARGE_EVERY == 0 else _FILLERS[number * 7 // 16 % len(_FILLERS)]
     return number.to_bytes(_NUMBER_SIZE) + filler
 
@@ -48,15 +48,15 @@ def number_of(body: bytes) -> int:
 
 @dataclass
 class Delivery:
-    """One stream of messages and what became of it.
+    """One stream of messages and its outcome.
 
     Args:
-        push: sends.
-        pull: receives.
-        count: how many.
-        rng: decides who is cancelled when.
-        dialling: the one of the two that connects; it disconnects and connects again when nothing is under way.
-        endpoint: where to.
+        push: the sending socket.
+        pull: the receiving socket.
+        count: number of messages to send.
+        rng: decides which calls are cancelled, and when.
+        dialling: whichever socket connects. It disconnects and reconnects when nothing is in flight.
+        endpoint: the address to connect to.
     """
 
     push: Push
@@ -116,7 +116,7 @@ class Delivery:
             await soon(self._progress.wait())
 
     async def _redial(self) -> None:
-        """Disconnect, and connect again when the other end has noticed: what it sends before is under way."""
+        """Disconnect, and reconnect once the other end has noticed. Anything it sent before that would be in flight."""
         events = (self.pull if self.dialling is self.push else self.push).events()
         await self.dialling.disconnect(self.endpoint)
         async with asyncio.timeout(PATIENCE):
@@ -156,7 +156,7 @@ class Delivery:
     # -- cancelling ---------------------------------------------------------------------------------------
 
     async def _interrupt(self, call: Coroutine[Any, Any, None]) -> None:
-        """Run a call, and every other time cancel it after some turns of the loop."""
+        """Run a call, and every other time cancel it after a few event loop iterations."""
         task = asyncio.create_task(call)
         if self.rng.random() < 0.5:
             for _ in range(self.rng.randrange(_TURNS)):

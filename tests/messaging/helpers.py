@@ -1,4 +1,4 @@
-"""Sockets for tests: connected pairs, and a patience for everything that is awaited."""
+"""Sockets for tests: connected pairs, and a timeout for everything that is awaited."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ R = TypeVar("R", bound=Socket)
 
 
 async def soon(what: Awaitable[T]) -> T:
-    """Await with patience."""
+    """Await with a timeout."""
     async with asyncio.timeout(PATIENCE):
         return await what
 

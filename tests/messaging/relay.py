@@ -10,11 +10,11 @@ from contextlib import asynccontextmanager
 __all__ = ["Relay", "relay"]
 
 _HOLDS = 8192
-"""Octets that each of the relay's buffers takes, so that little is under way."""
+"""Size of each of the relay's buffers, kept small so that little data is in flight."""
 
 
 class Relay:
-    """Passes octets on in both directions. Made by `relay`."""
+    """Forwards bytes in both directions. Created by `relay`."""
 
     def __init__(self, port: int) -> None:
         self._port = port
@@ -22,10 +22,10 @@ class Relay:
         self._tasks: set[asyncio.Task[None]] = set()
         self.endpoint = ""
         self.repeats = False
-        """Whether everything is said twice from now on."""
+        """Whether all data is duplicated from now on."""
 
     def cut(self) -> None:
-        """Abort every connection; octets on their way are lost."""
+        """Abort every connection, losing the bytes in flight."""
         for writer in self._writers:
             writer.transport.abort()
         self._writers.clear()
@@ -55,7 +55,7 @@ class Relay:
             writer.transport.abort()
 
     async def close(self) -> None:
-        """Cut, and wait until nothing is served any more."""
+        """Cut all connections and wait until their handlers have finished."""
         self.cut()
         await asyncio.gather(*self._tasks)
 

@@ -1,4 +1,4 @@
-"""What failed handshakes cost those who come with them, and whom they do not cost anything."""
+"""Failed handshakes are charged to their source, and not to anyone else."""
 
 from __future__ import annotations
 
@@ -11,7 +11,14 @@ import pytest
 
 from covey.messaging import Dealer, Pull, Push, Router
 from covey.messaging import admission as doors
-from covey.messaging.admission import COMMON_BURST, COMMON_RATE, MAX_SOURCES, TELL_EVERY, Admission, HalfOpen
+from covey.messaging.admission import (
+    GLOBAL_BURST,
+    GLOBAL_RATE,
+    MAX_SOURCES,
+    REPORT_INTERVAL,
+    Admission,
+    HalfOpen,
+)
 from covey.messaging.events import HandshakeFailure, Refused
 from covey.messaging.pipe import Pipe
 from covey.security.curve.keys import CurveKeys
@@ -26,7 +33,7 @@ from tests.messaging.helpers import soon
 SERVER, CLIENT = CurveKeys.generate(), CurveKeys.generate()
 
 
-def test_a_source_pays_for_failures_only_and_time_pays_them_back() -> None:
+def test_only_failures_cost_tokens_and_tokens_refill_over_time() -> None:
     admission = Admission(burst=3, rate=2.0)
     for _ in range(100):
         assert admission.admits("a", 1.0)
@@ -42,10 +49,10 @@ def test_a_source_pays_for_failures_only_and_time_pays_them_back() -> None:
     assert admission.refused == 3
 
 
-def test_many_sources_together_may_not_do_what_each_may() -> None:
+def test_the_global_limit_applies_across_sources() -> None:
     admission = Admission()
     crowd = [f"10.0.0.{number}" for number in range(200)]
-    for _ in range(COMMON_BURST // len(crowd)):
+    for _ in range(GLOBAL_BURST // len(crowd)):
         for source in crowd:
             admission.failed(source, 1.0)
     assert admission.admits(crowd[0], 1.0)
@@ -57,10 +64,10 @@ def test_many_sources_together_may_not_do_what_each_may() -> None:
     assert admission.admits("10.0.1.1", 1.1)
     admission.succeeded(crowd[7])
     assert admission.admits(crowd[7], 1.1)
-    assert admission.admits(crowd[0], 1.0 + 2 * COMMON_BURST / COMMON_RATE)
+    assert admission.admits(crowd[0], 1.0 + 2 * GLOBAL_BURST / GLOBAL_RATE)
 
 
-def test_success_gives_back_what_a_failure_cost_and_no_more() -> None:
+def test_a_success_refunds_at_most_one_token() -> None:
     admission = Admission(burst=2, rate=0.0)
     for source in ("a", "b"):
         admission.succeeded(source)
@@ -77,20 +84,20 @@ def test_success_gives_back_what_a_failure_cost_and_no_more() -> None:
     assert not admission.admits("a", 1.0)
 
 
-def test_sources_are_told_of_now_and_then_with_their_count() -> None:
+def test_refusals_are_reported_periodically_with_their_count() -> None:
     admission = Admission(burst=1, rate=0.0)
     admission.failed("a", 0.0)
     told = []
     for number in range(50):
-        now = number * TELL_EVERY / 10
+        now = number * REPORT_INTERVAL / 10
         assert not admission.admits("a", now)
-        report = admission.to_tell("a", now)
+        report = admission.due_report("a", now)
         told += [report.count] if report else []
     assert told == [1, 10, 10, 10, 10]
-    assert admission.to_tell("nobody", 0.0) is None
+    assert admission.due_report("nobody", 0.0) is None
 
 
-def test_of_many_sources_not_all_are_told_at_once() -> None:
+def test_reports_about_many_sources_are_rate_limited() -> None:
     admission = Admission(burst=1, rate=0.0)
     crowd = [f"10.0.0.{number}" for number in range(200)]
     for source in crowd:
@@ -100,11 +107,11 @@ def test_of_many_sources_not_all_are_told_at_once() -> None:
         for source in crowd:
             now = 1.0 + tenth / 10
             admission.admits(source, now)
-            told += admission.to_tell(source, now) is not None
+            told += admission.due_report(source, now) is not None
     assert 40 <= told <= 51
 
 
-def test_the_table_of_sources_is_bounded_and_the_oldest_gives_way() -> None:
+def test_the_table_of_sources_is_bounded_and_the_oldest_is_evicted() -> None:
     admission = Admission(burst=1)
     for number in range(3 * MAX_SOURCES):
         admission.failed(f"2001:db8::{number:x}", 1.0)
@@ -136,7 +143,7 @@ def test_the_greediest_source_gives_way_its_oldest_first() -> None:
 async def guarded(
     request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch
 ) -> AsyncIterator[tuple[Router, tuple[str, int]]]:
-    """A socket that forgives three failed handshakes, and where it listens."""
+    """A socket that tolerates three failed handshakes, and where it listens."""
     monkeypatch.setattr(doors, "Admission", lambda: Admission(burst=3, rate=0.0))
     kinds: dict[str, Security] = {
         "CURVE": CurveServer(SERVER),
@@ -151,7 +158,7 @@ async def guarded(
 async def test_who_fails_too_often_is_closed_at_accept_and_that_is_told(
     guarded: tuple[Router, tuple[str, int]], caplog: pytest.LogCaptureFixture
 ) -> None:
-    """The first says how large a frame it will send, more than any handshake has, and is not awaited."""
+    """The first announces a frame larger than any handshake command, and is closed without waiting for it."""
     router, where = guarded
     mechanism = cast("Security", router._connections.security).mechanism
     oversized = Greeting(mechanism).encode() + b"\x06" + (2**40).to_bytes(8, "big")
@@ -179,7 +186,7 @@ async def test_who_fails_too_often_is_closed_at_accept_and_that_is_told(
     assert sum("refused" in record.getMessage() for record in caplog.records) == 1
 
 
-async def test_a_socket_that_lets_everybody_in_charges_nobody(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_socket_without_authentication_counts_no_failures(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(doors, "Admission", lambda: Admission(burst=1, rate=0.0))
     async with Pull() as pull, pull.events() as events:
         endpoint = await pull.bind("tcp://127.0.0.1:*")
@@ -198,7 +205,7 @@ async def test_a_socket_that_lets_everybody_in_charges_nobody(monkeypatch: pytes
 async def test_honest_clients_of_one_address_may_come_at_once_and_come_again(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Many more than may fail: they connect, and reconnect when the server was away, and nobody is refused."""
+    """Far more clients than the failure limit connect and later reconnect, and none is refused."""
     count = 200
     monkeypatch.setattr(doors, "Admission", lambda: Admission(burst=count // 10, rate=0.0))
     security = CurveClient(CLIENT, SERVER.public)

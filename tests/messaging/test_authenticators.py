@@ -1,4 +1,4 @@
-"""Who is let in: passwords, certificates, functions, and a ZAP handler."""
+"""Authentication: passwords, certificates, functions, and a ZAP handler."""
 
 from __future__ import annotations
 
@@ -44,14 +44,14 @@ async def bound(security: Any, **options: Any) -> AsyncIterator[Pull]:
         yield pull
 
 
-async def test_passwords_let_in_who_knows_one() -> None:
+async def test_a_valid_password_is_accepted() -> None:
     async with bound(PlainServer(Passwords({"ann": "word"}))) as pull:
         assert await outcome(pull, PlainClient("ann", "word")) == "ann"
         assert "wrong user or password" in await outcome(pull, PlainClient("ann", "guess"))
         assert "wrong user or password" in await outcome(pull, PlainClient("bob", "word"))
 
 
-async def test_certificates_are_read_again_when_they_change(tmp_path: Path) -> None:
+async def test_certificates_are_reloaded_when_they_change(tmp_path: Path) -> None:
     server, ann = CurveKeys.generate(), CurveKeys.generate()
     async with bound(CurveServer(server, CertificateDirectory(tmp_path))) as pull:
         assert "unknown key" in await outcome(pull, CurveClient(ann, server.public))
@@ -124,18 +124,18 @@ async def test_a_zap_handler_is_asked_about_curve_keys() -> None:
         [b"1.0"],
     ],
 )
-async def test_a_refusing_or_malformed_zap_reply_lets_nobody_in(reply: list[bytes]) -> None:
+async def test_a_refusing_or_malformed_zap_reply_refuses_the_peer(reply: list[bytes]) -> None:
     async with zap_handler(lambda _: reply), bound(None, zap_domain="lab") as pull:
         assert (await outcome(pull, None)).startswith("refused")
 
 
-async def test_null_without_a_domain_asks_no_zap_handler() -> None:
+async def test_null_without_a_domain_consults_no_zap_handler() -> None:
     async with zap_handler(lambda _: [b"1.0", b"1", b"400", b"No", b"", b""]) as seen, bound(None) as pull:
         assert await outcome(pull, None) == ""
         assert seen == []
 
 
-async def test_a_zap_handler_that_goes_lets_nobody_in() -> None:
+async def test_peers_are_refused_after_the_zap_handler_disappears() -> None:
     async with Rep() as rep, bound(None, zap_domain="lab") as pull:
         await rep.bind("inproc://zeromq.zap.01")
         verdict = asyncio.create_task(outcome(pull, None))

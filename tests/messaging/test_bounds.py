@@ -14,7 +14,7 @@ from tests.messaging.helpers import connected, soon
 MIB = 1 << 20
 
 
-async def test_large_messages_fill_a_queue_before_its_number_does() -> None:
+async def test_large_messages_fill_a_queue_before_the_message_limit() -> None:
     async with Push(sndhwm_bytes=10 * MIB, linger=0) as push:
         await push.connect("tcp://127.0.0.1:9")
         for _ in range(10):
@@ -23,7 +23,7 @@ async def test_large_messages_fill_a_queue_before_its_number_does() -> None:
             push.send_nowait(bytes(MIB))
 
 
-async def test_an_empty_queue_takes_any_message() -> None:
+async def test_an_empty_queue_accepts_any_message() -> None:
     async with connected(Pull(rcvhwm_bytes=1), Push(sndhwm_bytes=1)) as (pull, push):
         for _ in range(5):
             await soon(push.send(bytes(5 * MIB)))
@@ -31,7 +31,7 @@ async def test_an_empty_queue_takes_any_message() -> None:
 
 
 @pytest.mark.parametrize("options", [{"sndhwm": 0}, {"sndhwm_bytes": 0}])
-async def test_who_wants_no_limit_has_none(options: dict[str, int]) -> None:
+async def test_a_zero_mark_means_no_limit(options: dict[str, int]) -> None:
     async with Push(linger=0, **options) as push:
         await push.connect("tcp://127.0.0.1:9")
         large = bytes(10 * MIB)
@@ -77,7 +77,7 @@ async def test_a_stalled_subscriber_costs_a_publisher_no_more_than_the_limit() -
         assert sub.statistics().missed == dropped
 
 
-async def test_messages_in_a_row_are_counted_although_they_are_queued_together() -> None:
+async def test_batched_messages_count_towards_the_limit() -> None:
     async with connected(Pub(sndhwm_bytes=4 * MIB), Sub(), Sub()) as (pub, *subs):
         for sub in subs:
             sub.subscribe(b"")
@@ -103,7 +103,7 @@ async def test_a_frame_that_the_peer_would_reject_is_refused_and_affects_no_othe
             assert await soon(pull.recv_multipart()) == [bytes(1000), b""]
 
 
-async def test_what_was_queued_for_a_peer_that_would_reject_it_is_dropped_and_counted() -> None:
+async def test_queued_messages_that_the_peer_would_reject_are_dropped_and_counted() -> None:
     async with Pull(maxmsgsize=1000) as pull, Push(immediate=False) as push:
         await push.connect("inproc://late")
         for size in (1, 1001, 2):
@@ -113,7 +113,7 @@ async def test_what_was_queued_for_a_peer_that_would_reject_it_is_dropped_and_co
         assert push.statistics().dropped == 1
 
 
-async def test_a_subscriber_with_a_limit_misses_only_what_is_larger() -> None:
+async def test_a_subscriber_with_a_limit_misses_only_larger_messages() -> None:
     async with connected(Pub(), Sub(maxmsgsize=1000), Sub()) as (pub, *subs):
         for sub in subs:
             sub.subscribe(b"")

@@ -1,4 +1,4 @@
-"""Closing a socket: whoever waits for the end gets there, however many close it."""
+"""Closing a socket wakes every task that waits for it, however many tasks close it."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tests.messaging.helpers import PATIENCE, soon
 NOBODY = "tcp://127.0.0.1:9"
 
 
-async def test_a_cancelled_block_ends_although_messages_wait_for_ever() -> None:
+async def test_a_cancelled_block_exits_despite_unsendable_messages() -> None:
     async def work() -> None:
         async with Push() as push:
             await push.connect(NOBODY)
@@ -29,7 +29,9 @@ async def test_a_cancelled_block_ends_although_messages_wait_for_ever() -> None:
     assert working.cancelled()
 
 
-async def test_what_ended_a_block_is_told_while_messages_wait(caplog: pytest.LogCaptureFixture) -> None:
+async def test_the_error_that_ended_a_block_is_reported_while_messages_are_queued(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
     class ImpatientPush(Push):
         warns_after = 0.0
 
@@ -54,7 +56,7 @@ async def test_a_block_may_be_left_while_another_task_closes_the_socket() -> Non
     assert await soon(closing) == 1
 
 
-async def test_closing_at_once_ends_a_close_that_waits() -> None:
+async def test_an_immediate_close_ends_a_lingering_close() -> None:
     push = Push()
     await push.connect(NOBODY)
     await push.send(b"nobody takes it")
@@ -64,7 +66,7 @@ async def test_closing_at_once_ends_a_close_that_waits() -> None:
     assert await soon(patient) == 0
 
 
-async def test_the_events_of_a_closed_socket_are_over() -> None:
+async def test_the_event_stream_of_a_closed_socket_ends() -> None:
     push = Push()
     await push.close()
     assert await soon(_all_of(push.events())) == []
@@ -79,7 +81,7 @@ async def test_several_tasks_may_read_one_stream_of_events() -> None:
     assert sorted(await soon(asyncio.gather(*readers)), key=len) == [[], [Closed("", 0)]]
 
 
-def test_a_socket_that_nobody_closed_is_complained_of() -> None:
+def test_an_unclosed_socket_warns() -> None:
     async def forget() -> None:
         push = Push()
         await push.connect(NOBODY)
@@ -97,7 +99,7 @@ async def _all_of(events: EventStream) -> list[SocketEvent]:
     return [event async for event in events]
 
 
-async def test_closing_during_the_handshake_sends_what_waits() -> None:
+async def test_closing_during_the_handshake_sends_queued_messages() -> None:
     async with Pull() as pull:
         push = Push()
         events = push.events()

@@ -22,7 +22,7 @@ async def test_a_router_knows_its_peers_by_their_routing_ids() -> None:
         assert await soon(router.recv_multipart()) == [b"a", b"from a"]
 
 
-async def test_who_has_no_routing_id_gets_one_of_five_octets() -> None:
+async def test_a_peer_without_a_routing_id_gets_a_five_byte_one() -> None:
     async with connected(Router(), Dealer()) as (router, dealer):
         await dealer.send(b"hello")
         who, body = await soon(router.recv_multipart())
@@ -31,7 +31,7 @@ async def test_who_has_no_routing_id_gets_one_of_five_octets() -> None:
         assert await soon(dealer.recv()) == b"back"
 
 
-async def test_the_unroutable_is_counted_and_reported() -> None:
+async def test_unroutable_messages_are_counted_and_reported() -> None:
     async with Router() as router:
         events = router.events()
         await router.send_multipart([b"nobody", b"x"])
@@ -39,7 +39,7 @@ async def test_the_unroutable_is_counted_and_reported() -> None:
         assert router.statistics().dropped == 1
 
 
-async def test_mandatory_raises_for_the_unroutable() -> None:
+async def test_mandatory_raises_for_an_unroutable_message() -> None:
     async with Router(router_mandatory=True) as router:
         with pytest.raises(NoRoute):
             await router.send_multipart([b"nobody", b"x"])
@@ -63,7 +63,7 @@ async def test_mandatory_waits_at_the_mark() -> None:
         assert await soon(dealer.recv()) == b"last"
 
 
-async def test_a_message_without_body_is_a_mistake() -> None:
+async def test_a_message_without_body_is_an_error() -> None:
     async with Router() as router:
         with pytest.raises(UsageError):
             await router.send_multipart([b"id"])
@@ -107,10 +107,10 @@ async def test_batches_keep_their_addresses() -> None:
         assert got == [[b"a", b"1"], [b"a", b"2", b"3"]]
 
 
-async def test_a_router_that_sends_without_end_lets_others_have_their_turn() -> None:
+async def test_a_router_that_sends_continuously_yields_to_other_tasks() -> None:
     async with connected(Router(sndhwm=0), Dealer(routing_id=b"a")) as (router, _):
-        had_a_turn = asyncio.Event()
-        asyncio.get_running_loop().call_soon(had_a_turn.set)
+        has_yielded = asyncio.Event()
+        asyncio.get_running_loop().call_soon(has_yielded.set)
         for _ in range(256):
             await router.send_multipart([b"a", b"x"])
-        assert had_a_turn.is_set()
+        assert has_yielded.is_set()

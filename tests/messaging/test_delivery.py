@@ -1,4 +1,4 @@
-"""Nothing is lost, doubled or reordered by cancelled calls and by links that come and go while idle.
+"""Nothing is lost, duplicated or reordered by cancelled calls and by links that come and go while idle.
 
 `python -m benchmarks.delivery` does the same with ten million messages.
 """
@@ -52,7 +52,7 @@ async def test_low_marks_change_nothing() -> None:
         await Delivery(push, pull, 10_000, random.Random(4), push, where).run()
 
 
-async def test_a_cut_loses_only_what_was_under_way_and_doubles_nothing() -> None:
+async def test_a_cut_loses_only_messages_in_flight_and_duplicates_none() -> None:
     count, cuts = 40_000, 8
     options: dict[str, Any] = {"sndbuf": 4096, "rcvbuf": 4096}
     async with (
@@ -65,19 +65,19 @@ async def test_a_cut_loses_only_what_was_under_way_and_doubles_nothing() -> None
         sending = asyncio.create_task(stream.send())
         receiving = asyncio.create_task(stream.receive())
         events = push.events()
-        under_way: list[range] = []
+        unconfirmed: list[range] = []
         for cut in range(cuts):
             await soon(stream.until_received(count * (cut + 1) // (cuts + 2)))
             seen = max(stream.received)
             between.cut()
             await soon(_disconnected(events))
             waiting = sum(one.outbox for one in push.statistics().connections)
-            under_way.append(range(seen + 1, stream.sent - waiting))
+            unconfirmed.append(range(seen + 1, stream.sent - waiting))
         await soon(sending)
         await soon(receiving)
         assert len(stream.received) == len(set(stream.received))
         missing = set(range(count)) - set(stream.received)
-        assert [number for number in missing if not any(number in window for window in under_way)] == []
+        assert [number for number in missing if not any(number in window for window in unconfirmed)] == []
 
 
 class _Stream:

@@ -29,7 +29,7 @@ async def test_large_datagrams_arrive(size: int) -> None:
         assert len((await soon(two.recv_from()))[1]) == size
 
 
-async def test_what_cannot_be_sent_is_refused() -> None:
+async def test_unsendable_messages_are_refused() -> None:
     async with Dgram() as dgram:
         with pytest.raises(StateError):
             await dgram.send_to("127.0.0.1:9", b"")

@@ -27,7 +27,7 @@ def test_a_socket_may_be_created_before_there_is_a_loop() -> None:
     asyncio.run(use())
 
 
-def test_a_connected_socket_says_that_it_belongs_to_another_loop() -> None:
+def test_a_connected_socket_refuses_use_from_another_loop() -> None:
     push, pull, pub = Push(), Pull(), Pub()
 
     async def first() -> None:

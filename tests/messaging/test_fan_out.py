@@ -1,4 +1,4 @@
-"""A publisher's messages in a row are given to all subscribers at once: nobody notices but the clock."""
+"""A publisher batches consecutive messages for all subscribers, with no visible effect except speed."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ async def test_runs_and_single_messages_keep_their_order(kind: type[Pub | XPub])
             assert await soon(sub.recv_multipart()) == [b"all", b"end"]
 
 
-async def test_the_mark_holds_for_each_subscriber_alone() -> None:
+async def test_the_mark_applies_to_each_subscriber_separately() -> None:
     async with connected(Pub(sndhwm=10, sndbuf=4096), Sub(rcvhwm=10, rcvbuf=4096), Sub()) as (
         pub,
         slow,
@@ -52,7 +52,7 @@ async def test_the_mark_holds_for_each_subscriber_alone() -> None:
         assert sum([event.count async for event in events if isinstance(event, Dropped)]) == dropped
 
 
-async def test_what_was_sent_right_before_closing_arrives() -> None:
+async def test_messages_sent_just_before_closing_arrive() -> None:
     async with connected(Pub(), Sub(), Sub()) as (pub, *subs):
         for sub in subs:
             sub.subscribe(b"")
@@ -64,7 +64,7 @@ async def test_what_was_sent_right_before_closing_arrives() -> None:
             assert [await soon(sub.recv()) for _ in range(100)] == [b"%d" % number for number in range(100)]
 
 
-async def test_closing_without_linger_counts_what_was_given_up() -> None:
+async def test_closing_without_linger_counts_dropped_messages() -> None:
     async with connected(Pub(linger=0), Sub(), Sub()) as (pub, *subs):
         for sub in subs:
             sub.subscribe(b"")
@@ -75,7 +75,7 @@ async def test_closing_without_linger_counts_what_was_given_up() -> None:
         assert await soon(pub.close()) == 100
 
 
-async def test_a_subscriber_that_leaves_costs_the_others_nothing() -> None:
+async def test_a_subscriber_that_leaves_does_not_affect_the_others() -> None:
     async with connected(Pub(), Sub(), Sub(), Sub()) as (pub, leaver, *subs):
         for sub in (leaver, *subs):
             sub.subscribe(b"")
@@ -90,7 +90,7 @@ async def test_a_subscriber_that_leaves_costs_the_others_nothing() -> None:
             assert [await soon(sub.recv()) for _ in range(200)] == [b"%d" % number for number in range(200)]
 
 
-async def test_ways_of_sending_mix_in_order_where_everybody_wants_everything() -> None:
+async def test_mixed_send_calls_keep_their_order_when_all_subscribe_to_everything() -> None:
     async with connected(Pub(), Sub()) as (pub, sub):
         sub.subscribe(b"")
         await soon(pub.wait_subscribed(b""))
@@ -111,7 +111,7 @@ async def test_ways_of_sending_mix_in_order_where_everybody_wants_everything() -
         assert got == wanted
 
 
-async def test_the_loop_has_its_turn_while_messages_are_sent_one_by_one() -> None:
+async def test_sending_one_by_one_yields_to_the_event_loop() -> None:
     async with connected(Pub(sndhwm=0), Sub()) as (pub, sub):
         sub.subscribe(b"")
         await soon(pub.wait_subscribed(b""))
@@ -131,7 +131,7 @@ async def test_the_loop_has_its_turn_while_messages_are_sent_one_by_one() -> Non
         assert turns >= 4
 
 
-async def test_nothing_is_dropped_where_a_slow_subscriber_is_waited_for() -> None:
+async def test_nothing_is_dropped_when_waiting_for_a_slow_subscriber() -> None:
     async with connected(Pub(sndhwm=10, sndbuf=4096, xpub_nodrop=True), Sub(rcvhwm=10, rcvbuf=4096)) as (
         pub,
         sub,
@@ -150,7 +150,7 @@ async def send_numbers(pub: Pub, count: int) -> None:
         await pub.send(b"%03d" % number + bytes(2000))
 
 
-async def test_a_subscription_granted_between_two_messages_counts_from_there() -> None:
+async def test_a_subscription_granted_between_two_messages_applies_to_the_second() -> None:
     async with connected(XPub(xpub_manual=True), Sub(), Sub()) as (pub, first, second):
         first.subscribe(b"")
         await soon(pub.recv())

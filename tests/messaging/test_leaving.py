@@ -22,7 +22,7 @@ def free_port() -> int:
 
 
 @pytest.mark.parametrize("is_late", [False, True])
-async def test_disconnecting_delivers_what_waits(*, is_late: bool) -> None:
+async def test_disconnecting_delivers_queued_messages(*, is_late: bool) -> None:
     endpoint = f"tcp://127.0.0.1:{free_port()}"
     async with Pull(rcvhwm=0) as pull, Push(sndhwm=0, reconnect_ivl=10) as push:
         if not is_late:
@@ -40,7 +40,7 @@ async def test_disconnecting_delivers_what_waits(*, is_late: bool) -> None:
         assert push.statistics().dropped == 0
 
 
-async def test_disconnecting_without_linger_counts_what_is_dropped() -> None:
+async def test_disconnecting_without_linger_counts_dropped_messages() -> None:
     async with Push(linger=0) as push:
         await push.connect("tcp://127.0.0.1:9")
         await push.send(b"x")
@@ -58,7 +58,7 @@ async def test_disconnecting_gives_up_after_linger() -> None:
                 await asyncio.sleep(0.01)
 
 
-async def test_closing_waits_for_what_was_disconnected() -> None:
+async def test_closing_waits_for_disconnecting_pipes() -> None:
     port = free_port()
     async with Pull() as pull:
         push = Push(reconnect_ivl=10)
@@ -72,7 +72,7 @@ async def test_closing_waits_for_what_was_disconnected() -> None:
 
 
 @pytest.mark.parametrize("name", ["tcp://127.0.0.1:{port}", "tcp://*:{port}"])
-async def test_unbinding_parts_with_those_who_connected(name: str) -> None:
+async def test_unbinding_closes_accepted_connections(name: str) -> None:
     port = free_port()
     async with Push() as push, Pull() as pull:
         await push.bind(name.format(port=port))
@@ -121,7 +121,7 @@ async def test_a_closing_frame_follows_the_whole_response(linger: int) -> None:
         writer.close()
 
 
-async def test_a_stream_sends_to_a_connection_that_it_named_at_once() -> None:
+async def test_a_stream_can_send_to_a_named_connection_immediately() -> None:
     with socket.create_server(("127.0.0.1", 0)) as server:
         async with Stream(connect_routing_id=b"web", linger=0) as web:
             await web.connect(f"tcp://127.0.0.1:{server.getsockname()[1]}")
@@ -131,7 +131,7 @@ async def test_a_stream_sends_to_a_connection_that_it_named_at_once() -> None:
             peer.close()
 
 
-async def test_what_arrived_before_disconnecting_stays() -> None:
+async def test_messages_received_before_disconnecting_are_kept() -> None:
     async with connected(Push(), Pull()) as (push, pull):
         await push.send(b"x")
         async with asyncio.timeout(60):

@@ -1,4 +1,4 @@
-"""Habits of libzmq that no RFC has, each seen side by side with it."""
+"""Behaviour of libzmq that no RFC specifies, each compared with the real library."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from tests.messaging.helpers import connected, soon
 from tests.messaging.test_authenticators import bound, outcome
 
 
-async def test_a_cancellation_of_what_nobody_has_is_told() -> None:
+async def test_a_cancellation_of_an_unknown_topic_is_delivered() -> None:
     async with connected(XPub(), XSub(xsub_verbose_unsubscribe=True), XSub()) as (pub, one, two):
         await two.send(b"\x01held")
         assert await soon(pub.recv()) == b"\x01held"
@@ -24,7 +24,7 @@ async def test_a_cancellation_of_what_nobody_has_is_told() -> None:
         assert await soon(pub.recv()) == b"\x00unknown"
 
 
-async def test_verboser_hears_all_cancellations_of_who_leaves() -> None:
+async def test_verboser_receives_all_cancellations_of_a_departing_peer() -> None:
     async with connected(XPub(xpub_verboser=True), XSub(), XSub()) as (pub, one, two):
         for sub in (one, two):
             await sub.send(b"\x01a")
@@ -33,7 +33,7 @@ async def test_verboser_hears_all_cancellations_of_who_leaves() -> None:
         assert await soon(pub.recv()) == b"\x00a"
 
 
-async def test_manual_hears_the_cancellation_of_what_was_asked_for_not_of_what_was_granted() -> None:
+async def test_manual_receives_cancellations_of_requested_rather_than_granted_topics() -> None:
     async with connected(XPub(xpub_manual=True), XSub()) as (pub, sub):
         await sub.send(b"\x01asked")
         assert await soon(pub.recv()) == b"\x01asked"
@@ -45,7 +45,7 @@ async def test_manual_hears_the_cancellation_of_what_was_asked_for_not_of_what_w
         assert pub.topics_count == 0
 
 
-async def test_subscriptions_hold_though_the_application_never_reads_of_them() -> None:
+async def test_subscriptions_apply_even_if_the_application_never_reads_them() -> None:
     async with connected(XPub(rcvhwm=10), Sub()) as (pub, sub):
         for number in range(100):
             sub.subscribe(b"%d;" % number)
@@ -55,7 +55,7 @@ async def test_subscriptions_hold_though_the_application_never_reads_of_them() -
         assert [await soon(pub.recv()) for _ in range(100)][-1] == b"\x0199;"
 
 
-async def test_what_goes_upstream_is_held_at_the_mark_as_ever() -> None:
+async def test_upstream_messages_respect_the_mark() -> None:
     async with connected(XPub(rcvhwm=10), XSub(sndhwm=0)) as (pub, sub):
         for number in range(1000):
             await sub.send(b"%d" % number)
@@ -64,14 +64,14 @@ async def test_what_goes_upstream_is_held_at_the_mark_as_ever() -> None:
         assert connection.inbox <= 10
 
 
-async def test_an_xsub_takes_what_it_did_not_subscribe_to() -> None:
+async def test_an_xsub_receives_topics_that_it_did_not_subscribe_to() -> None:
     async with XPub(xpub_welcome_msg=b"hello") as pub, XSub() as sub:
         await sub.connect(await pub.bind("tcp://127.0.0.1:*"))
         assert await soon(sub.recv()) == b"hello"
 
 
 @pytest.mark.parametrize("correlate", [False, True])
-async def test_an_answer_in_another_reqs_envelope_is_passed_over(*, correlate: bool) -> None:
+async def test_an_answer_in_another_reqs_envelope_is_skipped(*, correlate: bool) -> None:
     async with connected(Router(), Req(req_correlate=correlate)) as (router, req):
         await req.send(b"question")
         who, *envelope, _ = await soon(router.recv_multipart())
@@ -93,7 +93,7 @@ async def test_connecting_twice_is_connecting_once(kind: type[Sub | Dealer | Pub
         assert len(other._connections.dialers) == 2
 
 
-async def test_who_lost_its_routing_id_stays_connected_and_does_not_take_it_back() -> None:
+async def test_a_peer_that_lost_its_routing_id_stays_connected_and_does_not_reclaim_it() -> None:
     router = Router(router_handover=True)
     async with connected(router, Dealer(routing_id=b"x", reconnect_ivl=1)) as (_, old):
         events, theirs = router.events(), old.events()
@@ -141,7 +141,7 @@ async def test_a_zap_handler_that_never_answers_leaves_nothing_behind() -> None:
         await soon(asyncio.gather(*tasks))
 
 
-async def test_a_proxy_that_cannot_be_is_found_out_when_connecting() -> None:
+async def test_an_invalid_proxy_is_detected_on_connect() -> None:
     async with Push(socks_proxy="nonsense", linger=0) as push:
         with pytest.raises(OptionError, match=r"socks_proxy.*HOST:PORT"):
             await push.connect("tcp://127.0.0.1:9")
@@ -155,7 +155,7 @@ async def test_a_proxy_that_cannot_be_is_found_out_when_connecting() -> None:
         (b"\x05\x00\x05\x00\x00\x07", "address of type 7"),
     ],
 )
-async def test_a_proxy_that_talks_nonsense_is_no_connection(answer: bytes, reason: str) -> None:
+async def test_a_proxy_that_sends_garbage_fails_the_connection(answer: bytes, reason: str) -> None:
     served: list[asyncio.Task[None] | None] = []
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -186,12 +186,12 @@ async def test_a_proxy_that_talks_nonsense_is_no_connection(answer: bytes, reaso
         ("router_raw", "Stream"),
     ],
 )
-def test_an_option_that_covey_does_otherwise_is_explained(option: str, hint: str) -> None:
+def test_an_unsupported_option_is_explained(option: str, hint: str) -> None:
     with pytest.raises(OptionError, match=hint):
         Dealer(**{option: 1})
 
 
 @pytest.mark.parametrize("options", [{"security": 5}, {"metadata": {"X-\u20ac": b""}}])
-def test_what_would_fail_at_the_first_peer_fails_at_once(options: dict[str, object]) -> None:
+def test_invalid_settings_fail_before_the_first_peer_connects(options: dict[str, object]) -> None:
     with pytest.raises(OptionError):
         Pull(**options)

@@ -78,7 +78,7 @@ async def test_no_hiccup_without_a_connection() -> None:
 
 
 @pytest.mark.parametrize("rcvhwm", [1, 1000])
-async def test_a_relaxed_req_forgets_the_answer_that_nobody_took(rcvhwm: int) -> None:
+async def test_a_relaxed_req_discards_an_unread_reply(rcvhwm: int) -> None:
     async with connected(Rep(), Req(req_relaxed=True, req_correlate=True, rcvhwm=rcvhwm)) as (rep, req):
         for question in (b"1", b"2"):
             await req.send(question)
@@ -88,7 +88,7 @@ async def test_a_relaxed_req_forgets_the_answer_that_nobody_took(rcvhwm: int) ->
 
 
 @pytest.mark.parametrize("options", [{"reconnect_ivl": -1}, {"reconnect_stop": 1}])
-async def test_an_event_says_that_an_endpoint_was_given_up(options: dict[str, int]) -> None:
+async def test_an_event_reports_an_abandoned_endpoint(options: dict[str, int]) -> None:
     async with Dealer(linger=0, **options) as dealer:
         events = dealer.events()
         await dealer.connect("tcp://127.0.0.1:9")
@@ -155,7 +155,7 @@ async def _refuse(handler: Rep) -> None:
         await handler.send_multipart([b"1.0", b"1", b"400", b"no", b"", b""])
 
 
-async def test_nobody_is_let_in_once_the_zap_handler_is_gone() -> None:
+async def test_peers_are_refused_once_the_zap_handler_is_gone() -> None:
     keys = CurveKeys.generate()
     client = CurveClient(CurveKeys.generate(), keys.public)
     async with Rep() as handler:
@@ -226,7 +226,7 @@ def test_a_long_ttl_of_the_peer_does_not_replace_our_own_timeout() -> None:
     heartbeat = Heartbeat(interval=1.0, timeout=2.0)
     heartbeat.start(0.0)
     heartbeat.promised(10.0)
-    assert heartbeat.take_ping(1.0)
+    assert heartbeat.poll_ping(1.0)
     assert heartbeat.silence(2.9) is None
     assert heartbeat.silence(3.0) == 3.0
 

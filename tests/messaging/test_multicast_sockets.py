@@ -23,7 +23,7 @@ def endpoint() -> str:
 
 
 @pytest.mark.parametrize(("sender", "receiver"), [(Pub, Sub), (XPub, XSub), (Pub, XSub), (XPub, Sub)])
-async def test_subscribers_hear_what_they_subscribed_to(
+async def test_subscribers_receive_what_they_subscribed_to(
     endpoint: str, sender: type[Pub | XPub], receiver: type[Sub | XSub]
 ) -> None:
     async with receiver(rcvhwm=0) as sub, sender(rate=-1) as pub:
@@ -40,7 +40,7 @@ async def test_subscribers_hear_what_they_subscribed_to(
         assert pub.statistics().dropped == 0
 
 
-async def test_bind_and_connect_are_the_same_and_senders_are_several(endpoint: str) -> None:
+async def test_bind_and_connect_are_equivalent_and_allow_several_senders(endpoint: str) -> None:
     async with Sub() as one, Sub() as two, Pub(rate=-1) as first, Pub(rate=-1) as second:
         for sub in (one, two):
             sub.subscribe()
@@ -67,7 +67,7 @@ async def test_groups_of_radio_and_dish_travel_in_pgm(endpoint: str) -> None:
         assert await soon(dish.recv()) == bytes(300_000)
 
 
-async def test_senders_that_come_and_go_are_events(endpoint: str) -> None:
+async def test_arriving_and_departing_senders_produce_events(endpoint: str) -> None:
     async with Sub() as sub:
         sub.subscribe()
         await sub.bind(endpoint)
@@ -84,7 +84,7 @@ async def test_senders_that_come_and_go_are_events(endpoint: str) -> None:
         assert vanished.reason == "fin"
 
 
-async def test_what_was_lost_is_an_event_and_counted() -> None:
+async def test_loss_is_reported_and_counted() -> None:
     async with Sub() as sub:
         events = sub.events()
         sub._connections.reported("epgm://x", LostReport("10.0.0.1 00.1", 7, 3))
@@ -92,7 +92,7 @@ async def test_what_was_lost_is_an_event_and_counted() -> None:
         assert sub.statistics().lost == 3
 
 
-async def test_closing_sends_what_waits_and_counts_what_links_count(endpoint: str) -> None:
+async def test_closing_flushes_the_queue_and_keeps_the_link_counters(endpoint: str) -> None:
     async with Sub() as sub, Pub(rate=-1) as pub:
         sub.subscribe()
         await sub.bind(endpoint)
@@ -114,7 +114,7 @@ async def test_an_endpoint_can_be_left_again(endpoint: str) -> None:
         assert sub.connected_count() == pub.connected_count() == 0
 
 
-async def test_what_cannot_be_multicast_is_refused(endpoint: str) -> None:
+async def test_unsupported_multicast_use_is_refused(endpoint: str) -> None:
     async with (
         Push() as push,
         Pub(security=PlainClient("me", "secret")) as sealed,
@@ -132,7 +132,7 @@ async def test_what_cannot_be_multicast_is_refused(endpoint: str) -> None:
         assert odd.connected_count() == 0
 
 
-async def test_without_privilege_pgm_says_what_it_wants(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_without_privilege_pgm_names_the_missing_capability(monkeypatch: pytest.MonkeyPatch) -> None:
     def refusing(*_: object) -> socket.socket:
         raise PermissionError(1, "Operation not permitted")
 

@@ -24,13 +24,13 @@ async def test_a_server_answers_each_client_by_its_number(endpoint: str) -> None
         assert await soon(two.recv()) == b"2!"
 
 
-async def test_a_server_cannot_send_to_nobody() -> None:
+async def test_a_server_cannot_send_to_an_unknown_client() -> None:
     async with Server() as server:
         with pytest.raises(NoRoute):
             await server.send(b"x", routing_id=7)
 
 
-async def test_scatter_hands_out_and_gather_takes_in() -> None:
+async def test_scatter_distributes_and_gather_collects() -> None:
     async with connected(Gather(), Scatter(), Scatter()) as (gather, one, two):
         await one.send(b"1")
         await two.send(b"2")
@@ -48,14 +48,14 @@ async def test_a_peer_can_be_sent_to_as_soon_as_it_is_connected_to() -> None:
         assert await soon(two.recv_from()) == (number, b"back")
 
 
-async def test_a_channel_joins_two() -> None:
+async def test_a_channel_connects_two_sockets() -> None:
     async with connected(Channel(), Channel()) as (one, two):
         await one.send(b"ping")
         assert await soon(two.recv()) == b"ping"
 
 
 @pytest.mark.parametrize("kind", [Client, Scatter, Channel])
-async def test_several_frames_are_refused(kind: type[Client | Scatter | Channel]) -> None:
+async def test_multipart_messages_are_refused(kind: type[Client | Scatter | Channel]) -> None:
     async with kind() as socket:
         with pytest.raises(NotSupportedByType):
             await socket.send_multipart([b"a", b"b"])
@@ -63,7 +63,7 @@ async def test_several_frames_are_refused(kind: type[Client | Scatter | Channel]
             await socket.send_many([[b"a", b"b"]])
 
 
-async def test_several_frames_from_a_peer_are_dropped_and_counted() -> None:
+async def test_multipart_messages_from_a_peer_are_dropped_and_counted() -> None:
     class Liar(Dealer):
         socket_type = "CLIENT"
         peer_types = frozenset(("SERVER",))
@@ -110,12 +110,12 @@ async def test_stream_speaks_to_plain_tcp_as_client() -> None:
     server.close()
 
 
-async def test_a_server_that_sends_without_end_lets_others_have_their_turn() -> None:
+async def test_a_server_that_sends_continuously_yields_to_other_tasks() -> None:
     async with connected(Server(sndhwm=0), Client()) as (server, client):
         await client.send(b"here")
         number, _ = await soon(server.recv_from())
-        had_a_turn = asyncio.Event()
-        asyncio.get_running_loop().call_soon(had_a_turn.set)
+        has_yielded = asyncio.Event()
+        asyncio.get_running_loop().call_soon(has_yielded.set)
         for _ in range(256):
             await server.send(b"x", routing_id=number)
-        assert had_a_turn.is_set()
+        assert has_yielded.is_set()

@@ -14,7 +14,7 @@ from tests.messaging.helpers import connected, soon
 # -- REQ ------------------------------------------------------------------------------------------------------
 
 
-async def test_relaxed_req_asks_again_and_correlation_drops_the_late_answer() -> None:
+async def test_relaxed_req_resends_and_correlation_drops_the_late_answer() -> None:
     async with connected(Router(), Req(req_relaxed=True, req_correlate=True)) as (router, req):
         await req.send(b"first")
         first = await soon(router.recv_multipart())
@@ -38,12 +38,12 @@ async def test_correlated_req_talks_to_rep() -> None:
 # -- ROUTER and DEALER ----------------------------------------------------------------------------------------
 
 
-async def test_a_probe_tells_a_router_who_is_there() -> None:
+async def test_a_probe_announces_the_peer_to_a_router() -> None:
     async with connected(Router(), Dealer(routing_id=b"d", probe_router=True)) as (router, _):
         assert await soon(router.recv_multipart()) == [b"d", b""]
 
 
-async def test_router_notify_reports_coming_and_going() -> None:
+async def test_router_notify_reports_connects_and_disconnects() -> None:
     async with connected(Router(router_notify=3), Dealer(routing_id=b"d")) as (router, dealer):
         assert await soon(router.recv_multipart()) == [b"d", b""]
         await dealer.close()
@@ -58,7 +58,7 @@ async def test_hello_and_disconnect_messages() -> None:
         assert await soon(router.recv_multipart()) == [b"d", b"gone"]
 
 
-async def test_a_hiccup_message_tells_of_a_lost_connection() -> None:
+async def test_a_hiccup_message_reports_a_lost_connection() -> None:
     router = Router()
     where = await router.bind("tcp://127.0.0.1:*")
     async with Dealer(hiccup_msg=b"hiccup", linger=0) as dealer:
@@ -83,7 +83,7 @@ async def test_connect_routing_id_names_the_next_peer() -> None:
 # -- publishers -----------------------------------------------------------------------------------------------
 
 
-async def test_verboser_hears_every_cancellation() -> None:
+async def test_verboser_receives_every_cancellation() -> None:
     async with connected(XPub(xpub_verboser=True), XSub(), XSub()) as (pub, one, two):
         for sub in (one, two):
             await sub.send(b"\x01a")
@@ -93,7 +93,7 @@ async def test_verboser_hears_every_cancellation() -> None:
         assert got == [b"\x00a", b"\x00a", b"\x01a", b"\x01a"]
 
 
-async def test_manual_subscribes_who_was_heard_last_to_what_is_decided() -> None:
+async def test_manual_subscribe_applies_to_the_last_subscriber() -> None:
     async with connected(XPub(xpub_manual=True), Sub()) as (pub, sub):
         sub.subscribe(b"A")
         sub.subscribe(b"B")
@@ -104,13 +104,13 @@ async def test_manual_subscribes_who_was_heard_last_to_what_is_decided() -> None
         assert await soon(sub.recv()) == b"B1"
 
 
-async def test_deciding_without_manual_is_an_error() -> None:
+async def test_subscribe_without_manual_is_an_error() -> None:
     async with XPub() as pub:
         with pytest.raises(StateError):
             pub.subscribe(b"A")
 
 
-async def test_a_last_value_goes_to_the_newcomer_alone() -> None:
+async def test_a_last_value_goes_only_to_the_new_subscriber() -> None:
     async with connected(XPub(xpub_manual_last_value=True), Sub(), Sub()) as (pub, old, new):
         old.subscribe(b"A")
         await soon(pub.recv())
@@ -127,7 +127,7 @@ async def test_a_last_value_goes_to_the_newcomer_alone() -> None:
         assert await soon(old.recv()) == b"A-next"
 
 
-async def test_who_subscribed_to_the_welcome_gets_it() -> None:
+async def test_a_matching_subscriber_gets_the_welcome_message() -> None:
     async with Pub(xpub_welcome_msg=b"W") as pub, Sub() as sub:
         sub.subscribe(b"W")
         await sub.connect(await pub.bind("tcp://127.0.0.1:*"))
@@ -154,7 +154,7 @@ async def test_nodrop_waits_instead_of_dropping() -> None:
         assert pub.statistics().dropped == 0
 
 
-async def test_inverted_matching_sends_what_was_not_asked_for() -> None:
+async def test_inverted_matching_sends_unsubscribed_topics() -> None:
     async with connected(XPub(invert_matching=True), Sub(invert_matching=True)) as (pub, sub):
         sub.subscribe(b"A")
         await soon(pub.recv())
@@ -189,7 +189,7 @@ async def test_conflate_keeps_the_newest_only() -> None:
         assert await soon(pull.recv()) == b"4"
 
 
-async def test_immediate_queues_nothing_for_who_is_not_there() -> None:
+async def test_immediate_queues_nothing_for_an_unconnected_peer() -> None:
     async with Push(immediate=True, linger=0, reconnect_ivl=5) as push:
         await push.connect("inproc://immediate")
         with pytest.raises(WouldBlock):
@@ -210,7 +210,7 @@ async def test_reconnect_stop_gives_up_when_refused() -> None:
         assert push.statistics().dropped == 1
 
 
-async def test_without_reconnecting_one_refusal_is_the_end() -> None:
+async def test_without_reconnecting_one_refusal_is_final() -> None:
     async with Push(reconnect_ivl=-1, linger=0) as push:
         events = push.events()
         await push.connect("tcp://127.0.0.1:9")
@@ -219,7 +219,7 @@ async def test_without_reconnecting_one_refusal_is_the_end() -> None:
         assert not isinstance(event, Retried)
 
 
-async def test_metadata_of_our_own_reaches_the_peer() -> None:
+async def test_custom_metadata_reaches_the_peer() -> None:
     async with Pull() as pull, Push(metadata={"X-Colour": b"red"}) as push:
         events = pull.events()
         await push.connect(await pull.bind("tcp://127.0.0.1:*"))

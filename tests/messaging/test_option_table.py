@@ -5,10 +5,10 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
+from docs.option_table import all_options, render
 
 from covey.errors import OptionError
 from covey.messaging import Push, Router, Sub
-from covey.messaging.option_table import all_options, render
 from covey.messaging.socket_options import ABSENT
 from tests.conftest import require_package
 
@@ -16,7 +16,7 @@ PAGE = Path(__file__).parents[2] / "docs" / "options.md"
 
 
 def test_the_page_is_current() -> None:
-    assert PAGE.read_text() == render(), "run python -m covey.messaging.option_table > docs/options.md"
+    assert PAGE.read_text() == render(), "run python -m docs.option_table > docs/options.md"
 
 
 @pytest.mark.integration
@@ -82,7 +82,7 @@ async def test_a_misspelt_attribute_is_an_error_that_names_the_right_one(wrong: 
             Push(**{wrong: 1})
 
 
-async def test_a_subclass_of_ones_own_may_have_attributes() -> None:
+async def test_a_user_subclass_may_have_attributes() -> None:
     class Named(Push):
         def __init__(self) -> None:
             super().__init__()
@@ -94,6 +94,6 @@ async def test_a_subclass_of_ones_own_may_have_attributes() -> None:
             named.sndhvm = 1  # type: ignore[attr-defined]
 
 
-def test_a_method_is_no_option() -> None:
+def test_a_method_is_not_an_option() -> None:
     with pytest.raises(OptionError, match="is not an option; see its help"):
         Sub(subscribe=b"")

@@ -1,4 +1,4 @@
-"""PAIR: two and nobody else."""
+"""PAIR: exactly two peers."""
 
 from __future__ import annotations
 

@@ -46,7 +46,7 @@ class FakeHost:
 
 
 class FakeLink:
-    """Takes as many messages as `accepts` says; what it took and did not `finish` is in flight."""
+    """Accepts `accepts` messages, which stay in flight until `finish`."""
 
     def __init__(self, accepts: int = 1_000_000) -> None:
         self.accepts = accepts
@@ -79,7 +79,7 @@ class FakeLink:
     def close(self) -> None:
         self.accepts = 0
 
-    def take_back(self) -> list[Message]:
+    def reclaim_unsent(self) -> list[Message]:
         kept, self.batch = self.batch[self.begun :], []
         return kept
 
@@ -103,7 +103,7 @@ async def test_messages_written_before_the_link_wait_for_it() -> None:
     assert pipe.unsent == 0
 
 
-async def test_all_that_is_written_in_one_turn_is_flushed_once() -> None:
+async def test_writes_in_one_loop_iteration_are_flushed_once() -> None:
     link = FakeLink()
     pipe, host = ready_pipe(link)
     host.heard.clear()
@@ -128,7 +128,7 @@ async def test_a_message_may_be_appended_only_while_a_flush_is_due_and_there_is_
     assert pipe.open_until == 0
 
 
-async def test_a_pipe_that_sends_at_once_is_always_to_be_written() -> None:
+async def test_a_pipe_that_flushes_immediately_never_allows_appending() -> None:
     """REQ relies on it: it looks at every question."""
     pipe, _ = ready_pipe(FakeLink(accepts=0))
     pipe.at_once = True
@@ -156,7 +156,7 @@ async def test_a_full_pipe_is_writable_again_when_half_is_free() -> None:
     assert "writable" in host.heard
 
 
-async def test_a_lost_link_keeps_what_was_not_begun_and_counts_the_rest() -> None:
+async def test_a_lost_link_requeues_unsent_messages_and_counts_the_rest() -> None:
     link = FakeLink(accepts=0)
     pipe, host = ready_pipe(link)
     for number in range(6):
@@ -170,7 +170,7 @@ async def test_a_lost_link_keeps_what_was_not_begun_and_counts_the_rest() -> Non
     assert pipe.room == 5
 
 
-async def test_room_made_by_a_lost_link_wakes_who_waits() -> None:
+async def test_room_made_by_a_lost_link_wakes_waiters() -> None:
     link = FakeLink(accepts=0)
     pipe, host = ready_pipe(link, Limits(4, 4))
     for number in range(4):
@@ -192,7 +192,7 @@ async def test_raising_the_mark_makes_room() -> None:
     assert not pipe.full
 
 
-async def test_the_host_hears_once_that_an_empty_inbox_has_something() -> None:
+async def test_the_host_is_notified_once_when_an_inbox_becomes_readable() -> None:
     link = FakeLink()
     pipe, host = ready_pipe(link)
     host.heard.clear()

@@ -14,7 +14,7 @@ from covey.messaging.pubsub import Pub
 from tests.messaging.helpers import soon
 
 
-async def test_questions_and_answers_pass_a_broker() -> None:
+async def test_requests_and_replies_pass_through_a_broker() -> None:
     async with Router() as front, Dealer() as back, Rep() as rep, Req() as req:
         await req.connect(await front.bind("inproc://front"))
         await rep.connect(await back.bind("inproc://back"))
@@ -86,7 +86,7 @@ async def test_a_paused_proxy_keeps_messages_waiting() -> None:
         await soon(task)
 
 
-async def test_a_cancelled_proxy_counts_what_it_could_not_pass_on() -> None:
+async def test_a_cancelled_proxy_counts_what_it_could_not_forward() -> None:
     async with Pull() as front, Push() as back, Push() as source:
         await source.connect(await front.bind("inproc://in"))
         running = Proxy(front, back)

@@ -10,7 +10,7 @@ from covey.messaging import Pub, Sub, XPub, XSub
 from tests.messaging.helpers import connected, soon
 
 
-async def test_a_message_reaches_those_who_asked_for_its_topic() -> None:
+async def test_a_message_reaches_the_subscribers_of_its_topic() -> None:
     async with connected(Pub(), Sub(), Sub()) as (pub, weather, everything):
         weather.subscribe("weather")
         everything.subscribe()
@@ -35,7 +35,7 @@ async def test_only_the_last_unsubscribe_cancels() -> None:
         assert await soon(pub.recv()) == b"\x00a"
 
 
-async def test_subscriptions_are_told_again_after_a_reconnect() -> None:
+async def test_subscriptions_are_resent_after_a_reconnect() -> None:
     pub = Pub()
     where = await pub.bind("tcp://127.0.0.1:*")
     async with Sub(reconnect_ivl=5) as sub:
@@ -50,8 +50,10 @@ async def test_subscriptions_are_told_again_after_a_reconnect() -> None:
             assert await soon(sub.recv()) == b"t1"
 
 
-async def test_a_subscriber_that_filters_gets_what_lies_behind_a_flood() -> None:
-    """Whoever sends more than was asked for must not stall who filters (the mark counts what is kept)."""
+async def test_a_filtering_subscriber_receives_matches_after_a_flood() -> None:
+    """A publisher that sends unsubscribed topics must not stall a filtering subscriber (the mark counts only kept
+    messages).
+    """
     async with connected(XPub(), Sub(rcvhwm=10)) as (pub, sub):
         sub.subscribe(b"a")
         await soon(pub.recv())
@@ -78,7 +80,7 @@ async def test_a_slow_subscriber_misses_messages_which_are_counted_and_delays_no
         assert pub.statistics().dropped > 0
 
 
-async def test_xpub_hears_of_topics_once_and_of_their_end() -> None:
+async def test_xpub_receives_the_first_subscription_and_last_cancellation_of_a_topic() -> None:
     async with connected(XPub(), XSub(), XSub()) as (pub, one, two):
         await one.send(b"\x01a")
         assert await soon(pub.recv()) == b"\x01a"
@@ -91,7 +93,7 @@ async def test_xpub_hears_of_topics_once_and_of_their_end() -> None:
         assert await soon(pub.recv()) == b"\x00a"
 
 
-async def test_xpub_verbose_hears_every_subscription() -> None:
+async def test_xpub_verbose_receives_every_subscription() -> None:
     async with connected(XPub(xpub_verbose=True), XSub(), XSub()) as (pub, one, two):
         await one.send(b"\x01a")
         await two.send(b"\x01a")
@@ -106,14 +108,14 @@ async def test_messages_go_upstream() -> None:
         assert await soon(pub.recv_multipart()) == [b"\x01not a subscription", b"x"]
 
 
-async def test_wait_subscribed_can_be_given_up() -> None:
+async def test_wait_subscribed_can_be_cancelled() -> None:
     async with Pub() as pub:
         with pytest.raises(TimeoutError):
             async with asyncio.timeout(0.01):
                 await pub.wait_subscribed(b"nobody")
 
 
-async def test_many_subscriptions_are_quick_to_make() -> None:
+async def test_many_subscriptions_are_cheap() -> None:
     async with Sub() as sub:
         for number in range(100_000):
             sub.subscribe(b"%06d" % number)

@@ -1,4 +1,4 @@
-"""PUSH and PULL: turns, back-pressure, and cancellation that loses nothing."""
+"""PUSH and PULL: round-robin, backpressure, and cancellation that loses nothing."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ async def test_messages_arrive_in_order() -> None:
                     assert await soon(pull.recv()) == b"%d" % expected
 
 
-async def test_work_is_handed_out_in_turn() -> None:
+async def test_work_is_distributed_round_robin() -> None:
     async with connected(Push(), Pull(), Pull(), Pull()) as (push, *pulls):
         for number in range(9):
             await push.send(b"%d" % number)
@@ -32,7 +32,7 @@ async def test_work_is_handed_out_in_turn() -> None:
         ]
 
 
-async def test_each_peer_gets_its_turn_at_being_received() -> None:
+async def test_receiving_is_fair_across_peers() -> None:
     async with connected(Pull(), Push(), Push()) as (pull, loud, quiet):
         for _ in range(500):
             await loud.send(b"loud")
@@ -68,7 +68,7 @@ async def test_messages_of_all_kinds_keep_their_order() -> None:
         assert got == sent
 
 
-async def test_without_a_mark_sending_gives_the_loop_its_turn() -> None:
+async def test_without_a_mark_sending_yields_to_the_event_loop() -> None:
     async with connected(Pull(rcvhwm=0), Push(sndhwm=0)) as (pull, push):
         receiving = asyncio.create_task(pull.recv())
         for _ in range(5000):
@@ -76,7 +76,7 @@ async def test_without_a_mark_sending_gives_the_loop_its_turn() -> None:
         assert receiving.done()
 
 
-async def test_a_peer_that_comes_has_its_share_from_then_on() -> None:
+async def test_a_new_peer_joins_the_rotation() -> None:
     async with connected(Push(), Pull()) as (push, first), Pull() as second:
         await push.send(b"alone")
         await second.connect(next(iter(push._endpoints.bindings)))
@@ -88,7 +88,7 @@ async def test_a_peer_that_comes_has_its_share_from_then_on() -> None:
         assert [await soon(first.recv()) for _ in range(6)] == [b"alone", *[b"shared"] * 5]
 
 
-async def test_send_waits_at_the_mark_and_goes_on_when_there_is_room() -> None:
+async def test_send_waits_at_the_mark_and_resumes_when_there_is_room() -> None:
     async with connected(Pull(rcvhwm=10, rcvbuf=4096), Push(sndhwm=10, sndbuf=4096)) as (pull, push):
         sent = 0
 
@@ -129,7 +129,7 @@ async def test_recv_nowait_raises_when_nothing_is_there() -> None:
             pull.recv_nowait()
 
 
-async def test_a_text_is_refused_in_words() -> None:
+async def test_a_str_is_refused_with_a_clear_error() -> None:
     async with Push() as push:
         with pytest.raises(TypeError, match="bytes-like, not str"):
             await push.send("text")  # type: ignore[arg-type]
@@ -191,7 +191,7 @@ async def test_every_waiting_task_is_woken() -> None:
         assert sorted(await soon(asyncio.gather(*tasks))) == [b"0", b"1", b"2", b"3", b"4"]
 
 
-async def test_batches_come_whole() -> None:
+async def test_batches_arrive_complete() -> None:
     async with connected(Pull(), Push()) as (pull, push):
         assert await push.send_many([b"a", [b"b", b"c"], b"d"]) == 3
         got: list[object] = []
@@ -215,7 +215,7 @@ async def test_async_for_ends_when_the_socket_is_closed() -> None:
         await pull.recv()
 
 
-async def test_closing_waits_for_what_was_sent() -> None:
+async def test_closing_waits_for_queued_messages() -> None:
     async with Pull() as pull:
         where = await pull.bind("tcp://127.0.0.1:*")
         async with Push() as push:
@@ -233,7 +233,7 @@ async def _drain(pull: Pull, count: int) -> int:
     return count
 
 
-async def test_linger_gives_up_and_says_how_many() -> None:
+async def test_linger_gives_up_and_returns_the_unsent_count() -> None:
     push = Push(linger=50)
     await push.connect("tcp://127.0.0.1:9")
     events = push.events()
@@ -246,7 +246,7 @@ async def test_linger_gives_up_and_says_how_many() -> None:
     assert push.statistics().dropped == 7
 
 
-async def test_cancelling_close_closes_at_once() -> None:
+async def test_cancelling_close_closes_immediately() -> None:
     push = Push()
     await push.connect("tcp://127.0.0.1:9")
     await push.send(b"x")
@@ -257,7 +257,7 @@ async def test_cancelling_close_closes_at_once() -> None:
     assert await push.close() == 0
 
 
-async def test_what_was_not_sent_survives_a_reconnect() -> None:
+async def test_unsent_messages_survive_a_reconnect() -> None:
     pull = Pull()
     where = await pull.bind("tcp://127.0.0.1:*")
     async with Push(reconnect_ivl=5, linger=0) as push:
@@ -275,7 +275,7 @@ async def test_what_was_not_sent_survives_a_reconnect() -> None:
             assert await soon(again.recv()) == b"two"
 
 
-async def test_events_tell_the_life_of_a_connection() -> None:
+async def test_events_report_the_connection_lifecycle() -> None:
     async with Pull() as pull:
         where = await pull.bind("tcp://127.0.0.1:*")
         push = Push()

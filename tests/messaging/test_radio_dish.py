@@ -40,7 +40,7 @@ async def test_only_the_exact_group_is_received(endpoint: str) -> None:
         assert radio.statistics().messages_sent == 1
 
 
-async def test_a_group_that_was_left_is_not_received_any_more() -> None:
+async def test_a_group_that_was_left_is_no_longer_received() -> None:
     async with connected(Radio(), Dish()) as (radio, dish):
         dish.join("a")
         dish.join("b")
@@ -56,7 +56,7 @@ async def test_a_group_that_was_left_is_not_received_any_more() -> None:
         assert dish.groups == ("b", "c")
 
 
-async def test_fifty_groups_keep_apart_and_each_dish_gets_its_own() -> None:
+async def test_fifty_groups_stay_separate_and_each_dish_gets_its_own() -> None:
     async with connected(Radio(), Dish(), Dish()) as (radio, one, two):
         for number in range(50):
             (one, two)[number % 2].join(f"g{number}")
@@ -68,7 +68,7 @@ async def test_fifty_groups_keep_apart_and_each_dish_gets_its_own() -> None:
             assert taken == (f"g{number}", b"%d" % number)
 
 
-async def test_many_are_received_at_once_and_iterated_as_bodies() -> None:
+async def test_many_are_received_in_bulk_and_iterated_as_bodies() -> None:
     async with connected(Radio(), Dish()) as (radio, dish):
         dish.join("g")
         await soon(radio.wait_joined("g"))
@@ -81,7 +81,7 @@ async def test_many_are_received_at_once_and_iterated_as_bodies() -> None:
             break
 
 
-async def test_a_dish_that_connects_again_joins_again() -> None:
+async def test_a_dish_rejoins_after_reconnecting() -> None:
     async with Radio() as first, Dish(reconnect_ivl=1) as dish:
         where = await first.bind("tcp://127.0.0.1:*")
         await dish.connect(where)
@@ -133,7 +133,7 @@ async def test_the_bytes_of_a_dish_are_those_of_libzmq() -> None:
         writer.close()
 
 
-async def test_a_peer_whose_group_is_too_long_is_cut_off() -> None:
+async def test_a_peer_whose_group_is_too_long_is_disconnected() -> None:
     async with Radio() as radio:
         where = await radio.bind("tcp://127.0.0.1:*")
         reader, writer = await asyncio.open_connection("127.0.0.1", int(where.rpartition(":")[2]))
@@ -178,7 +178,7 @@ async def test_a_full_dish_misses_messages_unless_it_is_waited_for() -> None:
         assert received == [b"0", b"1", b"last"]
 
 
-async def test_closing_wakes_who_waits_for_members() -> None:
+async def test_closing_wakes_tasks_waiting_for_members() -> None:
     radio = Radio()
     waiting = asyncio.ensure_future(radio.wait_joined("g"))
     await asyncio.sleep(0)
@@ -206,7 +206,7 @@ async def test_a_radio_reaches_a_dish_over_udp(endpoint: str) -> None:
         assert counted.multicast.sent == 501
 
 
-async def test_what_does_not_fit_into_a_datagram_is_refused() -> None:
+async def test_a_message_too_large_for_a_datagram_is_refused() -> None:
     async with Dish() as dish, Radio() as radio:
         await radio.connect(await dish.bind("udp://127.0.0.1:*"))
         with pytest.raises(MessageTooLarge, match=r"8192 octets.*at most 8191"):
@@ -250,13 +250,13 @@ async def test_each_type_uses_udp_in_its_own_direction() -> None:
             await radio.disconnect("udp://127.0.0.1:5555")
 
 
-async def test_security_that_could_not_protect_is_refused() -> None:
+async def test_ineffective_security_is_refused() -> None:
     async with Radio(security=PlainClient("me", "secret")) as radio:
         with pytest.raises(EndpointError, match="PLAIN cannot protect"):
             await radio.connect("udp://127.0.0.1:5555")
 
 
-async def test_a_radio_does_not_mind_that_nobody_listens_yet() -> None:
+async def test_a_radio_tolerates_having_no_listener_yet() -> None:
     async with Dish() as dish, Radio() as radio:
         where = await dish.bind("udp://127.0.0.1:*")
         await dish.unbind(where)

@@ -12,7 +12,7 @@ from covey.messaging import Dealer, Rep, Req, Router
 from tests.messaging.helpers import connected, soon
 
 
-async def test_a_question_gets_its_answer() -> None:
+async def test_a_request_gets_its_reply() -> None:
     async with connected(Rep(), Req()) as (rep, req):
         for number in range(50):
             await req.send(b"%d?" % number)
@@ -21,7 +21,7 @@ async def test_a_question_gets_its_answer() -> None:
             assert await soon(req.recv()) == b"%d!" % number
 
 
-async def test_several_frames_go_both_ways() -> None:
+async def test_multipart_messages_go_both_ways() -> None:
     async with connected(Rep(), Req()) as (rep, req):
         await req.send_multipart([b"a", b"", b"c"])
         assert await soon(rep.recv_multipart()) == [b"a", b"", b"c"]
@@ -58,7 +58,7 @@ async def test_a_cancelled_recv_leaves_req_waiting_for_its_answer() -> None:
         assert await soon(req.recv()) == b"!"
 
 
-async def test_a_second_receiver_on_rep_loses_no_question() -> None:
+async def test_a_second_receiver_on_rep_loses_no_request() -> None:
     async with connected(Rep(), Req(), Req()) as (rep, one, two):
         tasks = [asyncio.create_task(rep.recv_multipart()) for _ in range(2)]
         await asyncio.sleep(0)
@@ -109,7 +109,7 @@ async def test_an_answer_without_delimiter_ends_the_connection() -> None:
         assert "empty frame" in event.reason
 
 
-async def test_an_answer_to_who_has_left_is_counted() -> None:
+async def test_a_reply_to_a_departed_peer_is_counted() -> None:
     async with Rep() as rep:
         where = await rep.bind("tcp://127.0.0.1:*")
         req = Req(linger=0)
@@ -124,7 +124,7 @@ async def test_an_answer_to_who_has_left_is_counted() -> None:
 
 
 class _Full:
-    """A connection whose kernel takes only some octets."""
+    """A connection whose kernel accepts only a few bytes."""
 
     def __init__(self, sock: Any, room: int) -> None:
         self._sock = sock
@@ -141,7 +141,7 @@ class _Full:
 
 
 @pytest.mark.parametrize("written", [0, 5])
-async def test_a_question_is_repeated_only_if_nothing_of_it_was_sent(written: int) -> None:
+async def test_a_request_is_resent_only_if_none_of_it_was_sent(written: int) -> None:
     async with connected(Rep(), Req(req_relaxed=True, reconnect_ivl=1)) as (rep, req):
         (pipe,) = req._pipes
         link: Any = pipe.link

@@ -24,7 +24,7 @@ def company(*, sign: bool = False) -> tuple[SealedGroup, SealedGroup]:
 
 
 @pytest.mark.parametrize("sign", [False, True])
-async def test_messages_cross_udp(sign: bool) -> None:
+async def test_messages_are_delivered_over_udp(sign: bool) -> None:
     speaker, listener = company(sign=sign)
     async with (
         asyncio.timeout(60),
@@ -47,7 +47,7 @@ async def test_messages_cross_udp(sign: bool) -> None:
             await radio.send(bytes(8192), group="weather")
 
 
-async def test_messages_cross_pgm() -> None:
+async def test_messages_are_delivered_over_pgm() -> None:
     speaker, listener = company()
     endpoint = "epgm://127.0.0.1;239.192.7.7:17171"
     async with (
@@ -64,7 +64,7 @@ async def test_messages_cross_pgm() -> None:
         assert [await dish.recv() for _ in sent] == sent
 
 
-async def test_a_stranger_gets_nothing_and_what_it_sends_is_told() -> None:
+async def test_an_outsider_receives_nothing_and_its_messages_are_reported() -> None:
     speaker, listener = company()
     async with (
         asyncio.timeout(60),

@@ -44,7 +44,7 @@ def test_cancelled_calls_and_reconnects_lose_nothing(on_uvloop: Run, endpoint: s
     on_uvloop(main())
 
 
-def test_sealed_questions_are_answered(on_uvloop: Run) -> None:
+def test_sealed_requests_are_answered(on_uvloop: Run) -> None:
     async def main() -> None:
         keys = CurveKeys.generate()
         ask = Req(security=CurveClient(CurveKeys.generate(), keys.public))
@@ -57,7 +57,7 @@ def test_sealed_questions_are_answered(on_uvloop: Run) -> None:
     on_uvloop(main())
 
 
-def test_subscribers_get_what_they_asked_for(on_uvloop: Run) -> None:
+def test_subscribers_get_their_topics(on_uvloop: Run) -> None:
     async def main() -> None:
         async with connected(Pub(), Sub(), Sub()) as (pub, *subs):
             for sub in subs:
@@ -71,7 +71,7 @@ def test_subscribers_get_what_they_asked_for(on_uvloop: Run) -> None:
     on_uvloop(main())
 
 
-def test_nodes_meet_and_hear_each_other(on_uvloop: Run) -> None:
+def test_nodes_discover_each_other_and_exchange_messages(on_uvloop: Run) -> None:
     async def main() -> None:
         failures: list[dict[str, Any]] = []
         asyncio.get_running_loop().set_exception_handler(lambda _, context: failures.append(context))

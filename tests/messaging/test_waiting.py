@@ -1,4 +1,4 @@
-"""Waiting: first come first woken, and no wake-up is lost to a cancellation."""
+"""Waiting: waiters wake in FIFO order, and no wake-up is lost to a cancellation."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ async def test_a_cancelled_waiter_leaves_the_queue() -> None:
     assert not queue
 
 
-async def test_failure_reaches_who_waits_and_who_comes_later() -> None:
+async def test_failure_reaches_current_and_later_waiters() -> None:
     queue = WaitQueue()
     task = asyncio.create_task(queue.wait())
     await settle()
@@ -69,7 +69,7 @@ async def test_failure_reaches_who_waits_and_who_comes_later() -> None:
         await queue.wait()
 
 
-async def test_a_resumed_waiter_goes_on_before_the_call_returns() -> None:
+async def test_a_resumed_waiter_runs_before_the_call_returns() -> None:
     queue, log = ResumingQueue(), list[str]()
 
     async def wait(name: str) -> None:
@@ -93,7 +93,7 @@ async def test_a_resumed_waiter_goes_on_before_the_call_returns() -> None:
         assert log[3:] == ["third"]
 
 
-async def test_resuming_passes_over_who_was_cancelled() -> None:
+async def test_resuming_skips_cancelled_waiters() -> None:
     queue = ResumingQueue()
     cancelled, waiting = asyncio.create_task(queue.wait()), asyncio.create_task(queue.wait())
     await settle()
@@ -103,7 +103,7 @@ async def test_resuming_passes_over_who_was_cancelled() -> None:
     assert cancelled.cancelled()
 
 
-def test_a_resumed_task_that_ends_the_program_does_not_interrupt_who_resumed_it() -> None:
+def test_a_resumed_task_that_ends_the_program_does_not_interrupt_the_caller() -> None:
     log: list[str] = []
 
     async def main() -> None:

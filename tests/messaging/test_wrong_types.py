@@ -1,4 +1,4 @@
-"""What is no message, topic or endpoint is refused in words, and never turned into something else."""
+"""Invalid messages, topics and endpoints are refused with a clear error, and never coerced."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ async def test_a_message_is_bytes_or_a_sequence_of_frames(message: Any) -> None:
             await push.send_many([message])
 
 
-def test_a_table_of_passwords_is_no_authenticator() -> None:
+def test_a_table_of_passwords_is_not_an_authenticator() -> None:
     table: Any = {"user": "password"}
     with pytest.raises(OptionError, match="Passwords"):
         Push(security=PlainServer(table))

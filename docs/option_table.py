@@ -1,4 +1,4 @@
-"""The documentation's table of options, made from the declarations: `python -m covey.messaging.option_table`."""
+"""Generates `docs/options.md` from the option declarations: `python -m docs.option_table > docs/options.md`."""
 
 from __future__ import annotations
 
@@ -6,14 +6,13 @@ import sys
 from typing import Any
 
 import covey.messaging as patterns
+from covey.messaging.socket import Socket
+from covey.messaging.socket_options import ABSENT, SocketOptions
 from covey.options import Option
 
-from .socket import Socket
-from .socket_options import ABSENT, SocketOptions
+_HEAD = """# Socket options
 
-_HEAD = """# Options of sockets
-
-Made from the declarations by `python -m covey.messaging.option_table`; do not edit.
+Generated from the declarations by `python -m docs.option_table`; do not edit.
 
 Options are keyword arguments of every socket type and attributes of every socket, under ZeroMQ's names in
 lower case and in ZeroMQ's units. Set them before `bind` and `connect`; `sndhwm`, `rcvhwm`, `linger` and
@@ -59,7 +58,7 @@ def render() -> str:
         "| --- | --- | --- | --- | --- | --- | --- |",
         *[_row(option, types) for option, types in all_options()],
         "",
-        "## Options of libzmq that are not here",
+        "## Unsupported libzmq options",
         "",
         "| option | why |",
         "| --- | --- |",
