@@ -1,1 +1,1 @@
-"""Discovery: media that report sightings of nodes, and the directory that stores them."""
+"""Discovery: backends that report sightings of nodes, and the directory that stores them."""

@@ -1,7 +1,7 @@
-"""The directory: one record for each reported node, merged from all media and interfaces.
+"""The directory: one record for each reported node, merged from all backends and interfaces.
 
 It does no I/O: it receives sightings and returns changes. Sightings can be forged, so a flood of them can displace
-records, except those of nodes that the owner marked by `node_connected`.
+records, except those of nodes that the owner marked with `node_connected`.
 """
 
 from __future__ import annotations
@@ -18,9 +18,9 @@ from covey.values import Value
 from .sighting import Sighting
 
 _ENDPOINTS_PER_NODE = 8
-"""Endpoints stored for one node; the one that was reported longest ago is dropped first."""
-_HEADERS_KEPT = 4096
-"""Characters of headers that are kept after a node disconnected; longer ones are dropped."""
+"""Maximum number of endpoints stored per node; the least recently reported one is evicted."""
+_MAX_KEPT_HEADERS = 4096
+"""Maximum length of the headers kept after a node disconnects; longer ones are dropped."""
 
 
 class ChangeKind(enum.Enum):
@@ -33,7 +33,7 @@ class ChangeKind(enum.Enum):
     DEPARTED = "departed"
     """The node said goodbye; its record is removed unless the owner is connected to it."""
     FORGOTTEN = "forgotten"
-    """The record was displaced by others, or the node was silent for too long."""
+    """The record was evicted, or the node was silent for too long."""
     SUPERSEDED = "superseded"
     """Another node now uses its only endpoint: the program there was restarted."""
     CONFLICT = "conflict"
@@ -42,12 +42,12 @@ class ChangeKind(enum.Enum):
     """Another connected node has the same name; both records stay."""
 
 
-class Whereabouts(Value):
+class EndpointRecord(Value):
     """One endpoint of a node."""
 
     endpoint: str
     via: str
-    """The medium of the last report."""
+    """The backend of the last report."""
     interface: str | None
     seen: float
     """Time of the last report, in monotonic seconds."""
@@ -57,14 +57,14 @@ class NodeRecord(Value):
     """The record of one node."""
 
     uuid: UUID
-    whereabouts: tuple[Whereabouts, ...]
+    whereabouts: tuple[EndpointRecord, ...]
     """Newest endpoint last."""
     public_key: bytes | None
     """The first proven key; later ones do not replace it."""
     claimed_key: bytes | None
     headers: Mapping[str, str]
     via: tuple[str, ...]
-    """All media that reported it, in order of their first report."""
+    """All backends that reported it, in order of their first report."""
     first_seen: float
     last_seen: float
     """Monotonic seconds."""
@@ -74,7 +74,7 @@ class NodeRecord(Value):
 
 
 class Change(Value):
-    """One change, with the record after it (for departures: before it)."""
+    """One change, with the record after it (or before it, for departures)."""
 
     kind: ChangeKind
     record: NodeRecord
@@ -84,7 +84,7 @@ class Directory:
     """The records of all nodes that one node has found.
 
     Args:
-        limit: maximum of records; the unconnected node that was seen longest ago is dropped first.
+        limit: maximum number of records; the least recently seen unconnected node is evicted.
         patience: seconds of silence after which the record of an unconnected node is removed.
     """
 
@@ -165,8 +165,8 @@ class Directory:
         """Mark a node as no longer connected; the record stays for `patience`."""
         record = self._connected.pop(uuid, None)
         if record is not None:
-            self._unname(record)
-            is_long = sum(map(len, record.headers.values())) > _HEADERS_KEPT
+            self._unindex_name(record)
+            is_long = sum(map(len, record.headers.values())) > _MAX_KEPT_HEADERS
             headers = {} if is_long else record.headers
             self._others[uuid] = replace(record, is_connected=False, last_seen=now, headers=headers)
 
@@ -175,7 +175,7 @@ class Directory:
         record = self._connected.pop(uuid, None) or self._others.pop(uuid, None)
         if record is None:
             return []
-        self._unname(record)
+        self._unindex_name(record)
         self._release(record)
         return [Change(ChangeKind.DEPARTED, record)]
 
@@ -196,7 +196,7 @@ class Directory:
         return Change(ChangeKind.FORGOTTEN, record)
 
     def _appear(self, sighting: Sighting, endpoint: str, now: float) -> list[Change]:
-        """Create a record; drop another one if the directory is full."""
+        """Create a record; evict another if the directory is full."""
         changes: list[Change] = []
         if len(self) >= self._limit:
             if not self._others:
@@ -210,7 +210,7 @@ class Directory:
     def _merged(self, record: NodeRecord, sighting: Sighting, endpoint: str, now: float) -> NodeRecord:
         """Return the record, updated from a sighting."""
         others = (one for one in record.whereabouts if one.endpoint != endpoint)
-        places = (*others, Whereabouts(endpoint, sighting.via, sighting.interface, now))
+        places = (*others, EndpointRecord(endpoint, sighting.via, sighting.interface, now))
         if len(places) > _ENDPOINTS_PER_NODE:
             self._vacate(record.uuid, places[0].endpoint)
         return replace(
@@ -236,8 +236,8 @@ class Directory:
         del self._others[former.uuid]
         return [Change(ChangeKind.SUPERSEDED, former)]
 
-    def _unname(self, record: NodeRecord) -> None:
-        """Remove a node from the connected nodes of its name."""
+    def _unindex_name(self, record: NodeRecord) -> None:
+        """Remove a node from the index of connected nodes by name."""
         bearers = self._named.get(record.name)
         if bearers is not None:
             bearers.discard(record.uuid)
@@ -245,7 +245,7 @@ class Directory:
                 del self._named[record.name]
 
     def _release(self, record: NodeRecord) -> None:
-        """Remove a node from its endpoints."""
+        """Remove a node from the index of endpoints."""
         for place in record.whereabouts:
             self._vacate(record.uuid, place.endpoint)
 

@@ -14,14 +14,14 @@ from covey.system.netlink import LONGEST, subscribe, tells_of_change
 from covey.system.readers import socket_watcher
 
 _SETTLE = 0.1
-"""Seconds to wait after the first notification: a new interface causes several."""
+"""Debounce time in seconds after the first notification, since a new interface causes several."""
 _PER_WAKEUP = 32
 
 _logger = logging.getLogger(__name__)
 
 
 class InterfaceWatch:
-    """Calls `on_change` in the loop's thread, once for changes that follow each other closely.
+    """Calls `on_change` in the loop's thread, once per burst of changes.
 
     Args:
         poll_every: seconds between polls, on systems without notifications.
@@ -48,12 +48,12 @@ class InterfaceWatch:
         except OSError as error:
             _logger.debug("interfaces are polled every %s s: %s", self._poll_every, error.strerror or error)
             self._seen = list_interfaces()
-            self._look_later()
+            self._schedule_poll()
             return
         socket_watcher(asyncio.get_running_loop()).add_reader(self._socket, self._readable)
 
     def stop(self) -> None:
-        """Stop watching; `on_change` is not called any more."""
+        """Stop watching; `on_change` is no longer called."""
         if self._pending is not None:
             self._pending.cancel()
             self._pending = None
@@ -62,11 +62,11 @@ class InterfaceWatch:
             self._socket.close()
             self._socket = None
 
-    def _look_later(self) -> None:
-        self._pending = asyncio.get_running_loop().call_later(self._poll_every, self._look)
+    def _schedule_poll(self) -> None:
+        self._pending = asyncio.get_running_loop().call_later(self._poll_every, self._poll)
 
-    def _look(self) -> None:
-        self._look_later()
+    def _poll(self) -> None:
+        self._schedule_poll()
         seen, self._seen = self._seen, list_interfaces()
         if seen != self._seen:
             self._on_change()

@@ -16,10 +16,10 @@ from covey.system.interfaces import list_interfaces
 from covey.values import Value
 
 INNER = "belongs to containers or virtual machines"
-"""Reason for not using an interface."""
+"""The reason given for skipping a container or VM interface."""
 _LOOPBACK = "127.0.0.1"
 _DOWN, _NO_ADDRESS = _TEMPORARY = "is down", "has no IPv4 address"
-"""Temporary reasons."""
+"""Reasons that may go away."""
 MUTE = "cannot multicast"
 """Reason for not using an IPv6 address."""
 _INNER_NAME = re.compile(
@@ -27,7 +27,7 @@ _INNER_NAME = re.compile(
     r"ovs-|genev_|dummy|tap|(?:vnet|cbr|ifb)\d+$|"
     r"vEthernet|VirtualBox Host-Only|VMware (?:Network|Virtual Ethernet) Adapter|Hyper-V Virtual Ethernet"
 )
-"""Prefixes of interface names that belong to containers and virtual machines; the last ones are Windows'."""
+"""Prefixes of interface names that belong to containers and virtual machines; the last ones are for Windows."""
 _REAL_BRIDGE = "br-lan"
 """The LAN bridge of OpenWrt."""
 _TUNNEL_NAME = re.compile(
@@ -65,7 +65,7 @@ class Candidate(Value):
 
 
 def as_pins(interfaces: str | Sequence[str]) -> tuple[str, ...]:
-    """Return the pins of an application (one, several or none) as a tuple."""
+    """Normalize the application's pins (one, several or none) to a tuple."""
     return (interfaces,) if isinstance(interfaces, str) else tuple(interfaces)
 
 
@@ -87,8 +87,8 @@ def usable_interfaces(pins: Sequence[str] = (), *, ipv6: bool | None = None) -> 
 
 
 def present_interfaces(pins: Sequence[str] = (), *, ipv6: bool | None = None) -> list[Interface]:
-    """Return the interfaces that a node uses at present: the loopback while there is no network, none while its pins
-    are unavailable.
+    """Return the interfaces that a node currently uses: the loopback while there is no network, none while its pins are
+    unavailable.
 
     Raises:
         InterfaceError: a pin is unknown, or can never be used.
@@ -118,24 +118,24 @@ def routable_addresses(pins: Sequence[str] = ()) -> tuple[list[str], list[str]]:
         if not _is_pinned(row, pins) or not row.address or not row.has(Flag.UP) or row.is_link_local:
             continue
         if pins or not row.has(Flag.LOOPBACK):
-            (others if not pins and _unwanted(row) else usual).append(row.address)
+            (others if not pins and _why_skipped(row) else usual).append(row.address)
     return usual, others
 
 
 def choose(
     interfaces: Iterable[Interface], pins: Sequence[str] = (), *, ipv6: bool | None = None
 ) -> list[Candidate]:
-    """Decide for each interface whether to use it. Raises InterfaceError: a pin is unknown, or cannot be used."""
+    """Decide for each interface whether to use it. Raises InterfaceError if a pin is unknown, or cannot be used."""
     rows = list(interfaces)
     meant = [_on_link(pin, rows) for pin in pins]
-    candidates = _without_twins(_judge(row, meant) for row in rows)
+    candidates = _without_duplicates(_classify(row, meant) for row in rows)
     candidates = _with_ipv6(candidates, ipv6=ipv6)
     for pin, name in zip(pins, meant, strict=True):
         matches = [candidate for candidate in candidates if _is_named(candidate.interface, name)]
         if not matches:
             from covey.transports.lookup import numeric_family  # imported here, as only errors need it
 
-            # An address may be assigned later, by DHCP for example; an unknown name is a typing error.
+            # An address may be assigned later, by DHCP for example; an unknown name is a typo.
             kind = InterfaceAway if numeric_family(pin) else InterfaceError
             raise kind(pin, f"no such interface or address here; there are {_known(rows)}")
         if not any(candidate.is_used or candidate.reason == _TWIN for candidate in matches):
@@ -157,7 +157,7 @@ def _on_link(pin: str, rows: Iterable[Interface]) -> str:
 _TWIN = "has another address in the same network, which is used"
 
 
-def _without_twins(candidates: Iterable[Candidate]) -> list[Candidate]:
+def _without_duplicates(candidates: Iterable[Candidate]) -> list[Candidate]:
     """Keep one address per interface and network, as a second one would make each node appear twice."""
     seen: set[tuple[int, IPv4Network]] = set()
     kept: list[Candidate] = []
@@ -173,7 +173,7 @@ def _without_twins(candidates: Iterable[Candidate]) -> list[Candidate]:
 
 
 def _with_ipv6(candidates: Iterable[Candidate], *, ipv6: bool | None) -> list[Candidate]:
-    """Exclude IPv6 if it is switched off, or not needed beside IPv4."""
+    """Exclude IPv6 if it is switched off, or not needed alongside IPv4."""
     judged = list(candidates)
     has_ipv4 = {one.interface.index for one in judged if one.is_used and one.interface.family == 4}
     for position, candidate in enumerate(judged):
@@ -186,20 +186,20 @@ def _with_ipv6(candidates: Iterable[Candidate], *, ipv6: bool | None) -> list[Ca
     return judged
 
 
-def _judge(interface: Interface, pins: Sequence[str]) -> Candidate:
-    """Return whether one row is used, and why."""
+def _classify(interface: Interface, pins: Sequence[str]) -> Candidate:
+    """Decide whether to use one row, and give the reason."""
     if not _is_pinned(interface, pins):
         return Candidate(interface, is_used=False, reason="was not selected")
-    obstacle = _impossible(interface)
+    obstacle = _why_unusable(interface)
     if not obstacle and not pins:
-        obstacle = _has_no_broadcast(interface) or _unwanted(interface)
+        obstacle = _has_no_broadcast(interface) or _why_skipped(interface)
     if obstacle:
         return Candidate(interface, is_used=False, reason=obstacle)
     reason = "is up and can broadcast" if interface.family == 4 else "is up and can multicast"
     return Candidate(interface, is_used=True, reason="was selected" if pins else reason)
 
 
-def _impossible(interface: Interface) -> str:
+def _why_unusable(interface: Interface) -> str:
     """Return why the interface can never be used, even if selected, or an empty string."""
     if not interface.has(Flag.UP):
         return _DOWN
@@ -208,11 +208,11 @@ def _impossible(interface: Interface) -> str:
     if not interface.address:
         return _NO_ADDRESS
     if interface.family == 6:
-        return _impossible_ipv6(interface)
+        return _why_unusable_ipv6(interface)
     return ""
 
 
-def _impossible_ipv6(interface: Interface) -> str:
+def _why_unusable_ipv6(interface: Interface) -> str:
     if not interface.is_link_local:
         return "is not needed: beacons use the link-local address"
     return "" if interface.has(Flag.MULTICAST) else MUTE
@@ -227,7 +227,7 @@ def _has_no_broadcast(interface: Interface) -> str:
     return "" if interface.broadcast else f"cannot broadcast (its network is a /{interface.prefix_length})"
 
 
-def _unwanted(interface: Interface) -> str:
+def _why_skipped(interface: Interface) -> str:
     """Return why an interface is used only if selected, or an empty string."""
     if interface.has(Flag.LOOPBACK):
         return "is the loopback, used only when selected"
@@ -242,7 +242,7 @@ def _unwanted(interface: Interface) -> str:
     if interface.name.startswith(_REAL_BRIDGE) or not all(map(_INNER_NAME.match, interface.ports)):
         return ""
     if interface.has_gateway:
-        return ""  # Hyper-V's external switches, by which Windows itself reaches the network
+        return ""  # Hyper-V's external switches, through which Windows itself reaches the network
     if _INNER_NAME.match(interface.name) or _INNER_NAME.match(interface.label) or interface.ports:
         return INNER
     return "is a bridge without ports" if interface.kind == "bridge" else ""

@@ -1,4 +1,4 @@
-"""The interface of discovery media, which announce a node and report others."""
+"""The interface of discovery backends, which announce a node and report others."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 
 class Announcement(Value):
-    """What a node announces of itself on all media."""
+    """What a node announces about itself on all backends."""
 
     _unshown: ClassVar = frozenset({"announcer"})
 
@@ -29,15 +29,15 @@ class Announcement(Value):
     """CURVE public key, 32 bytes, in protected meshes."""
     headers: Mapping[str, str] = field(default_factory=dict)
     announcer: Announcer | None = None
-    """The node's announcer, for media that find nodes without a connection (only beacons do)."""
+    """The node's announcer, for backends that find nodes without a connection (only beacons do)."""
 
 
 SightingSink = Callable[[Sighting], None]
-"""Called in the loop's thread, must not block and must not raise."""
+"""Called in the loop's thread. It must neither block nor raise."""
 
 
 class DiscoverySource(Protocol):
-    """A running medium: announces the node while its context is open, and passes sightings to its sink.
+    """A running backend: announces the node while its context is open, and passes sightings to its sink.
 
     Leaving the context sends a goodbye.
     """

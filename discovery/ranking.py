@@ -1,4 +1,4 @@
-"""Sorts the endpoints of a node by the order in which to try them."""
+"""Sorts a node's endpoints into the order in which to try them."""
 
 from __future__ import annotations
 
@@ -13,8 +13,8 @@ if TYPE_CHECKING:
     from covey.system.interface import Interface
 
 _SAME_HOST, _SAME_NETWORK, _SAME_LINK, _ELSEWHERE, _OTHER_LOOPBACK = range(5)
-_FRESH = 2.0
-"""Seconds for which the list of our interfaces is reused."""
+_CACHE_LIFETIME = 2.0
+"""Seconds for which the list of our interfaces is cached."""
 
 
 class Ranker:
@@ -26,7 +26,7 @@ class Ranker:
 
     def __init__(self, pins: Sequence[str]) -> None:
         self._pins = tuple(pins)
-        self._looked = -_FRESH
+        self._cached_at = -_CACHE_LIFETIME
         self._interfaces: Sequence[Interface] = ()
 
     def __call__(self, endpoints: Sequence[str]) -> list[str]:
@@ -36,8 +36,8 @@ class Ranker:
         from .interfaces import present_interfaces
 
         now = time.monotonic()
-        if now - self._looked > _FRESH:
-            self._looked = now
+        if now - self._cached_at > _CACHE_LIFETIME:
+            self._cached_at = now
             try:
                 self._interfaces = present_interfaces(self._pins)
             except InterfaceError:
@@ -47,7 +47,7 @@ class Ranker:
 
 
 def rank_endpoints(endpoints: Iterable[str], interfaces: Sequence[Interface]) -> list[str]:
-    """Return endpoints sorted by how likely we can reach them; equal ones keep their order.
+    """Return endpoints sorted by how likely they are to be reachable. The sort is stable.
 
     This host's own addresses come first, then those in our networks, link-local IPv6 on our links, and everything
     behind a router. Loopback addresses come last: unless we use the loopback ourselves, they belong to another host.

@@ -14,16 +14,16 @@ from covey.transports.lookup import SocketAddress, lookup
 from .interfaces import routable_addresses
 
 _LOOPBACK = "127.0.0.1"
-_EVERYBODY = IPv4Address("255.255.255.255")
+_UNROUTED_TARGETS = IPv4Address("255.255.255.255")
 _ELSEWHERE: tuple[SocketAddress, ...] = (
     (socket.AF_INET, ("192.0.2.1", 9)),
     (socket.AF_INET6, ("2001:db8::1", 9, 0, 0)),
 )
-"""Addresses without a host (RFC 5737, RFC 3849), used to look up the default route. Nothing is sent."""
+"""Documentation addresses (RFC 5737, RFC 3849), used to look up the default route. Nothing is sent to them."""
 
 
 async def address_towards(endpoint: str, pins: Sequence[str] = ()) -> str:
-    """Return our address on the way to `tcp://host:port`, as `own_address` does.
+    """Return our source address for reaching `tcp://host:port`, as `own_address` does.
 
     Raises:
         EndpointError: the endpoint is invalid.
@@ -51,7 +51,7 @@ def own_address(pins: Sequence[str] = (), towards: Iterable[SocketAddress] = ())
 
 
 def source_towards(target: SocketAddress) -> str:
-    """Return our address on the way to another one, without zone; empty if there is no route.
+    """Return our source address for reaching another address, without zone; empty if there is no route.
 
     Looks up the route by connecting a UDP socket, which sends nothing.
     """
@@ -65,14 +65,14 @@ def source_towards(target: SocketAddress) -> str:
 
 
 def check_host(host: str) -> None:
-    """Check an address to announce; an empty one means to determine it.
+    """Check an address to announce; an empty one means auto-detect.
 
     Raises:
-        OptionError: it is neither the address of one host, nor a name of up to 253 letters.
+        OptionError: it is neither the address of one host, nor a name of up to 253 characters.
     """
     if host and not is_reachable(f"tcp://{TcpAddress(host, 1)}"):
         raise OptionError(
-            "host", f"must be one host's address, or a name of up to 253 letters; got {host[:40]!r}"
+            "host", f"must be one host's address, or a name of up to 253 characters; got {host[:40]!r}"
         )
 
 
@@ -86,6 +86,6 @@ def is_reachable(endpoint: object) -> bool:
         return False
     if address.is_numeric:
         ip = ip_address(address.host)
-        if ip.is_multicast or ip.is_unspecified or ip == _EVERYBODY:
+        if ip.is_multicast or ip.is_unspecified or ip == _UNROUTED_TARGETS:
             return False
     return address.source is None

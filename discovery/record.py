@@ -9,10 +9,10 @@ from covey.values import Value
 
 
 class Discard(enum.Enum):
-    """Why a medium ignored something that it received."""
+    """Why a backend ignored something that it received."""
 
     MALFORMED = "malformed"
-    """The first octets are covey's, but the rest is invalid."""
+    """The first bytes are covey's, but the rest is invalid."""
     FOREIGN = "foreign"
     """It belongs to another protocol, mesh or secret."""
 

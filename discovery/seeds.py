@@ -6,7 +6,7 @@ from covey.endpoint import parse_tcp
 from covey.errors import EndpointError
 
 SEED_PORT = 5670
-"""Default TCP port of seeds; the number of the beacon's UDP port."""
+"""Default TCP port of seeds; the same number as the beacon's UDP port."""
 
 
 def seed_endpoint(seed: str) -> str:

@@ -1,4 +1,4 @@
-"""Sightings: the reports of all discovery media that a node is at an endpoint, or said goodbye."""
+"""Sightings: a discovery backend's report that a node is at an endpoint, or has said goodbye."""
 
 from __future__ import annotations
 
@@ -13,19 +13,19 @@ from covey.values import Value
 UUID_VERSION = 8
 """UUID version of nodes that announce (RFC 9562, section 5.8): a node that receives their plain beacon waits for the
 announcement."""
-_VERSION_AT, _VARIANT_AT = 76, 62
+_VERSION_OFFSET, _VARIANT_OFFSET = 76, 62
 _VARIANT = 0b10
 """UUID variant of RFC 9562, section 4.1."""
 
 
 class Place:
-    """The source of a datagram. Hot: made for each datagram.
+    """The source of a datagram. One is created per datagram, so it must be cheap.
 
     Attributes:
         host: numeric address, without zone.
         port: UDP port.
         interface: name of the interface that leads there; empty if the kernel selects it.
-        index: number of the interface; 0 if it is unknown.
+        index: the interface index; 0 if it is unknown.
     """
 
     __slots__ = ("host", "index", "interface", "port")
@@ -47,15 +47,15 @@ class Place:
 
 
 class Sighting(Value):
-    """One report about one node from one medium."""
+    """One report about one node from one backend."""
 
     uuid: UUID
     via: str
-    """The medium: beacon, mdns, gossip, tipc, etcd, seed, manual."""
+    """The backend: beacon, mdns, gossip, tipc, etcd, seed, manual."""
     endpoint: str | None
     """Where it can be reached, such as `tcp://10.0.0.1:49152`; None if it said goodbye."""
     public_key: bytes | None = None
-    """The public key if the medium's seal proves it, else None."""
+    """The public key if the backend's seal proves it, else None."""
     claimed_key: bytes | None = None
     """The public key in an unsealed report (a ZRE beacon of version 3), which can be forged."""
     interface: str | None = None
@@ -64,7 +64,7 @@ class Sighting(Value):
     """Numeric address of the report's sender; also set for a goodbye."""
     headers: Mapping[str, str] = field(default_factory=dict)
     out_of_reach: bool = False
-    """For a departure: the medium lost contact, so the node may still be alive."""
+    """For a departure: the backend lost contact, so the node may still be alive."""
     interval: float | None = None
     """Seconds between announcements, as the node reports them."""
 
@@ -77,10 +77,10 @@ class Sighting(Value):
 def new_uuid(random: Callable[[int], bytes]) -> UUID:
     """Return a uuid for a node that announces itself: random except for six bits (RFC 9562, section 5.8)."""
     number = int.from_bytes(random(16), "big")
-    number = number & ~(0xF << _VERSION_AT) | UUID_VERSION << _VERSION_AT
-    return UUID(int=number & ~(0x3 << _VARIANT_AT) | _VARIANT << _VARIANT_AT)
+    number = number & ~(0xF << _VERSION_OFFSET) | UUID_VERSION << _VERSION_OFFSET
+    return UUID(int=number & ~(0x3 << _VARIANT_OFFSET) | _VARIANT << _VARIANT_OFFSET)
 
 
 def announces(uuid: UUID) -> bool:
-    """Whether a node with this uuid announces itself, so that it need not be connected to."""
-    return uuid.int >> _VERSION_AT & 0xF == UUID_VERSION
+    """Whether a node with this uuid announces itself, so that no connection is needed to learn about it."""
+    return uuid.int >> _VERSION_OFFSET & 0xF == UUID_VERSION

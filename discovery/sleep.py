@@ -1,4 +1,4 @@
-"""Detects that the machine was suspended, from two clocks of which only one advances meanwhile."""
+"""Detects that the machine was suspended, by comparing two clocks of which only one advances during suspend."""
 
 from __future__ import annotations
 
@@ -6,8 +6,8 @@ import sys
 import time
 from collections.abc import Callable
 
-_SHORTEST = 1.0
-"""Seconds; shorter differences are caused by scheduling."""
+_MIN_SUSPEND = 1.0
+"""Minimum difference in seconds that counts as a suspend. Smaller ones are caused by scheduling."""
 
 
 class SleepDetector:
@@ -26,7 +26,7 @@ class SleepDetector:
         """Return for how many seconds the machine was suspended since the last call."""
         gap, self._gap = self._gap, self._difference()
         sleep = self._gap - gap
-        return sleep if sleep >= _SHORTEST else 0.0
+        return sleep if sleep >= _MIN_SUSPEND else 0.0
 
     def _difference(self) -> float:
         awake, total = self._clocks()

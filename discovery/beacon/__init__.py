@@ -1,6 +1,6 @@
-"""Beacons: small UDP datagrams by which nodes of one LAN find each other (RFC 36).
+"""Beacons: small UDP datagrams with which nodes on one LAN find each other (RFC 36).
 
-Each name is imported at its first use, as a starting node needs few of them.
+Each name is imported on first use, because a node needs few of them at startup.
 """
 
 # ruff: noqa: I001 - one import per module, not per name

@@ -5,8 +5,8 @@
     0      3   4                20      22                     54
     | "ZRE" | v |  uuid (16)     | port  | public key (32), v = 3 |
 
-`v` is 1 without and 3 with a key. The port is in network order; zero means goodbye.
-Source: RFC 36, "UDP Beacon Framing and Protocol"; the key as Zyre appends it.
+`v` is 1 without and 3 with a key. The port is in network byte order; zero means goodbye. Source: RFC 36, "UDP Beacon
+Framing and Protocol"; the key as Zyre appends it.
 """
 
 from __future__ import annotations
@@ -30,18 +30,19 @@ czmq joins it if ZSYS_IPV4_MCAST_ADDRESS is set to it."""
 MULTICAST_V6 = "ff02::1"
 """All nodes of the link; czmq uses this address over IPv6."""
 PREFIX = b"ZRE"
-"""First octets of every open beacon."""
+"""Prefix of every open beacon."""
 VERSION_OPEN = 1
 """Header, uuid, port."""
 VERSION_KEYED = 3
 """The same, followed by a CURVE public key."""
 OPEN_LENGTH = 22
 KEYED_LENGTH = 54
-LONGEST_DATAGRAM = 1472
-"""Octets; longer datagrams are not covey's, and the receive buffer truncates them."""
+MAX_DATAGRAM_SIZE = 1472
+"""Maximum datagram size in bytes. Longer datagrams are not covey's, and the receive buffer truncates them."""
 BEACON_EVERY = 4
-"""Intervals between plain beacons in large meshes; even, so that of two alternating modes it is always broadcast,
-which other programs receive."""
+"""Number of intervals between plain beacons in large meshes. It is even, so that with two alternating modes the beacon
+always falls on broadcast, which other programs receive.
+"""
 
 _OPEN = struct.Struct("!3sB16sH")
 _KEYED = struct.Struct("!3sB16sH32s")
@@ -55,9 +56,9 @@ class Beacon(Value):
     port: int
     """TCP port of the sender's mesh endpoint; 0 means goodbye."""
     public_key: bytes | None = None
-    """32 octets; proven only if there is a `sequence`."""
+    """32 bytes; proven only if there is a `sequence`."""
     sequence: int | None = None
-    """Grows with each datagram of one sender; None if beacons can be forged (open meshes)."""
+    """Increases with each datagram from a sender; None if beacons can be forged (open meshes)."""
 
 
 class MalformedBeacon(ValueError):
@@ -65,7 +66,7 @@ class MalformedBeacon(ValueError):
 
 
 def encode(beacon: Beacon) -> bytes:
-    """Return the datagram: 22 octets, or 54 with a key."""
+    """Return the datagram: 22 bytes, or 54 with a key."""
     if beacon.public_key is None:
         return _OPEN.pack(PREFIX, VERSION_OPEN, beacon.uuid.bytes, beacon.port)
     return _KEYED.pack(PREFIX, VERSION_KEYED, beacon.uuid.bytes, beacon.port, beacon.public_key)
@@ -75,7 +76,7 @@ def decode(datagram: bytes) -> Beacon:
     """Return the beacon in a datagram.
 
     Raises:
-        MalformedBeacon: it is not a beacon of version 1 or 3, or has a wrong length or an invalid key.
+        MalformedBeacon: it is not a beacon of version 1 or 3, or has the wrong length or an invalid key.
     """
     if len(datagram) == OPEN_LENGTH:
         prefix, version, uuid, port = _OPEN.unpack(datagram)
@@ -83,19 +84,19 @@ def decode(datagram: bytes) -> Beacon:
             return Beacon(UUID(bytes=uuid), port)
     elif len(datagram) == KEYED_LENGTH:
         prefix, version, uuid, port, key = _KEYED.unpack(datagram)
-        # Open meshes have no keys, and load nothing of security.
+        # Open meshes have no keys, so they never import the security package.
         from covey.security.z85 import is_canonical_key
 
         if prefix == PREFIX and version == VERSION_KEYED and key != _NO_KEY and is_canonical_key(key):
             return Beacon(UUID(bytes=uuid), port, key)
-    raise MalformedBeacon(f"not an open beacon: {len(datagram)} octets starting {datagram[:4].hex()}")
+    raise MalformedBeacon(f"not an open beacon: {len(datagram)} bytes starting {datagram[:4].hex()}")
 
 
 class OpenBeacons:
     """ZRE beacons that any program can read and forge: version 3 with a public key, else 1."""
 
     def encode(self, announcement: Announcement, *, departing: bool) -> bytes:
-        """Return one datagram of 22 or 54 octets."""
+        """Return one datagram of 22 or 54 bytes."""
         port = 0 if departing else announcement.port
         return encode(Beacon(announcement.uuid, port, announcement.public_key))
 

@@ -1,4 +1,4 @@
-"""The beacon engine without sockets and clocks: decides what to send and when, and interprets datagrams."""
+"""The sans-I/O beacon engine: decides what to send and when, and interprets received datagrams."""
 
 from __future__ import annotations
 
@@ -21,15 +21,15 @@ from .routes import Mode, Route
 if TYPE_CHECKING:
     from .replay import ReplayGuard
 
-_OVERTAKEN = 16
-"""Beacons of one sender that a newer one, received on another interface, may have overtaken."""
-_STRANGERS_AT_ONCE = 500.0
+_MAX_REORDERING = 16
+"""How many of a sender's beacons may be overtaken by a newer one that arrives on another interface."""
+_UNKNOWN_NODE_BURST = 500.0
 _ADDRESSES = 256
-"""Unknown nodes that one address may report at once, and the number of addresses for which that is counted."""
-_STRANGERS_TOGETHER = (200.0, 2000.0)
-"""Unknown nodes that all addresses together may report: a second, and at once."""
-_NEARLY = 0.9
-"""Share of an interval after which the next beacon is due: timers are not exact."""
+"""Burst of unknown nodes that one address may report, and the number of addresses that are tracked."""
+_GLOBAL_UNKNOWN_NODE_LIMIT = (200.0, 2000.0)
+"""Rate per second and burst of unknown nodes that all addresses together may report."""
+_DUE_FRACTION = 0.9
+"""Fraction of an interval after which the next beacon counts as due, since timers are inexact."""
 
 
 class BeaconStatistics(Value):
@@ -39,30 +39,30 @@ class BeaconStatistics(Value):
     received: int = 0
     """All datagrams that arrived on the interfaces in use."""
     own: int = 0
-    """Our own, received back: if it stays zero, the network drops broadcasts."""
+    """Our own beacons, echoed back. If this stays zero, the network drops broadcasts."""
     malformed: int = 0
     foreign: int = 0
-    """Of another protocol, mesh or secret."""
+    """Datagrams of another protocol, mesh or secret."""
     replayed: int = 0
-    """Sealed ones that are repeated, or older than an earlier one."""
+    """Sealed beacons that are duplicates or older than one already received."""
     answered: int = 0
-    """Sent to answer a new node."""
+    """Beacons sent in answer to a new node."""
     rationed: int = 0
-    """Open ones that were dropped because their address reported too many unknown nodes."""
+    """Open beacons dropped by rate limiting, because their address reported too many unknown nodes."""
     overrun: int = 0
-    """Dropped by the kernel because its buffer was full."""
+    """Datagrams dropped by the kernel because its buffer was full."""
     send_errors: int = 0
     known: int = 0
     interval: float = 0.0
-    """Seconds between our beacons at present."""
+    """The current interval between our beacons, in seconds."""
 
 
 class BeaconCore:
     """One node's beacon.
 
-    Feed datagrams with `receive_datagram`, call `handle_timeout` when `next_timeout` has come, and after
-    each call send what `datagrams_to_send` gives. Replays of sealed beacons are dropped here. If a
-    sighting contradicts earlier ones, the owner decides which counts.
+    Feed datagrams with `receive_datagram`, call `handle_timeout` at `next_timeout`, and after each call send what
+    `datagrams_to_send` returns. Replays of sealed beacons are dropped here. If a sighting contradicts earlier ones, the
+    owner decides which one wins.
     """
 
     def __init__(
@@ -78,7 +78,9 @@ class BeaconCore:
         self._pace = Pace(settings, phase_of(announcement.uuid))
         self._replay: ReplayGuard | None = None
         self._audience = Audience(settings.known)
-        self._strangers = RateLimits(settings.strangers, _STRANGERS_AT_ONCE, _ADDRESSES, _STRANGERS_TOGETHER)
+        self._unknown_nodes = RateLimits(
+            settings.strangers, _UNKNOWN_NODE_BURST, _ADDRESSES, _GLOBAL_UNKNOWN_NODE_LIMIT
+        )
         self._routes: tuple[Route, ...] = ()
         self._turn = -1
         self._beacon_at = 0.0
@@ -87,11 +89,13 @@ class BeaconCore:
         self.stale = 0
         """Replayed beacons that are too old to have merely been overtaken."""
         self._counts: Counter[str] = Counter()
-        """Counts by their names in the statistics."""
+        """Counters, keyed by their names in the statistics."""
 
     @property
     def interval(self) -> float:
-        """Seconds between our beacons at present; nodes that receive the same beacons have about the same interval."""
+        """The current interval between our beacons, in seconds. Nodes that receive the same beacons use about the
+        same.
+        """
         return self._pace.interval
 
     @property
@@ -105,7 +109,7 @@ class BeaconCore:
         return self._audience.total + (self._announcer.met if self._announcer is not None else 0)
 
     def start(self, routes: Sequence[Route], now: float) -> None:
-        """Announce on all these routes, now and again shortly after; call again when the routes change."""
+        """Announce on all these routes, now and again shortly afterwards; call again when the routes change."""
         self._routes = tuple(routes)
         self._pace.start(now)
         self._pace.is_due(now)
@@ -128,7 +132,7 @@ class BeaconCore:
         return [encode(self._announcement, departing=True) for _ in range(number)]
 
     def handle_timeout(self, now: float) -> None:
-        """Queue the datagrams that are due: answers in the new node's mode, others in one mode after the other."""
+        """Queue the datagrams that are due: answers in the new node's mode, others rotating through the modes."""
         if not self._pace.is_due(now):
             return
         self._forget_silent(now)
@@ -137,14 +141,14 @@ class BeaconCore:
         if self._pace.last_was_answer:
             self._counts["answered"] += 1
         else:
-            turn = self._next_turn()
+            turn = self._next_mode()
             self._introduce([route for route in self._routes if route.mode in turn], now)
             if self._is_beacon_due(now):
                 modes = modes | turn
         self._announce(route for route in self._routes if route.mode in modes)
 
     def next_timeout(self) -> float:
-        """Return when to call `handle_timeout`, in monotonic seconds; infinite for never."""
+        """Return when to call `handle_timeout`, in monotonic seconds, or infinity for never."""
         return self._pace.next_timeout()
 
     def datagrams_to_send(self) -> list[tuple[Route, bytes]]:
@@ -164,8 +168,8 @@ class BeaconCore:
         """Handle a datagram.
 
         Args:
-            mode: how it was addressed; a new node is answered the same way.
-            index: number of the interface; 0 if it is unknown.
+            mode: how the datagram was addressed; a new node is answered the same way.
+            index: the interface index; 0 if it is unknown.
 
         Returns:
             The sighting of another node; None if there is nothing new, or the datagram is our own.
@@ -181,19 +185,19 @@ class BeaconCore:
         if beacon.sequence is not None and not self._is_new(beacon.uuid, beacon.sequence):
             self._counts["replayed"] += 1
             age = self._replay.age(beacon.uuid, beacon.sequence) if self._replay is not None else 0
-            self.stale += age > _OVERTAKEN
+            self.stale += age > _MAX_REORDERING
             return None
-        if beacon.sequence is None and self._is_too_much(beacon.uuid, source, now):
+        if beacon.sequence is None and self._is_rate_limited(beacon.uuid, source, now):
             self._counts["rationed"] += 1
             return None
-        self._note(beacon, now, mode)
+        self._record_sender(beacon, now, mode)
         return _sighting(beacon, Place(source, 0, interface, index))
 
-    def _is_too_much(self, uuid: UUID, source: str, now: float) -> bool:
-        """Whether an address exceeds its limit of unknown nodes, in open beacons."""
+    def _is_rate_limited(self, uuid: UUID, source: str, now: float) -> bool:
+        """Whether an address has exceeded its rate limit for unknown nodes in open beacons."""
         if self._audience.knows(uuid) or (self._announcer is not None and announces(uuid)):
             return False
-        return not self._strangers.take(source, now)
+        return not self._unknown_nodes.take(source, now)
 
     def _is_new(self, uuid: UUID, sequence: int) -> bool:
         """Whether a sealed beacon is newer than all earlier ones of its sender."""
@@ -204,7 +208,7 @@ class BeaconCore:
         return self._replay.accept(uuid, sequence)
 
     def passed_over(self) -> None:
-        """Count a beacon that was not decoded, as the announcer knows its sender."""
+        """Count a beacon that was skipped undecoded because the announcer already knows its sender."""
         self._counts["received"] += 1
 
     def send_failed(self) -> None:
@@ -213,7 +217,7 @@ class BeaconCore:
         self._counts["sent"] -= 1
 
     def statistics(self) -> BeaconStatistics:
-        """Return the counters."""
+        """Return a snapshot of the counters."""
         return BeaconStatistics(known=self.crowd, interval=self._pace.interval, **self._counts)
 
     def _introduce(self, routes: Iterable[Route], now: float) -> None:
@@ -234,26 +238,28 @@ class BeaconCore:
             self._counts["sent"] += 1
 
     def _is_beacon_due(self, now: float) -> bool:
-        """Whether to send a plain beacon with an announcement: once an interval, in large meshes less often.
+        """Whether to send a plain beacon with an announcement: once per interval, or less often in large meshes.
 
         New nodes that send only beacons are always answered by a beacon.
         """
         if self._announcer is None:
             return True
-        if now < self._beacon_at + _NEARLY * self._settings.interval:
+        if now < self._beacon_at + _DUE_FRACTION * self._settings.interval:
             return False
         if self.is_stretched and self._turn % BEACON_EVERY:
             return False
         self._beacon_at = now
         return True
 
-    def _next_turn(self) -> set[Mode]:
-        """Return the mode whose turn it is, so that a node sends one datagram an interval in any number of modes."""
+    def _next_mode(self) -> set[Mode]:
+        """Return the next mode in the rotation, so that a node sends one datagram per interval however many modes it
+        uses.
+        """
         modes = [mode for mode in Mode if any(route.mode is mode for route in self._routes)]
         self._turn += 1
         return {modes[self._turn % len(modes)]} if modes else set()
 
-    def _note(self, beacon: Beacon, now: float, mode: Mode) -> None:
+    def _record_sender(self, beacon: Beacon, now: float, mode: Mode) -> None:
         """Record the sender, and schedule an answer to a new node."""
         if beacon.port == 0:
             self._audience.left(beacon.uuid)
@@ -265,7 +271,7 @@ class BeaconCore:
             self._pace.newcomer_heard(now)
 
     def _forget_silent(self, now: float) -> None:
-        """Drop nodes that have been silent for long."""
+        """Drop nodes that have been silent for too long."""
         self._audience.forget_silent(now, self._settings.forget_after * self._pace.interval)
         self._count_nodes()
 

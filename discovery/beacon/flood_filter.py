@@ -1,10 +1,10 @@
 """Detects addresses that flood a socket, and builds the kernel filter that drops most of their datagrams.
 
-A flood takes a node's processor time, and fills the buffer so that datagrams of other nodes are lost. So while more
-arrive than are read, datagrams are counted by source address. If an address sends thousands a second, the kernel drops
-all but one in 64 of its datagrams for some seconds, before they are queued and wake the process. (Not all: other nodes
-may use that address.) Sockets that are not flooded still receive everything, so known nodes keep contact even if the
-flood forges their address.
+A flood consumes CPU time and fills the buffer so that datagrams from other nodes are lost. So while more arrive than
+are read, datagrams are counted by source address. If an address sends thousands per second, the kernel drops all but
+one in 64 of its datagrams for a few seconds, before they are queued and wake the process. Some are let through because
+other nodes may share that address. Sockets that are not flooded still receive everything, so known nodes keep contact
+even if the flood forges their address.
 """
 
 from __future__ import annotations
@@ -15,17 +15,18 @@ from collections.abc import Iterable, Sequence
 from math import inf
 from struct import Struct, unpack
 
-_NOISY = 3000
-"""Datagrams in each of two successive windows that count as a flood. Only wake-ups that read the maximum are counted.
-Hundreds of nodes that start together on one machine fill a part of one window."""
-_ENOUGH = 100
-"""Datagrams of an address that must have been read in a window to estimate how many were dropped."""
+_FLOOD_THRESHOLD = 3000
+"""Number of datagrams in each of two consecutive windows that counts as a flood. Only wake-ups that hit the read limit
+are counted. Hundreds of nodes starting together on one machine fill only part of one window.
+"""
+_MIN_SAMPLE = 100
+"""Minimum number of datagrams read from an address in a window to estimate how many of its datagrams were dropped."""
 _WINDOW = 1.0
-"""Seconds."""
-_SHUT = 5.0
-"""Seconds for which most datagrams of a flooding address are dropped; then it is counted again."""
-_SOURCES = 8
-"""Addresses that can be filtered at the same time."""
+"""Length of the measurement window, in seconds."""
+_BLOCK_TIME = 5.0
+"""Seconds for which most datagrams from a flooding address are dropped before it is measured again."""
+_MAX_BLOCKED = 8
+"""Maximum number of addresses that are filtered at the same time."""
 
 _INSTRUCTION = Struct("@HBBI")
 _LOAD, _EQUAL, _ANY_BIT, _RETURN = 0x20, 0x15, 0x45, 0x06
@@ -34,16 +35,16 @@ _NETWORK = 0xFFF00000
 """Offset of the network header."""
 _RANDOM = 0xFFFFF000 + 56
 """Offset at which BPF reads a random word."""
-_SOURCE_AT = {4: 12, 6: 8}
+_SOURCE_OFFSET = {4: 12, 6: 8}
 _ALL, _NONE = 0xFFFF, 0
 _ONE_IN = 64
 
 
 class FloodFilter:
-    """Finds the flooding addresses of one socket. Time in monotonic seconds.
+    """Finds the flooding addresses of one socket. Times are monotonic seconds.
 
     Attributes:
-        noisy: the filtered addresses, each with the time at which its filter ends.
+        noisy: the filtered addresses, each with the time at which its filter expires.
     """
 
     def __init__(self) -> None:
@@ -55,7 +56,7 @@ class FloodFilter:
         self._overrun = self._dropped = 0
 
     def full(self, sources: Sequence[str], now: float, overrun: int = 0) -> list[str]:
-        """Count the sources of a wake-up that read the maximum of datagrams; return new flooding addresses.
+        """Count the sources of a wake-up that hit the read limit, and return new flooding addresses.
 
         Args:
             overrun: datagrams dropped so far because the buffer was full; they are attributed in proportion.
@@ -67,27 +68,27 @@ class FloodFilter:
             self._since, self._overrun = now, overrun
         self._counts.update(sources)
         self._dropped = overrun - self._overrun
-        doubtful = self._suspected.intersection(sources).difference(self.noisy)
-        found = self._noisy(doubtful) if doubtful else []
-        found = found[: _SOURCES - len(self.noisy)]
-        self.noisy.update((source, now + _SHUT) for source in found)
+        suspects = self._suspected.intersection(sources).difference(self.noisy)
+        found = self._noisy(suspects) if suspects else []
+        found = found[: _MAX_BLOCKED - len(self.noisy)]
+        self.noisy.update((source, now + _BLOCK_TIME) for source in found)
         return found
 
     def _noisy(self, sources: Iterable[str]) -> list[str]:
-        """Return those of these addresses that reached the limit in this window, as estimated."""
+        """Return those addresses that are estimated to have reached the limit in this window."""
         read = self._counts.total()
-        if read + self._dropped < _NOISY:
+        if read + self._dropped < _FLOOD_THRESHOLD:
             return []
-        least = _NOISY * read / (read + self._dropped)
-        return [source for source in sources if self._counts[source] >= max(least, _ENOUGH)]
+        minimum = _FLOOD_THRESHOLD * read / (read + self._dropped)
+        return [source for source in sources if self._counts[source] >= max(minimum, _MIN_SAMPLE)]
 
     def lift(self, now: float) -> None:
-        """Remove the addresses whose time is over."""
+        """Unblock the addresses whose filter has expired."""
         self.noisy = {source: until for source, until in self.noisy.items() if until > now}
 
     @property
     def lifts_at(self) -> float:
-        """When to call `lift`; infinite for never."""
+        """When to call `lift`, or infinity for never."""
         return min(self.noisy.values(), default=inf)
 
 
@@ -102,7 +103,7 @@ def filter_of(sources: Sequence[str], family: int) -> bytes:
             behind = 2 * len(words) * (len(sources) - number - 1)
             is_last = at == len(words) - 1
             instructions += [
-                (_LOAD, 0, 0, _NETWORK + _SOURCE_AT[family] + 4 * at),
+                (_LOAD, 0, 0, _NETWORK + _SOURCE_OFFSET[family] + 4 * at),
                 (_EQUAL, behind + 1 if is_last else 0, rest, word),
             ]
     instructions += [

@@ -1,6 +1,6 @@
-"""Beacon sockets on Linux, where ancillary data contain the interface of arrival.
+"""Beacon sockets on Linux, where ancillary data identifies the receiving interface.
 
-They also select interface and source address for sending. A filter in the kernel drops floods.
+Ancillary data also selects the interface and source address for sending. A filter in the kernel drops floods.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from collections.abc import Sequence
 
 from covey.system.interface import Interface
 
-from .codec import LONGEST_DATAGRAM
+from .codec import MAX_DATAGRAM_SIZE
 from .routes import Mode, Route
 from .udp import Datagram, UdpSocket
 
@@ -28,7 +28,7 @@ _SO_DETACH_FILTER = 27
 _PROGRAM = struct.Struct("@HP")
 """`struct sock_fprog`: the number of instructions and their address."""
 _INSTRUCTION = 8
-"""Octets."""
+"""Size of a BPF instruction, in bytes."""
 _IP_PKTINFO = 8
 _IP_MULTICAST_ALL = 49
 """On by default: a socket then receives the groups that any program of the host joined."""
@@ -45,7 +45,7 @@ _logger = logging.getLogger(__name__)
 def attach_filter(udp: socket.socket, program: bytes) -> None:
     """Filter a socket with a classic BPF program; an empty one removes the filter.
 
-    Queued datagrams stay. If the kernel refuses, all datagrams are read as before.
+    Queued datagrams are unaffected. If the kernel refuses the filter, all datagrams are read as before.
     """
     try:
         if not program:
@@ -59,18 +59,18 @@ def attach_filter(udp: socket.socket, program: bytes) -> None:
 
 
 class LinuxSocket(UdpSocket):
-    """A `UdpSocket` that reports the interface of arrival, and sends from the address of a route."""
+    """A `UdpSocket` that reports the receiving interface, and sends from the address of a route."""
 
     def __init__(self, family: int, port: int, own: int | None = None) -> None:
-        tells_interface = (
+        reports_interface = (
             (socket.IPPROTO_IPV6, _IPV6_RECVPKTINFO) if family == 6 else (socket.IPPROTO_IP, _IP_PKTINFO)
         )
-        super().__init__(family, port, own, [(socket.SOL_SOCKET, _SO_RXQ_OVFL), tells_interface])
+        super().__init__(family, port, own, [(socket.SOL_SOCKET, _SO_RXQ_OVFL), reports_interface])
         if family == 4:
             self._socket.setsockopt(socket.IPPROTO_IP, _IP_MULTICAST_ALL, 0)
 
-    def shut_out(self, sources: Sequence[str]) -> None:
-        """Drop most datagrams of these addresses in the kernel; an empty sequence removes the filter."""
+    def block_sources(self, sources: Sequence[str]) -> None:
+        """Drop most datagrams from these addresses in the kernel; an empty sequence removes the filter."""
         from .flood_filter import filter_of
 
         attach_filter(self._socket, filter_of(sources, 6 if self._is_ipv6 else 4) if sources else b"")
@@ -93,7 +93,7 @@ class LinuxSocket(UdpSocket):
             self._socket.sendmsg([datagram], [(socket.IPPROTO_IP, _IP_PKTINFO, where)], 0, to)
 
     def send_to(self, datagram: bytes, host: str, port: int, index: int) -> None:
-        """Send to one address through the interface with this number."""
+        """Send to one address through the interface with this index."""
         if self._is_ipv6:
             super().send_to(datagram, host, port, index)
         else:
@@ -103,11 +103,11 @@ class LinuxSocket(UdpSocket):
     def receive(self) -> Datagram | None:
         """Return the next datagram, or None if there is none now."""
         try:
-            data, ancillary, _, address = self._socket.recvmsg(LONGEST_DATAGRAM, _ANCILLARY)
+            data, ancillary, _, address = self._socket.recvmsg(MAX_DATAGRAM_SIZE, _ANCILLARY)
         except BlockingIOError:
             return None
         index, mode = 0, Mode.MULTICAST_V6 if self._is_ipv6 else Mode.BROADCAST
-        for _, kind, content in ancillary:  # the kinds of all levels differ
+        for _, kind, content in ancillary:  # option types are unique across levels
             if kind == _SO_RXQ_OVFL and len(content) >= _OVERRUN.size:
                 (self.overrun,) = _OVERRUN.unpack_from(content)
             elif kind == _IP_PKTINFO and len(content) >= _PKTINFO.size:

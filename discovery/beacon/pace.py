@@ -1,12 +1,12 @@
-"""Schedules beacons: the first ones, the regular ones, and answers to new nodes. The schedule depends on the number of
-nodes heard lately, which is counted here, too.
+"""Schedules beacons: the initial burst, the regular ones, and answers to new nodes. The schedule depends on the number
+of recently heard nodes, which this module also tracks.
 
 Thanks to the answers, two nodes find each other within a round trip. Answers are broadcasts, because the nodes of a
-host share the port and cannot be addressed separately. So one answers all new nodes of the last moments at once: N
-nodes that start together send a few beacons each, not N.
+host share the port and cannot be addressed separately. One answer therefore serves all recent newcomers: N nodes that
+start together send a few beacons each, not N.
 
 If many nodes answered a new node at the same moment, or started together, their beacons would overflow the receive
-buffers. So each node waits for its turn, according to its phase.
+buffers. Each node therefore waits for its slot, which its phase determines.
 """
 
 from __future__ import annotations
@@ -18,52 +18,54 @@ from covey.bounded import BoundedTable
 from covey.values import Value
 
 _STEP = 1.1
-"""Largest factor by which an interval grows at a time: peers must learn of each interval that we announce."""
+"""Maximum factor by which the interval grows in one step, since peers must learn of each interval that we announce."""
 _GROWTH = 1.5
-"""An interval that is longer than the last one by this factor begins with a pause by phase."""
-_PASSERS_BY = 1024
-"""Maximum of stored nodes that were heard only once."""
-_PASSING = 10.0
-"""Seconds for which a node that was heard once is stored; all others are stored at least as long."""
+"""If the interval grows by this factor, its first period is shortened according to the node's phase."""
+_MAX_TRANSIENT_NODES = 1024
+"""Maximum number of tracked nodes that were heard only once."""
+_TRANSIENT_LIFETIME = 10.0
+"""Seconds for which a node that was heard once is remembered; all others are remembered at least as long."""
 
 
 class BeaconSettings(Value):
-    """The pace of a beacon. All times in seconds."""
+    """Beacon timing. All times are in seconds."""
 
     interval: float = 1.0
     """Time between beacons in small meshes."""
     longest_interval: float = 60.0
-    """Longest time between beacons, in meshes of any size."""
+    """Maximum time between beacons, in meshes of any size."""
     segment_rate: float = 25.0
-    """Beacons a second of all nodes of a segment together; intervals grow to keep within it."""
+    """Target rate in beacons per second for all nodes of a segment together. Intervals grow to stay within it."""
     burst: tuple[float, ...] = (0.1, 0.3)
     """Times after the start at which the first beacon is repeated, as it may have been lost."""
     answer_gap: float = 0.05
     """Minimum time between our last beacon and an answer to a new node."""
     answer_rate: float = 200.0
-    """Answers a second of all nodes of a segment together, while new nodes keep arriving."""
+    """Target rate in answers per second for all nodes of a segment together, while new nodes keep arriving."""
     answer_at_once: int = 100
-    """Up to this many nodes answer a new node at once; in larger meshes each waits for its turn at `answer_rate`."""
+    """In meshes up to this size, nodes answer a new node immediately. In larger ones, answers are paced at
+    `answer_rate`.
+    """
     forget_after: float = 4.0
     """A node counts as new again after a silence of this many of our intervals, but at least ten seconds."""
     strangers: float = 100.0
-    """New nodes a second that one address may report in open beacons, after the first 500."""
+    """New nodes per second that one address may report in open beacons, after a burst of 500."""
     goodbyes: int = 2
     """Number of goodbye datagrams, as one may be lost."""
     known: int = 20_000
-    """Maximum of stored nodes; then the one that has been silent longest is dropped."""
+    """Maximum number of tracked nodes; the longest-silent one is evicted."""
     calm_after: float = 5.0
-    """Time without a new or lost node until datagrams may wait in the kernel, to be read several at a time."""
+    """Time without membership changes after which reads are delayed, so that datagrams are read in batches."""
 
 
 class Pace:
     """Deadlines of one sender; all times are monotonic seconds.
 
     Args:
-        phase: this sender's position within a shared pause, 0 to below 1.
+        phase: this sender's position within a shared pause, in [0, 1).
 
     Attributes:
-        interval: seconds between regular beacons, stretched so that all nodes together keep within `segment_rate`.
+        interval: seconds between regular beacons, stretched so that all nodes together stay within `segment_rate`.
     """
 
     __slots__ = (
@@ -110,7 +112,7 @@ class Pace:
         self.interval = max(settings.interval, min(interval, settings.longest_interval))
 
     def newcomer_heard(self, now: float) -> None:
-        """Schedule an answer, unless there is one already."""
+        """Schedule an answer, unless one is already scheduled."""
         if self._answer < inf or self._regular == inf:
             return
         settings = self._settings
@@ -124,7 +126,7 @@ class Pace:
 
     def is_due(self, now: float) -> bool:
         """Return whether to send a beacon now; if so, it counts as sent."""
-        burst_due = self._take_burst(now)
+        burst_due = self._pop_due_burst(now)
         if now < self._regular and now < self._answer and not burst_due:
             return False
         if now >= self._answer:
@@ -140,12 +142,14 @@ class Pace:
         return self._last_answer == self._last_sent > -inf
 
     def _pause(self) -> float:
-        """Return the time until the next regular beacon: an interval, or part of the first one of its length."""
+        """Return the time until the next regular beacon: an interval, or a fraction of one just after the interval has
+        grown.
+        """
         interval, former = self.interval, self._last_pause
         self._last_pause = interval
         return interval if interval <= _GROWTH * former else interval * (1 - self._phase)
 
-    def _take_burst(self, now: float) -> bool:
+    def _pop_due_burst(self, now: float) -> bool:
         """Remove due beacons of the burst; return whether to send one, unless another was sent just now."""
         due = False
         while self._burst and self._burst[0] <= now:
@@ -154,9 +158,9 @@ class Pace:
 
 
 class Audience:
-    """Stores at most `limit` nodes that were heard repeatedly; the one that has been silent longest is dropped first.
+    """Tracks up to `limit` nodes that were heard repeatedly, evicting the longest-silent one first.
 
-    Nodes that were heard once are stored separately: forged ones appear once, and must neither lengthen our interval
+    Nodes that were heard once are tracked separately: forged ones appear once, and must neither lengthen our interval
     nor displace real nodes.
     """
 
@@ -164,7 +168,7 @@ class Audience:
 
     def __init__(self, limit: int) -> None:
         self._regular: BoundedTable[UUID, float] = BoundedTable(limit)
-        self._once: BoundedTable[UUID, float] = BoundedTable(_PASSERS_BY)
+        self._once: BoundedTable[UUID, float] = BoundedTable(_MAX_TRANSIENT_NODES)
 
     @property
     def regular(self) -> int:
@@ -177,7 +181,7 @@ class Audience:
         return len(self._regular) + len(self._once)
 
     def knows(self, uuid: UUID) -> bool:
-        """Whether a node was heard lately."""
+        """Whether a node was heard recently."""
         return uuid in self._regular or uuid in self._once
 
     def heard(self, uuid: UUID, now: float) -> bool:
@@ -193,9 +197,12 @@ class Audience:
         self._regular.pop(uuid, None)
         self._once.pop(uuid, None)
 
-    def forget_silent(self, now: float, patience: float) -> None:
-        """Drop nodes that have been silent for more than `patience` seconds."""
-        for nodes, limit in ((self._regular, max(patience, _PASSING)), (self._once, _PASSING)):
+    def forget_silent(self, now: float, timeout: float) -> None:
+        """Drop nodes that have been silent for more than `timeout` seconds."""
+        for nodes, limit in (
+            (self._regular, max(timeout, _TRANSIENT_LIFETIME)),
+            (self._once, _TRANSIENT_LIFETIME),
+        ):
             while nodes and now - next(iter(nodes.values())) > limit:
                 nodes.popitem(last=False)
 

@@ -1,4 +1,4 @@
-"""Stores the highest sequence of each sender, to reject replayed datagrams."""
+"""Tracks each sender's highest sequence number, to reject replayed datagrams."""
 
 from __future__ import annotations
 
@@ -8,21 +8,21 @@ from covey.bounded import BoundedTable
 
 
 class ReplayGuard(BoundedTable[UUID, int]):
-    """Highest sequence per sender; the sender that has been silent longest is dropped first.
+    """The highest sequence number per sender. The longest-silent sender is evicted first.
 
-    Only holders of the secret can fill it. An old beacon of a dropped sender is accepted once more, which costs one
+    Only holders of the secret can fill it. An old beacon from an evicted sender is accepted once more, which costs one
     attempt to connect to an endpoint that cannot prove the key.
     """
 
     def age(self, sender: UUID, sequence: int) -> int:
-        """Return by how much a sequence is lower than the sender's highest; 0 if it is not."""
+        """Return how far a sequence number is behind the sender's highest, or 0 if it is not behind."""
         return max(0, self.get(sender, -1) - sequence)
 
     def accept(self, sender: UUID, sequence: int, *, again: bool = False) -> bool:
         """Return whether a sequence is higher than all earlier ones of `sender`, and store it.
 
         Args:
-            again: whether to accept the highest one repeatedly, for records that are cached.
+            again: whether to accept the highest one repeatedly, as needed for records that are cached.
         """
         if sequence < self.get(sender, -1) + (not again):
             return False

@@ -21,8 +21,8 @@ class SealedBeacons:
     """Seals each datagram separately, with a sequence one higher than the last.
 
     Args:
-        first_sequence: the wall clock in microseconds, so that a uuid that is used again continues above
-            its former sequences.
+        first_sequence: the wall clock in microseconds, so that a uuid that is reused continues above its earlier
+            sequences.
     """
 
     def __init__(self, sealer: BeaconSealer | SignedSealer, first_sequence: int) -> None:
@@ -30,7 +30,7 @@ class SealedBeacons:
         self._sequence = first_sequence
 
     def encode(self, announcement: Announcement, *, departing: bool) -> bytes:
-        """Return one datagram, different each time. Raises OptionError: the announcement has no public key."""
+        """Return one datagram, different each time. Raises OptionError if the announcement has no public key."""
         if announcement.public_key is None:
             raise OptionError("public_key", "must be given in a protected mesh")
         port = 0 if departing else announcement.port
@@ -51,12 +51,12 @@ class SealedBeacons:
 
 
 class SignedBeacons(SealedBeacons):
-    """Beacons of members with permanent keys: sealed like those of a secret mesh, and signed by their sender.
+    """Beacons of members with long-term keys: sealed like those of a secret mesh, and signed by their sender.
 
-    A beacon with a wrong signature is foreign. If the signature cannot be checked yet, because the sender's certificate
-    is missing, covey connects to the node, which must then present it. The same applies to a beacon in which one member
-    reports another (as for gossip hubs). But a goodbye is accepted only with the sender's own signature, and a node id
-    only if it belongs to the key. An unproven beacon counts as older than all proven ones.
+    A beacon with a bad signature counts as foreign. If the signature cannot be checked yet, because the sender's
+    certificate is missing, covey connects to the node, which must then present it. The same applies to a beacon in
+    which one member reports another (as for gossip hubs). But a goodbye is accepted only with the sender's own
+    signature, and a node id only if it belongs to the key. An unproven beacon counts as older than all proven ones.
     """
 
     def __init__(self, sealer: SignedSealer, first_sequence: int) -> None:
@@ -80,6 +80,6 @@ class SignedBeacons(SealedBeacons):
             return Beacon(beacon.uuid, beacon.port, beacon.public_key, beacon.sequence)
         if beacon.is_departure:
             return Discard.FOREIGN
-        # Rising, as a node may be reported again; and below all real sequences, which begin at the wall clock.
+        # Increasing, since a node may be reported again, but below all real sequences, which start at the wall clock.
         self._unproven += 1
         return Beacon(beacon.uuid, beacon.port, beacon.public_key, self._unproven)

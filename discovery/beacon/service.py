@@ -1,6 +1,6 @@
 """Runs beacons on asyncio: `core.py` decides what to send and when, `sockets.py` sends and reads.
 
-Every datagram that arrives comes to `BeaconService._receive`, which tells two kinds apart:
+Every received datagram goes to `BeaconService._receive`, which distinguishes two kinds:
 
 ::
 
@@ -8,7 +8,7 @@ Every datagram that arrives comes to `BeaconService._receive`, which tells two k
     a beacon ──► core: a sighting ──┬── of a covey node ──► Announcer.beacon_heard, which asks for an announcement
                                     └── of a plain ZRE node, or a goodbye ──► the sink (`Runtime.sighted`)
 
-The announcer belongs to the node, and comes here in the `Announcement`. This service sends its datagrams, too.
+The announcer belongs to the node, and is passed in with the `Announcement`. This service sends its datagrams, too.
 """
 
 from __future__ import annotations
@@ -43,20 +43,21 @@ if TYPE_CHECKING:
     from ..interface_watch import InterfaceWatch
     from ..sleep import SleepDetector
 
-_LONGEST_TIMER = 2.0
-"""Seconds between checks whether the machine was suspended."""
-_WATCHED_AFTER = 1.0
-"""Seconds from the start until changes of interfaces are watched, so that finding nodes comes first; and until that is
-tried again if it fails."""
-_AFTER_ERROR = 0.25
-"""Seconds until the next beacons are sent if the timer failed."""
-_LONGEST_WAIT = 0.1
-_WAIT_SHARE = 1 / 40
-"""Seconds that they wait then, and the largest share of our interval."""
-_CROWD, _CROWD_WAIT = 8, 0.02
-"""From this number of nodes on, datagrams always wait, for so many seconds: nodes that start together send several."""
-_CHANGES_TOGETHER = 0.01
-"""Seconds for which a changed advertisement waits for further changes."""
+_SUSPEND_CHECK_INTERVAL = 2.0
+"""Interval in seconds between checks of whether the machine was suspended."""
+_WATCH_DELAY = 1.0
+"""Delay in seconds before interface changes are watched, so that discovery goes first. It is also the retry delay."""
+_ERROR_RETRY_DELAY = 0.25
+"""Delay in seconds before the next beacons if the timer callback failed."""
+_MAX_READ_DELAY = 0.1
+_MAX_READ_DELAY_FRACTION = 1 / 40
+"""Maximum time in seconds that reads are delayed in a stable mesh, and its maximum fraction of our interval."""
+_LARGE_MESH, _LARGE_MESH_READ_DELAY = 8, 0.02
+"""In meshes of at least this size, reads are always delayed by this many seconds, because nodes that start together
+send several datagrams.
+"""
+_CHANGE_DEBOUNCE = 0.01
+"""Debounce time in seconds for changes to the advertisement."""
 
 _logger = logging.getLogger(__name__)
 
@@ -65,20 +66,20 @@ class BeaconService:
     """A `DiscoverySource` that sends beacons on this host's interfaces, and receives those of all others on the link.
 
     The first beacon is sent inside `__aenter__`; leaving the context sends a goodbye. The service adapts when
-    interfaces appear, change or disappear, and announces the node at once after the machine was suspended.
+    interfaces appear, change or disappear, and announces the node immediately after the machine was suspended.
 
     Args:
         announcement: the content of the beacons.
         sink: called with the sightings.
-        codec: default: open ZRE beacons.
+        codec: the beacon format, open ZRE beacons by default.
         interfaces: names or addresses to use; empty for all suitable ones.
         port: UDP port; the only thing that separates open meshes.
         modes: broadcast, multicast or both; None for all suitable ones: IPv6 only where IPv4 is missing.
-        settings: the timing.
+        settings: intervals and rate limits.
 
     Raises:
-        InterfaceError: on entering: an interface is unknown, or cannot be used for beacons.
-        ResourceError: on entering: the port cannot be shared.
+        InterfaceError: on entry, if an interface is unknown, or cannot be used for beacons.
+        ResourceError: on entry, if the port cannot be shared.
     """
 
     def __init__(
@@ -97,14 +98,14 @@ class BeaconService:
         self.overheard: Callable[[Datagram, Place], None] | None = None
         """Called with every datagram that arrives, of any mesh."""
         self.is_only_medium = True
-        """Whether beacons are the only medium. If not, an interface that cannot carry them is not an error."""
+        """Whether beacons are the only backend. If not, an interface that cannot carry them is not an error."""
         self._core = BeaconCore(announcement, codec or OpenBeacons(), settings)
         self._sink = sink
         self._pins = tuple(interfaces)
         self._modes = modes
         self._routes: tuple[Route, ...] = ()
         self._heard: tuple[Route, ...] = ()
-        """Routes on which this node only answers: nodes that have only IPv6, and those in containers."""
+        """Routes on which this node only listens and answers, for IPv6-only nodes and nodes in containers."""
         self._announcer = announcement.announcer
         self._sockets = BeaconSockets(
             port,
@@ -112,7 +113,7 @@ class BeaconService:
             self._transmit,
             own_port=announcement.port if self._announcer is not None else None,
             anywhere=not interfaces,
-            patience=self._patience,
+            read_delay=self._read_delay,
         )
         self._calm_after = settings.calm_after
         self._crowd = 0
@@ -128,11 +129,11 @@ class BeaconService:
         """Start announcing and listening."""
         try:
             self._use(self._plan_or_wait(may_raise=True))
-            self._hear_others()
+            self._add_listen_routes()
         except BaseException:
             self._sockets.close()
             raise
-        self._watch_later = asyncio.get_running_loop().call_later(_WATCHED_AFTER, self._watch_host)
+        self._watch_later = asyncio.get_running_loop().call_later(_WATCH_DELAY, self._watch_host)
         if self._announcer is not None:
             self._announcer.attach(self._transmit, self._changed)
         return self
@@ -147,14 +148,14 @@ class BeaconService:
             self._watch.stop()
         if self._announcer is not None:
             self._announcer.detach()
-            self._drain_and_close(self._announcer.beyond())
+            self._send_remote_goodbyes(self._announcer.beyond())
         if self._change is not None:
             self._change.cancel()
         self._core.leave()
         self._transmit()
         self._sockets.close()
 
-    def _drain_and_close(self, places: list[Place]) -> None:
+    def _send_remote_goodbyes(self, places: list[Place]) -> None:
         """Send goodbyes to nodes beyond the link."""
         for datagram in self._core.goodbyes() if places else ():
             for place in places:
@@ -166,7 +167,7 @@ class BeaconService:
         return tuple(dict.fromkeys(route.interface for route in self._routes))
 
     def statistics(self) -> BeaconStatistics:
-        """Return the counters."""
+        """Return a snapshot of the counters."""
         return replace(self._core.statistics(), overrun=self._sockets.overrun)
 
     def announce(self) -> None:
@@ -176,14 +177,14 @@ class BeaconService:
         self._transmit()
 
     def _plan(self) -> tuple[Route, ...]:
-        """Return the present routes. Raises InterfaceError: there are none."""
+        """Return the current routes. Raises InterfaceError if there are none."""
         wants_ipv6 = None if self._modes is None else Mode.MULTICAST_V6 in self._modes
         found = present_interfaces(self._pins, ipv6=wants_ipv6)
         if not found:
             return ()
         routes = plan_routes(found, list(Mode) if self._modes is None else self._modes)
         if not routes and not self.is_only_medium:
-            self._sockets.anywhere = True  # nodes that other media report are still asked by datagrams
+            self._sockets.anywhere = True  # nodes that other backends report are still queried with datagrams
         elif not routes:
             names = ", ".join(dict.fromkeys(interface.name for interface in found))
             raise InterfaceError(names, "cannot carry beacons; configure a seed, a hub or an etcd store")
@@ -196,9 +197,9 @@ class BeaconService:
         self.announce()
 
     def _watch_host(self) -> None:
-        """Adapt to the present interfaces, and watch them and suspends from now on.
+        """Adapt to the current interfaces, and start watching for interface changes and suspends.
 
-        If the process has no free memory or descriptors, it is tried again.
+        If the process is out of memory or descriptors, this is retried later.
         """
         from ..interface_watch import InterfaceWatch
         from ..sleep import SleepDetector
@@ -211,12 +212,12 @@ class BeaconService:
                 self._watch = watch
             self._interfaces_changed()
         except (OSError, MemoryError) as error:
-            _logger.info("beacon: cannot look at the interfaces: %s", error)
-            self._watch_later = asyncio.get_running_loop().call_later(_WATCHED_AFTER, self._watch_host)
+            _logger.info("beacon: cannot list the interfaces: %s", error)
+            self._watch_later = asyncio.get_running_loop().call_later(_WATCH_DELAY, self._watch_host)
 
     def _interfaces_changed(self) -> None:
         """Adapt to changed interfaces."""
-        self._hear_others()
+        self._add_listen_routes()
         routes = self._plan_or_wait()
         if routes != self._routes:
             names = ", ".join(dict.fromkeys(route.interface.name for route in routes))
@@ -226,7 +227,7 @@ class BeaconService:
             if is_lost and self._announcer is not None:
                 self._announcer.relocated()
 
-    def _hear_others(self) -> None:
+    def _add_listen_routes(self) -> None:
         """Also receive beacons of nodes without IPv4, and in containers of this host, unless interfaces are pinned."""
         if self._pins or self._modes is not None:
             return
@@ -245,7 +246,7 @@ class BeaconService:
             _logger.info("beacon: cannot find nodes that have only IPv6: %s", error)
 
     def _plan_or_wait(self, *, may_raise: bool = False) -> tuple[Route, ...]:
-        """Return the present routes; none, or only the loopback's, is not an error, as others may appear.
+        """Return the current routes. Having none, or only the loopback's, is not an error, since others may appear.
 
         Raises:
             InterfaceError: an interface is unknown or unusable, and `may_raise` is set.
@@ -261,7 +262,7 @@ class BeaconService:
                 raise
             why = str(error)
         if why and not self._is_lost:
-            # At the start the node itself explains it, if it finds no peers.
+            # At startup, the node itself explains this if it finds no peers.
             level = logging.INFO if may_raise else logging.WARNING
             _logger.log(level, "%s: %s", "only this machine's nodes are found" if routes else "waiting", why)
         self._is_lost = bool(why)
@@ -270,7 +271,7 @@ class BeaconService:
     def _changed(self) -> None:
         """Announce a change several times, as any datagram may be lost."""
         if self._change is None:
-            self._change = asyncio.get_running_loop().call_later(_CHANGES_TOGETHER, self._announce_change)
+            self._change = asyncio.get_running_loop().call_later(_CHANGE_DEBOUNCE, self._announce_change)
 
     def _announce_change(self) -> None:
         self._change = None
@@ -302,14 +303,16 @@ class BeaconService:
         ):
             self._sink(sighting)
 
-    def _patience(self) -> float:
-        """Return how many seconds datagrams may wait: fewer while nodes come or go, none in small meshes."""
+    def _read_delay(self) -> float:
+        """Return how many seconds reads may be delayed: less while nodes come and go, and not at all in small
+        meshes.
+        """
         core, now = self._core, asyncio.get_running_loop().time()
         if core.crowd != self._crowd:
             self._crowd, self._changed_at = core.crowd, now
         if core.is_stretched and now >= self._changed_at + self._calm_after:
-            return min(_WAIT_SHARE * core.interval, _LONGEST_WAIT)
-        return _CROWD_WAIT if core.crowd >= _CROWD else 0.0
+            return min(_MAX_READ_DELAY_FRACTION * core.interval, _MAX_READ_DELAY)
+        return _LARGE_MESH_READ_DELAY if core.crowd >= _LARGE_MESH else 0.0
 
     def _due(self) -> None:
         self._timer = None
@@ -323,7 +326,7 @@ class BeaconService:
                     self._announcer.handle_timeout(now)
                 self._transmit()
         if self._timer is None:
-            self._wake_at(now + _AFTER_ERROR)
+            self._wake_at(now + _ERROR_RETRY_DELAY)
 
     def _transmit(self) -> None:
         """Send the queued datagrams and set the timer."""
@@ -338,17 +341,17 @@ class BeaconService:
         self._wake_at(deadline)
 
     def _wake_at(self, deadline: float) -> None:
-        """Set the timer, unless it expires earlier already."""
+        """Set the timer, unless it is already set to expire earlier."""
         loop = asyncio.get_running_loop()
         now = loop.time()
         if self._timer is not None:
-            # Never postpone a timer that is due: a busy node comes here again before the timer can run.
+            # Never postpone a timer that is due: a busy node gets here again before the timer can run.
             if due_at(self._timer) <= max(deadline, now) < inf:
                 return
             self._timer.cancel()
             self._timer = None
         if deadline < inf:
-            self._timer = loop.call_at(min(max(deadline, now), now + _LONGEST_TIMER), self._due)
+            self._timer = loop.call_at(min(max(deadline, now), now + _SUSPEND_CHECK_INTERVAL), self._due)
 
 
 def _addresses(routes: tuple[Route, ...]) -> set[str]:

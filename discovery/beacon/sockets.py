@@ -1,4 +1,4 @@
-"""The sockets of the beacon service: opened when a route needs them, and read with a limit."""
+"""The beacon service's sockets, which are opened when a route needs them and read at a limited rate."""
 
 from __future__ import annotations
 
@@ -21,16 +21,17 @@ if TYPE_CHECKING:
     from .flood_filter import FloodFilter
 
 _DATAGRAMS_PER_WAKEUP = 64
-"""After this many, other tasks of the event loop run."""
+"""Maximum number of datagrams read before yielding to other tasks."""
 _FULL_WAKEUPS = (20.0, 50.0)
-"""Wake-ups with the maximum of datagrams that may follow each other without a pause: a second, and at once. They read a
-backlog quickly, before it is out of date."""
+"""Rate per second and burst of full wake-ups (those that hit the read limit) allowed without a pause. The burst drains
+a backlog quickly, before it goes stale.
+"""
 
 _logger = logging.getLogger(__name__)
 
 
 class BeaconSockets:
-    """Connects routes with the sockets that serve them.
+    """Maps routes to the sockets that serve them.
 
     Args:
         port: UDP port to which beacons are sent, and on which they arrive.
@@ -40,10 +41,10 @@ class BeaconSockets:
             from the shared port.
         anywhere: accept answers also on interfaces without a route: nodes beyond the link may answer through a
             tunnel, for example.
-        patience: called when all datagrams were read; returns how many seconds broadcasts may now wait in the
+        read_delay: called when all datagrams have been read; returns how many seconds broadcasts may now wait in the
             kernel, so that several are read at a time. Answers to us never wait.
-        full_wakeups: how many wake-ups may read the maximum of datagrams without a pause: a second, and at once.
-        flood_pause: seconds without reading after each further one, so that a flood cannot take all processor time.
+        full_wakeups: rate per second and burst of wake-ups that may hit the read limit without a pause.
+        flood_pause: seconds to stop reading after each further one, so that a flood cannot use all the CPU time.
     """
 
     def __init__(
@@ -54,7 +55,7 @@ class BeaconSockets:
         *,
         own_port: int | None = None,
         anywhere: bool = False,
-        patience: Callable[[], float] = float,
+        read_delay: Callable[[], float] = float,
         full_wakeups: tuple[float, float] = _FULL_WAKEUPS,
         flood_pause: float = 0.002,
     ) -> None:
@@ -63,12 +64,12 @@ class BeaconSockets:
         self._after_batch = after_batch
         self._own_port = own_port
         self.anywhere = anywhere
-        self._patience = patience
+        self._read_delay = read_delay
         self._shared: dict[int, UdpSocket] = {}
         self._own: dict[int, UdpSocket] = {}
-        """Own sockets by address family; where there is none, beacons are sent from the shared one."""
+        """Private sockets by address family. If there is none, beacons are sent from the shared socket."""
         self._pauses: dict[UdpSocket, asyncio.TimerHandle] = {}
-        """Timers of the sockets that the event loop does not watch at the moment."""
+        """Timers of the sockets that the event loop is currently not watching."""
         self._gates: dict[UdpSocket, FloodFilter] = {}
         self._lifts: dict[UdpSocket, asyncio.TimerHandle] = {}
         self._full_wakeups = Allowance(*full_wakeups)
@@ -77,7 +78,7 @@ class BeaconSockets:
         self._addresses: dict[str, tuple[str, int]] = {}
         self._interfaces: list[Interface] = []
         self.refusals: dict[tuple[str, Mode], str] = {}
-        """By interface and mode: why the kernel refused the last datagram."""
+        """The error of the last failed send, by interface and mode."""
 
     @property
     def overrun(self) -> int:
@@ -99,7 +100,7 @@ class BeaconSockets:
             if family not in self._shared:
                 self._shared[family] = self._read(_open(family, self._port))
         if self._own_port is not None:
-            # IPv4 in any case: nodes beyond the link are asked over it, even if no interface can broadcast.
+            # Always open IPv4, which is used to query nodes beyond the link, even if no interface can broadcast.
             for family in {4: None, **families}:
                 if family not in self._own:
                     self._own[family] = self._read(_open(family, self._port, self._own_port))
@@ -135,7 +136,7 @@ class BeaconSockets:
             is_new = key not in self.refusals
             self.refusals[key] = error.strerror or str(error)
             if is_new:
-                # The kernel refuses a link-local address until it has checked that no other host uses it.
+                # The kernel refuses a link-local address until duplicate address detection has finished.
                 _logger.log(
                     logging.INFO if route.mode is Mode.MULTICAST_V6 else logging.WARNING,
                     "beacon (%s) on %s: %s; trying again",
@@ -153,20 +154,20 @@ class BeaconSockets:
         if udp is None:
             return False
         try:
-            udp.send_to(datagram, place.host, place.port, self._way_to(place))
+            udp.send_to(datagram, place.host, place.port, self._interface_for(place))
         except OSError as error:
             _logger.debug("beacon: answering %s: %s", place.host, error)
             return False
         return True
 
-    def _way_to(self, place: Place) -> int:
-        """Return the number of the interface to send by; 0 to leave it to the routes.
+    def _interface_for(self, place: Place) -> int:
+        """Return the index of the interface to send through, or 0 to let the routing table decide.
 
-        Two interfaces may be in one network, so an answer leaves where the question came from. That holds for
-        neighbours alone: to others, another interface may lead by now, such as that of a VPN.
+        Two interfaces may be on one network, so an answer leaves through the interface on which the request arrived.
+        This applies only to neighbours: the route to other hosts may have moved, for example to a VPN.
         """
         if ":" in place.host:
-            return place.index  # it counts for link-local addresses alone
+            return place.index  # it matters only for link-local addresses
         networks = (one for one in self._interfaces if one.index == place.index and one.family == 4)
         return place.index if any(one.reaches(place.host) for one in networks) else 0
 
@@ -178,19 +179,19 @@ class BeaconSockets:
         """Read the datagrams that arrived, up to the limit, and decide when to read again."""
         pause = self._flood_pause
         try:
-            if self._take(udp):
-                pause = self._patience() if udp in self._shared.values() else 0.0
+            if self._read_batch(udp):
+                pause = self._read_delay() if udp in self._shared.values() else 0.0
             elif self._full_wakeups.take(asyncio.get_running_loop().time()):
                 pause = 0.0
             self._after_batch()
         finally:
             if pause:
-                self._look_later(udp, pause)
+                self._pause_reading(udp, pause)
             elif udp in self._pauses:
                 del self._pauses[udp]
                 self._read(udp)
 
-    def _take(self, udp: UdpSocket) -> bool:
+    def _read_batch(self, udp: UdpSocket) -> bool:
         """Read datagrams up to the limit; return whether none are left."""
         sources: list[str] = []
         anywhere = self.anywhere and udp in self._own.values()
@@ -220,7 +221,7 @@ class BeaconSockets:
         name = self._names.get(index)
         if name is not None:
             return Place(source, datagram.port, name, index)
-        # Answers of nodes on this host arrive through the loopback, with any source address.
+        # Answers from nodes on this host arrive through the loopback, with any source address.
         local = self._addresses.get(source)
         return None if local is None else Place(source, datagram.port, *local)
 
@@ -229,15 +230,15 @@ class BeaconSockets:
         networks = (one for one in self._interfaces if one.family == 4 and ":" not in source)
         return next((one.index for one in networks if one.reaches(source)), 0)
 
-    def _look_later(self, udp: UdpSocket, pause: float) -> None:
-        """Stop reading for a moment; the kernel drops datagrams that do not fit into its buffer."""
+    def _pause_reading(self, udp: UdpSocket, pause: float) -> None:
+        """Stop reading for a moment; the kernel drops datagrams that do not fit in its buffer."""
         loop = asyncio.get_running_loop()
         if udp not in self._pauses:
             socket_watcher(loop).remove_reader(udp.fileno())
         self._pauses[udp] = loop.call_later(pause, self._readable, udp)
 
     def _watch_flood(self, udp: UdpSocket, sources: list[str]) -> None:
-        """Count the sources of a wake-up that read the maximum."""
+        """Count the sources of a wake-up that hit the read limit."""
         loop = asyncio.get_running_loop()
         if udp not in self._gates:
             from .flood_filter import FloodFilter
@@ -245,17 +246,17 @@ class BeaconSockets:
             self._gates[udp] = FloodFilter()
         for source in self._gates[udp].full(sources, loop.time(), udp.overrun):
             _logger.warning("beacon: %s floods the port; most of its datagrams are dropped", source)
-            self._shut(udp)
+            self._block_flooders(udp)
 
-    def _shut(self, udp: UdpSocket) -> None:
-        """Filter the flooding addresses until the next check."""
+    def _block_flooders(self, udp: UdpSocket) -> None:
+        """Block the flooding addresses until the next check."""
         gate = self._gates[udp]
         gate.lift(asyncio.get_running_loop().time())
-        udp.shut_out(list(gate.noisy))
+        udp.block_sources(list(gate.noisy))
         if udp in self._lifts:
             self._lifts.pop(udp).cancel()
         if gate.noisy:
-            self._lifts[udp] = asyncio.get_running_loop().call_at(gate.lifts_at, self._shut, udp)
+            self._lifts[udp] = asyncio.get_running_loop().call_at(gate.lifts_at, self._block_flooders, udp)
 
 
 def _open(family: int, port: int, own: int | None = None) -> UdpSocket:

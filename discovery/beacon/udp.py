@@ -11,7 +11,7 @@ from covey.errors import ResourceError
 from covey.system.interface import Interface
 from covey.system.sockets import bind_port, open_socket
 
-from .codec import LONGEST_DATAGRAM
+from .codec import MAX_DATAGRAM_SIZE
 from .routes import Mode, Route
 
 _REASONS = {
@@ -20,7 +20,9 @@ _REASONS = {
 }
 """Reason and advice for each error of a failed bind."""
 _RECEIVE_BUFFER = 1 << 20
-"""Size of the receive buffer in octets: hundreds of nodes that start together send beacons within milliseconds."""
+"""Size of the receive buffer in bytes. It is large because hundreds of nodes that start together send beacons within
+milliseconds.
+"""
 _SHARING = tuple(getattr(socket, name) for name in ("SO_REUSEADDR", "SO_REUSEPORT") if hasattr(socket, name))
 
 
@@ -28,10 +30,10 @@ class Datagram:
     """A received datagram.
 
     Attributes:
-        data: at most `LONGEST_DATAGRAM` octets.
+        data: at most `MAX_DATAGRAM_SIZE` bytes.
         source: numeric address, without zone.
         port: the sender's port.
-        index: number of the interface on which it arrived; 0 if the system does not report it.
+        index: index of the interface on which it arrived; 0 if the system does not report it.
         mode: how it was addressed; `Mode.BROADCAST` if the system does not report it.
     """
 
@@ -51,12 +53,12 @@ def bind_shared(
     *,
     sharing: Sequence[int] = _SHARING,
 ) -> socket.socket:
-    """Return a socket bound to the port on all addresses, shared with all programs that share it, too.
+    """Return a socket bound to the port on all addresses, sharing it with other programs that allow this.
 
     With SO_REUSEADDR and SO_REUSEPORT, any number of nodes (covey's, Zyre's, pyre's) receive the same beacons.
 
     Args:
-        options: (level, name) of further options to switch on.
+        options: (level, name) of additional options to enable.
 
     Raises:
         ResourceError: another program uses the port without sharing it, or the port is not permitted.
@@ -84,13 +86,13 @@ def bind_shared(
 class UdpSocket:
     """A socket for the modes of one address family.
 
-    The system selects the interface of a broadcast by its address. The interface on which an IPv4 datagram arrives is
+    The system selects the interface of a broadcast from its address. The interface on which an IPv4 datagram arrives is
     not reported.
 
     Args:
         port: destination port of beacons.
         own: bind this port instead, or another one if it is taken, to send and to receive answers.
-        options: (level, name) of further options to switch on.
+        options: (level, name) of additional options to enable.
     """
 
     def __init__(
@@ -117,8 +119,8 @@ class UdpSocket:
         """Close the socket; the system leaves the groups."""
         self._socket.close()
 
-    def shut_out(self, sources: Sequence[str]) -> None:
-        """Drop most datagrams of these addresses, if the system supports it; an empty sequence removes the filter."""
+    def block_sources(self, sources: Sequence[str]) -> None:
+        """Drop most datagrams from these addresses, if the system supports it; an empty sequence removes the filter."""
 
     def listen(self, routes: Iterable[Route]) -> None:
         """Join the groups of these routes, and leave all others.
@@ -139,7 +141,7 @@ class UdpSocket:
             try:
                 self._socket.setsockopt(level, leave, membership)
             except OSError:
-                continue  # the interface is gone, and the membership with it
+                continue  # the interface is gone, and so is the membership
         for membership in wanted - self._joined:
             try:
                 self._socket.setsockopt(level, join, membership)
@@ -157,20 +159,20 @@ class UdpSocket:
         return socket.inet_aton(group) + socket.inet_aton(interface.address)
 
     def send(self, datagram: bytes, route: Route) -> None:
-        """Send to all nodes on a route. Raises OSError: the system refused; the next attempt may succeed."""
+        """Send to all nodes on a route. Raises OSError if sending fails; the next attempt may succeed."""
         if route.mode is Mode.MULTICAST_V4:
             way = socket.inet_aton(route.interface.address)
             self._socket.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_IF, way)
         self.send_to(datagram, route.destination, self._port, route.interface.index)
 
     def send_to(self, datagram: bytes, host: str, port: int, index: int) -> None:
-        """Send to one address through the interface with this number. Raises OSError: the system refused."""
+        """Send to one address through the interface with this index. Raises OSError if sending fails."""
         self._socket.sendto(datagram, (host, port, 0, index) if self._is_ipv6 else (host, port))
 
     def receive(self) -> Datagram | None:
         """Return the next datagram, or None if there is none now."""
         try:
-            data, address = self._socket.recvfrom(LONGEST_DATAGRAM)
+            data, address = self._socket.recvfrom(MAX_DATAGRAM_SIZE)
         except BlockingIOError:
             return None
         if self._is_ipv6:

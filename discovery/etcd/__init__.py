@@ -1,4 +1,4 @@
-"""etcd as a medium, for clusters beyond a LAN: a lease for each node, a watch for changes."""
+"""etcd as a backend, for clusters beyond a LAN: a lease for each node, a watch for changes."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""Turns the contents of the store into sightings, without network and clock.
+"""Turns the store's contents into sightings, without I/O or a clock.
 
 A record that disappears without a goodbye is not a departure: its lease expired, because its node died or lost contact
-with the store. The node is reported as out of reach, and its peers find out which of the two happened.
+with the store. The node is reported as unreachable, and its peers determine which of the two happened.
 """
 
 from __future__ import annotations
@@ -19,23 +19,23 @@ from .wire import RECORDS, REPEAT, KeyValue, RecordChange
 
 
 class EtcdCore:
-    """The records of one mesh in one store. Each call returns the sightings that follow from it."""
+    """The records of one mesh in one store. Each call returns the sightings that result from it."""
 
     def __init__(self, announcement: Announcement, codec: RecordCodec, *, limit: int = RECORDS) -> None:
         self._announcement = announcement
         self._codec = codec
         self.limit = limit
         self.known: OrderedDict[bytes, tuple[Sighting, float]] = OrderedDict()
-        """By key: the record of another node, and when to repeat its sighting; the next one to repeat comes first."""
+        """Maps each key to another node's record and the time to repeat its sighting, ordered by that time."""
         self._replay = ReplayGuard(limit)
         self.stale: Callable[[], None] | None = None
         """Called when a record was replaced by an older one."""
         self.counts: Counter[str] = Counter()
-        """Numbers of records: found, lost without a goodbye, foreign, malformed, replayed, or too many (`overflow`)."""
+        """Counts of records: found, lost without a goodbye, foreign, malformed, replayed, or too many (`overflow`)."""
 
     @property
     def is_full(self) -> bool:
-        """Whether the maximum of records is stored."""
+        """Whether the maximum number of records is stored."""
         return len(self.known) >= self.limit
 
     def replace_all(self, entries: Iterable[KeyValue], now: float) -> list[Sighting]:
@@ -68,7 +68,7 @@ class EtcdCore:
         return due
 
     def next_timeout(self) -> float:
-        """Return when to call `handle_timeout`, in monotonic seconds; infinite for never."""
+        """Return when to call `handle_timeout`, in monotonic seconds, or infinity for never."""
         return next(iter(self.known.values()))[1] if self.known else inf
 
     def _stored(self, key: bytes, value: bytes, now: float) -> list[Sighting]:
@@ -85,9 +85,9 @@ class EtcdCore:
             if self.stale is not None and self._replay.age(record.uuid, record.sequence):
                 self.stale()
             return []
-        return self._believed(key, record, now)
+        return self._verified(key, record, now)
 
-    def _believed(self, key: bytes, record: Record, now: float) -> list[Sighting]:
+    def _verified(self, key: bytes, record: Record, now: float) -> list[Sighting]:
         sighting = Sighting(record.uuid, "etcd", record.endpoint, record.public_key)
         if sighting.is_departure:
             self.known.pop(key, None)

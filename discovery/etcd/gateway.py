@@ -1,4 +1,4 @@
-"""A session with the JSON gateway of one etcd server, through aiohttp, whose errors are converted to covey's."""
+"""A session with the JSON gateway of one etcd server, through aiohttp, whose errors are mapped to covey's."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from covey.system.sockets import keep_alive
 from covey.transports.lookup import lookup
 from covey.values import Value
 
-from .wire import AUTHENTICATE, DEFAULT_TTL, LARGEST_ANSWER, decode_object
+from .wire import AUTHENTICATE, DEFAULT_TTL, MAX_RESPONSE_SIZE, decode_object
 
 if TYPE_CHECKING:
     from aiohttp import ClientResponse, ClientSession
@@ -44,8 +44,9 @@ class EtcdStore(Value):
     _unshown: ClassVar = frozenset({"password"})
 
     endpoints: tuple[str, ...]
-    """`https://10.0.0.1:2379`, `10.0.0.1:2379` or `10.0.0.1`; servers of one cluster, tried in turn.
-    One text may contain several, separated by commas."""
+    """`https://10.0.0.1:2379`, `10.0.0.1:2379` or `10.0.0.1`; servers of one cluster, tried in order. One string may
+    contain several, separated by commas.
+    """
     user: str = ""
     """Empty if the store needs none."""
     password: str = ""
@@ -97,21 +98,23 @@ def _url(text: str, *, tls: bool) -> str:
 
 
 _OTHER_NAME, _OUT_OF_DATE = (62, 63, 64), (9, 10)
-"""OpenSSL's codes for certificates of another host, e-mail or IP address, and for those not valid yet or any more."""
-_PATIENCE = 5.0
-"""Seconds to wait for an answer."""
+"""OpenSSL's codes for certificates of another host, e-mail or IP address, and for those that are expired or not yet
+valid.
+"""
+_REQUEST_TIMEOUT = 5.0
+"""Request timeout in seconds."""
 _UNAUTHENTICATED = 16
 _EXHAUSTED = 8
 _DENIED = 7
-"""Error codes of gRPC."""
+"""gRPC status codes."""
 _HAS_LEADER = {"Grpc-Metadata-hasleader": "true"}
-"""Header that makes a server end a watch if it loses the majority of its cluster, and so receives no changes."""
+"""Header that makes a server end a watch if it loses quorum and so stops receiving changes."""
 _KEEPALIVE = {"idle": 5, "interval": 2, "count": 3}
 """TCP keepalive: idle seconds, interval in seconds, number of probes. A watch may be silent for hours, so only these
 detect that the server's machine is gone."""
 
 
-class AnswerTooLong(ProtocolError):
+class ResponseTooLarge(ProtocolError):
     """An answer, or one line of it, exceeds our limit or the gateway's."""
 
 
@@ -131,9 +134,9 @@ class Gateway:
     """Calls one server of a cluster, from `__aenter__` to `__aexit__`.
 
     Raises:
-        AuthenticationFailed: on entering and in calls: user, password or certificate were rejected, or the token
+        AuthenticationFailed: on entry or in a call, if the user, password or certificate was rejected, or the token
             expired.
-        OptionError: on entering: a certificate file is missing or not in PEM format.
+        OptionError: on entry, if a certificate file is missing or not in PEM format.
         ResourceError: the server cannot be reached, or its certificate is not trusted.
         ProtocolError: the answer is not from etcd.
         PeerRefused: the server refuses a call.
@@ -148,7 +151,7 @@ class Gateway:
         context = await asyncio.to_thread(_prepare, self._store, tls=self.url.startswith("https:"))
         import aiohttp
 
-        timeout = aiohttp.ClientTimeout(total=None, sock_connect=_PATIENCE)
+        timeout = aiohttp.ClientTimeout(total=None, sock_connect=_REQUEST_TIMEOUT)
         connector = aiohttp.TCPConnector(ssl=context if context is not None else True, resolver=_resolver())
         self._session = aiohttp.ClientSession(self.url, timeout=timeout, connector=connector)
         try:
@@ -175,11 +178,11 @@ class Gateway:
 
     async def _call(self, path: str, request: Mapping[str, object]) -> dict[str, Any]:
         try:
-            async with asyncio.timeout(_PATIENCE), self.stream(path, request) as lines:
+            async with asyncio.timeout(_REQUEST_TIMEOUT), self.stream(path, request) as lines:
                 async for line in lines:
                     return decode_object(line)
         except TimeoutError:
-            raise ResourceError(self.url, f"no answer within {_PATIENCE:.0f} s") from None
+            raise ResourceError(self.url, f"no answer within {_REQUEST_TIMEOUT:.0f} s") from None
         raise ProtocolError(f"etcd: empty answer to {path}")
 
     @asynccontextmanager
@@ -198,7 +201,7 @@ class Gateway:
                 async with aclosing(_lines(response)) as lines:
                     yield lines
         except aiohttp.ClientConnectorCertificateError as error:
-            raise self._distrust(error.certificate_error) from error
+            raise self._certificate_error(error.certificate_error) from error
         except aiohttp.ClientPayloadError as error:
             raise ResourceError(self.url, "the connection broke") from error
         except aiohttp.ClientError as error:
@@ -208,8 +211,8 @@ class Gateway:
                 raise
             raise ResourceError.of(self.url, error) from error
 
-    def _distrust(self, error: Exception) -> ResourceError:
-        """Return the error for a server's certificate that is refused."""
+    def _certificate_error(self, error: Exception) -> ResourceError:
+        """Return the error for a server's certificate that fails verification."""
         reason = getattr(error, "verify_message", "") or str(error)
         code = getattr(error, "verify_code", 0)
         if code in _OTHER_NAME:
@@ -217,8 +220,8 @@ class Gateway:
         elif code in _OUT_OF_DATE:
             what, advice = "is out of date", "renew it, or set this machine's clock"
         else:
-            vouching = self._store.ca_file or "the system's certificates"
-            what = f"is not signed by {vouching}"
+            trusted = self._store.ca_file or "the system's certificates"
+            what = f"is not signed by {trusted}"
             advice = "name the file of the authority that signed it (ca_file, COVEY_ETCD_CA)"
         return ResourceError(self.url, f"its certificate {what} ({reason})", advice=advice)
 
@@ -254,13 +257,13 @@ def _resolver() -> AbstractResolver:
             return results
 
         async def close(self) -> None:
-            """Do nothing."""
+            """Do nothing: there are no resources to release."""
 
     return Resolver()
 
 
 async def _lines(response: ClientResponse) -> AsyncGenerator[bytes, None]:
-    """Yield whole lines of at most `LARGEST_ANSWER` octets; the last one may lack its line break."""
+    """Yield whole lines of at most `MAX_RESPONSE_SIZE` bytes; the last one may lack its line break."""
     buffer = bytearray()
     async for chunk in response.content.iter_any():
         searched = len(buffer)
@@ -271,8 +274,8 @@ async def _lines(response: ClientResponse) -> AsyncGenerator[bytes, None]:
             searched = 0
             if line.strip():
                 yield line
-        if len(buffer) > LARGEST_ANSWER:
-            raise AnswerTooLong(f"etcd: an answer of more than {LARGEST_ANSWER} octets")
+        if len(buffer) > MAX_RESPONSE_SIZE:
+            raise ResponseTooLarge(f"etcd: an answer of more than {MAX_RESPONSE_SIZE} bytes")
     if buffer.strip():
         yield bytes(buffer)
 
@@ -304,7 +307,7 @@ def _refusal(body: bytes, status: int) -> PeerRefused | AuthenticationFailed | P
     if "has been compacted" in reason:
         return HistoryLost(reason)
     if "message larger than max" in reason:
-        return AnswerTooLong(f"etcd: {reason}")
+        return ResponseTooLarge(f"etcd: {reason}")
     return (StoreFull if answer.get("code") == _EXHAUSTED else PeerRefused)(reason)
 
 

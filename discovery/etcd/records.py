@@ -24,15 +24,15 @@ from covey.security.z85 import is_canonical_key
 from ..medium import Announcement
 from ..reach import is_reachable
 from ..record import Discard, Record
-from .wire import LARGEST_VALUE, PREFIX
+from .wire import MAX_VALUE_SIZE, PREFIX
 
 if TYPE_CHECKING:
     from covey.security.mesh_seals import RecordSealer
 
 _CONTENT = Struct("!16s32sQHB")
 _SEALED_SIZE = 192
-"""Octets of each sealed content, so that its length reveals nothing."""
-_LONGEST_HOST = _SEALED_SIZE - _CONTENT.size
+"""Fixed size of the sealed content, so that its length reveals nothing."""
+_MAX_HOST_LENGTH = _SEALED_SIZE - _CONTENT.size
 
 
 class OpenRecords:
@@ -52,7 +52,7 @@ class OpenRecords:
 
     def decode(self, key: bytes, value: bytes) -> Record | Discard:
         """Return the record in an entry, or why it is ignored."""
-        if not key.startswith(self.prefix) or len(value) > LARGEST_VALUE:
+        if not key.startswith(self.prefix) or len(value) > MAX_VALUE_SIZE:
             return Discard.FOREIGN
         try:
             content = json.loads(value)
@@ -65,10 +65,10 @@ class OpenRecords:
 
 
 class SealedRecords:
-    """Records of a secret mesh: uuid, key, sequence, port and host, zeros up to 192 octets, all sealed.
+    """Records of a secret mesh: uuid, key, sequence, port and host, zeros up to 192 bytes, all sealed.
 
     Args:
-        tag: 16 octets that distinguish the meshes of a store, and reveal nothing else.
+        tag: 16 bytes that distinguish the meshes of a store, and reveal nothing else.
         name: random bytes that identify this node; new for each process.
         first_sequence: the wall clock in microseconds.
     """
@@ -91,18 +91,18 @@ class SealedRecords:
         Raises:
             OptionError: the announcement has no public key, or the host name is too long.
         """
-        octets, key = host.encode(), announcement.public_key
+        raw, key = host.encode(), announcement.public_key
         if key is None:
             raise OptionError("public_key", "must be given in a secret mesh")
-        if len(octets) > _LONGEST_HOST:
-            raise OptionError("host", f"must have at most {_LONGEST_HOST} octets")
-        head = _CONTENT.pack(announcement.uuid.bytes, key, self._sequence, announcement.port, len(octets))
+        if len(raw) > _MAX_HOST_LENGTH:
+            raise OptionError("host", f"must have at most {_MAX_HOST_LENGTH} bytes")
+        head = _CONTENT.pack(announcement.uuid.bytes, key, self._sequence, announcement.port, len(raw))
         self._sequence += 1
-        return self._sealer.seal((head + octets).ljust(_SEALED_SIZE, b"\0"), self.key_of(announcement))
+        return self._sealer.seal((head + raw).ljust(_SEALED_SIZE, b"\0"), self.key_of(announcement))
 
     def decode(self, key: bytes, value: bytes) -> Record | Discard:
         """Return the record in an entry, or why it is ignored."""
-        if not key.startswith(self.prefix) or len(value) > LARGEST_VALUE:
+        if not key.startswith(self.prefix) or len(value) > MAX_VALUE_SIZE:
             return Discard.FOREIGN
         content = self._sealer.open(value, key)
         return Discard.FOREIGN if content is None else read_content(content)
@@ -134,7 +134,7 @@ class SignedRecords(SealedRecords):
 
     def decode(self, key: bytes, value: bytes) -> Record | Discard:
         """Return the record in an entry, or why it is ignored."""
-        if not key.startswith(self.prefix) or len(value) > LARGEST_VALUE:
+        if not key.startswith(self.prefix) or len(value) > MAX_VALUE_SIZE:
             return Discard.FOREIGN
         opened = self._signed.open_from(value, key)
         if opened is None:
@@ -148,6 +148,6 @@ class SignedRecords(SealedRecords):
             return record
         if record.endpoint is None:
             return Discard.FOREIGN
-        # Rising, as the record may be written again; and below all real sequences, which begin at the wall clock.
+        # Increasing, since the record may be rewritten, but below all real sequences, which start at the wall clock.
         self._unproven += 1
         return replace(record, sequence=self._unproven)

@@ -1,4 +1,4 @@
-"""etcd as a discovery medium: registers this node under a lease, and watches the records of others."""
+"""etcd as a discovery backend: registers this node under a lease, and watches the records of others."""
 
 from __future__ import annotations
 
@@ -19,12 +19,12 @@ from ..medium import Announcement, SightingSink
 from ..reach import address_towards, check_host, own_address
 from ..sighting import Sighting
 from .core import EtcdCore
-from .gateway import AnswerTooLong, EtcdStore, Gateway, HistoryLost, NotPermitted
+from .gateway import EtcdStore, Gateway, HistoryLost, NotPermitted, ResponseTooLarge
 from .records import OpenRecords, RecordCodec
 from .wire import (
     GRANT,
     KEEPALIVE,
-    LARGEST_VALUE,
+    MAX_VALUE_SIZE,
     PAGE,
     PUT,
     RANGE,
@@ -42,13 +42,15 @@ from .wire import (
     watch_request,
 )
 
-_SHORTEST_PAUSE = 0.2
-_LONGEST_PAUSE = 10.0
-"""Longest pause between attempts to reach the store; the pause doubles with each, with jitter. Seconds."""
-_LONGEST_REFUSAL = 300.0
-"""Longest pause between attempts to register if the store refuses: a read-only role, or a full store. Seconds."""
-_LOOKUP = 1.0
-"""Seconds for looking up the store's name to determine our address; the lease must not expire meanwhile."""
+_MIN_RETRY_DELAY = 0.2
+_MAX_RETRY_DELAY = 10.0
+"""Maximum delay in seconds between attempts to reach the store. The delay doubles each time, with jitter."""
+_MAX_REGISTER_DELAY = 300.0
+"""Maximum delay in seconds between attempts to register if the store refuses because it is full or the role is
+read-only.
+"""
+_LOOKUP_TIMEOUT = 1.0
+"""Timeout in seconds for resolving the store's name to determine our address. The lease must not expire meanwhile."""
 
 _logger = logging.getLogger(__name__)
 
@@ -56,18 +58,18 @@ _logger = logging.getLogger(__name__)
 class EtcdSource:
     """A `DiscoverySource` on etcd.
 
-    Entering returns at once; the source connects to the store in the background, and again after each failure.
+    Entering returns immediately; the source connects to the store in the background, and reconnects after each failure.
     Meanwhile known records stay valid, and our own remains until its lease expires.
 
     Args:
-        codec: format of the records; default: open records of the mesh `covey`.
+        codec: the record format, by default open records of the mesh `covey`.
         interfaces: names or addresses, of which the first is announced; empty for the one that leads to the store.
-        host: name or address at which others reach this node; empty to determine it.
-        farewell: most seconds for the goodbye; leaving a node takes less than a second.
+        host: name or address at which others reach this node; empty to detect it.
+        farewell: timeout in seconds for the goodbye, since closing a node should take less than a second.
 
     Attributes:
         registered: set while this node is registered, as far as it can tell.
-        following: set while the store reports changes at once.
+        following: set while the store reports changes in real time.
         sessions: the number of successful connections to the store.
     """
 
@@ -118,7 +120,7 @@ class EtcdSource:
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        """Send a goodbye, for at most `farewell` seconds, and stop."""
+        """Send a goodbye, waiting at most `farewell` seconds, and stop."""
         if self._task is None:
             return
         task, self._task = self._task, None
@@ -137,7 +139,7 @@ class EtcdSource:
 
     @property
     def farewell(self) -> float:
-        """Seconds that saying goodbye may take now."""
+        """The current timeout for the goodbye, in seconds."""
         return self._farewell if self.registered.is_set() else 0.0
 
     async def wait_started(self) -> None:
@@ -148,15 +150,15 @@ class EtcdSource:
     # -- sessions
 
     async def _run(self) -> None:
-        """Use one server of the cluster after the other until cancelled."""
+        """Try the cluster's servers round-robin until cancelled."""
         async with asyncio.TaskGroup() as tasks, InterfaceWatch(self._interfaces_changed.set):
             tasks.create_task(self._repeat(), name="etcd repeats")
             for url in cycle(self._store.endpoints):
                 began = self._now()
                 await self._try(url)
-                if self._now() - began > _LONGEST_PAUSE:
+                if self._now() - began > _MAX_RETRY_DELAY:
                     self._failures = 0
-                await asyncio.sleep(_pause(self._failures, _LONGEST_PAUSE))
+                await asyncio.sleep(_pause(self._failures, _MAX_RETRY_DELAY))
                 self._failures += 1
 
     async def _try(self, url: str) -> None:
@@ -167,7 +169,7 @@ class EtcdSource:
             await run_until_one_ends(self._stay_registered(self._gateway), self._follow(self._gateway))
         except Exception as failure:
             if isinstance(failure, CoveyError):
-                self._complain(url, failure)
+                self._log_failure(url, failure)
             else:
                 with self._contained:
                     raise
@@ -176,7 +178,7 @@ class EtcdSource:
         finally:
             self.following.clear()
 
-    def _complain(self, url: str, failure: BaseException, consequence: str = "") -> None:
+    def _log_failure(self, url: str, failure: BaseException, consequence: str = "") -> None:
         """Log each kind of failure once per server, until the store works again."""
         kind = (url, type(failure))
         log = _logger.info if kind in self._warned else _logger.warning
@@ -189,7 +191,7 @@ class EtcdSource:
     # -- our record
 
     async def _stay_registered(self, gateway: Gateway) -> None:
-        """Keep the lease alive and the record up to date; if the store refuses, try less and less often."""
+        """Keep the lease alive and the record up to date; if the store refuses, back off."""
         refusals = 0
         while True:
             self._interfaces_changed.clear()
@@ -199,8 +201,8 @@ class EtcdSource:
                 refusals = 0
             except (PeerRefused, NotPermitted) as error:
                 self.registered.clear()
-                self._complain(gateway.url, error, ", so others do not find this node there")
-                pause = _pause(refusals, _LONGEST_REFUSAL, pause)
+                self._log_failure(gateway.url, error, ", so others do not find this node there")
+                pause = _pause(refusals, _MAX_REGISTER_DELAY, pause)
                 refusals += 1
             with suppress(TimeoutError):
                 async with asyncio.timeout(pause):
@@ -225,31 +227,31 @@ class EtcdSource:
         await gateway.call(REVOKE, {"ID": str(self._lease)})
 
     async def _own_host(self, url: str) -> str:
-        """Return the address to announce; the previous one if looking up the store's name takes too long."""
+        """Return the address to announce, or the previous one if looking up the store's name takes too long."""
         if self._host:
             return self._host
         try:
-            async with asyncio.timeout(_LOOKUP):
+            async with asyncio.timeout(_LOOKUP_TIMEOUT):
                 return await address_towards(f"tcp://{url.partition('://')[2]}", self._pins)
         except TimeoutError:
             return self._announced or own_address(self._pins)
 
-    # -- the others
+    # -- other nodes
 
     async def _follow(self, gateway: Gateway) -> None:
         """Read all records, then watch for changes; start again if the store no longer has all changes."""
         while True:
             try:
-                revision = await self._take_all(gateway)
+                revision = await self._read_all(gateway)
             except HistoryLost:
-                # the store dropped the revision between two pages: read the present one
-                await asyncio.sleep(_SHORTEST_PAUSE)
+                # the store compacted the revision between two pages: read the current one
+                await asyncio.sleep(_MIN_RETRY_DELAY)
                 continue
             self.sessions += 1
             await self._watch(gateway, revision + 1)
-            await asyncio.sleep(_SHORTEST_PAUSE)
+            await asyncio.sleep(_MIN_RETRY_DELAY)
 
-    async def _take_all(self, gateway: Gateway) -> int:
+    async def _read_all(self, gateway: Gateway) -> int:
         """Read all records of one revision; return its number."""
         start, end = self._codec.prefix, end_of_prefix(self._codec.prefix)
         entries: list[KeyValue] = []
@@ -257,13 +259,13 @@ class EtcdSource:
         while True:
             try:
                 page = decode_page(await gateway.call(RANGE, range_request(start, end, limit, revision)))
-            except AnswerTooLong:
+            except ResponseTooLarge:
                 if limit == 1:
                     raise
                 limit = max(1, limit // 8)  # another program stored long values under our prefix
                 continue
             revision = revision or page.header.revision
-            entries += [KeyValue(one.key, one.value[: LARGEST_VALUE + 1]) for one in page.entries]
+            entries += [KeyValue(one.key, one.value[: MAX_VALUE_SIZE + 1]) for one in page.entries]
             if not page.has_more or not page.entries or len(entries) >= self.core.limit:
                 break
             start = page.entries[-1].key + b"\0"
@@ -275,13 +277,13 @@ class EtcdSource:
         request = watch_request(self._codec.prefix, end_of_prefix(self._codec.prefix), revision)
         async with gateway.stream(WATCH, request) as lines:
             async for line in lines:
-                news = decode_news(decode_object(line))
-                for change in news.changes:
+                update = decode_news(decode_object(line))
+                for change in update.changes:
                     self._report(self.core.apply(change, self._now()))
-                if news.compact_revision:
+                if update.compact_revision:
                     return
-                if news.is_canceled:
-                    raise CoveyError(f"the watch was canceled: {news.reason[:200] or 'no reason given'}")
+                if update.is_canceled:
+                    raise CoveyError(f"the watch was canceled: {update.reason[:200] or 'no reason given'}")
                 self.following.set()
                 if self.registered.is_set():
                     self._warned.clear()
@@ -312,6 +314,6 @@ class EtcdSource:
         return asyncio.get_running_loop().time()
 
 
-def _pause(failures: int, longest: float, shortest: float = _SHORTEST_PAUSE) -> float:
+def _pause(failures: int, longest: float, shortest: float = _MIN_RETRY_DELAY) -> float:
     """Return the seconds until the next attempt, doubled with each failure, with jitter."""
     return min(shortest * 2 ** min(failures, 16), longest) * (0.5 + random.random() / 2)

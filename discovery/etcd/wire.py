@@ -1,4 +1,4 @@
-"""Requests to etcd's JSON gateway and its answers.
+"""Encodes requests to etcd's JSON gateway and decodes its responses.
 
 Keys and values are base64 in JSON, 64-bit numbers are decimal strings, and zero or empty fields are left
 out (proto3's mapping to JSON). Streams answer with a line per message, `{"result": ...}` or `{"error": ...}`.
@@ -33,11 +33,11 @@ DEFAULT_TTL = 15
 PAGE = 500
 """Records per request."""
 RECORDS = 20_000
-"""Maximum of stored records; further ones are counted and ignored."""
-LARGEST_VALUE = 4096
-"""Maximum bytes of a record; longer ones are ignored."""
-LARGEST_ANSWER = 16 << 20
-"""Maximum bytes of an answer, or of one line of a watch."""
+"""Maximum number of stored records; further ones are counted and ignored."""
+MAX_VALUE_SIZE = 4096
+"""Maximum size of a record in bytes; longer ones are ignored."""
+MAX_RESPONSE_SIZE = 16 << 20
+"""Maximum size in bytes of a response, or of one line of a watch."""
 REPEAT = 30.0
 """Seconds after which the sighting of a node is repeated, as it may be reachable by now."""
 
@@ -105,7 +105,7 @@ def end_of_prefix(prefix: bytes) -> bytes:
 
 
 def range_request(start: bytes, end: bytes, limit: int, revision: int) -> dict[str, object]:
-    """Return the request for the entries from `start` up to, but without, `end`; revision 0 means the present one."""
+    """Return the request for the entries from `start` up to but excluding `end`; revision 0 means the current one."""
     return {
         "key": _base64(start),
         "range_end": _base64(end),
@@ -128,7 +128,7 @@ def put_request(key: bytes, value: bytes, lease: int) -> dict[str, object]:
 
 
 def trial_request(key: bytes) -> dict[str, object]:
-    """Return a transaction that stores nothing, but is refused if storing were refused."""
+    """Return a dry-run transaction: it stores nothing, but is refused whenever a real write would be."""
     never = {"key": _base64(key), "target": "VERSION", "result": "EQUAL", "version": "-1"}
     return {"compare": [never], "success": [{"request_put": put_request(key, b"-", 0)}]}
 

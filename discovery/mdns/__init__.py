@@ -8,7 +8,7 @@ from .source import MdnsCodec, MdnsSource, OpenText, SealedText
 from .zone import AdvertisedService, advertise
 
 Advertisement = AdvertisedService
-"""Its name in the first release."""
+"""The name of this class in the first release."""
 
 __all__ = [
     "Advertisement",

@@ -23,23 +23,24 @@ if TYPE_CHECKING:
 
 _POINTER, _INTERNET = 12, 1
 """The type PTR and the class IN of DNS (RFC 1035, section 3.2)."""
-_EVENTS_KEPT = 4096
-"""Maximum of queued events; if they are not consumed, the oldest are dropped. `services` stays correct."""
-_SERVICES_KEPT = 4096
-"""Maximum of stored instances; further ones are not reported until others disappear."""
-_RESOLVING = 256
-"""Instances that are resolved at the same time; further ones wait."""
-_PATIENCE = 3000
+_MAX_EVENTS = 4096
+"""Maximum number of queued events. If they are not consumed, the oldest are dropped, but `services` stays correct."""
+_MAX_SERVICES = 4096
+"""Maximum number of stored instances; further ones are not reported until others disappear."""
+_MAX_CONCURRENT_RESOLVES = 256
+"""Maximum number of instances resolved concurrently; further ones wait."""
+_RESOLVE_TIMEOUT_MS = 3000
 """Milliseconds to wait for the port and addresses of an instance."""
-_IPV4_PATIENCE = 700
+_IPV4_TIMEOUT_MS = 700
 """Milliseconds to wait for an IPv4 address if there is an IPv6 one."""
-_LOOKS = 1.1, 2.5
-"""Seconds after a change at which an instance is resolved again: its former addresses stay valid for a second after
-each announcement of the new ones (RFC 6762, section 10.2)."""
+_RECHECK_DELAYS = 1.1, 2.5
+"""Seconds after a change at which an instance is resolved again: its old addresses stay valid for a second after each
+announcement of the new ones (RFC 6762, section 10.2).
+"""
 
 
 def browse(service_type: str, *, interfaces: str | Sequence[str] = ()) -> Browser:
-    """Return a context and asynchronous iterator of the events of a service type.
+    """Return an async context manager and iterator over the events of a service type.
 
     Args:
         service_type: such as `_http._tcp`, or with a subtype, `_printer._sub._http._tcp`.
@@ -55,14 +56,14 @@ class Browser:
     """The services of one type: `async with browse("_http._tcp") as events: async for event in events`.
 
     Raises:
-        InterfaceError: on entering: no such interface, or it is down.
-        ResourceError: on entering: the port of mDNS cannot be shared.
+        InterfaceError: on entry, if the interface does not exist or is down.
+        ResourceError: on entry, if the mDNS port cannot be shared.
     """
 
     def __init__(self, service_type: str, interfaces: str | Sequence[str] = ()) -> None:
         self._zone = Zone(as_pins(interfaces))
         self._watcher = ServiceWatcher(self._zone, browsed_type(service_type), self._put)
-        self._events: deque[ServiceEvent] = deque(maxlen=_EVENTS_KEPT)
+        self._events: deque[ServiceEvent] = deque(maxlen=_MAX_EVENTS)
         self._news = asyncio.Event()
         self._stack = AsyncExitStack()
         self._is_open: bool | None = None
@@ -78,7 +79,7 @@ class Browser:
         await self._watcher.wait_resolved()
 
     async def __aenter__(self) -> Self:
-        """Start asking."""
+        """Start querying."""
         async with AsyncExitStack() as stack:
             await stack.enter_async_context(self._zone)
             await stack.enter_async_context(self._watcher)
@@ -89,7 +90,7 @@ class Browser:
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        """Stop asking."""
+        """Stop querying."""
         self._is_open = False
         await self._stack.aclose()
         self._news.set()
@@ -125,12 +126,12 @@ async def service_types(wait: float = 2.0, *, interfaces: str | Sequence[str] = 
     """Return the types of the services on the LAN, such as `["_http._tcp", "_ipp._tcp"]`.
 
     Args:
-        wait: how long to listen. Seconds.
+        wait: how long to listen, in seconds.
         interfaces: name or address, or several; empty for all suitable ones.
 
     Raises:
         InterfaceError: no such interface, or it is down.
-        ResourceError: the port of mDNS cannot be shared.
+        ResourceError: the mDNS port cannot be shared.
     """
     async with Zone(as_pins(interfaces)) as zone:
         from zeroconf.asyncio import AsyncZeroconfServiceTypes
@@ -144,7 +145,7 @@ class ServiceWatcher:
 
     Args:
         zone: must be entered before this object.
-        types: the type to ask for, and the full type of the answers, as returned by `browsed_type`.
+        types: the type to query, and the full type of the answers, as returned by `browsed_type`.
     """
 
     def __init__(self, zone: Zone, types: tuple[str, str], on_event: Callable[[ServiceEvent], None]) -> None:
@@ -155,7 +156,7 @@ class ServiceWatcher:
         self._resolving: dict[str, asyncio.Task[None]] = {}
         self._changed_again: set[str] = set()
         """Instances whose records changed while they were being resolved."""
-        self._limit = asyncio.Semaphore(_RESOLVING)
+        self._limit = asyncio.Semaphore(_MAX_CONCURRENT_RESOLVES)
         self._browser: AsyncServiceBrowser | None = None
 
     @property
@@ -169,10 +170,10 @@ class ServiceWatcher:
             await asyncio.wait(list(self._resolving.values()))
 
     async def __aenter__(self) -> Self:
-        await self._ask()
-        self._zone.moved = self._ask
+        await self._query()
+        self._zone.moved = self._query
         if not self._asked.startswith("_"):
-            self._hear_subtype()
+            self._watch_subtype()
         return self
 
     async def __aexit__(self, *_: object) -> None:
@@ -184,7 +185,7 @@ class ServiceWatcher:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
 
-    async def _ask(self) -> None:
+    async def _query(self) -> None:
         """Query for the type, and again after the interfaces changed."""
         from zeroconf.asyncio import AsyncServiceBrowser
 
@@ -192,7 +193,7 @@ class ServiceWatcher:
             await self._browser.async_cancel()
         self._browser = AsyncServiceBrowser(self._zone.zeroconf, self._asked, handlers=[self._changed])
 
-    def _hear_subtype(self) -> None:
+    def _watch_subtype(self) -> None:
         """Handle the records of a subtype without underscore, which zeroconf queries but does not report."""
         from zeroconf import DNSPointer, DNSQuestion, RecordUpdate, RecordUpdateListener
         from zeroconf import ServiceStateChange as Change
@@ -216,7 +217,7 @@ class ServiceWatcher:
     def _changed(
         self, zeroconf: Zeroconf, service_type: str, name: str, state_change: ServiceStateChange
     ) -> None:
-        """Handle a report of zeroconf, which passes these arguments by name."""
+        """Handle a callback from zeroconf, which passes these arguments by name."""
         from zeroconf import ServiceStateChange as Change
 
         if state_change is Change.Removed:
@@ -226,7 +227,7 @@ class ServiceWatcher:
                 self._on_event(ServiceEvent(ServiceEventKind.LOST, gone))
         elif name in self._resolving:
             self._changed_again.add(name)
-        elif len(self._resolving) < _SERVICES_KEPT:
+        elif len(self._resolving) < _MAX_SERVICES:
             task = asyncio.get_running_loop().create_task(
                 self._resolve(zeroconf, name), name=f"resolve {name}"
             )
@@ -245,7 +246,7 @@ class ServiceWatcher:
         from zeroconf import AddressResolverIPv4, BadTypeInNameException
         from zeroconf.asyncio import AsyncServiceInfo
 
-        looks = list(_LOOKS) if name in self._known else []
+        looks = list(_RECHECK_DELAYS) if name in self._known else []
         while True:
             try:
                 info = AsyncServiceInfo(self._full, name)
@@ -253,19 +254,19 @@ class ServiceWatcher:
                 return  # for example control characters, which names must not contain (RFC 6763, section 4.1.1)
             self._changed_again.discard(name)
             async with self._limit:
-                await info.async_request(zeroconf, _PATIENCE)
-                if info.server and not info.addresses:  # Avahi reports IPv4 addresses over IPv4 alone
-                    await AddressResolverIPv4(info.server).async_request(zeroconf, _IPV4_PATIENCE)
+                await info.async_request(zeroconf, _RESOLVE_TIMEOUT_MS)
+                if info.server and not info.addresses:  # Avahi reports IPv4 addresses only over IPv4
+                    await AddressResolverIPv4(info.server).async_request(zeroconf, _IPV4_TIMEOUT_MS)
                     info.load_from_cache(zeroconf)
-            self._take(name, _service(info, name, self._full))
+            self._update_service(name, _service(info, name, self._full))
             if looks:
                 await asyncio.sleep(looks.pop(0))
             elif name not in self._changed_again:
                 return
 
-    def _take(self, name: str, service: Service | None) -> None:
+    def _update_service(self, name: str, service: Service | None) -> None:
         known = self._known.get(name)
-        if service is None or service == known or (known is None and len(self._known) >= _SERVICES_KEPT):
+        if service is None or service == known or (known is None and len(self._known) >= _MAX_SERVICES):
             return
         self._known[name] = service
         kind = ServiceEventKind.FOUND if known is None else ServiceEventKind.CHANGED
@@ -293,6 +294,6 @@ def _service(info: AsyncServiceInfo, name: str, full: str) -> Service | None:
 
 
 def _named_zone(address: str) -> str:
-    """Return `fe80::1%eth0` for `fe80::1%2`, as in all other media."""
+    """Return `fe80::1%eth0` for `fe80::1%2`, as in all other backends."""
     host, _, zone = address.partition("%")
     return f"{host}%{zone_of(int(zone))}" if zone.isdecimal() else address

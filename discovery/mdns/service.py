@@ -11,20 +11,20 @@ from msgspec import field
 from covey.errors import OptionError
 from covey.values import Value
 
-LONGEST_INSTANCE = 63
-"""Octets of an instance's name (RFC 6763, section 4.1.1)."""
+MAX_INSTANCE_LENGTH = 63
+"""Maximum length of an instance name in bytes (RFC 6763, section 4.1.1)."""
 _SUBTYPE = "._sub."
-_LONGEST_PROPERTY = 255
-"""Octets of one property: its key and, unless the value is empty, an equals sign and the value."""
-_LONGEST_TEXT = 8000
-"""Octets of all properties, which must fit into one packet with the other records (RFC 6762, section 17)."""
+_MAX_PROPERTY_SIZE = 255
+"""Maximum size of one property in bytes: its key and, unless the value is empty, an equals sign and the value."""
+_MAX_TXT_SIZE = 8000
+"""Maximum total size of the properties, which must fit in one packet with the other records (RFC 6762, section 17)."""
 _DOMAIN = "local."
 _TYPE = re.compile(r"_(?=[A-Za-z0-9-]*[A-Za-z])[A-Za-z0-9](?:[A-Za-z0-9-]{0,13}[A-Za-z0-9])?\._(?:tcp|udp)")
 """Types that may be announced (RFC 6335, section 5.1)."""
 _SEEN_TYPE = re.compile(
     r"_(?!-|[^.]*--|[^.]*-\.)(?=[A-Za-z0-9_-]*[A-Za-z])[A-Za-z0-9_-]{1,62}\._(?:tcp|udp)", re.IGNORECASE
 )
-"""Types that devices announce."""
+"""The looser syntax of the types that real devices announce."""
 
 
 class Service(Value):
@@ -35,9 +35,9 @@ class Service(Value):
     """
 
     name: str
-    """A readable name of up to 63 octets."""
+    """A readable name of up to 63 bytes."""
     type: str
-    """Such as `_http._tcp`; `advertise` accepts up to 15 letters, but some devices have longer types."""
+    """Such as `_http._tcp`; `advertise` accepts up to 15 characters, but some devices have longer types."""
     port: int
     host: str = ""
     """Host name with its domain, such as `box.local.`; empty to generate one."""
@@ -47,21 +47,23 @@ class Service(Value):
 
     def __post_init__(self) -> None:
         browsed_type(self.type)
-        if not 0 < len(self.name.encode()) <= LONGEST_INSTANCE or any(letter < " " for letter in self.name):
-            raise OptionError("name", f"must have 1 to {LONGEST_INSTANCE} octets and no control characters")
+        if not 0 < len(self.name.encode()) <= MAX_INSTANCE_LENGTH or any(
+            letter < " " for letter in self.name
+        ):
+            raise OptionError("name", f"must have 1 to {MAX_INSTANCE_LENGTH} bytes and no control characters")
         if not 0 <= self.port <= 65535:
             raise OptionError("port", "must be within 0 to 65535")
         total = 0
         for key, value in self.properties.items():
             size = len(key.encode()) + (len(value) + 1 if value else 0)
-            if not key or "=" in key or size > _LONGEST_PROPERTY:
+            if not key or "=" in key or size > _MAX_PROPERTY_SIZE:
                 raise OptionError(
                     f"property {key[:40]!r}",
-                    f"must have 1 to {_LONGEST_PROPERTY} octets with its value, and no '=' in its key; got {size}",
+                    f"must have 1 to {_MAX_PROPERTY_SIZE} bytes with its value, and no '=' in its key; got {size}",
                 )
             total += 1 + size
-        if total > _LONGEST_TEXT:
-            raise OptionError("properties", f"must have at most {_LONGEST_TEXT} octets together; got {total}")
+        if total > _MAX_TXT_SIZE:
+            raise OptionError("properties", f"must have at most {_MAX_TXT_SIZE} bytes together; got {total}")
 
 
 class ServiceEventKind(enum.Enum):
@@ -95,7 +97,7 @@ def full_type(service_type: str) -> str:
 
 
 def browsed_type(service_type: str) -> tuple[str, str]:
-    """Return the type to ask for, and the full type of the answers, which has no subtype.
+    """Return the type to query, and the full type of the answers, which has no subtype.
 
     Raises:
         OptionError: it is not a service type.
@@ -105,7 +107,7 @@ def browsed_type(service_type: str) -> tuple[str, str]:
     if not _SEEN_TYPE.fullmatch(short):
         raise OptionError("service type", f"{service_type!r} is not like _http._tcp")
     full = f"{short}.{_DOMAIN}"
-    if mark and (not 0 < len(subtype.encode()) <= LONGEST_INSTANCE or "." in subtype):
+    if mark and (not 0 < len(subtype.encode()) <= MAX_INSTANCE_LENGTH or "." in subtype):
         raise OptionError("service type", f"{service_type!r} is not like _printer._sub._http._tcp")
     return f"{subtype}{mark}{full}", full
 

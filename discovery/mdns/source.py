@@ -1,4 +1,4 @@
-"""mDNS as a discovery medium: registers this node and reports the others."""
+"""mDNS as a discovery backend: registers this node and reports the others."""
 
 from __future__ import annotations
 
@@ -65,7 +65,7 @@ class SealedText:
     """Records of a secret mesh: `txtvers=1`, `sealed=BASE64` of one sealed beacon, 144 characters; SRV has port 0.
 
     Args:
-        beacons: the sealed codec of the mesh; share it with the beacon, so that sequences keep rising.
+        beacons: the sealed codec of the mesh; share it with the beacon, so that sequences keep increasing.
     """
 
     hides_names = True
@@ -97,11 +97,11 @@ MdnsCodec = OpenText | SealedText
 
 SERVICE_TYPE = "_covey._tcp"
 _SIGHTINGS_PER_SERVICE = 4
-"""Maximum of addresses that are reported for one record."""
-_SENDERS_REMEMBERED = 4096
-_AWAY = 5.0
-"""Seconds between checks whether our interfaces are back."""
-_LONGEST_NAME = 50
+"""Maximum number of addresses reported for one record."""
+_MAX_SENDERS = 4096
+_INTERFACE_RETRY = 5.0
+"""Seconds between checks of whether our interfaces are back."""
+_MAX_NAME_LENGTH = 50
 _UUID_DIGITS = 6
 _RANDOM_NAME = 6
 
@@ -111,19 +111,20 @@ _logger = logging.getLogger(__name__)
 class MdnsSource:
     """A `DiscoverySource` on mDNS.
 
-    Entering returns at once, and the node registers in the background, as checking that the name is free takes a
-    second. If mDNS does not work on a host, there is one line in the log and no sightings.
+    Entering returns immediately, and the node registers in the background, as checking that the name is free takes a
+    second. If mDNS does not work on a host, it logs one line and reports no sightings.
 
     Args:
         name: a readable name; ignored if the codec hides names.
         interfaces: names or addresses to use; empty for all suitable ones.
-        flood: limit of records a second, and at once, on any subject: more than a large office produces.
-        flood_pause: seconds without mDNS after that, as a datagram full of records takes as long as twenty beacons.
+        flood: rate per second and burst of records of any kind, set above what a large office produces.
+        flood_pause: seconds to suspend mDNS after that, since a datagram full of records costs as much as twenty
+            beacons.
 
     Attributes:
         name: the final name of the instance.
         is_running: whether the node is registered and browsing; False while starting, and if mDNS does not work.
-        counts: numbers of services that were found, lost, foreign, malformed or replayed.
+        counts: counts of services that were found, lost, foreign, malformed or replayed.
     """
 
     def __init__(
@@ -146,10 +147,10 @@ class MdnsSource:
             os.urandom(_RANDOM_NAME).hex() if self._codec.hides_names else _instance(name, announcement.uuid)
         )
         self._pins = tuple(interfaces)
-        self._replay = ReplayGuard(_SENDERS_REMEMBERED)
+        self._replay = ReplayGuard(_MAX_SENDERS)
         self._zone: Zone
         self._flooded = asyncio.Event()
-        self._allowance = Allowance(*self._flood)
+        self._token_bucket = Allowance(*self._flood)
         self._task: asyncio.Task[None] | None = None
         self._started = asyncio.Event()
         self.is_running = False
@@ -179,11 +180,11 @@ class MdnsSource:
                 try:
                     await self._work()
                 except InterfaceAway:  # the node itself reports this if it finds no peers
-                    await asyncio.sleep(_AWAY)
+                    await asyncio.sleep(_INTERFACE_RETRY)
                     continue
                 _logger.warning("mDNS is flooded; covey ignores it for %.0f s", self._flood_pause)
                 await asyncio.sleep(self._flood_pause)
-                self._allowance = Allowance(*self._flood)
+                self._token_bucket = Allowance(*self._flood)
                 self._flooded.clear()
         except CoveyError as error:
             _logger.warning("mDNS does not work here: %s", error)
@@ -196,8 +197,8 @@ class MdnsSource:
         self._zone = Zone(self._pins, ipv6=False)
         self._zone.renew = lambda: self._codec.encode(self._announcement)[1]
         async with self._zone as zone:
-            zone.hear_all(self._heard)
-            async with ServiceWatcher(zone, browsed_type(SERVICE_TYPE), self._happened):
+            zone.watch_packets(self._heard)
+            async with ServiceWatcher(zone, browsed_type(SERVICE_TYPE), self._on_event):
                 port, properties = self._codec.encode(self._announcement)
                 service = Service(self.name, SERVICE_TYPE, port, properties=properties)
                 self.name = (await zone.register(service, is_unique=True)).name
@@ -208,14 +209,14 @@ class MdnsSource:
 
     def _heard(self, records: int) -> None:
         """Count received records."""
-        if not self._allowance.take(asyncio.get_running_loop().time(), records):
+        if not self._token_bucket.take(asyncio.get_running_loop().time(), records):
             self._flooded.set()
 
-    def _happened(self, event: ServiceEvent) -> None:
+    def _on_event(self, event: ServiceEvent) -> None:
         with self._contained:
-            self._take(event)
+            self._report_sightings(event)
 
-    def _take(self, event: ServiceEvent) -> None:
+    def _report_sightings(self, event: ServiceEvent) -> None:
         """Report the event of a record as sightings."""
         beacon = self._codec.decode(event.service.port, event.service.properties)
         if isinstance(beacon, Discard):
@@ -226,7 +227,7 @@ class MdnsSource:
         is_sealed = beacon.sequence is not None
         if event.kind is ServiceEventKind.LOST:
             self.counts["lost"] += 1
-            if not is_sealed:  # a goodbye of mDNS can be forged; sealed nodes send theirs as beacons
+            if not is_sealed:  # an mDNS goodbye can be forged; sealed nodes send theirs as beacons
                 self._sink(Sighting(beacon.uuid, "mdns", None))
             return
         if beacon.sequence is not None and not self._replay.accept(beacon.uuid, beacon.sequence, again=True):
@@ -240,10 +241,11 @@ class MdnsSource:
 
 
 def _instance(name: str, uuid: UUID) -> str:
-    """Return a unique name, because the check for a taken name is unreliable: nodes of one host share
-    mDNS's port, and each answer to a single address reaches only one of them."""
+    """Return a unique name, because the check for a taken name is unreliable: nodes of one host share mDNS's port, and
+    each unicast answer reaches only one of them.
+    """
     printable = "".join(letter for letter in name if letter.isprintable())
-    start = without_dots(printable).encode()[:_LONGEST_NAME].decode("utf-8", "ignore") or "covey"
+    start = without_dots(printable).encode()[:_MAX_NAME_LENGTH].decode("utf-8", "ignore") or "covey"
     return f"{start} {uuid.hex[:_UUID_DIGITS]}"
 
 

@@ -17,7 +17,7 @@ from covey.unexpected import contained, stop_task
 
 from ..interface_watch import InterfaceWatch
 from ..interfaces import as_pins, present_interfaces, usable_interfaces
-from .service import LONGEST_INSTANCE, Service, full_type
+from .service import MAX_INSTANCE_LENGTH, Service, full_type
 
 if TYPE_CHECKING:
     from zeroconf import Zeroconf
@@ -25,8 +25,8 @@ if TYPE_CHECKING:
 
 _DOT = "\u2024"
 """Looks like a dot. With a real one, the zeroconf package would end the label, and Avahi would show nothing."""
-_PATIENCE = 1200
-"""Milliseconds to wait for an answer whether a name is taken: responders delay repeated answers by a second."""
+_PROBE_TIMEOUT_MS = 1200
+"""Milliseconds to wait when probing whether a name is taken. Responders delay repeated answers by a second."""
 _HOST_PREFIX = "covey-"
 """Prefix of the host names of our services."""
 _TRIES = 100
@@ -41,7 +41,7 @@ class Zone:
 
     Args:
         pins: names or addresses of interfaces; empty for all suitable ones.
-        ipv6: use IPv6 beside IPv4; otherwise only where there is no IPv4.
+        ipv6: use IPv6 alongside IPv4; otherwise only where there is no IPv4.
 
     Attributes:
         interfaces: one row for each address in use.
@@ -49,8 +49,8 @@ class Zone:
         renew: returns the properties to announce after such a change; None to keep them.
 
     Raises:
-        InterfaceError: on entering: no such interface, or it is down.
-        ResourceError: on entering: the port of mDNS (UDP 5353) cannot be shared.
+        InterfaceError: on entry, if the interface does not exist or is down.
+        ResourceError: on entry, if the mDNS port (UDP 5353) cannot be shared.
     """
 
     def __init__(self, pins: Sequence[str] = (), *, ipv6: bool = True) -> None:
@@ -94,7 +94,7 @@ class Zone:
         """The responder's `Zeroconf` object, with its cache and listeners."""
         return self.responder.zeroconf
 
-    def hear_all(self, heard: Callable[[int], None]) -> None:
+    def watch_packets(self, heard: Callable[[int], None]) -> None:
         """Call `heard` with the number of records in each received packet."""
         from zeroconf import RecordUpdate, RecordUpdateListener
 
@@ -134,7 +134,7 @@ class Zone:
             is_ours = None if is_unique else await self._keeps_name(named, full)
             if is_ours is False:
                 self._service = None
-                # Without a goodbye, which would also remove the other service.
+                # No goodbye is sent, because it would also remove the other service.
                 self.zeroconf.registry.async_remove(info)
                 continue
             if is_ours:
@@ -155,14 +155,15 @@ class Zone:
         from zeroconf.asyncio import AsyncServiceInfo
 
         asked = AsyncServiceInfo(full, f"{name}.{full}")
-        if await asked.async_request(self.zeroconf, _PATIENCE, DNSQuestionType.QM):
+        if await asked.async_request(self.zeroconf, _PROBE_TIMEOUT_MS, DNSQuestionType.QM):
             return True
         return bool(self.zeroconf.cache.async_entries_with_name(f"{name}.{full}".lower()))
 
     async def _keeps_name(self, service: Service, full: str) -> bool | None:
         """Return whether we keep a name that was just announced; None if there is no other claim.
 
-        If several programs claim it at once, one without covey keeps it, else the one whose host name sorts first.
+        If several programs claim it simultaneously, a non-covey program wins, or else the one whose host name sorts
+        first.
         """
         await asyncio.sleep(_SETTLE)
         records = self.zeroconf.cache.async_entries_with_name(f"{service.name}.{full}".lower())
@@ -225,7 +226,7 @@ def advertise(
     properties: Mapping[str, str | bytes] | None = None,
     interfaces: str | Sequence[str] = (),
 ) -> AdvertisedService:
-    """Return a context in which a service of this host is announced.
+    """Return a context manager in which a service of this host is announced.
 
     Args:
         name: a readable name; if it is taken, a number is appended (`name-2`).
@@ -245,12 +246,12 @@ def advertise(
 
 
 class AdvertisedService:
-    """Announces a service while the context is open, always with the present addresses of this host.
+    """Announces a service while the context is open, always with the current addresses of this host.
 
     Raises:
-        InterfaceError: on entering: no such interface, or it is down.
-        ResourceError: on entering: the port of mDNS cannot be shared.
-        OptionError: on entering: the network has too many services of this name.
+        InterfaceError: on entry, if the interface does not exist or is down.
+        ResourceError: on entry, if the mDNS port cannot be shared.
+        OptionError: on entry, if the network has too many services of this name.
     """
 
     def __init__(self, service: Service, interfaces: str | Sequence[str] = ()) -> None:
@@ -276,7 +277,7 @@ class AdvertisedService:
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        """Say goodbye."""
+        """Send a goodbye and stop announcing."""
         await self._zone.__aexit__(kind, error, trace)
 
 
@@ -286,12 +287,12 @@ def without_dots(name: str) -> str:
 
 
 def names_for(name: str) -> Iterator[str]:
-    """Yield the name, then the name with numbers after it, shortened to fit: a hundred in all."""
+    """Yield the name, then the name with numeric suffixes, shortened to fit: a hundred in all."""
     wanted = without_dots(name)
     yield wanted
     for number in range(2, _TRIES + 1):
         end = f"-{number}"
-        yield wanted.encode()[: LONGEST_INSTANCE - len(end)].decode("utf-8", "ignore") + end
+        yield wanted.encode()[: MAX_INSTANCE_LENGTH - len(end)].decode("utf-8", "ignore") + end
 
 
 def _own_host_name() -> str:

@@ -1,13 +1,13 @@
-"""Discovery over TIPC without sockets and clock.
+"""The sans-I/O core of discovery over TIPC.
 
-The kernel's topology service reports at once who binds an instance of the mesh's service, where, and when that ends.
-An instance has only 32 bits, so each node sends an introduction to the socket of every other one: a beacon, open or
-sealed, with its uuid and, in a protected mesh, its public key. An introduction that is not answered is repeated. It
+The kernel's topology service reports immediately who binds an instance of the mesh's service, where, and when that
+ends. An instance has only 32 bits, so each node sends an introduction to the socket of every other one: a beacon, open
+or sealed, with its uuid and, in a protected mesh, its public key. An introduction that is not answered is repeated. It
 counts only if its uuid belongs to the instance that its sender binds.
 
 The topology service says nothing about nodes that stay, so this module repeats their sightings. A node has left when
-the last of its sockets is withdrawn; replayed introductions can therefore not say goodbye for others. If a whole TIPC
-node is out of reach, its covey nodes may still be alive and reachable by other media.
+the last of its sockets is withdrawn; replayed introductions therefore cannot say goodbye for others. If a whole TIPC
+node is unreachable, its covey nodes may still be alive and reachable by other backends.
 """
 
 from __future__ import annotations
@@ -41,20 +41,20 @@ _TOPICS = 2
 
 
 class ServiceNames(Value):
-    """The services of one mesh: four service types in a row, of which a node binds one instance each.
+    """The services of one mesh: four consecutive service types, and a node binds one instance of each.
 
     ::
 
-        type      socket             what for
+        type      socket             purpose
         base      SOCK_RDM           discovery: is published while the node lives, takes introductions
         base + 1  SOCK_STREAM, ZMTP  the mailbox (ROUTER)
         base + 2  SOCK_STREAM, ZMTP  topics (XPUB)
         base + 3                     reserved
 
-    `base` is `0x40000000 | hash & 0x3FFFFFFC`, so that strangers cannot guess it in a secret mesh. The hash is the
-    first four octets, in network order, of SHA-256 over `covey tipc` and the mesh's name in UTF-8, or of the key that
-    the secret derives for `tipc` and the mesh. The instance is the first four octets of the node's uuid, in network
-    order.
+    `base` is `0x40000000 | hash & 0x3FFFFFFC`, so that outsiders cannot guess it in a secret mesh. The hash is the
+    first four bytes, in network byte order, of SHA-256 over `covey tipc` and the mesh's name in UTF-8, or of the key
+    that the secret derives for `tipc` and the mesh. The instance is the first four bytes of the node's uuid, in network
+    byte order.
     """
 
     base: int
@@ -82,25 +82,26 @@ class ServiceNames(Value):
         return str(ServiceAddress(self.base + _MAILBOX, self.instance(uuid), node))
 
     def topics(self, uuid: UUID, node: int = 0) -> str:
-        """Return the endpoint of a node's XPUB, likewise."""
+        """Return the endpoint of a node's XPUB, in the same way as `mailbox`."""
         return str(ServiceAddress(self.base + _TOPICS, self.instance(uuid), node))
 
 
 MAX_KNOWN = 4096
-"""Maximum of stored services. Then the oldest one without an introduction is dropped; if there is none, new ones are
-refused."""
+"""Maximum number of tracked services. The oldest one without an introduction is evicted; if there is none, new ones are
+refused.
+"""
 MAX_EARLY = 256
-"""Maximum of introductions that arrived before the publication of their sender; the oldest is dropped first."""
-FIRST_RETRY = 0.5
-LONGEST_RETRY = 30.0
+"""Maximum number of introductions buffered before their sender is published; the oldest is evicted."""
+INITIAL_RETRY_DELAY = 0.5
+MAX_RETRY_DELAY = 30.0
 ANSWER_GAP = 0.25
-"""Seconds between introductions to one socket."""
+"""Minimum interval in seconds between introductions to one socket."""
 MAX_DOWN = 4096
-"""Maximum of TIPC nodes that are stored as out of reach."""
+"""Maximum number of TIPC nodes that are remembered as unreachable."""
 REPEAT = 1.0
 """Seconds after which the sighting of a present node is repeated."""
 REPEATS_PER_SECOND = 500
-"""With more repetitions, the interval grows."""
+"""Rate limit for repeated sightings. Above it, the interval grows."""
 
 
 @dataclass(slots=True)
@@ -112,7 +113,7 @@ class _Neighbour:
     """Set by its introduction."""
     sent_at: float = -inf
     retry_at: float = inf
-    retry_delay: float = FIRST_RETRY
+    retry_delay: float = INITIAL_RETRY_DELAY
 
 
 class TipcCore:
@@ -133,8 +134,9 @@ class TipcCore:
         self._outgoing: deque[tuple[bytes, SocketAddress]] = deque()
         self._sightings: deque[Sighting] = deque()
         self.counts: Counter[str] = Counter()
-        """Numbers of services that were published, withdrawn, or refused as too many; and of introductions that were
-        sent, decoded (`introduced`), or not (`foreign`)."""
+        """Counts of services that were published, withdrawn, or refused as too many; and of introductions that were
+        sent, decoded (`introduced`), or not (`foreign`).
+        """
 
     def start(self, own: SocketAddress) -> None:
         """Set the address of our own discovery socket, which is published like the others'."""
@@ -143,7 +145,7 @@ class TipcCore:
     # -- inputs
 
     def published(self, sender: SocketAddress, instance: int, now: float) -> None:
-        """Note that a socket is bound to an instance of the mesh's service."""
+        """Record that a socket is bound to an instance of the mesh's service."""
         if sender == self._own or sender in self._neighbours:
             return
         if len(self._neighbours) >= MAX_KNOWN:
@@ -160,7 +162,7 @@ class TipcCore:
             self._introduced(sender, neighbour, beacon, now)
 
     def withdrawn(self, sender: SocketAddress) -> None:
-        """Note that a socket is not bound any more."""
+        """Record that a socket is no longer bound."""
         neighbour = self._neighbours.pop(sender, None)
         self._early.pop(sender, None)
         self._silent.pop(sender, None)
@@ -178,11 +180,11 @@ class TipcCore:
             self._sightings.append(replace(neighbour.sighting, endpoint=None, out_of_reach=lost))
 
     def node_up(self, node: int) -> None:
-        """Note that a node of the cluster is within reach."""
+        """Record that a node of the cluster is reachable."""
         self._down.pop(node, None)
 
     def node_down(self, node: int) -> None:
-        """Note that a node of the cluster is out of reach; its sockets are withdrawn next."""
+        """Record that a node of the cluster is unreachable; its sockets are withdrawn next."""
         self._down[node] = None
 
     def receive_datagram(self, data: bytes, sender: SocketAddress, now: float) -> None:
@@ -198,7 +200,7 @@ class TipcCore:
             self._early[sender] = beacon
 
     def handle_timeout(self, now: float) -> None:
-        """Repeat introductions that were not answered, and sightings."""
+        """Retry unanswered introductions, and repeat sightings."""
         if now >= self._retry_at:
             self._retry_at = inf
             for sender in self._silent:
@@ -213,7 +215,7 @@ class TipcCore:
     # -- outputs
 
     def next_timeout(self) -> float:
-        """Return when `handle_timeout` is due, monotonic seconds; infinite when never."""
+        """Return when `handle_timeout` is due, in monotonic seconds, or infinity for never."""
         return min(self._retry_at, self._repeat_at)
 
     def next_datagram(self) -> tuple[bytes, SocketAddress] | None:
@@ -256,7 +258,7 @@ class TipcCore:
         neighbour.sent_at = now
         if neighbour.sighting is None:
             neighbour.retry_at = now + neighbour.retry_delay
-            neighbour.retry_delay = min(2 * neighbour.retry_delay, LONGEST_RETRY)
+            neighbour.retry_delay = min(2 * neighbour.retry_delay, MAX_RETRY_DELAY)
             self._retry_at = min(self._retry_at, neighbour.retry_at)
 
     def _interval(self) -> float:

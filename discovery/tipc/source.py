@@ -29,8 +29,8 @@ from ..medium import Announcement, SightingSink
 from .core import ServiceNames, TipcCore
 
 _MAX_DATAGRAM = 1024
-"""Octets; longer datagrams are truncated, and then ignored. Introductions have some hundred octets."""
-_READS_PER_TURN = 64
+"""Maximum datagram size. Longer ones are truncated and then ignored. Introductions have a few hundred bytes."""
+_MAX_READS_PER_ITERATION = 64
 
 _logger = logging.getLogger(__name__)
 
@@ -38,14 +38,14 @@ _logger = logging.getLogger(__name__)
 class TipcSource:
     """A `DiscoverySource` that publishes a TIPC service for its node, and watches for those of others.
 
-    Leaving the context, like the death of the process, withdraws the service at once on all nodes.
+    Leaving the context, like the death of the process, withdraws the service immediately on all nodes.
 
     Args:
         codec: format of introductions: open ZRE beacons by default, sealed ones in a secret mesh.
-        watch: called when other TIPC nodes and links to them go up and down, at the start for those that are up.
+        watch: called when other TIPC nodes and links to them go up and down, and at startup for those that are up.
 
     Raises:
-        ResourceError: on entering: the kernel does not support or permit TIPC.
+        ResourceError: on entry, if the kernel does not support or permit TIPC.
     """
 
     def __init__(
@@ -63,7 +63,7 @@ class TipcSource:
         self._watch = watch
         self._core = TipcCore(announcement, codec or OpenBeacons(), names)
         self._contained = contained("tipc")
-        self._topology = TopologyClient(self._happened, self._lost)
+        self._topology = TopologyClient(self._on_event, self._lost)
         self._socket: socket.socket | None = None
         self._timer: asyncio.TimerHandle | None = None
 
@@ -106,7 +106,7 @@ class TipcSource:
             self._socket.close()
             self._socket = None
 
-    def _happened(self, event: TopologyEvent) -> None:
+    def _on_event(self, event: TopologyEvent) -> None:
         with self._contained:
             match event:
                 case ServicePublished(lower=instance, socket=sender):
@@ -132,7 +132,7 @@ class TipcSource:
         _logger.warning("tipc: the topology service stopped, so TIPC finds no nodes any more: %s", error)
 
     def _read(self) -> None:
-        for _ in range(_READS_PER_TURN):
+        for _ in range(_MAX_READS_PER_ITERATION):
             if self._socket is None:
                 return
             try:
@@ -142,7 +142,7 @@ class TipcSource:
             except OSError as error:
                 _logger.warning("tipc: cannot read introductions: %s", error)
                 break
-            # The kernel returns our own, empty, if there is no receiver.
+            # The kernel bounces our own datagram back, empty, if there is no receiver.
             if data:
                 with self._contained:
                     self._core.receive_datagram(data, from_tuple(sender), self._loop.time())

@@ -1,4 +1,4 @@
-"""Programs that none of us wrote, and what happens when one is not installed."""
+"""Third-party programs, and what happens when one is not installed."""
 
 from __future__ import annotations
 

@@ -11,18 +11,18 @@ from covey.discovery.sighting import Sighting
 __all__ = ["Ear"]
 
 _PATIENCE = 60
-"""Seconds; only a fault takes so long."""
+"""Timeout in seconds, which only a failure should reach."""
 
 
 class Ear:
-    """Remembers everything that it is told."""
+    """Records every sighting."""
 
     def __init__(self) -> None:
         self.heard: list[Sighting] = []
         self.news = asyncio.Event()
 
     def __call__(self, sighting: Sighting) -> None:
-        """Take a sighting."""
+        """Record a sighting."""
         self.heard.append(sighting)
         self.news.set()
 

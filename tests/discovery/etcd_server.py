@@ -34,7 +34,7 @@ else:
 
 @dataclass(frozen=True)
 class Certificates:
-    """Files in PEM: who vouches, and what for."""
+    """PEM files of an authority and the certificate that it signed."""
 
     ca: Path
     certificate: Path
@@ -68,7 +68,7 @@ class EtcdServer:
         await self.kill()
 
     async def start(self) -> None:
-        """Start it, on the data that a former run left, and wait until it takes connections."""
+        """Start it, on the data that a previous run left, and wait until it accepts connections."""
         peer = f"http://127.0.0.1:{self._port + 1}"
         words = ["etcd", "--data-dir", str(self._folder / "etcd"), "--log-level", "error", "--logger", "zap"]
         words += ["--listen-client-urls", self.url, "--advertise-client-urls", self.url]
@@ -99,7 +99,7 @@ class EtcdServer:
         return done.output
 
     async def require_users(self) -> None:
-        """Let in `root` (password `rootpw`) and `node` (password `nodepw`, our prefix alone) and nobody else."""
+        """Allow only `root` (password `rootpw`) and `node` (password `nodepw`, restricted to our prefix)."""
         await self.control("user", "add", "root:rootpw")
         await self.control("user", "grant-role", "root", "root")
         await self.control("role", "add", "member")
@@ -137,7 +137,7 @@ class EtcdServer:
 
 
 def make_certificates(folder: Path, address: str, *, is_plain: bool = False) -> Certificates:
-    """Write a certificate for an address, and the authority that vouches for it; a plain one says little of itself."""
+    """Write a certificate for an address, and the authority that signs it; a plain authority has few extensions."""
     authority, ca_key = _certificate("authority", None, None, address, is_plain=is_plain)
     certificate, key = _certificate("etcd", authority, ca_key, address)
     made = Certificates(folder / "ca.pem", folder / "cert.pem", folder / "key.pem")

@@ -19,7 +19,7 @@ def kinds(directory: Directory, sighting: Sighting, now: float = 0.0) -> list[Ch
     return [change.kind for change in directory.receive_sighting(sighting, now)]
 
 
-def test_a_first_sighting_makes_a_record() -> None:
+def test_a_first_sighting_creates_a_record() -> None:
     directory = Directory()
     [change] = directory.receive_sighting(seen(A, interface="eth0"), 5.0)
     assert change.kind is ChangeKind.APPEARED
@@ -39,7 +39,7 @@ def test_repeated_sightings_change_only_the_time() -> None:
     assert (record.first_seen, record.last_seen) == (5.0, 9.0)
 
 
-def test_one_record_whatever_media_reported_it() -> None:
+def test_one_record_regardless_of_backend() -> None:
     directory = Directory()
     directory.receive_sighting(seen(A), 1.0)
     assert kinds(directory, seen(A, "tcp://10.1.0.1:1", "mdns")) == [ChangeKind.MOVED]
@@ -77,7 +77,7 @@ def test_goodbye_of_a_connected_node_leaves_the_decision_to_the_owner() -> None:
     assert directory.node_departed(A) == []
 
 
-def test_invented_nodes_push_out_each_other_but_never_connected_ones() -> None:
+def test_forged_nodes_evict_each_other_but_never_connected_ones() -> None:
     directory = Directory(limit=100)
     directory.receive_sighting(seen(A), 0.0)
     directory.node_connected(A)
@@ -107,7 +107,7 @@ def test_endpoints_of_one_node_are_bounded() -> None:
     assert record.whereabouts[-1].endpoint == "tcp://10.0.0.1:99"
 
 
-def test_forgets_the_silent_but_not_the_connected() -> None:
+def test_silent_nodes_expire_but_connected_ones_do_not() -> None:
     directory = Directory(patience=60.0)
     directory.receive_sighting(seen(A), 0.0)
     directory.receive_sighting(seen(B, "tcp://10.0.0.2:1"), 0.0)
@@ -127,7 +127,7 @@ def test_a_disconnected_node_is_remembered_for_a_while() -> None:
     assert [change.kind for change in directory.handle_timeout(161.0)] == [ChangeKind.FORGOTTEN]
 
 
-def test_a_restarted_node_takes_the_place_of_its_former_self() -> None:
+def test_a_restarted_node_supersedes_its_old_record() -> None:
     directory = Directory()
     directory.receive_sighting(seen(A), 0.0)
     changes = directory.receive_sighting(seen(B), 1.0)
@@ -138,7 +138,7 @@ def test_a_restarted_node_takes_the_place_of_its_former_self() -> None:
     assert A not in directory
 
 
-def test_a_node_with_another_endpoint_loses_only_the_one() -> None:
+def test_a_node_with_a_second_endpoint_loses_only_the_superseded_one() -> None:
     directory = Directory()
     directory.receive_sighting(seen(A), 0.0)
     directory.receive_sighting(seen(A, "tcp://10.1.0.1:1"), 0.0)
@@ -166,7 +166,7 @@ def test_endpoints_are_forgotten_with_their_nodes() -> None:
     assert directory._holders == {}
 
 
-def test_two_nodes_of_one_name_are_both_there_and_told_of() -> None:
+def test_two_nodes_with_one_name_are_both_kept_and_reported() -> None:
     directory = Directory()
     for number, uuid in enumerate((A, B)):
         directory.receive_sighting(seen(uuid, f"tcp://10.0.0.{number}:1"), 0.0)
@@ -180,7 +180,7 @@ def test_two_nodes_of_one_name_are_both_there_and_told_of() -> None:
     assert directory._named == {"robot": {A}}
 
 
-def test_programs_of_one_member_are_no_namesakes() -> None:
+def test_programs_of_one_member_are_not_namesakes() -> None:
     directory = Directory()
     for uuid, key in ((A, b"k" * 32), (B, b"k" * 32)):
         directory.receive_sighting(Sighting(uuid, "beacon", "tcp://10.0.0.1:1", key), 0.0)

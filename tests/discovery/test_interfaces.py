@@ -33,7 +33,7 @@ def test_uses_what_is_up_and_can_broadcast(name: str) -> None:
     "name",
     ["docker0", "br-0a1b2c3d4e5f", "veth12ab", "virbr0", "cni0", "lxcbr0", "podman1", "flannel.1", "cali12"],
 )
-def test_leaves_out_container_bridges_unless_asked_for(name: str) -> None:
+def test_skips_container_bridges_unless_pinned(name: str) -> None:
     candidate = verdict(row(name, "172.17.0.1"))
     assert (candidate.is_used, candidate.reason) == (False, "belongs to containers or virtual machines")
     assert verdict(row(name, "172.17.0.1"), name).is_used
@@ -49,7 +49,7 @@ def test_leaves_out_container_bridges_unless_asked_for(name: str) -> None:
         ("VMware Network Adapter VMnet8", "VMware Virtual Ethernet Adapter for VMnet8"),
     ],
 )
-def test_leaves_out_windows_networks_of_virtual_machines(name: str, description: str) -> None:
+def test_skips_windows_networks_of_virtual_machines(name: str, description: str) -> None:
     assert verdict(row(name, "172.17.0.1", label=description)).reason == INNER
     assert verdict(row(name, "172.17.0.1", label=description), name).is_used
 
@@ -60,11 +60,11 @@ def test_uses_the_switch_by_which_windows_itself_reaches_the_network() -> None:
 
 
 @pytest.mark.parametrize("name", ["tun0", "tap1", "wg0", "tailscale0", "zt5u4y"])
-def test_leaves_out_tunnels_by_name(name: str) -> None:
+def test_skips_tunnels_by_name(name: str) -> None:
     assert verdict(row(name, "10.8.0.1")).reason == "is a tunnel"
 
 
-def test_leaves_out_tunnels_by_kind() -> None:
+def test_skips_tunnels_by_kind() -> None:
     assert verdict(row("office", "10.8.0.1", hardware=Hardware.NONE)).reason == "is a tunnel"
 
 
@@ -123,12 +123,12 @@ def test_says_why_an_interface_cannot_be_used_even_when_pinned(interface: Interf
         (row("eth0", "10.0.0.1", 32), "cannot broadcast (its network is a /32)"),
     ],
 )
-def test_links_without_broadcast_are_used_only_when_asked_for(interface: Interface, reason: str) -> None:
+def test_links_without_broadcast_are_used_only_when_pinned(interface: Interface, reason: str) -> None:
     assert verdict(interface) == Candidate(interface, is_used=False, reason=reason)
     assert verdict(interface, interface.name).is_used
 
 
-def test_uses_loopback_only_when_asked_for_by_name_or_address() -> None:
+def test_uses_loopback_only_when_pinned_by_name_or_address() -> None:
     assert not verdict(LOOPBACK).is_used
     assert verdict(LOOPBACK, "lo").is_used
     assert verdict(LOOPBACK, "127.0.0.1").is_used
@@ -158,14 +158,14 @@ def test_two_interfaces_in_one_network_are_both_used() -> None:
 
 
 @pytest.mark.parametrize("pin", ["eth7", "10.9.9.9", ""])
-def test_an_unknown_pin_names_what_there_is(pin: str) -> None:
+def test_an_unknown_pin_error_lists_the_interfaces(pin: str) -> None:
     with pytest.raises(InterfaceError) as caught:
         choose([LOOPBACK, row("eth0", "10.0.0.1"), row("eth1")], [pin])
     assert "lo (127.0.0.1), eth0 (10.0.0.1), eth1 (no address)" in str(caught.value)
     assert caught.value.name == pin
 
 
-def test_nothing_usable_says_why_and_what_works(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_having_no_usable_interface_explains_why_and_what_to_do(monkeypatch: pytest.MonkeyPatch) -> None:
     rows = [LOOPBACK, row("docker0", "172.17.0.1"), row("eth0")]
     monkeypatch.setattr("covey.discovery.interfaces.list_interfaces", lambda: rows)
     with pytest.raises(InterfaceError) as caught:
@@ -200,7 +200,7 @@ def test_knows_link_local_addresses_of_ipv6() -> None:
 LINK_LOCAL = row("eth0", "fe80::1", 64, family=6)
 
 
-def test_ipv6_is_used_only_where_ipv4_is_missing_unless_told() -> None:
+def test_ipv6_is_used_only_where_ipv4_is_missing_unless_requested() -> None:
     both = [row("eth0", "10.0.0.1"), LINK_LOCAL, row("eth0", "fd00::1", 64, family=6)]
     assert [one.is_used for one in choose(both)] == [True, False, False]
     assert [one.is_used for one in choose(both, ipv6=True)] == [True, True, False]
@@ -215,7 +215,7 @@ def test_a_global_address_of_ipv6_stands_for_the_link_local_one_of_its_interface
     assert [one.is_used for one in choose(rows, ["fe80::1%eth1"])] == [False, False, True]
 
 
-def test_others_reach_a_host_by_no_link_local_or_loopback_address(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_link_local_and_loopback_addresses_are_not_routable(monkeypatch: pytest.MonkeyPatch) -> None:
     rows = [
         LOOPBACK,
         row("docker0", "172.17.0.1", index=5),

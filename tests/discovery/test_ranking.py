@@ -26,6 +26,6 @@ def test_the_loopback_is_near_where_it_is_in_use() -> None:
     ]
 
 
-def test_equals_keep_their_order_and_nonsense_is_left_out() -> None:
+def test_the_sort_is_stable_and_skips_invalid_endpoints() -> None:
     endpoints = ["tcp://host-b:1", "nonsense", "tcp://host-a:1", "tcp://[fe80::2%eth9]:1"]
     assert rank_endpoints(endpoints, [ETH0]) == ["tcp://host-b:1", "tcp://host-a:1", "tcp://[fe80::2%eth9]:1"]

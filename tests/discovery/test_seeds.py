@@ -29,7 +29,7 @@ def test_seeds_may_be_written_in_any_usual_way(written: str, endpoint: str) -> N
 
 
 @pytest.mark.parametrize("written", ["", "host:port", "udp://10.0.0.1:1", "host:0", "tcp://host", "a b"])
-def test_what_is_no_seed_is_refused(written: str) -> None:
+def test_an_invalid_seed_is_refused(written: str) -> None:
     with pytest.raises(EndpointError):
         seed_endpoint(written)
 

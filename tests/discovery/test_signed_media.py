@@ -1,4 +1,4 @@
-"""What members with lasting keys believe of records on every medium: what is signed by whom it tells of."""
+"""On every backend, members with long-term keys trust only records signed by the node that they describe."""
 
 from __future__ import annotations
 
@@ -23,13 +23,15 @@ from covey.security.trust.signed_seal import SignedSealer
 from tests.discovery.beacon.test_signed import ALICE, BOB, EVE, announcement, pin, sealer
 
 Medium = Callable[[SignedSealer | None, SignedSealer, Announcement, int], Any]
-"""Writes what a member says, from a sequence on (no writer: unsigned), and returns what a reader makes of it."""
+"""Writes a member's record, starting at a sequence (unsigned if there is no writer), and returns the reader's
+result.
+"""
 
 SECRET = EpochSecret(0, bytes(32))
 KNOWN = sealer(ALICE, pin(BOB), pin(EVE))
-"""Who listens: she knows Bob's and Eve's signatures."""
+"""The listener knows Bob's and Eve's signing keys."""
 CANNOT_CHECK = sealer(ALICE, pin(BOB, signs=False))
-"""She knows Bob's key, but not yet how he signs."""
+"""The listener knows Bob's key, but not yet his signing key."""
 
 
 def by_mdns(writer: SignedSealer | None, reader: SignedSealer, said: Announcement, sequence: int) -> object:
@@ -67,12 +69,12 @@ def test_a_member_speaks_for_itself_alone(medium: Medium) -> None:
     said = announcement(BOB)
     heard = medium(sealer(BOB), KNOWN, said, 7)
     assert (heard.uuid, heard.public_key, heard.sequence) == (said.uuid, BOB.public_bytes, 7)
-    # Eve knows what Bob's announcements are sealed with, as everybody does who pinned him.
+    # Eve knows the key that seals Bob's announcements, as does everyone who pinned him.
     assert medium(sealer(EVE, as_if=BOB), KNOWN, said, 9) is Discard.FOREIGN
 
 
 @every_medium
-def test_what_is_sealed_without_a_signature_or_by_strangers_is_foreign(medium: Medium) -> None:
+def test_unsigned_and_outsider_records_are_foreign(medium: Medium) -> None:
     assert medium(None, KNOWN, announcement(BOB), 9) is Discard.FOREIGN
     assert medium(sealer(EVE), sealer(ALICE, pin(BOB)), announcement(EVE), 9) is Discard.FOREIGN
 
@@ -84,7 +86,7 @@ def test_a_node_id_belongs_to_the_key(medium: Medium) -> None:
 
 
 @every_medium
-def test_what_cannot_be_checked_yet_leads_to_a_connection_and_takes_no_sequence(medium: Medium) -> None:
+def test_an_unverifiable_record_triggers_a_connection_and_consumes_no_sequence(medium: Medium) -> None:
     heard = medium(sealer(BOB), CANNOT_CHECK, announcement(BOB), 1 << 60)
     assert (heard.uuid, heard.sequence) == (announcement(BOB).uuid, 1)
 

@@ -20,7 +20,7 @@ def test_after_its_goodbye_it_is_a_newcomer_again() -> None:
     assert audience.heard(A, 0.1)
 
 
-def test_who_stays_is_not_pushed_out_by_passers_by() -> None:
+def test_regular_nodes_are_not_evicted_by_one_off_senders() -> None:
     audience = Audience(10)
     audience.heard(A, 0.0)
     audience.heard(A, 0.1)
@@ -39,7 +39,7 @@ def test_regulars_are_bounded_too() -> None:
     assert audience.heard(A, 0.2)
 
 
-def test_the_silent_are_forgotten_passers_by_sooner() -> None:
+def test_silent_nodes_expire_and_one_off_senders_expire_sooner() -> None:
     audience = Audience(10)
     for uuid in (A, A, B):
         audience.heard(uuid, 0.0)

@@ -28,7 +28,7 @@ def test_goodbye_has_port_zero() -> None:
     assert codec.decode(codec.encode(Announcement(NODE, 4000), departing=True)) == Beacon(NODE, 0)
 
 
-def test_tells_broken_beacons_from_foreign_datagrams() -> None:
+def test_distinguishes_broken_beacons_from_foreign_datagrams() -> None:
     codec = OpenBeacons()
     assert codec.decode(b"ZRE\x07") is Discard.MALFORMED
     assert codec.decode(b"something else") is Discard.FOREIGN

@@ -28,7 +28,7 @@ QUIET = BeaconSettings(burst=())
 
 
 class CountedBeacons:
-    """Stands for a sealed codec: `uuid port sequence` in clear, one more each time."""
+    """A stand-in for a sealed codec: `uuid port sequence` in cleartext, with an increasing sequence."""
 
     def __init__(self) -> None:
         self.sequence = 0
@@ -102,7 +102,7 @@ def test_ignores_its_own_echo() -> None:
     assert (core.statistics().own, core.statistics().known) == (1, 0)
 
 
-def test_answers_a_newcomer_at_once_and_a_known_node_not_at_all() -> None:
+def test_answers_a_newcomer_immediately_but_not_a_known_node() -> None:
     core = started()
     hear(core, encode(Beacon(YOU, 5000)), now=0.5)
     assert core.next_timeout() == 0.5
@@ -138,13 +138,13 @@ def test_says_goodbye_more_than_once_and_falls_silent() -> None:
     assert core.datagrams_to_send() == []
 
 
-def test_changed_interfaces_are_announced_on_at_once() -> None:
+def test_changed_interfaces_are_announced_immediately() -> None:
     core = started()
     core.start([ETH1], 0.7)
     assert [route for route, _ in core.datagrams_to_send()] == [ETH1]
 
 
-def test_after_the_first_beacon_the_modes_take_turns() -> None:
+def test_after_the_first_beacon_the_modes_rotate() -> None:
     core = BeaconCore(Announcement(ME, 4000), OpenBeacons())
     core.start([ETH0, GROUP], 0.0)
     rounds = [[route for route, _ in core.datagrams_to_send()]]
@@ -154,7 +154,7 @@ def test_after_the_first_beacon_the_modes_take_turns() -> None:
     assert rounds == [[ETH0, GROUP], [ETH0], [GROUP], [ETH0]]
 
 
-def test_a_newcomer_is_answered_the_way_it_came() -> None:
+def test_a_newcomer_is_answered_in_the_mode_that_it_used() -> None:
     core = BeaconCore(Announcement(ME, 4000), OpenBeacons(), QUIET)
     core.start([ETH0, GROUP], 0.0)
     core.datagrams_to_send()
@@ -180,7 +180,7 @@ def test_replayed_and_overtaken_beacons_are_ignored_and_counted() -> None:
     assert core.statistics().replayed == 2
 
 
-def test_a_replayed_goodbye_disturbs_nobody() -> None:
+def test_a_replayed_goodbye_is_ignored() -> None:
     core = started(CountedBeacons())
     hear(core, b"2 5000 7")
     hear(core, b"2 0 8")
@@ -189,7 +189,7 @@ def test_a_replayed_goodbye_disturbs_nobody() -> None:
     assert core.statistics().known == 1
 
 
-def test_old_beacons_do_not_bring_back_who_said_goodbye() -> None:
+def test_old_beacons_do_not_revive_a_departed_node() -> None:
     core = started(CountedBeacons())
     hear(core, b"2 5000 7")
     hear(core, b"2 0 8")
@@ -210,7 +210,7 @@ def test_refused_datagrams_count_as_errors() -> None:
     assert (core.statistics().sent, core.statistics().send_errors) == (0, 1)
 
 
-def test_invented_nodes_neither_fill_the_memory_nor_silence_us() -> None:
+def test_forged_nodes_neither_exhaust_memory_nor_silence_us() -> None:
     core = started()
     for _ in range(2):
         hear(core, encode(Beacon(YOU, 5000)))
@@ -286,7 +286,7 @@ class Segment:
         return all(len(seen) == len(self.cores) - 1 for seen in self.sightings.values())
 
 
-def test_a_newcomer_and_the_old_hands_know_each_other_within_a_round_trip() -> None:
+def test_a_newcomer_and_existing_nodes_find_each_other_within_a_round_trip() -> None:
     segment = Segment()
     for number in range(20):
         segment.join(number, 0.0)
@@ -296,7 +296,7 @@ def test_a_newcomer_and_the_old_hands_know_each_other_within_a_round_trip() -> N
     assert segment.is_complete
 
 
-def test_simultaneous_starts_make_no_storm() -> None:
+def test_simultaneous_starts_cause_no_storm() -> None:
     segment = Segment()
     for number in range(60):
         segment.join(number, number / 1000)
@@ -305,7 +305,7 @@ def test_simultaneous_starts_make_no_storm() -> None:
     assert segment.sent <= 60 * 6
 
 
-def test_everybody_is_found_though_a_third_is_lost() -> None:
+def test_all_nodes_are_found_despite_one_third_loss() -> None:
     segment = Segment(loss=0.33)
     for number in range(20):
         segment.join(number, 0.0)
@@ -325,7 +325,7 @@ def test_a_crowded_segment_keeps_its_rate() -> None:
 
 
 class Deaf:
-    """Hears nothing that matters here. Implements `AnnouncementListener`."""
+    """An `AnnouncementListener` that ignores everything."""
 
     def met(self, uuid: UUID, advertisement: Advertisement, place: Place, *, partial: bool) -> bool:
         return True
@@ -351,7 +351,7 @@ def kinds(core: BeaconCore) -> list[bytes]:
     return [datagram[:3] for _, datagram in core.datagrams_to_send()]
 
 
-def test_an_announcement_goes_with_each_beacon_and_says_the_interval() -> None:
+def test_an_announcement_accompanies_each_beacon_and_carries_the_interval() -> None:
     core = heralded()
     core.start([ETH0], 0.0)
     assert kinds(core) == [b"CVA", b"ZRE"]
@@ -361,7 +361,7 @@ def test_an_announcement_goes_with_each_beacon_and_says_the_interval() -> None:
     assert kinds(core) == [b"ZRE", b"ZRE"]
 
 
-def test_a_sealed_beacon_is_left_out_at_the_start_alone() -> None:
+def test_a_sealed_beacon_is_omitted_only_at_startup() -> None:
     core = heralded(is_open=False)
     core.start([ETH0], 0.0)
     assert kinds(core) == [b"CVA"]
@@ -369,7 +369,7 @@ def test_a_sealed_beacon_is_left_out_at_the_start_alone() -> None:
     assert kinds(core) == [b"CVA", b"ZRE"]
 
 
-def test_in_a_crowd_few_beacons_go_with_the_announcements() -> None:
+def test_in_a_large_mesh_few_beacons_accompany_the_announcements() -> None:
     core = heralded()
     core.start([ETH0], 0.0)
     core.datagrams_to_send()
@@ -385,7 +385,7 @@ def test_in_a_crowd_few_beacons_go_with_the_announcements() -> None:
     assert sent.count(b"ZRE") <= sent.count(b"CVA") / 2
 
 
-def test_an_address_reports_a_bounded_number_of_strangers_and_others_are_heard_all_the_same() -> None:
+def test_unknown_nodes_are_rate_limited_per_address_without_affecting_others() -> None:
     core = BeaconCore(Announcement(UUID(int=1), 4000), OpenBeacons())
     heard = 0
     for number in range(3000):

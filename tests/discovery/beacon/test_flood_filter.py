@@ -1,4 +1,4 @@
-"""Who floods, and what the kernel makes of the filter."""
+"""Flood detection, and how the kernel applies the filter."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ BATCH = ["10.0.0.9"] * 63 + ["10.0.0.1"]
 
 
 def flood(gate: FloodFilter, start: float, seconds: float, pause: float = 0.004) -> list[tuple[float, str]]:
-    """Return who was found to flood, and when."""
+    """Return the addresses detected as flooding, and when."""
     found = []
     for number in range(round(seconds / pause)):
         now = start + number * pause
@@ -22,7 +22,7 @@ def flood(gate: FloodFilter, start: float, seconds: float, pause: float = 0.004)
     return found
 
 
-def test_who_sends_thousands_for_more_than_a_second_is_found_and_nobody_else() -> None:
+def test_only_an_address_that_floods_for_over_a_second_is_detected() -> None:
     gate = FloodFilter()
     [(at, source)] = flood(gate, 100.0, 3.0)
     assert source == "10.0.0.9"
@@ -30,7 +30,7 @@ def test_who_sends_thousands_for_more_than_a_second_is_found_and_nobody_else() -
     assert gate.lifts_at == pytest.approx(at + 5.0)
 
 
-def test_who_is_slow_to_read_knows_by_what_the_kernel_dropped() -> None:
+def test_a_slow_reader_detects_a_flood_from_the_kernels_drop_count() -> None:
     gate = FloodFilter()
     found = []
     for number in range(60):
@@ -38,19 +38,19 @@ def test_who_is_slow_to_read_knows_by_what_the_kernel_dropped() -> None:
     assert found == ["10.0.0.9"]
 
 
-def test_a_slow_reader_whom_the_kernel_spares_blames_nobody() -> None:
+def test_a_slow_reader_without_drops_blames_nobody() -> None:
     gate = FloodFilter()
     for number in range(60):
         assert gate.full(BATCH, 100.0 + number * 0.05, overrun=7) == []
 
 
-def test_a_crowd_that_starts_at_once_is_no_flood() -> None:
+def test_many_nodes_starting_together_are_not_a_flood() -> None:
     gate = FloodFilter()
     for start in (100.0, 130.0, 160.0):
         assert flood(gate, start, 0.9, pause=0.001) == []
 
 
-def test_a_flood_is_looked_at_anew_after_a_while() -> None:
+def test_a_flooding_address_is_measured_again_after_a_while() -> None:
     gate = FloodFilter()
     flood(gate, 100.0, 3.0)
     gate.lift(gate.lifts_at)
@@ -58,7 +58,7 @@ def test_a_flood_is_looked_at_anew_after_a_while() -> None:
     assert [source for _, source in flood(gate, 110.0, 3.0)] == ["10.0.0.9"]
 
 
-def test_a_flood_from_everywhere_keeps_nobody_out() -> None:
+def test_a_flood_from_many_addresses_blocks_nobody() -> None:
     gate = FloodFilter()
     for number in range(3000):
         sources = [f"10.0.{number % 256}.{each}" for each in range(64)]
@@ -66,7 +66,7 @@ def test_a_flood_from_everywhere_keeps_nobody_out() -> None:
 
 
 @pytest.mark.integration
-def test_so_many_are_kept_out_at_most() -> None:
+def test_the_number_of_blocked_addresses_is_bounded() -> None:
     gate = FloodFilter()
     for number in range(3000):
         gate.full([f"10.0.0.{each % 16}" for each in range(640)], 100.0 + number * 0.001)
@@ -75,7 +75,7 @@ def test_so_many_are_kept_out_at_most() -> None:
 
 @pytest.mark.parametrize("family", [4, 6])
 @pytest.mark.parametrize("others", [0, 7])
-def test_the_kernel_lets_one_in_64_of_the_noisy_through_and_all_of_the_rest(family: int, others: int) -> None:
+def test_the_kernel_passes_one_in_64_from_blocked_addresses_and_all_others(family: int, others: int) -> None:
     place, noisy, calm = ("127.0.0.1", "127.0.0.2", "127.0.0.3")
     kind = socket.AF_INET
     if family == 6:
@@ -96,7 +96,7 @@ def test_the_kernel_lets_one_in_64_of_the_noisy_through_and_all_of_the_rest(fami
 
 
 def passed(udp: socket.socket, sender: socket.socket, count: int) -> int:
-    """Return how many of so many datagrams arrive."""
+    """Return how many of the given number of datagrams arrive."""
     arrived = 0
     for _ in range(count):
         sender.sendto(b"ZRE", udp.getsockname())

@@ -34,13 +34,13 @@ def test_nothing_is_due_before_the_start_and_after_the_stop() -> None:
     assert pace.next_timeout() == inf
 
 
-def test_starts_at_once_with_a_burst_and_goes_on_every_interval() -> None:
+def test_starts_immediately_with_a_burst_and_continues_every_interval() -> None:
     pace = Pace(BeaconSettings())
     pace.start(0.0)
     assert sent_times(pace, 3.5) == [0.0, 0.1, 0.3, 1.3, 2.3, 3.3]
 
 
-def test_answers_a_newcomer_at_once() -> None:
+def test_answers_a_newcomer_immediately() -> None:
     pace = settled()
     pace.newcomer_heard(99.5)
     assert pace.next_timeout() == 99.5
@@ -48,7 +48,7 @@ def test_answers_a_newcomer_at_once() -> None:
     assert pace.last_was_answer
 
 
-def test_one_beacon_answers_all_newcomers_of_a_moment() -> None:
+def test_one_beacon_answers_all_simultaneous_newcomers() -> None:
     pace = settled()
     for step in range(50):
         pace.newcomer_heard(99.5 + step / 1000)
@@ -95,7 +95,7 @@ def crowd(known: int, phase: float) -> Pace:
     return pace
 
 
-def test_nodes_of_a_crowd_answer_a_newcomer_one_after_the_other() -> None:
+def test_answers_in_a_large_mesh_are_staggered() -> None:
     answers = []
     for number in range(10):
         pace = crowd(1000, number / 10)
@@ -104,13 +104,13 @@ def test_nodes_of_a_crowd_answer_a_newcomer_one_after_the_other() -> None:
     assert answers == pytest.approx([1001.0 + 0.45 * number for number in range(10)])
 
 
-def test_a_hundred_answer_at_once_whatever_their_phase() -> None:
+def test_a_hundred_nodes_answer_immediately_regardless_of_phase() -> None:
     pace = crowd(100, 0.9)
     pace.newcomer_heard(1001.0)
     assert pace.next_timeout() == 1001.0
 
 
-def test_nodes_that_started_together_do_not_go_on_together() -> None:
+def test_nodes_that_started_together_desynchronize() -> None:
     regular = []
     for phase in (0.0, 0.25, 0.75):
         pace = Pace(BeaconSettings(burst=(0.1,)), phase)

@@ -19,7 +19,7 @@ def test_accepts_only_what_is_newer() -> None:
     ]
 
 
-def test_keeps_senders_apart() -> None:
+def test_tracks_senders_separately() -> None:
     authorization = ReplayGuard(10)
     assert authorization.accept(A, 9)
     assert authorization.accept(B, 1)

@@ -9,7 +9,7 @@ ETH0_V6 = Interface("eth0", 2, LAN, Hardware.ETHERNET, 6, "fe80::1", 64)
 LO = Interface("lo", 1, Flag.UP | Flag.LOOPBACK, Hardware.LOOPBACK, 4, "127.0.0.1", 8)
 
 
-def test_each_interface_offers_what_it_can() -> None:
+def test_each_interface_gets_routes_for_its_supported_modes() -> None:
     assert plan_routes([ETH0, ETH0_V6, LO], list(Mode)) == (
         Route(Mode.BROADCAST, ETH0, "10.0.0.255"),
         Route(Mode.MULTICAST_V4, ETH0, "239.255.56.70"),

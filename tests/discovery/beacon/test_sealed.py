@@ -49,7 +49,7 @@ def test_members_read_each_other() -> None:
     )
 
 
-def test_the_sequence_rises_with_each_datagram() -> None:
+def test_the_sequence_increases_with_each_datagram() -> None:
     codec = sealed(first=77)
     beacons = [codec.decode(codec.encode(MINE, departing=flag)) for flag in (False, False, True)]
     assert beacons == [
@@ -77,7 +77,7 @@ def test_open_nodes_do_not_see_sealed_ones() -> None:
     assert OpenBeacons().decode(sealed().encode(YOURS, departing=False)) is Discard.FOREIGN
 
 
-def test_a_recorded_beacon_played_back_from_elsewhere_means_nothing() -> None:
+def test_a_beacon_replayed_from_elsewhere_is_ignored() -> None:
     core = member()
     recorded = sealed().encode(YOURS, departing=False)
     assert hear(core, recorded) is not None
@@ -85,7 +85,7 @@ def test_a_recorded_beacon_played_back_from_elsewhere_means_nothing() -> None:
     assert core.statistics().replayed == 1
 
 
-def test_a_recorded_goodbye_played_back_means_nothing() -> None:
+def test_a_replayed_goodbye_is_ignored() -> None:
     core, yours = member(), sealed()
     goodbye = yours.encode(YOURS, departing=True)
     hear(core, goodbye)
@@ -94,7 +94,7 @@ def test_a_recorded_goodbye_played_back_means_nothing() -> None:
     assert core.statistics().known == 1
 
 
-def test_an_own_beacon_played_back_means_nothing() -> None:
+def test_our_own_replayed_beacon_is_ignored() -> None:
     core = BeaconCore(MINE, sealed())
     core.start([ETH0], 0.0)
     [(_, own)] = core.datagrams_to_send()

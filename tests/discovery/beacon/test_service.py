@@ -22,7 +22,7 @@ def beacon(ear: Ear, interface: str, uuid: UUID | None = None, port: int = 4000)
     return BeaconService(Announcement(uuid or uuid4(), port), ear, interfaces=[interface])
 
 
-async def test_two_nodes_of_a_host_find_each_other_and_part(loopback: str) -> None:
+async def test_two_nodes_of_a_host_find_each_other_and_leave(loopback: str) -> None:
     first, second = Ear(), Ear()
     one, two = uuid4(), uuid4()
     async with beacon(first, loopback, one, 4001):
@@ -69,7 +69,7 @@ async def test_the_first_beacon_leaves_before_entering_returns(loopback: str) ->
             assert listener.recv(100) == b"ZRE\x01" + uuid.bytes + (4000).to_bytes(2, "big")
 
 
-async def test_hears_its_own_echo_and_keeps_it_to_itself(loopback: str) -> None:
+async def test_receives_its_own_echo_but_does_not_report_it(loopback: str) -> None:
     ear, other = Ear(), Ear()
     uuid = uuid4()
     async with beacon(ear, loopback, uuid) as service, beacon(other, loopback):
@@ -78,7 +78,7 @@ async def test_hears_its_own_echo_and_keeps_it_to_itself(loopback: str) -> None:
         assert service.statistics().own >= 1
 
 
-async def test_an_unknown_interface_is_the_users_error() -> None:
+async def test_an_unknown_interface_is_a_usage_error() -> None:
     with pytest.raises(InterfaceError, match="nosuch0"):
         async with beacon(Ear(), "nosuch0"):
             pass
@@ -93,7 +93,7 @@ async def test_a_port_that_is_not_shared_is_named(loopback: str) -> None:
     assert caught.value.errno == errno.EADDRINUSE
 
 
-async def test_refused_sends_are_counted_logged_once_and_tried_again(
+async def test_refused_sends_are_counted_logged_once_and_retried(
     loopback: str, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     works = asyncio.Event()
@@ -152,7 +152,7 @@ async def test_leaving_twice_is_harmless_and_entering_again_works(loopback: str)
         assert [interface.name for interface in service.interfaces] == [loopback]
 
 
-def test_what_the_kernel_has_no_room_for_is_counted() -> None:
+def test_kernel_buffer_overruns_are_counted() -> None:
     hearing = LinuxSocket(4, PORT)
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sending:
         for _ in range(5000):
@@ -171,7 +171,7 @@ def test_what_the_kernel_has_no_room_for_is_counted() -> None:
 @pytest.mark.parametrize(
     ("calm_after", "in_a_few", "in_a_crowd"), [(3600.0, 0.0, 0.02), (0.0, 1.1**12 / 40, 1.1**12 / 40)]
 )
-async def test_a_calm_crowd_may_wait_and_newcomers_may_not(
+async def test_reads_are_delayed_in_a_stable_mesh_but_not_for_newcomers(
     loopback: str, monkeypatch: pytest.MonkeyPatch, calm_after: float, in_a_few: float, in_a_crowd: float
 ) -> None:
     settings = BeaconSettings(segment_rate=1.0, calm_after=calm_after)
@@ -187,15 +187,15 @@ async def test_a_calm_crowd_may_wait_and_newcomers_may_not(
                 while old.statistics().interval < 3.0:
                     await ear.until(lambda sighting: sighting.uuid in uuids)
                     ear.heard.clear()
-            assert old._patience() == pytest.approx(in_a_few)
-            monkeypatch.setattr("covey.discovery.beacon.service._CROWD", 2)
-            assert old._patience() == pytest.approx(in_a_crowd)
+            assert old._read_delay() == pytest.approx(in_a_few)
+            monkeypatch.setattr("covey.discovery.beacon.service._LARGE_MESH", 2)
+            assert old._read_delay() == pytest.approx(in_a_crowd)
             monkeypatch.undo()
         old.announce()
-        assert calm_after == 0.0 or old._patience() == 0.0
+        assert calm_after == 0.0 or old._read_delay() == 0.0
 
 
-async def test_a_busy_node_does_not_put_off_what_is_due(loopback: str) -> None:
+async def test_a_busy_node_does_not_postpone_due_timers(loopback: str) -> None:
     loop = asyncio.get_running_loop()
     async with beacon(Ear(), loopback) as service:
         overdue = loop.time() - 1.0
@@ -203,14 +203,14 @@ async def test_a_busy_node_does_not_put_off_what_is_due(loopback: str) -> None:
         timer = service._timer
         assert timer is not None
         while loop.time() <= timer.when():
-            """The loop has no turn."""
+            """The event loop never gets to run."""
         service._wake_at(overdue)
         assert service._timer is timer
         assert not timer.cancelled()
 
 
 @pytest.mark.unexpected_errors
-async def test_beacons_go_on_after_an_error_of_their_timer(
+async def test_beacons_continue_after_an_error_in_their_timer(
     loopback: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with beacon(Ear(), loopback) as service:

@@ -1,4 +1,4 @@
-"""Signed beacons: who may say what for whom."""
+"""Signed beacons: which member may announce what for whom."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def pin(keys: CurveKeys, *, signs: bool = True) -> Pin:
 
 
 def sealer(keys: CurveKeys, *pinned: Pin, as_if: CurveKeys | None = None) -> SignedSealer:
-    """Return what a member seals with; `as_if` seals with another's key, which everybody has who pinned it."""
+    """Return what a member seals with; `as_if` seals with another's key, which is known to everyone who pinned it."""
     pins = PinKeys(as_if or keys, "lab")
     pins.use({one.public_key: one for one in pinned})
     return SignedSealer(pins, Signer.of_member(keys), short_id((as_if or keys).public_bytes))
@@ -43,7 +43,7 @@ def hearer() -> SignedBeacons:
     return SignedBeacons(sealer(ALICE, pin(BOB), pin(EVE)), 1)
 
 
-def test_those_who_pinned_a_member_hear_it_and_nobody_else() -> None:
+def test_only_nodes_that_pinned_a_member_receive_it() -> None:
     said = announcement(BOB)
     datagram = SignedBeacons(sealer(BOB), 7).encode(said, departing=False)
     assert len(datagram) == 180
@@ -70,7 +70,7 @@ def test_members_cannot_speak_for_each_other() -> None:
     )
 
 
-def test_what_cannot_be_checked_is_worth_a_connection_but_no_goodbye() -> None:
+def test_an_unverifiable_beacon_triggers_a_connection_but_not_a_goodbye() -> None:
     hears = SignedBeacons(sealer(ALICE, pin(BOB, signs=False)), 1)
     bob = SignedBeacons(sealer(BOB), 5)
     assert isinstance(hears.decode(bob.encode(announcement(BOB), departing=False)), Beacon)
@@ -108,7 +108,7 @@ def test_another_size_inside_is_malformed() -> None:
 
 
 @given(st.binary(max_size=400), st.integers(0, 179))
-def test_noise_and_damage_are_foreign(noise: bytes, at: int) -> None:
+def test_garbage_and_corrupt_datagrams_are_foreign(noise: bytes, at: int) -> None:
     hears = hearer()
     assert hears.decode(noise) is Discard.FOREIGN
     assert hears.decode(b"CVS\x01" + noise) is Discard.FOREIGN

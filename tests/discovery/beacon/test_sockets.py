@@ -18,10 +18,10 @@ PORT = 45670
 
 
 class Listener:
-    """What came, and how long more of it may wait."""
+    """Records received datagrams, and decides how long further ones may wait."""
 
-    def __init__(self, patience: float) -> None:
-        self.patience = patience
+    def __init__(self, read_delay: float) -> None:
+        self.read_delay = read_delay
         self.heard: list[bytes] = []
         self.news = asyncio.Event()
 
@@ -39,7 +39,7 @@ class Listener:
 @contextmanager
 def sockets(interface: str, listener: Listener, **options: Any) -> Iterator[BeaconSockets]:
     board = BeaconSockets(
-        PORT, listener.take, lambda: None, own_port=0, patience=lambda: listener.patience, **options
+        PORT, listener.take, lambda: None, own_port=0, read_delay=lambda: listener.read_delay, **options
     )
     board.use(plan_routes(usable_interfaces([interface]), [Mode.BROADCAST]))
     try:
@@ -53,42 +53,42 @@ def send(what: bytes, port: int = PORT) -> None:
         sender.sendto(what, ("127.0.0.1", port))
 
 
-async def a_few_turns() -> None:
+async def a_few_iterations() -> None:
     for _ in range(5):
         await asyncio.sleep(0)
 
 
-async def test_what_may_wait_waits_and_an_answer_does_not(loopback: str) -> None:
-    listener = Listener(patience=3600.0)
+async def test_broadcasts_may_be_delayed_but_answers_are_not(loopback: str) -> None:
+    listener = Listener(read_delay=3600.0)
     with sockets(loopback, listener) as board:
         send(b"first")
         await listener.hears([b"first"])
         for number in range(3):
             send(b"%d" % number)
-            await a_few_turns()
+            await a_few_iterations()
         assert listener.heard == [b"first"]
         own = board._own[4]._socket.getsockname()[1]  # type: ignore[attr-defined]
         send(b"answer", own)
         await listener.hears([b"first", b"answer"])
 
 
-async def test_what_waited_is_read_and_impatience_is_noticed(loopback: str) -> None:
-    listener = Listener(patience=0.01)
+async def test_delayed_datagrams_are_read_and_a_shorter_delay_takes_effect(loopback: str) -> None:
+    listener = Listener(read_delay=0.01)
     with sockets(loopback, listener) as board:
         send(b"first")
         await listener.hears([b"first"])
         assert len(board._pauses) == 1
-        listener.patience = 0.0
+        listener.read_delay = 0.0
         send(b"second")
         await listener.hears([b"first", b"second"])
-        await a_few_turns()
+        await a_few_iterations()
         assert not board._pauses
         send(b"third")
         await listener.hears([b"first", b"second", b"third"])
 
 
-async def test_what_waited_while_we_were_busy_is_read_without_a_pause(loopback: str) -> None:
-    listener = Listener(patience=0.0)
+async def test_a_backlog_is_read_without_a_pause(loopback: str) -> None:
+    listener = Listener(read_delay=0.0)
     many = [str(number).encode() for number in range(200)]
     with sockets(loopback, listener, flood_pause=3600.0):
         for one in many:
@@ -97,11 +97,11 @@ async def test_what_waited_while_we_were_busy_is_read_without_a_pause(loopback: 
 
 
 async def test_a_flood_is_read_with_pauses(loopback: str) -> None:
-    listener = Listener(patience=0.0)
+    listener = Listener(read_delay=0.0)
     many = [str(number).encode() for number in range(200)]
     with sockets(loopback, listener, full_wakeups=(0.001, 1.0), flood_pause=3600.0):
         for one in many:
             send(one)
         await listener.hears(many[:128])
-        await a_few_turns()
+        await a_few_iterations()
         assert len(listener.heard) == 128

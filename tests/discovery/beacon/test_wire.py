@@ -34,7 +34,7 @@ def test_decodes_what_it_encodes(uuid: UUID, port: int, key: bytes | None) -> No
 
 @given(st.binary(max_size=80) | st.binary(max_size=60).map(lambda rest: b"ZRE" + rest))
 @settings(max_examples=300)
-def test_garbage_raises_nothing_but_malformed_beacon(datagram: bytes) -> None:
+def test_garbage_raises_only_malformed_beacon(datagram: bytes) -> None:
     try:
         beacon = decode(datagram)
     except MalformedBeacon:

@@ -31,13 +31,13 @@ def sealed(name: bytes = b"a", sequence: int = 1) -> SealedRecords:
     return SealedRecords(RecordSealer(secret, "lab", "etcd"), b"tag", name, sequence)
 
 
-def test_a_record_is_a_sighting_and_ours_is_none() -> None:
+def test_a_record_is_a_sighting_unless_it_is_ours() -> None:
     one, uuid = core(), uuid4()
     (sighting,) = one.replace_all([entry(OWN.uuid), entry(uuid)], 0.0)
     assert (sighting.uuid, sighting.endpoint, sighting.via) == (uuid, "tcp://10.0.0.1:1", "etcd")
 
 
-def test_a_goodbye_is_a_departure_and_a_record_that_ran_out_makes_doubtful() -> None:
+def test_a_goodbye_is_a_departure_and_an_expired_record_means_unreachable() -> None:
     one, first, second = core(), uuid4(), uuid4()
     one.replace_all([entry(first), entry(second)], 0.0)
     goodbye = entry(first, None)
@@ -49,7 +49,7 @@ def test_a_goodbye_is_a_departure_and_a_record_that_ran_out_makes_doubtful() -> 
     assert (len(one.known), one.counts["lost"]) == (0, 1)
 
 
-def test_what_stands_is_repeated() -> None:
+def test_sightings_of_current_records_are_repeated() -> None:
     one, uuid = core(), uuid4()
     one.replace_all([entry(uuid)], 5.0)
     assert one.next_timeout() == 5.0 + REPEAT
@@ -58,21 +58,21 @@ def test_what_stands_is_repeated() -> None:
     assert one.next_timeout() == 5.0 + 2 * REPEAT
 
 
-def test_what_vanished_while_the_store_was_away_is_forgotten() -> None:
+def test_records_deleted_during_an_outage_are_forgotten() -> None:
     one, uuid = core(), uuid4()
     one.replace_all([entry(uuid), entry(uuid4())], 0.0)
     assert [each.uuid for each in one.replace_all([entry(uuid)], 9.0)] == [uuid]
     assert (len(one.known), one.counts["lost"]) == (1, 1)
 
 
-def test_invented_nodes_find_an_end() -> None:
+def test_the_number_of_forged_nodes_is_bounded() -> None:
     one = core(limit=10)
     heard = one.replace_all((entry(UUID(int=number + 2)) for number in range(1000)), 0.0)
     assert len(heard) == len(one.known) == 10
     assert one.counts["overflow"] == 990
 
 
-def test_a_sealed_record_comes_back_and_is_bound_to_its_place_and_mesh() -> None:
+def test_a_sealed_record_round_trips_and_is_bound_to_its_place_and_mesh() -> None:
     codec = sealed()
     key = codec.key_of(OWN)
     value = codec.encode(OWN, "fd00::1")
@@ -86,7 +86,7 @@ def test_a_sealed_record_comes_back_and_is_bound_to_its_place_and_mesh() -> None
     assert len(value) == len(codec.encode(OWN, ""))
 
 
-def test_a_sealed_record_that_was_put_back_later_is_old() -> None:
+def test_a_restored_old_sealed_record_is_a_replay() -> None:
     codec, uuid = sealed(), uuid4()
     other = Announcement(uuid, 1, bytes(32))
     one = EtcdCore(OWN, codec)
@@ -108,6 +108,6 @@ def test_a_mesh_with_a_slash_stays_within_its_prefix() -> None:
 @given(
     st.binary(max_size=300), st.sampled_from([b"", b'{"uuid": ', b"CVR\x01", b'{"endpoint": 7, "uuid": []}'])
 )
-def test_no_value_escapes(value: bytes, start: bytes) -> None:
+def test_arbitrary_values_raise_nothing(value: bytes, start: bytes) -> None:
     for codec in (OpenRecords("lab"), sealed()):
         assert isinstance(codec.decode(codec.key_of(OWN), start + value), Discard)

@@ -22,7 +22,7 @@ def test_endpoints_may_be_written_in_any_usual_way(written: str, url: str) -> No
     assert EtcdStore(written).endpoints == (url,)  # type: ignore[arg-type]
 
 
-def test_one_text_may_hold_several_members() -> None:
+def test_one_string_may_hold_several_endpoints() -> None:
     urls = ("http://a:2379", "http://b:4001", "http://c:2379")
     assert EtcdStore(("a, http://b:4001/,", "c")).endpoints == EtcdStore("a,b:4001,c").endpoints == urls  # type: ignore[arg-type]
 
@@ -46,6 +46,6 @@ def test_certificates_mean_tls() -> None:
         (("a",), {"ttl": 1}),
     ],
 )
-def test_what_does_not_go_together_is_refused(endpoints: tuple[str, ...], options: dict[str, Any]) -> None:
+def test_inconsistent_settings_are_refused(endpoints: tuple[str, ...], options: dict[str, Any]) -> None:
     with pytest.raises(UsageError):
         EtcdStore(endpoints, **options)

@@ -1,4 +1,4 @@
-"""etcd as a medium, against a real etcd."""
+"""etcd as a backend, against a real etcd."""
 
 from __future__ import annotations
 
@@ -33,9 +33,9 @@ pytestmark = pytest.mark.interop
 
 KEY = bytes(range(32))
 TTL = 10
-"""Seconds for which records stay when their node is gone: more than a busy machine makes a node wait."""
+"""Record lifetime in seconds, longer than any stall on a busy machine."""
 FAREWELL = 60
-"""Seconds for a goodbye: as long as a busy machine needs."""
+"""Goodbye timeout in seconds, long enough for a busy machine."""
 
 
 @pytest.fixture
@@ -56,7 +56,7 @@ def sealed(mesh: str, name: bytes) -> SealedRecords:
     return SealedRecords(RecordSealer(secret, mesh, "etcd"), secret.derive("etcd tag", mesh)[:16], name, 1)
 
 
-async def test_two_nodes_find_each_other_and_part(server: EtcdServer) -> None:
+async def test_two_nodes_find_each_other_and_leave(server: EtcdServer) -> None:
     first, second = Ear(), Ear()
     one, two = uuid4(), uuid4()
     async with node(server.url, first, one) as here:
@@ -115,7 +115,7 @@ async def test_an_error_about_one_record_affects_no_other(server: EtcdServer) ->
         assert watching.sessions == 1
 
 
-async def test_a_record_moved_to_another_key_is_not_believed(server: EtcdServer) -> None:
+async def test_a_record_moved_to_another_key_is_rejected(server: EtcdServer) -> None:
     codec = sealed("lab", b"a")
     announcement = Announcement(uuid4(), 4001, KEY)
     value = codec.encode(announcement, "10.1.2.3")
@@ -123,9 +123,7 @@ async def test_a_record_moved_to_another_key_is_not_believed(server: EtcdServer)
     assert sealed("lab", b"b").decode(codec.prefix + b"62", value).name == "FOREIGN"  # type: ignore[union-attr]
 
 
-async def test_the_store_may_be_away_and_come_back(
-    server: EtcdServer, caplog: pytest.LogCaptureFixture
-) -> None:
+async def test_survives_an_outage_of_the_store(server: EtcdServer, caplog: pytest.LogCaptureFixture) -> None:
     first, second = Ear(), Ear()
     one, two, late = uuid4(), uuid4(), uuid4()
     async with node(server.url, first, one) as here, node(server.url, second, two, 4002) as there:
@@ -155,7 +153,7 @@ async def test_a_store_that_lost_everything_is_filled_again(server: EtcdServer, 
             await ear.meets(one)
 
 
-async def test_the_record_of_a_node_that_died_runs_out_and_is_no_goodbye(server: EtcdServer) -> None:
+async def test_the_record_of_a_dead_node_expires_and_is_not_a_goodbye(server: EtcdServer) -> None:
     ear, dead = Ear(), uuid4()
     async with node(server.url, ear, uuid4()) as here:
         lease = (await server.control("lease", "grant", str(TTL))).split()[1]
@@ -167,7 +165,7 @@ async def test_the_record_of_a_node_that_died_runs_out_and_is_no_goodbye(server:
         assert [(one.uuid, one.out_of_reach) for one in departures] == [(dead, True)]
 
 
-async def test_history_that_was_compacted_meanwhile_is_made_good(server: EtcdServer) -> None:
+async def test_recovers_from_compacted_history(server: EtcdServer) -> None:
     ear, two = Ear(), uuid4()
     source = node(server.url, ear, uuid4())
     async with (
@@ -179,8 +177,8 @@ async def test_history_that_was_compacted_meanwhile_is_made_good(server: EtcdSer
             await server.control("put", f"/elsewhere/{number}", "x")
         await server.compact()
         async with asyncio.timeout(60):
-            await source._watch(gateway, 1)  # returns: what is there must be asked for anew
-        await source._take_all(gateway)
+            await source._watch(gateway, 1)  # returns, so the records must be listed again
+        await source._read_all(gateway)
     await ear.meets(two)
 
 
@@ -225,10 +223,10 @@ async def test_thousands_of_nodes_are_found_and_followed(server: EtcdServer) -> 
             await until(lambda: here.core.counts["lost"] == sum(each.hex[0] == "0" for each in nodes))
 
 
-async def test_what_is_too_long_for_one_answer_is_asked_for_in_parts(
+async def test_an_oversized_answer_is_requested_in_parts(
     server: EtcdServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("covey.discovery.etcd.gateway.LARGEST_ANSWER", 1 << 20)
+    monkeypatch.setattr("covey.discovery.etcd.gateway.MAX_RESPONSE_SIZE", 1 << 20)
     ear, there = Ear(), uuid4()
     async with Gateway(EtcdStore((server.url,)), server.url) as gateway:
         for number in range(6):
@@ -241,7 +239,7 @@ async def test_what_is_too_long_for_one_answer_is_asked_for_in_parts(
         assert here.sessions == 1
 
 
-async def test_history_that_is_forgotten_between_two_pages_is_made_good(
+async def test_recovers_from_compaction_between_two_pages(
     server: EtcdServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("covey.discovery.etcd.source.PAGE", 2)
@@ -268,7 +266,7 @@ async def test_history_that_is_forgotten_between_two_pages_is_made_good(
         assert here.sessions == 1
 
 
-async def test_a_goodbye_is_said_though_the_token_ran_out(server: EtcdServer) -> None:
+async def test_a_goodbye_is_sent_even_if_the_token_expired(server: EtcdServer) -> None:
     await server.require_users()
     store = EtcdStore((server.url,), user="node", password="nodepw", ttl=3600)
     ear, there = Ear(), uuid4()
@@ -283,7 +281,7 @@ async def test_a_goodbye_is_said_though_the_token_ran_out(server: EtcdServer) ->
         assert len(await server.keys(user="root:rootpw")) == 1
 
 
-async def test_leaving_while_the_store_is_away_needs_no_goodbye(server: EtcdServer) -> None:
+async def test_leaving_while_the_store_is_down_needs_no_goodbye(server: EtcdServer) -> None:
     source = node(server.url, Ear(), uuid4())
     async with source as here:
         await here.wait_started()
@@ -291,7 +289,7 @@ async def test_leaving_while_the_store_is_away_needs_no_goodbye(server: EtcdServ
         await until(lambda: not here.following.is_set() and source._gateway is None)
 
 
-async def test_users_are_let_in_by_password(server: EtcdServer, caplog: pytest.LogCaptureFixture) -> None:
+async def test_users_authenticate_by_password(server: EtcdServer, caplog: pytest.LogCaptureFixture) -> None:
     await server.require_users()
     ear, one, two = Ear(), uuid4(), uuid4()
     member = EtcdStore((server.url,), user="node", password="nodepw", ttl=TTL)
@@ -316,7 +314,7 @@ async def test_users_are_let_in_by_password(server: EtcdServer, caplog: pytest.L
             pass
 
 
-async def test_tls_proves_the_store(tmp_path: Path) -> None:
+async def test_tls_authenticates_the_store(tmp_path: Path) -> None:
     files = make_certificates(tmp_path, "127.0.0.1")
     async with EtcdServer(tmp_path, tls=files) as server:
         ear, one, two = Ear(), uuid4(), uuid4()
@@ -335,7 +333,9 @@ async def test_tls_proves_the_store(tmp_path: Path) -> None:
                 await gateway.call(VERSION, {})
 
 
-async def test_an_authority_that_etcd_takes_is_taken(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_an_authority_that_etcd_accepts_is_accepted(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     make_context = ssl.create_default_context
 
     def strict(*args: Any, **options: Any) -> ssl.SSLContext:
@@ -351,7 +351,7 @@ async def test_an_authority_that_etcd_takes_is_taken(tmp_path: Path, monkeypatch
             assert "header" in await gateway.call(RANGE, {"key": "YQ=="})
 
 
-async def test_a_node_that_may_not_register_finds_others_and_asks_less_and_less(
+async def test_a_node_that_may_not_register_finds_others_and_backs_off(
     server: EtcdServer, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     await server.require_users_that_only_read()
@@ -383,7 +383,7 @@ async def test_a_node_that_may_not_register_finds_others_and_asks_less_and_less(
 
 
 @pytest.mark.parametrize("host", ["a b", "224.0.0.1", "h" * 254, "0.0.0.0"])
-async def test_an_address_that_nobody_would_believe_is_refused(host: str) -> None:
+async def test_an_unusable_address_is_refused(host: str) -> None:
     for codec in (OpenRecords("lab"), sealed("lab", b"a")):
         with pytest.raises(OptionError, match="host"):
             async with EtcdSource(
@@ -403,14 +403,14 @@ async def test_a_name_that_a_sealed_record_cannot_hold_is_refused() -> None:
             pass
 
 
-async def test_a_member_that_is_down_gives_way_to_the_next(server: EtcdServer) -> None:
+async def test_fails_over_to_the_next_cluster_member(server: EtcdServer) -> None:
     store = EtcdStore(("http://127.0.0.1:1", server.url), ttl=TTL)
     async with node(server.url, Ear(), uuid4(), store=store) as here:
         async with asyncio.timeout(60):
             await here.wait_started()
 
 
-async def test_each_member_that_refuses_us_is_warned_of_once(
+async def test_each_refusing_cluster_member_is_logged_once(
     server: EtcdServer, caplog: pytest.LogCaptureFixture
 ) -> None:
     await server.require_users()
@@ -423,7 +423,7 @@ async def test_each_member_that_refuses_us_is_warned_of_once(
     assert f"etcd at {server.url}: etcdserver: authentication failed" in said[1]
 
 
-async def test_whatever_is_no_etcd_is_a_refusal_in_words() -> None:
+async def test_a_server_that_is_not_etcd_gives_a_clear_error() -> None:
     async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await reader.readuntil(b"\r\n\r\n")
         writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nhello")

@@ -26,7 +26,7 @@ def b64(text: bytes) -> str:
     return base64.b64encode(text).decode()
 
 
-def test_a_prefix_ends_where_no_key_with_it_can_be() -> None:
+def test_the_prefix_end_follows_every_key_with_the_prefix() -> None:
     assert end_of_prefix(b"/covey/") == b"/covey0"
 
 
@@ -51,7 +51,7 @@ def test_a_page_is_read() -> None:
     assert decode_page({}).entries == ()
 
 
-def test_news_are_read() -> None:
+def test_watch_messages_are_read() -> None:
     events = [{"kv": {"key": b64(b"k"), "value": b64(b"v")}}, {"type": "DELETE", "kv": {"key": b64(b"k")}}]
     assert decode_news({"result": {"events": events}}).changes == (
         RecordChange(b"k", b"v"),
@@ -91,7 +91,7 @@ _JSON = st.recursive(
 @pytest.mark.integration
 @settings(max_examples=300)
 @given(_JSON | st.binary(max_size=64))
-def test_no_answer_escapes_but_as_a_protocol_error(answer: object) -> None:
+def test_malformed_answers_raise_only_protocol_errors(answer: object) -> None:
     text = answer if isinstance(answer, bytes) else json.dumps(answer).encode()
     for decode in (decode_page, decode_news, decode_lease, decode_ttl):
         try:

@@ -16,12 +16,12 @@ def test_service_types_may_be_written_in_any_usual_way(written: str) -> None:
     "written",
     ["", "http", "_http", "_http._sctp", "_-a._tcp", "_1234._udp", "_a" * 10 + "._tcp", "_http._tcp.org"],
 )
-def test_what_is_no_service_type_is_refused(written: str) -> None:
+def test_an_invalid_service_type_is_refused(written: str) -> None:
     with pytest.raises(OptionError, match="not like _http"):
         full_type(written)
 
 
-def test_a_subtype_is_asked_for_and_its_type_answers() -> None:
+def test_a_subtype_is_queried_and_its_type_answers() -> None:
     assert browsed_type("_printer._sub._http._tcp") == (
         "_printer._sub._http._tcp.local.",
         "_http._tcp.local.",
@@ -35,17 +35,17 @@ def test_a_subtype_is_asked_for_and_its_type_answers() -> None:
 @pytest.mark.parametrize(
     "kind", ["_ibisip_http._tcp", "_examplenas-looksgood_http._tcp", "_HTTP._tcp", "_0a._udp"]
 )
-def test_types_of_devices_are_browsed_though_nobody_should_have_them(kind: str) -> None:
+def test_nonconforming_device_types_can_be_browsed(kind: str) -> None:
     assert browsed_type(kind) == (f"{kind}.local.",) * 2
     assert browsed_type(f"printer._sub.{kind}")[0] == f"printer._sub.{kind}.local."
 
 
-def test_a_service_may_have_long_flags_and_keys_of_any_letters() -> None:
+def test_a_service_may_have_long_flags_and_keys_of_any_characters() -> None:
     properties = {"f" * 255: b"", "größe": b"2", "k": bytes(253)}
     assert Service("a", "_ibisip_http._tcp", 1, properties=properties).properties == properties
 
 
-def test_instance_names_may_hold_dots_and_any_letters() -> None:
+def test_instance_names_may_hold_dots_and_any_characters() -> None:
     assert short_name("Küche. Süd._http._tcp.local.", "_HTTP._tcp.local.") == "Küche. Süd"
 
 

@@ -28,7 +28,7 @@ def source(ear: Ear, interface: str, uuid: UUID, port: int, **options: object) -
 
 
 @pytest.mark.integration
-async def test_two_nodes_find_each_other_and_part(loopback: str) -> None:
+async def test_two_nodes_find_each_other_and_leave(loopback: str) -> None:
     first, second = Ear(), Ear()
     one, two = uuid4(), uuid4()
     async with source(first, loopback, one, 4001, name="kitchen") as kitchen:
@@ -45,7 +45,7 @@ async def test_two_nodes_find_each_other_and_part(loopback: str) -> None:
 
 
 @pytest.mark.integration
-async def test_members_of_a_secret_mesh_find_each_other_alone(loopback: str) -> None:
+async def test_members_of_a_secret_mesh_find_only_each_other(loopback: str) -> None:
     def member(mesh: str) -> SealedText:
         return SealedText(SealedBeacons(BeaconSealer(Secret(bytes(32)), mesh), 1))
 
@@ -77,7 +77,7 @@ def label(text: str) -> bytes:
 
 
 def invented(numbers: range) -> bytes:
-    """Return an answer of mDNS that names nodes which nobody has."""
+    """Return an mDNS answer that names nonexistent nodes."""
     kind = label("_covey") + label("_tcp") + label("local") + b"\0"
     answers = b""
     for number in numbers:
@@ -87,9 +87,7 @@ def invented(numbers: range) -> bytes:
 
 
 @pytest.mark.integration
-async def test_a_flood_is_not_listened_to_for_a_while(
-    loopback: str, caplog: pytest.LogCaptureFixture
-) -> None:
+async def test_mdns_is_suspended_during_a_flood(loopback: str, caplog: pytest.LogCaptureFixture) -> None:
     ear, late = Ear(), uuid4()
     async with source(ear, loopback, uuid4(), 4001, flood=(1.0, 100.0), flood_pause=0.1) as flooded:
         assert await flooded.wait_started()
@@ -138,7 +136,7 @@ async def test_subtypes_need_no_underscore(loopback: str) -> None:
         assert (await anext(events)).kind is ServiceEventKind.LOST
 
 
-async def test_unknown_interfaces_are_the_users_error() -> None:
+async def test_unknown_interfaces_are_a_usage_error() -> None:
     with pytest.raises(InterfaceError):
         async with browse("_ipp._tcp", interfaces=["nosuch0"]):
             pass
@@ -156,7 +154,7 @@ async def test_one_interface_may_be_given_as_text() -> None:
             pass
 
 
-async def test_browsing_that_was_not_entered_says_so_and_ends_when_it_is_left(loopback: str) -> None:
+async def test_browsing_requires_entering_and_ends_on_exit(loopback: str) -> None:
     browser = browse("_ipp._tcp", interfaces=loopback)
     with pytest.raises(StateError, match="async with"):
         await anext(browser)
@@ -168,10 +166,10 @@ async def test_browsing_that_was_not_entered_says_so_and_ends_when_it_is_left(lo
 
 
 @pytest.mark.integration
-async def test_who_takes_a_name_at_the_same_moment_gets_another_one(
+async def test_a_simultaneous_name_claim_is_resolved_by_renaming(
     loopback: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Both ask at once, hear nobody, and announce: only then they learn of each other."""
+    """Both probe simultaneously, hear nothing and announce, and only then learn of each other."""
     monkeypatch.setattr("random.randint", lambda least, _: least)
     contenders = [advertise("Kitchen", "_http._tcp", port, interfaces=loopback) for port in (81, 82)]
     async with browse("_http._tcp", interfaces=loopback) as browser:

@@ -22,7 +22,7 @@ def sealed(mesh: str = "lab") -> SealedText:
     return SealedText(SealedBeacons(BeaconSealer(Secret(bytes(32)), mesh), 1000))
 
 
-def test_open_records_say_node_and_mesh() -> None:
+def test_open_records_carry_node_and_mesh() -> None:
     port, properties = OpenText("lab").encode(OPEN)
     assert port == 4000
     assert properties == {"txtvers": b"1", "uuid": b"00112233445566778899aabbccddeeff", "mesh": b"lab"}
@@ -38,7 +38,7 @@ def test_other_meshes_and_other_programs_are_foreign() -> None:
     assert OpenText().decode(80, {"uuid": b"\xff"}) is Discard.MALFORMED
 
 
-def test_sealed_records_tell_members_everything_and_strangers_nothing() -> None:
+def test_sealed_records_are_readable_only_by_members() -> None:
     port, properties = sealed().encode(SEALED)
     assert port == 0
     assert properties.keys() == {"txtvers", "sealed"}
@@ -67,6 +67,6 @@ def test_a_sealed_goodbye_in_a_record_is_malformed() -> None:
     st.dictionaries(st.sampled_from(["uuid", "sealed", "mesh", "x"]), st.binary(max_size=160), max_size=4),
 )
 @settings(max_examples=200)
-def test_garbage_is_never_a_beacon_that_raises(port: int, properties: dict[str, bytes]) -> None:
+def test_garbage_never_raises(port: int, properties: dict[str, bytes]) -> None:
     for codec in (OpenText(), OpenText("lab"), sealed()):
         assert isinstance(codec.decode(port, properties), Beacon | Discard)

@@ -15,7 +15,7 @@ def test_names_are_numbered_and_stay_short_enough() -> None:
     assert all(len(name.encode()) <= 63 for name in long)
 
 
-def test_a_dot_becomes_one_that_can_be_announced() -> None:
+def test_a_dot_is_replaced_by_a_lookalike() -> None:
     assert next(names_for("v1.0")) == "v1\u20240"
 
 

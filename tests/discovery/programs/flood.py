@@ -1,13 +1,13 @@
 """Floods a LAN with beacons: `flood.py ADDRESS PORT SECONDS RATE SOURCES [HEX...]`, RATE in datagrams a second.
 
-SOURCES are addresses of this host, with commas between them, from which they come in turn.
+SOURCES is a comma-separated list of this host's addresses, used round-robin.
 
-Forged open beacons of invented nodes (of both versions, some saying goodbye), forged announcements, and mutations of
-them and of the datagrams given in hex, which were recorded, say. Prints how many were sent and in what time.
+Forged open beacons of nonexistent nodes (of both versions, some saying goodbye), forged announcements, and mutations of
+them and of the datagrams given in hex, for example recorded ones. Prints how many were sent and in what time.
 
-One datagram at a time, neither Python nor the kernel's way from a socket to the cable can do 100,000 a second beside
-those who bear them. So the kernel is given fifty of one length at once and cuts them apart where they arrive
-(UDP_SEGMENT); those whose length was mutated go one by one.
+Sending one datagram at a time, neither Python nor the kernel can reach 100,000 per second while the receivers run too.
+So the kernel gets fifty of one length per call and splits them on arrival (UDP_SEGMENT). Those whose length was mutated
+are sent individually.
 """
 
 from __future__ import annotations
@@ -24,9 +24,9 @@ import zlib
 UDP_SEGMENT = 103
 TOGETHER = 50
 LIFE = 8
-"""Times that a packet is sent before its datagrams are made anew; sending is faster than inventing."""
+"""How often a packet is sent before its datagrams are regenerated, since sending is faster than generating."""
 ODD = 16
-"""Of so many datagrams one has a length of its own."""
+"""One datagram in this many has a mutated length."""
 ZRE = b"ZRE"
 
 

@@ -1,8 +1,9 @@
 """A Zyre node: `zyre_node.py NAME beacon`, or in gossip mode `zyre_node.py NAME bind|connect ENDPOINT [SELF]`.
 
-It joins the group "lab". SELF is the endpoint of the node's own mailbox, chosen by Zyre (at its host's name)
-unless given. Zyre comes with Ingescape. Prints `{"uuid": ...}`, then each event: `{"event": "ENTER", "name":
-..., "text": ...}`. A line on standard input is whispered to everybody; the end of the input stops the node.
+It joins the group "lab". SELF is the endpoint of the node's own mailbox, chosen by Zyre (at its host's name) unless
+given. Zyre comes with Ingescape. Prints `{"uuid": ...}`, then each event:
+`{"event": "ENTER", "name": ..., "text": ...}`. A line on standard input is whispered to everyone; the end of the input
+stops the node.
 """
 
 from __future__ import annotations

@@ -12,11 +12,11 @@ from covey.discovery.beacon.codec import BeaconCodec
 from covey.discovery.medium import Announcement
 from covey.discovery.sighting import Sighting
 from covey.discovery.tipc.core import (
-    FIRST_RETRY,
-    LONGEST_RETRY,
+    INITIAL_RETRY_DELAY,
     MAX_DOWN,
     MAX_EARLY,
     MAX_KNOWN,
+    MAX_RETRY_DELAY,
     REPEAT,
     ServiceNames,
     TipcCore,
@@ -62,7 +62,7 @@ KEY = b"k" * 32
 
 
 class Member:
-    """One node's core in a cluster that delivers at once."""
+    """One node's core in a cluster that delivers immediately."""
 
     def __init__(self, number: int, codec: BeaconCodec | None = None, uuid: UUID | None = None) -> None:
         self.uuid = uuid or UUID(int=number << 96 | number)
@@ -93,7 +93,7 @@ def sealed(secret: bytes = b"s" * 32) -> SealedBeacons:
 
 
 def deliver(sender: Member, receiver: Member, now: float = 0.0) -> int:
-    """Hand over what `sender` has for `receiver`; return how many datagrams that were."""
+    """Deliver what `sender` has for `receiver`; return the number of datagrams."""
     mine = [data for data, target in sender.sent() if target == receiver.address]
     for data in mine:
         receiver.core.receive_datagram(data, sender.address, now)
@@ -133,7 +133,7 @@ def test_a_withdrawn_service_is_a_departure(pair: tuple[Member, Member]) -> None
     assert one.sightings() == []
 
 
-def test_our_own_service_is_nobodys() -> None:
+def test_our_own_service_is_ignored() -> None:
     one = Member(1)
     one.core.published(one.address, one.instance, 0.0)
     assert one.sent() == []
@@ -193,15 +193,15 @@ def test_a_lost_introduction_is_repeated_and_answered() -> None:
     other.core.published(one.address, one.instance, 0.0)
     deliver(one, other)
     other.sent()  # lost
-    assert one.core.next_timeout() == FIRST_RETRY
-    one.core.handle_timeout(FIRST_RETRY)
-    assert deliver(one, other, FIRST_RETRY) == 1
-    assert deliver(other, one, FIRST_RETRY) == 1
+    assert one.core.next_timeout() == INITIAL_RETRY_DELAY
+    one.core.handle_timeout(INITIAL_RETRY_DELAY)
+    assert deliver(one, other, INITIAL_RETRY_DELAY) == 1
+    assert deliver(other, one, INITIAL_RETRY_DELAY) == 1
     assert [found.uuid for found in one.sightings()] == [other.uuid]
-    assert deliver(one, other, FIRST_RETRY) == 0
+    assert deliver(one, other, INITIAL_RETRY_DELAY) == 0
 
 
-def test_retries_become_rare() -> None:
+def test_retries_back_off() -> None:
     one = Member(1)
     one.core.published(SocketAddress(2, 2), 2, 0.0)
     times: list[float] = []
@@ -210,10 +210,10 @@ def test_retries_become_rare() -> None:
         one.core.handle_timeout(now)
         times.append(now)
     assert times[:3] == [0.5, 1.5, 3.5]
-    assert times[-1] - times[-2] == LONGEST_RETRY
+    assert times[-1] - times[-2] == MAX_RETRY_DELAY
 
 
-def test_sightings_of_those_who_stay_are_repeated(pair: tuple[Member, Member]) -> None:
+def test_sightings_of_present_nodes_are_repeated(pair: tuple[Member, Member]) -> None:
     one, other = pair
     assert len(one.sightings()) == 1
     assert one.core.next_timeout() <= REPEAT
@@ -225,7 +225,7 @@ def test_sightings_of_those_who_stay_are_repeated(pair: tuple[Member, Member]) -
     assert one.sightings() == []
 
 
-def test_who_is_withdrawn_with_its_whole_node_is_only_out_of_reach(pair: tuple[Member, Member]) -> None:
+def test_a_service_withdrawn_with_its_whole_node_is_only_unreachable(pair: tuple[Member, Member]) -> None:
     one, other = pair
     one.sightings()
     one.core.node_down(other.address.node)
@@ -240,7 +240,7 @@ def test_who_is_withdrawn_with_its_whole_node_is_only_out_of_reach(pair: tuple[M
     assert (sighting.is_departure, sighting.out_of_reach) == (True, False)
 
 
-def test_nodes_out_of_reach_are_remembered_within_bounds(pair: tuple[Member, Member]) -> None:
+def test_the_number_of_unreachable_nodes_is_bounded(pair: tuple[Member, Member]) -> None:
     one, other = pair
     one.sightings()
     one.core.node_down(other.address.node)
@@ -254,7 +254,7 @@ def test_nothing_is_due_without_neighbours() -> None:
     assert Member(1).core.next_timeout() == inf
 
 
-def test_silent_services_make_room_and_introduced_ones_stay() -> None:
+def test_silent_services_are_evicted_before_introduced_ones() -> None:
     one, other = Member(1), Member(2)
     meet(one, other)
     for number in range(MAX_KNOWN + 10):
@@ -277,7 +277,7 @@ def test_early_introductions_are_bounded() -> None:
     assert len(one.sightings()) == MAX_EARLY
 
 
-def test_a_goodbye_beacon_is_no_introduction() -> None:
+def test_a_goodbye_beacon_is_not_an_introduction() -> None:
     one, other = Member(1), Member(2)
     one.core.published(other.address, other.instance, 0.0)
     farewell = OpenBeacons().encode(Announcement(other.uuid, 5), departing=True)
@@ -288,7 +288,7 @@ def test_a_goodbye_beacon_is_no_introduction() -> None:
 @pytest.mark.integration
 @given(st.lists(st.binary(max_size=120), max_size=6), st.booleans())
 @settings(max_examples=200)
-def test_no_datagram_does_harm(datagrams: list[bytes], is_sealed: bool) -> None:
+def test_arbitrary_datagrams_are_harmless(datagrams: list[bytes], is_sealed: bool) -> None:
     one, other = Member(1, sealed() if is_sealed else None), Member(2, uuid=uuid4())
     one.core.published(other.address, other.instance, 0.0)
     for data in datagrams:

@@ -6,10 +6,10 @@ from covey.transports.multicast.pgm_receiver import DatagramBatch
 def gathered(*received: tuple[bytes, int, str]) -> list[tuple[bytes, str, int]]:
     made, batch = [], DatagramBatch()
     for each in received:
-        if not batch.takes(*each):
+        if not batch.try_append(*each):
             made.append((*batch.parts(), batch.segment))
             batch = DatagramBatch()
-            assert batch.takes(*each)
+            assert batch.try_append(*each)
     return [*made, (*batch.parts(), batch.segment)]
 
 
