@@ -14,7 +14,7 @@ from covey.transports.lookup import SocketAddress, lookup
 from .interfaces import routable_addresses
 
 _LOOPBACK = "127.0.0.1"
-_UNROUTED_TARGETS = IPv4Address("255.255.255.255")
+_LIMITED_BROADCAST = IPv4Address("255.255.255.255")
 _ELSEWHERE: tuple[SocketAddress, ...] = (
     (socket.AF_INET, ("192.0.2.1", 9)),
     (socket.AF_INET6, ("2001:db8::1", 9, 0, 0)),
@@ -86,6 +86,6 @@ def is_reachable(endpoint: object) -> bool:
         return False
     if address.is_numeric:
         ip = ip_address(address.host)
-        if ip.is_multicast or ip.is_unspecified or ip == _UNROUTED_TARGETS:
+        if ip.is_multicast or ip.is_unspecified or ip == _LIMITED_BROADCAST:
             return False
     return address.source is None

@@ -13,7 +13,7 @@ from covey.values import Value
 UUID_VERSION = 8
 """UUID version of nodes that announce (RFC 9562, section 5.8): a node that receives their plain beacon waits for the
 announcement."""
-_VERSION_OFFSET, _VARIANT_OFFSET = 76, 62
+_VERSION_SHIFT, _VARIANT_SHIFT = 76, 62
 _VARIANT = 0b10
 """UUID variant of RFC 9562, section 4.1."""
 
@@ -77,10 +77,10 @@ class Sighting(Value):
 def new_uuid(random: Callable[[int], bytes]) -> UUID:
     """Return a uuid for a node that announces itself: random except for six bits (RFC 9562, section 5.8)."""
     number = int.from_bytes(random(16), "big")
-    number = number & ~(0xF << _VERSION_OFFSET) | UUID_VERSION << _VERSION_OFFSET
-    return UUID(int=number & ~(0x3 << _VARIANT_OFFSET) | _VARIANT << _VARIANT_OFFSET)
+    number = number & ~(0xF << _VERSION_SHIFT) | UUID_VERSION << _VERSION_SHIFT
+    return UUID(int=number & ~(0x3 << _VARIANT_SHIFT) | _VARIANT << _VARIANT_SHIFT)
 
 
 def announces(uuid: UUID) -> bool:
     """Whether a node with this uuid announces itself, so that no connection is needed to learn about it."""
-    return uuid.int >> _VERSION_OFFSET & 0xF == UUID_VERSION
+    return uuid.int >> _VERSION_SHIFT & 0xF == UUID_VERSION

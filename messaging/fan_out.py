@@ -16,9 +16,8 @@ from .pipe import LARGE, Pipe, schedule
 from .subscriptions import SubscriptionTable
 
 _MIN_PIPES = 2  # minimum number of pipes for which a run pays off if topics are compared
-_MAX_RUN_LENGTH = (
-    1023  # maximum length of a run without topic matching, so that the event loop can run other tasks
-)
+_MAX_RUN_LENGTH = 1023
+"""Maximum length of a run without topic matching, so that the event loop can run other tasks."""
 
 
 class FanOut:

@@ -7,8 +7,9 @@ import sys
 from pathlib import Path
 from typing import assert_type
 
+from docs.option_table import all_options
+
 import covey
-from covey.messaging.option_table import all_options
 from covey.messaging.option_types import Options
 from tests.messaging.helpers import soon
 

@@ -85,9 +85,9 @@ class EtcdCore:
             if self.stale is not None and self._replay.age(record.uuid, record.sequence):
                 self.stale()
             return []
-        return self._verified(key, record, now)
+        return self._accept_record(key, record, now)
 
-    def _verified(self, key: bytes, record: Record, now: float) -> list[Sighting]:
+    def _accept_record(self, key: bytes, record: Record, now: float) -> list[Sighting]:
         sighting = Sighting(record.uuid, "etcd", record.endpoint, record.public_key)
         if sighting.is_departure:
             self.known.pop(key, None)

@@ -63,7 +63,7 @@ class TipcSource:
         self._watch = watch
         self._core = TipcCore(announcement, codec or OpenBeacons(), names)
         self._contained = contained("tipc")
-        self._topology = TopologyClient(self._on_event, self._lost)
+        self._topology = TopologyClient(self._happened, self._lost)
         self._socket: socket.socket | None = None
         self._timer: asyncio.TimerHandle | None = None
 
@@ -106,7 +106,7 @@ class TipcSource:
             self._socket.close()
             self._socket = None
 
-    def _on_event(self, event: TopologyEvent) -> None:
+    def _happened(self, event: TopologyEvent) -> None:
         with self._contained:
             match event:
                 case ServicePublished(lower=instance, socket=sender):

@@ -108,10 +108,10 @@ class Want(Value):
     """Requests the recipient's keys."""
 
 
-KeyMessage = Key | Have | Want
+Said = Key | Have | Want
 
 
-def encode(group: bytes, message: KeyMessage) -> bytes:
+def encode(group: bytes, message: Said) -> bytes:
     """Encode a key-exchange message for `group`, whose name has at most 255 bytes."""
     head = MAGIC
     if isinstance(message, Key):
@@ -134,7 +134,7 @@ def group_of(message: bytes) -> bytes | None:
     return message[start : start + message[start - 1]]
 
 
-def decode(message: bytes) -> tuple[bytes, KeyMessage]:
+def decode(message: bytes) -> tuple[bytes, Said]:
     """Return the group and the decoded message. Raises ProtocolError if it is malformed."""
     group = group_of(message)
     if group is None:

@@ -10,6 +10,7 @@ import pytest
 from covey.errors import WouldBlock
 from covey.messaging import Dealer, Pull, Push, Router, Stream
 from tests.messaging.helpers import connected, soon
+from tests.waiting import until
 
 MANY = 2000
 BODY = bytes(20_000)
@@ -53,9 +54,7 @@ async def test_disconnecting_gives_up_after_linger() -> None:
         await push.connect("tcp://127.0.0.1:9")
         await push.send(b"x")
         await push.disconnect("tcp://127.0.0.1:9")
-        async with asyncio.timeout(60):
-            while push.statistics().dropped == 0:  # noqa: ASYNC110
-                await asyncio.sleep(0.01)
+        await until(lambda: push.statistics().dropped)
 
 
 async def test_closing_waits_for_disconnecting_pipes() -> None:
@@ -134,8 +133,6 @@ async def test_a_stream_can_send_to_a_named_connection_immediately() -> None:
 async def test_messages_received_before_disconnecting_are_kept() -> None:
     async with connected(Push(), Pull()) as (push, pull):
         await push.send(b"x")
-        async with asyncio.timeout(60):
-            while not pull.statistics().messages_received:  # noqa: ASYNC110
-                await asyncio.sleep(0.01)
+        await until(lambda: pull.statistics().messages_received)
         await pull.disconnect(next(iter(push._endpoints.bindings)))
         assert await soon(pull.recv()) == b"x"

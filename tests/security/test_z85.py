@@ -5,6 +5,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from covey.security.z85 import decode_z85, encode_z85
+from tests.conftest import require_package
 
 RFC_BYTES = bytes.fromhex("864FD26FB559F75B")
 
@@ -20,9 +21,9 @@ def test_round_trip(data: bytes) -> None:
     assert decode_z85(encode_z85(data)) == data
 
 
+@pytest.mark.integration
 def test_agrees_with_libzmq() -> None:
-    from zmq.utils import z85
-
+    z85 = require_package("zmq.utils.z85")
     data = bytes(range(256))
     assert encode_z85(data).encode() == z85.encode(data)
 

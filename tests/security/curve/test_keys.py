@@ -9,6 +9,7 @@ import pytest
 
 from covey.errors import KeyFileError, OptionError
 from covey.security.curve.keys import CurveKeys, decode_key, load_public_key
+from tests.conftest import require_package
 
 # The key pair of libzmq's zmq_curve manual page.
 PUBLIC = "Yne@$w-vo<fVvi]a<NY6T1ed:M$fCG*[IaLV{hID"
@@ -83,21 +84,21 @@ def test_does_not_overwrite_by_default(tmp_path: Path) -> None:
     assert CurveKeys.load(path) == KEYS
 
 
+@pytest.mark.integration
 def test_files_of_pyzmq_are_read(tmp_path: Path) -> None:
-    import zmq.auth
-
-    public, secret = zmq.auth.create_certificates(tmp_path, "server", {"name": "server"})
+    auth = require_package("zmq.auth")
+    public, secret = auth.create_certificates(tmp_path, "server", {"name": "server"})
     Path(secret).chmod(0o600)
     keys = CurveKeys.load(public)
-    assert zmq.auth.load_certificate(secret) == (keys.public.encode(), keys.secret.encode())
+    assert auth.load_certificate(secret) == (keys.public.encode(), keys.secret.encode())
 
 
+@pytest.mark.integration
 def test_pyzmq_reads_ours(tmp_path: Path) -> None:
-    import zmq.auth
-
+    auth = require_package("zmq.auth")
     KEYS.save(tmp_path / "node.key")
-    assert zmq.auth.load_certificate(tmp_path / "node.key") == (PUBLIC.encode(), None)
-    assert zmq.auth.load_certificate(tmp_path / "node.key_secret") == (PUBLIC.encode(), SECRET.encode())
+    assert auth.load_certificate(tmp_path / "node.key") == (PUBLIC.encode(), None)
+    assert auth.load_certificate(tmp_path / "node.key_secret") == (PUBLIC.encode(), SECRET.encode())
 
 
 def test_a_secret_that_others_can_read_is_refused(tmp_path: Path) -> None:
