@@ -147,7 +147,7 @@ async def test_a_peer_whose_group_is_too_long_is_disconnected() -> None:
 
 async def test_names_of_groups_are_bounded_and_joined_once() -> None:
     async with Radio() as radio, Dish() as dish:
-        with pytest.raises(OptionError, match="at most 255 octets; got 256"):
+        with pytest.raises(OptionError, match="at most 255 bytes; got 256"):
             dish.join("g" * 256)
         with pytest.raises(OptionError, match="at most 255"):
             await radio.send(b"", group=b"g" * 256)

@@ -398,7 +398,7 @@ async def test_a_name_that_a_sealed_record_cannot_hold_is_refused() -> None:
         codec=sealed("lab", b"a"),
         host="node." * 27 + "lab",
     )
-    with pytest.raises(OptionError, match="at most 133 octets"):
+    with pytest.raises(OptionError, match="at most 133 bytes"):
         async with source:
             pass
 
