@@ -64,8 +64,8 @@ class _Setting(click.Option):
     """An option whose variable is shown in the help, but read by `covey.mesh.environment` and not by click."""
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
-        super().__init__(*args, show_envvar=True, **kwargs)
-        self.envvar = VARIABLES[self.name or ""]
+        super().__init__(*args, **kwargs)
+        self.envvar, self.show_envvar = VARIABLES[self.name or ""], True
 
     def resolve_envvar_value(self, ctx: click.Context) -> None:
         return None
