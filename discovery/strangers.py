@@ -25,11 +25,11 @@ from .sighting import Place, announces
 if TYPE_CHECKING:
     from .beacon.udp import Datagram
 
-_STRANGERS = 1024
-_SHOWN = 5
-"""Maximum of addresses or names in a message."""
+_MAX_NODES = 1024
+_MAX_LISTED = 5
+"""Maximum number of addresses or names in a message."""
 _COVEY = b"CV"
-"""First octets of all datagrams of covey except ZRE beacons."""
+"""The first bytes of all datagrams of covey except ZRE beacons."""
 _OPEN = OpenSealing()
 
 
@@ -59,7 +59,7 @@ class Stranger(Value):
 def foreign_nodes(
     nodes: Iterable[Stranger], mesh: str, *, is_open: bool, has_keys: bool = False
 ) -> list[tuple[str, str]]:
-    """Return messages about nearby nodes of other meshes, each with the advice how to connect with them.
+    """Return messages about nearby nodes of other meshes, each with advice on how to reach them.
 
     Args:
         is_open: whether our mesh has neither a secret nor keys.
@@ -87,12 +87,14 @@ def foreign_nodes(
         found.append((text + where(sealed), "compare the secret files or keys, and the mesh names"))
     if opened and is_open:
         names = sorted({repr(one.mesh) for one in opened})
-        more = ", ..." if len(names) > _SHOWN else ""
-        text = f"{count(opened)} nearby {_verb(opened, 'is', 'are')} in another mesh: {', '.join(names[:_SHOWN])}{more}"
+        more = ", ..." if len(names) > _MAX_LISTED else ""
+        listed = ", ".join(names[:_MAX_LISTED]) + more
+        text = f"{count(opened)} nearby {_verb(opened, 'is', 'are')} in another mesh: {listed}"
         found.append((text + where(opened), "give all nodes the same mesh name"))
     elif opened:
         text = f"{count(opened)} nearby {_verb(opened, 'has', 'have')} neither a secret nor keys"
-        found.append((text + where(opened), "give them the secret file or keys of this mesh"))
+        remedy = "add their machines with `covey invite`, or give them the secret file or keys of this mesh"
+        found.append((text + where(opened), remedy))
     return found
 
 
@@ -109,7 +111,7 @@ def _verb(nodes: Collection[Stranger], one: str, many: str) -> str:
 def where(nodes: Iterable[Stranger]) -> str:
     """Return the first few addresses in brackets."""
     addresses = sorted({one.address for one in nodes})
-    return f" ({', '.join(addresses[:_SHOWN])}{', ...' if len(addresses) > _SHOWN else ''})"
+    return f" ({', '.join(addresses[:_MAX_LISTED])}{', ...' if len(addresses) > _MAX_LISTED else ''})"
 
 
 def open_beacon(data: bytes) -> Beacon | None:
@@ -150,7 +152,7 @@ class Register:
         ):
             self.modes[datagram.mode.value] += 1
         found = self._read(datagram, place.interface)
-        if found is None or (found.who not in self._nodes and len(self._nodes) >= _STRANGERS):
+        if found is None or (found.who not in self._nodes and len(self._nodes) >= _MAX_NODES):
             return
         known = self._nodes.get(found.who, found)
         if known.kind == "ours" and found.kind != "ours":

@@ -1,4 +1,4 @@
-"""Checks the options of a node and the values that applications give it."""
+"""Validates a node's options and the values that applications pass to it."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ _log = logging.getLogger(__name__)
 _SEED_PORT = "5670"
 MediumName: TypeAlias = Literal["beacon", "mdns", "tipc"]
 MEDIA: tuple[MediumName, ...] = get_args(MediumName)
-"""Media that need no address; a node uses all of them by default."""
+"""Discovery backends that need no address; a node uses all of them by default."""
 
 TrustChoice: TypeAlias = "Secret | Pinned | Authority | Literal['open', 'secret', 'authority']"
 """The values of the option `trust`; "secret" and "authority" select the membership that `covey join` stored."""
@@ -41,15 +41,15 @@ Payload: TypeAlias = "bytes | bytearray | memoryview"
 
 MOST_GROUPS = MAX_GROUPS
 """Groups that a node may be in."""
-_MOST_HEADERS = MAX_HEADERS - 16
+_MAX_USER_HEADERS = MAX_HEADERS - 16
 """Headers that an application may set; the node adds its own."""
-_LONGEST_HEADERS = MAX_HELLO // 2
+_MAX_HEADERS_BYTES = MAX_HELLO // 2
 """Bytes of all headers together; the other half of HELLO is for groups, certificates and the rest."""
-_LONGEST_MESH = 4096
+_MAX_MESH_BYTES = 4096
 
 DEFAULT_MESH = "covey"
 TEST_PORT = "COVEY_TEST_PORT"
-"""The environment variable by which `covey.testing` keeps nodes to themselves: the UDP port of their beacons."""
+"""The environment variable by which `covey.testing` isolates nodes: the UDP port of their beacons."""
 
 
 class Discover(Value):
@@ -110,7 +110,7 @@ class NodeConfig(Value):
     media: tuple[Medium, ...] | None
     """None to use those in `discover`."""
     relay: bool = True
-    """Whether connections may go through hubs, and this node joins those of others if it is a hub."""
+    """Whether connections may go through hubs, and whether this node relays for others if it is a hub."""
     test_port: int = 0
     """The UDP port of beacons in a network of `covey.testing`; 0 elsewhere."""
 
@@ -208,8 +208,8 @@ def checked_name(name: str | None) -> str:
 
 def checked_mesh(mesh: str) -> str:
     """Return a mesh's name. Raises OptionError if it is too long."""
-    if len(octets("mesh", mesh)) > _LONGEST_MESH:
-        raise OptionError("mesh", f"must have at most {_LONGEST_MESH} bytes; got {mesh[:40]!r}...")
+    if len(octets("mesh", mesh)) > _MAX_MESH_BYTES:
+        raise OptionError("mesh", f"must have at most {_MAX_MESH_BYTES} bytes; got {mesh[:40]!r}...")
     return mesh
 
 
@@ -229,10 +229,10 @@ def checked_headers(headers: Mapping[str, str] | None) -> dict[str, str]:
                 "headers", f"must have names of at most 255 bytes of UTF-8; got {name[:40]!r}..."
             )
         size += len(name.encode())
-    if len(checked) > _MOST_HEADERS:
-        raise OptionError("headers", f"must be at most {_MOST_HEADERS}; got {len(checked)}")
-    if size > _LONGEST_HEADERS:
-        raise OptionError("headers", f"must have at most {_LONGEST_HEADERS} bytes together; got {size}")
+    if len(checked) > _MAX_USER_HEADERS:
+        raise OptionError("headers", f"must be at most {_MAX_USER_HEADERS}; got {len(checked)}")
+    if size > _MAX_HEADERS_BYTES:
+        raise OptionError("headers", f"must have at most {_MAX_HEADERS_BYTES} bytes together; got {size}")
     return checked
 
 
@@ -261,7 +261,7 @@ def checked_pattern(pattern: str) -> str:
 def _warn_of_mqtt(pattern: str) -> None:
     if (meant := without_mqtt(pattern)) != pattern:
         _log.warning(
-            "the pattern %r has no stars: + and # are usual letters; did you mean %r?", pattern, meant
+            "the pattern %r has no stars: + and # are ordinary characters; did you mean %r?", pattern, meant
         )
 
 
@@ -270,7 +270,7 @@ def frames(data: Payload | Sequence[Payload]) -> list[bytes]:
 
     Raises:
         TypeError: it is neither bytes nor a sequence of them.
-        MessageTooLarge: a frame has more than `LARGEST_FRAME` octets.
+        MessageTooLarge: a frame has more than `LARGEST_FRAME` bytes.
     """
     if isinstance(data, (bytes, bytearray, memoryview)):
         return [content(data)]
@@ -285,7 +285,7 @@ def content(data: Payload) -> bytes:
 
     Raises:
         TypeError: it is not bytes-like.
-        MessageTooLarge: it has more than `LARGEST_FRAME` octets.
+        MessageTooLarge: it has more than `LARGEST_FRAME` bytes.
     """
     if not isinstance(data, (bytes, bytearray, memoryview)):
         raise TypeError(f"data must be bytes-like, not {type(data).__name__}")

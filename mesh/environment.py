@@ -269,7 +269,8 @@ def resolve_trust(
 
 def open_mesh_warning(mesh: str) -> str:
     """Return the warning for a node that runs without encryption."""
-    advice = membership_advice(mesh) or "protect it with `covey invite --new`, a secret, or keys"
+    invite = "covey invite --new" + ("" if mesh == DEFAULT_MESH else " --mesh NAME")
+    advice = membership_advice(mesh) or f"protect it with `{invite}` and `covey join`, a secret, or keys"
     return f"mesh {mesh!r} is open and unprotected: anybody on the network can read, join and forge; {advice}"
 
 

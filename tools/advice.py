@@ -1,4 +1,4 @@
-"""Formats errors as one line, with advice how to fix them."""
+"""Formats errors as one line, with advice on how to fix them."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import click
 
 from covey.errors import InterfaceError, KeyFileError, ResourceError
 
-MENDING = {
+REMEDIES = {
     errno.EADDRINUSE: "another program uses it; stop that program or choose another one",
     errno.EACCES: "run this as a user with permission, for example root",
     errno.EPERM: "run this as a user with permission, for example root",
@@ -31,10 +31,10 @@ def one_line(error: BaseException) -> str:
     """Return the error message with advice, without line breaks."""
 
     if isinstance(error, click.ClickException):
-        what, mending = _of_click(error)
+        what, remedy = _click_message(error)
     else:
-        what, mending = _what(error), _mending(error)
-    whole = f"{what.rstrip('.')} ({mending})" if mending and mending not in what else what
+        what, remedy = _message(error), _remedy(error)
+    whole = f"{what.rstrip('.')} ({remedy})" if remedy and remedy not in what else what
     return printable(" ".join(whole.split()))
 
 
@@ -45,14 +45,14 @@ def printable(text: str) -> str:
     return "".join(c if c.isprintable() else c.encode("unicode_escape").decode() for c in text)
 
 
-def _what(error: BaseException) -> str:
+def _message(error: BaseException) -> str:
     """Return the error message, without the number at the start of an OSError."""
     if isinstance(error, OSError) and error.strerror:
         return f"{error.filename}: {error.strerror}" if error.filename else error.strerror
     return str(error) or type(error).__name__
 
 
-def _of_click(error: click.ClickException) -> tuple[str, str]:
+def _click_message(error: click.ClickException) -> tuple[str, str]:
     """Return the message of a command line error, and how to get help."""
 
     context = error.ctx if isinstance(error, click.UsageError) else None
@@ -64,23 +64,23 @@ def _of_click(error: click.ClickException) -> tuple[str, str]:
     return error.format_message(), f"see `{context.command_path} --help`{hint}"
 
 
-def _mending(error: BaseException) -> str:
+def _remedy(error: BaseException) -> str:
     """Return advice for the user, or an empty string if the message contains it already."""
     if isinstance(error, InterfaceError):
         return "`covey interfaces` lists those that can be used"
     if isinstance(error, KeyFileError):
-        return _mending_of_key_file(error)
+        return _key_file_remedy(error)
     if isinstance(error, ResourceError) and error.advice:
         return ""  # its message contains that
     if isinstance(error, ResourceError | OSError):
         number = error.errno
         if number is None and isinstance(error.__cause__, OSError):
             number = error.__cause__.errno
-        return MENDING.get(number or 0, "")
+        return REMEDIES.get(number or 0, "")
     return ""
 
 
-def _mending_of_key_file(error: KeyFileError) -> str:
+def _key_file_remedy(error: KeyFileError) -> str:
     """Return advice for a key file error, by its cause in the system."""
     cause = error.__cause__
     if isinstance(cause, FileExistsError):
@@ -95,4 +95,4 @@ def _mending_of_key_file(error: KeyFileError) -> str:
         )
     if isinstance(cause, PermissionError):
         return "run as its owner, or choose another file"
-    return MENDING.get(cause.errno or 0, "") if isinstance(cause, OSError) else ""
+    return REMEDIES.get(cause.errno or 0, "") if isinstance(cause, OSError) else ""

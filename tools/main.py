@@ -14,7 +14,7 @@ import click
 from covey.errors import CoveyError
 from covey.tools.output import write_notice
 
-from .advice import MENDING, one_line, printable
+from .advice import REMEDIES, one_line, printable
 from .output import prepare_streams
 
 WRONG_INPUT = 2
@@ -241,7 +241,7 @@ def _discard_output() -> None:
 
 def _is_refusal(error: BaseException) -> bool:
     """Whether the system refused something that the caller can correct."""
-    return isinstance(error, OSError) and error.errno in MENDING
+    return isinstance(error, OSError) and error.errno in REMEDIES
 
 
 def _only_leaf(error: BaseException) -> BaseException:

@@ -64,5 +64,5 @@ async def test_who_knows_mqtt_is_told_the_pattern_that_fits(
         async with node.subscribe("home/#"), node.subscribe("home/**"), node.subscribe("c++"):
             pass
     assert [one.getMessage() for one in caplog.records if "did you mean" in one.getMessage()] == [
-        "the pattern 'home/#' has no stars: + and # are usual letters; did you mean 'home/**'?"
+        "the pattern 'home/#' has no stars: + and # are ordinary characters; did you mean 'home/**'?"
     ]

@@ -13,8 +13,8 @@ import click
 from msgspec.structs import replace
 
 from covey.mesh.environment import TEST_INTERFACES, in_test_network, read_trust
-from covey.mesh.trust.choice import chosen_mode
-from covey.security.member_files import make_folder, membership_advice, secret_path, seeds_of, stored_modes
+from covey.mesh.trust.choice import TrustOptions, chosen_mode
+from covey.security.member_files import make_folder, membership_advice, secret_path, stored_modes
 from covey.security.secret import Secret
 from covey.security.trust.certificate import document_text
 from covey.security.trust.issuer import MEMBERSHIP_TITLE
@@ -116,7 +116,7 @@ def command(
         mesh = approval.mesh
     elif named := [option for option in _AUTHORITY_OPTIONS if given[option]]:
         raise click.UsageError(f"--{named[0].removesuffix('s')} needs --authority DIR")
-    offer = SecretOffer(mesh, seeds or seeds_of(mesh))
+    offer = SecretOffer(mesh, seeds or TrustOptions("secret").stored_seeds(mesh))
     if in_test_network():
         offer, interfaces = SecretOffer(mesh), TEST_INTERFACES
     offer.check()

@@ -45,7 +45,7 @@ def new(file: str) -> None:
 @click.option(
     "--replace",
     is_flag=True,
-    help="Replace a new secret that has not begun yet. It can begin earlier, but not later.",
+    help="Rotate although a rotation is in progress. If that has not begun, its start can move earlier, but not later.",
 )
 def rotate(file: str, overlap: int, *, replace: bool) -> None:
     """Replace the secret of a mesh without visiting each machine.
@@ -62,20 +62,17 @@ def rotate(file: str, overlap: int, *, replace: bool) -> None:
         secret = Secret.load(file)
         secret.turn(now)
         pending = secret.following(now)
-        if pending is not None and now < pending.ends:
-            if not replace or pending.begins <= now:
-                advice = (
-                    "" if pending.begins <= now else "; to replace it, or to make it begin earlier: --replace"
-                )
-                raise click.UsageError(
-                    f"{file} already has a new secret, which begins at {date(pending.begins)}{advice}"
-                )
+        if pending is not None and now < pending.ends and not replace:
+            raise click.UsageError(
+                f"{file} already has a new secret, which begins at {date(pending.begins)}; "
+                "to rotate again anyway: --replace"
+            )
+        rank = begins
+        if pending is not None and now < pending.begins:
             if begins > pending.begins:
                 write_notice("a rotation cannot be postponed, so the start time stays the same")
             begins = min(begins, pending.begins)
             rank = max(pending.rank, min(pending.rank + 1, now + MAX_OVERLAP))
-        else:
-            rank = begins
         current = secret.in_use[0]
         if not current.succeed(Successor(os.urandom(32), begins, begins + _CLOCK_SKEW, rank - begins), now):
             raise click.UsageError(f"the new secret in {file} was announced just now; try again in a second")

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from covey.security.secret import Secret
+from covey.security.secret import Secret, Successor
 from covey.tools.main import run
 
 
@@ -64,3 +64,15 @@ def test_what_a_member_announced_does_not_keep_its_owner_from_replacing_a_secret
     assert Secret.load(path).successor.begins == second.begins
     assert run(["secret", "rotate", str(path), "--replace", "--overlap", "2y"]) == 2
     assert "at most a year" in capsys.readouterr().err
+
+
+def test_a_rotation_that_has_begun_does_not_block_the_next_one(tmp_path: Path) -> None:
+    path, now = tmp_path / "lab.secret", int(time.time())
+    secret = Secret(bytes(32))
+    secret.succeed(Successor(b"M" * 32, now - 1, now - 1 + 86_400))
+    secret.save(path)
+    assert run(["secret", "rotate", str(path), "--replace", "--overlap", "1h"]) == 0
+    secret.turn(now)
+    assert secret.take_from(Secret.load(path), now)
+    secret.turn(now)
+    assert secret.in_use == (Secret(b"M" * 32), Secret(Secret.load(path).successor.value))

@@ -96,6 +96,7 @@ async def test_the_owner_learns_who_has_the_secret_without_a_confirmation(pair, 
     assert "sending the secret to onlooker" in capsys.readouterr().err
 
 
+@pytest.mark.integration
 async def test_the_certified_name_and_its_namesakes_are_reported(pair, tmp_path, monkeypatch, capsys):
     approval = await asyncio.to_thread(authority, tmp_path / "authority")
     request = exchange._request
@@ -130,6 +131,7 @@ async def test_a_certificate_for_another_mesh_is_refused(pair, tmp_path):
     assert stored_modes("lab") == ()
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("offered", ["secret", "authority"])
 @pytest.mark.parametrize("stored", ["secret", "authority"])
 async def test_a_membership_is_replaced_only_on_request(pair, tmp_path, stored, offered):
