@@ -155,7 +155,7 @@ class Connections:
         if self.socket.shares_port is not None:
             from covey.transports.first_octets import by_first_octets
 
-            start = by_first_octets(*self.socket.shares_port, begin)
+            start = by_first_octets(*self.socket.shares_port, begin, self.tasks.spawn)
 
         def accepted(sock: system.socket) -> bool:
             if not self.handshakes.admits(endpoint, transport.peer_address(sock)):

@@ -70,6 +70,11 @@ async def wait_until_found(
                 await asyncio.sleep(max(pause / 2, pause + since - monotonic()))
 
 
+async def wait_for_announced(node: Node) -> None:
+    """Wait until the nodes that were announced have entered, or have turned out to be unreachable."""
+    await node._running.links.arrivals.wait()
+
+
 def alone_text(node: Node) -> str:
     """Return a line that explains why no other node was found; empty if there are some."""
     if node.peers():

@@ -1,44 +1,83 @@
-"""Lets two protocols share a port: the first octets of a connection tell which one it speaks."""
+"""Lets two protocols share a port: the first bytes of a connection tell which one it speaks."""
 
 from __future__ import annotations
 
 import asyncio
 import socket
 from collections.abc import Callable
+from contextlib import suppress
 
 from covey.system.readers import socket_watcher
 
-_SILENCE = 0.05
-"""Seconds after which a connection that has sent nothing counts as a usual one, as its client may wait for us."""
+from .authentication import Spawner
+
+_SILENCE_TIMEOUT = 3.0
+"""Seconds after which a silent connection counts as a usual one, as its client may wait for our greeting. It is long
+because a busy client sends its first bytes late, and the wrong guess would get it reported as an offender."""
+_MAX_UNDECIDED = 64
+"""Silent connections that wait. Beyond that, the oldest counts as a usual one, for which there are further limits."""
+_POLL_INTERVAL = 0.02
 
 
 def by_first_octets(
-    octets: bytes, other: Callable[[socket.socket], None], usual: Callable[[socket.socket], None]
+    prefix: bytes,
+    other: Callable[[socket.socket], None],
+    usual: Callable[[socket.socket], None],
+    spawn: Spawner,
 ) -> Callable[[socket.socket], None]:
-    """Return a function for new connections: those that begin with `octets` go to `other`, the rest to `usual`."""
+    """Return a function for new connections: those that begin with `prefix` go to `other`, the rest to `usual`."""
     loop = asyncio.get_running_loop()
-    watcher = socket_watcher(loop)
+    undecided: dict[socket.socket, asyncio.Timeout] = {}
 
-    def sort(sock: socket.socket) -> None:
-        def decide() -> None:
-            try:
-                begin = sock.recv(len(octets), socket.MSG_PEEK)
-            except OSError:
-                begin = b""
-            if begin and len(begin) < len(octets) and octets.startswith(begin) and not silent.cancelled():
-                return  # the rest will follow
-            watcher.remove_reader(sock.fileno())
-            silent.cancel()
-            if begin == octets:
-                other(sock)
-            else:
-                usual(sock)
+    def dispatch(sock: socket.socket) -> None:
+        (other if _peek(sock, len(prefix)) == prefix else usual)(sock)
 
-        def is_silent() -> None:
-            silent.cancel()
-            decide()
+    def is_undecided(sock: socket.socket) -> bool:
+        start = _peek(sock, len(prefix))
+        return start is None or (0 < len(start) < len(prefix) and prefix.startswith(start))
 
-        silent = loop.call_later(_SILENCE, is_silent)
-        watcher.add_reader(sock.fileno(), decide)
+    async def wait_and_dispatch(sock: socket.socket) -> None:
+        if (
+            len(undecided) >= _MAX_UNDECIDED
+            and not (oldest := undecided.pop(next(iter(undecided)))).expired()
+        ):
+            oldest.reschedule(loop.time())
+        try:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(_SILENCE_TIMEOUT) as undecided[sock]:
+                    await _readable(sock)
+                    while is_undecided(sock):  # noqa: ASYNC110 - peeked bytes keep the socket readable
+                        await asyncio.sleep(_POLL_INTERVAL)
+            dispatch(sock)
+        except BaseException:
+            sock.close()
+            raise
+        finally:
+            undecided.pop(sock, None)
 
-    return sort
+    def accept(sock: socket.socket) -> None:
+        if is_undecided(sock):
+            spawn(wait_and_dispatch(sock), "first bytes of a connection")
+        else:
+            dispatch(sock)
+
+    return accept
+
+
+def _peek(sock: socket.socket, size: int) -> bytes | None:
+    """Return the first bytes without consuming them; None if there are none yet, empty if the connection has ended."""
+    try:
+        return sock.recv(size, socket.MSG_PEEK)
+    except BlockingIOError:
+        return None
+    except OSError:
+        return b""
+
+
+async def _readable(sock: socket.socket) -> None:
+    watcher, is_readable = socket_watcher(asyncio.get_running_loop()), asyncio.Event()
+    watcher.add_reader(sock.fileno(), is_readable.set)
+    try:
+        await is_readable.wait()
+    finally:
+        watcher.remove_reader(sock.fileno())

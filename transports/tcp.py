@@ -8,6 +8,7 @@ import functools
 import os
 import socket
 from asyncio.staggered import staggered_race
+from typing import Any, Final
 
 from msgspec.structs import replace
 
@@ -36,6 +37,16 @@ _REASONS = {
     errno.ENODEV: ("no such device", ""),
 }
 """Reason and advice for each error of a failed bind."""
+DEAD_PATH: Final = 6
+"""Seconds without an acknowledgement after which a watched path counts as dead."""
+_PROBE_AFTER = 2
+WATCHED_PATH: Final[dict[str, Any]] = {
+    "tcp_keepalive": 1,
+    "tcp_keepalive_idle": _PROBE_AFTER,
+    "tcp_keepalive_intvl": 1,
+    "tcp_keepalive_cnt": DEAD_PATH - _PROBE_AFTER,
+}
+"""The socket options that do what `watch_path` does."""
 _PORT_TRIES = 16  # attempts to find a port that is free at all addresses of a name
 
 
@@ -179,6 +190,15 @@ def _set_tcp(sock: socket.socket, options: StreamOptions) -> None:
     )
     if options.tcp_maxrt:
         limit_silence(sock, options.tcp_maxrt)
+
+
+def watch_path(sock: socket.socket) -> None:
+    """Keep an idle connection known to NATs, and let the kernel close it `DEAD_PATH` seconds after its path has died.
+
+    The kernel answers the probes, so a peer whose program is busy or stopped stays connected.
+    """
+    sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+    keep_alive(sock, idle=_PROBE_AFTER, interval=1, count=DEAD_PATH - _PROBE_AFTER)
 
 
 async def _places(endpoint: str, address: TcpAddress, options: StreamOptions) -> list[SocketAddress]:

@@ -26,6 +26,8 @@ _AT_ONCE = 100
 newcomer at the same time; mostly the newcomer asks first."""
 _PATIENCE = 1.6
 """Seconds after the first question until covey connects to a silent node; the announcer repeats it meanwhile."""
+_PROMPT = 0.1
+"""Seconds after the first question until a silent node's TCP port is checked, to learn early that it is behind NAT."""
 _NAP = 0.05
 """Seconds between checks of the waiting nodes."""
 _MOST = 20_000
@@ -35,11 +37,12 @@ _MOST = 20_000
 class _Referral:
     """A node that is to be asked, or was."""
 
-    __slots__ = ("due", "place", "sighting")
+    __slots__ = ("accepts_connections", "due", "place", "sighting", "was_asked")
 
     def __init__(self, sighting: Sighting, place: Place, due: float) -> None:
         self.sighting = sighting
         self.place = place
+        self.accepts_connections = self.was_asked = False
         self.due = due
         """When to ask, or to check for the answer."""
 
@@ -57,6 +60,7 @@ class Referrals:
         self._allowance = Allowance(*_QUESTIONS)
         self._waiting: OrderedDict[UUID, _Referral] = OrderedDict()
         self._asked: OrderedDict[UUID, _Referral] = OrderedDict()
+        self._unchecked: OrderedDict[UUID, _Referral] = OrderedDict()
 
     def take(self, sighting: Sighting, now: float) -> bool:
         """Handle the report of an unknown node; return False if we must connect to it."""
@@ -78,20 +82,35 @@ class Referrals:
         referral = self._asked.get(uuid) or self._waiting.get(uuid)
         return referral.sighting.via if referral is not None else None
 
+    def to_check(self, now: float) -> list[tuple[Sighting, Place]]:
+        """Return the nodes that have not answered promptly, each once, so that their TCP ports are checked."""
+        due = list(self._due(self._unchecked, now))
+        for referral in due:
+            del self._unchecked[referral.sighting.uuid]
+        return [(one.sighting, one.place) for one in due if not self._announcer.knows(one.sighting.uuid, now)]
+
+    def accepts_connections(self, uuid: UUID) -> None:
+        """Record that the TCP port of a node which is being asked is open."""
+        if uuid in self._asked:
+            self._asked[uuid].accepts_connections = True
+
     def handle_timeout(self, now: float) -> list[Sighting]:
         """Ask the nodes that are due; return the reports of those that we must connect to."""
-        due = []
+        due, silent = [], []
         for referral in list(self._due(self._asked, now)):
-            if self._announcer.has_met(referral.sighting.uuid):
-                # Do not connect to a silent node that answered before: after a network failure, all would be such.
-                del self._asked[referral.sighting.uuid]
-            else:
+            uuid = referral.sighting.uuid
+            if not self._announcer.has_met(uuid):
                 due.append(referral)
+                continue
+            # After a network failure, all nodes that answered before are silent. Only an open port shows that this
+            # one is there, and that it is UDP which no longer passes.
+            del self._asked[uuid]
+            if referral.accepts_connections and not self._announcer.knows(uuid, now):
+                silent.append(referral.sighting)
         for referral in self._due(self._waiting, now):
             if not self._allowance.take(now):
                 break
             due.append(referral)
-        silent = []
         for referral in due:
             uuid = referral.sighting.uuid
             self._asked.pop(uuid, None)
@@ -102,7 +121,9 @@ class Referrals:
 
     def next_timeout(self, now: float) -> float:
         """Return when to call `handle_timeout`; infinite for never."""
-        firsts = [next(iter(nodes.values())).due for nodes in (self._asked, self._waiting) if nodes]
+        firsts = [
+            next(iter(nodes.values())).due for nodes in (self._asked, self._waiting, self._unchecked) if nodes
+        ]
         return max(min(firsts), now + _NAP) if firsts else inf
 
     def _due(self, nodes: OrderedDict[UUID, _Referral], now: float) -> Iterator[_Referral]:
@@ -114,7 +135,10 @@ class Referrals:
         sighting = referral.sighting
         if not self._announcer.beacon_heard(sighting.uuid, referral.place, now, sighting.public_key):
             return False
-        referral.due = now + _PATIENCE
+        if not referral.was_asked:
+            check_at = now + _PROMPT + self._announcer.promptness.delay(now)
+            self._unchecked[sighting.uuid] = _Referral(sighting, referral.place, check_at)
+        referral.due, referral.was_asked = now + _PATIENCE, True
         self._asked[sighting.uuid] = referral
         return True
 

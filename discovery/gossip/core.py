@@ -67,6 +67,9 @@ class TupleStore:
     def __len__(self) -> int:
         return len(self._entries)
 
+    def __contains__(self, key: str) -> bool:
+        return key in self._entries
+
     def accept(self, heard: Publish, now: float) -> TupleChange:
         """Handle a received tuple; return how it differs from the stored one."""
         ttl = heard.ttl / 1000
@@ -202,6 +205,7 @@ class GossipCore:
         self._own: dict[str, tuple[Publish, float]] = {}
         self._outgoing: list[Outgoing] = []
         self._news: deque[tuple[str, str]] = deque()
+        self._refreshed: deque[str] = deque(maxlen=tuples)
         self._sweep_at = inf
         self.malformed = 0
 
@@ -295,6 +299,10 @@ class GossipCore:
         """Return key and value of the next new tuple from another node."""
         return self._news.popleft() if self._news else None
 
+    def next_refreshed(self) -> str | None:
+        """Return the key of the next known tuple that its owner has published again."""
+        return self._refreshed.popleft() if self._refreshed else None
+
     def _decode(self, frame: bytes) -> Message | None:
         try:
             return decode(frame)
@@ -327,6 +335,8 @@ class GossipCore:
         news = self.store.accept(message, now)
         if news is TupleChange.NEW:
             self._news.append((message.key, message.value))
+        elif news is TupleChange.REFRESHED:
+            self._refreshed.append(message.key)
         if news is not TupleChange.KNOWN:
             self._pass_on(message, origin)
 

@@ -18,32 +18,42 @@ from typing import TYPE_CHECKING, Any
 from covey.endpoint import TcpAddress
 from covey.errors import CoveyError
 from covey.messaging.dealer_router import Dealer
-from covey.messaging.events import Disconnected, HandshakeSucceeded
+from covey.messaging.events import Disconnected, HandshakeSucceeded, Retried
 from covey.transports.connector import Backoff
 from covey.transports.lookup import SocketAddress, lookup
+from covey.transports.tcp import DEAD_PATH, WATCHED_PATH
 from covey.unexpected import contained
 from covey.values import Value
 
 from ..reach import source_towards
 from ..relay.wire import MAGIC as RELAYED
+from ..relay.wire import NONCE_SIZE, UNKNOWN_NONCE
 from .core import GossipCore
+from .wire import ControlMessage, encode
 
 if TYPE_CHECKING:
-    from ..relay.client import RelayClient
+    from ..relay.client import Hub, RelayClient
 
 CONNECTION_OPTIONS: dict[str, Any] = {
     "sndhwm": 20_000,
     "linger": 0,
     "maxmsgsize": 1048576,  # far above our own limit: a long tuple of another program must not end a connection
-    "heartbeat_ivl": 10_000,
+    "tcp_maxrt": 1000 * DEAD_PATH,
+    **WATCHED_PATH,
 }
-"""Socket options of hubs and clients."""
+"""Socket options of hubs and clients. A member behind NAT can only be called while this connection works."""
 PROCESS = "X-covey-hub"
 """Connection property that identifies a hub's process, so that a client detects duplicates and itself."""
 RELAY = "X-covey-relay"
-"""Connection property of hubs that join members which cannot reach each other."""
-_CONNECTING: dict[str, Any] = {"immediate": True, "reconnect_ivl_max": 2000, "connect_timeout": 3000}
-"""Milliseconds: the longest pause between attempts to connect, and the timeout of each."""
+"""Connection property of hubs that join members which cannot reach each other. Its value is the hub's nonce."""
+_PING, _PONG = encode(ControlMessage.PING), encode(ControlMessage.PONG)
+_CONNECTING: dict[str, Any] = {
+    "immediate": True,
+    "reconnect_ivl_max": 2000,
+    "connect_timeout": 3000,
+    "heartbeat_ivl": 10_000,
+}
+"""Further options of clients. Only they send heartbeats: a busy member stays registered, and a stopped hub is left."""
 _LAST_VISIT, _VISIT = 600.0, 5.0
 """Most seconds between two visits to other addresses of a name, and the duration of a visit."""
 _REMEMBERED = 300.0
@@ -114,7 +124,17 @@ class HubChoice:
 class _Link:
     """A connection to one address of a hub."""
 
-    __slots__ = ("address", "dealer", "is_visit", "number", "process", "source", "task", "waits")
+    __slots__ = (
+        "address",
+        "dealer",
+        "is_syncing",
+        "is_visit",
+        "number",
+        "process",
+        "relay",
+        "source",
+        "task",
+    )
 
     def __init__(self, number: int, address: SocketAddress, *, is_visit: bool) -> None:
         self.number = number
@@ -127,8 +147,10 @@ class _Link:
         """The id of the hub's process, empty if it has none; None while disconnected."""
         self.dealer: Dealer
         self.task: asyncio.Task[None]
-        self.waits: asyncio.Task[None] | None = None
-        """Registers this node at the hub, to be called there."""
+        self.is_syncing = False
+        """Whether the hub is still sending the tuples that it had when this node connected."""
+        self.relay: tuple[Hub, asyncio.Task[None]] | None = None
+        """The hub's relay, and the task that registers this node there."""
 
 
 class HubConnections:
@@ -139,6 +161,7 @@ class HubConnections:
         announce: called before tuples are sent to a new hub, which may reach this node at another address.
         settle: called when the core has something to send or to report.
         relays: can be called through these hubs; None to take no part in relaying.
+        synced: called when a hub has sent all its tuples, or the first attempt at every name has failed.
     """
 
     def __init__(
@@ -149,7 +172,11 @@ class HubConnections:
         settle: Callable[[], None],
         relays: RelayClient | None,
         timings: HubTimings,
+        synced: Callable[[], None],
     ) -> None:
+        self._synced = synced
+        self._untried: set[HubChoice] = set()
+        """The names for which no attempt has failed yet."""
         self._timings = timings
         self._core = core
         self._process = process
@@ -184,11 +211,18 @@ class HubConnections:
         """Stay connected to hubs for each of these names until cancelled."""
         async with asyncio.TaskGroup() as self._tasks:
             for place in places:
-                self._tasks.create_task(self._stay_connected(place), name=f"gossip hubs at {place}")
+                self._untried.add(choice := HubChoice())
+                self._tasks.create_task(self._stay_connected(place, choice), name=f"gossip hubs at {place}")
 
-    async def _stay_connected(self, place: TcpAddress) -> None:
+    def _attempt_failed(self, choice: HubChoice) -> None:
+        if choice in self._untried and len(choice.found) <= 1:
+            self._untried.remove(choice)
+            if not self._untried:
+                self._synced()
+
+    async def _stay_connected(self, place: TcpAddress, choice: HubChoice) -> None:
         """Stay connected to hubs of one name."""
-        choice, links = HubChoice(), dict[SocketAddress, _Link]()
+        links = dict[SocketAddress, _Link]()
         backoff = Backoff(0.5, 10.0, random.random)
         visit_at, visit_pause = inf, self._timings.first_visit
         is_known = True
@@ -200,6 +234,7 @@ class HubConnections:
                 log = _logger.warning if is_known else _logger.debug
                 log("%s cannot be looked up: %s; trying again", place.host, error.strerror or error)
                 is_known = False
+                self._attempt_failed(choice)
             now = asyncio.get_running_loop().time()
             wanted = choice.wanted(now)
             for address in links.keys() - wanted:
@@ -257,8 +292,13 @@ class HubConnections:
     async def _listen(self, link: _Link) -> None:
         async for frames in link.dealer:
             if self._relays is not None and frames[0].startswith(RELAYED):
-                with self._contained:
-                    self._relays.hub_said(link.address, frames[0])
+                if link.relay is not None:
+                    with self._contained:
+                        self._relays.handle_message(link.relay[0], frames[0])
+            elif link.is_syncing and frames == [_PONG]:
+                link.is_syncing = False
+                if not link.is_visit:
+                    self._synced()
             elif len(frames) == 1:
                 with self._contained:
                     self._core.remote_message(link.number, frames[0], asyncio.get_running_loop().time())
@@ -273,14 +313,18 @@ class HubConnections:
                 if self._is_useless(link, process):
                     if not link.is_visit:
                         choice.pass_over(link.address, now)
+                        self._attempt_failed(choice)
                         self._stir()
                     return
                 link.process = process
+                if self._relays is not None and RELAY in event.peer.metadata:
+                    # This comes first, so that the node can be called as soon as others learn of it.
+                    self._use_relay(link, self._relays, event.peer.metadata[RELAY], tasks)
                 self._announce()
                 self._core.remote_connected(link.number, now)
                 self._settle()
-                if self._relays is not None and RELAY in event.peer.metadata:
-                    link.waits = tasks.create_task(self._wait_for_calls(link, self._relays))
+                link.is_syncing = True
+                self._send_quietly(link, _PING)  # Its answer follows the hub's tuples.
                 if link.is_visit:
                     await asyncio.sleep(_VISIT)
                     return
@@ -292,24 +336,35 @@ class HubConnections:
                 self._core.remote_disconnected(link.number)
                 choice.connected.discard(link.address)
                 self._stir()
+            elif isinstance(event, Retried):
+                self._attempt_failed(choice)
 
-    async def _wait_for_calls(self, link: _Link, relays: RelayClient) -> None:
-        """Register this node at a hub; again if the hub does not know it as a member yet."""
-        pause = _FIRST_PAUSE
-        while True:
-            with suppress(CoveyError):  # it is gone
-                link.dealer.send_nowait(relays.hub_found(link.address))
-            await asyncio.sleep(pause)
-            if link.address in relays.seen:
-                return
-            pause = min(2 * pause, _LONGEST_PAUSE)
+    def _send_quietly(self, link: _Link, frame: bytes) -> None:
+        with suppress(CoveyError):  # The connection has just ended, and the next one starts over.
+            link.dealer.send_nowait(frame)
+
+    def _use_relay(self, link: _Link, relays: RelayClient, nonce: bytes, tasks: asyncio.TaskGroup) -> None:
+        """Register this node at a hub's relay, and again for as long as the hub does not know it as a member."""
+
+        async def repeat() -> None:
+            pause = _FIRST_PAUSE
+            while True:
+                await asyncio.sleep(pause)
+                if hub.sees:
+                    return
+                self._send_quietly(link, relays.registration(hub))
+                pause = min(2 * pause, _LONGEST_PAUSE)
+
+        self._forget_relay(link)
+        hub = relays.add_hub(link.address, nonce if len(nonce) == NONCE_SIZE else UNKNOWN_NONCE)
+        link.relay = hub, tasks.create_task(repeat())
+        self._send_quietly(link, relays.registration(hub))
 
     def _forget_relay(self, link: _Link) -> None:
-        if link.waits is not None:
-            link.waits.cancel()
-            link.waits = None
-        if self._relays is not None:
-            self._relays.hub_lost(link.address)
+        if link.relay is not None and self._relays is not None:
+            (hub, registering), link.relay = link.relay, None
+            registering.cancel()
+            self._relays.hubs.remove(hub)
 
     def _is_useless(self, link: _Link, process: bytes) -> bool:
         """Whether a connection leads to this node itself, or to a hub that is connected already."""

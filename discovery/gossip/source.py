@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import base64
 import logging
 import os
 import socket
 from collections import Counter
+from collections.abc import Callable
 from contextlib import AsyncExitStack
 from math import inf
 from typing import TYPE_CHECKING, Self
@@ -14,14 +16,13 @@ from uuid import UUID
 
 from covey.bounded import BoundedTable
 from covey.endpoint import TcpAddress, parse_tcp
-from covey.errors import CoveyError, ProtocolError, ResourceError
+from covey.errors import CoveyError, ResourceError
 from covey.messaging.dealer_router import Router
 from covey.messaging.events import Disconnected, EventStream, HandshakeSucceeded
 from covey.transports.lookup import SocketAddress, lookup
 from covey.unexpected import contained, keep_running, stop_task
 from covey.values import Value
 
-from ..beacon.replay import ReplayGuard
 from ..interface_watch import InterfaceWatch
 from ..interfaces import routable_addresses
 from ..medium import Announcement, SightingSink
@@ -97,13 +98,25 @@ class GossipSource:
         self._codec = codec or OpenTuples()
         self._via = via
         self._core = GossipCore(tuples=_TUPLES)
-        self._replay = ReplayGuard(_TUPLES)
+        self._seals: BoundedTable[int, None] = BoundedTable(4 * _TUPLES)
+        """Hashes of the sealed records that were reported. Their sequences cannot be compared, because each node that
+        publishes a member uses its own."""
+        self._reports: BoundedTable[str, tuple[str, Sighting]] = BoundedTable(_TUPLES)
+        """The last accepted value of each key, and its sighting."""
+        self.is_missing: Callable[[UUID], bool] = lambda _uuid: False
+        """Whether a node is to be reported again while its tuple lives, because it has not been reached."""
+        self.synced: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        """Done once a hub has sent its tuples, or none is about to."""
+        if not network.connect:
+            self.synced.set_result(None)
         self._router: Router | None = None
         self._process = os.urandom(16)
         self._relays = relays
         self._relay: RelayHub | None = None
         """Joins members, if this node is a hub."""
-        self._hubs = HubConnections(self._core, self._process, self._announce, self._settle, relays, timings)
+        self._hubs = HubConnections(
+            self._core, self._process, self._announce, self._settle, relays, timings, self._handle_synced
+        )
         self._callers: dict[str, SocketAddress] = {}
         self._stack = AsyncExitStack()
         self._task: asyncio.Task[None] | None = None
@@ -211,13 +224,13 @@ class GossipSource:
 
     async def _bind(self) -> None:
         """Bind the hub's endpoint; if another program uses the port and that is not an error, do without."""
-        metadata = {PROCESS: self._process} | ({RELAY: b"1"} if self._relays is not None else {})
+
+        def send(client: bytes, data: bytes) -> None:
+            router.send_multipart_nowait([client, data])
+
+        relay = None if self._relays is None else self._relays.new_hub(send)
+        metadata = {PROCESS: self._process} | ({} if relay is None else {RELAY: relay.nonce})
         router = Router(router_mandatory=True, metadata=metadata, **CONNECTION_OPTIONS)
-        relay = (
-            None
-            if self._relays is None
-            else self._relays.new_hub(lambda client, data: router.send_multipart_nowait([client, data]))
-        )
         if relay is not None:
             router.shares_port = RELAYED, relay.accept
         async with AsyncExitStack() as stack:
@@ -242,7 +255,7 @@ class GossipSource:
             self._router, self._relay = router, relay
             if relay is not None and self._relays is not None:
                 self._stack.callback(relay.close)
-                self._relays.own_hub(parse_tcp(self.endpoint, for_bind=False).port)
+                self._relays.add_own_hub(relay, _local_address(self.endpoint))
 
     async def _serve(self) -> None:
         """Become a hub as soon as the port is free."""
@@ -254,18 +267,18 @@ class GossipSource:
             tasks.create_task(self._watch_clients(self._router.events()), name="gossip clients")
             async for client, *frames in self._router:
                 if self._relay is not None and frames[0].startswith(RELAYED):
-                    self._heard_request(client, frames[0])
+                    self._handle_request(client, frames[0])
                 elif len(frames) == 1:
                     with self._contained:
                         self._core.client_message(client, frames[0], self._now())
                         self._settle()
 
-    def _heard_request(self, client: bytes, data: bytes) -> None:
+    def _handle_request(self, client: bytes, data: bytes) -> None:
         assert self._router is not None
         assert self._relay is not None
         try:
-            self._relay.heard(client, data, self._router.peer_address(client))
-        except ProtocolError as error:
+            self._relay.handle_message(client, data, self._router.peer_address(client))
+        except CoveyError as error:  # It is invalid, or the client has disconnected since.
             _logger.debug("gossip: %s", error)
 
     async def _watch_clients(self, events: EventStream) -> None:
@@ -274,7 +287,7 @@ class GossipSource:
             if isinstance(event, Disconnected):
                 self._callers.pop(event.peer_address, None)
                 if self._relay is not None:
-                    self._relay.gone(event.peer_address)
+                    self._relay.handle_disconnect(event.peer_address)
             elif isinstance(event, HandshakeSucceeded) and len(self._callers) < _CALLERS:
                 with self._contained:
                     address = parse_tcp(f"tcp://{event.peer.address}", for_bind=False)
@@ -288,11 +301,29 @@ class GossipSource:
         """Report new tuples, and send the queued frames."""
         while (news := self._core.next_news()) is not None:
             with self._contained:
-                self._take(*news)
+                self._handle_tuple(*news)
+        while (key := self._core.next_refreshed()) is not None:
+            self._report_again(key)
         self._transmit()
 
-    def _take(self, key: str, value: str) -> None:
+    def _handle_synced(self) -> None:
+        """Handle a new connection to a hub: the network may work again for the nodes that were lost."""
+        if not self.synced.done():
+            self.synced.set_result(None)
+            return
+        for key in [key for key in self._reports if key in self._core.store]:
+            self._report_again(key)
+
+    def _report_again(self, key: str) -> None:
+        if key in self._reports and self.is_missing((sighting := self._reports[key][1]).uuid):
+            with self._contained:
+                self._sink(sighting)
+
+    def _handle_tuple(self, key: str, value: str) -> None:
         """Report a tuple as a sighting."""
+        if key in self._reports and self._reports[key][0] == value:  # It had expired during an outage.
+            self._report_again(key)
+            return
         content = self._codec.decode(key, value)
         if isinstance(content, Discard):
             self.counts[content.value] += 1
@@ -304,20 +335,23 @@ class GossipSource:
             # A node has only one key; this is another spelling of its uuid.
             self.counts[Discard.MALFORMED.value] += 1
             return
-        if content.sequence is not None and not self._replay.accept(content.uuid, content.sequence):
-            self.counts["replayed"] += 1
-            return
+        if is_sealed:
+            seal = hash(base64.b64decode(value.partition("|")[0]))
+            if seal in self._seals:
+                self.counts["replayed"] += 1
+                return
+            self._seals[seal] = None
         self.counts["found"] += 1
         self._seen[content.uuid] = key
-        self._sink(
-            Sighting(
-                content.uuid,
-                self._via,
-                content.endpoint,
-                public_key=content.public_key if is_sealed else None,
-                claimed_key=None if is_sealed else content.public_key,
-            )
+        sighting = Sighting(
+            content.uuid,
+            self._via,
+            content.endpoint,
+            public_key=content.public_key if is_sealed else None,
+            claimed_key=None if is_sealed else content.public_key,
         )
+        self._reports[key] = value, sighting
+        self._sink(sighting)
 
     def _transmit(self) -> None:
         """Send the queued frames and set the timer."""
@@ -355,6 +389,13 @@ class GossipSource:
 
     def _now(self) -> float:
         return asyncio.get_running_loop().time()
+
+
+def _local_address(endpoint: str) -> SocketAddress:
+    """Return the address at which this machine reaches an endpoint that it has bound."""
+    bound = parse_tcp(endpoint, for_bind=False)
+    host = {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(bound.host, bound.host)
+    return socket.AF_INET6 if ":" in host else socket.AF_INET, (host, bound.port)
 
 
 async def _bind_ipv6(router: Router, endpoint: str) -> None:

@@ -4,36 +4,56 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import os
 import socket
-import time
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
-from typing import Any
+from dataclasses import dataclass
 from uuid import UUID
 
 from covey.bounded import BoundedTable
-from covey.errors import ProtocolError
 from covey.transports.lookup import SocketAddress, lookup
 
-from ..beacon.replay import ReplayGuard
-from .hub import RelayHub, Take, read_exactly, read_message
-from .switchboard import PATIENCE
-from .wire import TICKET_SIZE, CallAnswer, CallMember, HubSealing, Ring, Seen, Target, Wait, decode, encode
+from .answers import Answers
+from .hub import Adopt, RelayHub
+from .sequences import ReplayWindow, SequenceNumbers
+from .sockets import abandon, connect, first_connected, read_exactly, send_request
+from .switchboard import RING_TIMEOUT
+from .wire import UNKNOWN_NONCE, CallAnswer, CallMember, HubSealing, Ring, Seen, Target, Wait, decode, encode
 
 _log = logging.getLogger(__name__)
-_DIRECT = 0.3
+_CALL_BACK_TIMEOUT = 0.3
 """Seconds that a callee tries to connect to its caller directly before it uses the relay."""
-_NEXT_HUB = 0.25
-"""Seconds until a call goes through a further hub, too."""
-_LONGER = 1.0
-"""Seconds for which a caller waits longer than its hub, which says whether the callee is known."""
-_MOST_ANSWERS = 64
+_NEXT_HUB_DELAY = 0.25
+"""Seconds until a call goes through the next hub, too, unless the previous one fails earlier."""
+_CONNECT_TIMEOUT = 3.0
+_CALL_TIMEOUT = RING_TIMEOUT + 1.0
+"""Longer than the hub waits, so that its verdict arrives."""
+_MAX_ANSWERS = 64
 """Calls that are answered at the same time."""
-_REMEMBERED, _MOST_REMEMBERED = 10.0, 1024
-"""Seconds for which a member counts as out of direct reach after an attempt failed, and how many do."""
-_MOST_HUBS = 1024
-"""Hubs whose recorded messages are recognized."""
+_OUT_OF_REACH, _MAX_OUT_OF_REACH = 10.0, 1024
+"""Seconds for which a member counts as out of direct reach after a failed attempt, and how many members do."""
+_MAX_HUBS = 1024
+
+
+@dataclass(eq=False, slots=True)
+class Hub:
+    """A hub through which members can be called.
+
+    Attributes:
+        nonce: what it expects in requests.
+        uuid: of its node, if known.
+        sees: the `host:port` at which it sees this node; empty until it has confirmed the registration.
+    """
+
+    address: SocketAddress
+    nonce: bytes = UNKNOWN_NONCE
+    uuid: UUID | None = None
+    sees: str = ""
+
+    @property
+    def host(self) -> str:
+        """Its numeric address."""
+        return str(self.address[1][0])
 
 
 class RelayClient:
@@ -43,255 +63,218 @@ class RelayClient:
         uuid: of this node.
         sealing: seals requests.
         port: returns the port of this node's mailbox.
-        take: takes connections from callers.
+        adopt: takes connections from callers.
+        answers: gets the connections of callees that call back.
 
     Attributes:
-        seen: how each hub sees this node, `host:port`.
+        hubs: an entry for each gossip connection to a hub, and for each hub that this node runs.
     """
 
-    def __init__(self, uuid: UUID, sealing: HubSealing, port: Callable[[], int], take: Take) -> None:
+    def __init__(
+        self, uuid: UUID, sealing: HubSealing, port: Callable[[], int], adopt: Adopt, answers: Answers
+    ) -> None:
+        self.hubs: list[Hub] = []
         self._uuid = uuid
         self._sealing = sealing
         self._port = port
-        self._take = take
-        self._sequence = time.time_ns() // 1000
-        self._replay = ReplayGuard(_MOST_HUBS)
-        self.seen: dict[SocketAddress, str] = {}
-        self._hubs: dict[SocketAddress, None] = {}
+        self._adopt = adopt
+        self._answers = answers
+        self._sequence = SequenceNumbers()
+        self._replay = ReplayWindow(_MAX_HUBS)
         self._own_hubs: list[RelayHub] = []
-        self._unreached: BoundedTable[UUID, float] = BoundedTable(_MOST_REMEMBERED)
-        """When direct connections to members failed last, loop time."""
-        self._called: dict[bytes, asyncio.Future[socket.socket]] = {}
-        """Calls that may be answered directly, by ticket."""
-        self._tasks: set[asyncio.Task[None]] = set()
-
-    def _next(self) -> int:
-        self._sequence = max(self._sequence + 1, time.time_ns() // 1000)
-        return self._sequence
+        self._failed_at: BoundedTable[UUID, float] = BoundedTable(_MAX_OUT_OF_REACH)
+        """When a direct connection to a member last failed, loop time."""
+        self._answering: dict[tuple[SocketAddress, bytes], asyncio.Task[None]] = {}
 
     # -- hubs of this node
 
     @property
-    def hubs(self) -> list[SocketAddress]:
-        """The hubs that this node is connected to."""
-        return list(self._hubs)
+    def seen_at(self) -> tuple[str, ...]:
+        """The addresses, `host:port`, at which hubs see this node."""
+        return tuple(dict.fromkeys(hub.sees for hub in self.hubs if hub.sees))
 
-    def hub_found(self, hub: SocketAddress) -> bytes:
-        """Note a connection to a hub; return the message after which it passes on calls."""
-        self._hubs[hub] = None
-        return encode(Wait(self._uuid, self._next()), self._sealing)
+    @property
+    def relayed(self) -> int:
+        """Bytes that the hubs of this node have forwarded between other members."""
+        return sum(one.forwarded for one in self._own_hubs)
 
-    def hub_lost(self, hub: SocketAddress) -> None:
-        """Note the end of that connection."""
-        self._hubs.pop(hub, None)
-        self.seen.pop(hub, None)
+    def add_hub(self, address: SocketAddress, nonce: bytes) -> Hub:
+        """Add and return the entry for a new gossip connection; remove it from `hubs` when that ends."""
+        self.hubs.append(hub := Hub(address, nonce))
+        return hub
 
-    def hub_said(self, hub: SocketAddress, data: bytes) -> None:
-        """Handle a message of a hub. Raises ProtocolError: it is malformed, or no member sent it."""
+    def registration(self, hub: Hub) -> bytes:
+        """Return the message after which a hub passes on calls for this node."""
+        return encode(Wait(self._uuid, self._sequence(), hub.nonce), self._sealing)
+
+    def handle_message(self, hub: Hub, data: bytes) -> None:
+        """Handle a message from a hub. Raises ProtocolError if it is malformed, or no member sent it."""
         message = decode(data, self._sealing)
         if not isinstance(message, Seen | Ring) or not self._replay.accept(message.uuid, message.sequence):
             return
         if isinstance(message, Seen):
-            self.seen[hub] = message.place
-        elif len(self._tasks) < _MOST_ANSWERS:
+            hub.uuid, hub.sees = message.uuid, message.place
+        elif (key := (hub.address, message.ticket)) not in self._answering and len(
+            self._answering
+        ) < _MAX_ANSWERS:
             task = asyncio.create_task(self._answer(hub, message), name="answer to a relayed call")
-            self._tasks.add(task)
-            task.add_done_callback(self._tasks.discard)
+            self._answering[key] = task
+            task.add_done_callback(lambda _: self._answering.pop(key))
 
     def new_hub(self, send: Callable[[bytes, bytes], None]) -> RelayHub:
-        """Return the relay of a hub that this node runs; `send` sends a message to a gossip client."""
-        self._own_hubs.append(hub := RelayHub(self._uuid, self._sealing, self._next, send, self._take))
-        return hub
+        """Return a relay for this node to run; `send` sends a message to a gossip client."""
+        return RelayHub(self._uuid, self._sealing, self._sequence, send, self._adopt)
 
-    @property
-    def relayed(self) -> int:
-        """Octets that the hubs of this node passed on between other members."""
-        return sum(one.octets for one in self._own_hubs)
+    def add_own_hub(self, relay: RelayHub, address: SocketAddress) -> None:
+        """Call the clients of a relay that this node runs through that relay."""
+        self._own_hubs.append(relay)
+        self.hubs.append(Hub(address, relay.nonce, self._uuid))
 
-    def own_hub(self, port: int) -> None:
-        """Note the port of a hub that this node runs: it can call the hub's clients, too."""
-        self._hubs[socket.AF_INET, ("127.0.0.1", port)] = None
+    def close(self) -> None:
+        """Answer no more calls."""
+        for task in self._answering.values():
+            task.cancel()
 
     # -- direct reach
 
     def not_reached(self, member: UUID) -> None:
-        """Note that a direct connection to a member did not succeed."""
-        self._unreached[member] = asyncio.get_running_loop().time()
+        """Record that a direct connection to a member failed."""
+        self._failed_at[member] = asyncio.get_running_loop().time()
 
     def reached(self, member: UUID) -> None:
-        """Note that a direct connection to a member succeeded."""
-        self._unreached.pop(member, None)
+        """Record that a direct connection to a member succeeded."""
+        self._failed_at.pop(member, None)
 
     def network_changed(self) -> None:
-        """Forget which direct connections did not succeed."""
-        self._unreached.clear()
+        """Forget which direct connections failed."""
+        self._failed_at.clear()
 
     def is_out_of_reach(self, member: UUID) -> bool:
-        """Whether that was a moment ago, so that the next connection goes through a hub at once."""
-        now = asyncio.get_running_loop().time()
-        return now < self._unreached.get(member, now - _REMEMBERED) + _REMEMBERED
+        """Whether a direct connection failed a moment ago, so that the next one goes through a hub at once."""
+        failed_at = self._failed_at.get(member)
+        return failed_at is not None and asyncio.get_running_loop().time() < failed_at + _OUT_OF_REACH
 
     # -- answering
 
-    async def _answer(self, hub: SocketAddress, ring: Ring) -> None:
+    async def _answer(self, hub: Hub, ring: Ring) -> None:
         """Connect to a caller, directly if that works and else through the hub."""
-        ways: list[tuple[SocketAddress, float]] = [(hub, PATIENCE)]
-        address = str(hub[1][0]) if ring.address.startswith("127.") else ring.address  # the hub itself calls
-        if not self.is_out_of_reach(ring.caller):
-            with suppress(OSError):
-                ways.insert(0, ((await lookup(address, ring.port))[0], _DIRECT))
-        for place, patience in ways:
-            sock = None
-            try:
-                async with asyncio.timeout(patience):
-                    sock = await connect(place)
-                    await asyncio.get_running_loop().sock_sendall(sock, encode(ring.ticket))
-                    if await read_exactly(sock, 1) == bytes((CallAnswer.JOINED,)):
-                        self._take(sock, ring.target, ring.address)
-                        return
-            except (OSError, EOFError, TimeoutError) as error:
-                _log.debug("a call of %s by %s: %s", ring.caller, place[1][0], error or type(error).__name__)
-            if sock is not None:
-                sock.close()
-            if place != hub:
-                self.not_reached(ring.caller)
+        try:
+            if not await self._call_back(hub, ring):
+                async with asyncio.timeout(RING_TIMEOUT):
+                    await self._present_ticket(await connect(hub.address), ring)
+        except (OSError, EOFError) as error:
+            _log.debug("a call of %s by %s: %s", ring.caller, hub.host, error or type(error).__name__)
+
+    async def _call_back(self, hub: Hub, ring: Ring) -> bool:
+        if self.is_out_of_reach(ring.caller):
+            return False
+        is_local = (
+            ring.address.startswith("127.") or ring.address == "::1"
+        )  # The caller is on the hub's machine.
+        try:
+            async with asyncio.timeout(_CALL_BACK_TIMEOUT):
+                sock = await connect((await lookup(hub.host if is_local else ring.address, ring.port))[0])
+        except OSError:
+            self.not_reached(ring.caller)
+            return False
+        # The caller's machine has accepted, so its program gets more time: it may be busy.
+        with suppress(OSError, EOFError):
+            async with asyncio.timeout(RING_TIMEOUT / 2):
+                await self._present_ticket(sock, ring)
+            return True
+        return False
+
+    async def _present_ticket(self, sock: socket.socket, ring: Ring) -> None:
+        try:
+            await asyncio.get_running_loop().sock_sendall(sock, encode(ring.ticket))
+            if await read_exactly(sock, 1) != bytes((CallAnswer.JOINED,)):
+                raise ConnectionRefusedError("the call has ended")
+            self._adopt(sock, ring.target, ring.address)
+        except BaseException:
+            sock.close()
+            raise
 
     # -- calling
 
     async def call(
-        self, callee: UUID, target: Target, others: list[SocketAddress]
-    ) -> tuple[socket.socket, str]:
-        """Return a connection to a member, and the address of the relay; empty if the member connected directly.
+        self,
+        callee: UUID,
+        target: Target,
+        others: Sequence[Hub] = (),
+        ringing: Callable[[], None] = lambda: None,
+    ) -> tuple[socket.socket, Hub | None]:
+        """Return a connection to a member, and the hub that it leads to; None if the member called back.
 
         Args:
-            callee: the member.
-            target: what to connect to.
-            others: further hubs that may know it.
+            others: further hubs that may know the callee.
+            ringing: called when a hub reports that the callee is registered there.
 
         Raises:
-            ConnectionRefusedError: no hub knows it, or those that do are busy.
-            ConnectionAbortedError: it waits at a hub, but does not answer.
-            OSError: no hub answers.
+            ConnectionAbortedError: the callee is registered at a hub, but does not answer.
+            ConnectionRefusedError: no hub knows it, or those that do are busy or cannot be reached.
         """
-        hubs = dict.fromkeys((*self._hubs, *others))
-        if not hubs:
-            raise ConnectionRefusedError("no relay is known")
-        return await first_connected(
-            [self._call(hub, callee, target, number * _NEXT_HUB) for number, hub in enumerate(hubs)]
-        )
+        unique = {hub.address: hub for hub in (*others, *self.hubs)}
+        hubs = [hub for hub in (*self.hubs, *others) if unique[hub.address] is hub]
 
-    async def _call(
-        self, hub: SocketAddress, callee: UUID, target: Target, delay: float
-    ) -> tuple[socket.socket, str]:
-        await asyncio.sleep(delay)
-        loop, ticket = asyncio.get_running_loop(), os.urandom(TICKET_SIZE)
-        self._called[ticket] = direct = loop.create_future()
-        sock = None
+        def request(nonce: bytes) -> bytes:
+            call = CallMember(self._uuid, self._sequence(), callee, target, ticket, self._port(), nonce)
+            return encode(call, self._sealing)
+
+        with self._answers.expect(confirm=True) as (ticket, called_back):
+            relayed = asyncio.create_task(_call_through(hubs, request, ringing))
+            try:
+                await asyncio.wait((called_back, relayed), return_when=asyncio.FIRST_COMPLETED)
+            except BaseException:
+                abandon(relayed)
+                raise
+            if not called_back.done():
+                return relayed.result()
+            abandon(relayed)
+            return called_back.result(), None
+
+
+async def _call_through(
+    hubs: Sequence[Hub], request: Callable[[bytes], bytes], ringing: Callable[[], None]
+) -> tuple[socket.socket, Hub]:
+    """Send a call to one hub after the other, and return the first connection that is joined."""
+    turns = [asyncio.Event() for _ in range(len(hubs) + 1)]
+    turns[0].set()
+    errors: list[OSError] = []
+
+    async def attempt(number: int) -> tuple[socket.socket, Hub]:
+        await turns[number].wait()
+        timer = asyncio.get_running_loop().call_later(_NEXT_HUB_DELAY, turns[number + 1].set)
         try:
-            async with asyncio.timeout(PATIENCE + _LONGER):
-                sock = await connect(hub)
-                request = CallMember(self._uuid, self._next(), callee, target, ticket, self._port())
-                await loop.sock_sendall(sock, encode(request, self._sealing))
-                verdict = asyncio.ensure_future(read_exactly(sock, 1))
-                try:
-                    await asyncio.wait((direct, verdict), return_when=asyncio.FIRST_COMPLETED)
-                finally:
-                    if not verdict.done():
-                        verdict.cancel()
-            if direct.done():
-                sock.close()
-                return direct.result(), ""
-            if verdict.result() != bytes((CallAnswer.JOINED,)):
-                raise ConnectionRefusedError("the hub does not reach it")
-            return sock, str(hub[1][0])
-        except BaseException as error:
-            if sock is not None:
-                sock.close()
-            if direct.done() and not direct.cancelled():
-                direct.result().close()
-            if isinstance(error, EOFError):
-                raise ConnectionAbortedError("it does not answer the hub") from None
+            return await _call_at(hubs[number], request, ringing), hubs[number]
+        except OSError as error:
+            errors.append(error)
+            turns[number + 1].set()
             raise
         finally:
-            del self._called[ticket]
+            timer.cancel()
 
-    async def is_there(self, member: UUID) -> bool:
-        """Whether a member waits at one of this node's hubs, even if it does not answer now."""
-        if not self._hubs:
-            return False
-        try:
-            sock, _ = await self.call(member, Target.MAILBOX, [])
-        except ConnectionAbortedError:
-            return True
-        except OSError:
-            return False
-        sock.close()
-        return True
-
-    def accept(self, sock: socket.socket) -> None:
-        """Handle a connection to this node's mailbox that begins with the answer to a call."""
-        task = asyncio.create_task(self._accept(sock), name="directly answered call")
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
-
-    async def _accept(self, sock: socket.socket) -> None:
-        try:
-            async with asyncio.timeout(PATIENCE):
-                ticket = decode(await read_message(sock), self._sealing)
-            waiting = self._called.get(ticket) if isinstance(ticket, bytes) else None
-            if waiting is not None and not waiting.done():
-                await asyncio.get_running_loop().sock_sendall(sock, bytes((CallAnswer.JOINED,)))
-                if not waiting.done():
-                    waiting.set_result(sock)
-                    return
-        except (OSError, EOFError, TimeoutError, ProtocolError) as error:
-            _log.debug("an answer to a call: %s", error or type(error).__name__)
-        sock.close()
-
-    def close(self) -> None:
-        """Answer no more calls."""
-        for task in self._tasks:
-            task.cancel()
+    with suppress(OSError):
+        if hubs:
+            return await first_connected([attempt(number) for number in range(len(hubs))])
+    if any(isinstance(error, ConnectionAbortedError) for error in errors):
+        raise ConnectionAbortedError("it does not answer its hub")
+    raise ConnectionRefusedError("no hub reaches it")
 
 
-async def connect(place: SocketAddress) -> socket.socket:
-    """Return a connected, non-blocking socket. Raises OSError: that fails."""
-    family, address = place
-    sock = socket.socket(family, socket.SOCK_STREAM)
+async def _call_at(hub: Hub, request: Callable[[bytes], bytes], ringing: Callable[[], None]) -> socket.socket:
+    async with asyncio.timeout(_CONNECT_TIMEOUT):
+        sock = await connect(hub.address)
     try:
-        sock.setblocking(False)
-        await asyncio.get_running_loop().sock_connect(sock, address)
-    except BaseException:
+        async with asyncio.timeout(_CALL_TIMEOUT):
+            answer = await send_request(sock, request, hub.nonce)
+            if answer == CallAnswer.WAITING:
+                ringing()
+                (answer,) = await read_exactly(sock, 1)
+        if answer != CallAnswer.JOINED:
+            raise ConnectionRefusedError("the hub does not reach it")
+    except BaseException as error:
         sock.close()
+        if isinstance(error, EOFError):
+            raise ConnectionAbortedError("it does not answer the hub") from None
         raise
     return sock
-
-
-async def first_connected(
-    attempts: Sequence[Coroutine[Any, Any, tuple[socket.socket, str]]],
-) -> tuple[socket.socket, str]:
-    """Return the result of the first attempt that succeeds, and end the others.
-
-    Raises:
-        OSError: all have failed; this is the error of the first one.
-    """
-    tasks = [asyncio.create_task(one) for one in attempts]
-    pending = set(tasks)
-    try:
-        while pending:
-            done, pending = await asyncio.wait(pending, return_when=asyncio.FIRST_COMPLETED)
-            for one in done:
-                if one.exception() is None:
-                    tasks.remove(one)
-                    return one.result()
-    finally:
-        for one in tasks:
-            one.add_done_callback(_close_late)
-            one.cancel()
-    return tasks[0].result()
-
-
-def _close_late(task: asyncio.Task[tuple[socket.socket, str]]) -> None:
-    """Close a connection that another one made useless."""
-    if not task.cancelled() and task.exception() is None:
-        task.result()[0].close()

@@ -1,42 +1,52 @@
-"""The relay of a gossip hub: accepts calls and answers at the hub's port, and joins them."""
+"""The relay of a gossip hub: accepts calls and answers at the hub's port, and joins them.
+
+One task serves each CALL or INVITE: it waits for the second connection, and then supervises the pair until its end.
+"""
 
 from __future__ import annotations
 
 import asyncio
-import logging
+import os
 import socket
+import time
 from collections.abc import Callable
 from contextlib import suppress
+from math import inf
 from uuid import UUID
 
-from covey.errors import CoveyError
+from covey.errors import CoveyError, ProtocolError
 
 from .invitations import Invitations
 from .passing import Passage, WorkShare
-from .switchboard import PATIENCE, Switchboard
+from .sockets import Reception, send_answer, wait_closed
+from .switchboard import MAX_RINGING, RING_TIMEOUT, Switchboard
 from .wire import (
     HEAD_SIZE,
+    NONCE_SIZE,
     CallAnswer,
     CallMember,
     HubSealing,
     Invite,
     JoinByCode,
+    Request,
     Ring,
     Seen,
     Target,
     Wait,
-    content_size,
     decode,
     encode,
 )
 
-_log = logging.getLogger(__name__)
-_MOST_UNHEARD = 64
-"""Connections at a time whose request has not arrived."""
-_LONGEST_INVITATION = 600.0
+_INVITATION_TIMEOUT = 600.0
 """Seconds for which a member can wait for a new machine."""
-Take = Callable[[socket.socket, Target, str], None]
+_JOINING_TIMEOUT, _MAX_JOINING_BYTES = 60.0, 5 << 20
+"""Limits for a pair with a machine that is not a member yet."""
+_CHECK_INTERVAL = 1.0
+"""Seconds between checks that both ends of a pair are alive, and that its member still belongs to the mesh."""
+Adopt = Callable[[socket.socket, Target, str], None]
 """Takes a connection from a member as if it had come to this node's own port; the text is the member's address."""
+_Partner = asyncio.Future[socket.socket | None]
+"""The second connection of a pair; None if the callee has left the hub."""
 
 
 class RelayHub:
@@ -47,8 +57,11 @@ class RelayHub:
         sealing: seals and opens messages.
         sequence: returns the sequence of the next message.
         send: sends a message to a gossip client.
-        take: takes calls for this node.
-        patience: seconds for which a call waits for its callee.
+        adopt: takes calls for this node.
+        ring_timeout: seconds for which a call waits for its callee.
+
+    Attributes:
+        nonce: identifies this run of the hub in requests.
     """
 
     def __init__(
@@ -57,201 +70,191 @@ class RelayHub:
         sealing: HubSealing,
         sequence: Callable[[], int],
         send: Callable[[bytes, bytes], None],
-        take: Take,
-        patience: float = PATIENCE,
+        adopt: Adopt,
+        ring_timeout: float = RING_TIMEOUT,
     ) -> None:
+        self.nonce = os.urandom(NONCE_SIZE)
         self._own = own
         self._sealing = sealing
         self._sequence = sequence
         self._send = send
-        self._take = take
-        self._board: Switchboard[socket.socket] = Switchboard(patience)
+        self._adopt = adopt
+        self._ring_timeout = ring_timeout
+        self._loop = asyncio.get_running_loop()
+        self._started = self._loop.time()
+        self._board = Switchboard(self.nonce)
         self._share = WorkShare()
-        self._passages: set[Passage] = set()
-        self._tasks: set[asyncio.Task[None]] = set()
-        self._unheard: dict[asyncio.Task[None], None] = {}
-        """Those whose request has not arrived, the oldest first."""
-        self._invitations: Invitations[asyncio.Future[socket.socket]] = Invitations()
-        self._inviting: set[asyncio.Task[None]] = set()
-        self._passed = 0
+        self._reception = Reception(self._handle_connection)
+        self._ringing: dict[bytes, tuple[CallMember, str, _Partner]] = {}
+        """The calls that wait for their callee by ticket, with the caller's address."""
+        self._invitations: Invitations[_Partner] = Invitations()
 
     @property
-    def octets(self) -> int:
-        """Number of octets that were passed."""
-        return self._passed + sum(one.octets for one in self._passages)
+    def forwarded(self) -> int:
+        """The number of bytes that were forwarded."""
+        return self._share.forwarded
 
-    def heard(self, client: bytes, message: bytes, place: str) -> None:
+    def close(self) -> None:
+        """Close all connections."""
+        self._reception.close()
+
+    # -- gossip connections
+
+    def handle_message(self, client: bytes, message: bytes, place: str) -> None:
         """Handle a message that a gossip client at `place`, `host:port`, sent to the relay.
 
         Raises:
             ProtocolError: it is malformed, or not from the member that it names.
         """
         request = decode(message, self._sealing)
-        if isinstance(request, Wait) and self._board.wait(request, client, place):
+        if isinstance(request, Wait) and self._admits(request):
+            self._board.register(request.uuid, client, place)
             self._send(client, encode(Seen(self._own, self._sequence(), place), self._sealing))
+            self._ring_again(request.uuid)
 
-    def gone(self, place: str) -> None:
+    def handle_disconnect(self, place: str) -> None:
         """Handle the end of the gossip connection from `place`."""
-        self._board.leave(place)
+        for member in self._board.unregister(place):
+            self._ring_again(member)
+
+    def _admits(self, request: Request) -> bool:
+        return self._board.admit(request, time.time() - (self._loop.time() - self._started))
+
+    def _ring_again(self, member: UUID) -> None:
+        """Repeat the rings for a member whose connections have changed, as they may have gone to a dead one."""
+        for call, address, partner in self._ringing.values():
+            if call.callee == member and not partner.done():
+                self._ring(call, address, partner)
+
+    def _ring(self, call: CallMember, address: str, partner: _Partner) -> None:
+        client = self._board.client_of(call.callee)
+        if client is not None:
+            ring = Ring(self._own, self._sequence(), call.ticket, call.target, call.uuid, call.port, address)
+            with suppress(CoveyError):  # The client has just disconnected.
+                self._send(client, encode(ring, self._sealing))
+                return
+        partner.set_result(None)
+
+    # -- connections to be joined
 
     def accept(self, sock: socket.socket) -> None:
-        """Handle a connection that begins with a call or an answer; of too many silent ones, drop the oldest."""
-        if len(self._unheard) >= _MOST_UNHEARD:
-            oldest = next(iter(self._unheard))
-            del self._unheard[oldest]
-            oldest.cancel()
-        task = asyncio.create_task(self._serve(sock), name="relayed connection")
-        self._unheard[task] = None
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
-        task.add_done_callback(lambda done: sock.close() if done.cancelled() else None)
+        """Take a connection that begins with a relay message."""
+        self._reception.accept(sock)
 
-    async def _serve(self, sock: socket.socket) -> None:
-        task = asyncio.current_task()
-        assert task is not None
-        try:
-            async with asyncio.timeout(PATIENCE):
-                data = await read_message(sock)
-            self._unheard.pop(task, None)
+    async def _handle_connection(self, sock: socket.socket, data: bytes) -> None:
+        request = decode(data, self._sealing)
+        if isinstance(request, CallMember | Invite) and request.nonce not in (None, self.nonce):
+            await self._loop.sock_sendall(sock, bytes((CallAnswer.WRONG_NONCE,)) + self.nonce)
+            data = await self._reception.read(sock)
             request = decode(data, self._sealing)
-            if isinstance(request, CallMember):
-                await self._call(request, sock)
-                return
-            if isinstance(request, Invite):
-                task = asyncio.create_task(self._invite(request, sock), name="invitation at a hub")
-                self._inviting.add(task)
-                task.add_done_callback(self._inviting.discard)
-                return
-            if isinstance(request, JoinByCode):
-                await self._join_member(request, sock)
-                return
-            if isinstance(request, bytes) and (found := self._board.answer(request)) is not None:
-                await self._join(*found, sock)
-                return
-        except (OSError, EOFError, TimeoutError, CoveyError) as error:
-            _log.debug("a relayed connection: %s", error)
-        self._unheard.pop(task, None)
-        sock.close()
-
-    async def _call(self, call: CallMember, sock: socket.socket) -> None:
-        loop, address = asyncio.get_running_loop(), address_of(sock)
-        if call.callee == self._own:
-            await loop.sock_sendall(sock, bytes((CallAnswer.JOINED,)))
-            self._take(sock, call.target, address)
-            return
-        callee = self._board.call(call, sock, loop.time())
-        if isinstance(callee, CallAnswer):
-            await self._refuse(sock, callee)
-            return
-        ring = Ring(self._own, self._sequence(), call.ticket, call.target, call.uuid, call.port, address)
-        try:
-            self._send(callee, encode(ring, self._sealing))
-        except CoveyError:  # it is gone
-            self._board.give_up(call.ticket)
-            await self._refuse(sock, CallAnswer.UNKNOWN)
-            return
-        loop.call_later(self._board.patience, self._give_up)
-
-    async def _invite(self, request: Invite, sock: socket.socket) -> None:
-        """Let a member wait for a new machine, until either comes to an end."""
-        joined: asyncio.Future[socket.socket] = asyncio.get_running_loop().create_future()
-        if not self._invitations.offer(request, joined):
-            await self._refuse(sock, CallAnswer.BUSY)
-            return
-        ended = asyncio.create_task(_ended(sock), name="end of an invitation")
-        try:
-            await asyncio.get_running_loop().sock_sendall(sock, bytes((CallAnswer.WAITING,)))
-            await asyncio.wait(
-                (joined, ended), timeout=_LONGEST_INVITATION, return_when=asyncio.FIRST_COMPLETED
-            )
-        except OSError as error:
-            _log.debug("an invitation: %s", error)
-        finally:
-            self._invitations.withdraw(request.number, joined)
-            ended.cancel()
-            await asyncio.wait((ended,))  # it watches the socket
-            if not joined.done():
-                sock.close()
-        if joined.done():
-            self._board.began(request.uuid)
-            await self._join(request.uuid, joined.result(), sock)
-
-    async def _join_member(self, request: JoinByCode, sock: socket.socket) -> None:
-        """Join a new machine with the member that invites it."""
-        found = self._invitations.take(request.number, asyncio.get_running_loop().time())
-        if found is None:
-            await self._refuse(sock, CallAnswer.UNKNOWN)
+        if isinstance(request, CallMember | Invite):
+            await self._handle_request(sock, request, data[HEAD_SIZE:])
         else:
-            found[1].set_result(sock)
+            partner = None
+            if isinstance(request, JoinByCode):
+                partner = self._invitations.take(request.number, self._loop.time())
+            elif isinstance(request, bytes) and request in self._ringing:
+                partner = self._ringing[request][2]
+            if partner is None or partner.done():
+                await _refuse(sock, CallAnswer.UNKNOWN)
+            else:
+                partner.set_result(sock)
 
-    async def _refuse(self, sock: socket.socket, verdict: CallAnswer) -> None:
-        with suppress(OSError):
-            await asyncio.get_running_loop().sock_sendall(sock, bytes((verdict,)))
-        sock.close()
+    async def _handle_request(self, sock: socket.socket, request: CallMember | Invite, proof: bytes) -> None:
+        """Serve a member's request; `proof` is its sealed content, which opens for as long as it is a member."""
+        if not self._admits(request):
+            await _refuse(sock, CallAnswer.UNKNOWN)
+        elif isinstance(request, CallMember) and request.callee == self._own:
+            await send_answer(sock, CallAnswer.JOINED)
+            self._adopt(sock, request.target, _address_of(sock))
+        elif not self._board.reserve(request.uuid):
+            await _refuse(sock, CallAnswer.BUSY)
+        else:
+            try:
+                if isinstance(request, CallMember):
+                    await self._call(sock, request, proof)
+                else:
+                    await self._invite(sock, request, proof)
+            finally:
+                self._board.release(request.uuid)
 
-    def _give_up(self) -> None:
-        for sock in self._board.handle_timeout(asyncio.get_running_loop().time()):
-            sock.close()
-
-    async def _join(self, caller: UUID, calling: socket.socket, answering: socket.socket) -> None:
-        loop = asyncio.get_running_loop()
-        try:
-            for one in (calling, answering):
-                await loop.sock_sendall(one, bytes((CallAnswer.JOINED,)))
-        except OSError:  # the caller was answered directly
-            self._board.ended(caller)
-            calling.close()
-            answering.close()
+    async def _call(self, sock: socket.socket, call: CallMember, proof: bytes) -> None:
+        if len(self._ringing) >= MAX_RINGING or call.ticket in self._ringing:
+            await _refuse(sock, CallAnswer.BUSY)
             return
+        partner: _Partner = self._loop.create_future()
+        self._ringing[call.ticket] = ringing = call, _address_of(sock), partner
+        try:
+            self._ring(*ringing)
+            if call.nonce is not None and not partner.done():  # Older members would take this for a refusal.
+                await send_answer(sock, CallAnswer.WAITING)
+            other = await _wait_for_partner(sock, partner, self._ring_timeout)
+        finally:
+            del self._ringing[call.ticket]
+        if other is None:
+            await _refuse(sock, CallAnswer.UNKNOWN)
+        else:
+            await self._join((sock, other), proof)
 
-        def ended() -> None:
-            self._passages.discard(passage)
-            self._passed += passage.octets
-            self._board.ended(caller)
+    async def _invite(self, sock: socket.socket, invite: Invite, proof: bytes) -> None:
+        partner: _Partner = self._loop.create_future()
+        if not self._invitations.offer(invite.number, partner):
+            await _refuse(sock, CallAnswer.BUSY)
+            return
+        try:
+            await send_answer(sock, CallAnswer.WAITING)
+            other = await _wait_for_partner(sock, partner, _INVITATION_TIMEOUT)
+        finally:
+            self._invitations.withdraw(invite.number, partner)
+        assert other is not None, "only calls end without a partner"
+        with other:
+            if self._sealing.open(proof) is None:
+                raise ProtocolError("the inviting member was revoked")
+            async with asyncio.timeout(_JOINING_TIMEOUT):
+                await self._join((other, sock), proof, _MAX_JOINING_BYTES)
 
-        passage = Passage((calling, answering), self._share, ended)
-        self._passages.add(passage)
-
-    def close(self) -> None:
-        """End all joined connections."""
-        for task in (*self._tasks, *self._inviting):
-            task.cancel()
-        for passage in list(self._passages):
+    async def _join(
+        self, ends: tuple[socket.socket, socket.socket], proof: bytes, max_bytes: float = inf
+    ) -> None:
+        """Forward between two connections until they end, or the member that asked for it is revoked."""
+        passage = Passage(ends, self._share, max_bytes)
+        try:
+            for one in ends:
+                one.send(bytes((CallAnswer.JOINED,)))  # Nothing was forwarded yet, so there is room.
+            while True:
+                await asyncio.wait((passage.closed,), timeout=_CHECK_INTERVAL)
+                if passage.closed.done() or self._sealing.open(proof) is None:
+                    return
+                passage.check()
+        finally:
             passage.close()
-        for sock in self._board.handle_timeout(float("inf")):
-            sock.close()
 
 
-async def _ended(sock: socket.socket) -> None:
-    """Return when the other end has closed a connection on which it has nothing to say."""
-    with suppress(OSError):
-        await asyncio.get_running_loop().sock_recv(sock, 1)
+async def _wait_for_partner(sock: socket.socket, partner: _Partner, timeout: float) -> socket.socket | None:
+    """Return the result of `partner`. Raises EOFError if it takes too long, or `sock` is closed by its other end."""
+    closed = asyncio.create_task(wait_closed(sock), name="relay connection without a partner")
+    try:
+        try:
+            await asyncio.wait((partner, closed), timeout=timeout, return_when=asyncio.FIRST_COMPLETED)
+        finally:
+            partner.cancel()
+            closed.cancel()
+            await asyncio.wait((closed,))  # The loop must stop watching the socket before that is closed.
+    except asyncio.CancelledError:
+        if not partner.cancelled() and (other := partner.result()) is not None:
+            other.close()
+        raise
+    if partner.cancelled():
+        raise EOFError("nobody answered")
+    return partner.result()
 
 
-async def read_message(sock: socket.socket) -> bytes:
-    """Return the message with which a connection begins.
-
-    Raises:
-        ProtocolError: it begins with something else.
-        EOFError: it ended.
-        OSError: it broke.
-    """
-    head = await read_exactly(sock, HEAD_SIZE)
-    return head + await read_exactly(sock, content_size(head))
+async def _refuse(sock: socket.socket, answer: CallAnswer) -> None:
+    await send_answer(sock, answer)
+    sock.close()
 
 
-async def read_exactly(sock: socket.socket, size: int) -> bytes:
-    """Return the next `size` octets. Raises EOFError or OSError if the connection ends before."""
-    loop, data = asyncio.get_running_loop(), b""
-    while len(data) < size:
-        more = await loop.sock_recv(sock, size - len(data))
-        if not more:
-            raise EOFError("the connection ended")
-        data += more
-    return data
-
-
-def address_of(sock: socket.socket) -> str:
+def _address_of(sock: socket.socket) -> str:
     """Return the address of a connection's other end, without the prefix of IPv4 addresses on IPv6 sockets."""
     host: str = sock.getpeername()[0]
     return host.removeprefix("::ffff:")

@@ -1,136 +1,168 @@
-"""Passes octets between two connected sockets."""
+"""Forwards bytes between two connected sockets."""
 
 from __future__ import annotations
 
 import asyncio
 import socket
 import time
-from collections.abc import Callable
+from collections import Counter
+from contextlib import suppress
+from math import inf
 
 from covey.system.readers import socket_watcher
+from covey.system.sockets import is_unheard
+from covey.transports.tcp import watch_path
 
-_AT_ONCE = 256 * 1024
-"""Octets that are passed at a time."""
+_CHUNK_SIZE = 256 * 1024
 _SHARE = 0.25
-"""The part of the processor time of a busy program that passing may take."""
+"""The share of a busy program's CPU time that forwarding may take."""
 _BUSY = 0.9
-"""The part of the time in which the program works from which on it is busy."""
+"""The CPU load above which the program counts as busy."""
 _WINDOW = 0.05
-"""Seconds after which the share is compared."""
+"""Seconds over which both are measured."""
+_MAX_UNHEARD = 5
+"""Consecutive calls of `Passage.check` at which an end may acknowledge nothing."""
 
 
 class WorkShare:
-    """Keeps passing below a quarter of the time that the rest of its program needs, if that is busy.
+    """Keeps forwarding below a quarter of the CPU time of its program, if that is busy.
 
     All connections of a hub share one, as they run in one thread.
+
+    Attributes:
+        buffer: for receiving.
+        forwarded: bytes that all passages have forwarded.
     """
 
     def __init__(self) -> None:
+        self.buffer = memoryview(bytearray(_CHUNK_SIZE))
+        self.forwarded = 0
         self._since, self._used, self._worked = time.perf_counter(), time.thread_time(), 0.0
 
     def rest(self, worked: float) -> float:
-        """Count seconds of processor time that passing took; return for how long it should pause now."""
+        """Count seconds of CPU time that forwarding took; return for how long it should pause now."""
         self._worked += worked
         now = time.perf_counter()
         lasted = now - self._since
         if lasted < _WINDOW:
             return 0.0
         used = time.thread_time()
-        is_busy, passing = used - self._used > _BUSY * lasted, self._worked
+        is_busy, forwarding = used - self._used > _BUSY * lasted, self._worked
         self._since, self._used, self._worked = now, used, 0.0
-        return max(0.0, passing / _SHARE - lasted) if is_busy else 0.0
+        return max(0.0, forwarding / _SHARE - lasted) if is_busy else 0.0
 
 
 class Passage:
-    """Passes octets both ways until one end closes, then closes both.
+    """Forwards bytes both ways until both ends have closed, or one is dead.
+
+    The end of one direction is forwarded after its last byte. Closing both sockets at that point could reset the other
+    connection, and discard what it has not delivered yet.
 
     Args:
         ends: two connected, non-blocking sockets, which it owns.
-        share: limits its processor time.
-        ended: called once when it is over.
+        max_bytes: it closes after forwarding that many.
 
     Attributes:
-        octets: passed so far.
+        closed: done when both sockets are closed.
     """
 
     def __init__(
-        self, ends: tuple[socket.socket, socket.socket], share: WorkShare, ended: Callable[[], None]
+        self, ends: tuple[socket.socket, socket.socket], share: WorkShare, max_bytes: float = inf
     ) -> None:
-        self.octets = 0
         self._ends = ends
         self._share = share
-        self._ended = ended
+        self._bytes_left = max_bytes
         self._loop = asyncio.get_running_loop()
+        self.closed: asyncio.Future[None] = self._loop.create_future()
         self._watcher = socket_watcher(self._loop)
-        self._buffer = memoryview(bytearray(_AT_ONCE))
-        self._rest: dict[socket.socket, bytes] = {}
-        """What an end has not taken yet."""
+        self._unsent: dict[socket.socket, bytes] = {}
         self._pauses: dict[socket.socket, asyncio.TimerHandle] = {}
+        self._at_eof: set[socket.socket] = set()
+        self._unheard: Counter[socket.socket] = Counter()
         for one in ends:
-            one.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            self._watcher.add_reader(one.fileno(), self._pass, one)
+            with suppress(OSError):  # If it is reset already, the first read reports that.
+                one.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+                watch_path(one)
+            self._watcher.add_reader(one.fileno(), self._forward, one)
+
+    def check(self) -> None:
+        """Close if the machine at one end has stopped acknowledging data. Call this once a second.
+
+        Keepalive only covers idle connections, and TCP's user timeout would also end those of slow readers.
+        """
+        for one in self._ends if hasattr(socket, "TCP_INFO") else ():
+            is_silent = one not in self._at_eof and is_unheard(one)
+            self._unheard[one] = self._unheard[one] + 1 if is_silent else 0
+        if _MAX_UNHEARD in self._unheard.values():
+            self.close()
 
     def _other(self, one: socket.socket) -> socket.socket:
         first, second = self._ends
         return second if one is first else first
 
-    def _pass(self, source: socket.socket) -> None:
-        """Read from one end and write to the other."""
-        target, began = self._other(source), time.thread_time()
+    def _forward(self, source: socket.socket) -> None:
+        target, buffer, began = self._other(source), self._share.buffer, time.thread_time()
         try:
-            size = source.recv_into(self._buffer)
+            size = source.recv_into(buffer)
         except (BlockingIOError, InterruptedError):
             return
         except OSError:
             size = 0
         if not size:
+            self._handle_eof(source)
+            return
+        self._bytes_left -= size
+        if self._bytes_left < 0:
             self.close()
             return
-        sent = self._write(target, self._buffer[:size])
-        if sent < 0:
-            return
-        self.octets += size
+        self._share.forwarded += size
+        sent = _write(target, buffer[:size])
         if sent < size:
-            self._rest[target] = bytes(self._buffer[sent:size])
+            self._unsent[target] = bytes(buffer[sent:size])
             self._watcher.remove_reader(source.fileno())
-            self._watcher.add_writer(target.fileno(), self._go_on, target)
+            self._watcher.add_writer(target.fileno(), self._flush, target)
         elif (pause := self._share.rest(time.thread_time() - began)) > 0:
             self._watcher.remove_reader(source.fileno())
             self._pauses[source] = self._loop.call_later(pause, self._resume, source)
 
-    def _write(self, target: socket.socket, data: memoryview | bytes) -> int:
-        """Return how many octets an end took; -1 if it is gone, and the passage closed."""
-        try:
-            return target.send(data)
-        except (BlockingIOError, InterruptedError):
-            return 0
-        except OSError:
+    def _handle_eof(self, source: socket.socket) -> None:
+        self._watcher.remove_reader(source.fileno())
+        self._at_eof.add(source)
+        with suppress(OSError):
+            self._other(source).shutdown(socket.SHUT_WR)
+        if len(self._at_eof) == len(self._ends):
             self.close()
-            return -1
 
-    def _go_on(self, target: socket.socket) -> None:
-        """Write what an end had not taken; then read from the other one again."""
-        sent = self._write(target, self._rest[target])
-        if sent < 0:
-            return
-        self._rest[target] = self._rest[target][sent:]
-        if not self._rest[target]:
-            del self._rest[target]
+    def _flush(self, target: socket.socket) -> None:
+        """Write what an end had no room for; then read from the other one again."""
+        self._unsent[target] = self._unsent[target][_write(target, self._unsent[target]) :]
+        if not self._unsent[target]:
+            del self._unsent[target]
             self._watcher.remove_writer(target.fileno())
             self._resume(self._other(target))
 
     def _resume(self, source: socket.socket) -> None:
         self._pauses.pop(source, None)
-        self._watcher.add_reader(source.fileno(), self._pass, source)
+        self._watcher.add_reader(source.fileno(), self._forward, source)
 
     def close(self) -> None:
         """Close both ends."""
-        if self._ends[0].fileno() < 0:
+        if self.closed.done():
             return
+        self.closed.set_result(None)
         for timer in self._pauses.values():
             timer.cancel()
         for one in self._ends:
             self._watcher.remove_reader(one.fileno())
             self._watcher.remove_writer(one.fileno())
             one.close()
-        self._ended()
+
+
+def _write(target: socket.socket, data: memoryview | bytes) -> int:
+    """Return how many bytes are done with. Data for a broken end is discarded; reading from it reports the break."""
+    try:
+        return target.send(data)
+    except (BlockingIOError, InterruptedError):
+        return 0
+    except OSError:
+        return len(data)

@@ -1,94 +1,81 @@
-"""Decides which calls a hub joins. No I/O and no clock."""
+"""Decides which requests a hub accepts, and where it rings a member. No I/O and no clock."""
 
 from __future__ import annotations
 
 from collections import Counter
-from typing import Generic, TypeVar
 from uuid import UUID
 
 from covey.bounded import BoundedTable
 
-from ..beacon.replay import ReplayGuard
-from .wire import CallAnswer, CallMember, Wait
+from .sequences import ReplayWindow
+from .wire import Request, Wait
 
-MOST_JOINED = 1000
-"""Pairs of connections that a hub joins at a time."""
-MOST_OF_ONE = 64
-"""Those that one member asked for."""
-MOST_WAITING = 256
+MAX_PAIRS = 1000
+"""Pairs of connections that a hub joins at a time, including those whose second half has not arrived."""
+MAX_PAIRS_PER_MEMBER = 64
+MAX_RINGING = 256
 """Calls that wait for their callee."""
-PATIENCE = 5.0
-"""Seconds for which they do."""
-_MOST_MEMBERS = 20_000
-C = TypeVar("C")
+RING_TIMEOUT = 5.0
+_MAX_MEMBERS = 20_000
+_MAX_REGISTRATIONS = 4
+"""Gossip connections of one member to this hub."""
 
 
-class Switchboard(Generic[C]):
-    """The members that can be called through a hub, and the calls to them.
+class Switchboard:
+    """The members that can be called through a hub, the replay check for their requests, and their quotas.
 
-    Connections are of the type `C`; the hub only hands them through. A call waits `patience` seconds.
+    Attributes:
+        nonce: identifies this run of the hub; requests must name it.
     """
 
-    def __init__(self, patience: float = PATIENCE) -> None:
-        self.patience = patience
-        self._members: BoundedTable[UUID, tuple[bytes, str]] = BoundedTable(_MOST_MEMBERS)
-        """The gossip clients by their nodes' uuids, with the address of their connection."""
-        self._replay = ReplayGuard(_MOST_MEMBERS)
-        self._calls: dict[bytes, tuple[UUID, C, float]] = {}
-        """Calls by ticket: caller, its connection, and when it is given up."""
-        self._joined: Counter[UUID] = Counter()
-        """Joined pairs by caller."""
+    def __init__(self, nonce: bytes) -> None:
+        self.nonce = nonce
+        self._members: BoundedTable[UUID, dict[str, bytes]] = BoundedTable(_MAX_MEMBERS)
+        """The routing ids of each member's gossip connections by their addresses, the newest last."""
+        self._replay = ReplayWindow(_MAX_MEMBERS)
+        self._pairs: Counter[UUID] = Counter()
 
-    def wait(self, request: Wait, client: bytes, place: str) -> bool:
-        """Note that a member can be called as the gossip client at `place`; return False for a recorded request."""
-        if not self._replay.accept(request.uuid, request.sequence):
+    def admit(self, request: Request, started_at: float) -> bool:
+        """Return whether a request is meant for this hub, and has not been seen before.
+
+        Older members name no hub. Unless they are registered, their clock has to show that the request was made after
+        this hub started (`started_at`, Unix time).
+        """
+        if request.nonce is None:
+            is_known = isinstance(request, Wait) or request.uuid in self._members
+            if not is_known and request.sequence < started_at * 1e6:
+                return False
+        elif request.nonce != self.nonce:
             return False
-        self._members[request.uuid] = client, place
+        return self._replay.accept(request.uuid, request.sequence)
+
+    def register(self, member: UUID, client: bytes, place: str) -> None:
+        """Record that a member can be rung as the gossip client at `place`."""
+        others = [one for one in self._members.get(member, {}).items() if one[0] != place]
+        self._members[member] = dict([*others, (place, client)][-_MAX_REGISTRATIONS:])
+
+    def unregister(self, place: str) -> list[UUID]:
+        """Handle the end of the gossip connection from `place`; return the members that were registered on it."""
+        affected = [uuid for uuid, places in self._members.items() if place in places]
+        for uuid in affected:
+            del self._members[uuid][place]
+            if not self._members[uuid]:
+                del self._members[uuid]
+        return affected
+
+    def client_of(self, member: UUID) -> bytes | None:
+        """Return the routing id of a member's newest gossip connection; None if it is not registered."""
+        return next(reversed(self._members.get(member, {}).values()), None)
+
+    def reserve(self, member: UUID) -> bool:
+        """Count a pair of connections for a member; return False if that exceeds a limit."""
+        if self._pairs.total() >= MAX_PAIRS or self._pairs[member] >= MAX_PAIRS_PER_MEMBER:
+            return False
+        self._pairs[member] += 1
         return True
 
-    def leave(self, place: str) -> None:
-        """Note that the connection of a gossip client has ended."""
-        for uuid in [uuid for uuid, (_, one) in self._members.items() if one == place]:
-            del self._members[uuid]
-
-    def call(self, request: CallMember, connection: C, now: float) -> CallAnswer | bytes:
-        """Handle a call: return the callee as a gossip client, or why the call fails."""
-        if not self._replay.accept(request.uuid, request.sequence):
-            return CallAnswer.UNKNOWN
-        if request.callee not in self._members:
-            return CallAnswer.UNKNOWN
-        joined = self._joined.total() + len(self._calls)
-        if joined >= MOST_JOINED or len(self._calls) >= MOST_WAITING:
-            return CallAnswer.BUSY
-        if self._joined[request.uuid] >= MOST_OF_ONE or request.ticket in self._calls:
-            return CallAnswer.BUSY
-        self._calls[request.ticket] = request.uuid, connection, now + self.patience
-        return self._members[request.callee][0]
-
-    def answer(self, ticket: bytes) -> tuple[UUID, C] | None:
-        """Join an answer with its call: return caller and connection, or None if nobody waits for it."""
-        found = self._calls.pop(ticket, None)
-        if found is None:
-            return None
-        caller, connection, _ = found
-        self.began(caller)
-        return caller, connection
-
-    def began(self, caller: UUID) -> None:
-        """Note that a pair of connections is joined for a member."""
-        self._joined[caller] += 1
-
-    def ended(self, caller: UUID) -> None:
-        """Note that a joined pair of connections has ended."""
-        self._joined[caller] -= 1
-        if not self._joined[caller]:
-            del self._joined[caller]
-
-    def give_up(self, ticket: bytes) -> None:
-        """Forget a call whose caller is gone, or which was answered directly."""
-        self._calls.pop(ticket, None)
-
-    def handle_timeout(self, now: float) -> list[C]:
-        """Return the connections of calls that nobody answered in time."""
-        late = [ticket for ticket, (_, _, until) in self._calls.items() if until <= now]
-        return [self._calls.pop(ticket)[1] for ticket in late]
+    def release(self, member: UUID) -> None:
+        """Undo `reserve`."""
+        self._pairs[member] -= 1
+        if not self._pairs[member]:
+            del self._pairs[member]

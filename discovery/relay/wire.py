@@ -12,15 +12,18 @@
     callee → caller or hub, on a new connection     ANSWER  ticket (16)
     new machine → hub, on a new connection          JOIN    number (1)
 
-All but the last two begin with uuid (16) and sequence (8) of their sender, and are sealed. Numbers are in network
-order. `port` is the caller's own mailbox, at the address where the hub sees it; `target` is 0 for the callee's mailbox
-and 1 for its topics. The hub answers CALL, ANSWER, INVITE and JOIN by octets (`CallAnswer`). After 1, all that follows
-belongs to the two ends.
+All but the last two begin with the uuid (16) and sequence (8) of their sender, and are sealed. Requests (WAIT, CALL and
+INVITE) end with their kind (1) and the hub's nonce (16), so that a recording is valid neither as another kind nor at
+another hub. Older members omit this trailer, and older hubs ignore it. No content of one kind is valid as another.
+
+Numbers are in network order. `port` is the caller's own mailbox, at the address where the hub sees it. The hub answers
+CALL, ANSWER, INVITE and JOIN with one byte (`CallAnswer`). After 1, all that follows belongs to the two ends.
 """
 
 from __future__ import annotations
 
 import enum
+import re
 from collections.abc import Callable
 from typing import Final, Protocol
 from uuid import UUID
@@ -31,9 +34,16 @@ from covey.values import Value
 
 MAGIC: Final = b"CVL\x01"
 HEAD_SIZE: Final = 7
-LONGEST: Final = 9216
-"""Octets of the content of a message, which may have the sender's certificate."""
+MAX_CONTENT: Final = 9216
+"""The content may include the sender's certificate."""
 TICKET_SIZE: Final = 16
+NONCE_SIZE: Final = 16
+UNKNOWN_NONCE: Final = bytes(NONCE_SIZE)
+"""Stands in for the nonce of a hub that has not stated one. No hub that has a nonce accepts it."""
+_MAX_ADDRESS: Final = 128
+_HOST: Final = r"(?:[0-9.]{7,15}|[0-9a-f.:]*:[0-9a-f.:]+(?:%[!-~]+)?)"
+_ADDRESS: Final = re.compile(_HOST.encode())
+_ADDRESS_AND_PORT: Final = re.compile(rf"\[?{_HOST}\]?:[0-9]{{1,5}}".encode())
 
 
 class HubMessage(enum.IntEnum):
@@ -56,28 +66,33 @@ class Target(enum.IntEnum):
 
 
 class CallAnswer(enum.IntEnum):
-    """The answer to a call."""
+    """The hub's reply to a request."""
 
     JOINED = 1
     UNKNOWN = 2
-    """The callee does not wait at this hub."""
+    """The callee is not registered at this hub."""
     BUSY = 3
     """The hub joins no more connections now, or the number of an invitation is taken."""
     WAITING = 4
-    """An invitation waits for a new machine."""
+    """The callee is being rung, or an invitation waits for a new machine. Another reply follows."""
+    WRONG_NONCE = 5
+    """The hub's nonce follows, and the request may be repeated with it once."""
 
 
 class Sealed(Value):
-    """A message whose sender is proven."""
+    """A message whose sender is authenticated."""
 
     uuid: UUID
     """The sender."""
     sequence: int
-    """Higher in each message of a sender, so that recorded ones have no effect."""
+    """The sender's wall clock in microseconds, and unique among its messages."""
 
 
 class Wait(Sealed):
-    """A member can be called through this hub."""
+    """Registers a member at a hub, so that it can be called there."""
+
+    nonce: bytes | None = None
+    """Identifies the hub that the request is meant for; None from an older member."""
 
 
 class CallMember(Sealed):
@@ -87,7 +102,15 @@ class CallMember(Sealed):
     target: Target
     ticket: bytes
     port: int
-    """Of the caller's mailbox."""
+    """The port of the caller's mailbox."""
+    nonce: bytes | None = None
+
+
+class Invite(Sealed):
+    """A member waits for a new machine that has a code with this number."""
+
+    number: int
+    nonce: bytes | None = None
 
 
 class Ring(Sealed):
@@ -108,16 +131,13 @@ class Seen(Sealed):
     """`host:port`."""
 
 
-class Invite(Sealed):
-    """A member waits for a new machine that has a code with this number."""
-
-    number: int
-
-
 class JoinByCode(Value):
     """A new machine has a code with this number."""
 
     number: int
+
+
+Request = Wait | CallMember | Invite
 
 
 class HubSealing(Protocol):
@@ -153,6 +173,8 @@ def encode(message: Sealed | JoinByCode | bytes, sealing: HubSealing | None = No
     else:
         assert sealing is not None, "all other messages are sealed"
         kind, content = _content(message)
+        if isinstance(message, Request) and message.nonce is not None:
+            content += bytes((kind,)) + message.nonce
         content = sealing.seal(message.uuid.bytes + message.sequence.to_bytes(8) + content)
     return MAGIC + bytes((kind,)) + len(content).to_bytes(2) + content
 
@@ -173,51 +195,66 @@ def _content(message: Sealed) -> tuple[HubMessage, bytes]:
 
 
 def content_size(head: bytes) -> int:
-    """Return the length of the content that follows the first octets. Raises ProtocolError: no such message."""
+    """Return the length of the content that follows a header. Raises ProtocolError if the header is invalid."""
     size = int.from_bytes(head[5:HEAD_SIZE])
-    if len(head) != HEAD_SIZE or not head.startswith(MAGIC) or size > LONGEST:
+    if len(head) != HEAD_SIZE or not head.startswith(MAGIC) or size > MAX_CONTENT:
         raise ProtocolError("a connection that begins like a relayed one, but is none")
     return size
 
 
 def decode(data: bytes, sealing: HubSealing) -> Sealed | JoinByCode | bytes:
-    """Return a message; see `encode`. Raises ProtocolError: it is malformed, or its sender is not proven."""
+    """Return a message; see `encode`. Raises ProtocolError if it is malformed, or its sender is not a member."""
     size = content_size(data[:HEAD_SIZE])
     kind, content = data[4], data[HEAD_SIZE:]
     if len(content) != size:
-        raise ProtocolError(f"a message to a hub has {len(content)} octets, not {size}")
-    if kind == HubMessage.ANSWER:
-        return Fields(content, "an answer to a hub").take(TICKET_SIZE)
-    if kind == HubMessage.JOIN:
-        return JoinByCode(Fields(content, "a new machine's message to a hub").number(1))
+        raise ProtocolError(f"a relay message has {len(content)} bytes, not {size}")
     if kind not in _READERS:
-        raise ProtocolError(f"a message to a hub has the unknown kind {kind}")
-    opened = sealing.open(content)
+        raise ProtocolError(f"a relay message has the unknown kind {kind}")
+    opened = content if kind in (HubMessage.ANSWER, HubMessage.JOIN) else sealing.open(content)
     if opened is None:
-        raise ProtocolError("a message to or from a hub that is not from the member that it names")
-    fields = Fields(opened, "a message to or from a hub")
-    return _READERS[kind](UUID(bytes=fields.take(16)), fields.number(8), fields)
+        raise ProtocolError("a relay message that is not from the member that it names")
+    fields = Fields(opened, "a relay message")
+    message = _READERS[kind](fields)
+    if fields.left:
+        raise ProtocolError(f"a relay message has {fields.left} surplus bytes")
+    return message
 
 
-def _read_call(uuid: UUID, sequence: int, fields: Fields) -> CallMember:
-    callee, target = UUID(bytes=fields.take(16)), _target(fields)
-    return CallMember(uuid, sequence, callee, target, fields.take(TICKET_SIZE), fields.number(2))
+def _read_call(fields: Fields) -> CallMember:
+    sender, callee, target = _sender(fields), UUID(bytes=fields.take(16)), _target(fields)
+    ticket, port = fields.take(TICKET_SIZE), fields.number(2)
+    return CallMember(*sender, callee, target, ticket, port, _nonce(fields, HubMessage.CALL))
 
 
-def _read_ring(uuid: UUID, sequence: int, fields: Fields) -> Ring:
-    ticket, target, caller = fields.take(TICKET_SIZE), _target(fields), UUID(bytes=fields.take(16))
-    port = fields.number(2)
-    return Ring(uuid, sequence, ticket, target, caller, port, _text(fields))
+def _read_ring(fields: Fields) -> Ring:
+    sender, ticket, target = _sender(fields), fields.take(TICKET_SIZE), _target(fields)
+    caller, port = UUID(bytes=fields.take(16)), fields.number(2)
+    return Ring(*sender, ticket, target, caller, port, _address(fields, _ADDRESS))
 
 
-_READERS: dict[int, Callable[[UUID, int, Fields], Sealed]] = {
-    HubMessage.WAIT: lambda uuid, sequence, _: Wait(uuid, sequence),
+_READERS: dict[int, Callable[[Fields], Sealed | JoinByCode | bytes]] = {
+    HubMessage.WAIT: lambda fields: Wait(*_sender(fields), _nonce(fields, HubMessage.WAIT)),
     HubMessage.CALL: _read_call,
     HubMessage.RING: _read_ring,
-    HubMessage.SEEN: lambda uuid, sequence, fields: Seen(uuid, sequence, _text(fields)),
-    HubMessage.INVITE: lambda uuid, sequence, fields: Invite(uuid, sequence, fields.number(1)),
+    HubMessage.ANSWER: lambda fields: fields.take(TICKET_SIZE),
+    HubMessage.SEEN: lambda fields: Seen(*_sender(fields), _address(fields, _ADDRESS_AND_PORT)),
+    HubMessage.INVITE: lambda fields: Invite(
+        *_sender(fields), fields.number(1), _nonce(fields, HubMessage.INVITE)
+    ),
+    HubMessage.JOIN: lambda fields: JoinByCode(fields.number(1)),
 }
-"""The sealed messages, with what reads each after uuid and sequence."""
+
+
+def _sender(fields: Fields) -> tuple[UUID, int]:
+    return UUID(bytes=fields.take(16)), fields.number(8)
+
+
+def _nonce(fields: Fields, kind: HubMessage) -> bytes | None:
+    if not fields.left:
+        return None
+    if fields.number(1) != kind:
+        raise ProtocolError("a relay message was sealed as another kind")
+    return fields.take(NONCE_SIZE)
 
 
 def _target(fields: Fields) -> Target:
@@ -227,8 +264,8 @@ def _target(fields: Fields) -> Target:
     return Target(number)
 
 
-def _text(fields: Fields) -> str:
-    try:
-        return fields.take(fields.left).decode("ascii")
-    except UnicodeDecodeError:
-        raise ProtocolError("an address that is not ASCII") from None
+def _address(fields: Fields, form: re.Pattern[bytes]) -> str:
+    text = fields.take(fields.left)
+    if len(text) > _MAX_ADDRESS or not form.fullmatch(text):
+        raise ProtocolError("a relay message with an invalid address")
+    return text.decode()

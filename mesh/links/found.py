@@ -6,6 +6,7 @@
                                                                                        └─ no ───► a connection
     sighted    etcd, a hub or mDNS names a node ──► ask it by datagram (`Referrals`) ── an answer ──► met
                                                                                      └─ none ───────► a connection
+               (without waiting for the answer if its TCP port is out of reach, too, and a hub can relay)
                a beacon of a plain ZRE node ──► a connection
 
 The announcer calls `met` and the methods after it; all other reports come to `sighted`, through `Runtime`. A node on
@@ -43,6 +44,8 @@ if TYPE_CHECKING:
 _log = logging.getLogger(__name__)
 _GREETED = 256
 """Most peers that are greeted from a new address; others notice it within a minute."""
+_MAX_HUB_QUERIES = 32
+"""Lost nodes that hubs are asked about at the same time; others wait for their next retry."""
 _FORGEABLE = frozenset({"beacon", "etcd"})
 """Media whose goodbyes are checked in an open mesh, because they may be forged."""
 
@@ -73,12 +76,19 @@ class FoundNodes(AnnouncementListener):
         self._loop = asyncio.get_running_loop()
         self._reach_checks = ReachChecks(self._checked)
         self._referrals: Referrals | None = None
+        self._port_checks = ReachChecks(self._port_checked)
+        self._silent: dict[UUID, Sighting] = {}
+        """The reported nodes whose port is being checked because they do not answer datagrams."""
+        self._hub_queries: dict[UUID, asyncio.Task[None]] = {}
         self._timer = EarliestTimer(self._due)
 
     def close(self) -> None:
         """Ask and check no more nodes."""
         self._reach_checks.close()
+        self._port_checks.close()
         self._timer.cancel()
+        for task in self._hub_queries.values():
+            task.cancel()
 
     # -- reports of media
 
@@ -123,6 +133,8 @@ class FoundNodes(AnnouncementListener):
             from covey.discovery.announce.referrals import Referrals
 
             self._referrals = Referrals(announcer, phase_of(self._config.uuid))
+        if sighting.via != "beacon" and not announcer.knows(uuid, now) and not announcer.has_met(uuid):
+            links.arrivals.announced(uuid)
         is_asked = self._referrals.take(sighting, now)
         announcer.transmit()
         self._timer.set(self._referrals.next_timeout(now))
@@ -135,12 +147,43 @@ class FoundNodes(AnnouncementListener):
         silent: list[Sighting] = []
         with contained("nodes that others told of"):
             silent = referrals.handle_timeout(now)
+            for sighting, place in referrals.to_check(now):
+                self._silent[sighting.uuid] = sighting
+                self._port_checks.check(sighting.uuid, place, place.port)
         for sighting in silent:
             with contained("a node that others told of"):
                 self.links.sighted(sighting)
         with contained("questions to nodes that others told of"):
             self.links.announcer.transmit()
         self._timer.set(referrals.next_timeout(now))
+
+    def _port_checked(self, uuid: UUID, failure: OSError | None) -> None:
+        """Handle whether a silent node accepts connections. If not, it needs a hub, whatever becomes of datagrams."""
+        links, sighting = self.links, self._silent.pop(uuid, None)
+        if sighting is None or uuid in links.table.records or self._referrals is None:
+            return
+        if failure is None:
+            self._referrals.accepts_connections(uuid)
+        elif links.relays is None or not links.relays.hubs:
+            if isinstance(failure, ConnectionRefusedError):
+                links.arrivals.settle(uuid)
+        elif not links.announcer.has_met(uuid):
+            self._call(sighting, failure)
+        elif uuid not in self._hub_queries and len(self._hub_queries) < _MAX_HUB_QUERIES:
+            task = asyncio.create_task(self._call_if_at_hub(sighting, failure), name="query of hubs")
+            self._hub_queries[uuid] = task
+            task.add_done_callback(lambda _: self._hub_queries.pop(uuid))
+
+    async def _call_if_at_hub(self, sighting: Sighting, failure: OSError) -> None:
+        """Connect to a lost node only if a hub knows it, as most lost nodes have ended."""
+        with contained("a lost node"):
+            if await self.links.open().ways.is_at_hub(sighting.uuid):
+                self._call(sighting, failure)
+
+    def _call(self, sighting: Sighting, failure: OSError) -> None:
+        if sighting.uuid not in self.links.table.records:
+            self.links.open().ways.not_reached(sighting.uuid, failure)
+            self.links.sighted(sighting)
 
     # -- announcements
 
@@ -160,6 +203,7 @@ class FoundNodes(AnnouncementListener):
         else:
             is_reached = is_here(place.host)
             if not table.met(uuid, advertisement, place, now, where.via, is_reached=is_reached).is_ready:
+                links.arrivals.announced(uuid)
                 self._reach_checks.check(uuid, place, advertisement.port)
         if (record := table.records.get(uuid)) is not None:
             record.place = where
@@ -191,7 +235,7 @@ class FoundNodes(AnnouncementListener):
             self.links.settle()
         else:
             self.links.reach(uuid)
-            self.links.ways.failures[uuid] = failure
+            self.links.ways.not_reached(uuid, failure)
 
     def moved(self, uuid: UUID, advertisement: Advertisement, place: Place) -> None:
         """Handle the new address of a peer."""

@@ -1,236 +1,359 @@
-"""Connects to peers directly or, where that fails, lets them connect, or goes through a hub that both reach."""
+"""Chooses the path of each connection to a peer: direct, called back, or relayed by a hub that both reach.
+
+Every connection to a peer is dialed here, and gets the same socket options whichever path wins.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import socket
-from collections.abc import Callable, Coroutine, Iterable
+from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
+from itertools import islice
 from typing import TYPE_CHECKING, Any, TypeAlias
 from uuid import UUID
 
+from msgspec.structs import replace
+
 from covey.bounded import BoundedTable
+from covey.discovery.relay.client import Hub
+from covey.discovery.relay.sockets import first_connected
 from covey.discovery.relay.wire import Target
 from covey.endpoint import parse_tcp
-from covey.transports.lookup import SocketAddress
+from covey.transports.tcp import DEAD_PATH, WATCHED_PATH, TcpTransport
 from covey.transports.transport import ListeningSocket, StreamOptions, StreamTransport
 from covey.unexpected import contained
 
 from ..diagnosis import why_unreached
 from ..headers import HEADER_HUB
-from ..peer import Peer
-from ..peers.record import LinkState, PeerRecord, PeerState
+from ..peers.actions import Evidence
+from ..peers.record import LinkState, PeerState
 
 if TYPE_CHECKING:
     from covey.discovery.relay.client import RelayClient
 
+    from ..peers.table import PeerTable
+    from .arrivals import Arrivals
     from .callback import Callbacks
 
-_DIRECT = 0.3
-"""Seconds that a direct connection gets before a hub is asked, too."""
+_HEAD_START = 0.3
+"""Seconds that a direct connection gets before the peer is called, too."""
 _FIRST_RETRY, _LAST_RETRY = 10.0, 600.0
-"""Seconds until the direct way is tried again, doubled each time up to a maximum."""
-_MOST_FAILURES = 1000
-_MOST_HUBS = 4
+"""Seconds until the direct path is tried again, doubled each time up to a maximum."""
+_MAX_FAILURES = 1000
+_MAX_HUBS = 4
 """Hubs among the peers through which others are called."""
-_REACHED_BY = 1.2
+_REACHED_WITHIN = 1.2
 """Seconds within which a node is usually reached after it was announced."""
-_SHORT = 5.0
+_SHORT_LIVED = 5.0
 """A direct connection that ended sooner may lead to another machine with the same private address."""
 
-
-_Way: TypeAlias = Callable[[], Coroutine[Any, Any, tuple[socket.socket, str]]]
-"""Returns a connection, and the address of the hub; empty without one."""
+_Dial: TypeAlias = Callable[[], Coroutine[Any, Any, socket.socket]]
+_Connection: TypeAlias = tuple[socket.socket, Hub | None]
+"""A socket, and the hub that it leads to, if any."""
 
 
 class RelayedWays:
-    """The connections of a node that may go through hubs.
+    """The paths of a node's connections.
 
     Args:
         client: returns what calls through hubs; None if relaying is forbidden, or no hub was used yet.
-        peers: returns the peers, of which some may be further hubs.
+        connect_again: called with a peer that can be reached directly now, and which connection to replace.
         callbacks: lets peers connect; None if that is forbidden.
-        connect_again: called with a peer that can be reached directly now, and which connection to make anew.
 
     Attributes:
-        via: the address of the hub through which each relayed peer is reached.
         failures: why the last attempt to connect to a node failed; a TimeoutError if nothing answered.
     """
 
     def __init__(
         self,
         client: Callable[[], RelayClient | None],
-        peers: Callable[[], Iterable[Peer]],
+        table: PeerTable,
+        arrivals: Arrivals,
         connect_again: Callable[[UUID, Target], None],
         callbacks: Callbacks | None,
     ) -> None:
-        self.callbacks = callbacks
-        self.client = client
-        self._peers = peers
-        self.via: dict[UUID, str] = {}
-        self.failures: BoundedTable[UUID, OSError] = BoundedTable(_MOST_FAILURES)
+        self.failures: BoundedTable[UUID, OSError] = BoundedTable(_MAX_FAILURES)
+        self._client = client
+        self._table = table
+        self._arrivals = arrivals
         self._connect_again = connect_again
+        self._callbacks = callbacks
+        self._indirect: dict[tuple[UUID, Target], Hub | None] = {}
+        """The connections that were not made directly, each with its hub, or None if it was called back."""
         self._retries: dict[tuple[UUID, Target], asyncio.Task[None]] = {}
-        self._soon = asyncio.Event()
+        self._network_changed = asyncio.Event()
 
-    def hubs_among_peers(self) -> list[SocketAddress]:
-        """Return the addresses of some peers that are hubs."""
-        found: list[SocketAddress] = []
-        for peer in self._peers():
-            port = peer.headers.get(HEADER_HUB, "")
-            if port.isdecimal() and peer.endpoint.startswith("tcp://"):
-                host = parse_tcp(peer.endpoint, for_bind=False).host
-                if "%" not in host:
-                    found.append((socket.AF_INET6 if ":" in host else socket.AF_INET, (host, int(port))))
-        return found[:_MOST_HUBS]
+    def transport(self, uuid: UUID, target: Target, direct: StreamTransport) -> StreamTransport:
+        """Return a transport that connects to a peer by `direct`, or by calling it."""
+        return _PeerTransport(self, uuid, target, direct)
 
-    def unreached(self, records: Iterable[PeerRecord]) -> dict[str, str]:
+    # -- the present paths
+
+    def relay_of(self, uuid: UUID, target: Target) -> Hub | None:
+        """Return the hub that forwards a connection; None if there is none, or it is the peer itself."""
+        hub = self._indirect.get((uuid, target))
+        return None if hub is None or hub.uuid == uuid else hub
+
+    def relay_name(self, uuid: UUID, own: UUID) -> str:
+        """Return the name or address of a node other than `own` that forwards connections to a peer; else ""."""
+        for target in Target:
+            hub = self.relay_of(uuid, target)
+            if hub is not None and hub.uuid != own:
+                record = None if hub.uuid is None else self._table.records.get(hub.uuid)
+                return (record.name if record is not None else "") or hub.host
+        return ""
+
+    def is_remote(self, uuid: UUID) -> bool:
+        """Whether a router or firewall may be in between, which can drop connections without a word."""
+        record = self._table.records.get(uuid)
+        if record is None or record.endpoint.startswith("tipc://"):
+            return False
+        is_near = record.via == "beacon" or record.endpoint.startswith("tcp://127.")
+        return not is_near or (uuid, Target.MAILBOX) in self._indirect
+
+    def unreached(self) -> dict[str, str]:
         """Return why nodes that were announced cannot be reached, by endpoint."""
-        client, now = self.client(), asyncio.get_running_loop().time()
+        client, now = self._client(), asyncio.get_running_loop().time()
         has_hub = client is not None and bool(client.hubs)
         return {
             one.endpoint: why_unreached(one.endpoint, self.failures.get(one.uuid), has_hub=has_hub)
-            for one in records
+            for one in self._table.records.values()
             if one.state is PeerState.SIGHTED
             and (one.uuid in self.failures or one.link is LinkState.UP)
-            and now > one.met_at + _REACHED_BY
+            and now > one.met_at + _REACHED_WITHIN
         }
 
-    def transport(self, uuid: UUID, target: Target, usual: StreamTransport) -> StreamTransport:
-        """Return a transport that connects to a peer by `usual`, or through a hub."""
-        return _RelayedTransport(self, uuid, target, usual)
-
-    def relayed(self, uuid: UUID, target: Target, relay: str, dial: Callable[[], Any]) -> None:
-        """Note that a connection goes through a hub, and try the direct way again from time to time."""
-        if not relay.startswith("127."):  # this node's own hub
-            self.via[uuid] = relay
-        self.direct(uuid, target)
-        task = asyncio.create_task(self._retry(uuid, target, dial), name="direct way to a relayed peer")
-        self._retries[uuid, target] = task
-
-    def direct(self, uuid: UUID, target: Target) -> None:
-        """Stop to try the direct way, because it works, or the connection has ended."""
-        task = self._retries.pop((uuid, target), None)
-        if task is not None:
-            task.cancel()
-
-    async def _retry(self, uuid: UUID, target: Target, dial: Callable[[], Any]) -> None:
-        pause = _FIRST_RETRY
-        with contained("a relayed peer"):
-            while True:
-                self._soon.clear()
-                try:
-                    async with asyncio.timeout(pause):
-                        await self._soon.wait()
-                except TimeoutError:
-                    pause = min(2 * pause, _LAST_RETRY)
-                try:
-                    (await dial()).close()
-                except OSError:
-                    continue
-                self._retries.pop((uuid, target), None)
-                self.via.pop(uuid, None)
-                if (client := self.client()) is not None:
-                    client.reached(uuid)
-                self._connect_again(uuid, target)
-                return
-
     def network_changed(self) -> None:
-        """Try the direct ways now."""
-        if (client := self.client()) is not None:
+        """Try the direct paths now."""
+        if (client := self._client()) is not None:
             client.network_changed()
-        self._soon.set()
+        self._network_changed.set()
 
     def forget(self, uuid: UUID) -> None:
         """Forget a peer that is gone."""
-        self.via.pop(uuid, None)
         for target in Target:
-            self.direct(uuid, target)
+            self._forget_path(uuid, target)
 
     def close(self) -> None:
-        """Try no more."""
+        """Stop trying the direct paths."""
         for task in self._retries.values():
             task.cancel()
 
+    def _forget_path(self, uuid: UUID, target: Target) -> None:
+        self._indirect.pop((uuid, target), None)
+        if (task := self._retries.pop((uuid, target), None)) is not None:
+            task.cancel()
 
-class _RelayedTransport:
-    """Implements `StreamTransport`."""
+    # -- dialing
 
-    def __init__(self, ways: RelayedWays, uuid: UUID, target: Target, usual: StreamTransport) -> None:
-        self._ways = ways
-        self._uuid = uuid
-        self._door = target
-        self._usual = usual
-        self._connected_at = -_SHORT
-        """When a connection without a hub was made last, loop time."""
-        self._was_direct = False
-        """Whether the peer could be connected to."""
+    def not_reached(self, uuid: UUID, failure: OSError) -> None:
+        """Record that a node accepts no direct connection, so that it is called without delay."""
+        self.failures[uuid] = failure
+        if (client := self._client()) is not None:
+            client.not_reached(uuid)
 
-    async def listen(self, endpoint: str, options: StreamOptions) -> list[ListeningSocket]:
-        return await self._usual.listen(endpoint, options)
+    async def dial(
+        self, uuid: UUID, target: Target, direct: _Dial, *, distrust_direct: bool
+    ) -> tuple[socket.socket, bool]:
+        """Return a connection by the path that works first, and whether that is the direct one.
 
-    def check(self, endpoint: str, *, for_bind: bool) -> str:
-        return self._usual.check(endpoint, for_bind=for_bind)
+        Args:
+            distrust_direct: give the head start to the call instead.
+        """
+        client, direct_failed = self._client(), asyncio.Event()
+        if distrust_direct or uuid in self.failures or (client is not None and client.is_out_of_reach(uuid)):
+            direct_failed.set()
 
-    def prepare(self, sock: socket.socket, options: StreamOptions) -> None:
-        self._usual.prepare(sock, options)
-
-    def peer_address(self, sock: socket.socket) -> str:
-        return self._usual.peer_address(sock)
-
-    async def dial(self, endpoint: str, options: StreamOptions) -> socket.socket:
-        """Connect by the way that works first; the direct one has a start."""
-        failures = self._ways.failures
-        try:
-            sock = await self._dial(endpoint, options)
-        except asyncio.CancelledError:
-            failures[self._uuid] = TimeoutError()
-            raise
-        except OSError as error:
-            failures[self._uuid] = error
-            raise
-        failures.pop(self._uuid, None)
-        return sock
-
-    async def _dial(self, endpoint: str, options: StreamOptions) -> socket.socket:
-        client, callbacks = self._ways.client(), self._ways.callbacks
-        if callbacks is None:
-            return await self._usual.dial(endpoint, options)
-        others = [] if client is None else self._ways.hubs_among_peers()
-        from covey.discovery.relay.client import first_connected
-
-        clock, has_failed = asyncio.get_running_loop().time, asyncio.Event()
-        was_in_vain = client is not None and client.is_out_of_reach(self._uuid)
-        if was_in_vain or clock() - self._connected_at < _SHORT:
-            has_failed.set()
-
-        async def connect() -> tuple[socket.socket, str]:
+        async def connect() -> tuple[socket.socket, tuple[bool, Hub | None]]:
+            if distrust_direct and client is not None:
+                await asyncio.sleep(_HEAD_START)
             try:
-                if has_failed.is_set():
-                    await asyncio.sleep(_DIRECT)
-                sock = await self._usual.dial(endpoint, options)
-                self._was_direct = True
-                return sock, ""
+                return await direct(), (True, None)
             except OSError:
-                has_failed.set()
+                direct_failed.set()
                 raise
 
-        async def later(way: _Way) -> tuple[socket.socket, str]:
+        async def call() -> tuple[socket.socket, tuple[bool, Hub | None]]:
             with suppress(TimeoutError):
-                async with asyncio.timeout(_DIRECT):
-                    await has_failed.wait()
-            return await way()
+                async with asyncio.timeout(_HEAD_START):
+                    await direct_failed.wait()
+            try:
+                sock, hub = await self._call(uuid, target)
+            except OSError:
+                if direct_failed.is_set():
+                    self._arrivals.settle(uuid)
+                raise
+            return sock, (False, hub)
 
-        ways = [connect()]
-        if not self._was_direct:
-            ways.append(later(lambda: callbacks.call(self._uuid, self._door)))
-        if client is not None and (client.hubs or others):
-            ways.append(later(lambda: client.call(self._uuid, self._door, others)))
-        sock, relay = await first_connected(ways)
-        if relay and client is not None:
-            client.not_reached(self._uuid)
-            self._ways.relayed(self._uuid, self._door, relay, lambda: self._usual.dial(endpoint, options))
-        else:
-            self._connected_at = clock()
-            self._ways.direct(self._uuid, self._door)
+        try:
+            sock, (is_direct, hub) = await first_connected([connect(), call()])
+        except OSError as error:
+            self.failures[uuid] = error
+            self._arrivals.settle(uuid)
+            raise
+        self.failures.pop(uuid, None)
+        self._arrivals.progressed(uuid)
+        self._forget_path(uuid, target)
+        if not is_direct and uuid in self._table.records:
+            self._add_indirect(uuid, target, hub, direct)
+        return sock, is_direct
+
+    def _add_indirect(self, uuid: UUID, target: Target, hub: Hub | None, direct: _Dial) -> None:
+        self._indirect[uuid, target] = hub
+        if (client := self._client()) is not None and self.relay_of(uuid, target) is not None:
+            client.not_reached(uuid)
+            retrying = self._retry_direct(uuid, target, direct)
+            self._retries[uuid, target] = asyncio.create_task(retrying, name="direct path to a relayed peer")
+
+    async def _call(
+        self,
+        uuid: UUID,
+        target: Target,
+        timeout: float | None = None,
+        ringing: Callable[[], None] = lambda: None,
+    ) -> _Connection:
+        """Ask a peer for a connection, through hubs and by datagram; `timeout` is for the latter.
+
+        Raises:
+            OSError: as `RelayClient.call`.
+        """
+        callbacks, client = self._callbacks, self._client()
+        if callbacks is None:
+            raise ConnectionRefusedError("relaying is forbidden")
+
+        async def by_datagram() -> _Connection:
+            return await callbacks.call(uuid, target, timeout), None
+
+        if client is None:
+            return await by_datagram()
+        return await first_connected(
+            [client.call(uuid, target, self._hubs_among_peers(), ringing), by_datagram()]
+        )
+
+    def _hubs_among_peers(self) -> list[Hub]:
+        hubs = (
+            (record.uuid, parse_tcp(record.endpoint, for_bind=False).host, int(port))
+            for record in self._table.ready()
+            if (port := record.headers.get(HEADER_HUB, "")).isdecimal()
+            and len(port) <= len("65535")
+            and int(port) < 1 << 16
+            and record.endpoint.startswith("tcp://")
+            and "%" not in record.endpoint
+            and self.relay_of(record.uuid, Target.MAILBOX) is None
+        )
+        return [
+            Hub((socket.AF_INET6 if ":" in host else socket.AF_INET, (host, port)), uuid=uuid)
+            for uuid, host, port in islice(hubs, _MAX_HUBS)
+        ]
+
+    async def _retry_direct(self, uuid: UUID, target: Target, direct: _Dial) -> None:
+        """Try the direct path from time to time, and move a relayed connection to it once it works."""
+        pause = _FIRST_RETRY
+        with contained("a relayed peer"):
+            while True:
+                self._network_changed.clear()
+                try:
+                    async with asyncio.timeout(pause):
+                        await self._network_changed.wait()
+                except TimeoutError:
+                    pause = min(2 * pause, _LAST_RETRY)
+                with suppress(OSError):
+                    (await direct()).close()
+                    break
+            del self._retries[uuid, target]
+            if (client := self._client()) is not None:
+                client.reached(uuid)
+            self._connect_again(uuid, target)
+
+    # -- probing
+
+    async def is_at_hub(self, uuid: UUID) -> bool:
+        """Whether a node is registered at one of this node's hubs, even if it does not answer now."""
+        if (client := self._client()) is None:
+            return False
+        try:
+            sock, _ = await client.call(uuid, Target.MAILBOX)
+        except OSError as error:
+            return isinstance(error, ConnectionAbortedError)
+        sock.close()
+        return True
+
+    async def probe(
+        self,
+        uuid: UUID,
+        probe_port: Callable[[], Awaitable[Evidence]],
+        timeout: float,
+        accepted: Callable[[], None],
+    ) -> Evidence:
+        """Probe a silent peer by the path of its connection. Implements `ProbeRoute`.
+
+        What answers at the address of a peer behind NAT is a router, or another machine. So such a peer is called
+        instead, and its registration at a hub, which its kernel keeps alive, takes the place of its open port.
+        """
+        if (uuid, Target.MAILBOX) not in self._indirect:
+            found = await probe_port()
+            has_moved = found is Evidence.REFUSED and await self.is_at_hub(uuid)
+            return Evidence.ACCEPTS if has_moved else found
+        loop = asyncio.get_running_loop()
+        ends_at = loop.time() + timeout
+        try:
+            while (record := self._table.records.get(uuid)) is not None and record.is_evasive:
+                with suppress(ConnectionAbortedError):
+                    sock, _ = await self._call(uuid, Target.MAILBOX, timeout, accepted)
+                    sock.close()
+                    return Evidence.GREETS
+                accepted()
+                await asyncio.sleep(_HEAD_START)
+        except OSError:
+            # A hub that does not know the peer proves nothing: either of them may be reconnecting.
+            await asyncio.sleep(ends_at - loop.time())
+        return Evidence.SILENT
+
+
+class _PeerTransport:
+    """Dials one connection to a peer, and again after each loss. Implements `StreamTransport`."""
+
+    def __init__(self, ways: RelayedWays, uuid: UUID, target: Target, direct: StreamTransport) -> None:
+        self._ways = ways
+        self._uuid = uuid
+        self._target = target
+        self._direct = direct
+        self._direct_since = -_SHORT_LIVED
+        """When the last direct connection was made, loop time."""
+
+    async def listen(self, endpoint: str, options: StreamOptions) -> list[ListeningSocket]:
+        return await self._direct.listen(endpoint, options)
+
+    def check(self, endpoint: str, *, for_bind: bool) -> str:
+        return self._direct.check(endpoint, for_bind=for_bind)
+
+    def prepare(self, sock: socket.socket, options: StreamOptions) -> None:
+        self._direct.prepare(sock, options)
+
+    def peer_address(self, sock: socket.socket) -> str:
+        return self._direct.peer_address(sock)
+
+    async def dial(self, endpoint: str, options: StreamOptions) -> socket.socket:
+        clock = asyncio.get_running_loop().time
+        sock, is_direct = await self._ways.dial(
+            self._uuid,
+            self._target,
+            lambda: self._direct.dial(endpoint, options),
+            distrust_direct=clock() < self._direct_since + _SHORT_LIVED,
+        )
+        if is_direct:
+            self._direct_since = clock()
+        if sock.family in (socket.AF_INET, socket.AF_INET6):
+            is_watched = not is_direct or self._ways.is_remote(self._uuid)
+            try:
+                TcpTransport().prepare(sock, _watched(options) if is_watched else options)
+            except OSError:
+                sock.close()
+                raise
         return sock
+
+
+def _watched(options: StreamOptions) -> StreamOptions:
+    """Return options that find a dead path within seconds. A user timeout overrides keepalive, so it shrinks, too."""
+    return replace(options, **WATCHED_PATH, tcp_maxrt=min(options.tcp_maxrt, 1000 * DEAD_PATH))

@@ -64,13 +64,14 @@ class NodeTopicHost(TopicHost):
         await self._wait_for_discovery()
 
     def subscribing_peers(self) -> Collection[UUID]:
-        return self._links.table.subscribers()
+        # Nodes that are not reached yet may subscribe, too.
+        return [*self._links.table.subscribers(), *self._links.arrivals.expected()]
 
     def announce_publishing(self) -> None:
         self._links.announce(is_silent=False)
 
     def announce_subscribing(self, *, subscribes: bool) -> None:
-        self._links.announce(has_no_subscriptions=not subscribes)
+        self._links.announce_subscribing(subscribes=subscribes)
 
     def watch_silent_peers(self, *, enabled: bool) -> None:
         self._links.publishers.watch_all(enabled=enabled)

@@ -70,6 +70,7 @@ class PeerExchange:
         self._sighted = sighted
         self._asks_hubs = asks_hubs
         self._sources: list[GossipSource] = []
+        self._peers: set[UUID] = set()
         self._planned: dict[UUID, asyncio.TimerHandle] = {}
         self._near: dict[UUID, str] = {}
         """Hubs on the same link; if there are any, only these are asked."""
@@ -78,11 +79,13 @@ class PeerExchange:
         self._running: set[asyncio.Task[None]] = set()
 
     def use(self, source: GossipSource) -> None:
-        """Publish peers through a source from now on."""
+        """Publish peers through a source from now on, and let it report the other nodes again."""
         self._sources.append(source)
+        source.is_missing = lambda uuid: uuid not in self._peers
 
     def entered(self, peer: Peer) -> None:
         """Publish a peer unless it soon registers itself; ask it for others if it is a hub."""
+        self._peers.add(peer.uuid)
         if self._asks_hubs and HEADER_HUB in peer.headers:
             places = self._near if peer.via == "beacon" else self._far
             places[peer.uuid] = f"{peer.endpoint.rpartition(':')[0]}:{peer.headers[HEADER_HUB]}"
@@ -93,6 +96,7 @@ class PeerExchange:
 
     def exited(self, uuid: UUID) -> None:
         """Stop publishing a peer, and ask another hub in its place."""
+        self._peers.discard(uuid)
         self._cancel(uuid)
         for source in self._sources:
             source.unshare(uuid)

@@ -21,6 +21,7 @@ from ..medium import Medium, Surroundings
 
 if TYPE_CHECKING:
     from ..config import Discover, NodeConfig
+    from ..links.arrivals import Arrivals
     from ..peer import Peer
     from .gossip import PeerExchange
 
@@ -113,6 +114,12 @@ class Sources:
         """Stop the exchange of peers."""
         if self._exchange is not None:
             await self._exchange.close()
+
+    def expect_seeds(self, arrivals: Arrivals) -> None:
+        """Expect the first nodes from each medium that asks seeds or hubs."""
+        for source in self._in_use:
+            if (synced := getattr(source, "synced", None)) is not None and not synced.done():
+                arrivals.expect_seed(synced)
 
     @property
     def farewell(self) -> float:

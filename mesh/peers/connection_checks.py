@@ -5,7 +5,8 @@
     a goodbye that may be forged ──┐                ┌── an answer ──► all is well
     a new address of the peer    ──┼──► PING ──► wait ── no answer, but other signs of life ──► connect again
     a lost address of this node  ──┤                └── no sign of life ──► the failure detector decides
-    a long silence               ──┘
+    a long silence               ──┤
+    a router in between          ──┘
 """
 
 from __future__ import annotations
@@ -33,6 +34,9 @@ _NOT_BACK = 10.0
 _QUIET, _UNCONFIRMED = 15.0, 0.1
 """Seconds without a message after which a connection is tested, as it may be dead although its peer is alive. The
 second value applies while messages of the application are unconfirmed; if the peer is lost, these are undelivered."""
+_REMOTE_CHECK = 2.0
+"""Intervals between checks of a connection to a remote peer. Its messages come on another connection, so they do not
+show that ours still works after a NAT has forgotten it, or has a new address."""
 
 
 class CheckedLinks(Protocol):
@@ -102,7 +106,13 @@ class ConnectionChecks:
             return min(record.answer_by, record.link_since + _NOT_BACK)
         if record.answer_by < inf or not record.speaks_covey or record.link is not LinkState.UP:
             return record.answer_by
-        return record.message_at + (_QUIET if record.session.is_confirmed else _UNCONFIRMED)
+        due = record.message_at + (_QUIET if record.session.is_confirmed else _UNCONFIRMED)
+        if not record.is_remote:
+            return due
+        checked_at = (
+            record.link_since if record.checked_at == inf else max(record.checked_at, record.link_since)
+        )
+        return min(due, checked_at + _REMOTE_CHECK * max(1.0, record.interval or 0.0))
 
     def look(self, record: PeerRecord, now: float) -> None:
         """Act on a missing answer, and test a connection that has been quiet for long."""

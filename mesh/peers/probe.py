@@ -21,8 +21,9 @@ import asyncio
 import errno
 import socket
 from collections import OrderedDict
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from functools import partial
 from typing import Self
 from uuid import UUID
 
@@ -46,6 +47,8 @@ _RECHECKS = (0.01, 0.05, 0.2, 0.5)
 """Seconds before further attempts at a port that closes connections: a dying process may release its port last."""
 _NO_DESCRIPTORS = 1.0
 """Seconds until the next attempt if this process has no free descriptors, which says nothing about the peer."""
+_GREETING_START = b"\xff"
+"""The first byte of ZMTP. A port that also takes relay messages waits for it before it greets."""
 _KEEPALIVE = {"idle": 1, "interval": 1, "count": 4}
 """Seconds, seconds, number: how long a machine may be silent after it accepted a connection."""
 
@@ -91,8 +94,9 @@ async def _listen(line: socket.socket) -> Evidence | None:
     try:
         line.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
         keep_alive(line, **_KEEPALIVE)
+        line.send(_GREETING_START)
     except OSError:
-        return None  # macOS sets no options once the peer has reset the connection
+        return None  # The peer has reset the connection.
     try:
         async with asyncio.timeout(_HELD):
             said = await asyncio.get_running_loop().sock_recv(line, 1)
@@ -172,14 +176,27 @@ class _Attempts:
         line.close()
 
 
+ProbeRoute = Callable[
+    [UUID, Callable[[], Awaitable[Evidence]], float, Callable[[], None]], Awaitable[Evidence]
+]
+"""Probes a peer, given a function that probes its port, and `patience` and `accepted` as for `probe`."""
+
+
 class Prober:
     """Probes a limited number of peers at the same time; further ones wait for their turn.
 
     Args:
         report: called with each result; a probe may report ACCEPTS first and its final result later.
+        route: chooses how to probe a peer; by default at its port.
     """
 
-    def __init__(self, tasks: asyncio.TaskGroup, report: Callable[[UUID, Evidence], None]) -> None:
+    def __init__(
+        self,
+        tasks: asyncio.TaskGroup,
+        report: Callable[[UUID, Evidence], None],
+        route: ProbeRoute = lambda _uuid, probe_port, _patience, _accepted: probe_port(),
+    ) -> None:
+        self._route = route
         self._tasks = tasks
         self._report = report
         self._running: dict[UUID, asyncio.Task[None]] = {}
@@ -234,13 +251,12 @@ class Prober:
             self.probe(following, endpoint, patience)
 
     async def _probe(self, uuid: UUID, endpoint: str, patience: float) -> None:
-        found = Evidence.SILENT
+        found, accepted = Evidence.SILENT, partial(self._take_accepted, uuid)
+        probe_port = partial(probe, endpoint, patience, accepted, partial(self._is_renewed, uuid))
         with contained("a probe of a peer"):
             while True:
                 try:
-                    found = await probe(
-                        endpoint, patience, lambda: self._take_accepted(uuid), lambda: self._is_renewed(uuid)
-                    )
+                    found = await self._route(uuid, probe_port, patience, accepted)
                     break
                 except OSError:
                     await asyncio.sleep(_NO_DESCRIPTORS)

@@ -89,6 +89,8 @@ class PeerRecord:
         # the connection
         self.link = LinkState.NONE
         self.link_since = now
+        self.is_remote = False
+        """Whether a router or firewall is in between, which may drop the connection without a word."""
         self.tried: set[str] = set()
         self.awaits_hello = False
         """Whether it was a peer before it was connected, and its HELLO has not arrived yet."""

@@ -54,7 +54,7 @@ class PeerSession:
         self.number = number
         self.mark = _NUMBER.pack(number)
         self._sent = FIRST_SEQUENCE - 1
-        self._count = self._last_content = 0
+        self._count = self._confirmed = self._last_content = 0
         self._questions = self._answers = 0
         self._asked = (0, 0, 0)
         self._told = self._heard_of = 0
@@ -148,7 +148,7 @@ class PeerSession:
             self.doubtful = None
         question, count, told = self._asked
         if self._answers == question:
-            self._heard_of = told
+            self._heard_of, self._confirmed = told, count
             if count >= self._last_content:
                 self._last_content = 0
         return self._answers
@@ -157,6 +157,11 @@ class PeerSession:
     def unconfirmed(self) -> int:
         """Number of the application's messages that the peer has not confirmed."""
         return self._told - self._heard_of
+
+    @property
+    def in_flight(self) -> int:
+        """Number of messages of any kind that the peer has not confirmed."""
+        return self._count - self._confirmed
 
     @property
     def is_confirmed(self) -> bool:

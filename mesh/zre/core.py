@@ -438,6 +438,8 @@ class ZreCore:
         record.headers = MappingProxyType(dict(hello.headers))
         record.status = hello.status
         record.told = size
+        if record.interval is None:  # Announcements state it, too, and older nodes only there.
+            record.has_no_subscriptions = hello.has_no_subscriptions
         record.groups = {group for group in hello.groups if self._permits(record, Join, group)}
 
     def _proven_key(self, uuid: UUID, hello: Hello) -> bytes | None:
@@ -471,7 +473,9 @@ class ZreCore:
         if not is_new or not self._accepts(record, message):
             return
         match message:
-            case Ping():
+            case Ping(has_no_subscriptions=flag):
+                if flag is not None:
+                    record.has_no_subscriptions = flag
                 self._outbound.send(record, PingOk())
             case PingOk():
                 if record.session.answered() >= record.question:
@@ -542,6 +546,10 @@ class ZreCore:
             return False
         self._outbound.tell_all(Leave, group)
         return True
+
+    def set_subscribing(self, *, subscribes: bool) -> None:
+        """State whether this node subscribes to any topic, so that publishers know whether to wait for it."""
+        self._outbound.set_subscribing(subscribes=subscribes)
 
     def repeat_joins(self) -> None:
         """Send our groups to connected nodes again, as they may accept them now."""

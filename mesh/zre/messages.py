@@ -27,6 +27,9 @@ Every message is a first frame and, for WHISPER and SHOUT, content frames::
 Numbers are in network order. Octets after the last field are ignored, as in Zyre. So covey can add two numbers to
 HELLO, session u32 and heard u32, and the session to other messages between covey nodes. Source: RFC 36, "TCP Protocol
 Grammar"; Zyre's zre_msg for 8 to 10.
+
+HELLO, after its two numbers, and PING, before the session, may have one more byte: 1 if the sender subscribes to no
+topic, else 0. Peers that receive no announcements learn it in this way.
 """
 
 from __future__ import annotations
@@ -69,6 +72,7 @@ class Hello(Value):
     """Number of the session that starts with this HELLO, different for each; 0 from a plain ZRE node."""
     heard: int = 0
     """Number of the receiver's session, from its HELLO; 0 if the sender has not received that."""
+    has_no_subscriptions: bool = False
 
 
 class WhisperMessage(Value):
@@ -108,6 +112,8 @@ class Ping(Value):
     """Asks for a sign of life."""
 
     id: ClassVar[int] = 6
+    has_no_subscriptions: bool | None = None
+    """None unless it has changed."""
 
 
 class PingOk(Value):
@@ -190,7 +196,7 @@ def _encode_hello(hello: Hello) -> bytes:
     parts += [bytes((hello.status,)), _string(hello.name), _U32.pack(len(hello.headers))]
     parts += [_string(name) + _longstr(value) for name, value in hello.headers.items()]
     if hello.session:
-        parts.append(_SESSION.pack(hello.session, hello.heard))
+        parts.append(_SESSION.pack(hello.session, hello.heard) + b"\1" * hello.has_no_subscriptions)
     return b"".join(parts)
 
 
@@ -204,6 +210,8 @@ def _encode_fields(message: Message) -> bytes:
             return _string(group) + bytes((status,))
         case Elect(group=group, challenger=uuid) | Leader(group=group, leader=uuid):
             return _string(group) + _string(uuid)
+        case Ping(has_no_subscriptions=flag) if flag is not None:
+            return bytes((flag,))
         case Doubt(uuid=node):
             return node.bytes
         case Vouch(uuid=node, age=age):
@@ -225,7 +233,12 @@ def _decode_hello(fields: Fields) -> Hello:
     status, name = fields.number(1), fields.text()
     headers = {fields.text(): fields.text(4) for _ in range(fields.count(4, MAX_HEADERS))}
     session, heard = (fields.number(4), fields.number(4)) if fields.left >= _SESSION.size else (0, 0)
-    return Hello(endpoint, groups, status, name, headers, session, heard)
+    has_no_subscriptions = bool(session and fields.left and fields.number(1) == 1)
+    return Hello(endpoint, groups, status, name, headers, session, heard, has_no_subscriptions)
+
+
+def _decode_ping(fields: Fields) -> Ping:
+    return Ping(fields.number(1) == 1 if fields.left in (1, 1 + _U32.size) else None)
 
 
 _DECODERS: dict[int, Callable[[Fields, tuple[bytes, ...]], Message]] = {
@@ -234,7 +247,7 @@ _DECODERS: dict[int, Callable[[Fields, tuple[bytes, ...]], Message]] = {
     ShoutMessage.id: lambda fields, content: ShoutMessage(fields.text(), content),
     Join.id: lambda fields, content: Join(fields.text(), fields.number(1)),
     Leave.id: lambda fields, content: Leave(fields.text(), fields.number(1)),
-    Ping.id: lambda fields, content: Ping(),
+    Ping.id: lambda fields, content: _decode_ping(fields),
     PingOk.id: lambda fields, content: PingOk(),
     Elect.id: lambda fields, content: Elect(fields.text(), fields.text()),
     Leader.id: lambda fields, content: Leader(fields.text(), fields.text()),

@@ -37,6 +37,7 @@ class Outbound:
         self.membership = membership
         self.left = Quarantine(MAX_REMEMBERED)
         """Nodes that said goodbye."""
+        self._has_no_subscriptions = False
         self._sessions = 0
 
     def connected(self) -> Iterator[PeerRecord]:
@@ -127,14 +128,22 @@ class Outbound:
             own.headers_towards(endpoint),
             self._sessions,
             record.session.heard,
+            self._has_no_subscriptions,
         )
         self.send(record, hello)
 
-    def ping(self, record: PeerRecord) -> int:
+    def ping(self, record: PeerRecord, *, has_no_subscriptions: bool | None = None) -> int:
         """Send PING to a peer; return its number."""
         record.is_pinged = True
-        self.send(record, Ping())
+        self.send(record, Ping(has_no_subscriptions))
         return record.session.asked()
+
+    def set_subscribing(self, *, subscribes: bool) -> None:
+        """State whether this node subscribes to any topic, in future HELLOs and to connected covey nodes."""
+        self._has_no_subscriptions = not subscribes
+        for record in self.table.records.values():
+            if record.is_connected and (record.speaks_covey or not record.told):
+                self.ping(record, has_no_subscriptions=not subscribes)
 
     def redial(self, record: PeerRecord) -> None:
         """Replace a broken or dead connection, and continue the session."""

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from covey.tools.nodes import alone_text, open_node, unreached_lines
+from covey.tools.nodes import alone_text, open_node, unreached_lines, wait_for_announced
 from covey.tools.options import MeshCommand, MeshOptions, json_option, mesh_options, wait_option
 from covey.tools.output import on_terminal, write_json, write_line, write_notice
 from covey.tools.reports import peer_fields, peer_line
@@ -38,6 +38,7 @@ def command(options: MeshOptions, wait: float, *, as_json: bool) -> int:
         nonlocal alone, exclusion
         async with node:
             await asyncio.sleep(wait)
+            await wait_for_announced(node)
             found.extend(node.peers())
             alone = alone_text(node)
             unreached.extend(unreached_lines(node) if found else ())

@@ -5,11 +5,11 @@ from __future__ import annotations
 import asyncio
 import os
 import socket
-import time
+from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from covey.discovery.relay.client import connect
-from covey.discovery.relay.hub import read_exactly
+from covey.discovery.relay.sequences import SequenceNumbers
+from covey.discovery.relay.sockets import connect, read_exactly, send_request
 from covey.discovery.relay.wire import CallAnswer, Invite, JoinByCode, encode
 from covey.discovery.seeds import seed_endpoint
 from covey.endpoint import parse_tcp
@@ -39,7 +39,7 @@ class SeedSeat:
     def __init__(self, seed: str, trust: Trust) -> None:
         self.seed = seed
         self._uuid, self._sealing = trust.new_id(), trust.requests()
-        self._sequence = 0
+        self._sequence = SequenceNumbers()
 
     async def offer(self, number: int) -> socket.socket:
         """Wait at the seed under a number; return the connection after the seed has accepted that.
@@ -48,9 +48,10 @@ class SeedSeat:
             NumberTaken: choose another one.
             SeedRefused: the seed does not accept it.
         """
-        self._sequence = max(self._sequence + 1, time.time_ns() // 1000)
-        request = encode(Invite(self._uuid, self._sequence, number), self._sealing)
-        sock, verdict = await _ask(self.seed, request)
+        sock, verdict = await _ask(
+            self.seed,
+            lambda nonce: encode(Invite(self._uuid, self._sequence(), number, nonce), self._sealing),
+        )
         if verdict == CallAnswer.WAITING:
             return sock
         sock.close()
@@ -69,7 +70,7 @@ async def join_at(seed: str, number: int) -> socket.socket:
     Raises:
         SeedRefused: nobody does, or the seed cannot be reached.
     """
-    sock, verdict = await _ask(seed, encode(JoinByCode(number)))
+    sock, verdict = await _ask(seed, lambda _nonce: encode(JoinByCode(number)))
     if verdict == CallAnswer.JOINED:
         return sock
     sock.close()
@@ -78,8 +79,8 @@ async def join_at(seed: str, number: int) -> socket.socket:
     )
 
 
-async def _ask(seed: str, request: bytes) -> tuple[socket.socket, int]:
-    """Send a request to a seed; return the connection, and the first byte of the answer."""
+async def _ask(seed: str, request: Callable[[bytes], bytes]) -> tuple[socket.socket, int]:
+    """Send a request to a seed; return the connection, and the answer."""
     address = parse_tcp(seed_endpoint(seed), for_bind=False)
     error: Exception | None = None
     try:
@@ -93,8 +94,7 @@ async def _ask(seed: str, request: bytes) -> tuple[socket.socket, int]:
                 try:
                     sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
                     keep_alive(sock, idle=_KEEP_ALIVE, interval=_KEEP_ALIVE)
-                    await asyncio.get_running_loop().sock_sendall(sock, request)
-                    return sock, (await read_exactly(sock, 1))[0]
+                    return sock, await send_request(sock, request)
                 except BaseException:
                     sock.close()
                     raise

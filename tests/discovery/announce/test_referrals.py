@@ -22,6 +22,7 @@ class Told:
         self.speaker = Speaker(air, number)
         self.referrals = Referrals(self.speaker.announcer, phase)
         self.connects: list[tuple[float, UUID]] = []
+        self.checks: list[UUID] = []
 
     @property
     def record(self) -> Sighting:
@@ -38,6 +39,7 @@ class Told:
             self.air.pass_time(0.05)
             silent = self.referrals.handle_timeout(self.air.now)
             self.connects += [(self.air.now, sighting.uuid) for sighting in silent]
+            self.checks += [sighting.uuid for sighting, _ in self.referrals.to_check(self.air.now)]
             self.air.settle()
 
 
@@ -51,7 +53,7 @@ def test_who_is_told_of_is_asked_where_its_mailbox_is_and_three_datagrams_do() -
     assert [place.host for place in b.speaker.announcer.beyond()] == ["10.0.0.1"]
     assert a.speaker.announcer.is_beyond(b.speaker.uuid)
     a.pass_time(3.0)
-    assert (a.connects, a.referrals.next_timeout(air.now)) == ([], float("inf"))
+    assert (a.connects, a.checks, a.referrals.next_timeout(air.now)) == ([], [], float("inf"))
 
 
 def test_both_may_be_told_at_once_and_who_is_known_is_not_asked_again() -> None:
@@ -178,3 +180,18 @@ def test_members_of_a_crowd_do_not_all_ask_a_newcomer_at_once() -> None:
     for member in members:
         member.pass_time(0.2)
     assert len(newcomer.speaker.peers) == 9
+
+
+def test_a_node_that_answered_before_is_connected_to_if_only_tcp_passes_now() -> None:
+    air = Air()
+    a, b = Told(air, 1), Told(air, 2)
+    assert a.take(b.record)
+    a.pass_time(2.0)
+    a.speaker.announcer.forget(b.speaker.uuid, air.now)
+    air.lost = lambda _: True
+    assert a.take(b.record)
+    a.pass_time(0.3)
+    assert a.checks == [b.speaker.uuid]
+    a.referrals.accepts_connections(b.speaker.uuid)
+    a.pass_time(3.0)
+    assert [uuid for _, uuid in a.connects] == [b.speaker.uuid]

@@ -4,14 +4,17 @@ from __future__ import annotations
 
 import asyncio
 import socket
+from contextlib import ExitStack
 from itertools import count
 from uuid import UUID
 
 import pytest
 
 from covey.discovery.relay import client, switchboard
-from covey.discovery.relay.client import RelayClient
-from covey.discovery.relay.hub import RelayHub, read_exactly
+from covey.discovery.relay.answers import Answers
+from covey.discovery.relay.client import Hub, RelayClient
+from covey.discovery.relay.hub import RelayHub
+from covey.discovery.relay.sockets import read_exactly
 from covey.discovery.relay.wire import Target, Unsealed
 
 
@@ -51,23 +54,31 @@ class Network:
         self.ports = [self.port]
 
     def _send(self, client, data):
-        self.members[client].hub_said(self.place, data)
+        member = self.members[client]
+        member.handle_message(member.hubs[0], data)
 
     def join(self, number, *, is_open):
         """Return a member; others reach its mailbox only if it is open."""
-        port = Port(lambda sock: member.accept(sock) if is_open else sock.close())
-        self.ports.append(port)
+        answers = Answers()
+        port = Port(answers.accept)
+        self.ports += [port, answers]
+        number_of_port = port.number if is_open else 1
         member = RelayClient(
-            UUID(int=number), Unsealed(), lambda: port.number, lambda *call: self.taken.put_nowait(call)
+            UUID(int=number),
+            Unsealed(),
+            lambda: number_of_port,
+            lambda *call: self.taken.put_nowait(call),
+            answers,
         )
         self.members[name := b"%d" % number] = member
-        self.relay.heard(name, member.hub_found(self.place), "127.0.0.1:5")
+        hub = member.add_hub(self.place, self.relay.nonce)
+        self.relay.handle_message(name, member.registration(hub), f"127.0.0.1:{number}")
         return member
 
 
 @pytest.fixture
 def patience():
-    return switchboard.PATIENCE
+    return switchboard.RING_TIMEOUT
 
 
 @pytest.fixture
@@ -86,11 +97,11 @@ async def test_a_call_is_answered_directly_where_possible_and_else_by_the_relay(
     caller, _ = network.join(1, is_open=is_open), network.join(2, is_open=False)
     sock, relay = await caller.call(UUID(int=2), Target.TOPICS, [])
     other, target, address = await network.taken.get()
-    assert (relay, target, address) == ("" if is_open else "127.0.0.1", Target.TOPICS, "127.0.0.1")
+    assert (relay, target, address) == (None if is_open else caller.hubs[0], Target.TOPICS, "127.0.0.1")
     with sock, other:
         await asyncio.get_running_loop().sock_sendall(sock, b"hello")
         assert await read_exactly(other, 5) == b"hello"
-    assert caller.seen == {network.place: "127.0.0.1:5"}
+    assert caller.seen_at == ("127.0.0.1:1",)
 
 
 async def test_a_caller_that_was_out_of_reach_is_answered_by_the_relay_at_once(network, monkeypatch):
@@ -108,21 +119,54 @@ async def test_a_caller_that_was_out_of_reach_is_answered_by_the_relay_at_once(n
     assert not callee.is_out_of_reach(UUID(int=1))
 
 
-@pytest.mark.integration
-async def test_a_member_that_no_hub_knows_is_refused_at_once(network):
+async def test_a_member_that_no_hub_knows_is_refused(network):
     caller = network.join(1, is_open=True)
-    dead = socket.AF_INET, ("127.0.0.1", 1)
-    async with asyncio.timeout(2):
-        with pytest.raises(ConnectionRefusedError):
-            await caller.call(UUID(int=7), Target.MAILBOX, [dead])
+    dead = Hub((socket.AF_INET, ("127.0.0.1", 1)))
+    with pytest.raises(ConnectionRefusedError):
+        await caller.call(UUID(int=7), Target.MAILBOX, [dead])
 
 
 @pytest.mark.integration
 @pytest.mark.parametrize("patience", [0.2])
 async def test_a_callee_that_does_not_answer_is_there_all_the_same(network):
     caller, callee = network.join(1, is_open=True), network.join(2, is_open=True)
-    callee.hub_said = lambda *_: None
+    callee.handle_message, rings = lambda *_: None, []
     with pytest.raises(ConnectionAbortedError):
-        await caller.call(UUID(int=2), Target.MAILBOX, [])
-    assert await caller.is_there(UUID(int=2))
-    assert not await caller.is_there(UUID(int=3))
+        await caller.call(UUID(int=2), Target.MAILBOX, ringing=lambda: rings.append(True))
+    assert rings
+
+
+async def test_a_hub_whose_nonce_is_unknown_states_it(network):
+    caller, _ = network.join(1, is_open=False), network.join(2, is_open=False)
+    caller.hubs.clear()
+    sock, hub = await caller.call(UUID(int=2), Target.MAILBOX, [Hub(network.place)])
+    other, *_ = await network.taken.get()
+    with sock, other:
+        assert hub.address == network.place
+
+
+@pytest.mark.parametrize("is_open", [True, False])
+async def test_no_socket_is_closed_while_the_loop_watches_it(network, is_open, monkeypatch):
+    caller, _ = network.join(1, is_open=is_open), network.join(2, is_open=False)
+    watched, close, found = asyncio.get_running_loop()._selector.get_map(), socket.socket.close, []
+    monkeypatch.setattr(
+        socket.socket, "close", lambda sock: (found.append(sock.fileno() in set(watched)), close(sock))
+    )
+    for _ in range(3):
+        sock, _ = await caller.call(UUID(int=2), Target.TOPICS)
+        sock.close()
+        (await network.taken.get())[0].close()
+    assert not any(found)
+
+
+async def test_strangers_at_the_mailbox_do_not_keep_a_call_from_being_answered(network):
+    caller, _ = network.join(1, is_open=True), network.join(2, is_open=False)
+    with ExitStack() as strangers:
+        for _ in range(100):
+            strangers.enter_context(socket.create_connection(("127.0.0.1", network.ports[1].number))).send(
+                b"CVL\1"
+            )
+            await asyncio.sleep(0)
+        sock, hub = await caller.call(UUID(int=2), Target.TOPICS)
+    with sock, (await network.taken.get())[0]:
+        assert hub is None

@@ -5,11 +5,15 @@ from __future__ import annotations
 import asyncio
 import os
 import socket
+import time
 from uuid import UUID
 
 import pytest
 
-from covey.discovery.relay.hub import RelayHub, read_exactly
+from covey.discovery.relay import hub as hub_module
+from covey.discovery.relay import passing
+from covey.discovery.relay.hub import RelayHub
+from covey.discovery.relay.sockets import read_exactly
 from covey.discovery.relay.wire import (
     CallAnswer,
     CallMember,
@@ -26,13 +30,24 @@ from covey.discovery.relay.wire import (
 
 OWN, CALLER, CALLEE = (UUID(int=number) for number in (1, 2, 3))
 
+LATER = int(time.time() + 86400) * 1_000_000
+"""The sequence of a request without a nonce must be a time after the start of the hub."""
+
+
+class Revocable(Unsealed):
+    is_revoked = False
+
+    def open(self, data):
+        return None if self.is_revoked else data
+
 
 class Hub:
     def __init__(self):
+        self.sealing = Revocable()
         self.sent, self.taken = asyncio.Queue(), []
         self.relay = RelayHub(
             OWN,
-            Unsealed(),
+            self.sealing,
             lambda: 7,
             lambda client, data: self.sent.put_nowait((client, decode(data, Unsealed()))),
             lambda *call: self.taken.append(call),
@@ -55,15 +70,16 @@ class Hub:
 @pytest.fixture
 async def hub():
     hub = Hub()
-    hub.relay.heard(b"callee", encode(Wait(CALLEE, 1), Unsealed()), "10.0.0.3:700")
+    hub.relay.handle_message(b"callee", encode(Wait(CALLEE, 1), Unsealed()), "10.0.0.3:700")
     assert await hub.sent.get() == (b"callee", Seen(OWN, 7, "10.0.0.3:700"))
     yield hub
     hub.relay.close()
+    await asyncio.sleep(0.01)
     for one in (*hub.open, *(sock for sock, *_ in hub.taken)):
         one.close()
 
 
-async def joined(hub, sequence=1):
+async def joined(hub, sequence=LATER):
     ticket = os.urandom(16)
     calling = await hub.connect(
         encode(CallMember(CALLER, sequence, CALLEE, Target.TOPICS, ticket, 5000), Unsealed())
@@ -83,7 +99,7 @@ async def test_what_one_end_sends_the_other_gets_both_ways(hub):
         sending = asyncio.create_task(loop.sock_sendall(source, data))
         assert await read_exactly(target, len(data)) == data
         await sending
-    assert hub.relay.octets == 2 * len(data)
+    assert hub.relay.forwarded == 2 * len(data)
 
 
 async def test_when_one_end_closes_so_does_the_other(hub):
@@ -94,7 +110,7 @@ async def test_when_one_end_closes_so_does_the_other(hub):
 
 async def test_a_call_for_the_hub_itself_is_taken(hub):
     calling = await hub.connect(
-        encode(CallMember(CALLER, 1, OWN, Target.MAILBOX, bytes(16), 5000), Unsealed())
+        encode(CallMember(CALLER, LATER, OWN, Target.MAILBOX, bytes(16), 5000), Unsealed())
     )
     assert await read_exactly(calling, 1) == bytes((CallAnswer.JOINED,))
     ((_, target, address),) = hub.taken
@@ -130,7 +146,7 @@ async def test_a_new_machine_is_joined_with_the_member_that_invites_it(hub):
         bytes((CallAnswer.WAITING,)),
         bytes((CallAnswer.JOINED,)),
     )
-    inviting = await hub.connect(encode(Invite(CALLER, 1, 69), Unsealed()))
+    inviting = await hub.connect(encode(Invite(CALLER, LATER, 69), Unsealed()))
     assert await read_exactly(inviting, 1) == waiting
     assert await read_exactly(await hub.connect(encode(JoinByCode(70))), 1) == bytes((CallAnswer.UNKNOWN,))
     joining = await hub.connect(encode(JoinByCode(69)))
@@ -141,11 +157,84 @@ async def test_a_new_machine_is_joined_with_the_member_that_invites_it(hub):
         assert await read_exactly(target, 7) == b"welcome"
 
 
+async def test_a_recorded_call_to_the_hub_itself_is_refused(hub):
+    call = encode(CallMember(CALLER, 1, OWN, Target.MAILBOX, bytes(16), 5000, hub.relay.nonce), Unsealed())
+    assert await read_exactly(await hub.connect(call), 1) == bytes((CallAnswer.JOINED,))
+    assert await read_exactly(await hub.connect(call), 1) == bytes((CallAnswer.UNKNOWN,))
+
+
+async def test_a_request_that_was_recorded_at_another_hub_is_refused(hub):
+    invite = encode(Invite(CALLER, LATER, 69, b"x" * 16), Unsealed())
+    sock = await hub.connect(invite + invite)
+    expected = bytes((CallAnswer.WRONG_NONCE,)) + hub.relay.nonce + bytes((CallAnswer.UNKNOWN,))
+    assert await read_exactly(sock, len(expected)) == expected
+
+
+async def test_a_waiting_call_follows_the_callee_to_its_new_connection_and_ends_with_the_last_one(hub):
+    call = CallMember(CALLER, 1, CALLEE, Target.TOPICS, bytes(16), 5000, hub.relay.nonce)
+    calling = await hub.connect(encode(call, Unsealed()))
+    assert await read_exactly(calling, 1) == bytes((CallAnswer.WAITING,))
+    hub.relay.handle_message(b"moved", encode(Wait(CALLEE, 2), Unsealed()), "10.0.0.4:700")
+    sent = [await hub.sent.get() for _ in range(3)]
+    assert [client for client, message in sent if isinstance(message, Ring)] == [b"callee", b"moved"]
+    for place in ("10.0.0.3:700", "10.0.0.4:700"):
+        hub.relay.handle_disconnect(place)
+    assert await read_exactly(calling, 1) == bytes((CallAnswer.UNKNOWN,))
+
+
+async def test_the_last_bytes_arrive_although_the_receiver_writes_after_the_sender_has_closed(hub):
+    calling, answering = await joined(hub)
+    loop, data = asyncio.get_running_loop(), os.urandom(1 << 20)
+
+    async def send_and_close():
+        await loop.sock_sendall(calling, data)
+        calling.shutdown(socket.SHUT_WR)
+
+    sending, received = asyncio.create_task(send_and_close()), b""
+    while more := await loop.sock_recv(answering, 20_000):
+        received += more
+        await loop.sock_sendall(answering, b"ack")
+    await sending
+    assert received == data
+
+
+@pytest.mark.parametrize("cause", ["revoked", "dead"])
+async def test_a_pair_is_closed_when_its_member_is_revoked_or_an_end_is_dead(hub, cause, monkeypatch):
+    monkeypatch.setattr(hub_module, "_CHECK_INTERVAL", 0.01)
+    ends = await joined(hub)
+    hub.sealing.is_revoked = cause == "revoked"
+    monkeypatch.setattr(passing, "is_unheard", lambda _: cause == "dead")
+    for one in ends:
+        assert await asyncio.get_running_loop().sock_recv(one, 1) == b""
+
+
+async def invited(hub, sequence):
+    inviting = await hub.connect(encode(Invite(CALLER, sequence, sequence, hub.relay.nonce), Unsealed()))
+    if await read_exactly(inviting, 1) != bytes((CallAnswer.WAITING,)):
+        return None
+    joining = await hub.connect(encode(JoinByCode(sequence)))
+    for one in (inviting, joining):
+        await read_exactly(one, 1)
+    return inviting, joining
+
+
+async def test_invitations_count_towards_the_limit_of_their_member(hub):
+    assert sum([await invited(hub, number) is not None for number in range(80)]) == 64
+
+
+@pytest.mark.parametrize("limit", [("_JOINING_TIMEOUT", 0.01), ("_MAX_JOINING_BYTES", 3)])
+async def test_a_pair_with_a_stranger_is_limited(hub, limit, monkeypatch):
+    monkeypatch.setattr(hub_module, *limit)
+    inviting, joining = await invited(hub, 1)
+    joining.send(b"too much" * (limit[0] == "_MAX_JOINING_BYTES"))
+    assert await asyncio.get_running_loop().sock_recv(inviting, 1) == b""
+
+
 async def test_a_member_that_is_gone_invites_nobody(hub):
-    inviting = await hub.connect(encode(Invite(CALLER, 1, 69), Unsealed()))
+    inviting = await hub.connect(encode(Invite(CALLER, LATER, 69), Unsealed()))
     await read_exactly(inviting, 1)
     inviting.close()
-    again = await hub.connect(encode(Invite(CALLEE, 1, 69), Unsealed()))
+    again = await hub.connect(encode(Invite(CALLEE, 2, 69), Unsealed()))
     while await read_exactly(again, 1) == bytes((CallAnswer.BUSY,)):
-        again = await hub.connect(encode(Invite(CALLEE, len(hub.open), 69), Unsealed()))
+        again = await hub.connect(encode(Invite(CALLEE, 2 + len(hub.open), 69), Unsealed()))
     assert await read_exactly(await hub.connect(encode(JoinByCode(69))), 1) == bytes((CallAnswer.JOINED,))

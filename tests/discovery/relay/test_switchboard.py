@@ -1,68 +1,64 @@
-"""Which calls a hub joins, and its limits."""
+"""Which requests a hub accepts, where it rings a member, and its limits."""
 
 from __future__ import annotations
 
-from itertools import count
+import random
 from uuid import UUID
 
-from covey.discovery.relay.switchboard import MOST_OF_ONE, MOST_WAITING, PATIENCE, Switchboard
-from covey.discovery.relay.wire import CallAnswer, CallMember, Target, Wait
+from covey.discovery.relay.sequences import ReplayWindow
+from covey.discovery.relay.switchboard import MAX_PAIRS, MAX_PAIRS_PER_MEMBER, Switchboard
+from covey.discovery.relay.wire import UNKNOWN_NONCE, Invite, Wait
 
-CALLEE = UUID(int=99)
-_sequences = count(1)
-
-
-def board():
-    found = Switchboard()
-    assert found.wait(Wait(CALLEE, next(_sequences)), b"client", "10.0.0.9:1")
-    return found
+MEMBER, NONCE, STARTED = UUID(int=99), b"n" * 16, 1000.0
 
 
-def call(caller=1, callee=CALLEE, ticket=None):
-    sequence = next(_sequences)
-    return CallMember(
-        UUID(int=caller), sequence, callee, Target.MAILBOX, ticket or sequence.to_bytes(16), 5000
-    )
+def test_a_request_is_accepted_once_whatever_its_kind():
+    board = Switchboard(NONCE)
+    assert board.admit(Wait(MEMBER, 5, NONCE), STARTED)
+    assert not board.admit(Wait(MEMBER, 5, NONCE), STARTED)
+    assert not board.admit(Invite(MEMBER, 5, 69, NONCE), STARTED)
 
 
-def test_a_call_rings_its_callee_and_the_answer_gets_the_callers_connection():
-    hub, request = board(), call()
-    assert hub.call(request, "caller", 0.0) == b"client"
-    assert hub.answer(request.ticket) == (request.uuid, "caller")
-    assert hub.answer(request.ticket) is None
+def test_a_request_for_another_hub_is_refused():
+    board = Switchboard(NONCE)
+    assert not board.admit(Wait(MEMBER, 5, b"x" * 16), STARTED)
+    assert not board.admit(Wait(MEMBER, 6, UNKNOWN_NONCE), STARTED)
 
 
-def test_a_callee_that_does_not_wait_or_has_left_is_unknown():
-    hub = board()
-    assert hub.call(call(callee=UUID(int=5)), "c", 0.0) is CallAnswer.UNKNOWN
-    hub.leave("10.0.0.9:1")
-    assert hub.call(call(), "c", 0.0) is CallAnswer.UNKNOWN
+def test_a_request_without_a_nonce_must_be_newer_than_the_hub_unless_its_sender_is_registered():
+    board = Switchboard(NONCE)
+    assert not board.admit(Invite(MEMBER, 999_000_000, 69), STARTED)
+    assert board.admit(Invite(UUID(int=1), 1_001_000_000, 69), STARTED)
+    assert board.admit(Wait(MEMBER, 5), STARTED)
+    board.register(MEMBER, b"client", "10.0.0.9:1")
+    assert board.admit(Invite(MEMBER, 6, 69), STARTED)
 
 
-def test_recorded_requests_have_no_effect():
-    hub, request = board(), call()
-    assert hub.call(request, "c", 0.0) is not CallAnswer.UNKNOWN
-    assert hub.call(request, "again", 0.0) is CallAnswer.UNKNOWN
-    assert not hub.wait(Wait(request.uuid, request.sequence), b"thief", "10.0.0.8:1")
+def test_requests_may_overtake_each_other_but_none_counts_twice():
+    rng, window, accepted = random.Random(1), ReplayWindow(10), []
+    for start in range(0, 2000, 20):
+        batch = rng.sample(range(start, start + 20), 20)
+        accepted += [
+            one for one in batch + rng.choices(range(start + 20), k=20) if window.accept(MEMBER, one)
+        ]
+    assert sorted(accepted) == list(range(2000))
 
 
-def test_calls_that_nobody_answers_are_given_up():
-    hub = board()
-    hub.call(call(), "c", 10.0)
-    assert hub.handle_timeout(10.0 + PATIENCE - 0.1) == []
-    assert hub.handle_timeout(10.0 + PATIENCE) == ["c"]
+def test_a_member_stays_registered_while_one_of_its_connections_lasts():
+    board = Switchboard(NONCE)
+    board.register(MEMBER, b"first", "10.0.0.9:1")
+    board.register(MEMBER, b"second", "10.0.0.9:2")
+    assert board.client_of(MEMBER) == b"second"
+    assert board.unregister("10.0.0.9:2") == [MEMBER]
+    assert board.client_of(MEMBER) == b"first"
+    board.unregister("10.0.0.9:1")
+    assert board.client_of(MEMBER) is None
 
 
 def test_a_member_and_all_members_have_limits():
-    hub = board()
-    for _ in range(MOST_OF_ONE):
-        request = call()
-        hub.call(request, "c", 0.0)
-        hub.answer(request.ticket)
-    assert hub.call(call(), "c", 0.0) is CallAnswer.BUSY
-    for _ in range(MOST_WAITING):
-        assert isinstance(hub.call(call(2), "c", 0.0), bytes)
-    assert hub.call(call(3), "c", 0.0) is CallAnswer.BUSY
-    hub.ended(UUID(int=1))
-    hub.handle_timeout(100.0)
-    assert isinstance(hub.call(call(), "c", 100.0), bytes)
+    board = Switchboard(NONCE)
+    assert sum(board.reserve(MEMBER) for _ in range(100)) == MAX_PAIRS_PER_MEMBER
+    others = sum(board.reserve(UUID(int=number)) for number in range(100, 2000))
+    assert others == MAX_PAIRS - MAX_PAIRS_PER_MEMBER
+    board.release(MEMBER)
+    assert board.reserve(MEMBER)

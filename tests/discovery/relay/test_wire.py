@@ -12,6 +12,7 @@ from covey.discovery.relay.wire import (
     Invite,
     JoinByCode,
     Ring,
+    Sealed,
     Seen,
     Target,
     Unsealed,
@@ -29,6 +30,11 @@ MESSAGES = [
     Ring(ONE, 1, bytes(16), Target.MAILBOX, ONE, 5000, "10.1.0.7"),
     Seen(OTHER, 2, "[fe80::1%eth0]:5000"),
     Invite(ONE, 9, 69),
+    Wait(ONE, 7, b"n" * 16),
+    CallMember(ONE, 8, OTHER, Target.TOPICS, bytes(range(16)), 49152, b"n" * 16),
+    Invite(ONE, 9, 69, b"n" * 16),
+    Ring(ONE, 1, bytes(16), Target.MAILBOX, ONE, 5000, "2001:db8::7"),
+    Seen(OTHER, 2, "203.0.113.77:5000"),
     JoinByCode(69),
     bytes(range(16)),
 ]
@@ -39,6 +45,14 @@ def test_messages_are_read_as_they_were_written(message):
     data = encode(message, Unsealed())
     assert decode(data, Unsealed()) == message
     assert content_size(data[:7]) == len(data) - 7
+
+
+@pytest.mark.parametrize("message", [one for one in MESSAGES if isinstance(one, Sealed)])
+def test_no_sealed_message_is_valid_as_another_kind(message):
+    data = encode(message, Unsealed())
+    for kind in set(range(8)) - {data[4]}:
+        with pytest.raises(ProtocolError):
+            decode(data[:4] + bytes((kind,)) + data[5:], Unsealed())
 
 
 def test_damaged_messages_are_refused_and_nothing_else_happens():

@@ -8,6 +8,7 @@ from uuid import UUID
 
 import pytest
 
+from covey.discovery.relay.answers import Answers
 from covey.discovery.relay.wire import Target, encode
 from covey.mesh.links.callback import Callbacks
 
@@ -19,31 +20,34 @@ async def test_the_callee_connects_and_each_end_has_the_connection() -> None:
     taken: asyncio.Queue[tuple[socket.socket, int]] = asyncio.Queue()
     with socket.create_server(("127.0.0.1", 0)) as mailbox:
         mailbox.setblocking(False)
-        callee = Callbacks(lambda *_: False, lambda sock, target, _: taken.put_nowait((sock, target)))
+        callee = Callbacks(
+            lambda *_: False, lambda sock, target, _: taken.put_nowait((sock, target)), Answers()
+        )
 
         def ask(uuid: UUID, ticket: bytes, target: int) -> bool:
             callee.answer(f"tcp://127.0.0.1:{mailbox.getsockname()[1]}", ticket, target)
             return uuid == CALLEE
 
-        caller = Callbacks(ask, lambda *_: None)
+        caller = Callbacks(ask, lambda *_: None, answers := Answers())
         calling = asyncio.create_task(caller.call(CALLEE, Target.TOPICS))
         came, _ = await loop.sock_accept(mailbox)
         other, target = await taken.get()
-        assert caller.accept(came)
-        ours, relay = await calling
-        assert (ours, relay, target) == (came, "", Target.TOPICS)
+        answers.accept(came)
+        ours = await calling
+        assert (ours, target) == (came, Target.TOPICS)
         with ours, other:
             await loop.sock_sendall(other, b"hello")
             assert await loop.sock_recv(ours, 10) == b"hello"
 
 
 async def test_without_a_datagram_or_a_ticket_there_is_no_connection() -> None:
-    calls = Callbacks(lambda *_: False, lambda *_: None)
+    calls = Callbacks(lambda *_: False, lambda *_: None, answers := Answers())
     with pytest.raises(ConnectionRefusedError):
         await calls.call(CALLEE, Target.MAILBOX)
     one, other = socket.socketpair()
     with one, other:
         one.setblocking(False)
         other.sendall(encode(bytes(16)))
-        assert not calls.accept(one)
-        assert one.recv(100) == encode(bytes(16))
+        other.setblocking(False)
+        answers.accept(one)
+        assert await asyncio.get_running_loop().sock_recv(other, 100) == b""

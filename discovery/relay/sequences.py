@@ -1,0 +1,46 @@
+"""Sequence numbers of relay messages, and the replay check for them."""
+
+from __future__ import annotations
+
+import time
+from bisect import insort
+from uuid import UUID
+
+from covey.bounded import BoundedTable
+
+_WINDOW = 10_000_000
+"""Microseconds by which a message may be older than the newest one of its sender."""
+_WINDOW_SIZE = 64
+
+
+class SequenceNumbers:
+    """Issues the wall clock in microseconds, strictly increasing."""
+
+    def __init__(self) -> None:
+        self._last = 0
+
+    def __call__(self) -> int:
+        """Return the next number."""
+        self._last = max(self._last + 1, time.time_ns() // 1000)
+        return self._last
+
+
+class ReplayWindow:
+    """Accepts each sequence number of a sender once.
+
+    A member's requests travel on separate connections and overtake each other, so the order cannot be strict.
+    """
+
+    def __init__(self, max_senders: int) -> None:
+        self._recent: BoundedTable[UUID, list[int]] = BoundedTable(max_senders)
+
+    def accept(self, sender: UUID, sequence: int) -> bool:
+        """Return whether a number is new, and record it."""
+        recent = self._recent.get(sender, [])
+        if recent and (sequence in recent or sequence < recent[-1] - _WINDOW):
+            return False
+        if len(recent) == _WINDOW_SIZE and sequence < recent[0]:
+            return False
+        insort(recent, sequence)
+        self._recent[sender] = recent[-_WINDOW_SIZE:]
+        return True

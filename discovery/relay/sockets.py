@@ -1,0 +1,172 @@
+"""Socket operations that hubs and their clients share."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import socket
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from contextlib import suppress
+from typing import Any, TypeVar
+
+from covey.errors import CoveyError
+from covey.system.sockets import open_socket
+from covey.transports.lookup import SocketAddress
+
+from .wire import HEAD_SIZE, NONCE_SIZE, UNKNOWN_NONCE, CallAnswer, content_size
+
+_log = logging.getLogger(__name__)
+_MAX_UNREAD = 64
+_READ_TIMEOUT = 5.0
+T = TypeVar("T")
+
+
+class Reception:
+    """Reads the first message of accepted connections, which anybody may open.
+
+    If too many are silent, the oldest is closed, so that strangers cannot keep members out.
+
+    Args:
+        handle: gets a connection and its first message. It owns the connection, unless it raises.
+    """
+
+    def __init__(self, handle: Callable[[socket.socket, bytes], Awaitable[None]]) -> None:
+        self._handle = handle
+        self._tasks: set[asyncio.Task[None]] = set()
+        self._unread: dict[socket.socket, asyncio.Task[None]] = {}
+
+    def accept(self, sock: socket.socket) -> None:
+        """Take ownership of a connection."""
+        task = asyncio.create_task(self._serve(sock), name="relay connection")
+        self._tasks.add(task)
+        task.add_done_callback(lambda done: self._finished(done, sock))
+
+    async def _serve(self, sock: socket.socket) -> None:
+        await self._handle(sock, await self.read(sock))
+
+    async def read(self, sock: socket.socket) -> bytes:
+        """Return the next message from an unauthenticated connection; for `handle`, whose task may be cancelled."""
+        task = asyncio.current_task()
+        assert task is not None
+        if len(self._unread) >= _MAX_UNREAD:
+            self._unread.pop(next(iter(self._unread))).cancel()
+        self._unread[sock] = task
+        try:
+            async with asyncio.timeout(_READ_TIMEOUT):
+                return await read_message(sock)
+        finally:
+            self._unread.pop(sock, None)
+
+    def _finished(self, task: asyncio.Task[None], sock: socket.socket) -> None:
+        self._tasks.discard(task)
+        if task.cancelled():
+            sock.close()
+        elif (error := task.exception()) is not None:
+            sock.close()
+            if not isinstance(error, OSError | EOFError | CoveyError):
+                raise error
+            _log.debug("a relay connection: %s", error or type(error).__name__)
+
+    def close(self) -> None:
+        """Close the connections that were not passed on yet."""
+        for task in self._tasks:
+            task.cancel()
+
+
+async def connect(place: SocketAddress) -> socket.socket:
+    """Return a connected, non-blocking socket. Raises OSError if that fails."""
+    family, address = place
+    sock = open_socket(family, socket.SOCK_STREAM)
+    try:
+        await asyncio.get_running_loop().sock_connect(sock, address)
+    except BaseException:
+        sock.close()
+        raise
+    return sock
+
+
+async def send_request(
+    sock: socket.socket, build: Callable[[bytes], bytes], nonce: bytes = UNKNOWN_NONCE
+) -> int:
+    """Send a request to a hub, and return its `CallAnswer`.
+
+    Args:
+        build: returns the request for a hub's nonce. It is called again if the hub states another one.
+
+    Raises:
+        EOFError, OSError: the connection ended.
+    """
+    loop = asyncio.get_running_loop()
+    await loop.sock_sendall(sock, build(nonce))
+    (answer,) = await read_exactly(sock, 1)
+    if answer == CallAnswer.WRONG_NONCE:
+        await loop.sock_sendall(sock, build(await read_exactly(sock, NONCE_SIZE)))
+        (answer,) = await read_exactly(sock, 1)
+    return answer
+
+
+async def send_answer(sock: socket.socket, answer: CallAnswer) -> None:
+    """Send the reply to a request. Raises OSError if the connection broke."""
+    await asyncio.get_running_loop().sock_sendall(sock, bytes((answer,)))
+
+
+async def read_message(sock: socket.socket) -> bytes:
+    """Return the next relay message.
+
+    Raises:
+        ProtocolError: something else arrived.
+        EOFError, OSError: the connection ended.
+    """
+    head = await read_exactly(sock, HEAD_SIZE)
+    return head + await read_exactly(sock, content_size(head))
+
+
+async def read_exactly(sock: socket.socket, size: int) -> bytes:
+    """Return the next `size` bytes. Raises EOFError or OSError if the connection ends before."""
+    loop, data = asyncio.get_running_loop(), b""
+    while len(data) < size:
+        more = await loop.sock_recv(sock, size - len(data))
+        if not more:
+            raise EOFError("the connection ended")
+        data += more
+    return data
+
+
+async def first_connected(
+    attempts: Sequence[Coroutine[Any, Any, tuple[socket.socket, T]]],
+) -> tuple[socket.socket, T]:
+    """Return the result of the first attempt that succeeds, and cancel the others.
+
+    Raises:
+        OSError: all have failed; this is the error of the first one.
+    """
+    tasks = [asyncio.create_task(one) for one in attempts]
+    pending = set(tasks)
+    try:
+        while pending:
+            _, pending = await asyncio.wait(pending, return_when=asyncio.FIRST_COMPLETED)
+            for task in tasks:
+                if task.done() and task.exception() is None:
+                    tasks.remove(task)
+                    return task.result()
+        return tasks[0].result()
+    finally:
+        for task in tasks:
+            abandon(task)
+
+
+def abandon(attempt: asyncio.Future[tuple[socket.socket, T]]) -> None:
+    """Cancel an attempt to connect, and close its connection if it has made one."""
+
+    def close(done: asyncio.Future[tuple[socket.socket, T]]) -> None:
+        if not done.cancelled() and done.exception() is None:
+            done.result()[0].close()
+
+    attempt.add_done_callback(close)
+    attempt.cancel()
+
+
+async def wait_closed(sock: socket.socket) -> None:
+    """Return when the other end closes a connection on which it has nothing to send."""
+    with suppress(OSError):
+        await asyncio.get_running_loop().sock_recv(sock, 1)
