@@ -1,18 +1,25 @@
-"""Chooses who may connect to a broker, and at which ports, as the mesh is protected."""
+"""Decides who may connect to a broker, and at which ports, from the security mode of the mesh."""
 
 from __future__ import annotations
 
 import asyncio
 import logging
-from typing import TYPE_CHECKING
+import ssl
+from collections.abc import AsyncIterator, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager
+from functools import partial
+from typing import TYPE_CHECKING, NamedTuple
 from uuid import UUID
 
 from covey.discovery.mdns import advertise
 from covey.errors import CoveyError, OptionError
 from covey.mesh.peer import Peer
-from covey.mqtt.access import CertifiedGuests, Everybody, SecretPasswords
+from covey.mqtt.access import FORMER_PASSWORDS, CertifiedGuests, Everybody, SecretPasswords
 from covey.security.member_files import member_folder
-from covey.security.secret import Secret
+
+from .advice import printable
+from .listening import listening
+from .nodes import secret_of
 
 if TYPE_CHECKING:
     from covey.mesh.node import Node
@@ -22,25 +29,65 @@ if TYPE_CHECKING:
     from covey.tools.options import MeshOptions
 
 _log = logging.getLogger(__name__)
-_TYPE = "_mqtt._tcp"
-"""By which devices look for a broker (mDNS)."""
+_SERVICE_TYPE = "_mqtt._tcp"
 _NOBODY = UUID(int=0)
+_MAX_WARNED_CLIENTS = 1000
+PLAIN_HAS_NO_EFFECT = (
+    "--plain has no effect: an open mesh has no passwords, and always accepts plain connections"
+)
 
 
-def access_of(node: Node, options: MeshOptions) -> Access:
-    """Return who may connect to the broker of a node.
+class Tls(NamedTuple):
+    """The TLS settings of a command's listeners."""
+
+    context: ssl.SSLContext
+    description: str
+    """Tells the user which certificate clients must trust."""
+
+
+def load_tls(
+    options: MeshOptions, certificate: str | None, key: str | None, host_names: Sequence[str] = ()
+) -> Tls:
+    """Load the given certificate, or this machine's own, which is created if necessary. This blocks.
 
     Raises:
-        OptionError: clients cannot be recognised in a mesh with pinned keys.
+        KeyFileError: a file cannot be used.
     """
-    mode = options.trust.chosen_mode()
-    if mode == "open":
+    from covey.mqtt.tls import fingerprint, own_certificate, server_context
+
+    if certificate is None:
+        certificate, key = own_certificate(member_folder(options.mesh), host_names)
+    context = server_context(certificate, key)
+    return Tls(
+        context, f"the certificate is {certificate}, with SHA-256 fingerprint {fingerprint(certificate)}"
+    )
+
+
+def is_protected(options: MeshOptions) -> bool:
+    """Whether clients need a password."""
+    return options.trust.mode != "open"
+
+
+def access_of(node: Node, options: MeshOptions, former_passwords: float | None = None) -> Access:
+    """Return who may connect to the broker of a node.
+
+    Args:
+        node: the broker's node.
+        options: those of the node.
+        former_passwords: seconds for which the passwords of a replaced secret stay valid; None for the default.
+
+    Raises:
+        OptionError: the mesh has pinned keys, or `former_passwords` is given and it has no secret.
+    """
+    if (secret := secret_of(node)) is not None:
+        grace = FORMER_PASSWORDS if former_passwords is None else former_passwords
+        return SecretPasswords(secret, node.mesh, partial(_warn_of_former, set()), grace)
+    if former_passwords is not None:
+        raise OptionError("former-passwords", "needs a mesh with a secret")
+    if not is_protected(options):
         return Everybody()
-    if mode == "pinned":
+    if options.trust.mode == "pinned":
         raise OptionError("trust", "MQTT clients have no pinned keys; use a secret or an authority")
-    secret = options.trust.choice(options.mesh) if mode == "secret" else None
-    if isinstance(secret, Secret):
-        return SecretPasswords(secret, node.mesh, _warn_of_former)
 
     def permissions_of(key: bytes) -> Permissions | None:
         certificate = node.certificate_of(Peer(_NOBODY, "", "", public_key=key))
@@ -49,64 +96,67 @@ def access_of(node: Node, options: MeshOptions) -> Access:
     return CertifiedGuests(permissions_of)
 
 
-async def listen(
+@asynccontextmanager
+async def mqtt_ports(
     server: MqttServer,
     options: MeshOptions,
     *,
     port: int,
     tls_port: int,
-    certificate: str | None = None,
-    certificate_key: str | None = None,
+    tls: Tls | None,
     plain: bool = False,
     announce: bool | None = None,
-) -> str:
-    """Open the ports: plain TCP for all in an open mesh, and for this machine alone in a protected one.
+) -> AsyncIterator[str]:
+    """Open the ports of a broker; yield a line that says where clients can connect.
 
     Args:
         server: the broker.
-        options: of its node.
-        port: for plain TCP.
+        options: those of its node.
+        port: for plain TCP. In a protected mesh it serves only this machine, unless `plain` is set.
         tls_port: for TLS.
-        certificate: file of the certificate for TLS; None for this machine's own.
-        certificate_key: file of its key, if that is another one.
+        tls: None to leave `tls_port` closed.
         plain: whether other machines may use plain TCP in a protected mesh.
-        announce: whether to announce the port of plain TCP by mDNS; None for in an open mesh that uses mDNS.
-
-    Returns:
-        A line that says where clients can connect.
+        announce: whether to announce `port` by mDNS; None means in an open mesh that uses mDNS.
 
     Raises:
         ResourceError: a port is in use.
-        KeyFileError: the certificate cannot be read.
     """
-    is_open = options.trust.chosen_mode() == "open"
-    if is_open or plain:
-        port = await server.listen(None, port)
-        uses_mdns = not options.discover or "mdns" in options.discover
-        if announce or (announce is None and is_open and uses_mdns):
+    async with AsyncExitStack() as stack:
+        if plain or not is_protected(options):
+            port = await stack.enter_async_context(listening(server.listen, options.interfaces, port))
+            where = f"to port {port}"
+        else:
+            where = f"from this machine to port {await server.listen('localhost', port)}"
+        if announce is None:
+            announce = not is_protected(options) and (not options.discover or "mdns" in options.discover)
+        if announce:
             server.run(_announce(options, port), "mDNS announcement of the MQTT broker")
-        return f"MQTT clients can connect to port {port}"
-    from covey.mqtt.tls import fingerprint, own_certificate, server_context
-
-    port = await server.listen("localhost", port)
-    if certificate is None:
-        certificate, certificate_key = own_certificate(member_folder(options.mesh))
-    encryption = server_context(certificate, certificate_key or certificate)
-    tls_port = await server.listen(None, tls_port, encryption)
-    return (
-        f"MQTT clients can connect to port {tls_port} by TLS, and from this machine to port {port}; "
-        f"the certificate is {certificate}, with SHA-256 fingerprint {fingerprint(certificate)}"
-    )
+        if tls is not None:
+            context = tls.context
+            tls_port = await stack.enter_async_context(
+                listening(
+                    lambda host, number: server.listen(host, number, context), options.interfaces, tls_port
+                )
+            )
+            where = f"to port {tls_port} by TLS, and {where}; {tls.description}"
+        yield f"MQTT clients can connect {where}"
 
 
 async def _announce(options: MeshOptions, port: int) -> None:
     """Announce the broker until cancelled."""
     try:
-        async with advertise(options.name, _TYPE, port, interfaces=options.interfaces):
+        async with advertise(options.name, _SERVICE_TYPE, port, interfaces=options.interfaces):
             await asyncio.Event().wait()
     except CoveyError as error:
         _log.info("devices do not find this MQTT broker by mDNS: %s", error)
 
 
-def _warn_of_former(name: str) -> None:
-    _log.warning("the MQTT client %r uses a password of the former secret; run `covey mqtt password`", name)
+def _warn_of_former(warned: set[int], name: str) -> None:
+    """Warn once for each client; over HTTP, every request is a login."""
+    if hash(name) not in warned and len(warned) < _MAX_WARNED_CLIENTS:
+        warned.add(hash(name))
+        _log.warning(
+            "the client '%s' uses a password of the former secret, which will expire; "
+            "`covey mqtt password` prints the new one",
+            printable(name[:80]),
+        )

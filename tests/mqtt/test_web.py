@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import gzip
+import io
 import json
 from base64 import b64encode
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 
 import pytest
@@ -13,12 +15,17 @@ from aiohttp import ClientSession, web
 from paho.mqtt import client as paho
 
 import covey
+from covey.mqtt import http_listener
+from covey.mqtt import web as api
 from covey.mqtt.access import Everybody, SecretPasswords, password_of
 from covey.mqtt.broker import ClientLimits
+from covey.mqtt.http_listener import HttpListener
 from covey.mqtt.server import MqttServer
+from covey.mqtt.tls import client_context, own_certificate, server_context
 from covey.mqtt.web import WebApi
 from tests.conftest import missing
 from tests.tools.web.browser import Browser
+from tests.waiting import until
 
 DASHBOARD = "https://dash.example.org"
 EXAMPLE = Path(__file__).parents[2] / "examples/live.html"
@@ -29,22 +36,22 @@ async def http(loopback):
     """Return a function that serves a broker's node by HTTP, and gives a client's session with its base address."""
 
     @asynccontextmanager
-    async def start(access=None, origins=(DASHBOARD,), **options):
+    async def start(
+        access=None, origins=(DASHBOARD,), *, tls=None, require_tls=False, limits=None, **options
+    ):
         async with (
             covey.Node("broker", interface=loopback, **options) as node,
-            MqttServer(node, access or Everybody(), ClientLimits()) as server,
+            MqttServer(node, access or Everybody(), limits or ClientLimits()) as server,
         ):
             application = web.Application()
-            WebApi(node, server.broker, origins).add_to(application)
-            runner = web.AppRunner(application, handler_cancellation=True, shutdown_timeout=0.1)
-            await runner.setup()
+            WebApi(node, server.broker, origins, require_tls=require_tls).add_to(application)
+            listener = HttpListener(application, tls, server.broker.admission)
             try:
-                await web.TCPSite(runner, "127.0.0.1", 0).start()
-                port = runner.addresses[0][1]
+                port = await listener.listen("127.0.0.1", 0)
                 async with ClientSession(f"http://127.0.0.1:{port}") as session:
                     yield session, node, port
             finally:
-                await runner.cleanup()
+                await listener.close()
 
     return start
 
@@ -95,6 +102,180 @@ async def test_a_protected_mesh_asks_for_a_password(http):
             basic = b64encode(f"shell:{password}".encode()).decode()
             async with session.get("/topics/", headers={"Authorization": f"Basic {basic}"}) as answer:
                 assert answer.status == status
+
+
+def protected():
+    """Return the options for a mesh with a secret, and the header of a client."""
+    secret = covey.Secret.generate()
+    basic = b64encode(f"page:{password_of(secret, 'covey', 'page')}".encode()).decode()
+    options = {"access": SecretPasswords(secret, "covey", lambda _: None), "secret": secret}
+    return options, {"Authorization": f"Basic {basic}"}
+
+
+async def status_of(request):
+    async with request as answer:
+        return answer.status
+
+
+async def send_raw(port, data):
+    """Send bytes, and return all that arrives until the server closes the connection."""
+    reader, writer = await asyncio.open_connection("127.0.0.1", port)
+    writer.write(data)
+    try:
+        with suppress(ConnectionError):
+            return await asyncio.wait_for(reader.read(), 60)
+        return b""
+    finally:
+        writer.transport.abort()
+
+
+@pytest.mark.parametrize(
+    ("answer", "body", "content_type"),
+    [
+        ({"steps": 3}, b'{"steps":3}', "application/json"),
+        ("hi", b"hi", "text/plain"),
+        (b"\xff", b"\xff", "application/octet-stream"),
+    ],
+)
+async def test_an_answer_has_the_type_of_its_value(http, loopback, answer, body, content_type):
+    async with (
+        http() as (session, node, _),
+        covey.Node("worker", interface=loopback) as worker,
+        worker.serve("plan", lambda _: answer),
+    ):
+        await node.wait_for_service("plan", timeout=60)
+        async with session.post("/services/plan") as response:
+            assert (await response.read(), response.content_type) == (body, content_type)
+
+
+async def test_every_value_is_one_event_and_one_entry(http):
+    forged = b'0}\n\ndata: {"topic":"alarm"}\n\n'
+    async with http() as (session, node, _):
+        await node.publish("t/0", b'{\n "on": true\n}\n', keep=True, encoding="json")
+        await node.publish("t/1", forged, keep=True, encoding="json")
+        await node.publish("t/2", {(0, 1): "wall"}, keep=True)
+        await node.publish("t/3", b"\xff", keep=True)
+        async with session.get("/topics/t/") as answer:
+            entries = await answer.json()
+        assert [one.get("value") for one in entries] == [
+            {"on": True},
+            forged.decode(),
+            {"[0,1]": "wall"},
+            None,
+        ]
+        async with session.get("/topics/t/", headers={"Accept": "text/event-stream"}) as events:
+            blocks = [await events.content.readuntil(b"\n\n") for _ in entries]
+        parsed = [json.loads(one.removeprefix(b"data: ")) for one in blocks]
+        assert sorted(parsed, key=lambda one: one["topic"]) == entries
+        async with session.get("/topics/t/1") as answer:
+            assert answer.content_type == "text/plain"
+
+
+@pytest.mark.parametrize(
+    ("headers", "body", "status"),
+    [
+        ({"Content-Type": "application/json"}, b"{warm", 400),
+        ({"Content-Type": "text/plain"}, b"\xff", 400),
+        ({"Content-Type": "text/plain; charset=latin-1"}, b"\xff", 200),
+        ({"Content-Type": "text/plain; charset=none"}, b"a", 400),
+        ({}, bytes(2 << 20), 200),
+        ({}, bytes((2 << 20) + 1), 413),
+        ({"Content-Encoding": "gzip"}, gzip.compress(b"a"), 200),
+        ({"Content-Encoding": "gzip"}, gzip.compress(bytes(3 << 20)), 413),
+        ({"Content-Encoding": "gzip"}, gzip.compress(b"a")[:-9], 400),
+        ({"Content-Encoding": "gzip"}, b"plain", 400),
+        ({"Content-Encoding": "br"}, b"a", 415),
+    ],
+    ids=range(11),
+)
+async def test_a_body_is_checked(http, headers, body, status):
+    async with http(limits=ClientLimits(largest=2 << 20)) as (session, node, _):
+        assert (
+            await status_of(session.put("/topics/t?keep=1", data=io.BytesIO(body), headers=headers)) == status
+        )
+        assert len(await node.get("t")) == (status == 200)
+
+
+async def test_bodies_in_progress_share_a_budget(http, monkeypatch):
+    monkeypatch.setattr(api, "MAX_BODY_BYTES", 0)
+    async with http(limits=ClientLimits(largest=1_000_000)) as (session, _, port):
+
+        async def is_answered_by(status):
+            return await status_of(session.put("/topics/t", data=bytes(600_000))) == status
+
+        _, writer = await asyncio.open_connection("127.0.0.1", port)
+        writer.write(b"PUT /topics/t HTTP/1.1\r\nHost: x\r\nContent-Length: 900000\r\n\r\n" + bytes(250_000))
+        _, other = await asyncio.open_connection("127.0.0.1", port)
+        other.write(b"PUT /topics/t HTTP/1.1\r\nHost: x\r\nContent-Length: 900000\r\n\r\n" + bytes(250_000))
+        await until(lambda: is_answered_by(503))
+        writer.close()
+        other.close()
+        await until(lambda: is_answered_by(200))
+
+
+async def test_a_token_reads_but_does_not_write_and_expires(http, monkeypatch):
+    options, login = protected()
+    async with http(**options) as (session, _, _):
+
+        async def new_token():
+            async with session.post("/token", headers=login) as answer:
+                return (await answer.json())["token"]
+
+        token = await new_token()
+        assert await status_of(session.get(f"/topics/?token={token}")) == 200
+        for method, path in (("PUT", "/topics/t"), ("POST", "/token"), ("DELETE", "/topics/t")):
+            assert await status_of(session.request(method, f"{path}?token={token}")) == 401
+        monkeypatch.setattr(api, "TOKEN_LIFETIME", -1)
+        for wrong in (await new_token(), token[:-4], token[:34], "x", "ä"):
+            assert await status_of(session.get("/topics/", params={"token": wrong})) == 401
+
+
+@pytest.mark.integration
+async def test_other_machines_must_use_https(http, tmp_path, monkeypatch):
+    monkeypatch.setattr(api, "_is_loopback", lambda _: False)
+    files = await asyncio.to_thread(own_certificate, str(tmp_path))
+    server = await asyncio.to_thread(server_context, *files)
+    client = await asyncio.to_thread(client_context, files[0], None, None)
+    options, login = protected()
+    async with http(tls=server, require_tls=True, **options) as (session, _, port), ClientSession() as secure:
+        for path in ("/topics/", "/mqtt"):
+            async with session.get(path, headers=login) as answer:
+                assert (answer.status, "WWW-Authenticate" in answer.headers) == (403, False)
+        url, data = f"https://127.0.0.1:{port}", bytes(range(256)) * 4000
+        assert (
+            await status_of(secure.put(f"{url}/topics/t?keep=1", data=data, headers=login, ssl=client)) == 200
+        )
+        async with secure.get(f"{url}/topics/t", headers=login, ssl=client) as answer:
+            assert await answer.read() == data
+        async with secure.ws_connect(f"{url}/mqtt", protocols=["mqtt"], ssl=client) as socket:
+            await socket.send_bytes(b"\x10\x0d\0\x04MQTT\x04\x02\0\0\0\x01a")
+            assert await socket.receive_bytes() == b"\x20\x02\0\x04"
+
+
+async def test_a_stranger_has_a_deadline_a_size_limit_and_one_request(http, monkeypatch, caplog):
+    async with http(**protected()[0]) as (_, _, port):
+        request = b"GET /topics/ HTTP/1.1\r\nHost: x\r\n"
+        assert (await send_raw(port, (request + b"\r\n") * 5)).count(b" 401 ") == 1
+        assert await send_raw(port, b"\r\n\r\n" + request + b"A: b\r\n" * 10_000) == b""
+        assert b" 400 " in await send_raw(port, b"no http\r\n\r\n")
+        monkeypatch.setattr(http_listener, "HEADER_TIMEOUT", 0.01)
+        assert await send_raw(port, request) == b""
+    assert "Traceback" not in caplog.text
+
+
+async def test_a_websocket_cannot_send_a_large_frame_before_connect(http):
+    upgrade = (
+        b"GET /mqtt HTTP/1.1\r\nHost: x\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n"
+        b"Sec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\nSec-WebSocket-Version: 13\r\n\r\n"
+    )
+    async with http(**protected()[0]) as (_, _, port):
+        reader, writer = await asyncio.open_connection("127.0.0.1", port)
+        writer.write(upgrade)
+        assert b" 101 " in await reader.readuntil(b"\r\n\r\n")
+        writer.write(b"\x82\xff" + (16 << 20).to_bytes(8) + bytes(15 << 20))
+        with pytest.raises(ConnectionError):
+            await writer.drain()
+        writer.close()
 
 
 async def test_pahos_client_speaks_mqtt_over_websocket(http, loopback):
@@ -206,3 +387,25 @@ async def test_a_foreign_page_gets_nothing_and_changes_nothing(http):
         assert await page.run("got") == []
         await node.publish("lamp/end", "")
         assert [(await anext(changes)).topic for _ in range(2)] == ["lamp/set", "lamp/end"]
+
+
+LOGIN_PAGE = """<script type="module">
+window.got = [];
+const api = "http://127.0.0.1:%d", headers = {Authorization: "%s"};
+const {token} = await (await fetch(`${api}/token`, {method: "POST", headers})).json();
+const values = new EventSource(`${api}/topics/temp/**?token=${token}`);
+values.onmessage = (event) => got.push(JSON.parse(event.data).value);
+</script>"""
+
+
+@pytest.mark.integration
+async def test_a_page_follows_topics_of_a_protected_mesh_with_a_token(http):
+    options, login = protected()
+    async with (
+        site({"/": lambda: LOGIN_PAGE % (port, login["Authorization"])}) as address,
+        http(origins=(address,), **options) as (_, node, port),
+        Browser() as browser,
+    ):
+        await node.publish("temp/kitchen", b'{\n  "value": 21.5\n}', keep=True, encoding="any")
+        page = await browser.open(f"{address}/")
+        assert await page.until("window.got?.[0]?.value", 60) == 21.5, page.errors

@@ -1,17 +1,23 @@
-"""How clients and members find a broker."""
+"""The ports, passwords and options of `covey mqtt` and `covey agent`."""
 
 from __future__ import annotations
 
+import asyncio
 import sys
+import time
 
 import pytest
+from click.testing import CliRunner
 
+from covey.mqtt.access import SecretPasswords, password_of
+from covey.security.secret import Secret, Successor
+from covey.tools.commands import agent, mqtt
 from tests.conftest import LanFactory
 
-pytestmark = pytest.mark.lan
 COVEY = [sys.executable, "-m", "covey"]
 
 
+@pytest.mark.lan
 async def test_devices_find_a_broker_and_members_see_its_port(lan: LanFactory) -> None:
     kitchen, cellar = lan(["kitchen", "cellar"]).hosts
     await kitchen.start([*COVEY, "mqtt", "--name", "broker", "--port", "1885"])
@@ -20,3 +26,104 @@ async def test_devices_find_a_broker_and_members_see_its_port(lan: LanFactory) -
     assert "\t1885\t" in found
     listed = await cellar.run([*COVEY, "peers", "--wait", "5"])
     assert "mqtt:1885" in listed.output
+
+
+PROBE = """
+import base64, http.client, socket, ssl, sys
+host, certificate, password = sys.argv[1:]
+context = ssl.create_default_context(cafile=certificate)
+login = {"Authorization": "Basic " + base64.b64encode(f"page:{password}".encode()).decode()}
+for port in (1883, 8883):
+    with socket.socket() as probe:
+        print(port, "open" if probe.connect_ex((host, port)) == 0 else "closed")
+for name, options in (("HTTP", {}), ("HTTPS", {"context": context})):
+    connection = getattr(http.client, f"{name}Connection")(host, 8670, **options)
+    try:
+        connection.request("PUT", "/topics/t", "1", login)
+        print(name, connection.getresponse().status)
+    except ConnectionRefusedError:
+        print(name, "closed")
+"""
+
+
+@pytest.mark.lan
+@pytest.mark.parametrize(
+    ("options", "expected"),
+    [
+        ([], "1883 closed 8883 open HTTP 403 HTTPS 200"),
+        (["--plain"], "1883 open 8883 open HTTP 200 HTTPS 200"),
+        (["--plain", "--interface", "lo"], "1883 closed 8883 closed HTTP closed HTTPS closed"),
+    ],
+)
+async def test_other_machines_send_passwords_in_clear_text_only_with_plain(lan, tmp_path, options, expected):
+    kitchen, cellar = lan(["kitchen", "cellar"]).hosts
+    secret = Secret.generate()
+    await asyncio.to_thread(secret.save, tmp_path / "secret")
+    arguments = ["--secret-file", str(tmp_path / "secret"), "--http", "*:8670", "--api", "--mqtt", *options]
+    running = await kitchen.start(["env", f"XDG_CONFIG_HOME={tmp_path}", *COVEY, "agent", *arguments])
+    await running.read_until("started")
+    certificate, password = (
+        tmp_path / "covey/covey/mqtt-certificate.pem",
+        password_of(secret, "covey", "page"),
+    )
+    probed = await cellar.run([sys.executable, "-c", PROBE, kitchen.address, str(certificate), password])
+    assert " ".join(probed.output.split()) == expected
+
+
+@pytest.mark.parametrize(
+    ("command", "line", "message"),
+    [
+        (mqtt, "--in a/#", "--in needs --broker"),
+        (mqtt, "--ca-file ca.pem", "--ca-file needs --broker"),
+        (mqtt, "--certificate-key key.pem", "needs --certificate"),
+        (mqtt, "--former-passwords 1d", "needs a mesh with a secret"),
+        (mqtt, "--trust secret --announce", "needs --plain"),
+        (mqtt, "--mesh lab password thermo", "--mesh cannot precede"),
+        (mqtt, "--broker 192.0.2.1 --store kept.db", "--store is for being a broker"),
+        (mqtt, "--broker 192.0.2.1 --ca-file ca.pem", "begins with mqtts://"),
+        (mqtt, "--broker mqtts://192.0.2.1 --plain", "no effect"),
+        (mqtt, "--broker mqtt://ada:secret@192.0.2.1", "in clear text"),
+        (agent, "--plain", "needs --api or --mqtt"),
+        (agent, "--certificate own.pem", "needs --http or --mqtt"),
+        (agent, "--allow-host kitchen.lan", "needs --http"),
+        (agent, "--http 8670 --allow-host http://kitchen.lan", "without scheme"),
+        (agent, "--http 8670 --api --allow-origin *", "takes one site"),
+    ],
+)
+def test_an_option_that_would_be_ignored_or_unsafe_is_refused(command, line, message, monkeypatch):
+    def fail(work, **_):
+        getattr(work, "close", lambda: None)()
+        pytest.fail("the command started")
+
+    monkeypatch.setattr("covey.run", fail)
+    monkeypatch.setattr(agent, "run_interruptible", fail)
+    result = CliRunner().invoke(command.command, line.split())
+    assert message in result.output + str(result.exception)
+
+
+def rotated(days_ago):
+    """Return a secret that was replaced some days ago, and the passwords of both secrets."""
+    old, then = Secret(bytes(32)), int(time.time() - days_ago * 86400)
+    old.succeed(Successor(bytes([1]) * 32, then - 60, then))
+    return old, *(password_of(one, "covey", "thermo") for one in (old, Secret(bytes([1]) * 32)))
+
+
+def test_the_printed_password_is_that_of_the_secret_in_force(tmp_path):
+    secret, _, new = rotated(100)
+    secret.save(tmp_path / "secret")
+    result = CliRunner().invoke(
+        mqtt.command, ["password", "thermo", "--secret-file", str(tmp_path / "secret")]
+    )
+    assert result.output.strip() == new
+
+
+def test_a_former_password_works_with_a_warning_until_its_grace_period_ends(monkeypatch):
+    secret, old, new = rotated(29)
+    secret.turn(now := time.time())
+    warned = []
+    access = SecretPasswords(secret, "covey", warned.append)
+    guests = [access.admit("thermo", one.encode()) for one in (old, new)]
+    assert ([access.still_admits(one) for one in guests], warned) == ([True, True], ["thermo"])
+    monkeypatch.setattr(time, "time", lambda: now + 2 * 86400)
+    assert [access.still_admits(one) for one in guests] == [False, True]
+    assert "wrong" in access.admit("thermo", old.encode())

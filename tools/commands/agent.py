@@ -3,17 +3,19 @@
 from __future__ import annotations
 
 import os
+import re
 import socket
 import sys
 import time
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import click
 
 from covey.errors import OptionError
 from covey.mesh.headers import HEADER_MQTT
+from covey.tools.commands.mqtt import PORT, TLS_PORT, access_options
 from covey.tools.nodes import open_node
 from covey.tools.options import MeshCommand, MeshOptions, json_option, mesh_options
 from covey.tools.output import LineWriter, json_line, on_terminal, write_notice
@@ -27,10 +29,11 @@ from covey.tools.reports import (
     started_line,
 )
 from covey.tools.signals import run_interruptible
+from covey.values import Value
 
 if TYPE_CHECKING:
     from covey.mesh.node import Node
-    from covey.mqtt.server import MqttServer
+    from covey.tools.mqtt_serving import Tls
     from covey.tools.web.server import StatusPage
 
 
@@ -59,7 +62,8 @@ if TYPE_CHECKING:
 @click.option(
     "--api",
     is_flag=True,
-    help="At the port of --http, also offer MQTT over WebSocket (/mqtt), and topics and services by plain HTTP.",
+    help="At the port of --http, also offer MQTT over WebSocket (/mqtt), and topics and services by HTTP."
+    " In a protected mesh, other machines must use HTTPS.",
 )
 @click.option(
     "--allow-origin",
@@ -68,18 +72,16 @@ if TYPE_CHECKING:
     multiple=True,
     help="With --api: let the pages of this site connect, such as https://dash.example.org; repeatable.",
 )
+@click.option(
+    "--allow-host",
+    "host_names",
+    metavar="NAME",
+    multiple=True,
+    help="With --http: also accept requests for this host name, such as kitchen.fritz.box; repeatable.",
+)
+@access_options
 @json_option
-def command(
-    options: MeshOptions,
-    groups: tuple[str, ...],
-    origins: tuple[str, ...],
-    *,
-    http: str | None,
-    show_values: bool,
-    mqtt: bool,
-    api: bool,
-    as_json: bool,
-) -> int:
+def command(options: MeshOptions, groups: tuple[str, ...], *, as_json: bool, **given: Any) -> int:
     """Run a node until Ctrl-C or SIGTERM, and report which nodes join, leave and send messages.
 
     The report begins with this node's name and endpoint, the network interfaces it uses, and the state of TIPC.
@@ -87,32 +89,26 @@ def command(
     On a terminal it is a live table: type to filter it, and scroll with the arrow keys. Elsewhere each event is one
     line, or with --json one object.
     """
-    if show_values and http is None:
-        raise OptionError("show-values", "needs --http, as it is about the web page")
-    if api and http is None:
-        raise OptionError("api", "needs --http PORT, the port at which it is offered")
-    if origins and not api:
-        raise OptionError("allow-origin", "needs --api")
-    node = open_node(options, headers=_mqtt_headers() if mqtt else None)
+    servers = _ServerOptions(**given)
+    servers.check()
+    node = open_node(options, headers={HEADER_MQTT: str(PORT)} if servers.mqtt else None)
     report = choose_report(as_json=as_json)
     tipc = tipc_status()
-    page = None
-    if http is not None:
-        page = _status_page(node, options, http, show_values=show_values, origins=origins)
+    tls = servers.load_tls(options)
+    page = None if servers.http is None else _status_page(node, options, servers, tls)
 
     async def stay() -> int:
         async with AsyncExitStack() as stack:
             await stack.enter_async_context(node)
             for group in groups:
                 await node.join(group)
-            if mqtt or api:
-                server = await _mqtt_server(stack, node, options, listens=mqtt)
-                if api and page is not None:
-                    from covey.mqtt.web import WebApi
-
-                    WebApi(node, server.broker, origins).add_to(page.application)
+            if servers.mqtt or servers.api:
+                await _start_broker(stack, node, options, servers, tls, page)
             if page is not None:
-                write_notice(f"this node is shown at {await stack.enter_async_context(page)}")
+                url = await stack.enter_async_context(page)
+                if tls is not None:
+                    write_notice(f"the port of the page also speaks HTTPS; {tls.description}")
+                write_notice(f"this node is shown at {url}")
             tell_systemd("READY=1")
             await report(node, Machine(*tipc, judged_interfaces(options.interfaces)))
         return 0
@@ -120,25 +116,91 @@ def command(
     return run_interruptible(stay, stopped=0)
 
 
-def _mqtt_headers() -> dict[str, str]:
-    from covey.tools.commands.mqtt import PORT
+class _ServerOptions(Value):
+    """The options for the page, the HTTP API and the MQTT broker."""
 
-    return {HEADER_MQTT: str(PORT)}
+    http: str | None
+    show_values: bool
+    mqtt: bool
+    api: bool
+    origins: tuple[str, ...]
+    host_names: tuple[str, ...]
+    certificate: str | None
+    certificate_key: str | None
+    plain: bool
+    former_passwords: int | None
+
+    def check(self) -> None:
+        """Raise OptionError for an option that is invalid, or would have no effect."""
+        has_page, has_clients = self.http is not None, self.mqtt or self.api
+        for name, is_given, is_usable, need in (
+            ("show-values", self.show_values, has_page, "--http, as it is about the web page"),
+            ("api", self.api, has_page, "--http PORT, the port at which it is offered"),
+            ("allow-origin", self.origins, self.api, "--api"),
+            ("allow-host", self.host_names, has_page, "--http"),
+            ("certificate", self.certificate, has_page or self.mqtt, "--http or --mqtt"),
+            ("certificate-key", self.certificate_key, self.certificate, "--certificate"),
+            ("plain", self.plain, has_clients, "--api or --mqtt"),
+            ("former-passwords", self.former_passwords, has_clients, "--api or --mqtt"),
+        ):
+            if is_given and not is_usable:
+                raise OptionError(name, f"needs {need}")
+        for origin in self.origins:
+            if not re.fullmatch(r"null|[a-zA-Z][\w+.-]*://[^/*?#\s]+/?", origin):
+                raise OptionError(
+                    "allow-origin", f"takes one site, such as https://dash.example.org; got {origin!r}"
+                )
+        for name in self.host_names:
+            if not re.fullmatch(r"[\w.-]+", name, re.ASCII):
+                raise OptionError("allow-host", f"takes a host name without scheme or port; got {name!r}")
+
+    def load_tls(self, options: MeshOptions) -> Tls | None:
+        """Return the TLS settings, if a certificate is given or clients need passwords."""
+        if self.certificate is None and not (self.mqtt or self.api):
+            return None
+        from covey.tools.mqtt_serving import is_protected, load_tls
+
+        if self.certificate is None and not is_protected(options):
+            return None
+        if self.certificate is None and not self.mqtt and _is_local(self.http or ""):
+            return None
+        return load_tls(options, self.certificate, self.certificate_key, self.host_names)
 
 
-async def _mqtt_server(
-    stack: AsyncExitStack, node: Node, options: MeshOptions, *, listens: bool
-) -> MqttServer:
-    """Start a broker on a running node; it accepts connections by TCP if it `listens`."""
+def _is_local(place: str) -> bool:
+    """Whether `[ADDRESS:]PORT` serves only this machine."""
+    return place.rpartition(":")[0] in ("", "localhost", "127.0.0.1", "[::1]")
+
+
+async def _start_broker(
+    stack: AsyncExitStack,
+    node: Node,
+    options: MeshOptions,
+    servers: _ServerOptions,
+    tls: Tls | None,
+    page: StatusPage | None,
+) -> None:
     from covey.mqtt.broker import ClientLimits
     from covey.mqtt.server import MqttServer
-    from covey.tools.commands.mqtt import PORT, TLS_PORT
-    from covey.tools.mqtt_serving import access_of, listen
+    from covey.tools.mqtt_serving import PLAIN_HAS_NO_EFFECT, access_of, is_protected, mqtt_ports
 
-    server = await stack.enter_async_context(MqttServer(node, access_of(node, options), ClientLimits()))
-    if listens:
-        write_notice(await listen(server, options, port=PORT, tls_port=TLS_PORT))
-    return server
+    if servers.plain and not is_protected(options):
+        write_notice(PLAIN_HAS_NO_EFFECT)
+    access = access_of(node, options, servers.former_passwords)
+    server = await stack.enter_async_context(MqttServer(node, access, ClientLimits()))
+    if servers.mqtt:
+        ports = mqtt_ports(server, options, port=PORT, tls_port=TLS_PORT, tls=tls, plain=servers.plain)
+        write_notice(await stack.enter_async_context(ports))
+    if servers.api and page is not None:
+        from covey.mqtt.web import WebApi
+
+        require_tls = is_protected(options) and not servers.plain
+        api = WebApi(node, server.broker, servers.origins, require_tls=require_tls)
+        page.serve_api(api, server.broker.admission)
+        if require_tls and not _is_local(servers.http or ""):
+            write_notice(
+                "other machines must use https:// for the API, since they send passwords; see --plain"
+            )
 
 
 def tell_systemd(state: str) -> None:
@@ -207,14 +269,12 @@ def tipc_status() -> tuple[dict[str, object], str]:
     }, found.describe()
 
 
-def _status_page(
-    node: Node, options: MeshOptions, place: str, *, show_values: bool, origins: Sequence[str]
-) -> StatusPage:
+def _status_page(node: Node, options: MeshOptions, servers: _ServerOptions, tls: Tls | None) -> StatusPage:
     """Return the page, not yet served.
 
     Raises:
         OptionError: a package that it needs is not installed.
-        EndpointError: `place` is invalid.
+        EndpointError: the address is invalid.
     """
     try:
         from covey.tools.web.server import StatusPage, where_to_serve
@@ -223,4 +283,13 @@ def _status_page(
     from covey.tools.web.status import Status
 
     status = Status(node, options.trust.chosen_mode(), options.interfaces)
-    return StatusPage(node, status, where_to_serve(place), show_values=show_values, origins=origins)
+    return StatusPage(
+        node,
+        status,
+        where_to_serve(servers.http or ""),
+        show_values=servers.show_values,
+        origins=servers.origins,
+        host_names=servers.host_names,
+        interfaces=options.interfaces,
+        tls=None if tls is None else tls.context,
+    )

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import math
 import os
+import time
 from collections.abc import Collection
 from typing import Any
 
@@ -15,15 +16,39 @@ from covey.errors import OptionError
 from covey.mesh.headers import HEADER_MQTT
 from covey.tools.durations import Duration
 from covey.tools.nodes import open_node
-from covey.tools.options import MeshCommand, MeshOptions, mesh_options
+from covey.tools.options import Command, MeshCommand, MeshOptions, mesh_options
 from covey.tools.output import write_notice
 
 PORT = 1883
 TLS_PORT = 8883
-_OF_PORTS = ("port", "tls_port", "certificate", "certificate_key", "plain", "announce")
-"""Options about the ports at which clients connect."""
 _BRIDGE_OPTIONS = ("broker", "inward", "outward", "ca_file", "client_id")
 _SHARED_OPTIONS = ("certificate", "certificate_key", "plain")
+
+
+def access_options(command: Command) -> Command:
+    """Add the options for TLS and passwords, which `covey agent` has too."""
+    options = (
+        click.option(
+            "--certificate",
+            metavar="FILE",
+            help="Certificate for TLS, in PEM format. Default: in a protected mesh, one is made for this machine.",
+        ),
+        click.option("--certificate-key", metavar="FILE", help="Its key, unless that is in the same file."),
+        click.option(
+            "--plain",
+            is_flag=True,
+            help="Also allow unencrypted connections with other machines where passwords are used. Anybody on the"
+            " network can then read the passwords and messages.",
+        ),
+        click.option(
+            "--former-passwords",
+            type=Duration(),
+            help="How long passwords stay valid after their secret was replaced. Default: 30d.",
+        ),
+    )
+    for option in reversed(options):
+        command = option(command)
+    return command
 
 
 class _MqttCommand(click.Group, MeshCommand):
@@ -39,18 +64,13 @@ class _MqttCommand(click.Group, MeshCommand):
     "--port", type=click.IntRange(0, 65535), default=PORT, show_default=True, help="Port for plain TCP."
 )
 @click.option(
-    "--tls-port", type=click.IntRange(0, 65535), default=TLS_PORT, show_default=True, help="Port for TLS."
+    "--tls-port",
+    type=click.IntRange(0, 65535),
+    default=TLS_PORT,
+    show_default=True,
+    help="Port for TLS. An open mesh uses TLS only if this or --certificate is given.",
 )
-@click.option(
-    "--certificate", metavar="FILE", help="Certificate for TLS. Default: one is made for this machine."
-)
-@click.option("--certificate-key", metavar="FILE", help="Its key.")
-@click.option(
-    "--plain",
-    is_flag=True,
-    help="In a protected mesh, also accept other machines by plain TCP. Everybody on the way can read what their"
-    " clients send, with their passwords.",
-)
+@access_options
 @click.option(
     "--announce/--no-announce",
     default=None,
@@ -87,8 +107,8 @@ class _MqttCommand(click.Group, MeshCommand):
 @click.option(
     "--broker",
     metavar="URL",
-    help="Join a broker that is already there, mqtt://[USER@]HOST[:PORT] or mqtts://..., in place of being one. The"
-    " password is in COVEY_MQTT_PASSWORD. Needs covey[mqtt].",
+    help="Connect the mesh to an existing broker, mqtt://[USER@]HOST[:PORT] or mqtts://..., instead of being one. The"
+    " password is in COVEY_MQTT_PASSWORD; --certificate is then a client certificate. Needs covey[mqtt].",
 )
 @click.option(
     "--in",
@@ -136,30 +156,45 @@ def command(context: click.Context, /, options: MeshOptions, **given: Any) -> No
         )
         _run_bridge(options, given)
     else:
-        import covey
-
         _refuse(_BRIDGE_OPTIONS, "needs --broker")
-        covey.run(_serve(options, given))
+        _run_broker(options, given)
 
 
-async def _serve(options: MeshOptions, given: dict[str, Any]) -> None:
+def _run_broker(options: MeshOptions, given: dict[str, Any]) -> None:
+    import covey
     from covey.mqtt.broker import ClientLimits
     from covey.mqtt.server import MqttServer
-    from covey.tools.mqtt_serving import access_of, listen
+    from covey.tools.mqtt_serving import PLAIN_HAS_NO_EFFECT, access_of, is_protected, load_tls, mqtt_ports
 
+    if is_protected(options) and given["announce"] and not given["plain"]:
+        raise click.UsageError(
+            "--announce needs --plain in a protected mesh, since it announces the plain port"
+        )
+    if given["plain"] and not is_protected(options):
+        write_notice(PLAIN_HAS_NO_EFFECT)
+    node = open_node(options, headers={HEADER_MQTT: str(given["port"])})
+    access = access_of(node, options, given["former_passwords"])
+    typed = {one.name for one in _typed(click.get_current_context())}
+    uses_tls = is_protected(options) or typed & {"certificate", "tls_port"}
+    tls = load_tls(options, given["certificate"], given["certificate_key"]) if uses_tls else None
     limits = ClientLimits(
         largest=given["max_packet"],
         keep_alive=given["keep_alive"],
         expiry=float(given["session_expiry"]),
         retain_for=float(given["retain_for"] or math.inf),
     )
-    store = given["store"] or ""
-    async with (
-        open_node(options, headers={HEADER_MQTT: str(given["port"])}) as node,
-        MqttServer(node, access_of(node, options), limits, store) as server,
-    ):
-        write_notice(await listen(server, options, **{name: given[name] for name in _OF_PORTS}))
-        await asyncio.Event().wait()
+    ports = {name: given[name] for name in ("port", "tls_port", "plain", "announce")}
+
+    async def run() -> None:
+        async with (
+            node,
+            MqttServer(node, access, limits, given["store"] or "") as server,
+            mqtt_ports(server, options, tls=tls, **ports) as notice,
+        ):
+            write_notice(notice)
+            await asyncio.Event().wait()
+
+    covey.run(run())
 
 
 def _run_bridge(options: MeshOptions, given: dict[str, Any]) -> None:
@@ -220,4 +255,5 @@ def password(client: str, options: MeshOptions) -> None:
     secret = options.trust.choice(options.mesh)
     if not isinstance(secret, Secret):
         raise click.UsageError("only the authority can admit clients: covey authority admit --mqtt NAME")
+    secret.turn(time.time())
     click.echo(password_of(secret.in_use[0], options.mesh, client))

@@ -1,7 +1,6 @@
-"""Refuses what other sites have a visitor's browser send: requests across sites, and by host names that they invented.
+"""Refuses cross-site requests, and requests for host names that another site could own.
 
-Of such a name a site owns the address too, so after it changed that to this machine's, the browser would let the site
-read the answers (DNS rebinding).
+A site that points its own name at this machine could otherwise read the responses (DNS rebinding).
 """
 
 from __future__ import annotations
@@ -25,9 +24,11 @@ class PageConnections:
     Args:
         place: the address at which it listens: `*`, an IP address or a host name.
         origins: other sites whose pages may send requests, such as `https://dash.example.org`.
+        host_names: further names of this server.
     """
 
-    def __init__(self, place: str, origins: Sequence[str] = ()) -> None:
+    def __init__(self, place: str, origins: Sequence[str] = (), host_names: Sequence[str] = ()) -> None:
+        self._host_names = frozenset(one.lower().removesuffix(".") for one in host_names)
         self._place = place
         self._origins = frozenset(one.rstrip("/").lower() for one in origins)
 
@@ -37,7 +38,9 @@ class PageConnections:
         authority = request.headers.get("Host", "localhost")
         if not await self._is_ours(authority):
             names = "localhost" if is_loopback(self._place) else "the IP address or host name of its machine"
-            raise web.HTTPForbidden(text=f"Open this page by {names}.\n")
+            raise web.HTTPForbidden(
+                text=f"Open this page by {names}, or allow this name with --allow-host.\n"
+            )
         origin = request.headers.get("Origin", "").lower()
         if origin not in self._origins and _is_from_elsewhere(request, authority):
             raise web.HTTPForbidden(text="Pages of other sites get nothing here.\n")
@@ -50,6 +53,8 @@ class PageConnections:
             host, _ = (parts.hostname or "").removesuffix("."), parts.port
         except ValueError:
             return False
+        if host in self._host_names:
+            return True
         if not host or is_loopback(host) or is_loopback(self._place):
             return is_loopback(host)
         if _is_address(host) or "." not in host or host.endswith(_LOCAL) or host == self._place.lower():

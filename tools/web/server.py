@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import ssl
 from collections.abc import AsyncGenerator, Mapping, Sequence
 from contextlib import AsyncExitStack, aclosing
 from importlib import resources
 from types import TracebackType
+from typing import TYPE_CHECKING
 
 import msgspec
 from aiohttp import web
@@ -14,11 +16,17 @@ from prometheus_client.exposition import choose_encoder
 
 from covey.endpoint import TcpAddress, parse_tcp
 from covey.mesh.node import Node
+from covey.mqtt.http_listener import HttpListener, admit
+from covey.tools.listening import listening
 
 from .feed import LINGER, Feed
 from .metrics import registry_of
 from .page_connections import Handler, PageConnections
 from .status import Status
+
+if TYPE_CHECKING:
+    from covey.mqtt.admission import ClientAdmission
+    from covey.mqtt.web import WebApi
 
 _FILES = {one.name: one.read_text("utf-8") for one in resources.files(__package__).joinpath("page").iterdir()}
 _TYPES = {"html": "text/html", "css": "text/css", "js": "text/javascript"}
@@ -28,8 +36,6 @@ _HEADERS = {
     "Referrer-Policy": "no-referrer",
     "Cache-Control": "no-store",
 }
-_LAST_ANSWERS = 0.2
-"""Seconds that open requests have to finish when the server stops."""
 
 
 def where_to_serve(place: str) -> TcpAddress:
@@ -51,6 +57,9 @@ class StatusPage:
         place: the address and port to listen on.
         show_values: whether the page may show published values.
         origins: other sites whose pages may use this server.
+        host_names: further names by which the page may be opened.
+        interfaces: where to listen if the address is `*`; empty for everywhere.
+        tls: settings for HTTPS at the same port.
         linger: seconds for which data is still collected after the last page was closed.
     """
 
@@ -62,39 +71,52 @@ class StatusPage:
         *,
         show_values: bool = False,
         origins: Sequence[str] = (),
+        host_names: Sequence[str] = (),
+        interfaces: Sequence[str] = (),
+        tls: ssl.SSLContext | None = None,
         linger: float = LINGER,
     ) -> None:
         self._status = status
         self._feed = Feed(node, status, show_values=show_values, linger=linger)
         self._place = place
+        self._interfaces = interfaces
         self._stack = AsyncExitStack()
         self._registry = registry_of(node)
-        self._application = web.Application(middlewares=[PageConnections(place.host, origins).admit])
+        self._application = web.Application(
+            middlewares=[PageConnections(place.host, origins, host_names).admit]
+        )
         self._application.on_response_prepare.append(_add_headers)
+        self._listener = HttpListener(self._application, tls, None)
         routes = self._application.router
-        routes.add_get("/status.json", self._tell_status)
-        routes.add_get("/metrics", self._tell_metrics)
-        routes.add_get("/changes", self._tell_changes)
+        routes.add_get("/status.json", self._send_status)
+        routes.add_get("/metrics", self._send_metrics)
+        routes.add_get("/changes", self._send_changes)
         if show_values:
-            routes.add_get("/topic", self._tell_topic)
+            routes.add_get("/topic", self._send_topic)
         for name, text in _FILES.items():
             send = _sender(text, _TYPES[name.rpartition(".")[2]])
             routes.add_get("/" if name == "page.html" else f"/{name}", send)
+
+    def serve_api(self, api: WebApi, admission: ClientAdmission) -> None:
+        """Also serve topics and services, and report refused connections. Call it before the server starts."""
+        api.add_to(self._application)
+        self._listener.admission = admission
 
     async def __aenter__(self) -> str:
         """Start the server and return its URL.
 
         Raises:
-            OSError: the address does not belong to this machine, or the port is in use.
+            ResourceError: the address does not belong to this machine, or the port is in use.
         """
-        host = self._place.host
+        host, port = self._place.host, self._place.port
         async with AsyncExitStack() as stack:
-            runner = web.AppRunner(
-                self._application, access_log=None, shutdown_timeout=_LAST_ANSWERS, handler_cancellation=True
-            )
-            await runner.setup()
-            stack.push_async_callback(runner.cleanup)
-            await web.TCPSite(runner, None if host == "*" else host, self._place.port).start()
+            stack.push_async_callback(self._listener.close)
+            if host == "*":
+                port = await stack.enter_async_context(
+                    listening(self._listener.listen, self._interfaces, port)
+                )
+            else:
+                port = await self._listener.listen(host, port)
             tasks = await stack.enter_async_context(asyncio.TaskGroup())
             for work, name in (
                 (self._status.follow(), "events for the status page"),
@@ -102,7 +124,7 @@ class StatusPage:
             ):
                 stack.callback(tasks.create_task(work, name=name).cancel)
             self._stack = stack.pop_all()
-        return f"http://{TcpAddress('localhost' if host == '*' else host, runner.addresses[0][1])}/"
+        return f"http://{TcpAddress('localhost' if host == '*' else host, port)}/"
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
@@ -111,18 +133,13 @@ class StatusPage:
         self._feed.close()
         await self._stack.__aexit__(kind, error, trace)
 
-    @property
-    def application(self) -> web.Application:
-        """The routes; add others before the server starts."""
-        return self._application
-
-    async def _tell_status(self, _request: web.Request) -> web.Response:
+    async def _send_status(self, _request: web.Request) -> web.Response:
         return web.json_response(self._status.fields())
 
-    async def _tell_changes(self, request: web.Request) -> web.StreamResponse:
+    async def _send_changes(self, request: web.Request) -> web.StreamResponse:
         return await self._stream(request, self._feed.changes())
 
-    async def _tell_topic(self, request: web.Request) -> web.StreamResponse:
+    async def _send_topic(self, request: web.Request) -> web.StreamResponse:
         return await self._stream(request, self._feed.topic(request.query.get("id", "")))
 
     async def _stream(
@@ -131,6 +148,7 @@ class StatusPage:
         """Send messages as server-sent events until the page is closed."""
         if self._feed.is_full:
             raise web.HTTPServiceUnavailable(text="Too many pages are open. Close some.\n")
+        admit(request)  # The feed limits the number of streams.
         response = web.StreamResponse(headers={"Content-Type": "text/event-stream"})
         await response.prepare(request)
         async with aclosing(messages):
@@ -141,7 +159,7 @@ class StatusPage:
                     break
         return response
 
-    async def _tell_metrics(self, request: web.Request) -> web.Response:
+    async def _send_metrics(self, request: web.Request) -> web.Response:
         encode, content_type = choose_encoder(request.headers.get("Accept", ""))
         return web.Response(body=encode(self._registry), headers={"Content-Type": content_type})
 

@@ -23,7 +23,7 @@ PASSWORD_SIZE = 24
 _PASSWORD_BYTES = PASSWORD_SIZE * 5 // 8
 _PURPOSE = "mqtt password"
 _PLAIN_NAME = re.compile(r"\w[\w.@-]{0,63}", re.ASCII)
-_FORMER_PASSWORDS = 30 * 86400
+FORMER_PASSWORDS = 30 * 86400
 """Seconds for which passwords of a replaced secret are still accepted."""
 
 
@@ -88,31 +88,40 @@ class Everybody:
         return guest is not None
 
 
+class _PasswordHolder(Guest):
+    """A client in a mesh with a secret."""
+
+    secret_id: bytes = b""
+    """Identifies the secret from which its password is derived."""
+
+
 class SecretPasswords:
-    """Lets in clients with a password from the secret of the mesh, which every member can compute.
+    """Admits clients whose password is derived from the mesh's secret, so that every member can compute it.
 
     Args:
-        secret: of the mesh.
-        mesh: its name.
-        note_former: called with the name of a client that uses a password of the secret before this one.
+        secret: the node's own, which follows rotations.
+        mesh: the mesh's name.
+        note_former: called with the name of a client that uses a password of the replaced secret.
+        grace: seconds for which such passwords stay valid after the replaced secret has ended.
     """
 
-    def __init__(self, secret: Secret, mesh: str, note_former: Callable[[str], None]) -> None:
+    def __init__(
+        self, secret: Secret, mesh: str, note_former: Callable[[str], None], grace: float = FORMER_PASSWORDS
+    ) -> None:
         self._secret = secret
         self._mesh = mesh
         self._note_former = note_former
+        self._grace = grace
+        self._state: object = None
+        self._accepted: dict[bytes, Secret] = {}
 
     def admit(self, name: str, password: bytes) -> Guest | str:
         """Return the client with a name and password, or the reason to refuse it."""
-        secrets = list(self._secret.in_use)
-        successor = self._secret.successor
-        if successor is not None and time.time() < successor.ends + _FORMER_PASSWORDS:
-            secrets.append(self._secret)
-        for one in secrets:
-            if hmac.compare_digest(password_of(one, self._mesh, name).encode(), password):
-                if one != secrets[0]:
+        for secret_id, secret in self._accepted_secrets().items():
+            if hmac.compare_digest(password_of(secret, self._mesh, name).encode(), password):
+                if secret is self._secret and secret is not self._secret.in_use[0]:
                     self._note_former(name)
-                return Guest(name)
+                return _PasswordHolder(name, secret_id=secret_id)
         if not name:
             return "it sent no name and password; `covey mqtt password NAME` prints one"
         # The client chose the name, and a user may paste the advice into a shell.
@@ -120,8 +129,17 @@ class SecretPasswords:
         return f"its password is wrong; `covey mqtt password {shown}` prints the right one"
 
     def still_admits(self, guest: Guest) -> bool:
-        """Return True: a new secret counts for new connections."""
-        return guest is not None
+        """Whether the secret of the client's password is still accepted."""
+        return not isinstance(guest, _PasswordHolder) or guest.secret_id in self._accepted_secrets()
+
+    def _accepted_secrets(self) -> dict[bytes, Secret]:
+        in_use, successor = self._secret.in_use, self._secret.successor
+        has_grace = successor is not None and time.time() < successor.ends + self._grace
+        if self._state != (state := (in_use, successor, has_grace)):
+            self._state = state
+            secrets = (*in_use, self._secret) if has_grace else in_use
+            self._accepted = {one.derive(f"{_PURPOSE} id", self._mesh): one for one in secrets}
+        return self._accepted
 
 
 class CertifiedGuests:

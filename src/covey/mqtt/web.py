@@ -1,24 +1,30 @@
-"""MQTT over WebSocket at `/mqtt`, and topics and services by plain HTTP, for web pages and shells."""
+"""Topics and services by HTTP, for web pages and shells (`docs/http.md`). Requests pass the broker's gates."""
 
 from __future__ import annotations
 
 import asyncio
-from base64 import b64decode
-from collections.abc import Awaitable, Callable
-from contextlib import suppress
+import os
+import time
+import zlib
+from base64 import b64decode, urlsafe_b64decode, urlsafe_b64encode
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager, suppress
+from ipaddress import ip_address
 from typing import TYPE_CHECKING, Any
 from urllib.parse import urlsplit
 
 import msgspec
-from aiohttp import WSMsgType, web
+from aiohttp import web
 
 from covey.errors import CallFailed, CoveyError, MessageTooLarge, NoService, PermissionDenied
-from covey.mesh.topics.json_values import to_payload, value_payload
-from covey.mesh.topics.values import Encoding, text_encoding
+from covey.mesh.topics.json_values import compact_json, to_json, to_payload, value_payload
+from covey.mesh.topics.values import Encoding, EncodingName
+from covey.security.sodium import AeadKey
 
 from .access import Guest
-from .connection import ClientConnection
+from .http_listener import admit
 from .packets import BAD_PASSWORD, NOT_AUTHORIZED, QUOTA, TOO_LARGE, PacketRefused
+from .websocket import serve_websocket
 
 if TYPE_CHECKING:
     from covey.mesh.node import Node
@@ -27,252 +33,295 @@ if TYPE_CHECKING:
     from .broker import Broker
 
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
-_TYPES = {"text": "text/plain; charset=utf-8", "json": "application/json"}
+MAX_STREAMS = 100
+MAX_REQUESTS = 1000
+"""Requests in progress, including streams."""
+MAX_BODY_BYTES = 64 << 20
+"""Bytes of the bodies of all requests in progress."""
+TOKEN_LIFETIME = 86_400
+_IO_TIMEOUT = 30.0
+"""Seconds for which a client may stall while it sends a body or reads a response."""
+_HEARTBEAT = 15.0
+"""Seconds between comments in an idle event stream, which reveal dead clients and keep proxies from closing it."""
+_WRITE_SIZE = 256 << 10
+_NONCE_SIZE = 24
+_CONTENT_TYPES = {
+    "json": "application/json",
+    "text": "text/plain; charset=utf-8",
+    "bytes": "application/octet-stream",
+}
 _FORM = "application/x-www-form-urlencoded"
 """The type that `curl -d` states, whatever it sends."""
-_MOST_STREAMS = 100
-"""Requests that follow topics at a time."""
-_NAME = "covey"
-_STATUS = {NOT_AUTHORIZED: 403, TOO_LARGE: 413, QUOTA: 507}
-
-
-class _WebSocketTransport:
-    """The part of an asyncio transport that `ClientConnection` uses, on a WebSocket."""
-
-    def __init__(self, socket: web.WebSocketResponse, address: str, connection: ClientConnection) -> None:
-        self._socket = socket
-        self._address = address
-        self._connection = connection
-        self._waiting: asyncio.Queue[bytes] = asyncio.Queue()
-        self._octets = 0
-        self._limit = 0
-        self._may_read = asyncio.Event()
-        self._may_read.set()
-        self._is_closing = False
-
-    def set_write_buffer_limits(self, high: int) -> None:
-        self._limit = high
-
-    def get_extra_info(self, _name: str) -> tuple[str, int]:
-        return self._address, 0
-
-    def write(self, data: bytes) -> None:
-        self._waiting.put_nowait(data)
-        self._octets += len(data)
-        if self._octets > self._limit:
-            self._connection.pause_writing()
-
-    async def send(self) -> None:
-        """Send until closed."""
-        while data := await self._waiting.get():
-            await self._socket.send_bytes(data)
-            self._octets -= len(data)
-            if self._octets <= self._limit // 4:
-                self._connection.resume_writing()
-        await self._socket.close()
-
-    def pause_reading(self) -> None:
-        self._may_read.clear()
-
-    def resume_reading(self) -> None:
-        self._may_read.set()
-
-    async def may_read(self) -> None:
-        """Wait while reading is paused."""
-        await self._may_read.wait()
-
-    def can_write_eof(self) -> bool:
-        return False
-
-    def is_closing(self) -> bool:
-        return self._is_closing
-
-    def close(self) -> None:
-        if not self._is_closing:
-            self._is_closing = True
-            self._may_read.set()
-            self._waiting.put_nowait(b"")
-
-    abort = close
+_STATUS_BY_REASON = {NOT_AUTHORIZED: 403, TOO_LARGE: 413, QUOTA: 507}
+_STATUS_BY_ERROR = ((NoService, 404), (PermissionDenied, 403), (CallFailed, 502), (MessageTooLarge, 413))
 
 
 class WebApi:
     """Routes for an aiohttp application.
 
     Args:
-        node: the member of the mesh; running.
+        node: the running member of the mesh.
         broker: of the node.
         origins: other sites whose pages may connect, such as `https://dash.example.org`.
+        require_tls: whether other machines must use HTTPS.
     """
 
-    def __init__(self, node: Node, broker: Broker, origins: tuple[str, ...] = ()) -> None:
+    def __init__(
+        self, node: Node, broker: Broker, origins: tuple[str, ...] = (), *, require_tls: bool = False
+    ) -> None:
         self._node = node
         self._broker = broker
         self._origins = frozenset(one.rstrip("/").lower() for one in origins)
-        self._streams = 0
+        self._require_tls = require_tls
+        self._token_key = AeadKey(os.urandom(32))
+        self._streams = self._requests = self._body_bytes = 0
 
     def add_to(self, application: web.Application) -> None:
-        """Add the routes `/mqtt`, `/topics/TOPIC` and `/services/NAME`."""
+        """Add the routes `/mqtt`, `/topics/TOPIC`, `/services/NAME` and `/token`."""
         routes = application.router
-        routes.add_get("/mqtt", self._guarded(self._speak_mqtt))
-        routes.add_put("/topics/{topic:.*}", self._for_guests(self._publish))
-        routes.add_post("/topics/{topic:.*}", self._for_guests(self._publish))
-        routes.add_get("/topics/{topic:.*}", self._for_guests(self._read))
-        routes.add_delete("/topics/{topic:.*}", self._for_guests(self._forget))
-        routes.add_post("/services/{name:.+}", self._for_guests(self._call))
-        for path in ("/topics/{topic:.*}", "/services/{name:.+}"):
-            routes.add_options(path, self._guarded(_permit))
-        application.on_response_prepare.append(self._tell_origin)
+        routes.add_get("/mqtt", self._guarded(lambda request: serve_websocket(request, self._broker)))
+        routes.add_put("/topics/{topic:.*}", self._authenticated(self._publish))
+        routes.add_post("/topics/{topic:.*}", self._authenticated(self._publish))
+        routes.add_get("/topics/{topic:.*}", self._authenticated(self._read))
+        routes.add_delete("/topics/{topic:.*}", self._authenticated(self._forget))
+        routes.add_post("/services/{name:.+}", self._authenticated(self._call))
+        routes.add_post("/token", self._authenticated(self._issue_token))
+        for path in ("/topics/{topic:.*}", "/services/{name:.+}", "/token"):
+            routes.add_options(path, self._guarded(_answer_preflight))
+        application.on_response_prepare.append(self._add_cors_headers)
 
-    async def _tell_origin(self, request: web.Request, response: web.StreamResponse) -> None:
-        """Let the browser give a permitted page the answer."""
+    # -- access
+
+    async def _add_cors_headers(self, request: web.Request, response: web.StreamResponse) -> None:
         origin = request.headers.get("Origin", "")
         if origin.lower() in self._origins:
             response.headers.update({"Access-Control-Allow-Origin": origin, "Vary": "Origin"})
 
-    def _for_guests(self, handler: Callable[[web.Request, Guest], Awaitable[web.StreamResponse]]) -> Handler:
-        """Refuse clients without a password, too."""
-
-        async def for_guests(request: web.Request) -> web.StreamResponse:
-            guest = self._guest(request)
-            async with self._broker.while_admitted(guest):
-                return await handler(request, guest)
-
-        return self._guarded(for_guests)
-
     def _guarded(self, handler: Handler) -> Handler:
-        """Refuse pages of other sites, which browsers let connect to any address."""
+        """Refuse pages of other sites and unencrypted requests, and turn errors into responses."""
 
         async def guarded(request: web.Request) -> web.StreamResponse:
-            if self._is_foreign(request):
+            if self._is_cross_site(request):
                 raise web.HTTPForbidden(text="Pages of other sites may not connect; see --allow-origin.\n")
+            if self._require_tls and not request.secure and not _is_loopback(request.remote):
+                # A 401 would make browsers send the password.
+                self._broker.admission.failed(request.remote or "", "it must use HTTPS; see --plain")
+                raise web.HTTPForbidden(text="Use https:// at this port, or start the agent with --plain.\n")
             try:
                 return await handler(request)
-            except PacketRefused as error:
+            except (PacketRefused, CoveyError) as error:
                 if request.writer.output_size and request.transport is not None:
-                    request.transport.close()  # A stream has begun, so no other response can follow.
-                return web.Response(status=_STATUS.get(error.reason, 400), text=f"{error}\n")
-            except NoService as error:
-                raise web.HTTPNotFound(text=f"{error}\n") from None
-            except PermissionDenied as error:
-                raise web.HTTPForbidden(text=f"{error}\n") from None
-            except CallFailed as error:
-                raise web.HTTPBadGateway(text=f"{error}\n") from None
-            except MessageTooLarge as error:
-                raise web.HTTPRequestEntityTooLarge(error.limit, error.size, text=f"{error}\n") from None
-            except CoveyError as error:
-                raise web.HTTPBadRequest(text=f"{error}\n") from None
+                    request.transport.abort()  # A stream has begun, so no other response can follow.
+                return web.Response(status=_status_of(error), text=f"{error}\n")
 
         return guarded
 
-    def _is_foreign(self, request: web.Request) -> bool:
+    def _authenticated(
+        self, handler: Callable[[web.Request, Guest], Awaitable[web.StreamResponse]]
+    ) -> Handler:
+        async def authenticated(request: web.Request) -> web.StreamResponse:
+            guest = self._authenticate(request)
+            if self._requests >= MAX_REQUESTS:
+                raise _busy(f"There are {MAX_REQUESTS} requests in progress.")
+            admit(request)
+            self._requests += 1
+            try:
+                async with self._broker.while_admitted(guest):
+                    return await handler(request, guest)
+            finally:
+                self._requests -= 1
+
+        return self._guarded(authenticated)
+
+    def _is_cross_site(self, request: web.Request) -> bool:
         if request.headers.get("Sec-Fetch-Site") == "cross-site" and "Origin" not in request.headers:
             return True
         origin = request.headers.get("Origin")
         if origin is None or origin.lower() in self._origins:
             return False
-        return urlsplit(origin).netloc.lower() != request.host.lower()
+        try:
+            return urlsplit(origin).netloc.lower() != request.host.lower()
+        except ValueError:
+            return True
 
-    def _guest(self, request: web.Request) -> Guest:
-        """Return who asks, by HTTP's basic authentication."""
-        name, password = "", b""
-        scheme, _, given = request.headers.get("Authorization", "").partition(" ")
-        if scheme.lower() == "basic":
-            with suppress(ValueError):
-                user, _, password = b64decode(given, validate=True).partition(b":")
-                name = user.decode()
+    def _authenticate(self, request: web.Request) -> Guest:
+        token = request.query.get("token") if request.method == "GET" else None
+        name, password = self._open_token(token) if token else _basic_credentials(request)
         try:
             return self._broker.admission.authenticate(name, password, request.remote or "")
         except PacketRefused as error:
             if error.reason != BAD_PASSWORD:
                 raise web.HTTPTooManyRequests(text=f"Access denied: {error}.\n") from None
-            headers = {"WWW-Authenticate": f'Basic realm="{_NAME}", charset="UTF-8"'}
+            if token:  # Without a challenge, the browser does not ask its user for a password.
+                raise web.HTTPUnauthorized(text="Access denied: the token is no longer valid.\n") from None
+            headers = {"WWW-Authenticate": 'Basic realm="covey", charset="UTF-8"'}
             raise web.HTTPUnauthorized(text=f"Access denied: {error}.\n", headers=headers) from None
 
-    # -- WebSocket
+    async def _issue_token(self, request: web.Request, _guest: Guest) -> web.StreamResponse:
+        """Return a token for reading, because a browser's EventSource cannot send a password.
 
-    async def _speak_mqtt(self, request: web.Request) -> web.StreamResponse:
-        largest = self._broker.limits.largest
-        socket = web.WebSocketResponse(
-            protocols=("mqtt", "mqttv3.1"), max_msg_size=largest + 10, compress=False
-        )
-        await socket.prepare(request)
-        connection = ClientConnection(self._broker)
-        transport = _WebSocketTransport(socket, request.remote or "", connection)
-        connection.connection_made(transport)
-        sending = asyncio.create_task(transport.send(), name="MQTT over WebSocket")
-        try:
-            async for message in socket:
-                if message.type is not WSMsgType.BINARY:
-                    break
-                connection.data_received(message.data)
-                if transport.is_closing():
-                    break
-                await transport.may_read()
-        finally:
-            connection.connection_lost(None)
-            transport.close()
-            with suppress(ConnectionError):
-                await sending
-        return socket
+        It holds the encrypted credentials, so it needs no table and is checked just like them.
+        """
+        nonce = os.urandom(_NONCE_SIZE)
+        content = msgspec.msgpack.encode((time.time() + TOKEN_LIFETIME, *_basic_credentials(request)))
+        token = urlsafe_b64encode(nonce + self._token_key.seal(content, b"", nonce)).decode().rstrip("=")
+        return web.json_response({"token": token, "expires_in": TOKEN_LIFETIME})
 
-    # -- topics
+    def _open_token(self, token: str) -> tuple[str, bytes]:
+        with suppress(ValueError):
+            sealed = urlsafe_b64decode(token + "==")
+            nonce, sealed = sealed[:_NONCE_SIZE], sealed[_NONCE_SIZE:]
+            if sealed and (content := self._token_key.open(sealed, b"", nonce)) is not None:
+                expires, name, password = msgspec.msgpack.decode(content, type=tuple[float, str, bytes])
+                if time.time() < expires:
+                    return name, password
+        return "", b""
+
+    # -- writing
 
     async def _publish(self, request: web.Request, guest: Guest) -> web.StreamResponse:
-        topic, data, kind = request.match_info["topic"], await request.read(), request.content_type
-        encoding: Any = "json" if "json" in kind else "text" if kind.startswith("text/") else "bytes"
-        if kind == _FORM:
-            encoding = text_encoding(data)
         keep = request.query.get("keep", "0").lower() not in ("0", "no", "false", "")
-        count = await self._broker.put(guest, topic, data, keep=keep, encoding=encoding)
+        async with self._body(request) as body:
+            encoding, data = _decode_body(request, body)
+            count = await self._broker.put(
+                guest, request.match_info["topic"], data, keep=keep, encoding=encoding
+            )
         return web.json_response({"received_by": count})
-
-    async def _read(self, request: web.Request, guest: Guest) -> web.StreamResponse:
-        pattern = request.match_info["topic"]
-        if "text/event-stream" in request.headers.get("Accept", ""):
-            return await self._follow(request, guest, pattern)
-        found = [one for one in await self._node.get(pattern) if guest.may_read(one.topic)]
-        exact = [one for one in found if one.topic == pattern]
-        if exact:
-            newest = max(exact, key=lambda one: one.sent)
-            data = to_payload(newest.encoding, newest.data)
-            kind = _TYPES.get(_encoding(newest, data), "application/octet-stream")
-            return web.Response(body=data, headers={"Content-Type": kind})
-        if pattern and "*" not in pattern and not pattern.endswith("/"):
-            raise web.HTTPNotFound(text=f"No node keeps a value of {pattern}.\n")
-        body = msgspec.json.encode([_fields(one) for one in found])
-        return web.Response(body=body, content_type="application/json")
-
-    async def _follow(self, request: web.Request, guest: Guest, pattern: str) -> web.StreamResponse:
-        """Send values as they come, as server-sent events."""
-        if self._streams >= _MOST_STREAMS:
-            raise web.HTTPServiceUnavailable(text="Too many requests follow topics.\n")
-        self._streams += 1
-        try:
-            async with self._node.subscribe(pattern, own=True) as messages:
-                response = web.StreamResponse(
-                    headers={"Content-Type": "text/event-stream", "Cache-Control": "no-store"}
-                )
-                await response.prepare(request)
-                with suppress(ConnectionError):
-                    async for one in messages:
-                        if guest.may_read(one.topic):
-                            await response.write(b"data: " + msgspec.json.encode(_fields(one)) + b"\n\n")
-                return response
-        finally:
-            self._streams -= 1
 
     async def _forget(self, request: web.Request, guest: Guest) -> web.StreamResponse:
         self._broker.forget(guest, request.match_info["topic"])
         return web.Response(status=204)
 
     async def _call(self, request: web.Request, guest: Guest) -> web.StreamResponse:
-        name = request.match_info["name"]
-        return web.Response(body=value_payload(await self._broker.call(guest, name, await request.read())))
+        async with self._body(request) as body:
+            answer = await self._broker.call(guest, request.match_info["name"], body)
+        kind = "bytes" if isinstance(answer, bytes) else "text" if isinstance(answer, str) else "json"
+        return await _respond(request, kind, value_payload(answer))
+
+    @asynccontextmanager
+    async def _body(self, request: web.Request) -> AsyncIterator[bytes]:
+        """Read a request's body, which counts against `MAX_BODY_BYTES` inside the block."""
+        limit, size, parts = self._broker.limits.largest, 0, []
+        too_large = PacketRefused(TOO_LARGE, f"a body must have at most {limit} bytes")
+        if (request.content_length or 0) > limit:
+            raise too_large
+        inflater = _inflater_for(request)
+        try:
+            while part := await _read_part(request):
+                try:
+                    part = inflater.decompress(part, limit + 1 - size) if inflater else part
+                except zlib.error:
+                    raise web.HTTPBadRequest(text="The body cannot be decompressed.\n") from None
+                parts.append(part)
+                size += len(part)
+                self._body_bytes += len(part)
+                if size > limit:
+                    raise too_large
+                if self._body_bytes > max(MAX_BODY_BYTES, limit) and size > _WRITE_SIZE:
+                    raise _busy("Too many large requests are in progress.")
+            if inflater and not inflater.eof:
+                raise web.HTTPBadRequest(text="The compressed body is incomplete.\n")
+            body = b"".join(parts)
+            parts.clear()
+            yield body
+        finally:
+            self._body_bytes -= size
+
+    # -- reading
+
+    async def _read(self, request: web.Request, guest: Guest) -> web.StreamResponse:
+        pattern = request.match_info["topic"]
+        if "text/event-stream" in request.headers.get("Accept", ""):
+            return await self._follow(request, guest, pattern)
+        found = [one for one in await self._node.get(pattern) if guest.may_read(one.topic)]
+        if exact := [one for one in found if one.topic == pattern]:
+            newest = max(exact, key=lambda one: one.sent)
+            return await _respond(request, _kind_of(newest), to_payload(newest.encoding, newest.data))
+        if pattern and "*" not in pattern and not pattern.endswith("/"):
+            raise web.HTTPNotFound(text=f"No node keeps a value of {pattern}.\n")
+        async with _Output(request, _CONTENT_TYPES["json"]) as output:
+            await output.add(b"[")
+            for index, message in enumerate(found):
+                await output.add(b"," * (index > 0) + _message_json(message))
+            await output.add(b"]")
+        return output.response
+
+    async def _follow(self, request: web.Request, guest: Guest, pattern: str) -> web.StreamResponse:
+        """Send messages as server-sent events."""
+        if self._streams >= MAX_STREAMS:
+            raise _busy(f"There are {MAX_STREAMS} event streams already.")
+        self._streams += 1
+        try:
+            async with (
+                self._node.subscribe(pattern, own=True) as messages,
+                _Output(request, "text/event-stream") as output,
+            ):
+                while True:
+                    try:
+                        async with asyncio.timeout(_HEARTBEAT):
+                            batch = await messages.next_many()
+                    except TimeoutError:
+                        batch = []
+                        await output.add(b":\n\n")
+                    except StopAsyncIteration:
+                        break
+                    for message in batch:
+                        if guest.may_read(message.topic):
+                            await output.add(b"data: " + _message_json(message) + b"\n\n")
+                    await output.flush()
+            return output.response
+        finally:
+            self._streams -= 1
 
 
-async def _permit(_request: web.Request) -> web.StreamResponse:
-    """Answer the question that browsers ask before a page of another site publishes."""
+class _Output:
+    """Writes a response in pieces. The block ends quietly if the client leaves, or stalls and is disconnected."""
+
+    def __init__(self, request: web.Request, content_type: str, length: int | None = None) -> None:
+        self.response = web.StreamResponse(
+            headers={"Content-Type": content_type, "Cache-Control": "no-store"}
+        )
+        self.response.content_length = length
+        self._request = request
+        self._buffer = bytearray()
+
+    async def __aenter__(self) -> _Output:
+        await self.response.prepare(self._request)
+        return self
+
+    async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> bool:
+        if kind is None:
+            with suppress(ConnectionError):
+                await self.flush()
+        return kind is not None and issubclass(kind, ConnectionError)
+
+    async def add(self, data: bytes) -> None:
+        view = memoryview(data)
+        for start in range(0, len(view), _WRITE_SIZE):
+            self._buffer += view[start : start + _WRITE_SIZE]
+            if len(self._buffer) >= _WRITE_SIZE:
+                await self.flush()
+
+    async def flush(self) -> None:
+        data, self._buffer = self._buffer, bytearray()
+        if not data or self._request.method == "HEAD":
+            return
+        try:
+            async with asyncio.timeout(_IO_TIMEOUT):
+                await self.response.write(data)
+        except TimeoutError:
+            if self._request.transport is not None:
+                self._request.transport.abort()
+            raise ConnectionError("the client does not read") from None
+
+
+async def _respond(request: web.Request, kind: str, data: bytes) -> web.StreamResponse:
+    async with _Output(request, _CONTENT_TYPES[kind], len(data)) as output:
+        await output.add(data)
+    return output.response
+
+
+async def _answer_preflight(_request: web.Request) -> web.StreamResponse:
     headers = {
         "Access-Control-Allow-Methods": "GET, PUT, POST, DELETE",
         "Access-Control-Allow-Headers": "Authorization, Content-Type",
@@ -280,28 +329,96 @@ async def _permit(_request: web.Request) -> web.StreamResponse:
     return web.Response(status=204, headers=headers)
 
 
-def _encoding(message: TopicMessage[Any], data: bytes) -> str:
-    """Return how the readable data of a message is encoded: bytes, text or json."""
-    if message.encoding == Encoding.ANY:
-        return text_encoding(data)
-    names: dict[int, str] = {Encoding.TEXT: "text", Encoding.JSON: "json", Encoding.MSGPACK: "json"}
-    return names.get(message.encoding, "bytes")
+def _busy(reason: str) -> web.HTTPException:
+    return web.HTTPServiceUnavailable(text=f"{reason} Try again later.\n", headers={"Retry-After": "1"})
 
 
-def _fields(message: TopicMessage[Any]) -> dict[str, object]:
-    """Return a message as JSON; bytes that are not text are in base64."""
-    about = {
+def _status_of(error: Exception) -> int:
+    if isinstance(error, PacketRefused):
+        return _STATUS_BY_REASON.get(error.reason, 400)
+    return next((status for kind, status in _STATUS_BY_ERROR if isinstance(error, kind)), 400)
+
+
+def _is_loopback(address: str | None) -> bool:
+    try:
+        return ip_address(address or "").is_loopback
+    except ValueError:
+        return False
+
+
+def _basic_credentials(request: web.Request) -> tuple[str, bytes]:
+    scheme, _, encoded = request.headers.get("Authorization", "").partition(" ")
+    if scheme.lower() == "basic":
+        with suppress(ValueError):
+            name, _, password = b64decode(encoded, validate=True).partition(b":")
+            return name.decode(), password
+    return "", b""
+
+
+async def _read_part(request: web.Request) -> bytes:
+    try:
+        async with asyncio.timeout(_IO_TIMEOUT):
+            return await request.content.readany()
+    except TimeoutError:
+        raise web.HTTPRequestTimeout(text="The body did not arrive in time.\n") from None
+    except web.RequestPayloadError:
+        raise web.HTTPBadRequest(text="The body is malformed.\n") from None
+
+
+def _inflater_for(request: web.Request) -> zlib._Decompress | None:
+    coding = request.headers.get("Content-Encoding", "identity").lower()
+    if coding not in ("identity", "gzip", "deflate"):
+        raise web.HTTPUnsupportedMediaType(text="The Content-Encoding must be gzip or deflate.\n")
+    return None if coding == "identity" else zlib.decompressobj(zlib.MAX_WBITS | 32)
+
+
+def _decode_body(request: web.Request, body: bytes) -> tuple[EncodingName, bytes]:
+    """Return the encoding that a request's Content-Type stands for, and the data to publish."""
+    content_type = request.content_type
+    if content_type.endswith(("/json", "+json")):
+        if compact_json(body) is None:
+            raise web.HTTPBadRequest(text="The body is not valid JSON.\n")
+        return "json", body
+    if content_type.startswith("text/"):
+        try:
+            return "text", body.decode(request.charset or "utf-8").encode()
+        except (ValueError, LookupError):
+            raise web.HTTPBadRequest(
+                text="The body is not text in its charset, by default UTF-8.\n"
+            ) from None
+    return _detect_kind(body) if content_type == _FORM or "json" in content_type else "bytes", body
+
+
+def _detect_kind(data: bytes) -> EncodingName:
+    if compact_json(data) is not None:
+        return "json"
+    try:
+        data.decode()
+    except UnicodeDecodeError:
+        return "bytes"
+    return "text"
+
+
+def _kind_of(message: TopicMessage[Any]) -> str:
+    """Return what the payload of a message is: json, text or bytes."""
+    if message.encoding in (Encoding.ANY, Encoding.JSON):
+        return _detect_kind(message.data)
+    kinds: dict[int, str] = {Encoding.TEXT: "text", Encoding.MSGPACK: "json"}
+    return kinds.get(message.encoding, "bytes")
+
+
+def _message_json(message: TopicMessage[Any]) -> bytes:
+    """Return a message as one line of JSON; binary data is in `base64` instead of `value`."""
+    value = to_json(message.encoding, message.data)
+    fields: dict[str, object] = {"base64": message.data} if value is None else {"value": msgspec.Raw(value)}
+    fields |= {
         "topic": message.topic,
         "sender": message.sender.name,
         "sent": message.sent,
         "kept": message.kept,
     }
-    if message.properties:
-        about["properties"] = message.properties
-    data = to_payload(message.encoding, message.data)
-    if _encoding(message, data) == "json":
-        return {"value": msgspec.Raw(data), **about}
-    try:
-        return {"value": data.decode(), **about}
-    except UnicodeDecodeError:
-        return {"base64": data, **about}
+    if properties := message.properties:
+        fields["properties"] = properties
+    if message.missed:
+        fields["missed"] = message.missed
+    return msgspec.json.encode(fields)

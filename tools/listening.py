@@ -1,0 +1,62 @@
+"""Makes the listeners of commands honor `--interface`."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import asynccontextmanager
+
+from covey.discovery.interfaces import routable_addresses
+from covey.errors import ResourceError
+from covey.unexpected import keep_running, stop_task
+
+_log = logging.getLogger(__name__)
+_POLL_INTERVAL = 2.0
+_LOOPBACK = "127.0.0.1"
+
+
+@asynccontextmanager
+async def listening(
+    listen: Callable[[str | None, int], Awaitable[int]], interfaces: Sequence[str], port: int
+) -> AsyncIterator[int]:
+    """Listen at the loopback and at the present and future addresses of some interfaces; yield the port's number.
+
+    Args:
+        listen: takes an address, or None for all, and a port; returns the port's number.
+        interfaces: names or addresses; empty for all.
+        port: 0 for any free one.
+
+    Raises:
+        ResourceError: the port is in use.
+    """
+    if not interfaces:
+        yield await listen(None, port)
+        return
+    port = await listen(_LOOPBACK, port)
+    served, failed = {_LOOPBACK}, set[str]()
+
+    async def add_new_addresses() -> None:
+        for address in (await asyncio.to_thread(routable_addresses, interfaces))[0]:
+            try:
+                if address not in served:
+                    await listen(address, port)
+                    served.add(address)
+            except (
+                ResourceError
+            ) as error:  # It is tried again, since a new IPv6 address is unusable for a moment.
+                if address not in failed:
+                    _log.warning("cannot listen at %s yet: %s", address, error)
+                failed.add(address)
+
+    async def follow() -> None:
+        while True:
+            await asyncio.sleep(_POLL_INTERVAL)
+            await add_new_addresses()
+
+    await add_new_addresses()
+    task = asyncio.create_task(keep_running("the addresses of a listener", follow), name="new addresses")
+    try:
+        yield port
+    finally:
+        await stop_task(task)
