@@ -8,7 +8,7 @@ from .properties import FLAGS, split
 from .wire import HEAD, STAMP, Kind, read_block
 
 
-def for_older(frame: Message) -> list[Message]:
+def for_legacy(frame: Message) -> list[Message]:
     """Return the messages of a frame without flags and properties."""
     head, body = (frame, None) if isinstance(frame, bytes) else frame
     end = HEAD.size + HEAD.unpack_from(head)[1]

@@ -10,7 +10,7 @@ from uuid import UUID
 import msgspec
 
 from ..peer import Peer
-from .wire import LATEST
+from .wire import MAX_TIME
 
 if TYPE_CHECKING:
     from covey.messaging.events import SocketEvent
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from covey.transports.transport import StreamTransport
     from covey.transports.zmtp.events import PeerProperties
 
-Count = Annotated[int, msgspec.Meta(ge=0, le=LATEST)]
+Count = Annotated[int, msgspec.Meta(ge=0, le=MAX_TIME)]
 """A counter in a traffic report. A peer that sends a value outside this range is disconnected."""
 
 

@@ -39,7 +39,7 @@ class LatestSubscription(Subscription[T]):
 
     def __init__(self, *args: Any, patience: float = 0.5, **options: Any) -> None:
         super().__init__(*args, **options)
-        self._patience = patience
+        self._max_wait = patience
         self._newest: dict[str, TopicMessage[T]] = {}
         """By topic; the topic that has waited longest comes first."""
         self.is_receiving: Callable[[UUID], bool] = lambda _uuid: False
@@ -61,7 +61,7 @@ class LatestSubscription(Subscription[T]):
             if self._readers:
                 (self._readers.resume if at_once else self._readers.wake)(1)
         except Exception as error:
-            self._stir_later(error)
+            self._wake_later(error)
 
     def _replace(self, messages: Messages) -> None:
         self._arrived += len(messages)
@@ -96,9 +96,9 @@ class LatestSubscription(Subscription[T]):
         self._returned_at = time.monotonic()
         return taken
 
-    async def _give_turn(self) -> None:
+    async def _yield_to_loop(self) -> None:
         """Let everything arrive that was sent before this call."""
-        quiet, deadline = 0, time.monotonic() + self._patience
+        quiet, deadline = 0, time.monotonic() + self._max_wait
         while quiet < _QUIET and time.monotonic() < deadline:
             before, is_arriving = self._arrived, self._may_be_replaced()
             await asyncio.sleep(_NEXT_READ if is_arriving else 0)

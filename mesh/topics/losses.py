@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from .message import MessageBlock, Messages
 
-_MOST_TOPICS, _LONGEST_TOPIC = 10_000, 1000
+_MAX_TOPICS, _MAX_TOPIC_LENGTH = 10_000, 1000
 """Topics whose lost messages are reported in their own next message, and letters of such a topic. For others, the next
 message of any topic reports them."""
 _ANY = ("", None)
@@ -20,7 +20,7 @@ class Losses(dict[tuple[str, UUID | None], int]):
     def add(self, count: int, topic: str = "", publisher: UUID | None = None) -> None:
         """Count messages, of any topic or publisher if these are unknown."""
         key = topic, publisher
-        if key not in self and (len(self) >= _MOST_TOPICS or len(topic) > _LONGEST_TOPIC):
+        if key not in self and (len(self) >= _MAX_TOPICS or len(topic) > _MAX_TOPIC_LENGTH):
             key = _ANY
         self[key] = self.get(key, 0) + count
 

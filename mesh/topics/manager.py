@@ -24,7 +24,7 @@ from .subscribing.reader import TopicReader
 from .subscribing.snapshot import collect
 from .subscribing.traffic import TrafficWatch, wants
 from .subscription import Subscription
-from .tombstones import Signatures, Witness
+from .tombstones import Signatures, TombstoneLog
 
 if TYPE_CHECKING:
     from .storage.keeper import Keeper
@@ -82,7 +82,7 @@ class Topics:
         self._settle = settle
         self._is_publishing = False
         # Keepers must connect to a node that holds another node's tombstone, even if it publishes nothing.
-        tombstones = Witness(host.uuid, signatures, on_foreign=self.start_publishing)
+        tombstones = TombstoneLog(host.uuid, signatures, on_foreign=self.start_publishing)
         self.publisher = TopicPublisher(
             access,
             tombstones,
@@ -94,7 +94,7 @@ class Topics:
             **socket_options,
         )
         self._reader = TopicReader(tasks, host, access, tombstones)
-        self._local = LocalDelivery(self.publisher.table, self._reader.last_words, host)
+        self._local = LocalDelivery(self.publisher.table, self._reader.wills, host)
 
     # -- publishing
 
@@ -120,13 +120,13 @@ class Topics:
         """Set the last words of a topic, given as encoding and content, or withdraw them."""
         self.start_publishing()
         if message is None:
-            self.publisher.notices.take_back_last_words(topic)
+            self.publisher.notices.withdraw_will(topic)
         else:
-            self.publisher.notices.last_words(topic, *message)
+            self.publisher.notices.set_will(topic, *message)
 
     def publish_wills(self) -> None:
         """Publish all last words now, because the program is ending with an error."""
-        self.publisher.publish_last_words()
+        self.publisher.publish_wills()
 
     async def wait_subscribed(self, topic: str, count: int, timeout: float | None) -> None:
         """Implement `Node.wait_subscribed`."""
@@ -172,10 +172,10 @@ class Topics:
         def start(subscription: Subscription[Any]) -> None:
             entered_at = self._host.entered_at()
             if requested_at < entered_at + _LOOKBACK:
-                subscription.looks_back = subscription.opened_at - entered_at + _LOOKBACK
+                subscription.lookback = subscription.opened_at - entered_at + _LOOKBACK
             self._open(subscription)
             for keeper in self.publisher.stored.keepers if own else ():
-                self._tasks.create_task(keeper.tell(subscription), name="stored values")
+                self._tasks.create_task(keeper.deliver_to(subscription), name="stored values")
 
         return (LatestSubscription if latest else Subscription)(
             pattern, start, self._close, own=own, kind=kind
@@ -188,7 +188,7 @@ class Topics:
 
     def _close(self, subscription: Subscription[Any]) -> None:
         self._local.remove(subscription)
-        self._reader.close_one(subscription)
+        self._reader.remove(subscription)
 
     async def get(self, pattern: str, since: float | None, timeout: float | None) -> list[TopicMessage[Any]]:
         """Implement `Node.get`."""
@@ -196,7 +196,7 @@ class Topics:
         async def fill(snapshot: Subscription[Any]) -> None:
             await self._host.wait_for_discovery()
             for keeper in self.publisher.stored.keepers:
-                await keeper.tell(snapshot)
+                await keeper.deliver_to(snapshot)
             await self._reader.wait_complete(snapshot)
 
         return await collect(pattern, self._open, self._close, fill, since=since, timeout=timeout)
@@ -232,7 +232,9 @@ class Topics:
 
         self.start_publishing()
         open_store = partial(MessageStore, path, max_size, max_age)
-        return Keeper(subscriptions, self._host.uuid, self._reader.knows, self.publisher.stored, open_store)
+        return Keeper(
+            subscriptions, self._host.uuid, self._reader.is_present, self.publisher.stored, open_store
+        )
 
     # -- changes in the mesh
 
@@ -245,7 +247,7 @@ class Topics:
         if has_died:
             self.publisher.peer_lost(peer.uuid.bytes)
         else:
-            self.publisher.table.dismiss(peer.uuid.bytes)
+            self.publisher.table.forget_sessions(peer.uuid.bytes)
         self._reader.peer_exited(peer.uuid, has_died=has_died, last_seen=peer.last_seen or None)
 
     def peer_expelled(self, uuid: UUID) -> None:
@@ -262,8 +264,8 @@ class Topics:
 
     def permissions_changed(self) -> None:
         """Apply the access policy again to all connections."""
-        self.publisher.reconsider()
-        self._reader.reconsider()
+        self.publisher.apply_permissions()
+        self._reader.invalidate_cache()
 
     # -- counters and shutdown
 

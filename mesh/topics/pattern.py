@@ -8,11 +8,11 @@ from typing import Generic, TypeVar
 
 from covey.errors import OptionError
 
-LONGEST_TOPIC = 0xFFFF
+MAX_TOPIC_BYTES = 0xFFFF
 """Octets of a topic, and of a prefix."""
-LONGEST_PATTERN = 4096
+MAX_PATTERN_BYTES = 4096
 """Octets of a pattern with stars."""
-_FOR_PATTERN, _FOR_STAR = 500, 500
+_PATTERN_OVERHEAD, _STAR_OVERHEAD = 500, 500
 """Octets of memory that a pattern takes, without its text, and each of its stars."""
 _Level = Callable[[bytes], bool]
 P = TypeVar("P", bound=Hashable)
@@ -42,9 +42,9 @@ class TopicPattern:
         encoded = text.encode()
         self.is_prefix = b"*" not in encoded
         self.prefix = encoded
-        self.size = _FOR_PATTERN + 2 * len(encoded) + _FOR_STAR * encoded.count(b"*")
+        self.size = _PATTERN_OVERHEAD + 2 * len(encoded) + _STAR_OVERHEAD * encoded.count(b"*")
         self._levels: list[_Level | None] = []
-        longest = LONGEST_TOPIC if self.is_prefix else LONGEST_PATTERN
+        longest = MAX_TOPIC_BYTES if self.is_prefix else MAX_PATTERN_BYTES
         if len(encoded) > longest:
             raise OptionError("pattern", f"must have at most {longest} octets; got {len(encoded)}")
         if self.is_prefix:

@@ -20,7 +20,7 @@ from covey.messaging.waiting import ResumingQueue
 from covey.unexpected import note
 
 from .losses import Losses
-from .message import Messages, T, TopicMessage, octets_of
+from .message import Messages, T, TopicMessage, size_of
 from .pattern import TopicPattern
 from .values import decode_value, decoder
 from .wire import WANTS_HISTORY, WANTS_KEPT
@@ -28,17 +28,17 @@ from .wire import WANTS_HISTORY, WANTS_KEPT
 _log = logging.getLogger(__name__)
 MESSAGES_LIMIT = 100_000
 """Messages that one subscription queues; beyond that, the oldest are dropped and counted."""
-_CROWD = MESSAGES_LIMIT // 4
+_HIGH_WATER_MARK = MESSAGES_LIMIT // 4
 """Queued messages from which on publishers that can wait must."""
-_LIMIT_OF_WAITING = 20 * MESSAGES_LIMIT
+_MAX_RELIABLE_MESSAGES = 20 * MESSAGES_LIMIT
 """The limit for messages of such a publisher: one read may bring a million before it notices."""
 _TURN = 0.01
 """Seconds for which messages are returned without waiting before other tasks get their turn."""
-_STIR_AFTER = 0.1
+_WAKE_RETRY_DELAY = 0.1
 """Seconds after which waiting tasks are woken if an error prevented it."""
 SAME_TIME = 0.1
 """Seconds by which the times of one message may differ between two of its receivers."""
-_OCTETS_LIMIT = 256 << 20
+_MAX_QUEUED_BYTES = 256 << 20
 """Octets of data that one subscription queues."""
 _numbers = count(1)
 
@@ -56,7 +56,7 @@ class Subscription(Generic[T]):
         wants: flags for publishers (`wire.py`).
         opened_at: time of the start, monotonic seconds.
         began: the same in seconds since 1970. Older kept values are marked as `kept`.
-        looks_back: seconds before that from which on messages are wanted, too, as the node has only just entered.
+        lookback: seconds before that from which on messages are wanted, too, as the node has only just entered.
         forgotten: called when a publisher has deleted what it kept of a topic, also while this node was away: with the
             topic, the publisher's uuid, and the time of publication up to which its messages are meant. Set it before
             the subscription opens.
@@ -91,7 +91,7 @@ class Subscription(Generic[T]):
         self.number = next(_numbers)
         self.since = since
         self.wants = WANTS_KEPT | WANTS_HISTORY * bool(since)
-        self.opened_at = self.began = self.looks_back = 0.0
+        self.opened_at = self.began = self.lookback = 0.0
         self.forgotten: Callable[[str, UUID, int], None] | None = None
         self.publisher_lost: Callable[[UUID], None] = lambda _uuid: None
         self._kind = kind
@@ -101,9 +101,9 @@ class Subscription(Generic[T]):
         self._is_open = self._ended = False
         self._batches: deque[tuple[Messages, int]] = deque()
         """Messages that arrived together, each with the octets of their data."""
-        self._waiting = self._octets = 0
+        self._waiting = self._bytes = 0
         """Number of queued messages, and octets of their data."""
-        self.relieved: list[Callable[[], None]] = []
+        self.drain_callbacks: list[Callable[[], None]] = []
         """Functions to call once when `is_crowded` becomes false."""
         self._taken: list[TopicMessage[T]] = []
         """The next messages, in reverse."""
@@ -142,7 +142,7 @@ class Subscription(Generic[T]):
             if is_expected and at_once:
                 self._taken = [*messages][::-1]
             else:
-                self._queue(messages, octets or octets_of(messages), waits=waits)
+                self._queue(messages, octets or size_of(messages), waits=waits)
         except Exception as error:
             self.lose(len(messages))
             note("a subscription", error)
@@ -153,19 +153,19 @@ class Subscription(Generic[T]):
             else:
                 self._readers.wake(count)
         except Exception as error:
-            self._stir_later(error)
+            self._wake_later(error)
 
     def _queue(self, messages: Messages, octets: int, *, waits: bool) -> None:
         waiting = self._waiting + len(messages)
         self._batches.append((messages, octets))
         self._waiting = waiting
-        self._octets += octets
-        if self._octets > _OCTETS_LIMIT or waiting > MESSAGES_LIMIT:
-            self._make_room(_LIMIT_OF_WAITING if waits else MESSAGES_LIMIT)
+        self._bytes += octets
+        if self._bytes > _MAX_QUEUED_BYTES or waiting > MESSAGES_LIMIT:
+            self._make_room(_MAX_RELIABLE_MESSAGES if waits else MESSAGES_LIMIT)
 
-    def _stir_later(self, error: Exception) -> None:
+    def _wake_later(self, error: Exception) -> None:
         """Try again soon to wake waiting tasks."""
-        asyncio.get_running_loop().call_later(_STIR_AFTER, self.stir)
+        asyncio.get_running_loop().call_later(_WAKE_RETRY_DELAY, self.stir)
         note("a subscription", error)
 
     def stir(self) -> None:
@@ -177,16 +177,16 @@ class Subscription(Generic[T]):
         """Drop the oldest messages until at most `most` wait, and their octets are within the limit."""
         while True:
             messages, octets = self._batches[0]
-            for_octets = (self._octets - _OCTETS_LIMIT) * len(messages) // max(1, octets)
-            count = min(len(messages), max(self._waiting - most, for_octets))
+            for_bytes = (self._bytes - _MAX_QUEUED_BYTES) * len(messages) // max(1, octets)
+            count = min(len(messages), max(self._waiting - most, for_bytes))
             if count <= 0:
                 return
             gone, rest = messages[:count], messages[count:]
-            freed = octets_of(gone)
+            freed = size_of(gone)
             self._lost_before_queued.add_all(gone)
             self.dropped += count
             self._waiting -= count
-            self._octets -= freed
+            self._bytes -= freed
             if rest:
                 self._batches[0] = rest, octets - freed
             else:
@@ -256,7 +256,7 @@ class Subscription(Generic[T]):
         while not self._taken:  # or another reader took some meanwhile
             if self._waiting:
                 if time.monotonic() >= self._turn_at:
-                    await self._give_turn()  # even if there is always a next message
+                    await self._yield_to_loop()  # even if there is always a next message
                     self._turn_at = time.monotonic() + _TURN
                     continue
                 self._taken = self._read_batch()[::-1]
@@ -279,14 +279,14 @@ class Subscription(Generic[T]):
             taken = [*(self._lost_before_queued.report(batch) if self._lost_before_queued else batch)]
             if self._kind is not Any:
                 taken = [typed for one in taken if (typed := self._read(one)) is not None]
-            if self.relieved:
-                self._relieve()
+            if self.drain_callbacks:
+                self._notify_drained()
         except BaseException:
             self.lose(len(batch))
             raise
         return taken
 
-    async def _give_turn(self) -> None:
+    async def _yield_to_loop(self) -> None:
         """Let other tasks run once."""
         await asyncio.sleep(0)
 
@@ -294,7 +294,7 @@ class Subscription(Generic[T]):
         """Remove the next messages from the queue, and return them."""
         taken, octets = self._batches.popleft()
         self._waiting -= len(taken)
-        self._octets -= octets
+        self._bytes -= octets
         return taken
 
     def _read(self, message: TopicMessage[T]) -> TopicMessage[T] | None:
@@ -321,21 +321,21 @@ class Subscription(Generic[T]):
     def _clear(self) -> None:
         self._taken = []
         self._batches.clear()
-        self._waiting = self._octets = 0
-        self._relieve()
+        self._waiting = self._bytes = 0
+        self._notify_drained()
 
     @property
     def is_crowded(self) -> bool:
         """Whether so many messages are queued that publishers that can wait should."""
-        return self._waiting > _CROWD or self._octets > _OCTETS_LIMIT // 4
+        return self._waiting > _HIGH_WATER_MARK or self._bytes > _MAX_QUEUED_BYTES // 4
 
-    def _relieve(self) -> None:
-        while self.relieved and not self.is_crowded:
-            go_on = self.relieved.pop()
+    def _notify_drained(self) -> None:
+        while self.drain_callbacks and not self.is_crowded:
+            go_on = self.drain_callbacks.pop()
             try:
                 go_on()
             except Exception as error:
-                self.relieved.append(go_on)  # is tried again with the next messages
+                self.drain_callbacks.append(go_on)  # is tried again with the next messages
                 note("a subscription that is read again", error)
                 return
 

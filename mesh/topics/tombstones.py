@@ -1,7 +1,7 @@
 """Remembers which topics nodes have forgotten, for keepers that were away.
 
-A node that forgets a topic says so in a statement, the frame FORGOT. Some subscribers hold it, and pass it on unchanged
-to keepers that come later. Where nodes have keys of their own, the statement is signed, so it can only delete what its
+A node that forgets a topic says so in a tombstone, the frame FORGOT. Some subscribers hold it, and pass it on unchanged
+to keepers that come later. Where nodes have keys of their own, the tombstone is signed, so it can only delete what its
 author published.
 """
 
@@ -16,7 +16,7 @@ from uuid import UUID
 from ..peer import Peer
 from .wire import Kind
 
-_MOST_STATEMENTS, _MOST_OCTETS = 10_000, 16 << 20
+_MAX_TOMBSTONES, _MAX_BYTES = 10_000, 16 << 20
 """Statements that a node holds, and their octets; beyond that, the oldest are removed."""
 _PURPOSE = "forgot 1"
 _HEAD = Struct("!BQ16s")
@@ -35,7 +35,7 @@ class Signatures(Protocol):
         ...
 
 
-class Statement(NamedTuple):
+class Tombstone(NamedTuple):
     """A node keeps nothing of a topic any more that it published until a time, in nanoseconds since 1970."""
 
     publisher: UUID
@@ -44,13 +44,13 @@ class Statement(NamedTuple):
     frame: bytes
 
 
-class Witness:
-    """Makes the statements of one node, checks those of others, and holds both.
+class TombstoneLog:
+    """Makes the tombstones of one node, checks those of others, and holds both.
 
     Args:
         uuid: of the node.
         signatures: None if nodes have no keys of their own.
-        on_foreign: called when the statement of another node is added.
+        on_foreign: called when the tombstone of another node is added.
     """
 
     def __init__(
@@ -62,29 +62,29 @@ class Witness:
         self._on_foreign = on_foreign
         self.uuid = uuid or UUID(int=0)
         self._signatures = signatures
-        self._held: OrderedDict[tuple[UUID, bytes], Statement] = OrderedDict()
-        self._octets = 0
+        self._held: OrderedDict[tuple[UUID, bytes], Tombstone] = OrderedDict()
+        self._bytes = 0
 
     @property
     def is_signed(self) -> bool:
         """Whether nodes prove their identity, with a certificate or a pinned key."""
         return self._signatures is not None
 
-    def statements(self) -> list[Statement]:
-        """Return the statements that are held, the oldest first."""
+    def entries(self) -> list[Tombstone]:
+        """Return the tombstones that are held, the oldest first."""
         return list(self._held.values())
 
-    def state(self, topic: bytes, until: int) -> bytes:
-        """Hold the statement that this node has forgotten a topic, and return its frame."""
+    def create(self, topic: bytes, until: int) -> bytes:
+        """Hold the tombstone that this node has forgotten a topic, and return its frame."""
         head = _HEAD.pack(Kind.FORGOT, until, self.uuid.bytes)
         if self._signatures is not None:
             proof = self._signatures.sign(_PURPOSE, head + topic)
             head += _LENGTH.pack(len(proof)) + proof
-        self._hold(statement := Statement(self.uuid, topic, until, head + topic))
-        return statement.frame
+        self._hold(tombstone := Tombstone(self.uuid, topic, until, head + topic))
+        return tombstone.frame
 
-    def take(self, frame: bytes, sender: Peer, may_hear: Callable[[Peer, bytes], bool]) -> Statement | None:
-        """Hold and return the statement in a frame, unless it is known, not proven or not permitted.
+    def accept(self, frame: bytes, sender: Peer, may_hear: Callable[[Peer, bytes], bool]) -> Tombstone | None:
+        """Hold and return the tombstone in a frame, unless it is known, not proven or not permitted.
 
         Args:
             frame: of the kind FORGOT.
@@ -107,17 +107,17 @@ class Witness:
             if key is None or not may_hear(Peer(publisher, "", sender.endpoint, public_key=key), topic):
                 return None
         topic.decode()  # else every node that gets it later would close its connection to this one
-        self._hold(statement := Statement(publisher, topic, until, frame))
+        self._hold(tombstone := Tombstone(publisher, topic, until, frame))
         self._on_foreign()
-        return statement
+        return tombstone
 
-    def _hold(self, statement: Statement) -> None:
-        former = self._held.pop((statement.publisher, statement.topic), None)
-        self._held[statement.publisher, statement.topic] = statement
-        self._octets += _size(statement) - (0 if former is None else _size(former))
-        while len(self._held) > _MOST_STATEMENTS or self._octets > _MOST_OCTETS:
-            self._octets -= _size(self._held.popitem(last=False)[1])
+    def _hold(self, tombstone: Tombstone) -> None:
+        former = self._held.pop((tombstone.publisher, tombstone.topic), None)
+        self._held[tombstone.publisher, tombstone.topic] = tombstone
+        self._bytes += _size(tombstone) - (0 if former is None else _size(former))
+        while len(self._held) > _MAX_TOMBSTONES or self._bytes > _MAX_BYTES:
+            self._bytes -= _size(self._held.popitem(last=False)[1])
 
 
-def _size(statement: Statement) -> int:
-    return len(statement.topic) + len(statement.frame)
+def _size(tombstone: Tombstone) -> int:
+    return len(tombstone.topic) + len(tombstone.frame)

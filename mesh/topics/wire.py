@@ -66,15 +66,15 @@ FLAGS_PROPERTY: Final = "X-Covey-Topic-Flags"
 """The same, stated by subscribers that understand the flags in the octet of the encoding (`properties.py`)."""
 LARGE: Final = 16 * 1024
 """Octets of data from which on it is sent as a frame of its own, without a copy."""
-MOST_LAST_WORDS: Final = 10_000
+MAX_WILLS: Final = 10_000
 """Topics for which one node may have last words."""
-LONGEST_LAST_WORDS: Final = 64 * 1024
+MAX_WILL_BYTES: Final = 64 * 1024
 """Octets of data of one of them."""
-OCTETS_OF_LAST_WORDS: Final = 16 << 20
+MAX_TOTAL_WILL_BYTES: Final = 16 << 20
 """Octets of topics and data of all of them."""
-LATEST: Final = (1 << 63) - 1
+MAX_TIME: Final = (1 << 63) - 1
 """The latest time of a message, nanoseconds since 1970."""
-BEGIN: Final = 64
+PREVIEW_BYTES: Final = 64
 """First octets of such data that are kept for reports."""
 
 
@@ -126,7 +126,7 @@ SUBSCRIBE = Struct("!IBQI")
 """What follows the kind in these frames."""
 
 
-_EIGHT_OCTETS: Final = "L" if array("L").itemsize == 8 else "Q"
+_UINT64: Final = "L" if array("L").itemsize == 8 else "Q"
 """The type of an array of times; Python converts to the first in less than half the time."""
 
 
@@ -144,7 +144,7 @@ def marked(kind: Kind, mark: bytes, message: Message) -> Message:
 
 def encode_times(times: list[int]) -> bytes:
     """Return the times of a block."""
-    column = array(_EIGHT_OCTETS, times)
+    column = array(_UINT64, times)
     if sys.byteorder == "little":
         column.byteswap()
     return column.tobytes()
@@ -180,7 +180,7 @@ class Block(msgspec.Struct, frozen=True, gc=False):
 
     def times(self) -> Iterator[int]:
         """Return when each was published. Nanoseconds since 1970."""
-        column = array(_EIGHT_OCTETS)
+        column = array(_UINT64)
         column.frombytes(self.frame[self.times_at : self.times_at + 8 * self.count])
         if sys.byteorder == "little":
             column.byteswap()
@@ -224,7 +224,7 @@ IS_EARLY: Final = 16
 WANTS_VALUES: Final = 32
 WANTS_LARGE: Final = 64
 WANTS_NODE: Final = 128
-TAKES_MANY: Final = WANTS_VALUES
+WANTS_BATCHES: Final = WANTS_VALUES
 """Flags of SUBSCRIBE, in this order: send kept values; send all that keepers stored since the given time; send counters
 instead of messages; the subscriber has what was kept before the given time; SUBSCRIBE was sent right after connecting;
 with the counters, also send small newest values; newest values of any size; the counters of the node; the subscriber

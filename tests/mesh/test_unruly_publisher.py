@@ -22,12 +22,12 @@ async def test_it_reports_losses_and_answers_only_for_what_it_may_publish(club, 
         number = next(
             one for one, asked in subscriber.patterns.items() if asked.fits(b"robot/pose")
         ).to_bytes(4)
-        subscriber.tell(struct.pack("!BQ", Kind.MISSED, 10**15) + b"robot/pose")
+        subscriber.send_control(struct.pack("!BQ", Kind.MISSED, 10**15) + b"robot/pose")
         for _ in range(9):
-            subscriber.tell(bytes((Kind.COMPLETE,)) + number + b"\1" * 1000)
+            subscriber.send_control(bytes((Kind.COMPLETE,)) + number + b"\1" * 1000)
         now = unruly._runtime.topics.start_publishing().now()
         frame = HEAD.pack(Kind.MESSAGE, 1) + b"x" + STAMP.pack(now, 0) + b"stop"
-        subscriber.tell(bytes((Kind.RECENT,)) + number + frame)
+        subscriber.send_control(bytes((Kind.RECENT,)) + number + frame)
         await unruly.publish("x", b"2")
         assert (await anext(others)).data == b"2"
         assert (heard.missed <= 1, heard.take_all()) == (True, [])  # once, a keeper may miss what it stored

@@ -10,13 +10,13 @@ from covey.errors import MessageTooLarge, ProtocolError
 from covey.messaging.pipe import Pipe
 from covey.transports.link import Message, message_size
 
-_AT_ONCE = 1 << 20
+_CHUNK_BYTES = 1 << 20
 """Octets that are given to the connection together."""
 _FEW = 100
 """Frames that the connection may still have to send then."""
-_MOST_MESSAGES = 10_000
+_MAX_MESSAGES = 10_000
 """Messages that wait behind kept values; the queue of a subscriber has as many."""
-_MOST_WAITING = 50_000
+_MAX_WAITING = 50_000
 """Frames that may wait for a subscriber, with answers to its requests; it is cut off if it does not read them."""
 
 
@@ -46,7 +46,7 @@ class Backlog:
         Raises:
             ProtocolError: they are too many.
         """
-        if len(self._frames) + queued > _MOST_WAITING:
+        if len(self._frames) + queued > _MAX_WAITING:
             raise ProtocolError("a subscriber does not read what it asks for")
 
     def present(self, frames: Iterator[Message]) -> None:
@@ -57,7 +57,7 @@ class Backlog:
 
     def add(self, frame: Message, messages: int = 0, *, always: bool = True) -> bool:
         """Let a frame wait; return False if too many messages do, unless `always`."""
-        if self._messages + messages > _MOST_MESSAGES and not always:
+        if self._messages + messages > _MAX_MESSAGES and not always:
             return False
         self._frames.append((frame, messages))
         self._messages += messages
@@ -69,7 +69,7 @@ class Backlog:
         if self._is_feeding or len(pipe.outbox) > _FEW:
             return
         self._is_feeding, pipe.at_once = True, False
-        while self._frames and size < _AT_ONCE:
+        while self._frames and size < _CHUNK_BYTES:
             first, messages = self._frames[0]
             frame = next(first, None) if isinstance(first, Iterator) else first
             if frame is None or frame is first:

@@ -17,7 +17,7 @@ class Counted(Hashable, Protocol):
 T = TypeVar("T", bound=Counted)
 
 
-class Marks(Generic[T]):
+class Checkpoints(Generic[T]):
     """Moments that a publisher and its subscribers refer to, to find out what was lost with a connection.
 
     A subscriber knows the last mark that reached it, and counts for each topic what it received since. The publisher

@@ -10,18 +10,18 @@ from covey.transports.link import Message
 
 from .topic import Topic
 
-HeldFrame = tuple[int, Topic, Message, int, bool]
+ReplayEntry = tuple[int, Topic, Message, int, bool]
 """The time of its last message, its topic, the frame, about its octets, and whether it was kept."""
 
-_MOST_FRAMES = 10_000
-_OCTETS, _MORE_OCTETS = 2 << 20, 32 << 20
+_MAX_FRAMES = 10_000
+_MAX_BYTES, _MAX_EXPANDED_BYTES = 2 << 20, 32 << 20
 """Limits; the second while somebody is expected. Else the frames fit into a processor's cache, as each message would
 take a fifth more time."""
-_HELD = 30.0
+_MAX_AGE = 30.0
 """Seconds after which frames are released."""
 
 
-class RecentFrames:
+class ReplayBuffer:
     """Holds frames within limits of number, size and age.
 
     Args:
@@ -32,40 +32,40 @@ class RecentFrames:
     """
 
     def __init__(self, now: Callable[[], int]) -> None:
-        self.frames: deque[HeldFrame] = deque()
+        self.frames: deque[ReplayEntry] = deque()
         self._now = now
         self._loop = asyncio.get_running_loop()
         self._release: asyncio.TimerHandle | None = None
-        self._octets, self._most_octets = 0, _OCTETS
+        self._bytes, self._max_bytes = 0, _MAX_BYTES
 
-    def add(self, frames: Iterable[HeldFrame], octets: int) -> None:
+    def add(self, frames: Iterable[ReplayEntry], octets: int) -> None:
         """Hold frames that have so many octets together, and release the oldest ones that no longer fit."""
-        held, octets = self.frames, self._octets + octets
+        held, octets = self.frames, self._bytes + octets
         held.extend(frames)
-        while octets > self._most_octets or len(held) > _MOST_FRAMES:
+        while octets > self._max_bytes or len(held) > _MAX_FRAMES:
             octets -= held.popleft()[3]
-        self._octets = octets
+        self._bytes = octets
         if self._release is None:
-            self._release = self._loop.call_later(_HELD, self._release_old)
+            self._release = self._loop.call_later(_MAX_AGE, self._release_old)
 
-    def hold_more(self) -> None:
+    def expand(self) -> None:
         """Hold more frames for a while, as a subscriber is connecting, or does not answer."""
-        self._most_octets = _MORE_OCTETS
+        self._max_bytes = _MAX_EXPANDED_BYTES
         if self._release is not None:
             self._release.cancel()
-        self._release = self._loop.call_later(_HELD, self._release_old)
+        self._release = self._loop.call_later(_MAX_AGE, self._release_old)
 
     def _release_old(self) -> None:
         """Release frames that no subscriber wants any more."""
-        self._most_octets = _OCTETS
-        held, old = self.frames, self._now() - int(_HELD * 1e9)
-        while held and (held[0][0] < old or self._octets > self._most_octets):
-            self._octets -= held.popleft()[3]
-        self._release = self._loop.call_later(_HELD, self._release_old) if held else None
+        self._max_bytes = _MAX_BYTES
+        held, old = self.frames, self._now() - int(_MAX_AGE * 1e9)
+        while held and (held[0][0] < old or self._bytes > self._max_bytes):
+            self._bytes -= held.popleft()[3]
+        self._release = self._loop.call_later(_MAX_AGE, self._release_old) if held else None
 
     def close(self) -> None:
         """Release all frames."""
         self.frames.clear()
-        self._octets = 0
+        self._bytes = 0
         if self._release is not None:
             self._release.cancel()

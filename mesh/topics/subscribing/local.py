@@ -11,7 +11,7 @@ from ..host import TopicHost
 from ..message import TopicMessage, message_of
 from ..publishing.table import TopicTable
 from ..subscription import SAME_TIME, Subscription
-from .wills import LastWords
+from .wills import WillRegistry
 
 
 class LocalDelivery:
@@ -23,7 +23,7 @@ class LocalDelivery:
         host: names this node as the sender.
     """
 
-    def __init__(self, table: TopicTable, wills: LastWords, host: TopicHost) -> None:
+    def __init__(self, table: TopicTable, wills: WillRegistry, host: TopicHost) -> None:
         self._table = table
         self._wills = wills
         self._host = host
@@ -32,14 +32,14 @@ class LocalDelivery:
     def add(self, subscription: Subscription[Any]) -> None:
         """Deliver the kept values to a subscription, and new messages from now on."""
         self._subscriptions[subscription.number] = subscription
-        self._table.deliver_own(self._deliver)
+        self._table.set_local_sink(self._deliver)
         for kept in self._table.kept(subscription.asked):
             subscription.put(replace(self._message(*kept), kept=True))
 
     def remove(self, subscription: Subscription[Any]) -> None:
         """Stop delivering to a subscription."""
         if self._subscriptions.pop(subscription.number, None) is not None and not self._subscriptions:
-            self._table.deliver_own(None)
+            self._table.set_local_sink(None)
 
     def _message(self, topic: str, data: bytes, encoding: int, published: int) -> TopicMessage[Any]:
         # The table's clock does not follow when the system clock is set.

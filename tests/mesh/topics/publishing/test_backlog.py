@@ -29,7 +29,7 @@ async def publisher() -> AsyncIterator[TopicPublisher]:
 
 
 def subscription(reader: TopicReader, pattern: str) -> Subscription[Any]:
-    return Subscription(pattern, reader.open, reader.close_one)
+    return Subscription(pattern, reader.open, reader.remove)
 
 
 async def test_what_is_published_while_kept_values_are_on_their_way_follows_them(
@@ -57,7 +57,7 @@ async def test_what_is_published_while_kept_values_are_on_their_way_follows_them
 async def test_too_many_messages_behind_kept_values_are_counted_as_missed(
     publisher: TopicPublisher, reader: TopicReader, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(backlog, "_MOST_MESSAGES", 100)
+    monkeypatch.setattr(backlog, "_MAX_MESSAGES", 100)
     reader.peer_entered(Peer(UUID(int=1), "a", ""), await publisher.bind("tcp://127.0.0.1:*"))
     async with subscription(reader, "") as everything:
         await publisher.wait_for_subscribers("live", 1)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from covey.mesh.topics.publishing.checkpoints import Marks
+from covey.mesh.topics.publishing.checkpoints import Checkpoints
 from covey.mesh.topics.publishing.topic import Topic
 
 
@@ -10,26 +10,26 @@ class Publisher:
     """Counts the messages of topics as `TopicTable` does."""
 
     def __init__(self) -> None:
-        self.marks: Marks[Topic] = Marks()
+        self.checkpoints: Checkpoints[Topic] = Checkpoints()
         self.topics = {name: Topic(name, name.encode()) for name in "abc"}
 
     def publish(self, names: str) -> None:
         for name in names:
             topic = self.topics[name]
-            if topic.mark != self.marks.newest:
-                self.marks.note(topic)
+            if topic.mark != self.checkpoints.newest:
+                self.checkpoints.note(topic)
             topic.messages += 1
 
     def since(self, mark: int) -> dict[str, int]:
-        return {topic.name: count for topic, count in self.marks.since(mark).items()}
+        return {topic.name: count for topic, count in self.checkpoints.since(mark).items()}
 
 
 def test_messages_since_each_mark_are_counted_by_topic() -> None:
     publisher = Publisher()
     publisher.publish("aab")
-    first = publisher.marks.make(1)
+    first = publisher.checkpoints.make(1)
     publisher.publish("abb")
-    second = publisher.marks.make(2)
+    second = publisher.checkpoints.make(2)
     assert publisher.since(second) == {}
     publisher.publish("cca")
     assert publisher.since(first) == {"a": 2, "b": 2, "c": 2}
@@ -38,21 +38,21 @@ def test_messages_since_each_mark_are_counted_by_topic() -> None:
 
 def test_moments_without_messages_between_them_are_one_mark() -> None:
     publisher = Publisher()
-    assert publisher.marks.make(1) == publisher.marks.make(2) == 1
+    assert publisher.checkpoints.make(1) == publisher.checkpoints.make(2) == 1
     publisher.publish("a")
-    assert publisher.marks.make(3) == 3
+    assert publisher.checkpoints.make(3) == 3
 
 
 def test_marks_that_nobody_needs_take_no_memory_and_change_no_count() -> None:
     publisher = Publisher()
-    marks = []
+    checkpoints = []
     for number in range(1, 100):
-        marks.append(publisher.marks.make(number))
+        checkpoints.append(publisher.checkpoints.make(number))
         publisher.publish("ab" if number % 2 else "b")
-    publisher.marks.keep({marks[10], marks[50]})
-    assert publisher.since(marks[10]) == {"a": 45, "b": 89}
-    assert publisher.since(marks[50]) == {"a": 25, "b": 49}
-    assert len(publisher.marks) == 6  # two topics for each of these, and for the newest
-    publisher.marks.keep(())
+    publisher.checkpoints.keep({checkpoints[10], checkpoints[50]})
+    assert publisher.since(checkpoints[10]) == {"a": 45, "b": 89}
+    assert publisher.since(checkpoints[50]) == {"a": 25, "b": 49}
+    assert len(publisher.checkpoints) == 6  # two topics for each of these, and for the newest
+    publisher.checkpoints.keep(())
     publisher.publish("abc")
-    assert len(publisher.marks) == 0
+    assert len(publisher.checkpoints) == 0

@@ -88,7 +88,7 @@ async def test_a_slow_subscriber_gets_everything_and_the_keeper_reads_no_faster(
         publisher.stored.add(keeper)
         reader = TopicReader(tasks)
         reader.peer_entered(Peer(UUID(int=2), "b", ""), await publisher.bind("tcp://127.0.0.1:*"))
-        async with Subscription("", reader.open, reader.close_one) as heard:
+        async with Subscription("", reader.open, reader.remove) as heard:
             while not heard.is_crowded:  # noqa: ASYNC110 - there is no event for what is tested
                 await asyncio.sleep(0.01)
             count = keeper.read

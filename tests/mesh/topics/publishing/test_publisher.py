@@ -32,21 +32,21 @@ async def test_counts_who_gets_a_message_and_who_misses_it() -> None:
 async def test_last_words_are_limited_in_number_and_size() -> None:
     async with TopicPublisher(linger=0) as publisher:
         for number in range(10_000):
-            publisher.notices.last_words(f"t/{number}", 0, b"offline")
-        publisher.notices.last_words("t/0", 0, bytes(65_536))
+            publisher.notices.set_will(f"t/{number}", 0, b"offline")
+        publisher.notices.set_will("t/0", 0, bytes(65_536))
         with pytest.raises(OptionError, match="at most 10000 topics"):
-            publisher.notices.last_words("another", 0, b"")
+            publisher.notices.set_will("another", 0, b"")
         with pytest.raises(MessageTooLarge, match="at most 65536"):
-            publisher.notices.last_words("t/0", 0, bytes(65_537))
+            publisher.notices.set_will("t/0", 0, bytes(65_537))
         publisher.forget("t/0")
-        publisher.notices.last_words("another", 0, b"")
+        publisher.notices.set_will("another", 0, b"")
 
 
 async def test_last_words_are_limited_together() -> None:
     async with TopicPublisher(linger=0) as publisher:
         for number in range(255):
-            publisher.notices.last_words(f"t/{number}", 0, bytes(65_536))
+            publisher.notices.set_will(f"t/{number}", 0, bytes(65_536))
         with pytest.raises(OptionError, match="together can have at most 16 MiB"):
-            publisher.notices.last_words("another", 0, bytes(65_536))
-        publisher.notices.last_words("t/0", 0, bytes(60_000))
-        publisher.notices.last_words("another", 0, b"")
+            publisher.notices.set_will("another", 0, bytes(65_536))
+        publisher.notices.set_will("t/0", 0, bytes(60_000))
+        publisher.notices.set_will("another", 0, b"")

@@ -14,7 +14,7 @@ from covey.mesh.topics.publishing.publisher import TopicPublisher
 async def test_old_topics_give_way_unless_they_keep_a_value_and_their_messages_still_count(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(table, "_MOST_TOPICS", 10)
+    monkeypatch.setattr(table, "_MAX_TOPICS", 10)
     async with TopicPublisher(linger=0) as publisher:
         for number in range(100):
             publisher.table.publish(f"t/{number:02}", b"", keep=number % 20 == 0)
@@ -23,7 +23,7 @@ async def test_old_topics_give_way_unless_they_keep_a_value_and_their_messages_s
         kept = ["t/00", "t/20", "t/40", "t/60", "t/80"]
         assert [topic for topic, *_ in publisher.table.kept(TopicPattern("t/"))] == kept
         left = [*kept, "t/95", "t/96", "t/97", "t/98", "t/99"]
-        assert [topic.name for topic in publisher.table.beginning_with(b"t/")] == left
+        assert [topic.name for topic in publisher.table.with_prefix(b"t/")] == left
         publisher.forget("t/00")
         for number in range(5):
             publisher.table.publish(f"new/{number}", b"")
@@ -33,7 +33,7 @@ async def test_old_topics_give_way_unless_they_keep_a_value_and_their_messages_s
 
 
 async def test_kept_topics_beyond_the_limit_replace_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(table, "_MOST_TOPICS", 10)
+    monkeypatch.setattr(table, "_MAX_TOPICS", 10)
     async with TopicPublisher(linger=0) as publisher:
         for number in range(50):
             publisher.publish(f"t/{number}", b"", keep=1)
@@ -51,7 +51,7 @@ async def test_messages_published_in_one_step_count_like_others(data: list[bytes
 
 
 async def test_topics_stay_sorted_while_they_come_and_go(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(table, "_MOST_TOPICS", 300)
+    monkeypatch.setattr(table, "_MAX_TOPICS", 300)
     choose = random.Random(7)
     async with TopicPublisher(linger=0) as publisher:
         topics = publisher.table
@@ -60,4 +60,4 @@ async def test_topics_stay_sorted_while_they_come_and_go(monkeypatch: pytest.Mon
                 topics.publish(f"{choose.randrange(10)}/{choose.randrange(100)}", b"")
             prefix = f"{choose.randrange(10)}/"
             expected = sorted(name for name in topics.topics if name.startswith(prefix))
-            assert [topic.name for topic in topics.beginning_with(prefix.encode())] == expected
+            assert [topic.name for topic in topics.with_prefix(prefix.encode())] == expected

@@ -36,7 +36,7 @@ async def near_and_far(publisher: TopicPublisher) -> AsyncIterator[list[Subscrip
             reader = TopicReader(tasks)
             stack.push_async_callback(reader.close)
             reader.peer_entered(Peer(UUID(int=number), "a", ""), endpoint)
-            heard.append(await stack.enter_async_context(Subscription("t", reader.open, reader.close_one)))
+            heard.append(await stack.enter_async_context(Subscription("t", reader.open, reader.remove)))
             await reader.wait_complete(heard[-1])
         publisher.publish("t", bytes(20_000))  # the memory is offered before the first large message
         for one in heard:
@@ -51,12 +51,12 @@ def numbered(random: Random) -> list[bytes]:
 
 
 @pytest.mark.parametrize("has_flags", [False, True])
-@pytest.mark.parametrize("is_older", [False, True])
+@pytest.mark.parametrize("is_legacy", [False, True])
 @pytest.mark.parametrize("seed", range(2))
 async def test_all_messages_arrive(
-    monkeypatch: pytest.MonkeyPatch, seed: int, *, is_older: bool, has_flags: bool
+    monkeypatch: pytest.MonkeyPatch, seed: int, *, is_legacy: bool, has_flags: bool
 ) -> None:
-    if is_older:  # earlier releases do not state that they understand the flags
+    if is_legacy:  # earlier releases do not state that they understand the flags
         monkeypatch.setattr(source, "FLAGS_PROPERTY", "X-Other")
     sent = numbered(Random(seed))
     async with TopicPublisher(sndhwm=10_000, linger=0) as publisher, near_and_far(publisher) as heard:
@@ -67,7 +67,7 @@ async def test_all_messages_arrive(
         for subscription in heard:
             found = [await anext(subscription) for _ in sent]
             assert all(one.data == data for one, data in zip(found, sent, strict=True))
-            assert {(one.missed, one.keep) for one in found} == {(0, has_flags and not is_older)}
+            assert {(one.missed, one.keep) for one in found} == {(0, has_flags and not is_legacy)}
             assert all(earlier.published < later.published for earlier, later in pairwise(found))
         topic = publisher.table.topics["t"]
         assert (topic.messages, topic.octets) == (1 + len(sent), 20_000 + sum(map(len, sent)))

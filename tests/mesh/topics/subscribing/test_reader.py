@@ -18,7 +18,7 @@ from covey.mesh.topics.subscribing.local import LocalDelivery
 from covey.mesh.topics.subscribing.reader import TopicReader
 from covey.mesh.topics.subscribing.requests import Requests
 from covey.mesh.topics.subscription import Subscription
-from covey.mesh.topics.tombstones import Witness
+from covey.mesh.topics.tombstones import TombstoneLog
 from covey.mesh.topics.wire import STAMP, WANTS_COUNTERS, Kind
 from covey.messaging import Sub, XPub
 
@@ -26,7 +26,7 @@ PEER = Peer(UUID(int=1), "a", "tcp://127.0.0.1:1")
 
 
 def subscription(reader: TopicReader, pattern: str, **options: Any) -> Subscription[Any]:
-    return Subscription(pattern, reader.open, reader.close_one, **options)
+    return Subscription(pattern, reader.open, reader.remove, **options)
 
 
 async def take(source: Subscription[Any], count: int) -> list[bytes]:
@@ -124,7 +124,7 @@ async def test_a_subscription_can_look_back(reader: TopicReader, publisher: Topi
     publisher.publish("t", b"replaced", keep=1)
     publisher.publish("t", b"kept", keep=1)
     new, late = subscription(reader, "t"), subscription(reader, "t")
-    new.looks_back = 5.0
+    new.lookback = 5.0
     async with new, late:
         await meet(reader, publisher)
         await reader.wait_complete(late)
@@ -132,7 +132,7 @@ async def test_a_subscription_can_look_back(reader: TopicReader, publisher: Topi
         assert await take(new, 3) == [b"early", b"kept", b"new"]
         assert await take(late, 2) == [b"kept", b"new"]
         third = subscription(reader, "t")
-        third.looks_back = 5.0
+        third.lookback = 5.0
         async with third:
             assert await take(third, 3) == [b"early", b"kept", b"new"]
             await reader.wait_complete(third)
@@ -147,7 +147,7 @@ async def test_a_subscription_can_look_back(reader: TopicReader, publisher: Topi
 async def test_what_a_broken_connection_lost_comes_again_as_far_as_it_is_held_and_the_rest_is_counted(
     reader: TopicReader, publisher: TopicPublisher, monkeypatch: pytest.MonkeyPatch, held: int
 ) -> None:
-    monkeypatch.setattr("covey.mesh.topics.publishing.replay_buffer._MOST_FRAMES", held)
+    monkeypatch.setattr("covey.mesh.topics.publishing.replay_buffer._MAX_FRAMES", held)
     async with subscription(reader, "t") as heard, subscription(reader, "**") as everything:
         await meet(reader, publisher)
         await publisher.wait_for_subscribers("t", 1)
@@ -205,7 +205,7 @@ async def test_messages_arrive_or_are_counted_as_missed_on_their_own_topic(
     counts: bool,
 ) -> None:
     if not counts:  # as nodes of earlier versions, which know only how many messages they got in all
-        monkeypatch.setattr(Requests, "ask_mark", lambda requests: None)
+        monkeypatch.setattr(Requests, "request_checkpoint", lambda requests: None)
     async with subscription(reader, "**") as everything, subscription(reader, "b") as one:
         endpoint = await meet(reader, publisher)
         await reader.wait_complete(everything)
@@ -236,7 +236,7 @@ async def test_messages_arrive_or_are_counted_as_missed_on_their_own_topic(
 async def test_messages_in_a_row_are_counted_for_those_who_are_away_until_they_say_goodbye(
     reader: TopicReader, publisher: TopicPublisher, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("covey.mesh.topics.publishing.replay_buffer._MOST_FRAMES", 0)
+    monkeypatch.setattr("covey.mesh.topics.publishing.replay_buffer._MAX_FRAMES", 0)
     async with asyncio.TaskGroup() as tasks:
         other = TopicReader(tasks, TopicHost(UUID(bytes=b"x" * 16)))
         async with subscription(reader, "t"), subscription(other, "t") as heard:
@@ -252,7 +252,7 @@ async def test_messages_in_a_row_are_counted_for_those_who_are_away_until_they_s
             other.peer_entered(PEER, endpoint)
             await other.wait_complete(heard)
             assert heard.missed == 1000
-            publisher.table.dismiss(b"x" * 16)
+            publisher.table.forget_sessions(b"x" * 16)
         await other.close()
         while publisher.connected_count():  # noqa: ASYNC110
             await asyncio.sleep(0.01)
@@ -300,8 +300,8 @@ async def test_last_words_are_delivered_when_a_peer_dies_and_not_when_it_leaves(
 ) -> None:
     endpoint = await meet(reader, publisher)
     async with subscription(reader, "state/*") as states:
-        publisher.notices.last_words("state/a", 1, b"offline")
-        publisher.notices.last_words("other", 1, b"unheard")
+        publisher.notices.set_will("state/a", 1, b"offline")
+        publisher.notices.set_will("other", 1, b"unheard")
         await reader.wait_complete(states)
         reader.peer_exited(PEER.uuid)
         reader.peer_entered(PEER, endpoint)
@@ -319,7 +319,7 @@ async def test_a_peer_with_too_long_last_words_is_refused(
         await reader.wait_complete(heard)
         (subscriber,) = publisher.table.subscribers.values()
         topic = publisher.table.topic("t")
-        subscriber.tell(bytes((Kind.WILL,)) + topic.head + STAMP.pack(0, 0) + bytes(65_537))
+        subscriber.send_control(bytes((Kind.WILL,)) + topic.head + STAMP.pack(0, 0) + bytes(65_537))
         while publisher.connected_count():  # noqa: ASYNC110 - nobody tells when there is none
             await asyncio.sleep(0.01)
 
@@ -335,8 +335,8 @@ async def test_a_peer_can_report_no_more_losses_than_it_can_have_published(
         await reader.wait_complete(heard)
         (subscriber,) = publisher.table.subscribers.values()
         for topic in (b"", b"t", b"t/2") * 10:
-            subscriber.tell(Struct("!BQ").pack(Kind.MISSED, 10**18) + topic)
-            subscriber.tell(Struct("!BQ").pack(Kind.SINCE, 10**18) + topic)
+            subscriber.send_control(Struct("!BQ").pack(Kind.MISSED, 10**18) + topic)
+            subscriber.send_control(Struct("!BQ").pack(Kind.SINCE, 10**18) + topic)
         publisher.publish("t", b"end")
         assert await take(heard, 1) == [b"end"]
         assert heard.missed < 10_000_000 * (time.monotonic() - began)
@@ -351,7 +351,7 @@ async def test_a_peer_whose_clock_is_impossible_is_refused(
         await meet(reader, publisher)
         await reader.wait_complete(heard)
         (subscriber,) = publisher.table.subscribers.values()
-        subscriber.tell(Struct("!BQQ").pack(Kind.CLOCK, time.time_ns(), theirs))
+        subscriber.send_control(Struct("!BQQ").pack(Kind.CLOCK, time.time_ns(), theirs))
         while publisher.table.subscribers.get(subscriber.pipe) is subscriber:  # noqa: ASYNC110
             await asyncio.sleep(0.01)
         async with subscription(reader, "t") as another:
@@ -364,17 +364,17 @@ async def test_little_is_kept_of_peers_that_are_gone(
     endpoint = await meet(reader, publisher)
     async with subscription(reader, "") as everything:
         for number in range(20):
-            publisher.notices.last_words(f"t/{number}", 0, bytes(10_000))
+            publisher.notices.set_will(f"t/{number}", 0, bytes(10_000))
         await reader.wait_complete(everything)
         for number in range(20):
             publisher.publish(f"t/{number}", b"")
         await take(everything, 20)
-        monkeypatch.setattr("covey.mesh.topics.subscribing.reader._MOST_COUNTS", 15)
+        monkeypatch.setattr("covey.mesh.topics.subscribing.reader._MAX_COUNTS", 15)
         for has_died in (True, False):
             reader.peer_exited(PEER.uuid, at_once=True, has_died=has_died)
-            (session,) = reader._former.values()
-            assert not session.since_mark
-            assert not reader.last_words.concern("t/0")
+            (session,) = reader._departed.values()
+            assert not session.since_checkpoint
+            assert not reader.wills.covers("t/0")
             reader.peer_entered(PEER, endpoint)
             await reader.wait_complete(everything)
             publisher.publish("t", b"new")
@@ -386,7 +386,7 @@ async def test_little_is_kept_of_peers_that_are_gone(
 async def test_names_of_topics_are_cached_up_to_a_limit(
     reader: TopicReader, publisher: TopicPublisher, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("covey.mesh.topics.subscribing.live._OCTETS_OF_TOPICS", 1 << 20)
+    monkeypatch.setattr("covey.mesh.topics.subscribing.live._MAX_ROUTE_BYTES", 1 << 20)
     await meet(reader, publisher)
     async with subscription(reader, "t") as heard:
         await publisher.wait_for_subscribers("t", 1)
@@ -394,7 +394,7 @@ async def test_names_of_topics_are_cached_up_to_a_limit(
             publisher.publish(f"t/{number}/" + "x" * 60_000, b"")
         assert len(await take(heard, 100)) == 100
         (source,) = reader._sources.values()
-        assert sum(map(len, source._new._heard)) < 1 << 20
+        assert sum(map(len, source._new._routes)) < 1 << 20
 
 
 @pytest.mark.parametrize(
@@ -421,13 +421,13 @@ async def test_a_subscriber_that_asks_for_too_much_is_refused(
 async def test_subscribers_learn_what_was_forgotten_and_until_when(
     reader: TopicReader, publisher: TopicPublisher
 ) -> None:
-    told: list[tuple[str, UUID, int]] = []
+    reported: list[tuple[str, UUID, int]] = []
 
     def tell(*order: Any) -> None:
-        if order not in told:  # a witness hears it twice
-            told.append(order)
+        if order not in reported:  # a witness hears it twice
+            reported.append(order)
 
-    publisher.notices.witness = Witness(PEER.uuid)
+    publisher.notices.tombstones = TombstoneLog(PEER.uuid)
     heard = subscription(reader, "t")
     heard.forgotten = tell
     publisher.forget("t/before")
@@ -435,25 +435,25 @@ async def test_subscribers_learn_what_was_forgotten_and_until_when(
     async with heard:
         await meet(reader, publisher)
         await reader.wait_complete(heard)
-        assert [topic for topic, *_ in told] == ["t/before"]
+        assert [topic for topic, *_ in reported] == ["t/before"]
         for _ in range(3):  # all this arrives together
             publisher.publish("t", b"old")
         publisher.forget("t")
         publisher.publish("t", b"new")
         found = [await anext(heard) for _ in range(4)]
-        assert told[1:] == [("t", PEER.uuid, told[1][2])]
-        assert found[2].published < told[1][2] < found[3].published
+        assert reported[1:] == [("t", PEER.uuid, reported[1][2])]
+        assert found[2].published < reported[1][2] < found[3].published
         publisher.refuse_peers(lambda peer: True, "a test")
         publisher.forget("t/while away")
         publisher.publish("t", b"after", keep=1)
         assert (await anext(heard)).data == b"after"
-        assert [topic for topic, *_ in told] == ["t/before", "t", "t/while away"]
+        assert [topic for topic, *_ in reported] == ["t/before", "t", "t/while away"]
         again = subscription(reader, "t")  # as a keeper that starts again
         again.forgotten = heard.forgotten
-        told.clear()
+        reported.clear()
         async with again:
             await reader.wait_complete(again)
-            assert {topic for topic, *_ in told} == {"t/before", "t", "t/while away"}
+            assert {topic for topic, *_ in reported} == {"t/before", "t", "t/while away"}
 
 
 async def test_a_plain_publisher_is_read_by_prefixes(reader: TopicReader) -> None:
@@ -474,10 +474,10 @@ async def test_what_a_plain_publisher_sent_before_it_left_is_known(reader: Topic
         await publisher.recv()
         await publisher.send_multipart([b"t", b"1"])
         assert await take(heard, 1) == [b"1"]
-        arrived = time.time_ns()
+        count_live = time.time_ns()
         reader.peer_exited(PEER.uuid)
-        assert reader.has_told(PEER.uuid, heard, arrived)
-        assert not reader.has_told(PEER.uuid, heard, arrived + 10**9)
+        assert reader.has_told(PEER.uuid, heard, count_live)
+        assert not reader.has_told(PEER.uuid, heard, count_live + 10**9)
 
 
 async def test_a_plain_subscriber_gets_two_frames_and_what_is_kept(publisher: TopicPublisher) -> None:
@@ -592,7 +592,7 @@ async def test_nothing_comes_twice_or_uncounted_if_this_node_moves_again_before_
 async def test_own_messages_go_to_those_who_ask_for_them(
     reader: TopicReader, publisher: TopicPublisher
 ) -> None:
-    local = LocalDelivery(publisher.table, reader.last_words, reader.host)
+    local = LocalDelivery(publisher.table, reader.wills, reader.host)
     for data in (b"replaced", b"kept", bytes(100_000)):
         publisher.publish("topic", data, keep=2)
     async with (
@@ -608,7 +608,7 @@ async def test_own_messages_go_to_those_who_ask_for_them(
             (b"x", False),
         ]
         assert [*own.take_all(), *others.take_all()] == []
-    assert publisher.table.hear_own is None
+    assert publisher.table.local_sink is None
 
 
 async def test_a_closed_reader_ends_subscriptions_old_and_new(reader: TopicReader) -> None:

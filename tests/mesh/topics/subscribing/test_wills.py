@@ -17,9 +17,9 @@ from covey.mesh.topics.message import TopicMessage
 from covey.mesh.topics.pattern import TopicPattern
 from covey.mesh.topics.publishing.publisher import TopicPublisher
 from covey.mesh.topics.subscribing.reader import TopicReader
-from covey.mesh.topics.subscribing.wills import LastWords
+from covey.mesh.topics.subscribing.wills import WillRegistry
 from covey.mesh.topics.subscription import Subscription
-from covey.mesh.topics.wire import OCTETS_OF_LAST_WORDS
+from covey.mesh.topics.wire import MAX_TOTAL_WILL_BYTES
 
 FORMER, PRESENT = (Peer(UUID(int=number), "robot", "tcp://127.0.0.1:1") for number in (1, 2))
 
@@ -30,8 +30,8 @@ def message(sender: Peer, data: bytes, ago: float) -> TopicMessage[Any]:
 
 def test_a_value_that_another_node_published_after_the_last_sign_of_life_stays() -> None:
     for ago, expected in ((20, [b"offline"]), (40, [])):
-        words = LastWords()
-        words.take(message(FORMER, b"offline", 100))
+        words = WillRegistry()
+        words.add(message(FORMER, b"offline", 100))
         words.put_many([message(FORMER, b"online", 50), message(PRESENT, b"online", 30)])
         found = words.remove(FORMER.uuid, last_seen=time.time() - ago)
         assert [one.data for one in found] == expected
@@ -39,24 +39,24 @@ def test_a_value_that_another_node_published_after_the_last_sign_of_life_stays()
 
 
 def test_the_last_sign_of_life_may_be_unknown() -> None:
-    words = LastWords()
+    words = WillRegistry()
     for ago, expected in ((30, [b"offline"]), (2, [])):
-        words.take(message(FORMER, b"offline", 100))
+        words.add(message(FORMER, b"offline", 100))
         words.put_many([message(PRESENT, b"online", ago)])
         assert [one.data for one in words.remove(FORMER.uuid)] == expected
 
 
 def test_what_is_stored_goes_with_the_peer_and_is_limited(caplog: pytest.LogCaptureFixture) -> None:
-    words = LastWords()
+    words = WillRegistry()
     for number in range(300):
-        words.take(TopicMessage(f"t/{number}", bytes(60_000), FORMER, 1))
+        words.add(TopicMessage(f"t/{number}", bytes(60_000), FORMER, 1))
     assert "has too many last words" in caplog.text
-    kept = sum(words.concern(f"t/{number}") for number in range(300))
-    assert kept == OCTETS_OF_LAST_WORDS // 60_005
+    kept = sum(words.covers(f"t/{number}") for number in range(300))
+    assert kept == MAX_TOTAL_WILL_BYTES // 60_005
     words.forget(FORMER.uuid, "t/0")
-    words.take(TopicMessage("t/300", bytes(60_000), FORMER, 1))
+    words.add(TopicMessage("t/300", bytes(60_000), FORMER, 1))
     assert len(words.remove(FORMER.uuid)) == kept
-    assert not words.concern("t/1")
+    assert not words.covers("t/1")
 
 
 @pytest.mark.parametrize("comes_first", [True, False])
@@ -75,7 +75,7 @@ async def test_a_node_that_was_only_thought_to_be_dead_has_its_value_back_in_kee
         await robot.publish("end", "")
         assert (await anext(states)).value == "online"
         topics = home._runtime.topics._reader
-        while not topics.last_words.concern("state"):  # noqa: ASYNC110 - nobody tells
+        while not topics.wills.covers("state"):  # noqa: ASYNC110 - nobody tells
             await asyncio.sleep(0.01)
         peer, endpoint = topics._peers[robot.uuid]
         topics.peer_exited(robot.uuid, has_died=True)
@@ -93,15 +93,15 @@ async def test_last_words_can_be_taken_back_while_the_kept_value_stays(
     publisher.forget("state")
     publisher.publish("state", b"online", keep=1)
     for topic in ("state", "other"):
-        publisher.notices.last_words(topic, 0, b"offline")
+        publisher.notices.set_will(topic, 0, b"offline")
     reader.peer_entered(FORMER, await publisher.bind("tcp://127.0.0.1:*"))
-    async with Subscription("", reader.open, reader.close_one) as heard:
+    async with Subscription("", reader.open, reader.remove) as heard:
         forgotten: list[str] = []
         heard.forgotten = lambda topic, _publisher, _until: forgotten.append(topic)
         assert (await anext(heard)).data == b"online"
         await reader.wait_complete(heard)
         forgotten.clear()
-        publisher.notices.take_back_last_words("state")
+        publisher.notices.withdraw_will("state")
         publisher.publish("end", b"")
         await anext(heard)
         reader.peer_exited(FORMER.uuid, has_died=True)
@@ -113,15 +113,15 @@ async def test_last_words_can_be_taken_back_while_the_kept_value_stays(
 async def test_who_was_away_learns_that_last_words_were_taken_back(
     reader: TopicReader, publisher: TopicPublisher
 ) -> None:
-    publisher.notices.last_words("state", 0, b"offline")
+    publisher.notices.set_will("state", 0, b"offline")
     endpoint = await publisher.bind("tcp://127.0.0.1:*")
     reader.peer_entered(FORMER, endpoint)
-    async with Subscription("", reader.open, reader.close_one) as heard:
+    async with Subscription("", reader.open, reader.remove) as heard:
         await reader.wait_complete(heard)
-        while not reader.last_words.concern("state"):  # noqa: ASYNC110 - nobody tells
+        while not reader.wills.covers("state"):  # noqa: ASYNC110 - nobody tells
             await asyncio.sleep(0.01)
         (pipe,) = publisher.table.subscribers
         publisher.pipe_refused(pipe, "a test")
-        publisher.notices.take_back_last_words("state")
-        while reader.last_words.concern("state"):  # noqa: ASYNC110
+        publisher.notices.withdraw_will("state")
+        while reader.wills.covers("state"):  # noqa: ASYNC110
             await asyncio.sleep(0.01)
