@@ -1,1 +1,38 @@
-"""Topics: publishing, subscribing, and reading what other nodes publish."""
+"""Publish/subscribe between the nodes of a mesh, without a broker.
+
+`manager.Topics` is the entry point. It owns `publishing/` (one socket that serves all subscribers), `subscribing/` (one
+connection to each publisher) and `storage/` (keepers). `wire.py` lists the frames.
+
+The delivery protocol
+---------------------
+The promise is that a subscription gets the messages of a topic and publisher in order and at most once, and that every
+message it does not get is counted. A message has no sequence number. Its publisher's timestamp identifies it, because
+the timestamps of one node strictly increase.
+
+Session
+    A subscriber has one session for each publisher, which outlives their connections. Within it, each subscription has
+    a *cursor*: a state, and a *position*, the timestamp up to which it has that publisher's messages.
+
+Catch-up
+    On SUBSCRIBE, the publisher sends frames addressed to that subscription alone: kept values (KEPT), then messages
+    from its *replay buffer* that are newer than the position (RECENT), then last words (WILL). CURRENT ends the
+    catch-up. A node with a keeper goes on with stored values (STORED) and ends them with COMPLETE.
+
+Live delivery
+    After CURRENT, each message crosses the connection once (MESSAGE or BLOCK), and the subscriber hands it to all live
+    subscriptions that match. If the subscriber's queue at the publisher is full, the message is dropped and reported
+    (MISSED).
+
+Checkpoint
+    A MARK frame starts a checkpoint, from which both sides count messages for each topic. After a reconnect, the
+    publisher reports how many it published since then and cannot replay (SINCE). The subscriber subtracts those that it
+    received; the rest were lost.
+
+::
+
+    subscriber                                 publisher
+    MARK, HELLO, SUBSCRIBE ..., MARK    --->
+                                        <---   CLOCK, [SINCE ...]
+                                        <---   KEPT ..., RECENT ..., WILL ..., CURRENT     for each subscription
+                                        <---   MARK, MESSAGE, BLOCK, ...
+"""

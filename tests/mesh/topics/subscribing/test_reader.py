@@ -394,7 +394,7 @@ async def test_names_of_topics_are_cached_up_to_a_limit(
             publisher.publish(f"t/{number}/" + "x" * 60_000, b"")
         assert len(await take(heard, 100)) == 100
         (source,) = reader._sources.values()
-        assert sum(map(len, source._new._routes)) < 1 << 20
+        assert sum(map(len, source._live._routes)) < 1 << 20
 
 
 @pytest.mark.parametrize(
