@@ -9,6 +9,7 @@ import faulthandler
 import gc
 import itertools
 import os
+import re
 import shutil
 import signal
 import site
@@ -23,7 +24,7 @@ from types import ModuleType
 
 import pytest
 from blockbuster import blockbuster_ctx
-from hypothesis import settings
+from hypothesis import HealthCheck, settings
 
 from covey import unexpected
 from tests.lan import Lan, LanUnavailable, is_isolated, isolate
@@ -35,7 +36,9 @@ __all__: list[str] = []
 REQUIRE_PEERS = os.environ.get("COVEY_REQUIRE_PEERS") == "1"
 """Whether a test fails, instead of being skipped, if something that it needs is missing. `.ci/run` sets it in CI."""
 
-settings.register_profile("covey", deadline=None, derandomize=True)
+settings.register_profile(
+    "covey", deadline=None, derandomize=True, suppress_health_check=[HealthCheck.too_slow]
+)
 settings.register_profile("covey-quick", settings.get_profile("covey"), max_examples=25)
 
 _TESTS = Path(__file__).parent
@@ -58,6 +61,7 @@ _FOREIGN_VARIABLES = frozenset(
         "XDG_STATE_HOME",
     }
 )
+_POSIX_IMPORT = re.compile(r"^import (fcntl|pty|resource|termios)$", re.MULTILINE)
 _TEARDOWN_TIMEOUT = 120
 
 _why_not_isolated = pytest.StashKey[str]()
@@ -127,6 +131,8 @@ def _runs_unit_tier(config: pytest.Config) -> bool:
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    if sys.platform == "win32" and collection_path.suffix == ".py":
+        return bool(_POSIX_IMPORT.search(collection_path.read_text("utf-8"))) or None
     return (collection_path in _INTEGRATION_FOLDERS and _runs_unit_tier(config)) or None
 
 
