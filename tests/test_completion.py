@@ -29,6 +29,7 @@ async def test_a_socket_offers_its_options_and_what_the_documentation_calls(name
         assert {one for one in names if one.removesuffix("_nowait") not in TEXT} == set()
 
 
+@pytest.mark.integration
 def test_modules_are_there_after_importing_covey_alone() -> None:
     code = "import covey; print(covey.errors.Tampered.__name__, covey.mesh.Peer.__name__, hasattr(covey, 'nothing'))"
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)

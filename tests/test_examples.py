@@ -27,6 +27,7 @@ async def start(name: str, *arguments: str) -> Program:
     return await Program.start([], [sys.executable, str(EXAMPLES / name), *arguments], environment())
 
 
+@pytest.mark.integration
 async def test_the_broker_takes_questions_to_workers_and_answers_back(tmp_path: Path) -> None:
     clients, workers = f"ipc://{tmp_path}/clients", f"ipc://{tmp_path}/workers"
     broker = await start("broker.py", clients, workers)
@@ -76,6 +77,7 @@ def test_the_page_shows_the_program(program: str, function: str, page: str) -> N
     assert shown.strip() in (ROOT / "docs" / "sockets" / page).read_text(encoding="utf-8")
 
 
+@pytest.mark.integration
 async def test_the_work_queue_deals_to_both_workers_and_gets_every_result(tmp_path: Path) -> None:
     places = f"ipc://{tmp_path}/tasks", f"ipc://{tmp_path}/results"
     workers = [await start("queue_worker.py", *places) for _ in range(2)]

@@ -5,6 +5,8 @@ from __future__ import annotations
 import subprocess
 import sys
 
+import pytest
+
 import covey
 from covey.testing import network
 
@@ -35,6 +37,7 @@ def test_programs_that_a_test_starts_are_in_its_network(covey_network):
 '''
 
 
+@pytest.mark.integration
 def test_the_fixture_keeps_many_tests_apart(tmp_path):
     (tmp_path / "test_app.py").write_text(PROGRAM.replace("{count}", "40"))
     options = [

@@ -7,6 +7,7 @@ import sys
 from pathlib import Path
 from typing import assert_type
 
+import pytest
 from docs.option_table import all_options
 
 import covey
@@ -66,6 +67,7 @@ def plainly(node: covey.blocking.Node) -> None:
 """
 
 
+@pytest.mark.needs("mypy")
 def test_mypy_finds_misspelt_names_options_and_values(tmp_path: Path) -> None:
     path = tmp_path / "program.py"
     path.write_text(PROGRAM)

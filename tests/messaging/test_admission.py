@@ -202,6 +202,7 @@ async def test_a_socket_without_authentication_counts_no_failures(monkeypatch: p
     assert pull.statistics().refused == 0
 
 
+@pytest.mark.integration
 async def test_honest_clients_of_one_address_may_come_at_once_and_come_again(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

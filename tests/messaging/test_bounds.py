@@ -39,6 +39,7 @@ async def test_a_zero_mark_means_no_limit(options: dict[str, int]) -> None:
             push.send_nowait(large)
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("endpoint", ["tcp://127.0.0.1:*", "inproc://bounded"])
 async def test_a_slow_reader_is_sent_no_more_than_it_may_hold(endpoint: str) -> None:
     binder, connecter = Pull(rcvhwm_bytes=4 * MIB, rcvbuf=65536), Push(sndhwm_bytes=4 * MIB, sndbuf=65536)

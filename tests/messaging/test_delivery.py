@@ -20,6 +20,8 @@ from tests.messaging.delivery import Delivery, body_of, number_of
 from tests.messaging.helpers import soon
 from tests.messaging.relay import relay
 
+pytestmark = pytest.mark.integration
+
 
 @pytest.mark.parametrize("binder", ["push", "pull"])
 @pytest.mark.parametrize(

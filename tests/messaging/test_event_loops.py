@@ -47,6 +47,7 @@ def test_a_connected_socket_refuses_use_from_another_loop() -> None:
     asyncio.run(second())
 
 
+@pytest.mark.integration
 async def test_a_forked_child_does_not_keep_connections_open() -> None:
     async with connected(Pull(), Push()) as (pull, push):
         child = os.fork()

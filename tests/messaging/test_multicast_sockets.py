@@ -54,6 +54,7 @@ async def test_bind_and_connect_are_equivalent_and_allow_several_senders(endpoin
             assert {await soon(sub.recv()), await soon(sub.recv())} == {b"1", b"2"}
 
 
+@pytest.mark.integration
 async def test_groups_of_radio_and_dish_travel_in_pgm(endpoint: str) -> None:
     async with Dish() as dish, Radio(rate=-1, xpub_nodrop=True) as radio:
         dish.join("b")

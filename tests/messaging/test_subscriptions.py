@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -12,6 +13,7 @@ peers = st.integers(0, 3)
 steps = st.lists(st.tuples(st.sampled_from(["add", "remove", "gone"]), topics, peers), max_size=60)
 
 
+@pytest.mark.integration
 @settings(max_examples=300, deadline=None)
 @given(steps, st.lists(topics, min_size=1, max_size=10))
 def test_the_table_agrees_with_a_set_of_pairs(
@@ -43,6 +45,7 @@ def test_the_table_agrees_with_a_set_of_pairs(
     assert len(table) == len({one for one, _ in model})
 
 
+@pytest.mark.integration
 @settings(max_examples=300, deadline=None)
 @given(st.lists(st.tuples(st.booleans(), topics), max_size=60), topics)
 def test_prefixes_agree_with_a_list(script: list[tuple[bool, bytes]], message: bytes) -> None:

@@ -9,6 +9,8 @@ import pytest
 
 import covey
 
+pytestmark = pytest.mark.integration
+
 
 @pytest.fixture
 async def brokers(serve):

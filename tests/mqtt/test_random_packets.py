@@ -29,6 +29,7 @@ def random_stream(rng, version):
     return b"".join(stream), sent
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("version", [4, 5])
 async def test_streams_in_any_pieces_reach_every_kind_of_subscriber(serve, connect, version):
     (here, node), (there, _) = await serve("one"), await serve("other")
@@ -60,6 +61,7 @@ async def test_streams_in_any_pieces_reach_every_kind_of_subscriber(serve, conne
     assert [one.result() == sent for one in got] == [True] * 4
 
 
+@pytest.mark.integration
 async def test_broken_packets_end_only_the_connection_that_sent_them(serve, connect):
     port, _ = await serve()
     rng = random.Random(32)

@@ -6,6 +6,8 @@ import time
 from unittest.mock import Mock
 from uuid import UUID
 
+import pytest
+
 from covey.mqtt.access import Everybody
 from covey.mqtt.broker import Broker, ClientLimits
 from covey.mqtt.messages import Batch
@@ -32,6 +34,7 @@ def test_the_will_of_a_client_whose_broker_died_stays_as_long_as_other_messages(
     assert mesh.keep.call_count == 1
 
 
+@pytest.mark.integration
 async def test_retained_messages_end_after_their_lifetime_in_the_mesh_as_well(serve, connect):
     port, node = await serve(limits=ClientLimits(retain_for=1.0))
     client = await connect(port, "c")

@@ -14,6 +14,7 @@ async def say(client, topic, payload, **options):
     await client.read()
 
 
+@pytest.mark.integration
 async def test_retained_messages_outlive_a_restart_and_cleared_ones_do_not_come_back(
     serve, connect, tmp_path
 ):
@@ -32,6 +33,7 @@ async def test_retained_messages_outlive_a_restart_and_cleared_ones_do_not_come_
     assert [one.topic for one in await node.get("lamp/")] == ["lamp/0", "lamp/2"]
 
 
+@pytest.mark.integration
 async def test_a_file_serves_one_broker_and_nothing_else(serve, tmp_path):
     store = str(tmp_path / "retained.db")
     await serve(store=store)

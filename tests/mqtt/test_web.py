@@ -56,6 +56,7 @@ async def http(loopback):
     return start
 
 
+@pytest.mark.integration
 async def test_shells_publish_read_follow_and_forget(http):
     async with http() as (session, _, _):
         async with session.put("/topics/temp/kitchen?keep=1", data="21.5") as answer:
@@ -82,6 +83,7 @@ async def test_shells_call_services(http, loopback):
             assert await answer.read() == b"HELLO"
 
 
+@pytest.mark.integration
 async def test_pages_of_other_sites_get_nothing_unless_they_are_allowed(http):
     async with http() as (session, _, _):
         for origin, status in (("https://evil.example", 403), ("null", 403), (DASHBOARD, 200)):
@@ -94,6 +96,7 @@ async def test_pages_of_other_sites_get_nothing_unless_they_are_allowed(http):
                 assert answer.status == (403 if status == 403 else 400)
 
 
+@pytest.mark.integration
 async def test_a_protected_mesh_asks_for_a_password(http):
     secret = covey.Secret.generate()
     options = {"access": SecretPasswords(secret, "covey", lambda _: None), "secret": secret}
@@ -323,6 +326,7 @@ async def site(files):
         await runner.cleanup()
 
 
+@pytest.mark.integration
 async def test_the_example_page_of_a_permitted_site_shows_values_and_publishes_one(http):
     text = await asyncio.to_thread(EXAMPLE.read_text)
     async with (
@@ -374,6 +378,7 @@ async def test_a_page_speaks_mqtt_with_its_usual_library(http):
         assert [one.value for one in await node.get("lamp/")] == ["on"]
 
 
+@pytest.mark.integration
 async def test_a_foreign_page_gets_nothing_and_changes_nothing(http):
     async with (
         site({"/": lambda: FOREIGN_PAGE % (port, port)}) as address,

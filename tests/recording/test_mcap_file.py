@@ -45,6 +45,7 @@ def times(path: Path) -> list[int]:
     return found[0]
 
 
+@pytest.mark.integration
 def test_a_file_is_complete_after_each_chunk(tmp_path: Path) -> None:
     path, chance, number = tmp_path / "run.mcap", random.Random(1), 0
     channels = Channels()
@@ -70,6 +71,7 @@ def test_a_file_is_complete_after_each_chunk(tmp_path: Path) -> None:
     assert len(summary.chunk_indexes) < 60, "small chunks are merged"
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize(("at_once", "size"), [(1, 9), (100, 50_000)])
 def test_a_killed_process_leaves_a_complete_file(tmp_path: Path, at_once: int, size: int) -> None:
     chance = random.Random(at_once)
@@ -90,6 +92,7 @@ def test_a_killed_process_leaves_a_complete_file(tmp_path: Path, at_once: int, s
         assert len(found) >= written
 
 
+@pytest.mark.integration
 def test_a_full_disk_leaves_a_complete_file_that_goes_on_when_there_is_room(small_disk: Path) -> None:
     path, other = small_disk / "run.mcap", small_disk / "other"
     other.write_bytes(bytes(300_000))

@@ -118,6 +118,7 @@ def test_what_is_left_of_a_chunk_is_read() -> None:
     assert problem == "the record at octet 30 is not whole"
 
 
+@pytest.mark.integration
 def test_a_file_without_chunks_is_not_read_into_memory(tmp_path: Path) -> None:
     path = tmp_path / "run.mcap"
     path.write_bytes(

@@ -66,6 +66,7 @@ def test_other_files_are_refused(tmp_path: Path, content: bytes) -> None:
         list(covey.open_recording(path))
 
 
+@pytest.mark.integration
 def test_a_damaged_file_is_refused(tmp_path: Path) -> None:
     path = write(tmp_path / "run.mcap", [message("a", {"x": number}, number) for number in range(9)])
     whole = path.read_bytes()

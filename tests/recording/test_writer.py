@@ -49,6 +49,7 @@ def test_files_are_split_by_size(tmp_path: Path) -> None:
         assert complaints(path) == []
 
 
+@pytest.mark.integration
 def test_a_file_that_cannot_grow_is_followed_by_another(tmp_path: Path) -> None:
     with limited_files(40 << 20):
         writer = RecordingWriter(tmp_path / "run.mcap", notice=print)
@@ -59,6 +60,7 @@ def test_a_file_that_cannot_grow_is_followed_by_another(tmp_path: Path) -> None:
     assert numbers(writer) == [*range(1000)]
 
 
+@pytest.mark.integration
 def test_a_recording_waits_for_room_on_the_disk(small_disk: Path) -> None:
     other = small_disk / "other"
     other.write_bytes(bytes(900_000))
@@ -84,6 +86,7 @@ def test_a_recording_waits_for_room_on_the_disk(small_disk: Path) -> None:
     ]
 
 
+@pytest.mark.integration
 def test_a_disk_that_stays_full_is_the_reason_for_what_is_missing(small_disk: Path) -> None:
     (small_disk / "other").write_bytes(bytes(900_000))
     writer = RecordingWriter(small_disk / "run.mcap", notice=lambda _: None)
@@ -146,6 +149,7 @@ def test_a_recording_goes_on_when_its_file_is_removed(tmp_path: Path) -> None:
     assert notices == [f"{tmp_path}/run.mcap was removed; recording continues in a new file"]
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("failures", [1, 2])
 def test_a_disk_that_fails_does_not_go_unnoticed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, failures: int
@@ -179,6 +183,7 @@ def test_a_disk_that_fails_does_not_go_unnoticed(
             writer.put([message("b", {"x": 3})], NOW)
 
 
+@pytest.mark.integration
 def test_a_recorder_without_memory_keeps_what_it_has(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     writer = RecordingWriter(tmp_path / "run.mcap", notice=print)
     writer.put([message("a", {"x": 1})], NOW)

@@ -21,7 +21,7 @@ def test_round_trip(data: bytes) -> None:
     assert decode_z85(encode_z85(data)) == data
 
 
-@pytest.mark.integration
+@pytest.mark.needs("zmq")
 def test_agrees_with_libzmq() -> None:
     z85 = require_package("zmq.utils.z85")
     data = bytes(range(256))

@@ -11,6 +11,8 @@ import pytest
 import covey
 from covey.tools import children
 
+pytestmark = pytest.mark.integration
+
 
 def search_path_of(process_id: int) -> str:
     """Return the PYTHONPATH of a process."""

@@ -172,6 +172,7 @@ async def result_of(run: Run, folder: Path) -> tuple[str, str]:
         return shown.decode(), notices.read().decode()
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("verb", [verb for verb, runs in RUNS.items() if runs])
 @pytest.mark.usefixtures("hostile")
 async def test_what_peers_say_stays_text(verb: str, tmp_path: Path) -> None:

@@ -52,6 +52,7 @@ def test_help_names_the_variables_that_options_are_read_from(verb: str) -> None:
     assert [option.name for option in options_of(command) if option.envvar and not option.show_envvar] == []
 
 
+@pytest.mark.integration
 def test_overview_lists_every_verb_without_importing_one() -> None:
     code = (
         "import sys; from covey.tools.main import run; run(['--help'])\n"
@@ -64,6 +65,7 @@ def test_overview_lists_every_verb_without_importing_one() -> None:
     assert result.stdout.endswith("[]\n")
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("verb", ["agent", "pub", "sub", "peers", "demo"])
 def test_mesh_verbs_start_without_loading_the_renderer(verb: str) -> None:
     code = (
@@ -101,6 +103,7 @@ def test_a_bug_is_not_hidden(monkeypatch: pytest.MonkeyPatch) -> None:
         main.run(["secret"])
 
 
+@pytest.mark.integration
 def test_the_text_of_a_bug_cannot_control_the_terminal() -> None:
     code = """
 import click, sys
@@ -132,6 +135,7 @@ def test_interrupt_is_status_130(monkeypatch: pytest.MonkeyPatch) -> None:
     assert main.run(["secret"]) == 130
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize(
     "arguments", [["nonsense"], ["agent", "--nonsense"], ["pub"], ["peers", "--wait", "soon"]]
 )
@@ -143,12 +147,14 @@ def test_a_misread_command_line_is_one_line_and_status_2(arguments: list[str]) -
     assert "--help" in result.stderr
 
 
+@pytest.mark.integration
 def test_version_is_printed() -> None:
     result = run_covey("--version")
     assert result.returncode == 0
     assert result.stdout.startswith("covey ")
 
 
+@pytest.mark.integration
 def test_a_reader_that_goes_away_is_no_error() -> None:
     process = subprocess.Popen(
         covey_command("interfaces"), env=covey_environment(), stdout=subprocess.PIPE, stderr=subprocess.PIPE
@@ -180,11 +186,13 @@ def test_help_is_a_command_too(arguments: list[str], capsys: pytest.CaptureFixtu
     assert capsys.readouterr().out == told
 
 
+@pytest.mark.integration
 def test_verbose_may_stand_before_or_after_the_command() -> None:
     for arguments in (["-v", "interfaces"], ["interfaces", "-v"], ["keys", "show", "-vv", "/nowhere"]):
         assert "No such option" not in run_covey(*arguments).stderr
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("shell", ["bash", "zsh", "fish"])
 def test_shell_completion_succeeds(shell: str) -> None:
     environment = {**covey_environment(), "_COVEY_COMPLETE": f"{shell}_source"}
@@ -209,6 +217,7 @@ def test_numbers_below_zero_are_arguments(words: list[str], arranged: list[str])
     assert main.numbers_last(click.Context(command), command, words) == arranged
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("encoding", ["latin-1", "ascii", "utf-8"])
 def test_any_encoding_will_do(encoding: str) -> None:
     code = (
@@ -222,12 +231,14 @@ def test_any_encoding_will_do(encoding: str) -> None:
     assert json.loads(line) == {"a": "\u20ac \U0001f600 \udcff"}
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("closed", ["<&-", ">&-", "2>&-", "<&- >&- 2>&-"])
 def test_closed_streams_are_no_error(closed: str) -> None:
     command = f"{sys.executable} -m covey interfaces {closed}"
     assert subprocess.run(["sh", "-c", command], env=covey_environment(), capture_output=True).returncode == 0
 
 
+@pytest.mark.integration
 def test_a_full_disk_is_told_once() -> None:
     command = f"{sys.executable} -m covey interfaces > /dev/full"
     done = subprocess.run(["sh", "-c", command], env=covey_environment(), capture_output=True, text=True)

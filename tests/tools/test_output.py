@@ -131,6 +131,7 @@ async def test_a_reader_that_left_ends_the_command(monkeypatch: pytest.MonkeyPat
             await write_and_wait()
 
 
+@pytest.mark.integration
 async def test_an_interrupted_command_does_not_wait_for_its_reader(monkeypatch: pytest.MonkeyPatch) -> None:
     with piped(monkeypatch):
         writing = asyncio.create_task(write_all(4000))

@@ -36,6 +36,7 @@ async def read_until(terminal: int, text: bytes) -> bytes:
     return bytes(shown)
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("command", ["agent", "top"])
 async def test_a_view_takes_the_screen_only_in_the_foreground(command: str, loopback: str) -> None:
     terminal, inside = pty.openpty()

@@ -187,6 +187,7 @@ async def test_silent_connections_hold_nobody_up_and_end_by_themselves() -> None
         await still_serves(pull)
 
 
+@pytest.mark.integration
 async def test_a_flood_of_unfinished_handshakes_is_bounded() -> None:
     async with Pull() as pull:
         endpoint = await pull.bind("tcp://127.0.0.1:*")

@@ -80,6 +80,7 @@ async def test_what_cannot_be_sent_fails_alone(enter):
     assert sorted(type(one.error).__name__ for one in found) == ["NoneType", "NoneType", "TypeError"]
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("retry", [True, False])
 async def test_jobs_of_a_killed_worker_are_given_again_if_that_was_asked_for(remote, loopback, retry):
     workers = [await remote(f"w{number}", None, "mesh=jobs", f"interface={loopback}") for number in range(3)]

@@ -15,6 +15,8 @@ from covey.security.trust.permissions import Permissions
 from tests.mesh.key_helpers import Club, Pins
 from tests.waiting import until
 
+pytestmark = pytest.mark.integration
+
 
 async def test_a_keeper_that_was_away_deletes_what_was_forgotten_meanwhile(
     enter: Callable[..., Any], tmp_path: Path

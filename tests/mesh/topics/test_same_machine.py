@@ -13,6 +13,8 @@ import pytest
 
 from covey.security.secret import Secret
 
+pytestmark = pytest.mark.integration
+
 _PUBLISHER = """
 import asyncio, sys
 import covey

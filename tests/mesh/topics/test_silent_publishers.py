@@ -6,7 +6,10 @@ import asyncio
 from collections.abc import Callable
 from typing import Any
 
+import pytest
 
+
+@pytest.mark.integration
 async def test_who_publishes_nothing_is_not_connected_to(enter: Callable[..., Any]) -> None:
     a, b, c = [await enter(name) for name in "abc"]
     for node in (a, b, c):

@@ -64,6 +64,7 @@ async def test_all_waiting_messages_can_be_taken_together() -> None:
         assert [one.data for one in await subscription.next_many()] == [b"%d" % n for n in range(1, 30)]
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("is_waiting", [False, True])
 async def test_the_oldest_messages_give_way_and_are_counted_on_their_own_topic(*, is_waiting: bool) -> None:
     subscription = Record().make()
@@ -86,6 +87,7 @@ def block_of(topic: str, numbers: range) -> MessageBlock:
     return MessageBlock(topic, SENDER, 0, read_block(frame, 0))
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("seed", range(5))
 async def test_received_and_missed_add_up_for_each_topic_whatever_gives_way(seed: int) -> None:
     chance, subscription = random.Random(seed), Record().make()

@@ -21,6 +21,8 @@ from covey.security.trust.key_noise import CERTIFICATE_PROPERTY
 from tests.mesh.key_helpers import Club
 from tests.waiting import until
 
+pytestmark = pytest.mark.integration
+
 DAY = 86_400
 
 

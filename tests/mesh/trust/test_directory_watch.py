@@ -6,6 +6,8 @@ import asyncio
 import os
 from pathlib import Path
 
+import pytest
+
 from covey.mesh.trust.directory_watch import DirectoryWatch
 
 
@@ -16,6 +18,7 @@ def deploy(folder: Path, name: str) -> None:
     os.replace(folder / "next", folder / "current")
 
 
+@pytest.mark.integration
 async def test_where_links_lead_is_followed(tmp_path: Path) -> None:
     deploy(tmp_path, "first")
     (tmp_path / "target").write_text("1")

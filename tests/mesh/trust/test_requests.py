@@ -53,6 +53,7 @@ def test_a_changed_message_is_refused(join: Callable[[str], Trust]) -> None:
             decode(changed, hub.requests())
 
 
+@pytest.mark.integration
 def test_who_was_revoked_is_refused_by_hubs_and_who_was_away_understands_them(tmp_path: Path) -> None:
     club = Club(tmp_path)
     was_away, former, other = (club.member(name) for name in ("was away", "former", "other"))

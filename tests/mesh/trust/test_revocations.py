@@ -25,6 +25,8 @@ from tests.mesh.key_helpers import Club, let_pass
 from tests.mesh.test_node import take
 from tests.waiting import event_of
 
+pytestmark = pytest.mark.integration
+
 NARROW = Permissions(*(Patterns(("temp/**",)) for _ in range(5)))
 
 

@@ -85,6 +85,7 @@ async def change(path: Path, begins: float, ends: float) -> None:
     await asyncio.to_thread(write)
 
 
+@pytest.mark.integration
 async def test_a_new_secret_reaches_all_and_nobody_leaves_when_it_comes_into_force(
     tmp_path: Path, loopback: str
 ) -> None:

@@ -488,6 +488,7 @@ def test_a_flood_of_sightings_is_bounded_and_spares_live_peers() -> None:
     assert a.names() == {"b"}
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("seed", range(5))
 def test_twenty_nodes_form_a_full_mesh_whatever_the_order(seed: int) -> None:
     rng = random.Random(seed)

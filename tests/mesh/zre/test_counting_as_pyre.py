@@ -57,6 +57,7 @@ class Plain:
                 self.say(PingOk())
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize(("modulus", "losses"), [(65535, 1), (65536, 0)])
 def test_whispers_arrive_beyond_the_last_number(modulus: int, losses: int) -> None:
     node = SimNode(1, "a")

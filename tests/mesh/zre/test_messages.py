@@ -113,6 +113,7 @@ def test_octets_after_the_last_field_are_ignored() -> None:
     assert decode([b"\xaa\xa1\x06\x02\x00\x09more"]) == (Ping(), 9)
 
 
+@pytest.mark.integration
 @settings(max_examples=300, deadline=None)
 @given(st.binary(max_size=80), st.integers(0, 11))
 def test_no_octets_raise_anything_but_a_protocol_error(tail: bytes, number: int) -> None:
@@ -123,6 +124,7 @@ def test_no_octets_raise_anything_but_a_protocol_error(tail: bytes, number: int)
             pass
 
 
+@pytest.mark.integration
 @settings(max_examples=200, deadline=None)
 @given(
     st.text(max_size=60),

@@ -84,7 +84,7 @@ def test_does_not_overwrite_by_default(tmp_path: Path) -> None:
     assert CurveKeys.load(path) == KEYS
 
 
-@pytest.mark.integration
+@pytest.mark.needs("zmq")
 def test_files_of_pyzmq_are_read(tmp_path: Path) -> None:
     auth = require_package("zmq.auth")
     public, secret = auth.create_certificates(tmp_path, "server", {"name": "server"})
@@ -93,7 +93,7 @@ def test_files_of_pyzmq_are_read(tmp_path: Path) -> None:
     assert auth.load_certificate(secret) == (keys.public.encode(), keys.secret.encode())
 
 
-@pytest.mark.integration
+@pytest.mark.needs("zmq")
 def test_pyzmq_reads_ours(tmp_path: Path) -> None:
     auth = require_package("zmq.auth")
     KEYS.save(tmp_path / "node.key")

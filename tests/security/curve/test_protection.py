@@ -120,6 +120,7 @@ def test_metadata_that_would_corrupt_the_file_is_refused(tmp_path: Path) -> None
     assert list(tmp_path.iterdir()) == []
 
 
+@pytest.mark.integration
 def test_a_secret_in_the_systems_key_store_is_not_in_the_file(tmp_path: Path) -> None:
     package = tmp_path / "site" / "keyring"
     package.mkdir(parents=True)

@@ -390,6 +390,7 @@ def _names(record: bytes) -> bytes:
     return record[2 : HEADER.size]
 
 
+@pytest.mark.integration
 def test_a_forked_process_seals_by_keys_of_its_own() -> None:
     members = company("a", "b")
     say(members["a"])

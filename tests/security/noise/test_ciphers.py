@@ -108,6 +108,7 @@ def test_libsodium_has_detected_cpu_features() -> None:
     assert already.stdout == "1\n"
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize(
     ("hidden", "cipher"), [("nacl._sodium", "AEGIS"), ("nacl.bindings.crypto_aead", "ChaChaPoly")]
 )

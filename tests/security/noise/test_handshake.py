@@ -185,6 +185,7 @@ def test_the_prologue_binds_the_choice_even_behind_the_gate() -> None:
         one.receive_command(drain(two)[0])
 
 
+@pytest.mark.integration
 @every_pattern
 def test_every_flipped_byte_of_every_command_ends_the_handshake(make: Make) -> None:
     for number in range(4):
@@ -196,6 +197,7 @@ def test_every_flipped_byte_of_every_command_ends_the_handshake(make: Make) -> N
                 ends_without_session(ends, number, changed)
 
 
+@pytest.mark.integration
 @every_pattern
 def test_every_truncation_and_an_extension_ends_the_handshake(make: Make) -> None:
     for number in range(4):

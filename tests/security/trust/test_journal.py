@@ -40,6 +40,7 @@ def again(issuer: Issuer) -> Issuer:
     return Issuer.load(issuer.folder, None)
 
 
+@pytest.mark.integration
 def test_revocations_at_the_same_time_all_count(issuer: Issuer) -> None:
     members = [keys_of(number) for number in range(1, 7)]
     for number, keys in enumerate(members):
@@ -145,6 +146,7 @@ def test_a_clock_that_was_set_back_is_reported(issuer: Issuer) -> None:
     assert "check the clock" in issuer.notices[0]
 
 
+@pytest.mark.integration
 def test_copies_that_went_separate_ways_are_merged(issuer: Issuer, tmp_path: Path) -> None:
     for number in (1, 2, 3):
         issuer.issue(certificate_for(keys_of(number), name=f"m{number}"))
@@ -179,6 +181,7 @@ def _swap(lines: list[bytes]) -> list[bytes]:
     return [lines[0], lines[2], lines[1], lines[3]]
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize(
     "tamper",
     [

@@ -50,6 +50,7 @@ def test_former_certificates_stay_good_and_a_stolen_former_key_certifies_nobody(
     assert isinstance(member.examine(fresh.encode(), late.public_bytes, NOW), Certificate)
 
 
+@pytest.mark.integration
 def test_keys_can_change_again_and_members_that_missed_one_follow(issuer: Issuer) -> None:
     certificate = issuer.certify(certificate_for(keys_of(1)))
     member = Roll(issuer.public_key, "lab", issuer.revocations())
@@ -130,6 +131,7 @@ def stolen(issuer: Issuer, tmp_path: Path) -> Issuer:
     return Issuer.load(tmp_path / "stolen", None)
 
 
+@pytest.mark.integration
 def test_merging_a_copy_brings_nothing_back_that_an_old_key_signed(issuer: Issuer, stolen: Issuer) -> None:
     stolen.issue(certificate_for(keys_of(3), name="evil"))
     narrow = certificate_for(keys_of(1), name="m1", permissions=Permissions(publish=NOTHING))
@@ -171,6 +173,7 @@ def test_a_copy_with_a_later_key_is_reported(issuer: Issuer, stolen: Issuer) -> 
             stolen.merge(copy, NOW)
 
 
+@pytest.mark.integration
 def test_a_list_of_the_new_key_replaces_any_of_the_old_one(issuer: Issuer, stolen: Issuer) -> None:
     """The thief reached a member first, with a list that revokes everyone and has a large number."""
     member = Roll(stolen.public_key, "lab", stolen.revocations())

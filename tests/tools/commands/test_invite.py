@@ -13,6 +13,8 @@ import pytest
 import covey
 import covey.blocking
 
+pytestmark = pytest.mark.integration
+
 
 @pytest.fixture
 def machine(tmp_path, monkeypatch, loopback):

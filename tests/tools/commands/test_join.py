@@ -90,6 +90,7 @@ def test_two_commands_make_a_member(covey: Covey, lab: Path) -> None:
         assert stat.S_IMODE(found) == mode
 
 
+@pytest.mark.integration
 def test_what_a_machine_may_do_without_limits_is_told(covey: Covey, lab: Path) -> None:
     covey("join", "request", "--dir", "m", "--name", "m")
     told = covey("join", "approve", "m/request", "--yes", "--valid", "90d").errors
@@ -105,6 +106,7 @@ def test_what_a_machine_may_do_without_limits_is_told(covey: Covey, lab: Path) -
     assert Authority("m").papers.membership.certificate.permissions.whisper.given == ("cellar",)
 
 
+@pytest.mark.integration
 def test_taking_a_role_or_a_name_withdraws_the_former_certificate(covey: Covey, lab: Path) -> None:
     join(covey, "m", "--role", "admin", "--role", "sensor")
     for options, withdrawn in (
@@ -145,6 +147,7 @@ def test_words_to_compare_do_not_travel_with_the_request(covey: Covey) -> None:
     assert asked.output.startswith("-----BEGIN COVEY JOIN REQUEST")
 
 
+@pytest.mark.integration
 def test_permitting_less_withdraws_the_former_certificate(covey: Covey, lab: Path) -> None:
     join(covey, "m", "--publish", "a", "--publish", "b")
     for options, withdrawn in (
@@ -157,6 +160,7 @@ def test_permitting_less_withdraws_the_former_certificate(covey: Covey, lab: Pat
         assert Issuer.load(lab, None).revocations().number == withdrawn
 
 
+@pytest.mark.integration
 def test_a_namesake_is_told_when_somebody_is_approved(covey: Covey, lab: Path) -> None:
     join(covey, "m")
     former = covey("authority", "list", "--json").fields["fingerprint"]
@@ -177,6 +181,7 @@ def test_renewing_keeps_the_permissions(covey: Covey, lab: Path) -> None:
     assert after.serial != before.serial
 
 
+@pytest.mark.integration
 def test_an_older_membership_does_not_take_the_place_of_a_newer(covey: Covey, lab: Path) -> None:
     join(covey, "m")
     os.rename("m/membership", "first")
@@ -205,6 +210,7 @@ def test_a_machine_does_not_change_its_authority_by_accepting(covey: Covey, lab:
     covey("join", "accept", "bad", "--dir", "m")
 
 
+@pytest.mark.integration
 def test_a_list_that_counts_nowhere_is_told_and_replaces_none(covey: Covey, lab: Path) -> None:
     for name in ("m", "lost", "stolen"):
         join(covey, name)
@@ -220,6 +226,7 @@ def test_a_list_that_counts_nowhere_is_told_and_replaces_none(covey: Covey, lab:
     assert len(Authority("m").papers.revocations.revoked) == 2
 
 
+@pytest.mark.integration
 def test_the_authority_takes_a_new_key_without_new_memberships(covey: Covey, lab: Path) -> None:
     for name in ("m", "n"):
         join(covey, name)
@@ -261,6 +268,7 @@ def test_a_membership_of_another_authority_is_refused(covey: Covey, lab: Path) -
     assert Authority("m").papers.membership.authority == Issuer.load("new", None).public_key
 
 
+@pytest.mark.integration
 def test_a_copy_that_was_changed_separately_is_told_and_merged(covey: Covey, lab: Path) -> None:
     for name in ("m", "lost", "stolen"):
         join(covey, name)
@@ -331,6 +339,7 @@ def test_members_are_found_by_fingerprint_too(covey: Covey, lab: Path) -> None:
     assert covey("authority", "revoke", digits, "--json").fields["revoked"] == ["m"]
 
 
+@pytest.mark.integration
 def test_keys_under_a_passphrase_are_asked_for_it(covey: Covey, lab: Path) -> None:
     secret = Path("passphrase")
     secret.write_text("correct horse\n")
@@ -364,6 +373,7 @@ def test_a_members_secret_can_lie_in_the_systems_key_store(
     assert len(store) == 1
 
 
+@pytest.mark.integration
 def test_no_keys_are_locked_without_a_word(covey: Covey, lab: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The passphrase in the environment may be meant for the authority alone."""
     Path("passphrase").write_text("correct horse")
@@ -496,6 +506,7 @@ def test_what_is_no_guests_certificate_lets_nobody_in_and_is_told(
     assert "foreign.guest contains a certificate that this authority did not sign" in caplog.text
 
 
+@pytest.mark.integration
 def test_a_certificate_is_renewed_after_the_authority_took_a_new_key(covey: Covey, lab: Path) -> None:
     join(covey, "m")
     shutil.copytree(lab, "stolen")
@@ -509,6 +520,7 @@ def test_a_certificate_is_renewed_after_the_authority_took_a_new_key(covey: Cove
     assert Path("m/membership").read_text() == Path("fresh").read_text()
 
 
+@pytest.mark.integration
 def test_only_lists_that_a_members_authority_signed_reach_its_folder(covey: Covey, lab: Path) -> None:
     for name in ("m", "n"):
         join(covey, name)

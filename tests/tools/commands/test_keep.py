@@ -18,6 +18,7 @@ LIMIT = 150_000
 """Octets that each file of the keeper can have."""
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("is_mended", [False, True])
 async def test_a_keeper_that_is_stopped_says_what_it_could_not_store(
     loopback: str, tmp_path: Path, *, is_mended: bool

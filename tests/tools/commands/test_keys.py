@@ -15,6 +15,8 @@ import pytest
 from covey.security.curve.keys import CurveKeys, load_public_key
 from tests.tools.cli import PATIENCE, covey_command, covey_environment, run_covey
 
+pytestmark = pytest.mark.integration
+
 PASSPHRASE = "correct horse battery"
 
 

@@ -15,6 +15,8 @@ import pytest
 
 from tests.tools.cli import PATIENCE, covey_command, covey_environment, run_covey
 
+pytestmark = pytest.mark.integration
+
 Start = Callable[..., "Running"]
 WAITING = ["--wait", "30"]
 """For commands that end as soon as they found what they look for."""

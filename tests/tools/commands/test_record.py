@@ -10,11 +10,15 @@ import subprocess
 from collections.abc import Callable
 from pathlib import Path
 
+import pytest
+
 import covey
 from covey import blocking
 from tests.recording.messages import message, write
 from tests.tools.cli import PATIENCE, run_covey
 from tests.tools.commands.test_on_loopback import Running, options, start
+
+pytestmark = pytest.mark.integration
 
 __all__ = ["options", "start"]  # fixtures
 Start = Callable[..., Running]

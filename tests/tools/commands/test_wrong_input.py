@@ -12,6 +12,8 @@ import pytest
 
 from tests.tools.cli import covey_command, covey_environment, run_covey
 
+pytestmark = pytest.mark.integration
+
 BEACON_PORT = 5670
 
 VERBS = [

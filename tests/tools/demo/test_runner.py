@@ -13,6 +13,8 @@ from covey.security.secret import Secret
 from covey.tools.demo.progress import Progress
 from covey.tools.demo.runner import DemoFailed, DemoPlan, DemoRunner
 
+pytestmark = pytest.mark.integration
+
 
 @pytest.fixture
 def plan(loopback: str, tmp_path: Path) -> DemoPlan:

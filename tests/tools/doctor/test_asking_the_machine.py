@@ -42,6 +42,7 @@ async def test_who_comes_to_the_door_is_visited() -> None:
     assert await try_tcp(HERE, port) == "refused"
 
 
+@pytest.mark.integration
 async def test_what_speaks_another_language_is_no_etcd_and_no_seed() -> None:
     async def greet(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await reader.read(16)

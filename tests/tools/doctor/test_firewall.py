@@ -182,6 +182,7 @@ _JSON = st.recursive(
 )
 
 
+@pytest.mark.integration
 @settings(max_examples=300)
 @given(_JSON)
 def test_nothing_that_a_ruleset_may_hold_escapes(value: object) -> None:

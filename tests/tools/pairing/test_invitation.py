@@ -10,6 +10,8 @@ from covey.tools.pairing.code import Code
 from covey.tools.pairing.invitation import CodeUsed, Invitation
 from covey.tools.pairing.joining import NobodyInvites, connected
 
+pytestmark = pytest.mark.integration
+
 
 async def welcome(line, first):
     await line.send(b"the secret of " + first)

@@ -7,6 +7,8 @@ import pytest
 from covey.tools.simulate.scenario import Scenario
 from covey.tools.simulate.simulation import simulate
 
+pytestmark = pytest.mark.integration
+
 
 def test_the_same_seed_gives_the_same_outcome_and_another_one_others() -> None:
     short = Scenario(6, busy=90.0, calm=20.0, churn=1.0)

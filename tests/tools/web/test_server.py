@@ -104,6 +104,7 @@ def test_a_place_that_makes_no_sense_is_an_error(place: str) -> None:
         where_to_serve(place)
 
 
+@pytest.mark.integration
 def test_a_port_that_is_taken_is_told_in_one_line(loopback: str) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = str(taken.getsockname()[1])
@@ -113,6 +114,7 @@ def test_a_port_that_is_taken_is_told_in_one_line(loopback: str) -> None:
     assert "Traceback" not in result.stderr
 
 
+@pytest.mark.integration
 def test_values_without_a_page_are_a_mistake() -> None:
     result = run_covey("agent", "--show-values")
     assert result.returncode == 2

@@ -58,5 +58,6 @@ def test_everything_works_without_numpy() -> None:
     assert _run(code) == "[0, 0]"
 
 
+@pytest.mark.integration
 def test_a_process_forked_while_numpy_is_loaded_can_load_it_too() -> None:
     assert _run(LOAD.format(rate=-1) + FORK_MEANWHILE) == "7"

@@ -120,6 +120,7 @@ def sender_work(receivers: int, monkeypatch: pytest.MonkeyPatch) -> int:
     return spent
 
 
+@pytest.mark.integration
 def test_the_senders_work_grows_less_than_half_as_fast_as_the_receivers(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

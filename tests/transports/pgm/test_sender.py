@@ -177,6 +177,7 @@ def test_parity_is_sent_on_demand_and_never_the_same_twice() -> None:
     assert len(sent) == 6
 
 
+@pytest.mark.integration
 def test_a_flood_of_naks_is_answered_within_bounds() -> None:
     bench = Bench()
     bench.sender.put([bytes(1400 * 100)])

@@ -105,12 +105,14 @@ def test_refuses_another_scheme() -> None:
         parse("tcp://<*>")
 
 
+@pytest.mark.integration
 @given(addresses)
 @settings(max_examples=200)
 def test_prints_what_it_reads(address: TipcAddress) -> None:
     assert parse(str(address)) == address
 
 
+@pytest.mark.integration
 @given(st.text(string.digits + "{}<>,.:@* nodeclustr", max_size=40))
 @settings(max_examples=300)
 def test_only_endpoint_errors_escape(text: str) -> None:

@@ -49,6 +49,7 @@ def test_refuses_malformed_events(packet: bytes) -> None:
         decode_event(packet)
 
 
+@pytest.mark.integration
 @given(st.binary(min_size=46, max_size=50))
 @settings(max_examples=1000)
 def test_only_protocol_errors_escape(packet: bytes) -> None:

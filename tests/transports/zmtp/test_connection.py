@@ -89,6 +89,7 @@ def test_every_truncation_of_a_handshake_waits_or_fails_cleanly(name: str) -> No
                 assert end.error is None or isinstance(end.error, CoveyError)
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("name", MECHANISMS)
 @settings(max_examples=150, deadline=None)
 @given(st.data())
@@ -128,6 +129,7 @@ def test_garbage_instead_of_a_greeting_raises_only_covey_errors(name: str, data:
     End(config(), securities(name)[1]).take(data)
 
 
+@pytest.mark.integration
 @settings(max_examples=150, deadline=None)
 @given(st.sampled_from(MECHANISMS), st.binary(max_size=300))
 def test_garbage_as_traffic_raises_only_covey_errors(name: str, data: bytes) -> None:
@@ -328,6 +330,7 @@ def test_a_command_injected_into_a_sealed_connection_is_tampering(name: str, bod
     assert wire.right.core.next_timeout() == due
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("name", ["CURVE", "NOISE"])
 @pytest.mark.parametrize("size", [5, 300])
 def test_no_bit_of_a_sealed_frames_header_can_be_changed(name: str, size: int) -> None:

@@ -48,6 +48,7 @@ def cut(stream: bytes, sizes: list[int]) -> Iterator[bytes]:
     yield stream[position:]
 
 
+@pytest.mark.integration
 @settings(max_examples=200, deadline=None)
 @given(messages, st.lists(st.integers(0, 400), max_size=30), st.integers(1, 20))
 def test_any_chunking_decodes_to_the_same_messages(sent: list[Message], sizes: list[int], limit: int) -> None:
@@ -168,6 +169,7 @@ def test_a_huge_announced_size_takes_no_memory() -> None:
     assert decoder.buffered == 1
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("piece", [1, 4096])
 def test_a_large_frame_that_arrives_in_pieces_needs_its_memory_only_once(piece: int) -> None:
     decoder = FrameDecoder(collect)

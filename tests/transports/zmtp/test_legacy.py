@@ -26,6 +26,7 @@ bodies = st.one_of(st.binary(max_size=20), st.sampled_from([b"x" * 253, b"y" * 2
 messages = st.lists(st.one_of(bodies, st.lists(bodies, min_size=2, max_size=4)), max_size=20)
 
 
+@pytest.mark.integration
 @settings(max_examples=200, deadline=None)
 @given(messages, st.integers(1, 50), st.integers(1, 5))
 def test_any_chunking_of_1_0_frames_decodes_to_the_same(sent: list[Message], step: int, limit: int) -> None:

@@ -105,6 +105,7 @@ async def test_an_array_is_made_small_for_those_who_look_at_it(enter: Factory) -
         assert (found[0].last, found[0].last_size > 1_000_000, len(found[0].head)) == (None, True, 64)
 
 
+@pytest.mark.integration
 async def test_a_publisher_that_does_not_report_any_more_sends_nothing(
     enter: Factory, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -140,6 +141,7 @@ def test_what_was_not_there_at_the_last_report_has_a_rate_at_its_first_one() -> 
     assert new.rates(20.0) == (50, 5000)
 
 
+@pytest.mark.integration
 async def test_who_loses_messages_is_told_by_those_who_send_them(enter: Factory) -> None:
     watching, publisher, slow = [await enter(name) for name in ("watching", "publisher", "slow")]
     async with watching.traffic() as traffic, slow.subscribe("t"), asyncio.timeout(60):

@@ -59,6 +59,7 @@ except OSError:
 """
 
 
+@pytest.mark.integration
 def test_what_the_machine_lacks_is_said_in_one_line(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
