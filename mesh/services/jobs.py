@@ -182,7 +182,7 @@ class Jobs(Generic[J, R]):
         self._soon: asyncio.Handle | None = None
         self._poll: asyncio.TimerHandle | None = None
         self._warn_at = self._loop.time() + _WARN_AFTER
-        self._is_started = self._is_closed = False
+        self._is_started = self._is_paused = self._is_closed = False
 
     # -- for the application
 
@@ -211,7 +211,8 @@ class Jobs(Generic[J, R]):
                 raise StateError("the node was left before all jobs were done")
             self._changed.clear()
             await self._changed.wait()
-        self._schedule()
+        if self._is_paused:
+            self._schedule()
         return self._results.popleft()
 
     async def aclose(self) -> None:
@@ -295,6 +296,7 @@ class Jobs(Generic[J, R]):
         except Exception as error:
             self._results.append(JobResult(request, error=error))
             self._changed.set()
+            self._schedule()
             self._wanted -= 1  # Otherwise an endless source of such jobs would be read without a pause.
         else:
             self._open.add(job)
@@ -327,7 +329,8 @@ class Jobs(Generic[J, R]):
             self._poll = self._loop.call_later(_POLL, self._schedule)
         elif not self._workers and self._warn_at < inf:
             self._poll = self._loop.call_at(self._warn_at, self._schedule)
-        if len(self._results) > sum(one.capacity for one in available):
+        self._is_paused = len(self._results) > sum(one.capacity for one in available)
+        if self._is_paused:
             return
         self._wanted = _free_slots(available) + 1  # The extra one finds the end of the source early.
         self._read_ahead()

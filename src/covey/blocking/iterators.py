@@ -75,6 +75,8 @@ class Reader:
             if deadline is None or monotonic() < deadline:
                 raise  # The source itself raised it.
             raise TimeoutError(f"nothing arrived within {timeout:g} seconds") from error.__cause__
+        finally:
+            self._program.continue_run()
 
     async def _fill(self, *, many: bool) -> bool:
         async with self._filling:

@@ -215,6 +215,10 @@ class Program(Loop):
         finally:
             self._called = monotonic()
 
+    def continue_run(self) -> None:
+        """Do not count the time until now as a pause: a program that answers each message at once is in a hurry."""
+        self._called = monotonic()
+
     def call_without_loop(
         self, function: Callable[[*_Arguments], _Result], *arguments: *_Arguments
     ) -> _Result:
