@@ -1,0 +1,207 @@
+"""What docs/services.md promises."""
+
+from __future__ import annotations
+
+import asyncio
+import select
+import threading
+from dataclasses import dataclass
+
+import pytest
+
+import covey
+from covey.system.threads import run_in_thread
+from tests.waiting import until
+
+pytestmark = pytest.mark.integration
+
+
+@dataclass
+class Plan:
+    steps: int
+
+
+class Gate:
+    """An async handler whose calls wait until the gate is opened."""
+
+    def __init__(self):
+        self.started, self.cancelled, self.is_open = [], [], False
+
+    async def __call__(self, call):
+        self.started.append(call.value)
+        try:
+            await until(lambda: self.is_open)
+        except asyncio.CancelledError:
+            self.cancelled.append(call.value)
+            raise
+        return call.value
+
+
+def plan(call):
+    if call.value == 13:
+        raise covey.ServiceError("unlucky")
+    return Plan(100 // call.value)
+
+
+async def results(jobs):
+    return sorted([one async for one in jobs], key=lambda one: one.job)
+
+
+async def test_a_caller_gets_the_answer_or_the_reason(mesh):
+    caller, provider = await mesh.pair("caller", "provider")
+    async with provider.serve("plan", plan), provider.serve("echo", lambda call: call.data):
+        await caller.wait_for_service("echo", timeout=60)
+        assert await caller.call("plan", 5, timeout=None) == {"steps": 20}
+        assert await caller.call("plan", 5, type=Plan) == Plan(20)
+        assert await caller.call("echo", bytes(3 << 20)) == bytes(3 << 20)
+        with pytest.raises(covey.ServiceError, match="of provider: unlucky"):
+            await caller.call("plan", 13)
+        with pytest.raises(covey.ServiceError, match=r"ZeroDivisionError$"):
+            await caller.call("plan", 0)
+        with pytest.raises(covey.InvalidValue):
+            await caller.call("plan", 5, type=int)
+        with pytest.raises(covey.NoService):
+            await caller.call("nothing", peer="provider")
+
+
+async def test_a_caller_learns_that_the_provider_withdrew(mesh):
+    caller, provider = await mesh.pair("caller", "provider")
+    gate = Gate()
+    async with provider.serve("gate", gate):
+        await caller.wait_for_service("gate", timeout=60)
+        calling = mesh.api.spawn(caller.call("gate", 1, timeout=None))
+        await until(lambda: gate.started)
+    with pytest.raises(covey.ProviderGone):
+        await calling
+    assert gate.cancelled == [1]
+
+
+async def test_a_call_survives_broken_connections_and_runs_once(mesh):
+    caller, provider = await mesh.pair("caller", "provider")
+    gate = Gate()
+    async with provider.serve("gate", gate):
+        await caller.wait_for_service("gate", timeout=60)
+        calling = mesh.api.spawn(caller.call("gate", 1, timeout=60))
+        await until(lambda: gate.started)
+        mesh.break_connections()
+        gate.is_open = True
+        assert (await calling, gate.started) == (1, [1])
+
+
+async def test_a_handler_in_a_thread_leaves_its_node_responsive(mesh):
+    caller, provider = await mesh.pair("caller", "provider")
+    both = threading.Barrier(2)
+    async with provider.serve("meet", lambda _: both.wait(60), thread=True):
+        await caller.wait_for_service("meet", timeout=60)
+        assert sorted(one.value for one in await results(caller.map("meet", "ab"))) == [0, 1]
+
+
+async def test_every_job_has_exactly_one_result(mesh):
+    boss, worker = await mesh.pair("boss", "worker")
+    async with worker.serve("plan", plan):
+        found = await results(boss.map("plan", iter(range(1, 101)), type=Plan))
+    assert [(one.job, one.value) for one in found] == [
+        (n, None if n == 13 else Plan(100 // n)) for n in range(1, 101)
+    ]
+    assert [(one.error.reason, one.worker) for one in found if one.error] == [("unlucky", "worker")]
+
+
+async def test_a_worker_gets_its_capacity_at_once_and_closing_cancels_the_jobs(mesh):
+    boss, worker = await mesh.pair("boss", "worker")
+    gate = Gate()
+    async with worker.serve("gate", gate, limit=5) as serving:
+        async with boss.map("gate", range(100)) as jobs:
+            reading = mesh.api.spawn(results(jobs))
+            await until(lambda: len(gate.started) == 5)
+            assert len(serving.tasks) == 5
+        assert await reading == []
+        await until(lambda: sorted(gate.cancelled) == [*range(5)])
+
+
+async def test_the_timeout_of_a_job_starts_with_its_handler(mesh):
+    boss, worker = await mesh.pair("boss", "worker")
+    gate = Gate()
+    async with worker.serve("gate", gate, limit=1) as serving:
+        await boss.wait_for_service("gate", timeout=60)
+        async with boss.map("gate", ["occupies the slot"]) as other:
+            occupying = mesh.api.spawn(results(other))
+            await until(lambda: gate.started)
+            waiting = mesh.api.spawn(results(boss.map("gate", ["waits"], timeout=0.05)))
+            await until(lambda: len(serving.tasks) == 2)
+            await asyncio.sleep(0.2)
+            assert not waiting.done()
+        await occupying
+        (result,) = await waiting
+        assert isinstance(result.error, covey.CallTimeout)
+        await until(lambda: gate.cancelled == ["occupies the slot", "waits"])
+
+
+async def test_an_error_of_the_source_follows_the_results_before_it(mesh):
+    boss, worker = await mesh.pair("boss", "worker")
+
+    def source():
+        yield from (1, 2, 3)
+        raise OSError("cannot read the jobs")
+
+    async with worker.serve("plan", plan):
+        jobs = boss.map("plan", source())
+        assert sorted([(await anext(jobs)).job for _ in range(3)]) == [1, 2, 3]
+        with pytest.raises(OSError, match="cannot read the jobs"):
+            await anext(jobs)
+
+
+async def test_a_job_that_loses_every_worker_fails_after_three_attempts(mesh):
+    boss = await mesh.node("boss")
+    reading = mesh.api.spawn(results(boss.map("gate", ["poison"], retry=True)))
+    for number in range(3):
+        gate = Gate()
+        async with mesh.new_node(f"worker-{number}") as worker, worker.serve("gate", gate):
+            await until(lambda: gate.started)  # noqa: B023 - used at once
+    (result,) = await reading
+    assert isinstance(result.error, covey.ProviderGone)
+    assert "3 attempts" in str(result.error)
+
+
+async def test_a_worker_that_blocks_its_node_keeps_its_job(mesh, caplog):
+    expired, started, may_finish, is_over = 0.4, [], threading.Event(), threading.Event()
+    boss = await mesh.node("boss", evasive=expired, expired=expired)
+
+    def compute(call):
+        started.append(call.value)
+        while not may_finish.is_set():
+            select.select([], [], [], 0.01)
+        return "done"
+
+    async def work():
+        async with covey.Node("worker", **mesh.options()) as worker, worker.serve("compute", compute):
+            await until(is_over.is_set)
+
+    working = run_in_thread(lambda: asyncio.run(work()), "worker")
+    try:
+        reading = mesh.api.spawn(results(boss.map("compute", ["frame"], retry=True)))
+        await until(
+            lambda: (
+                started and any(one.name == "worker" and one.liveness == "evasive" for one in boss.peers())
+            )
+        )
+        await asyncio.sleep(
+            3 * expired
+        )  # Without the job, the worker would be given up after twice that time.
+        assert "worker" in [one.name for one in boss.peers()]
+        may_finish.set()
+        assert ([one.value for one in await reading], started) == (["done"], ["frame"])
+    finally:
+        may_finish.set()
+        is_over.set()
+        await working
+    assert caplog.text.count("thread=True") == 1
+
+
+async def test_jobs_end_with_an_error_when_their_node_is_left(mesh):
+    async with mesh.new_node("boss") as boss:
+        jobs = boss.map("nobody", [1])
+        with pytest.raises(TimeoutError):
+            await mesh.api.next(jobs, 0.01)
+        reading = mesh.api.spawn(results(jobs))
+    with pytest.raises(covey.StateError, match="left"):
+        await reading

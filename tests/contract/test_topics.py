@@ -1,0 +1,155 @@
+"""What docs/topics.md promises."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import dataclass
+
+import pytest
+
+from tests.waiting import until
+
+pytestmark = pytest.mark.integration
+
+
+@dataclass
+class Pose:
+    x: float
+    y: float
+
+
+async def values(subscription, count):
+    return [(await anext(subscription)).value for _ in range(count)]
+
+
+async def test_messages_of_all_kinds_arrive_once_and_in_order(mesh):
+    reader, writer = await mesh.pair("reader", "writer")
+    kinds = (lambda n: n, lambda n: "x" * (n % 50), lambda n: bytes(n), lambda n: {"n": n})
+    sent = [(f"t/{n // 300 % 2}", kinds[n // 130 % 4](n)) for n in range(2000)] + [("t/0", bytes(3 << 20))]
+    async with reader.subscribe("t/") as messages:
+        await writer.wait_subscribed("t/0", timeout=60)
+        for topic, value in sent:
+            await writer.publish(topic, value)
+        await writer.publish("other", "not subscribed")
+        await writer.publish_many("t/0", [1, 2], properties={"unit": "m"})
+        received = [await anext(messages) for _ in range(len(sent) + 2)]
+    assert [(one.topic, one.value) for one in received] == [*sent, ("t/0", 1), ("t/0", 2)]
+    assert (received[-1].properties, received[-1].sender.name, messages.missed) == (
+        {"unit": "m"},
+        "writer",
+        0,
+    )
+
+
+async def test_kept_values_come_first_and_only_once(mesh):
+    reader, writer = await mesh.pair("reader", "writer")
+    for number in range(3):
+        await writer.publish("state", number, keep=2)
+    assert [one.value for one in await reader.get("state", timeout=None)][-1] == 2
+    async with reader.subscribe("state") as states:
+        assert await values(states, 2) == [1, 2]
+        await writer.publish("state", 3, keep=2)
+        message = await anext(states)
+        assert (message.value, message.kept) == (3, False)
+    await writer.forget("state")
+    assert await reader.get("state", timeout=None) == []
+
+
+async def test_single_and_batch_reads_keep_the_order(mesh):
+    reader, writer = await mesh.pair("reader", "writer")
+    async with reader.subscribe("n") as numbers, reader.subscribe("n") as witness:
+        await writer.wait_subscribed("n", timeout=60)
+        await writer.publish_many("n", range(5))
+        await values(witness, 5)
+        received = await values(numbers, 1)
+        await writer.publish_many("n", range(5, 8))
+        await values(witness, 3)
+        while len(received) < 8:
+            received += [one.value for one in await numbers.next_many()]
+    assert received == [*range(8)]
+
+
+async def test_idle_readers_of_one_subscription_share_a_burst(mesh):
+    reader, writer = await mesh.pair("reader", "writer")
+    async with reader.subscribe("job") as jobs:
+        readers = [mesh.api.spawn(values(jobs, 1)) for _ in range(4)]
+        await writer.wait_subscribed("job", timeout=60)
+        await writer.publish_many("job", range(4))
+        assert sorted(await asyncio.gather(*readers)) == [[0], [1], [2], [3]]
+
+
+async def test_a_read_that_times_out_loses_nothing(mesh):
+    reader, writer = await mesh.pair("reader", "writer")
+    async with reader.subscribe("n") as numbers:
+        await writer.wait_subscribed("n", timeout=60)
+        with pytest.raises(TimeoutError):
+            await mesh.api.next(numbers, 0.01)
+        received = []
+        for number in range(50):
+            await writer.publish("n", number)
+            try:
+                received.append((await mesh.api.next(numbers, 0.00002 * number)).value)
+            except TimeoutError:
+                continue
+        assert received + await values(numbers, 50 - len(received)) == [*range(50)]
+
+
+async def test_values_of_another_type_are_counted_and_skipped(mesh):
+    reader, writer = await mesh.pair("reader", "writer")
+    async with reader.subscribe("pose", type=Pose) as poses:
+        await writer.wait_subscribed("pose", timeout=60)
+        await writer.publish_many("pose", [Pose(1, 2), "nonsense", Pose(3, 4)])
+        assert (await values(poses, 2), poses.rejected) == ([Pose(1, 2), Pose(3, 4)], 1)
+
+
+async def test_every_message_of_a_flood_arrives_or_is_counted(mesh):
+    reader, writer = await mesh.pair("reader", "writer")
+    count, received = 20_000, []
+    async with reader.subscribe("n/") as numbers:
+        await writer.wait_subscribed("n/0", timeout=60)
+        for number in range(count):
+            await writer.publish(f"n/{number % 2}", number)
+        await writer.publish("n/0", count, wait=True)
+        while count not in received[-1:]:
+            received += [one.value for one in await numbers.next_many()]
+        await until(lambda: len(received) + numbers.missed == count + 1)
+    assert received == sorted(set(received))
+
+
+async def test_broken_connections_neither_lose_nor_repeat_messages(mesh):
+    reader, writer = await mesh.pair("reader", "writer")
+    await writer.publish("n/state", "kept", keep=True)
+    async with reader.subscribe("n/") as numbers:
+        assert await values(numbers, 1) == ["kept"]
+        await writer.publish_many("n/count", range(100))
+        mesh.break_connections()
+        await writer.publish_many("n/count", range(100, 200))
+        assert (await values(numbers, 200), numbers.missed) == ([*range(200)], 0)
+
+
+async def test_last_words_come_after_an_exception_but_not_after_a_goodbye(mesh):
+    reader = await mesh.node("reader")
+
+    async def live(name, error):
+        async with mesh.new_node(name) as node:
+            await node.last_words("state", f"{name} failed")
+            await node.wait_subscribed("state", timeout=60)
+            await node.publish("state", f"{name} is up")
+            assert await values(states, 1) == [f"{name} is up"]
+            if error:
+                raise error
+
+    async with reader.subscribe("state") as states:
+        await live("orderly", None)
+        with pytest.raises(ZeroDivisionError):
+            await live("faulty", ZeroDivisionError())
+        assert await values(states, 1) == ["faulty failed"]
+
+
+async def test_a_subscription_ends_when_its_node_is_left(mesh):
+    async def read_all(subscription):
+        return [one async for one in subscription]
+
+    async with mesh.new_node("reader") as reader:
+        reading = mesh.api.spawn(read_all(await reader.subscribe("t").__aenter__()))
+    assert await reading == []
