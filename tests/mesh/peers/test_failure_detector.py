@@ -174,6 +174,22 @@ def test_a_stopped_peer_has_time_and_comes_back() -> None:
     assert watch.names() == ["Entered", "Evasive"]
 
 
+@pytest.mark.parametrize("end", ["the calls end", "its machine goes"])
+def test_a_busy_peer_with_open_calls_stays_as_long_as_its_machine_answers(end: str) -> None:
+    watch = Watch()
+    watch.meet(ONE)
+    watch.machine = (Evidence.ACCEPTS, 0.01)
+    watch.detector.has_calls = lambda _uuid: True
+    watch.pass_time(300.0)
+    assert watch.names() == ["Entered", "Evasive"]
+    if end == "the calls end":
+        watch.detector.has_calls = lambda _uuid: False
+    else:
+        watch.machine = (Evidence.SILENT, 9.0)
+    watch.pass_time(35.0)
+    assert watch.names()[-1] == "Exited expired"
+
+
 def test_a_stopped_peer_whose_machine_goes_is_found_out() -> None:
     watch = Watch()
     watch.meet(ONE)

@@ -7,7 +7,7 @@ import socket
 from uuid import UUID
 
 from covey.mesh.peers.actions import Evidence
-from covey.mesh.peers.probe import Prober
+from covey.mesh.peers.probe import Prober, probe
 from covey.messaging import Router
 
 
@@ -89,3 +89,12 @@ async def test_what_a_visit_under_way_knows_is_told_to_whoever_asks_later() -> N
                 await told.wait()
             prober.close()
     assert found == [Evidence.ACCEPTS] * 2
+
+
+async def test_a_renewed_probe_keeps_its_connection(monkeypatch) -> None:
+    monkeypatch.setattr("covey.mesh.peers.probe._HELD", 0.01)
+    renewals, connections = [False, True, True], []
+    with socket.create_server(("127.0.0.1", 0)) as busy:
+        endpoint = f"tcp://127.0.0.1:{busy.getsockname()[1]}"
+        found = await probe(endpoint, 60, lambda: connections.append(1), renewals.pop)
+    assert (found, renewals, connections) == (Evidence.ACCEPTS, [], [1])
