@@ -63,7 +63,7 @@ class CertificateDirectory:
         self._lock = asyncio.Lock()
 
     async def __call__(self, request: AuthenticationRequest) -> AuthenticationReply:
-        """Check the request's user name and password."""
+        """Check the request's public key against the directory."""
         if request.mechanism not in ("CURVE", "NOISE") or len(request.credentials) != 1:
             return _refused("only public keys are accepted")
         async with self._lock:
@@ -110,7 +110,7 @@ class Asking:
         self.function = function
 
     async def __call__(self, request: AuthenticationRequest) -> AuthenticationReply:
-        """Check the request's user name and password."""
+        """Call the function, and turn its result into a verdict."""
         answer = self.function(request)
         verdict = await answer if isawaitable(answer) else answer
         if verdict is False:

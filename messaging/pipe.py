@@ -273,11 +273,11 @@ class Pipe:
         self.open_until = 0 if is_large or self.largest else self._flush_at - 1
         return False
 
-    def send_encoded(self, link: StreamLink, octets: bytes, message: Message) -> None:
+    def send_encoded(self, link: StreamLink, encoded: bytes, message: Message) -> None:
         """Send an encoded message directly, bypassing the queue, which must be empty; the link's `is_plain` must be
         true.
         """
-        link.send_encoded(octets, message)
+        link.send_encoded(encoded, message)
         self.sent += 1
         self._taken += 1
 

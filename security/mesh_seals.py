@@ -199,7 +199,7 @@ class SealedBeacon(Value):
 
     @classmethod
     def decode(cls, content: bytes) -> Self:
-        """Return the beacon in an opened datagram. Raises ProtocolError: not 64 bytes, or no valid public key."""
+        """Return the beacon in an opened datagram. Raises ProtocolError if its size or public key is invalid."""
         if len(content) != BEACON_SIZE:
             raise ProtocolError(f"a sealed beacon has {BEACON_SIZE} bytes, not {len(content)}")
         uuid, public_key, sequence, port, flags = _BEACON.unpack(content)

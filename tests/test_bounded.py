@@ -3,7 +3,7 @@ from __future__ import annotations
 from covey.bounded import BoundedTable
 
 
-def test_the_entry_stored_longest_ago_gives_way() -> None:
+def test_the_oldest_entry_is_evicted() -> None:
     table: BoundedTable[int, str] = BoundedTable(2)
     table[1], table[2] = "a", "b"
     table[1] = "c"

@@ -16,7 +16,7 @@ from covey.transports.udp.address import parse_udp
 from covey.transports.udp.links import read_address
 
 MANY_DIGITS = "1" * 4301
-"""More than `int` takes."""
+"""More than `int` accepts."""
 
 
 @pytest.mark.parametrize(
@@ -39,7 +39,7 @@ MANY_DIGITS = "1" * 4301
         (f"{'a' * 63}:5", f"{'a' * 63}:5"),
     ],
 )
-def test_an_address_is_read_as_libzmq_reads_it_and_written_the_usual_way(text: str, address: str) -> None:
+def test_an_address_is_parsed_as_in_libzmq_and_written_canonically(text: str, address: str) -> None:
     parsed = parse_tcp(f"tcp://{text}", for_bind=False)
     assert str(parsed) == address
     assert parse_tcp(f"tcp://{parsed}", for_bind=False) == parsed
@@ -71,20 +71,20 @@ def test_an_address_is_read_as_libzmq_reads_it_and_written_the_usual_way(text: s
         "\0",
     ],
 )
-def test_what_is_no_host_is_refused(host: str) -> None:
+def test_an_invalid_host_is_refused(host: str) -> None:
     for for_bind in (True, False):
         with pytest.raises(EndpointError, match="is not a host name or address"):
             parse_tcp(f"tcp://{host}:5", for_bind=for_bind)
 
 
 @pytest.mark.parametrize("port", ["٣", "+5", " 5", "5 ", "5x", "0x10", "-1", "65536", "", "²", MANY_DIGITS])
-def test_what_is_no_port_is_refused(port: str) -> None:
+def test_an_invalid_port_is_refused(port: str) -> None:
     with pytest.raises(EndpointError):
         parse_tcp(f"tcp://h:{port}", for_bind=True)
 
 
 @pytest.mark.parametrize("endpoint", ["udp://h:5", "TCP://h:5", "tcp:h:5", "tcp://h:" + "0" * 2000 + "5"])
-def test_what_is_no_tcp_endpoint_is_refused(endpoint: str) -> None:
+def test_an_invalid_tcp_endpoint_is_refused(endpoint: str) -> None:
     with pytest.raises(EndpointError):
         parse_tcp(endpoint, for_bind=False)
 
@@ -117,7 +117,7 @@ def test_ipv4_addresses_are_those_of_the_system(host: str) -> None:
 
 
 @given(st.ip_addresses().map(str), st.integers(1, 65535))
-def test_addresses_of_the_system_read_back(host: str, port: int) -> None:
+def test_system_addresses_round_trip(host: str, port: int) -> None:
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     host = socket.inet_ntop(family, socket.inet_pton(family, host))
     address = TcpAddress(host, port)

@@ -1,4 +1,4 @@
-"""Errors carry facts, also to another process."""
+"""Errors keep their attributes, even across processes."""
 
 from __future__ import annotations
 

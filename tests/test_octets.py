@@ -6,7 +6,7 @@ from covey.errors import ProtocolError
 from covey.octets import Fields
 
 
-def test_fields_are_taken_from_the_left() -> None:
+def test_fields_are_read_in_order() -> None:
     fields = Fields(b"head\x01\x02abc\x00\x01d\x00\x00\x00\x02\xff", "a message", 4)
     assert fields.number(1) == 1
     assert fields.take(4) == b"\x02abc"
@@ -16,7 +16,7 @@ def test_fields_are_taken_from_the_left() -> None:
 
 
 @pytest.mark.parametrize("size", [1, 2, 4])
-def test_a_text_that_is_cut_too_long_or_no_utf8_is_refused(size: int) -> None:
+def test_a_truncated_overlong_or_non_utf8_string_is_refused(size: int) -> None:
     length = (3).to_bytes(size, "big")
     assert Fields(length + b"abc", "x").text(size) == "abc"
     for data, limit in ((b"", 300), (length, 300), (length + b"ab", 300), (length + b"abc", 2)):

@@ -1,4 +1,4 @@
-"""`covey.run`, in processes of its own."""
+"""`covey.run`, in subprocesses."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ def run_program(code: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(command, env=environment(), capture_output=True, text=True, check=False)
 
 
-def test_it_runs_as_asyncio_does_where_that_is_there() -> None:
+def test_it_behaves_like_asyncio_run() -> None:
     assert covey.run(asyncio.sleep(0, "result")) == "result"
 
     async def fail() -> None:
@@ -54,7 +54,7 @@ covey.run(main())
     assert program.returncode == 128 + signal.SIGINT
 
 
-def test_an_interrupt_can_be_caught_and_other_errors_are_told() -> None:
+def test_an_interrupt_can_be_caught_and_other_errors_propagate() -> None:
     code = """
 import covey, signal
 

@@ -11,7 +11,7 @@ from covey.timers import EarliestTimer
 
 
 @pytest.mark.parametrize("delays", [(0.0, 3600.0), (3600.0, 0.0), (inf, 0.0, inf)])
-async def test_the_earliest_time_counts(delays: tuple[float, ...]) -> None:
+async def test_the_earliest_time_wins(delays: tuple[float, ...]) -> None:
     called = asyncio.Event()
     timer = EarliestTimer(called.set)
     for delay in delays:
@@ -22,7 +22,7 @@ async def test_the_earliest_time_counts(delays: tuple[float, ...]) -> None:
 
 
 @pytest.mark.parametrize(("tolerance", "is_late"), [(3600.0, False), (0.5, True)])
-async def test_it_is_remembered_that_it_was_late(tolerance: float, *, is_late: bool) -> None:
+async def test_lateness_is_remembered(tolerance: float, *, is_late: bool) -> None:
     called = asyncio.Event()
     timer = EarliestTimer(called.set, tolerance)
     timer.set(asyncio.get_running_loop().time() - 1.0)

@@ -1,4 +1,4 @@
-"""Errors of one's own that what others send may cause."""
+"""Containment of unexpected errors that peers' data may trigger."""
 
 from __future__ import annotations
 
@@ -26,12 +26,12 @@ def test_an_error_is_counted_and_logged_once_for_each_place_and_type(
     assert "made up" in caplog.text
 
 
-def test_what_is_no_error_passes() -> None:
+def test_non_errors_propagate() -> None:
     with pytest.raises(KeyboardInterrupt), unexpected.contained("a test message"):
         raise KeyboardInterrupt
 
 
-async def test_work_that_fails_is_started_again() -> None:
+async def test_failing_work_is_restarted() -> None:
     runs = 0
 
     async def work() -> None:
@@ -46,7 +46,7 @@ async def test_work_that_fails_is_started_again() -> None:
 
 
 @pytest.mark.parametrize(("reset_after", "pauses"), [(3600.0, [0.1, 0.2, 0.4]), (-1.0, [0.1, 0.1, 0.1])])
-async def test_the_pause_grows_only_while_it_fails_soon(
+async def test_the_delay_grows_only_while_failures_come_quickly(
     monkeypatch: pytest.MonkeyPatch, reset_after: float, pauses: list[float]
 ) -> None:
     waited = []
@@ -78,7 +78,7 @@ async def test_one_failing_task_does_not_end_the_others() -> None:
     assert (other.result(), failing.result()) == ("done", None)
 
 
-async def test_the_first_coroutine_that_ends_ends_the_others_and_its_error_is_raised() -> None:
+async def test_the_first_coroutine_to_finish_cancels_the_others_and_its_error_is_raised() -> None:
     ended = []
 
     async def wait() -> None:

@@ -16,7 +16,7 @@ from covey.values import Value
 
 
 class Point(Value):
-    """A value with a default, a made default and a class variable."""
+    """A value with a default, a default factory and a class variable."""
 
     kind: ClassVar[str] = "point"
     x: int
@@ -51,7 +51,7 @@ def test_takes_values_by_position_and_by_name() -> None:
     assert Point.kind == "point"
 
 
-def test_refuses_too_many_missing_doubled_and_unknown_values() -> None:
+def test_refuses_too_many_missing_duplicate_and_unknown_values() -> None:
     for args, kwargs in (((), {}), ((1, 2, {}, "s", 5), {}), ((1,), {"x": 1}), ((1,), {"q": 1})):
         with pytest.raises(TypeError):
             Point(*args, **kwargs)  # type: ignore[arg-type]
@@ -66,7 +66,7 @@ def test_is_frozen_and_has_no_dict() -> None:
     assert not hasattr(point, "__dict__")
 
 
-def test_makes_each_default_anew() -> None:
+def test_creates_a_fresh_default_each_time() -> None:
     assert Point(1).tags is not Point(1).tags
 
 
@@ -78,7 +78,7 @@ def test_compares_and_hashes_by_value_within_its_class() -> None:
     assert len({Positive(3), Positive(3), Positive(4)}) == 2
 
 
-def test_shows_what_may_be_shown() -> None:
+def test_repr_omits_hidden_fields() -> None:
     assert repr(Point(1)) == "Point(x=1, y=0, tags={})"
 
 
@@ -118,7 +118,7 @@ def test_is_a_dataclass_to_the_standard_library() -> None:
     assert [each.name for each in dataclasses.fields(Point)] == ["x", "y", "tags", "secret"]
 
 
-def test_tells_the_standard_library_its_defaults() -> None:
+def test_exposes_its_defaults_to_the_standard_library() -> None:
     x, y, tags, secret = dataclasses.fields(Point)
     assert (x.default, y.default, secret.default) == (dataclasses.MISSING, 0, "s")
     assert tags.default_factory is dict

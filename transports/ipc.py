@@ -16,10 +16,10 @@ from collections.abc import Callable
 from covey.endpoint import split_endpoint
 from covey.errors import EndpointError, ResourceError
 from covey.system.unix_sockets import (
+    DETECTS_BUSY_LISTENERS,
     HAS_ABSTRACT_NAMES,
     HAS_UNIX_SOCKETS,
-    LONGEST_PATH,
-    TELLS_BUSY_LISTENERS,
+    MAX_PATH_LENGTH,
     open_unix_socket,
     peer_process,
 )
@@ -32,7 +32,7 @@ _REASONS = {
     errno.EACCES: ("no permission to create a socket there", ""),
 }
 """Reason and advice for each error of a failed bind."""
-_PAUSES = (0.0,) if TELLS_BUSY_LISTENERS else (0.0, *[0.05] * 10)
+_PAUSES = (0.0,) if DETECTS_BUSY_LISTENERS else (0.0, *[0.05] * 10)
 """Delays in seconds before each probe for a listener, since a busy one may have refused the previous probe."""
 _SEND_BUFFER = 1 << 20
 """Send buffer size in bytes. Linux's default holds only three 64 KiB messages."""
@@ -48,8 +48,8 @@ class IpcTransport:
         _, path = split_endpoint(endpoint)
         if path == "*" and not for_bind:
             raise EndpointError(endpoint, "* is only for bind; use a path to connect")
-        if len(os.fsencode(path)) > LONGEST_PATH:
-            raise EndpointError(endpoint, f"a unix socket's path has at most {LONGEST_PATH} bytes")
+        if len(os.fsencode(path)) > MAX_PATH_LENGTH:
+            raise EndpointError(endpoint, f"a unix socket's path has at most {MAX_PATH_LENGTH} bytes")
         if "\0" in path or path == "@":
             raise EndpointError(endpoint, "not a path or an abstract name")
         if path.startswith("@") and not HAS_ABSTRACT_NAMES:

@@ -214,12 +214,12 @@ class StreamLink:
             and self._core.is_plain
         )
 
-    def send_encoded(self, octets: bytes, message: Message) -> None:
+    def send_encoded(self, data: bytes, message: Message) -> None:
         """Send a message whose frames are already encoded; `is_plain` must be true."""
         self._batch = [message]
         self._written = 0
         try:
-            self._write([octets])
+            self._write([data])
         except BaseException as error:
             self.fail_soon(error)
 
@@ -229,7 +229,7 @@ class StreamLink:
         `is_plain` must be true.
 
         Returns:
-            The body as bytes; or else an argument for `deliver`, which must be called next, in the event loop.
+            The body as bytes. Otherwise, an argument for `deliver`, which must be called next, in the event loop.
         """
         view = _receive_buffer()
         try:
@@ -245,13 +245,13 @@ class StreamLink:
         return view[:count] if count else None
 
     @_reads
-    def deliver(self, octets: memoryview | None) -> None:
+    def deliver(self, data: memoryview | None) -> None:
         """Process the data from `read_answer` that was not a body."""
-        if octets is None:
+        if data is None:
             self.read()  # sees the EOF or the error again
         else:
-            self.received += len(octets)
-            self._feed(octets)
+            self.received += len(data)
+            self._feed(data)
 
     def read(self) -> None:
         """Read and deliver available data. The event loop calls this; a blocked thread may do so earlier."""

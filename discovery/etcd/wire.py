@@ -188,5 +188,5 @@ def _reason(line: Mapping[str, Any]) -> str:
     return str(text or "an answer without result")[:200]
 
 
-def _base64(octets: bytes) -> str:
-    return base64.b64encode(octets).decode("ascii")
+def _base64(raw: bytes) -> str:
+    return base64.b64encode(raw).decode("ascii")

@@ -43,7 +43,7 @@ class KeyPair(Protocol):
 
 
 def load_public_key(path: str | os.PathLike[str]) -> bytes:
-    """Return the public key, 32 bytes, of a certificate file. Raises KeyFileError: missing or malformed."""
+    """Return the public key, 32 bytes, of a certificate file. Raises KeyFileError if it is missing or malformed."""
     name = os.fspath(path)
     return public_key_in(name, read_certificate(name, secret=False))
 

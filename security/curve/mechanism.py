@@ -89,8 +89,8 @@ class CurveMechanism(CommandHandshake):
     ) -> bytearray:
         """Return the MESSAGE bodies of many frames, each after its `header`.
 
-        The command name and the nonce replace the 16 bytes of padding in each box. Raises ProtocolError: 2^64 - 1
-        commands were sent; the counter must not wrap.
+        The command name and the nonce replace the 16 bytes of padding in each box. Raises ProtocolError after 2^64 - 1
+        commands, because the counter must not wrap.
         """
         if self._box is None:
             raise StateError("CURVE: the handshake is not complete")

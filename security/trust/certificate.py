@@ -70,7 +70,7 @@ class Certificate(Document):
         if not 0 <= self.not_before <= self.not_after < 1 << 63:
             raise OptionError("valid", "ends before it begins")
         sizes = ((self.serial, _SERIAL_SIZE), (self.curve_key, _KEY_SIZE), (self.signing_key, _KEY_SIZE))
-        if any(len(octets) != size for octets, size in sizes):
+        if any(len(raw) != size for raw, size in sizes):
             raise OptionError("certificate", "must have a serial of 8 and keys of 32 bytes")
         if len(self.roles) > _MAX_ROLES:
             raise OptionError("roles", f"at most {_MAX_ROLES}")

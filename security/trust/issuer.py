@@ -449,7 +449,7 @@ class Issuer:
         """Add what is missing here from another copy of this authority's folder, or from a member's revocation list.
 
         The returned list replaces both. Anything signed by a retired key is skipped and reported in `notices`, since
-        someone else may have that key. Raises OptionError: the merged list would be too long.
+        someone else may have that key. Raises OptionError if the merged list would be too long.
         """
         members, lists = self._read_copy(os.fspath(other))
         with self.changing():
@@ -530,7 +530,9 @@ class Issuer:
         }
 
     def confirm(self, now: int) -> RevocationList:
-        """Sign the revocation list again, to show members that it is up to date. Raises OptionError: too many lists."""
+        """Sign the revocation list again, to show members that it is up to date. Raises OptionError after too many
+        lists.
+        """
         with self.changing():
             self._commit(Entry("confirmed", now, number=self.revocations().number + 1))
             return self.revocations()

@@ -21,10 +21,10 @@ _SILENT_VERSION = 0x40
 
 def make_id(curve_key: bytes, random: bytes, *, announces: bool = True) -> UUID:
     """Return an id for the owner of `curve_key`, from 9 random bytes; its version shows if the node `announces`."""
-    octets = bytearray(random[:9] + _mark(curve_key))
-    octets[6] = octets[6] & 0x0F | (_VERSION if announces else _SILENT_VERSION)
-    octets[8] = octets[8] & 0x3F | _VARIANT
-    return UUID(bytes=bytes(octets))
+    raw = bytearray(random[:9] + _mark(curve_key))
+    raw[6] = raw[6] & 0x0F | (_VERSION if announces else _SILENT_VERSION)
+    raw[8] = raw[8] & 0x3F | _VARIANT
+    return UUID(bytes=bytes(raw))
 
 
 def belongs_to(uuid: UUID, curve_key: bytes) -> bool:

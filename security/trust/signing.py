@@ -100,12 +100,12 @@ def text8(name: str, text: str) -> bytes:
     """Encode a string as a length byte and UTF-8. Raises OptionError for `name` if it is over 255 bytes or not
     printable.
     """
-    octets = text.encode("utf-8", "surrogatepass")
-    if len(octets) > _MAX_TEXT_LENGTH or not text.isprintable():
+    raw = text.encode("utf-8", "surrogatepass")
+    if len(raw) > _MAX_TEXT_LENGTH or not text.isprintable():
         raise OptionError(
             name, f"must have at most {_MAX_TEXT_LENGTH} bytes, all printable; got {text[:40]!r}"
         )
-    return bytes((len(octets),)) + octets
+    return bytes((len(raw),)) + raw
 
 
 class Reader:
@@ -116,7 +116,7 @@ class Reader:
 
     def __init__(self, data: bytes, what: str, magic: bytes, max_size: int) -> None:
         if len(data) > max_size:
-            raise ProtocolError(f"{what} of {len(data)} octets")
+            raise ProtocolError(f"{what} of {len(data)} bytes")
         self._data = data
         self._what = what
         self._at = 0
@@ -138,9 +138,9 @@ class Reader:
 
     def text(self) -> str:
         """Read a length-prefixed string, which must be printable UTF-8."""
-        octets = self.take(self.number(1))
+        raw = self.take(self.number(1))
         try:
-            text = octets.decode("utf-8")
+            text = raw.decode("utf-8")
         except UnicodeDecodeError:
             raise ProtocolError(f"{self._what} has a string that is not UTF-8") from None
         if not text.isprintable():
@@ -149,8 +149,8 @@ class Reader:
 
     def ids(self, count: int) -> frozenset[bytes]:
         """Return ids of 16 bytes, which must be in ascending order."""
-        octets = self.take(count * ID_SIZE)
-        ids = [octets[at : at + ID_SIZE] for at in range(0, len(octets), ID_SIZE)]
+        raw = self.take(count * ID_SIZE)
+        ids = [raw[at : at + ID_SIZE] for at in range(0, len(raw), ID_SIZE)]
         if any(low >= high for low, high in pairwise(ids)):
             raise ProtocolError(f"{self._what} whose ids are not in ascending order")
         return frozenset(ids)

@@ -8,13 +8,13 @@ import sys
 
 def main() -> int:
     """Run the command line and return its exit status."""
-    gc.set_threshold(50_000)  # modules create many objects that stay, and each collection visits them
+    gc.set_threshold(50_000)  # imports create many long-lived objects, which every collection would traverse
     from covey.system.limits import allow_many_files
     from covey.tools.main import run
 
     allow_many_files()
     status = run(sys.argv[1:])
-    gc.freeze()  # the interpreter's last collection would visit all that the modules created
+    gc.freeze()  # otherwise the final collection at exit would traverse everything that the imports created
     return status
 
 

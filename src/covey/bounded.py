@@ -1,4 +1,4 @@
-"""A table with a limited size, for entries that unknown peers can cause."""
+"""A size-limited table, for entries whose creation untrusted peers control."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ V = TypeVar("V")
 
 
 class BoundedTable(OrderedDict[K, V]):
-    """A dictionary of at most `limit` entries; a new one replaces the entry that was stored longest ago."""
+    """A dictionary of at most `limit` entries; adding one more evicts the oldest."""
 
     def __init__(self, limit: int) -> None:
         super().__init__()

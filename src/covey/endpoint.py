@@ -1,7 +1,7 @@
-"""Endpoints as users write them: `scheme://address`, and the address of `tcp://`.
+"""Parses endpoints: the general form `scheme://address`, and `tcp://` addresses.
 
 Parsing is strict and happens once: the result of `parse_tcp` needs no further checks, even for untrusted input. Where
-libzmq accepts several spellings of an address, this module does, too, and returns the usual one:
+libzmq accepts several spellings of an address, this module does, too, and returns the canonical one:
 
 ===================================  =========================================================================
 written                              read as
@@ -10,8 +10,8 @@ written                              read as
 `10.0.0.08`, `1.2.3.4.5`             refused: neither an IPv4 address nor a valid host name
 `[::1]:5`, `::1:5`, `[FE80::1%eth0]`  IPv6 in its short form; a zone is kept
 `Robot.local`                        a name; upper and lower case are kept, as it may be an interface
-`xn--bcher-kva.example`              a name; letters beyond ASCII are refused, as in libzmq
-port `05555`                         5555; digits of other scripts, signs and blanks are refused
+`xn--bcher-kva.example`              a name; non-ASCII characters are refused, as in libzmq
+port `05555`                         5555; non-ASCII digits, signs and spaces are refused
 ===================================  =========================================================================
 """
 
@@ -23,19 +23,19 @@ from functools import lru_cache
 from covey.errors import EndpointError
 from covey.values import Value
 
-_LONGEST = 1024
-"""Most characters of a `tcp://` endpoint: enough for two host names of 253 with ports."""
-_LONGEST_NAME, _LONGEST_LABEL = 253, 63
-"""Most characters of a host name, and of each part between its dots (RFC 1035)."""
-_LABEL = re.compile(rf"[A-Za-z0-9_-]{{1,{_LONGEST_LABEL}}}")
+_MAX_ENDPOINT_LENGTH = 1024
+"""Maximum length of a `tcp://` endpoint: enough for two 253-character host names with ports."""
+_MAX_NAME_LENGTH, _MAX_LABEL_LENGTH = 253, 63
+"""Maximum length of a host name, and of each of its labels (RFC 1035)."""
+_LABEL = re.compile(rf"[A-Za-z0-9_-]{{1,{_MAX_LABEL_LENGTH}}}")
 _NUMBER = re.compile(r"0[xX][0-9a-fA-F]*|[0-9]+")
 _ZONE = re.compile(r"[A-Za-z0-9_.-]+")
 
 
 def parse_number(text: str, highest: int) -> int | None:
-    """Return the value of ASCII digits; None if there are other characters, or the value is more than `highest`.
+    """Parse ASCII digits. Return None if there are other characters or the value exceeds `highest`.
 
-    Unlike `int`, it is fast and raises no error for very many digits.
+    Unlike `int`, it is fast and raises no error for very long input.
     """
     if not (text.isascii() and text.isdigit()):
         return None
@@ -74,7 +74,7 @@ class TcpAddress(Value):
 
     @property
     def is_numeric(self) -> bool:
-        """Whether the host is an IPv4 or IPv6 address, which needs no look-up."""
+        """Whether the host is an IPv4 or IPv6 address, which needs no lookup."""
         return ":" in self.host or self.host.replace(".", "").isdigit()
 
     def __str__(self) -> str:
@@ -112,7 +112,7 @@ def _parse_host_port(text: str, endpoint: str, *, wildcard: bool) -> TcpAddress:
 
 def _ipv6(host: str) -> str | None:
     """Return an IPv6 address as the kernel writes it, with its zone; None if `host` is not one."""
-    from ipaddress import IPv6Address  # only few endpoints need it
+    from ipaddress import IPv6Address  # few endpoints need it
 
     bare, percent, zone = host.partition("%")
     if percent and not _ZONE.fullmatch(zone):
@@ -126,11 +126,11 @@ def _ipv6(host: str) -> str | None:
 
 
 def _ipv4_or_name(host: str) -> str | None:
-    """Return an IPv4 address with four decimal numbers, or a host name unchanged; None if `host` is neither."""
+    """Return an IPv4 address in dotted-decimal form, or a host name unchanged; None if `host` is neither."""
     labels = host.removesuffix(".").split(".")
     if all(map(_NUMBER.fullmatch, labels)):
         return None if host.endswith(".") else _ipv4(labels)
-    if len(host) > _LONGEST_NAME + 1 or host.startswith("-") or not all(map(_LABEL.fullmatch, labels)):
+    if len(host) > _MAX_NAME_LENGTH + 1 or host.startswith("-") or not all(map(_LABEL.fullmatch, labels)):
         return None
     return host
 
@@ -144,7 +144,7 @@ def _ipv4(parts: list[str]) -> str | None:
 
 
 def _aton_number(text: str) -> int:
-    """Return a number that may be hexadecimal (0x) or octal (0); if it is invalid, a number that is too large."""
+    """Parse a decimal, hexadecimal (0x) or octal (0) number. Invalid input yields an out-of-range value."""
     try:
         return int(text, 16 if text[1:2] in ("x", "X") else 8 if text.startswith("0") else 10)
     except ValueError:
@@ -153,16 +153,16 @@ def _aton_number(text: str) -> int:
 
 @lru_cache(maxsize=1024)
 def parse_tcp(endpoint: str, *, for_bind: bool) -> TcpAddress:
-    """Read `tcp://host:port`, with `*` wildcards for bind and `source;host:port` for connect.
+    """Parse `tcp://host:port`, with `*` wildcards for bind and `source;host:port` for connect.
 
     Raises:
         EndpointError: the endpoint is invalid.
     """
     scheme, address = split_endpoint(endpoint)
     if scheme != "tcp":
-        raise EndpointError(endpoint[:_LONGEST], "it does not begin with tcp://")
-    if len(endpoint) > _LONGEST:
-        raise EndpointError(f"{endpoint[:40]}...", f"it has more than {_LONGEST} characters")
+        raise EndpointError(endpoint[:_MAX_ENDPOINT_LENGTH], "it does not begin with tcp://")
+    if len(endpoint) > _MAX_ENDPOINT_LENGTH:
+        raise EndpointError(f"{endpoint[:40]}...", f"it has more than {_MAX_ENDPOINT_LENGTH} characters")
     source_text, separator, target = address.rpartition(";")
     if separator and for_bind:
         raise EndpointError(endpoint, "a source address is only for connect")

@@ -8,18 +8,18 @@
     │   ├── OptionError             an unknown option, or a value out of range
     │   ├── StateError              a call that the socket's state forbids (REQ: send, recv, send ...)
     │   ├── NotSupportedByType      e.g. recv on a SERVER socket, which has recv_from
-    │   ├── MultipartMessage        recv() for a message of several frames
+    │   ├── MultipartMessage        recv() for a multipart message
     │   ├── MessageTooLarge         a message too large for a datagram or the receiver
     │   ├── KeyFileError            a secret or certificate file that is missing, unsafe or malformed
     │   ├── PermissionDenied        an action that this node's certificate does not permit
     │   └── InterfaceError          an interface that does not exist or cannot be used
-    ├── ResourceError               the system refuses: port in use, no permission
+    ├── ResourceError               an OS failure: port in use, no permission
     ├── WouldBlock                  a *_nowait call that would have to wait
     ├── SocketClosed                the socket was closed before or during the call
     ├── NoRoute                     no peer with that routing id, uuid or name
     │   └── NoService               no node offers that service
     └── RemoteError                 the peer's misbehaviour or refusal
-        ├── ProtocolError           the peer broke the protocol
+        ├── ProtocolError           the peer violated the protocol
         │   ├── HandshakeFailed     ... before the connection was ready
         │   │   ├── HandshakeTimeout    the peer did not finish the handshake in time
         │   │   └── MechanismMismatch   the peer wants another security mechanism
@@ -33,7 +33,7 @@
             ├── CallTimeout         ... in time; a TimeoutError too
             └── ProviderGone        ... because its provider is gone
 
-Each error has the facts as attributes and builds its message from them.
+Each error carries its details as attributes and builds its message from them.
 """
 
 from __future__ import annotations
@@ -78,10 +78,10 @@ __all__ = [
 
 
 class CoveyError(Exception):
-    """Base of every error of covey."""
+    """Base class of all covey errors."""
 
     def __reduce__(self) -> tuple[Any, ...]:
-        # Exception would call `__init__` with the message instead of the facts
+        # Exception would call `__init__` with the message instead of the attributes
         return _restore, (type(self), self.args, vars(self))
 
 
@@ -97,7 +97,7 @@ class UsageError(CoveyError):
 
 
 class EndpointError(UsageError):
-    """An endpoint that is invalid, or that this socket cannot use. `errno` is the number that libzmq gives."""
+    """An endpoint that is invalid, or that this socket cannot use. `errno` is the number that libzmq would report."""
 
     def __init__(self, endpoint: str, reason: str, errno: int = EINVAL) -> None:
         super().__init__(f"{endpoint!r}: {reason}")
@@ -107,7 +107,7 @@ class EndpointError(UsageError):
 
 
 class OptionError(UsageError):
-    """An option that does not exist, or an invalid value of an option."""
+    """An option that does not exist, or an invalid value for an option."""
 
     def __init__(self, name: str, reason: str) -> None:
         super().__init__(f"option {name!r}: {reason}")
@@ -120,7 +120,7 @@ class StateError(UsageError):
 
 
 class NotSupportedByType(UsageError):
-    """A call that this socket type does not have (libzmq's ENOTSUP)."""
+    """A call that this socket type does not support (libzmq's ENOTSUP)."""
 
     def __init__(self, socket_type: str, operation: str) -> None:
         super().__init__(f"a {socket_type} socket cannot {operation}")
@@ -129,7 +129,7 @@ class NotSupportedByType(UsageError):
 
 
 class MultipartMessage(UsageError):
-    """`recv` was called for a message of several frames, which stays queued for `recv_multipart`."""
+    """`recv` was called for a multipart message, which stays queued for `recv_multipart`."""
 
     def __init__(self, frames: int) -> None:
         super().__init__(f"the next message has {frames} frames; read it with recv_multipart()")
@@ -137,16 +137,16 @@ class MultipartMessage(UsageError):
 
 
 class MessageTooLarge(UsageError):
-    """A message that its receivers would reject, or that does not fit into a datagram."""
+    """A message that its receivers would reject, or that does not fit in a datagram."""
 
     def __init__(self, size: int, limit: int, carrier: str = "a datagram, with the group's name,") -> None:
-        super().__init__(f"{size} octets are too many: {carrier} has at most {limit}")
+        super().__init__(f"{size} bytes are too many: {carrier} has at most {limit}")
         self.size = size
         self.limit = limit
 
 
 class KeyFileError(UsageError):
-    """A secret or certificate file that is missing, unsafe or malformed; `advice`, if any, is a part of `reason`."""
+    """A secret or certificate file that is missing, unsafe or malformed; `advice`, if any, is included in `reason`."""
 
     def __init__(self, path: str, reason: str, advice: str = "") -> None:
         self.reason = _advised(reason, advice)
@@ -175,9 +175,9 @@ class InterfaceError(UsageError):
 
 
 class ResourceError(CoveyError):
-    """The system refuses: address in use, no permission, no such device. `__cause__` is the OSError.
+    """A system call failed: address in use, no permission, no such device. `__cause__` is the OSError.
 
-    `advice`, if any, is a part of `reason`.
+    `advice`, if any, is included in `reason`.
     """
 
     def __init__(self, what: str, reason: str, errno: int | None = None, advice: str = "") -> None:
@@ -194,9 +194,9 @@ class ResourceError(CoveyError):
         """Return the error for a failed system call.
 
         Args:
-            what: was refused.
-            error: of the system, whose message is the reason unless `reasons` has its number.
-            reasons: clearer reasons by number, each with advice, which may be empty.
+            what: the resource or operation that failed.
+            error: the OS error. Its message becomes the reason unless `reasons` has its errno.
+            reasons: clearer reasons by errno, each with advice, which may be empty.
         """
         reason, advice = (reasons or {}).get(error.errno or 0, (error.strerror or str(error), ""))
         return cls(what, reason, error.errno, advice)
@@ -237,7 +237,7 @@ class RemoteError(CoveyError):
 
 
 class ProtocolError(RemoteError):
-    """The peer broke the protocol. Its connection is closed; others are not affected."""
+    """The peer violated the protocol. Its connection is closed; others are not affected."""
 
 
 class HandshakeFailed(ProtocolError):
@@ -252,7 +252,7 @@ class HandshakeTimeout(HandshakeFailed):
 
 
 class MechanismMismatch(HandshakeFailed):
-    """The peer uses another security mechanism than this end."""
+    """The peer uses a different security mechanism from this end."""
 
     def __init__(self, theirs: str, ours: str) -> None:
         super().__init__(f"the peer wants mechanism {theirs}, this end {ours}")
@@ -261,14 +261,14 @@ class MechanismMismatch(HandshakeFailed):
 
 
 class Tampered(ProtocolError):
-    """Traffic on an encrypted connection that was altered, replayed or inserted."""
+    """Traffic on an encrypted connection that was altered, replayed or injected."""
 
 
 class PgmError(ProtocolError):
-    """An invalid PGM packet, which is dropped; reception goes on."""
+    """An invalid PGM packet, which is dropped; reception continues."""
 
     def __init__(self, reason: str, offset: int = 0) -> None:
-        super().__init__(f"PGM packet: {reason} (at octet {offset})")
+        super().__init__(f"PGM packet: {reason} (at byte {offset})")
         self.reason = reason
         self.offset = offset
 
@@ -289,7 +289,7 @@ class PeerRefused(RemoteError):
 
 
 class CallFailed(RemoteError):
-    """A call of a service without an answer. Attributes: `service`, `peer` (the provider's name) and `reason`."""
+    """A service call that got no result. Attributes: `service`, `peer` (the provider's name) and `reason`."""
 
     def __init__(self, reason: str, service: str = "", peer: str = "") -> None:
         where = f"service {service!r}{f' of {peer}' if peer else ''}: " if service else ""
@@ -308,7 +308,7 @@ class CallRefused(CallFailed):
 
 
 class CallTimeout(CallFailed, TimeoutError):
-    """The answer did not come in time. The provider is informed that the caller no longer waits."""
+    """The reply did not arrive in time. The provider is notified that the caller has stopped waiting."""
 
 
 class ProviderGone(CallFailed):

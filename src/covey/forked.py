@@ -1,4 +1,4 @@
-"""Closing a process's sockets in its forked children.
+"""Closes a process's sockets in its forked children.
 
 The kernel keeps a connection open as long as any process has its socket. Without this module, peers would not notice
 that a process was killed while one of its forked children still runs.

@@ -17,7 +17,7 @@ def lazy_names(
     Type checkers and packagers do not see these names. Import them under `if TYPE_CHECKING` as well.
 
     Args:
-        package: its `__name__`.
+        package: the package's `__name__`.
         homes: modules, relative to the package, and the names to load from each, separated by spaces.
     """
     home_of = {name: home for home, names in homes.items() for name in names.split()}

@@ -1,4 +1,4 @@
-"""Reading the fields of received messages, with checks."""
+"""Bounds-checked reading of fields from received messages."""
 
 from __future__ import annotations
 
@@ -6,12 +6,12 @@ from covey.errors import ProtocolError
 
 
 class Fields:
-    """Reads fields in order, with numbers in network order. Each length is checked against the remaining bytes.
+    """Reads fields in order, with numbers in network byte order. Each length is checked against the remaining bytes.
 
     Args:
-        data: the message.
-        what: kind of the message, for errors.
-        at: position of the first field.
+        data: the encoded message.
+        what: the kind of message, for error messages.
+        at: offset of the first field.
     """
 
     __slots__ = ("_at", "_data", "_end", "_what")
@@ -36,17 +36,17 @@ class Fields:
         return self._data[at:end]
 
     def _too_short(self) -> ProtocolError:
-        return ProtocolError(f"{self._what} ends at octet {self._end}, but a field reaches to {self._at}")
+        return ProtocolError(f"{self._what} ends at byte {self._end}, but a field extends to {self._at}")
 
     def number(self, size: int) -> int:
         """Return an unsigned number of `size` bytes."""
         return int.from_bytes(self.take(size), "big")
 
     def count(self, size: int, limit: int) -> int:
-        """Return a count of following entries or bytes, which is a number of `size` bytes.
+        """Read a `size`-byte count of the entries or bytes that follow.
 
         Raises:
-            ProtocolError: the count is more than `limit`.
+            ProtocolError: the count exceeds `limit`.
         """
         at = self._at
         self._at = end = at + size
@@ -58,13 +58,13 @@ class Fields:
         return count
 
     def text(self, size: int = 1, limit: int = 1 << 32) -> str:
-        """Return a UTF-8 text of at most `limit` bytes, which follows its length, a number of `size` bytes.
+        """Read a UTF-8 string of at most `limit` bytes, preceded by a `size`-byte length.
 
         Raises:
-            ProtocolError: the text is too long or not UTF-8.
+            ProtocolError: the string is too long or not UTF-8.
         """
         at = self._at
-        if size == 1 and at < self._end and limit > 255:  # the usual case, handled fast
+        if size == 1 and at < self._end and limit > 255:  # fast path for the usual case
             at += 1
             length = self._data[at - 1]
         else:

@@ -1,4 +1,5 @@
-"""Socket options. One declaration for each defines its attribute, its checks and its row in the documentation.
+"""Socket options. A single declaration defines each option's attribute, its validation and its row in the
+documentation.
 
 Names and units are ZeroMQ's, with names in lower case (`sndhwm`, `linger` in milliseconds, -1 for no limit), because
 users know them.
@@ -56,13 +57,13 @@ _CONVERTERS: dict[type, Callable[[object], object]] = {
 
 
 class Option(Generic[T]):
-    """One option, a checked attribute of every `OptionHolder`.
+    """One option, a validated attribute of every `OptionHolder`.
 
     Args:
         default: the default value; its type is the option's type.
         doc: one sentence for the documentation.
-        unit: of the value, empty for none.
-        number: libzmq's option number; None for an option of covey alone.
+        unit: the value's unit, or empty if it has none.
+        number: libzmq's option number; None for a covey-specific option.
         low: smallest value (for bytes and str: shortest length).
         high: largest value (for bytes and str: longest length).
     """
@@ -101,7 +102,7 @@ class Option(Generic[T]):
         return cast("T", holder.option_values.get(self.name, self.default))
 
     def __set__(self, holder: OptionHolder, value: T) -> None:
-        """Check and store a value, then call the holder's `option_changed`."""
+        """Validate and store a value, then call the holder's `option_changed`."""
         holder.option_values[self.name] = self.check(value)
         holder.option_changed(self.name)
 
@@ -157,7 +158,7 @@ class OptionHolder:
 
     @classmethod
     def declared_options(cls) -> Iterator[Option[Any]]:
-        """Yield every declaration, in the order of the source."""
+        """Yield every declaration, in source order."""
         seen: set[str] = set()
         for base in reversed(cls.__mro__):
             for name, value in vars(base).items():

@@ -1,4 +1,4 @@
-"""Timers of any event loop."""
+"""Timer helpers that work with any event loop."""
 
 from __future__ import annotations
 
@@ -8,16 +8,16 @@ from math import inf
 
 
 def due_at(timer: asyncio.TimerHandle) -> float:
-    """Return when a timer is due, in the loop's time. uvloop does not report it for timers that are due at once."""
+    """Return when a timer is due, in the loop's time. uvloop does not report it for timers that are due immediately."""
     return timer.when() if hasattr(timer, "when") else 0.0
 
 
 class EarliestTimer:
-    """Calls back once, at the earliest of the times that were set. So a busy caller never postpones it.
+    """Fires once, at the earliest of the times that were set, so that a busy caller never postpones it.
 
     Args:
         callback: called when the timer is due; it may set the timer again.
-        tolerance: seconds after its time from which the timer counts as late.
+        tolerance: seconds after its deadline at which the timer counts as late.
 
     Attributes:
         handle: the loop's timer; None while no time is set.
@@ -31,7 +31,7 @@ class EarliestTimer:
         self._late_at = -inf
 
     def set(self, due: float) -> None:
-        """Call back at a time of the loop, unless an earlier one is set; infinite for never."""
+        """Schedule the callback at a loop time, unless an earlier one is set. Infinity means never."""
         if self.handle is not None and due_at(self.handle) > due:
             self.handle.cancel()
             self.handle = None
@@ -39,12 +39,12 @@ class EarliestTimer:
             self.handle = self._loop.call_at(due, self._expire)
 
     def cancel(self) -> None:
-        """Do not call back for the time that is set."""
+        """Cancel the pending callback."""
         if self.handle is not None:
             self.handle.cancel()
 
     def was_late(self, within: float) -> bool:
-        """Whether the timer is late, or was in the last seconds, because the process computed or stood still."""
+        """Whether the timer is late, or was in the last few seconds, because the process was busy or suspended."""
         self._note_if_late()
         return self._loop.time() < self._late_at + within
 

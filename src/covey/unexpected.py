@@ -1,12 +1,12 @@
-"""Unexpected errors: bugs, and a lack of memory or descriptors. They are logged and counted, and never end in silence.
+"""Handles unexpected errors: bugs, and exhausted memory or descriptors. They are logged and counted, never swallowed.
 
-One rule decides what goes on:
+The recovery depends on what failed:
 
-- **What stands alone is skipped**: a datagram, a record, a message between two nodes, an event (`contained`).
-- **What must happen in order ends and begins anew**: a connection is closed, and made again by the end that connected.
-  Both ends then compare what was sent with what arrived, so that the loss is counted (`transports/stream.py`).
-- **What must run as long as its owner is started again** after a pause (`keep_running`).
-- **A task that answers one request ends**, and whoever waits for it is told (`ContainedTasks`).
+- **An independent item is skipped**: a datagram, a record, a message between two nodes, an event (`contained`).
+- **An ordered stream is restarted**: the connection is closed and then re-established by the end that connected. Both
+  ends compare what was sent with what arrived, so that the loss is counted (`transports/stream.py`).
+- **A long-running task is restarted** after a delay (`keep_running`).
+- **A task that serves one request ends**, and its waiter is notified (`ContainedTasks`).
 """
 
 from __future__ import annotations
@@ -22,11 +22,11 @@ from typing import Any, TypeVar
 T = TypeVar("T")
 _log = logging.getLogger(__name__)
 _PAUSE = 60.0
-"""Seconds between two log entries about errors of the same type and place."""
-_KINDS = 256
-"""Most pairs of place and type that are remembered."""
-_FIRST_RESTART, _LONGEST_RESTART = 0.1, 30.0
-"""Seconds before a task that failed is started again; the pause doubles each time."""
+"""Minimum interval in seconds between log entries about errors of the same type and place."""
+_MAX_KINDS = 256
+"""Maximum number of (place, type) pairs that are tracked."""
+_MIN_RESTART_DELAY, _MAX_RESTART_DELAY = 0.1, 30.0
+"""Bounds of the delay in seconds before a failed task is restarted. The delay doubles each time."""
 
 _noted = 0
 _logged: dict[tuple[str, str], float] = {}
@@ -42,20 +42,20 @@ def note(where: str, error: BaseException) -> None:
 
     Args:
         where: the data that was being handled, such as `a message to the mailbox`.
-        error: the exception.
+        error: the exception to count and log.
     """
     global _noted
     _noted += 1
     with suppress(MemoryError):
         kind, now = (where, type(error).__name__), time.monotonic()
-        if now - _logged.get(kind, -_PAUSE) < _PAUSE or (kind not in _logged and len(_logged) >= _KINDS):
+        if now - _logged.get(kind, -_PAUSE) < _PAUSE or (kind not in _logged and len(_logged) >= _MAX_KINDS):
             return
         _logged[kind] = now
         _log.error("unexpected error in %s; covey goes on, please report this", where, exc_info=error)
 
 
 class contained:
-    """`with contained("a datagram"):` logs an error instead of raising it; cancellation is raised.
+    """`with contained("a datagram"):` logs an error instead of raising it; cancellation still propagates.
 
     An instance may be used repeatedly.
 
@@ -83,24 +83,24 @@ class contained:
 
 
 async def keep_running(where: str, work: Callable[[], Awaitable[None]], reset_after: float = 60.0) -> None:
-    """Run `work` until it returns; after an unexpected error, start it again after a pause.
+    """Run `work` until it returns; after an unexpected error, restart it after a delay.
 
-    The pause doubles each time. It is the shortest again after `work` has run for `reset_after` seconds.
+    The delay doubles each time, and is reset once `work` has run for `reset_after` seconds.
     """
-    pause, time = _FIRST_RESTART, asyncio.get_running_loop().time
+    pause, time = _MIN_RESTART_DELAY, asyncio.get_running_loop().time
     while True:
         began = time()
         with contained(where):
             await work()
             return
         if time() > began + reset_after:
-            pause = _FIRST_RESTART
+            pause = _MIN_RESTART_DELAY
         await asyncio.sleep(pause)
-        pause = min(2 * pause, _LONGEST_RESTART)
+        pause = min(2 * pause, _MAX_RESTART_DELAY)
 
 
 async def stop_task(task: asyncio.Task[Any]) -> None:
-    """Cancel a task and wait for its end; if it had already failed, log the error."""
+    """Cancel a task and wait for it to finish; if it had already failed, log the error."""
     task.cancel()
     await asyncio.wait([task])
     if not task.cancelled() and (error := task.exception()) is not None:
@@ -108,10 +108,10 @@ async def stop_task(task: asyncio.Task[Any]) -> None:
 
 
 async def run_until_one_ends(*works: Coroutine[Any, Any, T]) -> T:
-    """Run coroutines side by side until one of them ends; then cancel the others, and return its result.
+    """Run coroutines concurrently until one of them ends; then cancel the others, and return its result.
 
-    Use this instead of a `TaskGroup` where the caller tries again after an error. A group that is cancelled while one
-    of its tasks fails raises only that error, so the caller would go on for ever.
+    Use this instead of a `TaskGroup` where the caller retries after an error. A group that is cancelled while one of
+    its tasks fails raises only that error, so the caller would retry forever.
     """
     tasks = [asyncio.create_task(work, name=getattr(work, "__qualname__", None)) for work in works]
     try:
@@ -125,7 +125,7 @@ async def run_until_one_ends(*works: Coroutine[Any, Any, T]) -> T:
 
 
 class ContainedTasks(asyncio.TaskGroup):
-    """A task group that goes on when a task fails; the error is logged."""
+    """A task group that keeps running when a task fails; the error is logged."""
 
     def create_task(self, coro: Any, *, name: str | None = None, **options: Any) -> asyncio.Task[Any]:
         """Start a task; its result is None if it fails."""

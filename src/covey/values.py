@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 @cache
 def _dataclass_fields(cls: type[msgspec.Struct]) -> dict[str, dataclasses.Field[Any]]:
-    import dataclasses  # seldom needed, and takes a millisecond to load
+    import dataclasses  # rarely needed, and takes a millisecond to import
 
     names, defaults = cls.__struct_fields__, cls.__struct_defaults__
     described: list[Any] = [(name, object) for name in names[: len(names) - len(defaults)]]

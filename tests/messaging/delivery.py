@@ -42,7 +42,7 @@ def number_of(body: bytes) -> int:
     """
     number = int.from_bytes(body[:_NUMBER_SIZE])
     filler = _LARGE if number % _LARGE_EVERY == 0 else _FILLERS[number * 7 // 16 % len(_FILLERS)]
-    assert len(body) == _NUMBER_SIZE + len(filler), f"message {number} of {len(body)} octets"
+    assert len(body) == _NUMBER_SIZE + len(filler), f"message {number} of {len(body)} bytes"
     return number
 
 

@@ -209,7 +209,7 @@ async def test_a_radio_reaches_a_dish_over_udp(endpoint: str) -> None:
 async def test_a_message_too_large_for_a_datagram_is_refused() -> None:
     async with Dish() as dish, Radio() as radio:
         await radio.connect(await dish.bind("udp://127.0.0.1:*"))
-        with pytest.raises(MessageTooLarge, match=r"8192 octets.*at most 8191"):
+        with pytest.raises(MessageTooLarge, match=r"8192 bytes.*at most 8191"):
             await radio.send(bytes(8191), group="g")
 
 

@@ -1,4 +1,4 @@
-"""covey as pyzmq's back end, in programs of their own: a process has one back end."""
+"""covey as pyzmq's backend, tested in subprocesses because a process can have only one backend."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def _run(program: str, start: str = _START) -> str:
     return done.stdout.strip()
 
 
-def test_pyzmq_26_0_finds_all_names_that_it_asks_for() -> None:
+def test_pyzmq_26_0_finds_all_names_that_it_imports() -> None:
     start = "from zmq.backend import select\nselect.public_api.append('device')\n"
     assert _run("print(callable(select.select_backend('covey.pyzmq')['device']))", start) == "True"
 
@@ -74,7 +74,7 @@ asyncio.run(main())
     assert _run(program) == "[b'the', b'end']"
 
 
-def test_threads_talk_by_inproc_and_the_context_ends_their_waiting() -> None:
+def test_threads_communicate_over_inproc_and_terminating_the_context_unblocks_them() -> None:
     program = """
 context = zmq.Context()
 def serve():
@@ -161,7 +161,7 @@ print(len(found))
     assert _run(program) == "40000"
 
 
-def test_closing_a_socket_ends_the_waiting_of_other_threads() -> None:
+def test_closing_a_socket_unblocks_other_threads() -> None:
     program = """
 with zmq.Context() as context:
     push, pull = context.socket(zmq.PUSH), context.socket(zmq.PULL)
@@ -185,7 +185,7 @@ with zmq.Context() as context:
     assert _run(program).split() == ["True", "True"]
 
 
-def test_the_descriptor_is_quiet_when_nothing_happens_even_if_the_system_never_looks_again() -> None:
+def test_the_descriptor_is_quiet_when_idle_even_if_the_system_never_polls_again() -> None:
     """As on macOS, where a selector's descriptor stays readable until that selector has found nothing."""
     program = """
 import select, selectors
@@ -266,7 +266,7 @@ context.destroy()
     assert _run(program) == "interrupted"
 
 
-def test_a_long_stream_arrives_whole_though_its_sender_closes_at_once() -> None:
+def test_a_long_stream_arrives_whole_even_if_its_sender_closes_immediately() -> None:
     program = """
 context = zmq.Context()
 pull = context.socket(zmq.PULL)
@@ -302,7 +302,7 @@ for _ in range(sent):
 
 
 @pytest.mark.parametrize("size", [4, 10_000])
-def test_a_message_leaves_though_its_stream_ends_while_it_is_sent(size: int) -> None:
+def test_a_message_is_sent_even_if_its_stream_ends_during_the_send(size: int) -> None:
     program = f"""
 class Flags(int):
     def __bool__(self):  # is asked for after `send` has seen that the program is streaming
@@ -316,7 +316,7 @@ context.destroy()
     assert _run(_STREAM + program) == str(size)
 
 
-def test_a_message_leaves_though_its_stream_is_just_found_to_have_ended() -> None:
+def test_a_message_is_sent_even_if_its_stream_has_just_ended() -> None:
     program = """
 import covey.blocking.socket as module
 clock = module.monotonic
@@ -347,7 +347,7 @@ push.send(b"last")
             pass
 
 
-def test_a_program_ends_though_nobody_takes_its_messages() -> None:
+def test_a_program_exits_even_if_nobody_reads_its_messages() -> None:
     program = """
 push = zmq.Context.instance().socket(zmq.PUSH)
 push.connect("tcp://127.0.0.1:9")
@@ -391,7 +391,7 @@ with zmq.Context() as context, context.socket(zmq.PUSH) as push, context.socket(
     assert _run(program) == "[b'a', b'b', b'c', b'd']"
 
 
-def test_a_forked_process_is_told_that_a_socket_is_its_parents() -> None:
+def test_a_forked_process_gets_an_error_for_its_parents_socket() -> None:
     program = """
 context = zmq.Context()
 push, pull = context.socket(zmq.PUSH), context.socket(zmq.PULL)
@@ -472,7 +472,7 @@ with zmq.Context() as context, context.socket(zmq.REQ) as ask, context.socket(zm
 
 
 @pytest.mark.parametrize("wait", ["pass", "assert ask.poll(60_000)", "ask.poll()", "ask.rcvtimeo = 60_000"])
-def test_questions_of_any_size_are_answered(wait: str) -> None:
+def test_requests_of_any_size_are_answered(wait: str) -> None:
     program = f"""
 sizes = [0, 1, 255, 256, 1024, 16383, 16384, 70_000, 3_000_000, 5]
 def serve(answers):
@@ -496,7 +496,7 @@ with zmq.Context() as context, context.socket(zmq.REQ) as ask, context.socket(zm
     assert _run(program) == "[b'two', b'frames']"
 
 
-def test_a_question_without_an_answer_times_out() -> None:
+def test_an_unanswered_request_times_out() -> None:
     program = """
 with zmq.Context() as context, context.socket(zmq.REQ) as ask, context.socket(zmq.REP) as answers:
     ask.linger = 0
@@ -520,7 +520,7 @@ with zmq.Context() as context, context.socket(zmq.REQ) as ask, context.socket(zm
 
 
 def test_no_greenlet_is_switched_while_an_event_loop_runs() -> None:
-    """It would keep the loop from other greenlets until gevent continues it."""
+    """It would keep other greenlets off the loop until gevent resumes it."""
     if find_spec("gevent") is None:
         missing("gevent")
     program = """

@@ -21,7 +21,7 @@ _FILES = sorted({path.name for path in _SUITE.glob("tests/test_*.py")} - _ELSEWH
 
 
 def _run(file: str, backend: str) -> str:
-    """Return what pytest says of a file with one of the back ends."""
+    """Return pytest's results for a file with one of the backends."""
     command = [sys.executable, "-m", "pytest", "-q", "-rA", "-p", "no:cacheprovider", "--timeout", "60"]
     return subprocess.run(
         [*command, "-m", "not large", f"tests/{file}"],

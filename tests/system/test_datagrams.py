@@ -1,4 +1,4 @@
-"""What systems do differently with datagrams and multicast groups."""
+"""Portable datagram and multicast operations."""
 
 from __future__ import annotations
 
@@ -11,14 +11,14 @@ import pytest
 
 from covey.system import datagrams
 from covey.system.datagrams import (
-    age_of_last,
+    enable_error_queue,
     enable_runs,
     join_group,
-    keep_refusals,
+    last_datagram_age,
     receive,
     receive_refusal,
-    send_groups_by,
     send_run,
+    set_multicast_interface,
     set_receive_buffer,
 )
 from tests.conftest import missing
@@ -48,25 +48,25 @@ def test_one_call_carries_many_datagrams_both_ways(pair: tuple[socket.socket, so
     assert receive(sink)[:2] == (b"x", 0)
 
 
-def test_the_kernel_tells_how_long_a_datagram_has_lain(
+def test_the_kernel_reports_how_long_a_datagram_has_been_queued(
     pair: tuple[socket.socket, socket.socket], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     source, sink = pair
-    age_of_last(sink)
+    last_datagram_age(sink)
     source.send(b"x")
     receive(sink)
     now = time.time()
     monkeypatch.setattr(time, "time", lambda: now)
-    arrived = now - age_of_last(sink)
+    arrived = now - last_datagram_age(sink)
     for passed, age in ((0.1, 0.1), (9.0, 0.25), (-9.0, 0.0)):
         monkeypatch.setattr(time, "time", lambda passed=passed: arrived + passed)
-        assert age_of_last(sink) == pytest.approx(age, abs=1e-3)
+        assert last_datagram_age(sink) == pytest.approx(age, abs=1e-3)
 
 
-def test_refusals_name_who_refused(pair: tuple[socket.socket, socket.socket]) -> None:
+def test_icmp_errors_name_the_rejecting_address(pair: tuple[socket.socket, socket.socket]) -> None:
     source, sink = pair
     where = sink.getsockname()
-    keep_refusals(source)
+    enable_error_queue(source)
     assert receive_refusal(source) is None
     sink.close()
     source.send(b"x")
@@ -90,24 +90,24 @@ class _Recorder(socket.socket):
 
 
 @pytest.mark.parametrize(("is_linux", "index"), [(True, struct.pack("@i", 7)), (False, b"")])
-def test_an_ipv4_interface_is_given_by_address_and_on_linux_by_number_too(
+def test_an_ipv4_interface_is_given_by_address_and_on_linux_by_index_too(
     monkeypatch: pytest.MonkeyPatch, is_linux: bool, index: bytes
 ) -> None:
     monkeypatch.setattr(datagrams, "_IS_LINUX", is_linux)
     with _Recorder(socket.AF_INET, socket.SOCK_DGRAM) as sock:
         join_group(sock, "239.1.2.3", "10.0.0.9", 7)
         assert sock.options[socket.IP_ADD_MEMBERSHIP] == bytes((239, 1, 2, 3, 10, 0, 0, 9)) + index
-        send_groups_by(sock, "10.0.0.9", 7)
+        set_multicast_interface(sock, "10.0.0.9", 7)
         any_group = bytes(4) if is_linux else b""
         assert sock.options[socket.IP_MULTICAST_IF] == any_group + bytes((10, 0, 0, 9)) + index
 
 
-def test_an_ipv6_interface_is_given_by_number() -> None:
+def test_an_ipv6_interface_is_given_by_index() -> None:
     with _Recorder(socket.AF_INET6, socket.SOCK_DGRAM) as sock:
         join_group(sock, "ff02::1", "fe80::1%eth0", 7)
         wanted = socket.inet_pton(socket.AF_INET6, "ff02::1") + struct.pack("@i", 7)
         assert sock.options[socket.IPV6_JOIN_GROUP] == wanted
-        send_groups_by(sock, "fe80::1%eth0", 7)
+        set_multicast_interface(sock, "fe80::1%eth0", 7)
         assert sock.options[socket.IPV6_MULTICAST_IF] == 7
 
 
@@ -128,4 +128,4 @@ def test_elsewhere_datagrams_come_one_by_one(
     source.send(b"two")
     assert receive(sink) == (b"one", 0, source.getsockname())
     assert receive(sink)[0] == b"two"
-    assert age_of_last(sink) == 0.0
+    assert last_datagram_age(sink) == 0.0

@@ -18,7 +18,7 @@ from covey.system.file_names import file_name
         ("console", "console", "console"),
     ],
 )
-def test_any_text_is_the_name_of_a_file(
+def test_any_string_becomes_a_valid_file_name(
     monkeypatch: pytest.MonkeyPatch, text: str, elsewhere: str, windows: str
 ) -> None:
     for is_windows, name in ((False, elsewhere), (True, windows)):

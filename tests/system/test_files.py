@@ -1,4 +1,4 @@
-"""What systems do differently with files."""
+"""Portable file operations."""
 
 from __future__ import annotations
 
@@ -76,7 +76,7 @@ def test_elsewhere_a_refusal_is_final(monkeypatch: pytest.MonkeyPatch, tmp_path:
         replace_file("a", "b")
 
 
-def test_a_secret_outside_the_user_folder_brings_a_warning_where_nobody_can_check(
+def test_a_secret_outside_the_user_folder_warns_where_permissions_cannot_be_checked(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setenv("HOME", str(tmp_path / "home"))

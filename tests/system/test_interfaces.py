@@ -1,4 +1,4 @@
-"""The network interfaces of this machine, by each way to learn of them."""
+"""This machine's network interfaces, as listed by each method."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def test_a_link_local_address_names_its_interface() -> None:
 
 
 @pytest.mark.lan
-async def test_kinds_and_masters_are_told(lan: LanFactory) -> None:
+async def test_kinds_and_masters_are_reported(lan: LanFactory) -> None:
     (host,) = lan(1).hosts
     host.shell("ip link add office type bridge; ip link set eth0 master office")
     with host.inside():
@@ -46,8 +46,8 @@ async def test_kinds_and_masters_are_told(lan: LanFactory) -> None:
 
 
 @pytest.mark.lan
-@pytest.mark.parametrize("ask", [linux_interfaces._ask_sockets, interfaces._ask_netifaces])
-async def test_other_ways_find_the_same_addresses(
+@pytest.mark.parametrize("ask", [linux_interfaces._query_ioctls, interfaces._ask_netifaces])
+async def test_other_methods_find_the_same_addresses(
     lan: LanFactory, ask: Callable[[], Iterable[Interface]]
 ) -> None:
     (host,) = lan(1).hosts
@@ -65,9 +65,9 @@ async def test_other_ways_find_the_same_addresses(
 
 
 @pytest.mark.lan
-async def test_a_socket_tells_the_aliases_of_an_interface(lan: LanFactory) -> None:
+async def test_a_socket_reports_the_aliases_of_an_interface(lan: LanFactory) -> None:
     (host,) = lan(1).hosts
     host.shell("ip addr add 10.9.0.1/20 dev eth0 label eth0:1")
     with host.inside():
-        found = {one.address: (one.name, one.label) for one in linux_interfaces._ask_sockets()}
+        found = {one.address: (one.name, one.label) for one in linux_interfaces._query_ioctls()}
     assert found["10.9.0.1"] == ("eth0", "eth0:1")

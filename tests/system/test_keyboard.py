@@ -34,7 +34,7 @@ with open(sys.argv[1], "w") as told:
 
 
 class Shell:
-    """An interactive shell on a terminal of its own, and what the program in it tells."""
+    """An interactive shell on a terminal of its own, and the output of the program in it."""
 
     def __init__(self, folder: Path) -> None:
         os.mkfifo(folder / "told")
@@ -65,7 +65,7 @@ class Shell:
         blocking_until(lambda: stat.read_text().rpartition(")")[2].split()[0] == state)
 
     def is_alive(self) -> bool:
-        """Whether the program runs, and told nothing else since."""
+        """Whether the program runs, and has printed nothing else since."""
         self.wait_for("S")
         os.kill(self.program, signal.SIGUSR1)
         return self.told() == "alive"

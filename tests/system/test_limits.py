@@ -29,7 +29,7 @@ def test_a_program_may_open_many_files_but_not_a_billion(
     assert asked == ([(wanted, hard)] if wanted else [])
 
 
-def test_a_sandbox_that_forbids_more_files_is_no_trouble(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_sandbox_that_forbids_more_files_is_tolerated(monkeypatch: pytest.MonkeyPatch) -> None:
     def refuse(_: int, __: tuple[int, int]) -> None:
         raise ValueError("not allowed to raise maximum limit")
 

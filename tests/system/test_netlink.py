@@ -35,7 +35,7 @@ def test_refuses_a_message_whose_length_does_not_fit(length: int) -> None:
 @given(st.binary(max_size=200))
 @settings(max_examples=200)
 def test_only_protocol_errors_escape(data: bytes) -> None:
-    for read in (attributes, lambda octets: list(messages(octets))):
+    for read in (attributes, lambda data: list(messages(data))):
         try:
             read(data)
         except ProtocolError:
@@ -59,5 +59,5 @@ def message(kind: int, family: int) -> bytes:
         (b"", False),
     ],
 )
-def test_changes_of_interfaces_and_addresses_are_told_apart(data: bytes, is_change: bool) -> None:
+def test_changes_of_interfaces_and_addresses_are_recognized(data: bytes, is_change: bool) -> None:
     assert tells_of_change(data) is is_change

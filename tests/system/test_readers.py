@@ -1,4 +1,4 @@
-"""The thread that watches sockets, under a loop that cannot do so itself, as Windows' default one."""
+"""The thread that watches sockets, under a loop that cannot do so itself, like Windows' default loop."""
 
 from __future__ import annotations
 
@@ -38,12 +38,12 @@ def pair() -> Iterator[tuple[socket.socket, socket.socket]]:
         yield first, second
 
 
-async def test_a_loop_that_can_watches_itself() -> None:
+async def test_a_capable_loop_is_its_own_watcher() -> None:
     loop = asyncio.get_running_loop()
     assert socket_watcher(loop) is loop
 
 
-def test_reading_goes_on_until_there_is_nothing_left(
+def test_reading_continues_until_there_is_nothing_left(
     runner: asyncio.Runner, pair: tuple[socket.socket, socket.socket]
 ) -> None:
     mine, theirs = pair
@@ -70,7 +70,7 @@ def test_reading_goes_on_until_there_is_nothing_left(
     assert runner.run(main()) == [(b"12", "here"), (b"34", "here"), (b"56", "here")]
 
 
-def test_a_call_that_was_due_is_not_made_after_its_removal(runner: asyncio.Runner) -> None:
+def test_a_pending_callback_is_not_called_after_its_removal(runner: asyncio.Runner) -> None:
     async def main() -> int:
         watcher, calls, done = socket_watcher(asyncio.get_running_loop()), [], asyncio.Event()
         pairs = [socket.socketpair() for _ in range(8)]
@@ -93,10 +93,10 @@ def test_a_call_that_was_due_is_not_made_after_its_removal(runner: asyncio.Runne
     assert runner.run(main()) == 1
 
 
-def test_sockets_that_were_closed_or_are_too_many_for_one_select_hold_up_no_other(
+def test_closed_or_excess_sockets_do_not_block_others(
     runner: asyncio.Runner, pair: tuple[socket.socket, socket.socket], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("covey.system.readers._MOST_SOCKETS", 3)
+    monkeypatch.setattr("covey.system.readers._MAX_SOCKETS", 3)
     mine, theirs = pair
 
     async def main() -> bytes:
@@ -121,7 +121,7 @@ def test_sockets_that_were_closed_or_are_too_many_for_one_select_hold_up_no_othe
     assert runner.run(main()) == b"word"
 
 
-def test_an_error_in_a_callback_reaches_the_loop_and_ends_nothing(
+def test_an_error_in_a_callback_reaches_the_loop_and_stops_nothing(
     runner: asyncio.Runner, pair: tuple[socket.socket, socket.socket]
 ) -> None:
     mine, theirs = pair

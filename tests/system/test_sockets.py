@@ -25,7 +25,7 @@ def line() -> Iterator[tuple[socket.socket, socket.socket]]:
         yield one, other
 
 
-def test_a_machine_that_takes_what_is_sent_is_heard_though_nobody_reads_it(
+def test_a_host_that_acknowledges_data_counts_as_alive_even_if_nobody_reads(
     line: tuple[socket.socket, socket.socket],
 ) -> None:
     with suppress(BlockingIOError):
@@ -35,7 +35,7 @@ def test_a_machine_that_takes_what_is_sent_is_heard_though_nobody_reads_it(
     assert not is_unheard(line[0])
 
 
-def test_where_nobody_knows_a_connection_may_be_dead() -> None:
+def test_without_tcp_info_a_connection_may_be_dead() -> None:
     one, other = socket.socketpair()
     with one, other:
         assert is_unheard(one)
@@ -47,7 +47,7 @@ def test_a_new_socket_does_not_block() -> None:
         assert sock.type is socket.SOCK_DGRAM
 
 
-def test_keep_alive_sets_what_was_asked_for() -> None:
+def test_keep_alive_sets_the_requested_values() -> None:
     with open_socket(socket.AF_INET, socket.SOCK_STREAM) as sock:
         default = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT)
         keep_alive(sock, idle=77, interval=11)
@@ -67,5 +67,5 @@ def test_buffers_leave_in_order_where_there_is_no_sendmsg(line: tuple[socket.soc
     large = bytes(range(256)) * 2048
     unsent = [b"", b"first", bytearray(b"second"), memoryview(large)]
     count = sockets._send_joined(line[0], unsent)
-    assert 11 <= count <= sockets._MOST_JOINED
+    assert 11 <= count <= sockets._MAX_JOINED_BYTES
     assert line[1].recv(count, socket.MSG_WAITALL) == (b"firstsecond" + large)[:count]

@@ -1,4 +1,4 @@
-"""Unix sockets: what systems lack, and what they say of the other end."""
+"""Unix sockets: what systems lack, and how they identify the peer."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ def test_the_process_at_the_other_end_is_known() -> None:
         assert peer_process(one) == (os.geteuid(), os.getegid(), os.getpid())
 
 
-def test_macos_tells_user_and_group_in_one_answer_and_the_process_in_another(
+def test_macos_reports_user_and_group_separately_from_the_process(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     class MacSocket:
@@ -35,7 +35,7 @@ def test_macos_tells_user_and_group_in_one_answer_and_the_process_in_another(
     assert peer_process(MacSocket()) == (501, 20, 4711)  # type: ignore[arg-type]
 
 
-def test_only_linux_has_names_that_are_no_files(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_only_linux_has_abstract_names(monkeypatch: pytest.MonkeyPatch) -> None:
     assert private_name("covey-x") == b"\0covey-x"
     assert private_endpoint("covey-x") == "ipc://@covey-x"
     monkeypatch.setattr(unix_sockets, "HAS_ABSTRACT_NAMES", False)

@@ -8,7 +8,7 @@ import socket
 from collections.abc import Callable
 from typing import Final
 
-from covey.system.datagrams import age_of_last, enable_runs, receive
+from covey.system.datagrams import enable_runs, last_datagram_age, receive
 from covey.system.readers import socket_watcher
 from covey.transports.group_link import BaseGroupLink
 from covey.transports.link import LinkOwner
@@ -69,8 +69,7 @@ _MAX_BYTES_PER_ITERATION: Final = 1 << 20
 class PgmReceiverLink(BaseGroupLink):
     """Receives from every sender of an endpoint's groups; ready from the start, because there is no handshake.
 
-    `report` is called when sources appear or leave, and for losses. Raises ResourceError if the system refuses a
-    socket.
+    `report` is called when sources appear or leave, and for losses. Raises ResourceError if a socket cannot be opened.
     """
 
     def __init__(
@@ -180,7 +179,7 @@ class PgmReceiverLink(BaseGroupLink):
                 break
         if batch:
             core.receive_datagram(*batch.parts(), now, batch.segment)
-        self._lag = 0.0 if is_empty else age_of_last(sock)
+        self._lag = 0.0 if is_empty else last_datagram_age(sock)
         self._settle()
 
     def _on_time(self) -> None:

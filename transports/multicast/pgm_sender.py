@@ -11,7 +11,7 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Final
 
-from covey.system.datagrams import keep_refusals, receive_refusal
+from covey.system.datagrams import enable_error_queue, receive_refusal
 from covey.system.interface import Interface
 from covey.system.readers import socket_watcher
 from covey.transports.group_link import BaseGroupLink
@@ -36,7 +36,7 @@ def probe_receivers(sock: socket.socket, interface: Interface, receivers: Iterab
 
     From then on the kernel queues ICMP errors, and `refused_by` must be called whenever the socket is readable.
     """
-    keep_refusals(sock)
+    enable_error_queue(sock)
     for receiver in receivers:
         host, port = receiver.split()
         with suppress(OSError):
@@ -72,7 +72,7 @@ _READS_PER_TURN: Final = 64
 class PgmSenderLink(BaseGroupLink):
     """Sends messages to a group; ready from the start, because there is no handshake.
 
-    Raises OptionError if `multicast_maxtpdu` is out of range. Raises ResourceError if the system refuses a socket.
+    Raises OptionError if `multicast_maxtpdu` is out of range. Raises ResourceError if a socket cannot be opened.
     """
 
     def __init__(self, endpoint: MulticastEndpoint, options: StreamOptions, owner: LinkOwner) -> None:

@@ -16,7 +16,7 @@ from covey.system.datagrams import (
     BINDS_TO_GROUPS,
     allow_large_datagrams,
     join_group,
-    send_groups_by,
+    set_multicast_interface,
     set_receive_buffer,
     share_port,
 )
@@ -83,7 +83,7 @@ def strip_ip(packet: bytes) -> bytes:
 def set_multicast(sock: socket.socket, interface: Interface | None, options: StreamOptions) -> None:
     """Set a socket's options for sending multicast; without an interface, the route selects it."""
     if interface is not None:
-        send_groups_by(sock, interface.address, interface.index)
+        set_multicast_interface(sock, interface.address, interface.index)
     if sock.family == socket.AF_INET6:
         sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_MULTICAST_HOPS, options.multicast_hops)
         sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_MULTICAST_LOOP, int(options.multicast_loop))

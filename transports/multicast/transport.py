@@ -68,7 +68,9 @@ class PgmTransport:
         *,
         for_bind: bool,
     ) -> GroupLink:
-        """Return a started link. Raises ResourceError: for example, `pgm://` lacks the privilege for raw sockets."""
+        """Return a started link. Raises ResourceError if a socket cannot be opened, as when `pgm://` lacks the
+        privilege for raw sockets.
+        """
         check_parity(options)
         if settings.connection.socket_type in _SENDERS:
             return open_sender(endpoint, options, owner)

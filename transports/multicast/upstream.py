@@ -24,7 +24,7 @@ _MAX_PENDING_HOSTS: Final = 1024
 
 
 class UpstreamSockets:
-    """The sockets that send one receiver's packets. Raises ResourceError if the system refuses the first socket."""
+    """The sockets that send one receiver's packets. Raises ResourceError if the first socket cannot be opened."""
 
     def __init__(self, endpoint: MulticastEndpoint) -> None:
         self._endpoint = endpoint

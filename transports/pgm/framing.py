@@ -83,7 +83,7 @@ class Stretch(Struct):
 
 
 class Packer:
-    """Converts queued messages to stretches of the stream; `octets` is the length of the remaining stream."""
+    """Converts queued messages to stretches of the stream; `byte_count` is the length of the remaining stream."""
 
     def __init__(self) -> None:
         self._queue: list[Message] = []
@@ -91,7 +91,7 @@ class Packer:
         self._uniform_size: int | None = None
         """The common message size, if every queued message is a single frame of the same size."""
         self._rest: list[Buffer] = []
-        self.octets = 0
+        self.byte_count = 0
 
     def __len__(self) -> int:
         """Return the number of queued messages, including a partially sent one."""
@@ -101,10 +101,10 @@ class Packer:
         """Append messages; frames are not copied."""
         fresh = messages if type(messages) is list else list(messages)
         queue = self._queue
-        size, octets = _measure(fresh)
+        size, byte_count = _measure(fresh)
         self._uniform_size = size if not queue or size == self._uniform_size else None
         queue += fresh
-        self.octets += octets
+        self.byte_count += byte_count
 
     def take(self, limit: int) -> Stretch:
         """Remove and return the next `limit` bytes of the stream (at least one), or all if there are fewer."""
@@ -116,7 +116,7 @@ class Packer:
         else:
             starts = self._take_messages(parts, limit - room, limit) if room > 0 else ()
             data = b"".join(parts)
-        self.octets -= len(data)
+        self.byte_count -= len(data)
         return Stretch(data, starts)
 
     def _take_rest(self, parts: list[Buffer], limit: int) -> int:

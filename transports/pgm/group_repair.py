@@ -65,7 +65,7 @@ class GroupRepair:
         self._detector = detector
         self._floor = -(-first // self.group_size) * self.group_size
         self._groups: dict[int, _ReceivedGroup] = {}
-        self.octets = 0
+        self.byte_count = 0
         """Total size of the stored parity packets."""
         self._pace = 0.0
         """Smoothed inter-packet interval in seconds; 0.0 until known."""
@@ -125,7 +125,7 @@ class GroupRepair:
         if known.varying != varying or index in known.parity:
             return
         known.parity[index] = data.tsdu
-        self.octets += len(data.tsdu)
+        self.byte_count += len(data.tsdu)
         known.seen = max(known.seen, index + 1)
         known.promised = max(known.promised, known.seen)
         if self._lacking(group) > 0 and not self._is_promised(group):
@@ -213,7 +213,7 @@ class GroupRepair:
         if known is None or not known.parity or self._lacking(group) > 0:
             return 0
         parity, known.parity = known.parity, {}
-        self.octets -= sum(map(len, parity.values()))
+        self.byte_count -= sum(map(len, parity.values()))
         varying, known.varying = bool(known.varying), None
         found = recover(known.data, parity, self.group_size, varying=varying) or {}
         filled = 0
@@ -230,8 +230,8 @@ class GroupRepair:
         """Drop the parity packets, which can be requested again; return their size in bytes."""
         for known in self._groups.values():
             known.parity, known.varying = {}, None
-        octets, self.octets = self.octets, 0
-        return octets
+        byte_count, self.byte_count = self.byte_count, 0
+        return byte_count
 
     def drop_before(self, sequence: int) -> None:
         """Drop the groups that end before `sequence`."""
@@ -240,7 +240,7 @@ class GroupRepair:
             return
         self._floor = floor
         for group in [each for each in self._groups if each < floor]:
-            self.octets -= sum(map(len, self._groups.pop(group).parity.values()))
+            self.byte_count -= sum(map(len, self._groups.pop(group).parity.values()))
 
     def drop_after(self, sequence: int) -> None:
         """Drop packets newer than `sequence`, which were never sent."""

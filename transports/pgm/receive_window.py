@@ -101,7 +101,7 @@ class ReceiveWindow:
         self._unpacker = Unpacker(settings.max_message)
         self._joiner = FragmentJoiner()
         self._stored: dict[int, Item] = {}
-        self.octets = 0
+        self.byte_count = 0
         """Total size of the buffered packets."""
         self.expected = first
         self.lead = first - 1
@@ -143,24 +143,24 @@ class ReceiveWindow:
         first = self.lead + 1
         self.lead += len(tsdus)
         self._stored.update(zip(range(first, self.lead + 1), tsdus, strict=True))
-        octets = sum(map(len, tsdus))
-        self.octets += octets
-        return octets
+        byte_count = sum(map(len, tsdus))
+        self.byte_count += byte_count
+        return byte_count
 
     def accept(self, sequence: int, item: Item) -> None:
         """Add a missing packet, at most `lead`; None marks it as lost."""
         self._stored[sequence] = item
         if item is not None:
-            self.octets += len(item)
+            self.byte_count += len(item)
         self._advance()
 
     def accept_all(self, tsdus: dict[int, bytes]) -> int:
         """Add missing packets, at most `lead`, and return their size in bytes."""
         self._stored.update(tsdus)
-        octets = sum(map(len, tsdus.values()))
-        self.octets += octets
+        byte_count = sum(map(len, tsdus.values()))
+        self.byte_count += byte_count
         self._advance()
-        return octets
+        return byte_count
 
     def _advance(self) -> None:
         """Deliver the stored packets that are next in order."""
@@ -170,7 +170,7 @@ class ReceiveWindow:
             items.append(stored.pop(sequence))
             sequence += 1
         if items:
-            self.octets -= sum(len(item) for item in items if item is not None)
+            self.byte_count -= sum(len(item) for item in items if item is not None)
             self.expected = sequence
             self._deliver(items)
 
@@ -209,20 +209,20 @@ class ReceiveWindow:
         else:
             losses.append((first, count, position))
 
-    def limit_of(self, octets: int) -> int:
-        """Return the sequence before which to abandon missing packets, to release at least `octets` if possible."""
+    def limit_of(self, byte_count: int) -> int:
+        """Return the sequence before which to abandon missing packets, to release at least `byte_count` if possible."""
         sequence = self.expected
         for sequence in sorted(self._stored):
             item = self._stored[sequence]
-            octets -= len(item) if item is not None else 0
-            if octets <= 0:
+            byte_count -= len(item) if item is not None else 0
+            if byte_count <= 0:
                 break
         return sequence + 1
 
     def overflow(self) -> int | None:
         """Return the sequence before which to abandon missing packets if too much is buffered, else None."""
         settings = self._settings
-        if len(self._stored) <= settings.window_packets and self.octets <= settings.window_octets:
+        if len(self._stored) <= settings.window_packets and self.byte_count <= settings.window_octets:
             return None
         for sequence in range(self.expected, self.expected + len(self._stored)):
             if sequence in self._stored:
@@ -240,13 +240,13 @@ class ReceiveWindow:
         lead = max(lead, self.expected - 1)
         if lead < self.lead:
             for sequence in [each for each in self._stored if each > lead]:
-                self.octets -= len(self._stored.pop(sequence) or b"")
+                self.byte_count -= len(self._stored.pop(sequence) or b"")
             self.lead = lead
 
     def return_to(self, sequence: int) -> None:
         """Rewind the window so that `sequence`, which is far behind, is expected next."""
         self._stored.clear()
-        self.octets = 0
+        self.byte_count = 0
         self.expected = sequence
         self.lead = sequence - 1
         self._unpacker.leave()

@@ -137,7 +137,7 @@ class MemoryLimit:
         """Set the limit in bytes of packets, including parity."""
         self._limit = limit
         self._held: dict[PgmSource, int] = {}
-        self.octets = 0
+        self.byte_count = 0
         """Bytes stored now."""
         self.shed = 0
         """Bytes released because of the limit: they were delivered, and the packets missing before them were lost."""
@@ -148,22 +148,22 @@ class MemoryLimit:
         before = self._held.pop(source, 0)
         if held:
             self._held[source] = held
-        self.octets += held - before
-        return self.octets > self._limit
+        self.byte_count += held - before
+        return self.byte_count > self._limit
 
     def forget(self, source: PgmSource) -> None:
         """Remove `source`."""
-        self.octets -= self._held.pop(source, 0)
+        self.byte_count -= self._held.pop(source, 0)
 
     def relieve(self, now: float) -> list[PgmSource]:
         """Make the sources that buffer the most abandon missing packets until there is room; return these sources."""
         target = int(self._limit * _LOW_WATER_FRACTION)
         relieved: list[PgmSource] = []
         for source in sorted(self._held, key=self._held.__getitem__, reverse=True):
-            if self.octets <= target:
+            if self.byte_count <= target:
                 break
             before = self._held[source]
-            source.shed(self.octets - target, now)
+            source.shed(self.byte_count - target, now)
             self.account(source)
             self.shed += before - self._held.get(source, 0)
             relieved.append(source)
@@ -459,7 +459,7 @@ class PgmReceiver:
         sources = tuple(source.statistics() for source in self._sources.all())
         memory = self._memory
         return ReceiverStatistics(
-            self._datagrams, self._malformed, self._ignored, sources, memory.octets, memory.shed
+            self._datagrams, self._malformed, self._ignored, sources, memory.byte_count, memory.shed
         )
 
 

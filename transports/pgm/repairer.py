@@ -180,7 +180,7 @@ class Repairer:
         self._parity_to_make: tuple[int, int, list[int]] | None = None
         """Type, group and remaining indices of parity packets that are being computed."""
         self._ready: deque[bytes] = deque()
-        self.requested = self.repairs = self.octets = self.parity = self.unrepairable = 0
+        self.requested = self.repairs = self.byte_count = self.parity = self.unrepairable = 0
 
     def request(self, sequences: Sequence[int], now: float) -> bool:
         """Queue repairs; return False if some sequence is not in the window."""
@@ -243,7 +243,7 @@ class Repairer:
         if not packets:
             return None
         data = b"".join(packets)
-        self.octets += len(data)
+        self.byte_count += len(data)
         self.repairs += len(packets)
         return data, len(packets[0])
 

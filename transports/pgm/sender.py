@@ -104,7 +104,7 @@ class Sender:
     @property
     def waiting(self) -> int:
         """Bytes of the stream that were not sent yet."""
-        return self._packer.octets
+        return self._packer.byte_count
 
     @property
     def waiting_messages(self) -> int:
@@ -117,7 +117,7 @@ class Sender:
         self._finish(now)
 
     def _finish(self, now: float) -> None:
-        if self._closing and self._fin_at is None and not self._packer.octets:
+        if self._closing and self._fin_at is None and not self._packer.byte_count:
             self._fin_at = now
             self._spm_due = _SPM_COPIES
             self._done_at = now + _HOLD
@@ -264,7 +264,7 @@ class Sender:
 
     def _allowed(self, now: float) -> int:
         """Return how many data packets may be built now."""
-        if not self._packer.octets or not self._rate.allows(now):
+        if not self._packer.byte_count or not self._rate.allows(now):
             return 0
         limit = self._flow.limit(now) if self._flow is not None else None
         segments = self._settings.segments
@@ -287,7 +287,7 @@ class Sender:
         if self.is_done:
             return None
         deadlines = [self._heartbeat.deadline if not self._spm_due else self._spm_sent_at + _SPMR_PAUSE]
-        if self._packer.octets:
+        if self._packer.byte_count:
             deadlines.append(self._give_up_at if self._blocked_since is not None else self._rate.ready_at())
         if self._repairer.has_work:
             deadlines.append(0.0)
@@ -324,13 +324,13 @@ class Sender:
             requested=repairer.requested,
             confirmations=self._confirmations,
             repairs=repairer.repairs,
-            repair_octets=repairer.octets,
+            repair_octets=repairer.byte_count,
             parity=repairer.parity,
             unrepairable=repairer.unrepairable,
             spms=self._spms,
             window_packets=window.lead - window.trail + 1,
-            window_octets=window.octets,
-            waiting_octets=self._packer.octets,
+            window_octets=window.byte_count,
+            waiting_octets=self._packer.byte_count,
             receivers=len(flow) if flow is not None else 0,
             receivers_given_up=flow.given_up if flow is not None else 0,
             malformed=self._malformed,

@@ -28,14 +28,14 @@ class _Counts:
 
     def __init__(self, now: float) -> None:
         self.meter = RateMeter(now)
-        self.packets = self.octets = self.duplicates = self.naks = 0
+        self.packets = self.byte_count = self.duplicates = self.naks = 0
         self.requested = self.repairs = self.recovered = 0
 
-    def took(self, packets: int, octets: int, now: float) -> None:
+    def record(self, packets: int, byte_count: int, now: float) -> None:
         """Count data packets."""
         self.packets += packets
-        self.octets += octets
-        self.meter.add(octets, now)
+        self.byte_count += byte_count
+        self.meter.add(byte_count, now)
 
 
 class PgmSource:
@@ -118,7 +118,7 @@ class PgmSource:
     def _deliver(self, data: bytes, start: int, count: int, trail: int) -> None:
         """Deliver the stream bytes of `count` packets in order; only if `_is_plain`."""
         self.window.accept_run(data, start, count)
-        self.counts.took(count, len(data), self.heard_at)
+        self.counts.record(count, len(data), self.heard_at)
         edge = unwrap(trail, self.window.lead)
         if self._trail < edge <= self.window.expected:
             self._trail = edge
@@ -126,7 +126,7 @@ class PgmSource:
 
     def _store(self, tsdus: list[bytes], now: float) -> None:
         """Store packets after the newest one; only if `_only_stores`, and `_settle` must be called afterwards."""
-        self.counts.took(len(tsdus), self.window.store_run(tsdus), now)
+        self.counts.record(len(tsdus), self.window.store_run(tsdus), now)
 
     def _handle_stretch(self, run: PlainRun, now: float) -> bool:
         """Handle consecutive packets of original data; return whether some were stored."""
@@ -154,7 +154,7 @@ class PgmSource:
         counts.duplicates += len(sequences) - len(found)
         self._note_repair(now)
         counts.repairs += self._detector.repaired(found, now)
-        counts.took(len(found), window.accept_all(found), now)
+        counts.record(len(found), window.accept_all(found), now)
         self._settle(now, unwrap(run.trail, window.lead))
         return True
 
@@ -186,7 +186,7 @@ class PgmSource:
         if not self._claims.admits(sequence, window.lead, self._settings.window_packets, now):
             return
         self._leap(sequence, now)
-        counts.took(1, len(item), now)
+        counts.record(1, len(item), now)
         if parity is not None and type(item) is bytes:
             parity.keep(sequence, item)
         if sequence > window.lead:
@@ -251,14 +251,14 @@ class PgmSource:
     @property
     def held(self) -> int:
         """Bytes of stored packets and parity."""
-        return self.window.octets + (self._parity.octets if self._parity is not None else 0)
+        return self.window.byte_count + (self._parity.byte_count if self._parity is not None else 0)
 
-    def shed(self, octets: int, now: float) -> None:
-        """Release at least `octets`, if possible: first parity, then by abandoning missing packets."""
+    def shed(self, byte_count: int, now: float) -> None:
+        """Release at least `byte_count`, if possible: first parity, then by abandoning missing packets."""
         if self._parity is not None:
-            octets -= self._parity.drop_parity()
-        if octets > 0 and self.window.octets:
-            self.window.lose_before(self.window.limit_of(octets))
+            byte_count -= self._parity.drop_parity()
+        if byte_count > 0 and self.window.byte_count:
+            self.window.lose_before(self.window.limit_of(byte_count))
             self._detector.drop_before(self.window.expected, now)
             self._settle(now)
 
@@ -440,7 +440,7 @@ class PgmSource:
         return SourceStatistics(
             source=self.id,
             packets=counts.packets,
-            octets=counts.octets,
+            octets=counts.byte_count,
             rate=counts.meter.rate,
             duplicates=counts.duplicates,
             naks=counts.naks,

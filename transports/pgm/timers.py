@@ -215,17 +215,17 @@ class RateMeter:
 
     def __init__(self, now: float) -> None:
         self._since = now
-        self._octets = 0
+        self._byte_count = 0
         self.rate = 0.0
         """Bytes per second; 0.0 until the first interval is complete."""
 
-    def add(self, octets: int, now: float) -> None:
+    def add(self, byte_count: int, now: float) -> None:
         """Count bytes. Call it with 0 from time to time, so that the rate of a silent source falls to zero."""
-        self._octets += octets
+        self._byte_count += byte_count
         elapsed = now - self._since
         if elapsed >= _SPAN:
-            self.rate = self._octets / elapsed
-            self._octets = 0
+            self.rate = self._byte_count / elapsed
+            self._byte_count = 0
             self._since = now
 
 
@@ -251,10 +251,10 @@ class TokenBucket:
         self._then = now
         return self._tokens > 0
 
-    def spend(self, octets: int) -> None:
-        """Remove tokens for `octets`."""
+    def spend(self, byte_count: int) -> None:
+        """Remove tokens for `byte_count`."""
         if self._rate is not None:
-            self._tokens -= octets
+            self._tokens -= byte_count
 
     def ready_at(self) -> float:
         """Return the time at which bytes may be sent again; 0.0 if there is no limit."""

@@ -1,6 +1,6 @@
 """Builds a sender's packets in runs (the hot path), and retains them for repairs.
 
-A packet is `sport dport | 04 00 | checksum | GSI TSDU-length | sequence | trail | offset | stream octets`.
+A packet is `sport dport | 04 00 | checksum | GSI TSDU-length | sequence | trail | offset | stream bytes`.
 Within a run, only the checksum, the sequence and the offset differ, so the other fields are packed and summed once.
 """
 
@@ -39,10 +39,10 @@ class Run(Struct):
 class TransmitWindow:
     """The runs from `trail` to `lead`, limited in bytes and seconds; the newest run is always kept."""
 
-    def __init__(self, first: int, octets: int, seconds: float) -> None:
-        self._limit = octets
+    def __init__(self, first: int, byte_count: int, seconds: float) -> None:
+        self._limit = byte_count
         self._seconds = seconds
-        self.octets = 0
+        self.byte_count = 0
         """Bytes stored now."""
         self._runs: deque[Run] = deque()
         self._firsts: deque[int] = deque()
@@ -55,10 +55,12 @@ class TransmitWindow:
         """Add the run after `lead`, and drop runs beyond the limits."""
         self._runs.append(run)
         self._firsts.append(run.first)
-        self.octets += len(run.data)
+        self.byte_count += len(run.data)
         self.lead = run.first + run.count - 1
         runs = self._runs
-        while len(runs) > 1 and (self.octets > self._limit or runs[0].sent_at + self._seconds < run.sent_at):
+        while len(runs) > 1 and (
+            self.byte_count > self._limit or runs[0].sent_at + self._seconds < run.sent_at
+        ):
             self._drop()
 
     def expire(self, now: float) -> None:
@@ -69,7 +71,7 @@ class TransmitWindow:
     def _drop(self) -> None:
         run = self._runs.popleft()
         self._firsts.popleft()
-        self.octets -= len(run.data)
+        self.byte_count -= len(run.data)
         self.trail = run.first + run.count
 
     def find(self, sequence: int) -> bytes | None:

@@ -39,8 +39,8 @@ MAX_BODY: Final = 65_507
 _READS_PER_TURN: Final = 256
 _MAX_MESSAGES_PER_ITERATION: Final = 4096
 _MAX_CALLS_PER_ITERATION: Final = 64
-_MOST_SEGMENTS: Final = 64
-_LARGEST_CALL: Final = 65_000
+_MAX_SEGMENTS: Final = 64
+_MAX_SEND_SIZE: Final = 65_000
 _HEADERS: Final = 48  # IPv6 and UDP
 
 
@@ -233,8 +233,8 @@ class UdpRadioLink(_UdpLink):
         """Dequeue the first message and any that follow it with the same size."""
         first = encode_datagram(*outbox.popleft())
         run, size = [first], len(first)
-        most = min(_MOST_SEGMENTS, _LARGEST_CALL // size) if size <= self._max_size_in_run else 1
-        while outbox and len(run) < most:
+        limit = min(_MAX_SEGMENTS, _MAX_SEND_SIZE // size) if size <= self._max_size_in_run else 1
+        while outbox and len(run) < limit:
             group, body = outbox[0]
             if 1 + len(group) + len(body) != size:  # type: ignore[arg-type]
                 break

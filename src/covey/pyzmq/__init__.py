@@ -1,4 +1,4 @@
-"""covey as a back end of pyzmq: programs written for pyzmq use covey's sockets instead of libzmq.
+"""covey as a backend of pyzmq: programs written for pyzmq use covey's sockets instead of libzmq.
 
 Set `PYZMQ_BACKEND=covey.pyzmq`, or call `covey.pyzmq.install()` before the first `import zmq`. pyzmq imports the names
 below from here, and builds everything else on them.
@@ -59,11 +59,11 @@ def install(node: object = None) -> None:
     """Make pyzmq use covey in this process and its child processes.
 
     Args:
-        node: the `covey.blocking.Node` whose mesh resolves `mesh://` endpoints; None for the mesh that the
-            environment sets, as for the `covey` command.
+        node: the `covey.blocking.Node` whose mesh resolves `mesh://` endpoints; None for the mesh configured in the
+            environment, as for the `covey` command.
 
     Raises:
-        RuntimeError: pyzmq has been imported with another back end.
+        RuntimeError: pyzmq has been imported with another backend.
     """
     if "zmq" in sys.modules and os.environ.get("PYZMQ_BACKEND") != __name__:
         raise RuntimeError("call covey.pyzmq.install() before the first `import zmq`")

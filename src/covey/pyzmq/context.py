@@ -1,4 +1,4 @@
-"""Contexts: the common state of a program's sockets, with a way to end all of them."""
+"""Contexts: the state shared by a program's sockets, and the means to terminate them all."""
 
 from __future__ import annotations
 
@@ -12,20 +12,20 @@ from zmq.constants import ContextOption
 from zmq.error import ContextTerminated, ZMQError
 
 _numbers = itertools.count(0x1000)
-_MOST_SOCKETS = 65_535
+_SOCKET_LIMIT = 65_535
 _READ_ONLY = (ContextOption.SOCKET_LIMIT, ContextOption.MSG_T_SIZE)
 _IPV6, _BLOCKY = 42, 70
 """Socket options that libzmq also has for contexts."""
 
 
 class ContextSocket(Protocol):
-    """What a context knows of its sockets."""
+    """The interface through which a context sees its sockets."""
 
     def end_context(self) -> None:
-        """Interrupt all waiting calls, as the context ends."""
+        """Interrupt all blocked calls, because the context is terminating."""
 
     def local(self, endpoint: str) -> str:
-        """Return covey's endpoint for an endpoint of the program."""
+        """Translate one of the program's endpoints to covey's."""
 
 
 class ContextState:
@@ -47,7 +47,7 @@ class ContextState:
         self.options = {
             ContextOption.IO_THREADS: io_threads,
             ContextOption.MAX_SOCKETS: 1023,
-            ContextOption.SOCKET_LIMIT: _MOST_SOCKETS,
+            ContextOption.SOCKET_LIMIT: _SOCKET_LIMIT,
             ContextOption.MAX_MSGSZ: 2**31 - 1,
             ContextOption.MSG_T_SIZE: 64,
             _IPV6: 0,
@@ -78,7 +78,7 @@ class ContextState:
             self._changed.notify_all()
 
     def end(self) -> None:
-        """Interrupt all waiting calls, and wait until all sockets are closed."""
+        """Interrupt all blocked calls, and wait until all sockets are closed."""
         self.is_ending = True
         for socket in [*self.sockets]:
             socket.end_context()
@@ -107,7 +107,7 @@ class Context:
 
     @property
     def underlying(self) -> int:
-        """The number of the context, for `Context.shadow`."""
+        """The context's handle, for `Context.shadow`."""
         return self.place.number if self.place is not None else 0
 
     def term(self) -> None:

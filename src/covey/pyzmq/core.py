@@ -49,17 +49,17 @@ _CLASSES = {
 _DONTWAIT, _SNDMORE = int(Flag.DONTWAIT), int(Flag.SNDMORE)  # operations on enums take ten times as long
 _INPROC = "inproc://"
 _PUBLISHERS = (SocketType.PUB, SocketType.XPUB)
-_MEETING = 0.5
-"""Seconds that connecting to `inproc://` may take; libzmq does it at once."""
-_LOOK_AGAIN = 0.01
-"""Seconds between two checks whether tracked messages were sent."""
-_LAST_WAIT = 1.0
-"""Seconds that the end of the program waits for peers that take nothing."""
+_INPROC_CONNECT_TIMEOUT = 0.5
+"""Timeout in seconds for connecting to `inproc://`, which is instantaneous in libzmq."""
+_TRACKER_POLL_INTERVAL = 0.01
+"""Polling interval in seconds for whether tracked messages have been sent."""
+_EXIT_TIMEOUT = 1.0
+"""Seconds to wait at program exit for peers that are not reading."""
 _numbers = itertools.count(0x10000)
 
 
 class Core(BlockingSocket[Any]):
-    """One socket, with the frames of partly sent or received messages.
+    """One socket, with the frames of partially sent or received messages.
 
     Attributes:
         number: identifies the socket, as an address does in C.
@@ -118,7 +118,7 @@ class Core(BlockingSocket[Any]):
         """Send a whole message."""
         self.check()
         if self._is_local and (flags & _DONTWAIT or self.kind in _PUBLISHERS):
-            self.look()  # with `inproc://`, disconnections and subscriptions must have effect at once
+            self.look()  # with `inproc://`, disconnections and subscriptions must take effect immediately
         if self.kind == SocketType.ROUTER and len(frames) == 1:
             if self.socket.router_mandatory:
                 raise ZMQError(errno.EHOSTUNREACH)
@@ -126,12 +126,12 @@ class Core(BlockingSocket[Any]):
         self.send(frames, _seconds(0 if flags & _DONTWAIT else self.send_timeout))
 
     @property
-    def send_patience(self) -> float | None:
-        """Most seconds for which sending may wait; None for no limit."""
+    def send_timeout_seconds(self) -> float | None:
+        """The send timeout in seconds, or None for no limit."""
         return _seconds(self.send_timeout)
 
     def receive_frame(self, flags: int) -> bytes:
-        """Return the next frame, which may be one of several of a message."""
+        """Return the next frame, which may be part of a multipart message."""
         if self.rest:
             return self.rest.popleft()
         frames = self.receive_frames(flags)
@@ -156,7 +156,7 @@ class Core(BlockingSocket[Any]):
 
         async def wait() -> None:
             while self.unsent:  # noqa: ASYNC110 (sockets tell nobody)
-                await asyncio.sleep(_LOOK_AGAIN)
+                await asyncio.sleep(_TRACKER_POLL_INTERVAL)
             event.set()
 
         with self.loop:
@@ -165,7 +165,7 @@ class Core(BlockingSocket[Any]):
 
     @property
     def unsent(self) -> int:
-        """How many messages were accepted, and not yet wholly taken by the kernel."""
+        """Number of messages queued but not yet fully accepted by the kernel."""
         queued: int = self.socket.unsent_count()
         return len(self.gathered) + queued
 
@@ -177,12 +177,12 @@ class Core(BlockingSocket[Any]):
     # -- endpoints ----------------------------------------------------------------------------------------
 
     def local(self, endpoint: str) -> str:
-        """Return covey's endpoint for an endpoint of the program.
+        """Translate one of the program's endpoints to covey's.
 
         `inproc://` becomes a private endpoint in the kernel, as the sockets may belong to different event loops.
         """
         if not endpoint.startswith(_INPROC):
-            return _looked_up(endpoint) if is_replaced and endpoint.startswith("tcp://") else endpoint
+            return _resolve_host(endpoint) if is_replaced and endpoint.startswith("tcp://") else endpoint
         self._is_local = True
         name = hashlib.sha256(endpoint.encode()).hexdigest()[:32]
         return private_endpoint(f"covey-{os.getpid()}-{self.place.number}-{name}")
@@ -207,7 +207,7 @@ class Core(BlockingSocket[Any]):
         before = self.socket.connected_count()
         self.run(lambda: self.socket.connect(self.local(endpoint)))
         if endpoint in self.place.bound:
-            self.loop.wait(lambda: self.socket.connected_count() > before, _MEETING)
+            self.loop.wait(lambda: self.socket.connected_count() > before, _INPROC_CONNECT_TIMEOUT)
         self.last_endpoint = endpoint
 
     def unbind(self, endpoint: str) -> None:
@@ -235,11 +235,13 @@ class Core(BlockingSocket[Any]):
 
     @staticmethod
     def foreign() -> Exception:
-        """Return the error of calls in a forked process."""
-        return ZMQError(errno.ENOTSOCK, "the process that forked this one has this socket; make another one")
+        """Return the error raised by calls in a forked process."""
+        return ZMQError(
+            errno.ENOTSOCK, "this socket belongs to the parent of this forked process; create a new one"
+        )
 
     def end_context(self) -> None:
-        """Interrupt all waiting calls, as the context ends."""
+        """Interrupt all blocked calls, because the context is terminating."""
         if not self.is_closed:
             self.interrupt(ContextTerminated)
 
@@ -249,7 +251,7 @@ class Core(BlockingSocket[Any]):
             return
         self.is_closed = True
         if self.interruption is None:
-            # For other threads that wait for the socket.
+            # Wake other threads that are blocked on the socket.
             self.interruption = partial(ZMQError, errno.ENOTSOCK)
         self.is_streaming = False
         self.received.clear()
@@ -270,8 +272,10 @@ def _properties(peer: PeerProperties) -> dict[str, str]:
     }
 
 
-def _looked_up(endpoint: str) -> str:
-    """Replace a host name by its address. The event loop cannot look it up: gevent's threads wait for this one."""
+def _resolve_host(endpoint: str) -> str:
+    """Resolve a host name to its address here. The event loop cannot, because gevent's threads would wait for this
+    one.
+    """
     address = parse_tcp(endpoint, for_bind=True)
     if address.is_numeric or address.host == "*":
         return endpoint
@@ -285,8 +289,8 @@ def _seconds(milliseconds: int) -> float | None:
     return None if milliseconds < 0 else milliseconds / 1000
 
 
-def _send_rest() -> None:
-    """Wait until everything is sent that may linger: the program ends, perhaps without closing its sockets."""
+def _flush_at_exit() -> None:
+    """At program exit, flush everything that may linger, since the program may not have closed its sockets."""
     sockets = [socket for place in [*ContextState.all.values()] for socket in [*place.sockets]]
     cores = [
         one for one in sockets if isinstance(one, Core) and one.socket.linger and not one.loop.is_foreign
@@ -294,10 +298,10 @@ def _send_rest() -> None:
     least, until = sys.maxsize, 0.0
     while unsent := sum(core.unsent for core in cores):
         if unsent < least:
-            least, until = unsent, monotonic() + _LAST_WAIT
+            least, until = unsent, monotonic() + _EXIT_TIMEOUT
         elif monotonic() > until:
             return
-        sleep(_LOOK_AGAIN)
+        sleep(_TRACKER_POLL_INTERVAL)
 
 
-atexit.register(_send_rest)
+atexit.register(_flush_at_exit)

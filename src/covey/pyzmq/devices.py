@@ -1,4 +1,4 @@
-"""Proxies, which pass messages between two sockets."""
+"""Proxies, which forward messages between two sockets."""
 
 from __future__ import annotations
 
@@ -10,28 +10,28 @@ from .poll import zmq_poll
 
 
 def proxy(frontend: Any, backend: Any, capture: Any = None) -> int:
-    """Pass messages in both directions, with copies to `capture`, until the context ends."""
-    return _pass_on(frontend, backend, capture)
+    """Forward messages in both directions, with copies to `capture`, until the context terminates."""
+    return _forward(frontend, backend, capture)
 
 
 def device(device_type: int, frontend: Any, backend: Any = None) -> int:
-    """Pass messages as `proxy` does, whatever the type; the name of libzmq 2, which pyzmq asked for until 26.3."""
-    return _pass_on(frontend, frontend if backend is None else backend)
+    """Forward messages like `proxy`, ignoring the type. This is the libzmq 2 name, which pyzmq required until 26.3."""
+    return _forward(frontend, frontend if backend is None else backend)
 
 
 def proxy_steerable(frontend: Any, backend: Any, capture: Any = None, control: Any = None) -> int:
-    """Pass messages as `proxy` does; `control` receives the commands PAUSE, RESUME and TERMINATE."""
-    return _pass_on(frontend, backend, capture, control)
+    """Forward messages as `proxy` does; `control` receives the commands PAUSE, RESUME and TERMINATE."""
+    return _forward(frontend, backend, capture, control)
 
 
 def monitored_queue(
     in_socket: Any, out_socket: Any, mon_socket: Any, in_prefix: bytes = b"in", out_prefix: bytes = b"out"
 ) -> int:
-    """Pass messages, with copies to `mon_socket`. The first frame of a copy is the prefix of its direction."""
-    return _pass_on(in_socket, out_socket, mon_socket, prefixes=([bytes(in_prefix)], [bytes(out_prefix)]))
+    """Forward messages, with copies to `mon_socket`. The first frame of a copy is the prefix of its direction."""
+    return _forward(in_socket, out_socket, mon_socket, prefixes=([bytes(in_prefix)], [bytes(out_prefix)]))
 
 
-def _pass_on(
+def _forward(
     front: Any,
     back: Any,
     capture: Any = None,

@@ -45,7 +45,7 @@ class _Translated:
     """Converts covey's errors in its block to pyzmq's."""
 
     def __enter__(self) -> None:
-        """Do nothing."""
+        """Do nothing on entry; errors are translated on exit."""
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None

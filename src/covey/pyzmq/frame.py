@@ -54,7 +54,7 @@ class Frame(bytearray):
             raise TypeError("Str objects not allowed. Only: bytes, buffer interfaces.")
         view = memoryview(b"" if data is None else data)
         if not view.contiguous:
-            raise BufferError("a message is contiguous memory")
+            raise BufferError("a message must be contiguous memory")
         super().__init__(view)
         if not track:
             return

@@ -9,7 +9,7 @@ from covey.security.sodium import public_key_of
 from covey.security.z85 import decode_z85, encode_z85
 
 IPC_PATH_MAX_LEN: Final = 107
-"""Most characters in the path of an `ipc://` endpoint."""
+"""Maximum length of the path in an `ipc://` endpoint."""
 PYZMQ_DRAFT_API: Final = False
 """Whether libzmq's draft socket types are available."""
 

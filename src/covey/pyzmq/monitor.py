@@ -16,9 +16,9 @@ if TYPE_CHECKING:
     from .core import Core
 
 _HEAD = Struct("=HI")
-_MOST_EVENTS = 1000
-"""Most events that wait for a reader."""
-_PATIENCE = 0.2
+_MAX_EVENTS = 1000
+"""Maximum number of events queued for a reader."""
+_LAST_EVENT_TIMEOUT = 0.2
 """Seconds for which the last event waits for a reader."""
 _NUMBERS: Final = {
     events.Bound: Event.LISTENING,
@@ -42,27 +42,27 @@ class Monitor:
         self._wanted = wanted
         self._pair = type(core)(core.place, SocketType.PAIR)
         self._pair.bind(endpoint)
-        self._queue: asyncio.Queue[list[bytes]] = asyncio.Queue(_MOST_EVENTS)
+        self._queue: asyncio.Queue[list[bytes]] = asyncio.Queue(_MAX_EVENTS)
         with self._pair.loop:
             self._sending = self._pair.loop.create_task(self._send())
         self._of[core] = self
-        core.socket.report_to(self._happened)
+        core.socket.report_to(self._on_event)
 
     @classmethod
     def stop(cls, core: Core) -> None:
         """Send the last event, if there is a monitor."""
         monitor = cls._of.pop(core, None)
         if monitor is not None:
-            monitor._tell(Event.MONITOR_STOPPED, 0, "")
+            monitor._report(Event.MONITOR_STOPPED, 0, "")
             monitor._wanted = 0
 
-    def _happened(self, event: events.SocketEvent) -> None:
+    def _on_event(self, event: events.SocketEvent) -> None:
         number = _NUMBERS.get(type(event), 0)
         if number & self._wanted:
             value = round(1000 * event.delay) if isinstance(event, events.Retried) else 0
-            self._tell(number, value, event.endpoint)
+            self._report(number, value, event.endpoint)
 
-    def _tell(self, number: int, value: int, endpoint: str) -> None:
+    def _report(self, number: int, value: int, endpoint: str) -> None:
         message = [_HEAD.pack(number, value), endpoint.encode()]
         self._pair.loop.call_soon_threadsafe(self._put, message)
 
@@ -76,7 +76,7 @@ class Monitor:
             message = await self._queue.get()
             number, _ = _HEAD.unpack(message[0])
             try:
-                async with asyncio.timeout(_PATIENCE if number == Event.MONITOR_STOPPED else None):
+                async with asyncio.timeout(_LAST_EVENT_TIMEOUT if number == Event.MONITOR_STOPPED else None):
                     await self._pair.socket.send_multipart(message)
             except (TimeoutError, CoveyError):
                 break

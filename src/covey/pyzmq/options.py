@@ -1,4 +1,4 @@
-"""Options of sockets: libzmq's numbers and units, for covey's sockets."""
+"""Maps libzmq's socket option numbers and units to covey's options."""
 
 from __future__ import annotations
 

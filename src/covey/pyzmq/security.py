@@ -85,7 +85,7 @@ class Credentials:
         return with_authenticator(Null(), self._decide) if socket.zap_domain else Null()
 
     async def _decide(self, request: AuthenticationRequest) -> AuthenticationReply:
-        """Ask the ZAP handler of the context; without one, accept every peer."""
+        """Consult the context's ZAP handler; without one, accept every peer."""
         handler = self._place.bound.get(ZAP_ENDPOINT)
         if handler is None:
             return AuthenticationReply(200)
@@ -112,6 +112,6 @@ def _key_text(key: bytes) -> bytes:
     if len(key) == _KEY_SIZE:
         return encode_z85(key).encode()
     if len(key.rstrip(b"\0")) != _TEXT_SIZE:
-        raise ValueError("a key has 32 octets or 40 characters")
+        raise ValueError("a key has 32 bytes or 40 characters")
     decode_z85(key.rstrip(b"\0"))
     return key.rstrip(b"\0")

@@ -31,27 +31,27 @@ def add_shortcuts(sock: Any) -> None:
     """Add fast versions of its class's methods to a socket."""
     kind = type(sock)
     if kind.send is zmq.Socket.send:
-        sock.__dict__["send"] = _short_send(sock)
+        sock.__dict__["send"] = _fast_send(sock)
         if kind.send_multipart is zmq.Socket.send_multipart:
-            sock.__dict__["send_multipart"] = _short_send_multipart(sock)
+            sock.__dict__["send_multipart"] = _fast_send_multipart(sock)
     asynchronous = sys.modules.get("zmq.asyncio")
     if asynchronous is not None and kind is getattr(asynchronous, "Socket", None):
         sock.__dict__["send"] = _async_send(sock)
         sock.__dict__["recv"] = _async_recv(sock)
     if kind.recv is zmq.Socket.recv:
-        sock.__dict__["recv"] = _short_recv(sock)
+        sock.__dict__["recv"] = _fast_recv(sock)
         if kind.recv_multipart is zmq.Socket.recv_multipart:
-            sock.__dict__["recv_multipart"] = _short_recv_multipart(sock)
+            sock.__dict__["recv_multipart"] = _fast_recv_multipart(sock)
 
 
 def _alive(owner: ref[Any]) -> Any:
     sock = owner()
     if sock is None:
-        raise ZMQError(ENOTSOCK, "the socket was closed, because nothing refers to it any more")
+        raise ZMQError(ENOTSOCK, "the socket was closed, because it is no longer referenced")
     return sock
 
 
-def _short_send(sock: Any) -> Any:
+def _fast_send(sock: Any) -> Any:
     core, gathered, usual, owner = sock.core, sock.core.gathered, type(sock).send, ref(sock)
     append = gathered.append
 
@@ -72,7 +72,7 @@ def _short_send(sock: Any) -> Any:
                 return None
             if len(data) <= LARGE:
                 with translated:
-                    return core.put(data, core.send_patience)
+                    return core.put(data, core.send_timeout_seconds)
         is_whole = type(data) is bytes and not (flags or core.parts)
         if core.takes_turns and is_whole and core.exchange_send(data):
             return None
@@ -81,7 +81,7 @@ def _short_send(sock: Any) -> Any:
     return send
 
 
-def _short_recv(sock: Any) -> Any:
+def _fast_recv(sock: Any) -> Any:
     received, rest, usual, owner = sock.core.received, sock.core.rest, type(sock).recv, ref(sock)
     core, takes_turns = sock.core, sock.core.takes_turns
 
@@ -110,7 +110,7 @@ def _short_recv(sock: Any) -> Any:
     return recv
 
 
-def _short_send_multipart(sock: Any) -> Any:
+def _fast_send_multipart(sock: Any) -> Any:
     core, usual, owner = sock.core, type(sock).send_multipart, ref(sock)
 
     def send_multipart(
@@ -128,7 +128,7 @@ def _short_send_multipart(sock: Any) -> Any:
     return send_multipart
 
 
-def _short_recv_multipart(sock: Any) -> Any:
+def _fast_recv_multipart(sock: Any) -> Any:
     core, usual, owner = sock.core, type(sock).recv_multipart, ref(sock)
 
     def recv_multipart(flags: int = 0, copy: bool = True, track: bool = False) -> Any:

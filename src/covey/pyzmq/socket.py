@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 
 class Socket:
-    """A new socket, or another object for an existing one."""
+    """A new socket, or a shadow of an existing one."""
 
     context: Context | None = None
     copy_threshold: int = 0
@@ -58,7 +58,7 @@ class Socket:
 
     @property
     def underlying(self) -> int:
-        """The number of the socket, for `Socket.shadow`."""
+        """The socket's handle, for `Socket.shadow`."""
         return self.core.number
 
     @property

@@ -1,1 +1,1 @@
-"""Differences between operating systems. Other code asks for features here, never for the system's name."""
+"""Abstracts the differences between operating systems. Other code tests for features here, never for the OS name."""

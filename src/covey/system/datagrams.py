@@ -1,7 +1,7 @@
-"""Differences between systems in datagrams and multicast groups.
+"""Portable datagram and multicast operations.
 
-Linux sends and receives many datagrams in one system call (UDP_SEGMENT, UDP_GRO), reports which addresses refused a
-datagram, and when a datagram arrived. On other systems, these functions handle single datagrams or return "unknown".
+Linux sends and receives many datagrams in one system call (UDP_SEGMENT, UDP_GRO), and reports which addresses rejected
+a datagram and when a datagram arrived. On other systems, these functions handle single datagrams or return "unknown".
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ SPARE_LOOPBACK: Final = "" if sys.platform == "darwin" else "127.0.0.2"
 UNSUPPORTED: Final = frozenset((errno.EINVAL, errno.EIO, errno.ENOPROTOOPT, errno.EMSGSIZE, errno.EOPNOTSUPP))
 """Errors of `send_run` that mean that it is not supported."""
 
-# Constants of Linux that Python lacks
+# Linux constants that Python lacks
 _SOL_UDP: Final = 17
 _UDP_SEGMENT: Final = 103
 _UDP_GRO: Final = 104
@@ -48,14 +48,14 @@ _NO_FRAGMENTS: Final = {
     "win32": ((socket.IPPROTO_IPV6, 14, 1), (socket.IPPROTO_IP, 14, 1)),
 }.get(sys.platform, ())
 """IP_MTU_DISCOVER with IP_PMTUDISC_PROBE, or IP_DONTFRAG: level, option and value."""
-_LARGEST: Final = 65_535
+_MAX_DATAGRAM_SIZE: Final = 65_535
 _SEGMENT: Final = struct.Struct("@H")
 _RUN_SIZE: Final = struct.Struct("@i")
 _ANCILLARY: Final = 64
-"""Bytes for one number with its header."""
+"""Size of the ancillary buffer for one integer and its header."""
 _STAMP: Final = struct.Struct("@ll")
-_OLDEST: Final = 0.25
-_LEAST_BUFFER: Final = 64 * 1024
+_MAX_AGE: Final = 0.25
+_MIN_BUFFER_SIZE: Final = 64 * 1024
 
 
 def enable_runs(sock: socket.socket) -> bool:
@@ -64,15 +64,15 @@ def enable_runs(sock: socket.socket) -> bool:
 
 
 def receive(sock: socket.socket) -> tuple[bytes, int, Any]:
-    """Return (datagrams, bytes of each or 0 for a single one, the sender's address as Python has it).
+    """Return (data, segment size or 0 for a single datagram, the sender's socket address).
 
     Raises:
         OSError: no datagram is waiting, or the socket failed.
     """
     if sys.platform == "win32" or not _IS_LINUX:
-        data, where = sock.recvfrom(_LARGEST)
+        data, where = sock.recvfrom(_MAX_DATAGRAM_SIZE)
         return data, 0, where
-    data, ancillary, _, where = sock.recvmsg(_LARGEST, _ANCILLARY)
+    data, ancillary, _, where = sock.recvmsg(_MAX_DATAGRAM_SIZE, _ANCILLARY)
     for level, kind, value in ancillary:
         if level == _SOL_UDP and kind == _UDP_GRO and len(value) >= _RUN_SIZE.size:
             return data, _RUN_SIZE.unpack_from(value)[0], where
@@ -83,17 +83,17 @@ def send_run(sock: socket.socket, data: bytes, size: int) -> None:
     """Send datagrams of `size` bytes each on a connected socket; the last one may be shorter.
 
     Raises:
-        OSError: if its number is in `UNSUPPORTED`, send the datagrams one by one.
+        OSError: if its errno is in `UNSUPPORTED`, send the datagrams one by one.
     """
     if sys.platform == "win32":
         raise OSError(errno.EOPNOTSUPP, "this system sends one datagram at a time")
     sock.sendmsg([data], [(_SOL_UDP, _UDP_SEGMENT, _SEGMENT.pack(size))])
 
 
-def age_of_last(sock: socket.socket) -> float:
-    """Return how many seconds ago the last datagram that was read had arrived, at most 0.25; 0.0 if unknown.
+def last_datagram_age(sock: socket.socket) -> float:
+    """Return how many seconds ago the last datagram that was read arrived, at most 0.25; 0.0 if unknown.
 
-    The kernel records arrival times from the first call on.
+    The kernel starts recording arrival times at the first call.
     """
     if sys.platform == "win32" or not _IS_LINUX:
         return 0.0
@@ -104,11 +104,11 @@ def age_of_last(sock: socket.socket) -> float:
     except OSError:
         return 0.0
     age: float = time.time() - seconds - nanoseconds / 1e9
-    return min(max(age, 0.0), _OLDEST)
+    return min(max(age, 0.0), _MAX_AGE)
 
 
-def keep_refusals(sock: socket.socket) -> None:
-    """Make the system record the addresses that refuse datagrams.
+def enable_error_queue(sock: socket.socket) -> None:
+    """Have the OS queue ICMP errors for datagrams that their destination rejects.
 
     From then on `receive_refusal` must be called whenever the socket is readable.
     """
@@ -119,7 +119,7 @@ def keep_refusals(sock: socket.socket) -> None:
 
 
 def receive_refusal(sock: socket.socket) -> Any:
-    """Return the next address that refused a datagram, as Python has it; None if there are no more."""
+    """Return the next socket address that rejected a datagram, or None if there are no more."""
     if sys.platform == "win32" or not hasattr(socket, "MSG_ERRQUEUE"):
         return None
     try:
@@ -128,27 +128,27 @@ def receive_refusal(sock: socket.socket) -> Any:
         return None
 
 
-def allow_large_datagrams(sock: socket.socket, size: int = _LARGEST) -> None:
-    """Let a socket send datagrams of up to `size` octets: macOS' default buffer refuses more than 9216."""
+def allow_large_datagrams(sock: socket.socket, size: int = _MAX_DATAGRAM_SIZE) -> None:
+    """Let a socket send datagrams of up to `size` bytes: macOS' default buffer refuses more than 9216."""
     size = max(size, sock.getsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF))
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, size)
 
 
 def forbid_fragments(sock: socket.socket) -> None:
-    """Make the system refuse datagrams that do not fit into a packet; Linux then ignores known limits of the path."""
+    """Make the system refuse datagrams that do not fit in a packet; Linux then ignores the cached path MTU."""
     for level, option, value in _NO_FRAGMENTS:
         if sock.family == socket.AF_INET6 or level == socket.IPPROTO_IP:
             _try_option(sock, level, option, value)
 
 
 def allow_fragments(sock: socket.socket) -> None:
-    """Make Linux split IPv4 datagrams that do not fit into a packet, as other systems do by default."""
+    """Make Linux fragment IPv4 datagrams that do not fit in a packet, as other systems do by default."""
     if _IS_LINUX:
         _try_option(sock, socket.IPPROTO_IP, _IP_MTU_DISCOVER, 0)
 
 
 def path_mtu(sock: socket.socket) -> int:
-    """Return the largest packet on the path of a connected socket, as reported by the system; 0 if unknown."""
+    """Return the path MTU of a connected socket, as reported by the system; 0 if unknown."""
     is_ipv6 = sock.family == socket.AF_INET6
     try:
         where = (socket.IPPROTO_IPV6, _IPV6_MTU) if is_ipv6 else (socket.IPPROTO_IP, _IP_MTU)
@@ -168,8 +168,8 @@ def set_receive_buffer(sock: socket.socket, size: int) -> None:
     """Make the system buffer up to `size` unread bytes, or as many as it allows."""
     if _IS_LINUX and _try_option(sock, socket.SOL_SOCKET, _SO_RCVBUFFORCE, size):
         return
-    while not _try_option(sock, socket.SOL_SOCKET, socket.SO_RCVBUF, size) and size > _LEAST_BUFFER:
-        size //= 2  # macOS refuses sizes that are too large, others reduce them
+    while not _try_option(sock, socket.SOL_SOCKET, socket.SO_RCVBUF, size) and size > _MIN_BUFFER_SIZE:
+        size //= 2  # macOS refuses sizes that are too large, other systems clamp them
 
 
 def join_group(sock: socket.socket, group: str, interface: str, index: int) -> None:
@@ -179,10 +179,10 @@ def join_group(sock: socket.socket, group: str, interface: str, index: int) -> N
         sock: a socket of the group's address family.
         group: the group's numeric address.
         interface: an address of the interface. For IPv4, systems other than Linux find the interface by it.
-        index: the interface's number. All systems find the interface by it for IPv6, and Linux for IPv4.
+        index: the interface index. All systems find the interface by it for IPv6, and Linux for IPv4.
 
     Raises:
-        OSError: the system refuses.
+        OSError: joining the group failed.
     """
     if sock.family == socket.AF_INET6:
         request = socket.inet_pton(socket.AF_INET6, group) + struct.pack("@i", index)
@@ -197,7 +197,7 @@ def join_group(sock: socket.socket, group: str, interface: str, index: int) -> N
             _try_option(sock, socket.IPPROTO_IP, _IP_MULTICAST_ALL, 0)
 
 
-def send_groups_by(sock: socket.socket, interface: str, index: int) -> None:
+def set_multicast_interface(sock: socket.socket, interface: str, index: int) -> None:
     """Make a socket send to groups through one interface, given as in `join_group`."""
     if sock.family == socket.AF_INET6:
         sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_MULTICAST_IF, index)

@@ -1,4 +1,4 @@
-"""Names of files for texts that users chose, such as names of meshes."""
+"""Derives file names from user-chosen strings, such as mesh names."""
 
 from __future__ import annotations
 
@@ -13,10 +13,10 @@ _DEVICE = re.compile(r"(con|prn|aux|nul|conin\$|conout\$|(com|lpt)[0-9¹²³])(\
 
 
 def file_name(text: str) -> str:
-    """Return a text as a file's name, with `_` in place of what this system does not allow there."""
+    """Turn a string into a file name, replacing characters that this OS forbids with `_`."""
     if not IS_WINDOWS:
         return text.replace("/", "_")
     name = _FORBIDDEN.sub("_", text)
-    if name.endswith((".", " ")):  # Windows leaves these out
+    if name.endswith((".", " ")):  # Windows strips these
         name = name[:-1] + "_"
     return f"_{name}" if _DEVICE.match(name) else name

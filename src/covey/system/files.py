@@ -1,4 +1,4 @@
-"""Differences between systems in files: permissions, replacing and locking."""
+"""Portable file operations: permissions, atomic replacement and locking."""
 
 from __future__ import annotations
 
@@ -20,17 +20,17 @@ _log = logging.getLogger(__name__)
 _NOT_WRITABLE = (errno.EACCES, errno.EPERM, errno.EROFS)
 _OTHERS = 0o077
 _EXECUTABLE = 0o111
-_REPLACE_PATIENCE = 2.0
-"""Seconds to wait on Windows while another program has the file open that is to be replaced."""
+_REPLACE_TIMEOUT = 2.0
+"""Seconds to keep retrying on Windows while another program has the target file open."""
 
 
 def replace_file(source: str, target: str) -> None:
-    """Replace a file by another in one step.
+    """Atomically replace one file with another.
 
     Raises:
-        OSError: the system refuses. On Windows, another program may have the file open.
+        OSError: the rename failed. On Windows, another program may have the file open.
     """
-    give_up = time.monotonic() + _REPLACE_PATIENCE
+    give_up = time.monotonic() + _REPLACE_TIMEOUT
     while True:
         try:
             os.replace(source, target)
@@ -42,12 +42,12 @@ def replace_file(source: str, target: str) -> None:
 
 
 def sync_file(descriptor: int) -> None:
-    """Write what is in an open file to its disk, so that a power cut does not take it."""
+    """Flush an open file to disk, so that it survives a power failure."""
     if sys.platform == "darwin":
         from fcntl import F_FULLFSYNC, fcntl
 
-        with contextlib.suppress(OSError):  # not every file system has it
-            fcntl(descriptor, F_FULLFSYNC)  # after `fsync`, the disk may still hold data back there
+        with contextlib.suppress(OSError):  # not every file system supports it
+            fcntl(descriptor, F_FULLFSYNC)  # after `fsync` there, data may still be in the disk's cache
             return
     os.fsync(descriptor)
 
@@ -59,9 +59,9 @@ def _write_first(descriptor: int, parts: Sequence[bytes | memoryview], position:
 
 
 write_at: Callable[[int, Sequence[Any], int], int] = getattr(os, "pwritev", _write_first)
-"""Write parts to an open file from a position on, and return the number of bytes written."""
+"""Write parts to an open file starting at an offset, and return the number of bytes written."""
 BINARY: int = getattr(os, "O_BINARY", 0)
-"""Flag of `os.open` with which Windows does not convert line ends."""
+"""Flag of `os.open` that stops Windows from converting line endings."""
 
 
 @contextlib.contextmanager
@@ -90,7 +90,7 @@ def locked(folder: str) -> Iterator[None]:
 
 
 def _lock(descriptor: int) -> None:
-    """Wait for the lock; go on without it if the file system has no locks."""
+    """Wait for the lock; continue without it if the file system has no locks."""
     if sys.platform == "win32":
         import msvcrt
 
@@ -118,10 +118,10 @@ def warn_unchecked(path: str) -> None:
 
 
 def check_new_secret(name: str, descriptor: int) -> None:
-    """Refuse a place for a secret where every file can be read by others, such as a drive of Windows in WSL.
+    """Refuse to store a secret where every file is readable by others, such as a Windows drive in WSL.
 
     Raises:
-        KeyFileError: the new file, which was made for its owner alone, is not.
+        KeyFileError: the new file is readable by others although it was created owner-only.
     """
     if sys.platform != "win32" and os.fstat(descriptor).st_mode & _OTHERS:
         raise KeyFileError(
@@ -134,8 +134,8 @@ def check_secret(name: str, status: os.stat_result, descriptor: int, *, is_known
     """Refuse a secret that other users can read or own, and suggest a solution. Does nothing on Windows.
 
     Args:
-        name: the file's name.
-        status: the file's status.
+        name: the path shown in error messages.
+        status: the result of `os.fstat`.
         descriptor: the open file.
         is_known: whether the file is certainly a secret.
 
@@ -152,14 +152,16 @@ def check_secret(name: str, status: os.stat_result, descriptor: int, *, is_known
         )
     if status.st_mode & _OTHERS and not _is_mounted(status, is_read_only=is_read_only):
         if is_read_only:
-            mending = "it is mounted read-only, so set its mode where that is configured: 0400 or 0440"
+            remedy = "it is mounted read-only, so set its mode where that is configured: 0400 or 0440"
         elif is_known and os.geteuid() in (0, status.st_uid):
-            mending = f"fix it with: {in_shell('chmod', '600', name)}"
-            if status.st_mode & _EXECUTABLE:  # as all files have where the file system stores no permissions
-                mending += f"; if that changes nothing, {_copy_advice(name)}"
+            remedy = f"fix it with: {in_shell('chmod', '600', name)}"
+            if (
+                status.st_mode & _EXECUTABLE
+            ):  # the mode that all files have on a file system without permissions
+                remedy += f"; if that changes nothing, {_copy_advice(name)}"
         else:
-            mending = _copy_advice(name)
-        raise KeyFileError(name, f"other users can read this secret; {mending}")
+            remedy = _copy_advice(name)
+        raise KeyFileError(name, f"other users can read this secret; {remedy}")
     if not is_read_only and not stat.S_ISFIFO(status.st_mode):
         for folder, reason in _open_folders(name):
             _log.warning("%s: other users can replace this secret: %s %s", name, in_shell(folder), reason)
@@ -181,7 +183,7 @@ def _copy_advice(name: str) -> str:
 
 
 def why_changeable(path: str, *, folders: bool = True) -> str:
-    """Return which other users can change or replace a file or directory, and how to fix that; empty if none can.
+    """Explain how other users could change or replace a file or directory, and how to fix it. Empty if they cannot.
 
     Like OpenSSH, it checks owners and modes, with `folders` also of all parent folders. Always empty on Windows.
 
@@ -251,16 +253,16 @@ def in_shell(*words: str) -> str:
 
 
 def _in_quotes(word: str) -> str:
-    """Return a word as programs on Windows read it, in quotes if one of the shells there needs them."""
+    """Quote an argument for Windows programs, if either Windows shell requires it."""
     if re.fullmatch(r"[\w./\\:@+-]+", word):
         return word
     import subprocess
 
-    # It quotes words with blanks alone, so this gives the word one, and takes it away again.
+    # It quotes only arguments that contain a space, so add one and remove it afterwards.
     return subprocess.list2cmdline([" " + word]).replace(" ", "", 1)
 
 
 def _is_open_to_others(status: os.stat_result) -> bool:
-    """Whether other users can write there. A group with the owner's number counts as the owner."""
+    """Whether other users can write there. A group with the owner's id counts as the owner."""
     is_shared = status.st_mode & stat.S_IWGRP and status.st_gid != status.st_uid
     return bool(status.st_mode & stat.S_IWOTH or is_shared)

@@ -1,4 +1,4 @@
-"""What is known of a network interface, in Linux's terms."""
+"""Describes a network interface, in Linux's terms."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ class Interface(Value):
     kind: str = ""
     """`bridge`, `veth`, `tun` ...; empty for hardware, and if it was not looked up."""
     part_of: str = ""
-    """`bridge`, `bond` or `team` if it is a port of one, which then receives its packets."""
+    """`bridge`, `bond` or `team` if it is a member of one, which then receives its packets."""
     ports: tuple[str, ...] = ()
     """Names of the interfaces that are part of it."""
     label: str = ""
@@ -111,11 +111,11 @@ class Interface(Value):
 
     @property
     def network(self) -> IPv4Network:
-        """The network that the address lies in (IPv4)."""
+        """The network that contains the address (IPv4)."""
         return _network(self.address, self.prefix_length)
 
     def reaches(self, address: str) -> bool:
-        """Whether an IPv4 address lies in this (IPv4) network."""
+        """Whether an IPv4 address is in this (IPv4) network."""
         return IPv4Address(address) in self.network
 
     @property

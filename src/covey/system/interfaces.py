@@ -1,6 +1,6 @@
 """The network interfaces of this machine, one row per address, in Linux's terms.
 
-Linux says what each interface is. On macOS and Windows, parts of that are derived from names and addresses.
+Linux reports each interface's type. On macOS and Windows, parts of that are derived from names and addresses.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ def list_interfaces() -> list[Interface]:
     """Return every interface of this host (on Linux of this network namespace), IPv4 addresses first.
 
     Raises:
-        OSError: the system does not tell.
+        OSError: the system cannot list its interfaces.
     """
     if sys.platform == "win32":
         from .windows_interfaces import list_adapters
@@ -41,9 +41,9 @@ def list_interfaces() -> list[Interface]:
 
 
 def zone_of(index: int) -> str:
-    """Return how link-local addresses name the interface with this number: by its name, `fe80::1%eth0`.
+    """Return the zone that link-local addresses use for an interface index: its name, as in `fe80::1%eth0`.
 
-    On Windows by its number, since the calls that read addresses there know other names than people do.
+    On Windows it is the index, because address parsing there does not accept the names that users see.
     """
     try:
         return str(index) if sys.platform == "win32" else socket.if_indextoname(index)
@@ -52,7 +52,7 @@ def zone_of(index: int) -> str:
 
 
 def zone_number(zone: str) -> int:
-    """Return the number of the interface that a link-local address names. Raises OSError: there is none."""
+    """Return the index of the interface that a link-local zone names. Raises OSError if there is none."""
     if zone.isdecimal():
         return int(zone)
     try:
@@ -90,6 +90,6 @@ def _interface(name: str, index: int, family: int, address: str, prefix_length: 
 
 
 def _prefix_length(netmask: str) -> int:
-    """Return the length of `255.255.255.0` or `ffff:ffff:ffff:ffff::/64`."""
+    """Return the prefix length of `255.255.255.0` or `ffff:ffff:ffff:ffff::/64`."""
     mask, _, length = netmask.partition("/")
     return int(length) if length else int(ip_address(mask or "255.255.255.255")).bit_count()

@@ -1,4 +1,4 @@
-"""Reading single keys, without waiting for Enter, while the program has the terminal."""
+"""Reads single keystrokes, without waiting for Enter, while the program owns the terminal."""
 
 from __future__ import annotations
 
@@ -13,22 +13,24 @@ from typing import Any
 
 from .terminal import is_in_foreground
 
-_LOOK_EVERY = 0.05
-"""Seconds between two checks for keys on Windows, which cannot report them."""
+_KEY_POLL_INTERVAL = 0.05
+"""Polling interval in seconds on Windows, which cannot signal key presses."""
 _WINDOWS_KEYS = {38: "\x1b[A", 40: "\x1b[B", 33: "\x1b[5~", 34: "\x1b[6~", 36: "\x1b[H", 35: "\x1b[F"}
-"""The codes of other terminals for arrows up and down, page up and down, home and end, by Windows' numbers of keys."""
-_RETURN_EVERY = 0.25
-"""Seconds between two checks whether a job in the background has come back; shells do not always send a signal."""
+"""Maps Windows key codes to the escape sequences for up, down, page up, page down, home and end."""
+_FOREGROUND_POLL_INTERVAL = 0.25
+"""Polling interval in seconds for whether a background job is in the foreground again. Shells do not always signal
+it.
+"""
 
 
 @contextmanager
 def typed_keys(press: Callable[[str], None], use_screen: Callable[[bool], object]) -> Iterator[None]:
-    """Pass typed keys on during the block, whenever the program is in the foreground.
+    """Report keystrokes during the block, whenever the program is in the foreground.
 
     Args:
         press: called with typed characters, or with the escape sequences of other keys.
         use_screen: called with True when the program gets the terminal, also when it comes back from the background,
-            and with False before it leaves it to others.
+            and with False before it releases it.
     """
     terminal = _Terminal(press, use_screen)
     terminal.look()
@@ -44,7 +46,7 @@ if sys.platform == "win32":
     from ctypes import wintypes
 
     class _Event(ctypes.Structure):
-        """An event of the console; `msvcrt` would not tell the letter à from the begin of another key's code."""
+        """A console input event. `msvcrt` cannot distinguish the letter à from the start of another key's code."""
 
         _fields_ = (
             ("kind", wintypes.WORD),
@@ -57,10 +59,10 @@ if sys.platform == "win32":
         )
 
     _KEY_EVENT = 1
-    _MOST_EVENTS = 128
+    _MAX_EVENTS = 128
 
     class _Terminal:
-        """The console. There are no jobs in the background."""
+        """The Windows console, which has no background jobs."""
 
         def __init__(self, press: Callable[[str], None], use_screen: Callable[[bool], object]) -> None:
             self._press = press
@@ -69,23 +71,23 @@ if sys.platform == "win32":
             self._timer = self._loop.call_later(0, lambda: None)
 
         def look(self) -> None:
-            """Begin to use it."""
+            """Take over the console."""
             self._use_screen(True)
             if sys.stdin.isatty():
                 self._read(wintypes.HANDLE(msvcrt.get_osfhandle(sys.stdin.fileno())))
 
         def close(self) -> None:
-            """Stop using it."""
+            """Release the console."""
             self._timer.cancel()
             self._use_screen(False)
 
         def _read(self, console: wintypes.HANDLE) -> None:
-            system, count, events = ctypes.windll.kernel32, wintypes.DWORD(), (_Event * _MOST_EVENTS)()
-            if system.PeekConsoleInputW(console, events, _MOST_EVENTS, ctypes.byref(count)) and count:
+            system, count, events = ctypes.windll.kernel32, wintypes.DWORD(), (_Event * _MAX_EVENTS)()
+            if system.PeekConsoleInputW(console, events, _MAX_EVENTS, ctypes.byref(count)) and count:
                 system.ReadConsoleInputW(console, events, count, ctypes.byref(count))
                 pressed = [one for one in events[: count.value] if one.kind == _KEY_EVENT and one.is_down]
                 self._press("".join(one.times * _text_of(one.key, one.letter) for one in pressed))
-            self._timer = self._loop.call_later(_LOOK_EVERY, self._read, console)
+            self._timer = self._loop.call_later(_KEY_POLL_INTERVAL, self._read, console)
 
     def _text_of(key: int, letter: str) -> str:
         return _WINDOWS_KEYS.get(key, "") if letter == "\0" else letter
@@ -110,9 +112,9 @@ else:
             self._loop.add_signal_handler(signal.SIGCONT, self._continue)
 
         def look(self) -> None:
-            """Begin to use it, or look again later if another job has it."""
+            """Take over the terminal, or check again later if another job has it."""
             if not is_in_foreground(self._screen):
-                self._timer = self._loop.call_later(_RETURN_EVERY, self.look)
+                self._timer = self._loop.call_later(_FOREGROUND_POLL_INTERVAL, self.look)
                 return
             self._is_ours = True
             self._loop.add_signal_handler(signal.SIGTSTP, self._suspend)
@@ -123,13 +125,15 @@ else:
             self._use_screen(True)
 
         def close(self) -> None:
-            """Stop using it."""
+            """Release the terminal."""
             self._timer.cancel()
             self._leave()
             self._loop.remove_signal_handler(signal.SIGCONT)
 
         def _leave(self) -> None:
-            """Restore its screen and settings. In the background, the settings are the shell's, and stay."""
+            """Restore the terminal's screen and settings. In the background, the settings belong to the shell and are
+            left alone.
+            """
             if not self._is_ours:
                 return
             self._is_ours = False
@@ -142,14 +146,15 @@ else:
                         termios.tcsetattr(self._keyboard, termios.TCSADRAIN, self._settings)
 
         def _suspend(self) -> None:
-            """Leave it to the shell on Ctrl-Z, and stop."""
+            """On Ctrl-Z, release the terminal to the shell and stop."""
             self._leave()
             os.kill(os.getpid(), signal.SIGTSTP)
-            # Some programs cannot be stopped, others may run on for a moment: the terminal must not be taken at once.
-            self._timer = self._loop.call_later(_RETURN_EVERY, self.look)
+            # Some programs cannot be stopped and others keep running briefly, so do not retake the terminal
+            # immediately.
+            self._timer = self._loop.call_later(_FOREGROUND_POLL_INTERVAL, self.look)
 
         def _continue(self) -> None:
-            """See who has it after the program was stopped."""
+            """Check who owns the terminal after the program was stopped."""
             self._timer.cancel()
             self._leave()
             self.look()

@@ -1,4 +1,4 @@
-"""What this process uses of its machine, and may use."""
+"""This process's resource usage and limits."""
 
 from __future__ import annotations
 
@@ -6,26 +6,27 @@ import sys
 from contextlib import suppress
 from typing import Final
 
-_MOST_FILES: Final = 10_240 if sys.platform == "darwin" else 65_536
-"""Open files to ask for. macOS allows no more (OPEN_MAX), even where its hard limit is infinite. Some programs that
-covey starts close every number up to the limit, which takes minutes where it is a billion."""
+_MAX_FILES: Final = 10_240 if sys.platform == "darwin" else 65_536
+"""The open-file limit to request. macOS allows no more (OPEN_MAX), even where its hard limit is infinite. Some programs
+that covey starts close every descriptor up to the limit, which takes minutes where it is a billion.
+"""
 
 
 def allow_many_files() -> None:
-    """Raise the limit on open files, where it is low and the system lets this process: macOS begins with 256."""
+    """Raise the open-file limit if it is low and the OS allows it. The default on macOS is 256."""
     if sys.platform == "win32":
         return  # this system has no such limit
     import resource
 
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    wanted = _MOST_FILES if hard == resource.RLIM_INFINITY else min(hard, _MOST_FILES)
+    wanted = _MAX_FILES if hard == resource.RLIM_INFINITY else min(hard, _MAX_FILES)
     if soft != resource.RLIM_INFINITY and soft < wanted:
         with suppress(OSError, ValueError):  # a sandbox may forbid it
             resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
 
 
 def resident_memory() -> int:
-    """Return how many octets of this process are in memory; on macOS, how many were at most."""
+    """Return this process's resident memory in bytes, or its peak on macOS."""
     if sys.platform == "win32":
         return _working_set()
     import resource
@@ -45,11 +46,11 @@ def _working_set() -> int:
     import ctypes
 
     class Counters(ctypes.Structure):
-        _fields_ = (("size", ctypes.c_uint32), ("faults", ctypes.c_uint32), ("octets", ctypes.c_size_t * 8))
+        _fields_ = (("size", ctypes.c_uint32), ("faults", ctypes.c_uint32), ("sizes", ctypes.c_size_t * 8))
 
     counters = Counters(ctypes.sizeof(Counters))
     this_process = ctypes.c_void_p(-1)
     ask = ctypes.windll.kernel32.K32GetProcessMemoryInfo
     if not ask(this_process, ctypes.byref(counters), counters.size):
         raise ctypes.WinError()
-    return int(counters.octets[1])
+    return int(counters.sizes[1])

@@ -1,4 +1,4 @@
-"""What Linux says of its network interfaces: over netlink, or to any IP socket in a sandbox that forbids netlink."""
+"""Lists Linux network interfaces over netlink, or through ioctls in a sandbox that forbids netlink."""
 
 from __future__ import annotations
 
@@ -17,9 +17,9 @@ from .netlink import RTM_GETADDR, RTM_GETLINK, attributes, dump
 assert sys.platform != "win32"
 
 _LINK_HEAD = Struct("=2xHiH6x")
-"""Hardware type, interface number and flags (ifinfomsg, rtnetlink(7))."""
+"""Hardware type, interface index and flags (ifinfomsg, rtnetlink(7))."""
 _ADDRESS_HEAD = Struct("=BB2xI")
-"""Family, prefix length and the interface's number (ifaddrmsg)."""
+"""Family, prefix length and interface index (ifaddrmsg)."""
 _IFLA_NAME, _IFLA_MASTER, _IFLA_LINKINFO, _IFLA_INFO_KIND, _IFLA_INFO_SLAVE_KIND = 3, 10, 18, 1, 4
 _IFA_ADDRESS, _IFA_LOCAL, _IFA_LABEL = 1, 2, 3
 _PLAIN = 2
@@ -27,44 +27,47 @@ _PLAIN = 2
 
 _SIOCGIFCONF, _SIOCGIFFLAGS, _SIOCGIFNETMASK, _SIOCGIFHWADDR = 0x8912, 0x8913, 0x891B, 0x8927
 _NAME, _FIRST, _ADDRESS = 16, slice(16, 18), slice(20, 24)
-"""Length of the name with which a request begins (`struct ifreq`, netdevice(7)), and where its answer has a number or
-an IPv4 address."""
+"""Length of the name at the start of a request (`struct ifreq`, netdevice(7)), and the offsets of a number and an IPv4
+address in the response.
+"""
 _REQUEST = calcsize("@16sLLHBBB0L")
-"""Octets of a request; the longest answer is a `struct ifmap`."""
+"""Size of a request in bytes. The longest response is a `struct ifmap`."""
 _LIST = Struct("@iP")
 """Length and address of a list of requests (`struct ifconf`)."""
-_MOST_LISTED = 4096
+_MAX_LISTED = 4096
 _IPV6_ADDRESSES = "/proc/net/if_inet6"
 
 
 def list_links() -> list[Interface]:
     """Return every interface of this network namespace, IPv4 addresses first."""
     try:
-        return _ask_netlink()
+        return _query_netlink()
     except (OSError, ProtocolError):
-        return sorted(_ask_sockets(), key=lambda row: (row.index, row.family))
+        return sorted(_query_ioctls(), key=lambda row: (row.index, row.family))
 
 
-def _ask_netlink() -> list[Interface]:
+def _query_netlink() -> list[Interface]:
     addresses: dict[int, list[tuple[int, str, int, str]]] = {}
     for body in dump(RTM_GETADDR):
         family, prefix, index = _ADDRESS_HEAD.unpack_from(body)
         if family in (socket.AF_INET, socket.AF_INET6):
-            said = attributes(body[_ADDRESS_HEAD.size :])
-            address = socket.inet_ntop(family, said.get(_IFA_LOCAL) or said[_IFA_ADDRESS])
+            response = attributes(body[_ADDRESS_HEAD.size :])
+            address = socket.inet_ntop(family, response.get(_IFA_LOCAL) or response[_IFA_ADDRESS])
             version = 4 if family == socket.AF_INET else 6
-            addresses.setdefault(index, []).append((version, address, prefix, _text(said, _IFA_LABEL)))
+            addresses.setdefault(index, []).append((version, address, prefix, _text(response, _IFA_LABEL)))
     links = {}
     for body in dump(RTM_GETLINK):
         hardware, index, flags = _LINK_HEAD.unpack_from(body)
         links[index] = hardware, flags, attributes(body[_LINK_HEAD.size :])
-    names = {index: _text(said, _IFLA_NAME) for index, (_, _, said) in links.items()}
+    names = {index: _text(response, _IFLA_NAME) for index, (_, _, response) in links.items()}
     ports: dict[int, list[str]] = {}
-    for index, (_, _, said) in links.items():
-        ports.setdefault(int.from_bytes(said.get(_IFLA_MASTER, b""), sys.byteorder), []).append(names[index])
+    for index, (_, _, response) in links.items():
+        ports.setdefault(int.from_bytes(response.get(_IFLA_MASTER, b""), sys.byteorder), []).append(
+            names[index]
+        )
     rows = []
-    for index, (hardware, flags, said) in links.items():
-        about = attributes(said.get(_IFLA_LINKINFO, b"")) if len(links) > _PLAIN else {}
+    for index, (hardware, flags, response) in links.items():
+        about = attributes(response.get(_IFLA_LINKINFO, b"")) if len(links) > _PLAIN else {}
         for version, address, prefix, label in sorted(addresses.get(index, [(4, "", 0, "")]), key=_family):
             rows.append(
                 Interface(
@@ -88,13 +91,13 @@ def _family(row: tuple[int, str, int, str]) -> int:
     return row[0]
 
 
-def _text(said: dict[int, bytes], kind: int) -> str:
-    return said.get(kind, b"").rstrip(b"\0").decode("ascii", "replace")
+def _text(response: dict[int, bytes], kind: int) -> str:
+    return response.get(kind, b"").rstrip(b"\0").decode("ascii", "replace")
 
 
-def _ask_sockets() -> Iterator[Interface]:
+def _query_ioctls() -> Iterator[Interface]:
     """Yield the addresses of all interfaces, without their kinds."""
-    buffer = array.array("B", bytes(_MOST_LISTED * _REQUEST))
+    buffer = array.array("B", bytes(_MAX_LISTED * _REQUEST))
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
         listed = fcntl.ioctl(sock, _SIOCGIFCONF, _LIST.pack(len(buffer), buffer.buffer_info()[0]))
         for at in range(0, _LIST.unpack(listed)[0], _REQUEST):
@@ -104,8 +107,8 @@ def _ask_sockets() -> Iterator[Interface]:
             mask = int.from_bytes(fcntl.ioctl(sock, _SIOCGIFNETMASK, request)[_ADDRESS])
             yield _interface(sock, label, 4, address, mask.bit_count())
         for line in _ipv6_addresses():
-            octets, _, prefix_length, _, _, name = line.split()
-            address = socket.inet_ntop(socket.AF_INET6, bytes.fromhex(octets))
+            raw, _, prefix_length, _, _, name = line.split()
+            address = socket.inet_ntop(socket.AF_INET6, bytes.fromhex(raw))
             yield _interface(sock, name, 6, address, int(prefix_length, 16))
 
 
@@ -118,13 +121,13 @@ def _ipv6_addresses() -> list[str]:
 
 
 def _interface(sock: socket.socket, label: str, family: int, address: str, prefix_length: int) -> Interface:
-    """Return an interface with what any socket is told of it."""
+    """Return an interface with the details that ioctls on any socket provide."""
     name = label.partition(":")[0]
     request = name.encode().ljust(_REQUEST, b"\0")
     flags = int.from_bytes(fcntl.ioctl(sock, _SIOCGIFFLAGS, request)[_FIRST], sys.byteorder)
     try:
         hardware = int.from_bytes(fcntl.ioctl(sock, _SIOCGIFHWADDR, request)[_FIRST], sys.byteorder)
-    except OSError:  # Android tells no program
+    except OSError:  # Android hides this from all programs
         hardware = Hardware.ETHERNET
     index = socket.if_nametoindex(name)
     return Interface(name, index, flags, hardware, family, address, prefix_length, label=label)

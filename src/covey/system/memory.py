@@ -1,4 +1,4 @@
-"""Memory that two programs on one machine share without a file; only on Linux."""
+"""Anonymous shared memory between two local processes (Linux only)."""
 
 from __future__ import annotations
 
@@ -8,10 +8,10 @@ import sys
 
 
 def create_memory(size: int) -> int:
-    """Return the descriptor of new memory, whose size is fixed.
+    """Create fixed-size shared memory and return its descriptor.
 
     Raises:
-        OSError: the system has no such memory, or refuses.
+        OSError: anonymous shared memory is unsupported or cannot be created.
     """
     if sys.platform != "linux":
         raise OSError(errno.ENOSYS, "this system cannot share memory without a file")

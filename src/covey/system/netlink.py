@@ -1,8 +1,8 @@
-"""The messages of Linux's netlink, by which the kernel describes interfaces, routes and TIPC.
+"""Linux netlink messages, with which the kernel describes interfaces, routes and TIPC.
 
 ::
 
-    message                                   attribute, padded to 4 octets
+    message                                   attribute, padded to 4 bytes
     0  length (with this header)   u32        0  length (with this header)  u16
     4  family, or 2 error, 3 done  u16        2  type, 0x8000 nested        u16
     6  flags                       u16        4  value
@@ -40,32 +40,34 @@ _GROUPS = 0x1 | 0x10 | 0x100
 _AF_BRIDGE = 7
 _CHANGES = (RTM_NEWLINK, RTM_DELLINK, RTM_NEWADDR, RTM_DELADDR)
 LONGEST = 65_536
-"""Octets; the kernel's datagrams are shorter."""
-_QUESTION = Struct("=IHHII16x")
+"""Receive buffer size in bytes; the kernel's datagrams are shorter."""
+_REQUEST = Struct("=IHHII16x")
 
 _logger = logging.getLogger(__name__)
 
 
 def attributes(data: bytes) -> dict[int, bytes]:
-    """Return the attributes in a message or an attribute, the last of each type. Raises ProtocolError: a bad length."""
+    """Return the attributes in a message or an attribute, the last of each type. Raises ProtocolError if a length is
+    invalid.
+    """
     found: dict[int, bytes] = {}
     offset = 0
     while offset + ATTRIBUTE.size <= len(data):
         length, kind = ATTRIBUTE.unpack_from(data, offset)
         if length < ATTRIBUTE.size or offset + length > len(data):
-            raise ProtocolError(f"a netlink attribute of {length} octets at {offset} of {len(data)}")
+            raise ProtocolError(f"a netlink attribute of {length} bytes at {offset} of {len(data)}")
         found[kind & _TYPE_MASK] = data[offset + ATTRIBUTE.size : offset + length]
         offset += length + 3 & ~3
     return found
 
 
 def messages(data: bytes) -> Iterator[tuple[int, bytes]]:
-    """Yield type and body of each message in a datagram. Raises ProtocolError: a bad length."""
+    """Yield type and body of each message in a datagram. Raises ProtocolError if a length is invalid."""
     offset = 0
     while offset + HEADER.size <= len(data):
         length, kind, *_ = HEADER.unpack_from(data, offset)
         if length < HEADER.size or offset + length > len(data):
-            raise ProtocolError(f"a netlink message of {length} octets at {offset} of {len(data)}")
+            raise ProtocolError(f"a netlink message of {length} bytes at {offset} of {len(data)}")
         yield kind, data[offset + HEADER.size : offset + length]
         offset += length + 3 & ~3
 
@@ -81,7 +83,7 @@ def tells_of_change(data: bytes) -> bool:
 
 
 def subscribe() -> socket.socket:
-    """Return a socket that receives notifications. Raises OSError: the system does not support or permit it."""
+    """Return a socket that receives notifications. Raises OSError if the system does not support or permit it."""
     kernel = _open()
     try:
         kernel.bind((0, _GROUPS))
@@ -91,19 +93,19 @@ def subscribe() -> socket.socket:
     return kernel
 
 
-def dump(question: int) -> list[bytes]:
-    """Return the links or addresses of this network namespace, as message bodies of the kernel.
+def dump(request_type: int) -> list[bytes]:
+    """Return the links or addresses of this network namespace, as raw message bodies.
 
     Args:
-        question: `RTM_GETLINK` or `RTM_GETADDR`.
+        request_type: `RTM_GETLINK` or `RTM_GETADDR`.
 
     Raises:
-        OSError: the kernel refuses.
-        ProtocolError: an answer that cannot be read.
+        OSError: the request failed.
+        ProtocolError: the response is malformed.
     """
     found: list[bytes] = []
     with _open() as kernel:
-        kernel.sendto(_QUESTION.pack(_QUESTION.size, question, NLM_F_REQUEST | NLM_F_DUMP, 1, 0), (0, 0))
+        kernel.sendto(_REQUEST.pack(_REQUEST.size, request_type, NLM_F_REQUEST | NLM_F_DUMP, 1, 0), (0, 0))
         while True:
             for kind, body in messages(kernel.recv(LONGEST)):
                 if kind == NLMSG_ERROR:

@@ -21,13 +21,13 @@ if TYPE_CHECKING:
 Ts = TypeVarTuple("Ts")
 _Call = tuple[Callable[..., object], tuple[Any, ...], Context]
 _Calls = dict[int, _Call]
-"""Callbacks by socket number."""
+"""Callbacks by file descriptor."""
 
 _ATTRIBUTE = "_covey_socket_watcher"
-_MOST_SOCKETS = 500
-"""Most sockets for one `select`; Python's limit on Windows is 512."""
+_MAX_SOCKETS = 500
+"""Maximum number of sockets per `select`; Python's limit on Windows is 512."""
 _PAUSE = 0.01
-"""Seconds to wait for each part of the sockets if there are more."""
+"""Timeout in seconds for each chunk of sockets if there are more than that."""
 
 
 class SocketWatcher(Protocol):
@@ -63,7 +63,8 @@ def socket_watcher(loop: asyncio.AbstractEventLoop) -> SocketWatcher:
 class _ThreadWatcher:
     """Runs a thread that waits with `select` while there are sockets to watch.
 
-    The thread receives the sockets from the loop's thread, reports which are ready, and waits until all callbacks ran.
+    The thread receives the sockets from the loop's thread, reports which are ready, and waits until all callbacks have
+    run.
     """
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
@@ -130,15 +131,15 @@ class _Thread:
     """Waits for sockets; used by the loop's thread.
 
     Attributes:
-        is_waiting: whether it waits for the latest set of sockets and was not woken.
+        is_waiting: whether it is waiting on the latest set of sockets and has not been woken.
     """
 
     def __init__(self, loop: asyncio.AbstractEventLoop, report: Callable[..., None]) -> None:
         self._loop = loop
         self._report = report
         self._work: SimpleQueue[tuple[_Calls, _Calls] | None] = SimpleQueue()
-        self._bell, self._ear = socket.socketpair()
-        self._bell.setblocking(False)
+        self._wake_writer, self._wake_reader = socket.socketpair()
+        self._wake_writer.setblocking(False)
         self.is_waiting = False
         threading.Thread(target=self._run, name="covey waits for sockets", daemon=True).start()
 
@@ -151,20 +152,20 @@ class _Thread:
         """End the current wait."""
         if self.is_waiting:
             self.is_waiting = False
-            self._bell.send(b"\0")
+            self._wake_writer.send(b"\0")
 
     def end(self) -> None:
         """End the thread; it makes no more reports."""
         self._work.put(None)
-        self._bell.close()
+        self._wake_writer.close()
 
     def _run(self) -> None:
-        with self._ear:
+        with self._wake_reader:
             while work := self._work.get():
                 readers, writers = work
-                readable, writable, closed = _wait(self._ear, list(readers), list(writers))
-                if self._ear in readable:
-                    self._ear.recv(1)
+                readable, writable, closed = _wait(self._wake_reader, list(readers), list(writers))
+                if self._wake_reader in readable:
+                    self._wake_reader.recv(1)
                 try:
                     self._loop.call_soon_threadsafe(
                         self._report, self, _chosen(readers, readable), _chosen(writers, writable), closed
@@ -177,7 +178,7 @@ def _wait(
     ear: socket.socket, readers: list[int], writers: list[int]
 ) -> tuple[list[Any], list[int], set[int]]:
     """Return the readable, the writable and the closed sockets."""
-    parts = 1 + max(len(readers), len(writers)) // _MOST_SOCKETS
+    parts = 1 + max(len(readers), len(writers)) // _MAX_SOCKETS
     while True:
         for part in range(parts):
             reading: list[Any] = [ear, *readers[part::parts]]

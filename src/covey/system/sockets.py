@@ -1,4 +1,4 @@
-"""Options and calls of sockets that differ between systems or are missing on some."""
+"""Socket options and calls that differ between systems or are missing on some."""
 
 from __future__ import annotations
 
@@ -17,18 +17,19 @@ _EXCLUSIVE: Final[int] = getattr(socket, "SO_EXCLUSIVEADDRUSE", socket.SO_REUSEA
 _KEEPIDLE: Final = "TCP_KEEPIDLE" if hasattr(socket, "TCP_KEEPIDLE") else "TCP_KEEPALIVE"  # macOS
 _SO_NWRITE: Final = 0x1024
 """macOS: number of bytes in the send buffer."""
-_SILENCE_LIMITS: Final = {"darwin": (0x80, 1000), "win32": (5, 1000)}
+_USER_TIMEOUT_OPTIONS: Final = {"darwin": (0x80, 1000), "win32": (5, 1000)}
 """TCP_RXT_CONNDROPTIME and TCP_MAXRT, with their unit in milliseconds."""
-_WINE_LACKS_IT: Final = 10042
+_WSAENOPROTOOPT: Final = 10042
 """WSAENOPROTOOPT; Windows has TCP_MAXRT."""
 _IP_BOUND_IF: Final = {socket.AF_INET: (socket.IPPROTO_IP, 25), socket.AF_INET6: (socket.IPPROTO_IPV6, 125)}
-"""macOS: the option that binds a socket to an interface by number."""
+"""macOS: the option that binds a socket to an interface by index."""
 _INFO: Final = struct.Struct("=3xB20xI28xI")
-"""Fields of Linux's `tcp_info`: probes of a closed window, unacknowledged segments, and milliseconds since the last
-acknowledgement."""
+"""Fields of Linux's `tcp_info`: zero-window probes, unacknowledged segments, and milliseconds since the last
+acknowledgement.
+"""
 _FIRST_FREE: Final = 1024
-_PATIENCE: Final = 1000
-_MOST_JOINED: Final = 256 * 1024
+_ACK_TIMEOUT_MS: Final = 1000
+_MAX_JOINED_BYTES: Final = 256 * 1024
 
 COUNTS_UNACKNOWLEDGED: Final = sys.platform != "win32"
 """Whether `unacknowledged` returns the real number."""
@@ -53,8 +54,8 @@ def bind_port(sock: socket.socket, address: tuple[Any, ...]) -> None:
     """Bind a socket to an address and port.
 
     Raises:
-        OSError: with the number EADDRINUSE and a readable reason, the port is taken. Windows calls many such ports
-            forbidden, like those that it reserves; elsewhere, only ports below 1024 need a permission.
+        OSError: the port is in use (errno EADDRINUSE, with a readable reason). Windows reports many such ports as
+            forbidden, like those that it reserves. Elsewhere, only ports below 1024 need a privilege.
     """
     try:
         sock.bind(address)
@@ -93,12 +94,12 @@ def keep_alive(sock: socket.socket, *, count: int = -1, idle: int = -1, interval
 
 def limit_silence(sock: socket.socket, milliseconds: int) -> None:
     """Make the system close a TCP connection if sent data stays unacknowledged for this time."""
-    if sys.platform in _SILENCE_LIMITS:
-        option, unit = _SILENCE_LIMITS[sys.platform]
+    if sys.platform in _USER_TIMEOUT_OPTIONS:
+        option, unit = _USER_TIMEOUT_OPTIONS[sys.platform]
         try:
             sock.setsockopt(socket.IPPROTO_TCP, option, -(-milliseconds // unit))
         except OSError as error:
-            if error.errno != _WINE_LACKS_IT:
+            if error.errno != _WSAENOPROTOOPT:
                 raise
     else:
         set_option(sock, socket.IPPROTO_TCP, "TCP_USER_TIMEOUT", milliseconds)
@@ -132,8 +133,8 @@ def _send_joined(sock: socket.socket, buffers: Sequence[Buffer]) -> int:
     """Send the first bytes of several buffers."""
     joined = bytearray()
     for buffer in buffers:
-        joined += memoryview(buffer)[: _MOST_JOINED - len(joined)]
-        if len(joined) == _MOST_JOINED:
+        joined += memoryview(buffer)[: _MAX_JOINED_BYTES - len(joined)]
+        if len(joined) == _MAX_JOINED_BYTES:
             break
     return sock.send(joined)
 
@@ -143,9 +144,9 @@ send_buffers: Callable[[socket.socket, Sequence[Any]], int] = getattr(socket.soc
 
 
 def unacknowledged(sock: socket.socket) -> int:
-    """Return the number of bytes that the other machine has not acknowledged; 1 if the system does not count them."""
+    """Return the number of bytes that the remote host has not acknowledged; 1 if the system does not count them."""
     if sock.family not in (socket.AF_INET, socket.AF_INET6):
-        return 0  # a Unix socket delivers to the peer at once
+        return 0  # a Unix socket delivers to the peer immediately
     try:
         if sys.platform == "darwin":
             return sock.getsockopt(socket.SOL_SOCKET, _SO_NWRITE)
@@ -168,4 +169,4 @@ def is_unheard(sock: socket.socket) -> bool:
         probes, segments, silence = _INFO.unpack(info)
     except (OSError, struct.error):
         return True
-    return bool(probes or segments) and silence >= _PATIENCE
+    return bool(probes or segments) and silence >= _ACK_TIMEOUT_MS

@@ -1,4 +1,4 @@
-"""Differences between systems in terminals: their encoding, jobs in the background, and closed windows."""
+"""Portable terminal handling: encodings, background jobs and closed windows."""
 
 from __future__ import annotations
 
@@ -10,18 +10,18 @@ from io import RawIOBase
 from typing import Any, TextIO
 
 _CLOSED = (2, 5, 6)
-"""Windows' numbers of the events that end a console: its window is closed, the user logs off, the system shuts down."""
-_LONGEST_END = 10.0
-"""Seconds; Windows ends a program five seconds after its console was closed."""
+"""The Windows event codes that end a console: its window is closed, the user logs off, the system shuts down."""
+_MAX_SHUTDOWN_TIME = 10.0
+"""Maximum wait in seconds. Windows kills a program five seconds after its console is closed."""
 _handlers: list[object] = []
-"""What Windows may call as long as the program runs."""
+"""Keeps the handlers alive, since Windows may call them for as long as the program runs."""
 
 
 def unbuffered(stream: TextIO) -> RawIOBase:
-    """Return the lowest layer of a standard stream, which takes and gives bytes.
+    """Return the lowest layer of a standard stream, which reads and writes bytes.
 
     On Windows it converts UTF-8 for the console, where `os.read` and `os.write` use the console's code page. It has no
-    lock: the interpreter waits for those of buffers when it exits.
+    lock, unlike the buffered layers, whose locks the interpreter waits for at exit.
     """
     buffer: Any = stream.buffer
     layer: RawIOBase = getattr(buffer, "raw", buffer)
@@ -34,7 +34,7 @@ def is_in_foreground(stream: TextIO) -> bool:
         return True
     try:
         return os.tcgetpgrp(stream.fileno()) == os.getpgrp()
-    except OSError:  # it is no terminal, or one without jobs
+    except OSError:  # it is not a terminal, or has no job control
         return True
 
 
@@ -50,7 +50,7 @@ def when_closed(close: Callable[[], object]) -> None:
             if event not in _CLOSED:
                 return 0
             close()
-            time.sleep(_LONGEST_END)  # Windows ends the program as soon as this returns
+            time.sleep(_MAX_SHUTDOWN_TIME)  # Windows ends the program as soon as this returns
             return 1
 
         _handlers.append(ctypes.WINFUNCTYPE(ctypes.c_int, ctypes.c_uint)(handle))

@@ -1,4 +1,4 @@
-"""Unix sockets: Python on Windows has none, and only Linux has names for them that are not files."""
+"""Unix sockets: Python on Windows has none, and only Linux has abstract names."""
 
 from __future__ import annotations
 
@@ -16,10 +16,12 @@ from .sockets import open_socket
 HAS_UNIX_SOCKETS: Final = hasattr(socket, "AF_UNIX")
 HAS_ABSTRACT_NAMES: Final = sys.platform == "linux"
 """Whether a name may begin with NUL. Such a name has no file and disappears with its socket."""
-TELLS_BUSY_LISTENERS: Final = sys.platform == "linux"
-"""Whether a listener with a full queue is told from none; both refuse connections elsewhere."""
-LONGEST_PATH: Final = 107 if sys.platform == "linux" else 103
-"""Most bytes of a name; `sun_path` has one more."""
+DETECTS_BUSY_LISTENERS: Final = sys.platform == "linux"
+"""Whether a listener with a full backlog can be distinguished from no listener. On other systems, both refuse
+connections.
+"""
+MAX_PATH_LENGTH: Final = 107 if sys.platform == "linux" else 103
+"""Maximum length of a name in bytes; `sun_path` has one more."""
 
 _CREDENTIALS: Final = struct.Struct("@3i")
 """Linux's `struct ucred`: process, user, group."""
@@ -45,7 +47,7 @@ def private_name(name: str) -> str | bytes:
     """Return the address for a socket that is only meant for other covey programs on this machine."""
     if HAS_ABSTRACT_NAMES:
         return b"\0" + name.encode()
-    import tempfile  # takes long to load
+    import tempfile  # slow to import
 
     return os.path.join(tempfile.gettempdir(), name)
 

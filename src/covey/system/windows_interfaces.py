@@ -1,6 +1,6 @@
-"""What Windows says of its network interfaces (GetAdaptersAddresses, iphlpapi.h).
+"""Lists Windows network interfaces (GetAdaptersAddresses, iphlpapi.h).
 
-netifaces knows them by the adapters' identifiers alone, not by the names that Windows shows to people.
+netifaces knows only the adapters' identifiers, not the names that Windows shows to users.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from typing import Any
 from .interface import Flag, Hardware, Interface
 
 _SKIP = 0x2 | 0x4 | 0x8
-"""Flags for no anycast and multicast addresses, and no name servers."""
+"""Flags that omit anycast addresses, multicast addresses and name servers."""
 _INCLUDE_GATEWAYS = 0x80
 _TOO_SMALL, _NOTHING = 111, 232
 """ERROR_BUFFER_OVERFLOW, ERROR_NO_DATA."""
@@ -40,7 +40,7 @@ _UP = 1
 _HARDWARE = {23: Hardware.PPP, 24: Hardware.LOOPBACK, 131: Hardware.TUNNEL}
 """By interface type (IF_TYPE_*); the others are treated as Ethernet."""
 _TUNNEL = re.compile(r"tunnel|\btap\b|\bvpn\b|wintun|zerotier|anyconnect|\bwan miniport", re.I)
-"""What the names or descriptions of tunnels contain; many claim to be Ethernet."""
+"""Substrings in the names or descriptions of tunnels, many of which claim to be Ethernet."""
 _NEIGHBOURS = "Wi-Fi Direct"
 """Part of the description of links to nearby devices, which only the system itself uses."""
 
@@ -48,7 +48,7 @@ _NEIGHBOURS = "Wi-Fi Direct"
 class _SocketAddress(Structure):
     """`SOCKET_ADDRESS`."""
 
-    _fields_ = (("octets", c_void_p), ("length", c_int))
+    _fields_ = (("raw", c_void_p), ("length", c_int))
 
 
 class _Address(Structure):
@@ -98,7 +98,7 @@ _Adapter._fields_ = [
 def list_adapters() -> list[Interface]:
     """Return every address of this host with its interface, IPv4 addresses first."""
     data, size = create_string_buffer(_FIRST_SIZE), c_uint32(_FIRST_SIZE)
-    while (error := _ask(data, size)) == _TOO_SMALL:
+    while (error := _query_adapters(data, size)) == _TOO_SMALL:
         data = create_string_buffer(size.value)
     if error == _NOTHING:
         return []
@@ -112,7 +112,7 @@ def list_adapters() -> list[Interface]:
     return rows
 
 
-def _ask(data: Any, size: c_uint32) -> int:
+def _query_adapters(data: Any, size: c_uint32) -> int:
     if sys.platform != "win32":
         raise OSError("not Windows")
     import ctypes
@@ -146,9 +146,9 @@ def _rows(adapter: Any) -> list[Interface]:
 def _addresses(entry: Any) -> Iterator[tuple[int, str, int]]:
     """Yield version, address and prefix length."""
     while entry:
-        octets = string_at(entry.contents.where.octets, entry.contents.where.length)
-        if int.from_bytes(octets[:2], "little") == AF_INET:
-            yield 4, inet_ntop(AF_INET, octets[4:8]), entry.contents.prefix_length
+        raw = string_at(entry.contents.where.raw, entry.contents.where.length)
+        if int.from_bytes(raw[:2], "little") == AF_INET:
+            yield 4, inet_ntop(AF_INET, raw[4:8]), entry.contents.prefix_length
         else:
-            yield 6, inet_ntop(AF_INET6, octets[8:24]), entry.contents.prefix_length
+            yield 6, inet_ntop(AF_INET6, raw[8:24]), entry.contents.prefix_length
         entry = entry.contents.next

@@ -58,9 +58,9 @@ def test_bulk_sums_match_individual_sums(data: bytes, size: int) -> None:
 
 
 @pytest.mark.parametrize("size", SIZES)
-@pytest.mark.parametrize("octet", [0, 1, 0x7F, 0xFF])
-def test_no_carry_is_lost_with_equal_bytes(size: int, octet: int) -> None:
-    check(bytes((octet,)) * (size * 3 + 1), size, 3)
+@pytest.mark.parametrize("byte", [0, 1, 0x7F, 0xFF])
+def test_no_carry_is_lost_with_equal_bytes(size: int, byte: int) -> None:
+    check(bytes((byte,)) * (size * 3 + 1), size, 3)
 
 
 @given(

@@ -21,7 +21,7 @@ def pack(messages: list[Message], capacity: int = CAPACITY, limit: int = 10 * CA
     packer = Packer()
     packer.put(messages)
     result: list[Tsdu] = []
-    while packer.octets:
+    while packer.byte_count:
         stretch = packer.take(limit)
         result += [
             (offset, bytes(stretch.data[index * capacity : (index + 1) * capacity]))
@@ -106,17 +106,17 @@ def test_mixed_traffic_around_equal_runs_is_kept_in_order() -> None:
 def test_the_queue_counts_its_bytes() -> None:
     packer = Packer()
     packer.put([b"abc", [b"a", bytes(254)], b""])
-    assert packer.octets == 5 + 3 + 264 + 2
+    assert packer.byte_count == 5 + 3 + 264 + 2
     packer.put([bytes(32)] * 9)
-    assert packer.octets == 274 + 9 * 34
+    assert packer.byte_count == 274 + 9 * 34
     taken = packer.take(100)
-    assert packer.octets == 274 + 9 * 34 - len(taken.data)
+    assert packer.byte_count == 274 + 9 * 34 - len(taken.data)
 
 
 def test_a_long_queue_is_not_kept_after_it_was_sent() -> None:
     packer = Packer()
     packer.put([bytes(32)] * 20_000)
-    while packer.octets:
+    while packer.byte_count:
         packer.take(CAPACITY)
     assert len(packer) == 0
 

@@ -439,7 +439,7 @@ def test_a_trail_beyond_the_lead_is_ignored() -> None:
 @pytest.mark.parametrize(
     "tsdu",
     [b"\0", b"", b"\x05\x00\x02\x00a", b"\0\0\0\0", b"\0\0" + b"\xff" + b"\xff" * 8 + b"\0"],
-    ids=["one octet", "none", "offset past the end", "length zero", "endless message"],
+    ids=["one byte", "none", "offset past the end", "length zero", "endless message"],
 )
 def test_packets_that_crash_debians_subscriber_are_harmless(tsdu: bytes) -> None:
     bench = Bench()
@@ -601,7 +601,7 @@ def steps(bench: Bench, packet: bytes) -> int:
 
 
 FORGERIES = {
-    "one octet": Data(1, 0, b"\0"),
+    "one byte": Data(1, 0, b"\0"),
     "offset past the end": Data(1, 0, b"\x05\x00\x02\x00a"),
     "offset of all ones": Data(1, 0, b"\xff\xfe\x02\x00a"),
     "fragment without end": Data(1, 0, b"\0\0\x02\0a", (Fragment(1, 0, 2**32 - 1).to_option(),)),

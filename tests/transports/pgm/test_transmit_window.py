@@ -35,7 +35,7 @@ def test_bytes_are_bounded() -> None:
     window = TransmitWindow(0, 80, 10.0)
     for first in range(0, 100, 5):
         window.append(run(first, 5))
-        assert window.octets <= 80
+        assert window.byte_count <= 80
     assert (window.trail, window.lead) == (90, 99)
 
 
@@ -46,7 +46,7 @@ def test_time_is_bounded() -> None:
     window.append(run(4, 2, 11.0))
     assert window.trail == 2
     window.expire(30.0)
-    assert (window.trail, window.lead, window.octets) == (6, 5, 0)
+    assert (window.trail, window.lead, window.byte_count) == (6, 5, 0)
 
 
 def test_the_newest_run_always_stays() -> None:
