@@ -327,7 +327,12 @@ def monotonic():
         push.send(b"late")
     return clock()
 module.monotonic = monotonic
-print(pull.recv())
+while module.monotonic is monotonic:  # on a busy machine, the first stream may have ended already
+    if core.is_streaming:
+        time.sleep(0.01)
+    else:
+        push.send(b"")
+print(next(filter(None, iter(pull.recv, None))))
 context.destroy()
 """
     assert _run(_STREAM + program) == "b'late'"
