@@ -65,7 +65,7 @@ every_medium = pytest.mark.parametrize("medium", [by_mdns, by_gossip, by_etcd])
 
 
 @every_medium
-def test_a_member_speaks_for_itself_alone(medium: Medium) -> None:
+def test_a_member_speaks_only_for_itself(medium: Medium) -> None:
     said = announcement(BOB)
     heard = medium(sealer(BOB), KNOWN, said, 7)
     assert (heard.uuid, heard.public_key, heard.sequence) == (said.uuid, BOB.public_bytes, 7)
@@ -91,7 +91,7 @@ def test_an_unverifiable_record_triggers_a_connection_and_consumes_no_sequence(m
     assert (heard.uuid, heard.sequence) == (announcement(BOB).uuid, 1)
 
 
-def test_in_a_store_nobody_says_goodbye_for_another_or_outdoes_what_it_will_say() -> None:
+def test_a_member_cannot_forge_a_goodbye_or_a_higher_sequence_for_another_in_a_store() -> None:
     said = announcement(BOB)
     codec = _records(sealer(BOB), 7)
     key = codec.key_of(said)

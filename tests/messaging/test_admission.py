@@ -124,7 +124,7 @@ class Closable:
     def close(self) -> None: ...
 
 
-def test_the_greediest_source_gives_way_its_oldest_first() -> None:
+def test_the_oldest_handshake_of_the_largest_source_is_evicted() -> None:
     half_open = HalfOpen(4)
     link = cast("StreamLink", Closable())
     pipes = [cast("Pipe", object()) for _ in range(6)]
@@ -155,7 +155,7 @@ async def guarded(
         yield router, ("127.0.0.1", int(endpoint.rpartition(":")[2]))
 
 
-async def test_who_fails_too_often_is_closed_at_accept_and_that_is_told(
+async def test_a_source_that_fails_too_often_is_closed_on_accept_and_reported(
     guarded: tuple[Router, tuple[str, int]], caplog: pytest.LogCaptureFixture
 ) -> None:
     """The first announces a frame larger than any handshake command, and is closed without waiting for it."""
@@ -203,7 +203,7 @@ async def test_a_socket_without_authentication_counts_no_failures(monkeypatch: p
 
 
 @pytest.mark.integration
-async def test_honest_clients_of_one_address_may_come_at_once_and_come_again(
+async def test_honest_clients_sharing_an_address_may_connect_and_reconnect_together(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Far more clients than the failure limit connect and later reconnect, and none is refused."""

@@ -127,7 +127,7 @@ def test_unexpected_errors_show_their_origin_but_no_secret(
     assert "self.secret_bytes" in crash_report(caught.value)
 
 
-def test_a_handshake_that_fails_shows_no_lasting_secret_and_no_password() -> None:
+def test_a_failed_handshake_shows_no_long_term_secret_or_password() -> None:
     keys, psk = CurveKeys.generate(), bytes(range(32))
     server = CurveServer(keys).new_mechanism({})
     with pytest.raises(CoveyError) as caught:

@@ -20,7 +20,9 @@ from covey.security.trust.pinned import Pinned
 from tests.conftest import missing
 
 
-def test_a_secret_that_others_can_replace_is_told(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_a_secret_that_others_can_replace_is_reported(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
     folder = tmp_path / "a folder"
     folder.mkdir()
     Secret.generate().save(folder / "s")
@@ -35,7 +37,7 @@ def test_a_secret_that_others_can_replace_is_told(tmp_path: Path, caplog: pytest
     assert len(caplog.records) == 2
 
 
-def test_a_directory_into_which_others_can_write_pins_nobody(tmp_path: Path) -> None:
+def test_a_pin_directory_writable_by_others_is_refused(tmp_path: Path) -> None:
     keys = CurveKeys.generate()
     for name in ("one", "two"):
         CurveKeys.generate().save(tmp_path / name)
@@ -108,7 +110,7 @@ def test_files_of_other_users_are_refused(tmp_path: Path, monkeypatch: pytest.Mo
     Secret.load(tmp_path / "s")
 
 
-def test_a_directory_of_pins_whose_folder_others_can_write_pins_nobody(tmp_path: Path) -> None:
+def test_a_pin_directory_with_a_parent_writable_by_others_is_refused(tmp_path: Path) -> None:
     (tmp_path / "shared" / "pins").mkdir(parents=True)
     (tmp_path / "shared").chmod(0o777)
     with pytest.raises(OptionError, match=f"chmod go-w {tmp_path}/shared"):

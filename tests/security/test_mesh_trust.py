@@ -60,7 +60,7 @@ def test_other_meshes_and_secrets_are_kept_out(stranger: MeshTrust) -> None:
         meet(bob.client_security(stranger.keys.public_bytes), stranger.server_security())
 
 
-def test_members_speak_noise_alone() -> None:
+def test_members_use_only_noise() -> None:
     alice, bob = member(), member()
     assert alice.client_security(bob.keys.public_bytes).new_mechanism(DEALER).names == ("NOISE",)
     server = bob.server_security().new_mechanism(ROUTER)

@@ -175,7 +175,7 @@ async def test_a_peer_that_does_not_wait_for_its_verdict_loses_nothing() -> None
         raw.close()
 
 
-async def test_silent_connections_hold_nobody_up_and_end_by_themselves() -> None:
+async def test_silent_connections_block_nobody_and_time_out() -> None:
     async with Pull(handshake_ivl=100) as pull:
         endpoint = await pull.bind("tcp://127.0.0.1:*")
         silent = [await Raw.open(endpoint) for _ in range(50)]

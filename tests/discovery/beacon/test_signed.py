@@ -77,7 +77,7 @@ def test_an_unverifiable_beacon_triggers_a_connection_but_not_a_goodbye() -> Non
     assert hears.decode(bob.encode(announcement(BOB), departing=True)) is Discard.FOREIGN
 
 
-def test_a_recorded_goodbye_is_old() -> None:
+def test_a_replayed_goodbye_is_stale() -> None:
     core = BeaconCore(announcement(ALICE), hearer(), BeaconSettings(burst=()))
     core.start([ETH0], 0.0)
     bob = SignedBeacons(sealer(BOB), 100)

@@ -158,7 +158,7 @@ def test_a_recorded_cookie_is_rejected_on_another_connection() -> None:
         second.receive_command(drain(one)[0])
 
 
-def test_a_flood_of_hellos_costs_guests_server_little_and_guests_still_get_in(
+def test_a_hello_flood_is_cheap_for_the_guest_server_and_guests_still_connect(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     guests = GuestServer(SERVER, accept)

@@ -32,7 +32,7 @@ def get_password(service, name):
 """
 
 
-def test_a_secret_under_a_passphrase_comes_back_with_it_only(tmp_path: Path) -> None:
+def test_a_protected_secret_requires_its_passphrase(tmp_path: Path) -> None:
     keys = CurveKeys.generate()
     save_keys(keys, tmp_path / "k", META, passphrase=b"pass", cost=CHEAP)
     text = (tmp_path / "k_secret").read_text()

@@ -154,7 +154,7 @@ def test_a_silent_member_delays_a_new_epoch_by_a_second_at_most() -> None:
     assert hear(members["gone"], say(members["a"], now=10.0 + SWITCH_AFTER)) is None
 
 
-def test_members_that_come_and_go_keep_nobody_in_who_left() -> None:
+def test_membership_churn_does_not_delay_a_removal() -> None:
     members = company("a", "b", "left", "restless")
     first = members["a"]
     first.dismiss("left", 0.0)
@@ -302,7 +302,7 @@ def test_a_key_message_for_another_group_is_a_protocol_error() -> None:
 
 
 @pytest.mark.parametrize("speaks", [True, False])
-def test_who_left_cannot_speak_by_the_keys_of_others_that_it_kept(speaks: bool) -> None:
+def test_a_removed_member_cannot_send_with_keys_that_it_retained(speaks: bool) -> None:
     members = company("a", "b", "gone")
     assert hear(members["b"], say(members["a"]), 10.0)
     stolen = members["gone"].receiver._epochs["a"][-1].ids
@@ -320,7 +320,7 @@ def test_who_left_cannot_speak_by_the_keys_of_others_that_it_kept(speaks: bool) 
 
 @pytest.mark.parametrize("sign", [False, True])
 @pytest.mark.parametrize("is_first", [False, True])
-def test_a_member_cannot_silence_another_by_handing_over_its_keys(sign: bool, is_first: bool) -> None:
+def test_a_member_cannot_silence_another_by_distributing_its_keys(sign: bool, is_first: bool) -> None:
     """Members have each other's keys, so a malicious one can claim them as its own."""
     a, c = SealedGroup("lab", sign=sign), SealedGroup("lab", sign=sign)
     for member in ("a", "b"):
@@ -358,7 +358,7 @@ def test_keys_distributed_by_two_members_open_a_record_once(sign: bool) -> None:
     assert hear(c, record) == []
 
 
-def test_who_was_not_welcomed_is_not_heard() -> None:
+def test_records_from_non_members_are_rejected() -> None:
     members, stranger = company("a", "b"), SealedGroup("lab")
     ((_, handed),) = stranger.welcome("b")
     members["b"].take("stranger", handed)
@@ -370,7 +370,7 @@ def test_who_was_not_welcomed_is_not_heard() -> None:
 
 
 @pytest.mark.parametrize("way", ["asks", "is welcomed again"])
-def test_a_member_that_started_anew_takes_no_recordings(way: str) -> None:
+def test_a_restarted_member_rejects_replays(way: str) -> None:
     members = company("a", "b")
     recorded = [say(members["a"]) for _ in range(3)]
     assert all(hear(members["b"], record) for record in recorded)
@@ -391,7 +391,7 @@ def _names(record: bytes) -> bytes:
 
 
 @pytest.mark.integration
-def test_a_forked_process_seals_by_keys_of_its_own() -> None:
+def test_a_forked_process_uses_its_own_keys() -> None:
     members = company("a", "b")
     say(members["a"])
     reading, writing = os.pipe()
@@ -418,7 +418,7 @@ def test_a_forked_process_seals_by_keys_of_its_own() -> None:
 
 
 @pytest.mark.parametrize("copied", [copy.copy, copy.deepcopy])
-def test_a_copy_seals_by_keys_of_its_own(copied: Callable[[GroupSender], GroupSender]) -> None:
+def test_a_copy_uses_its_own_keys(copied: Callable[[GroupSender], GroupSender]) -> None:
     members = company("a", "b")
     say(members["a"])
     original = members["a"].sender

@@ -110,7 +110,7 @@ def test_records_flow_in_both_directions(make: Make) -> None:
 
 
 @every_pattern
-def test_lasting_keys_of_both_ends_open_no_recorded_connection(make: Make) -> None:
+def test_long_term_keys_cannot_decrypt_a_recorded_connection(make: Make) -> None:
     ends = make()
     converse(*ends)
     recorded = b"".join(ends[0].seal_records([b"among members"]))
@@ -139,7 +139,7 @@ def test_the_client_chooses_the_suite(cipher: str, hash_name: str) -> None:
     ("client_has_aes", "server_has_aes", "expected"),
     [(True, True, "AEGIS"), (True, False, "ChaChaPoly"), (False, True, "ChaChaPoly")],
 )
-def test_records_are_sealed_by_aegis_where_both_are_fast_at_it(
+def test_aegis_is_negotiated_if_both_ends_have_fast_aegis(
     monkeypatch: pytest.MonkeyPatch, make: str, client_has_aes: bool, server_has_aes: bool, expected: str
 ) -> None:
     def on(has_aes: bool) -> None:
@@ -260,7 +260,7 @@ def test_the_gate_rejects_clients_without_the_psk() -> None:
         assert drain(two) == []
 
 
-def test_who_fails_at_the_gate_costs_no_curve(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_failing_the_gate_costs_no_key_exchange(monkeypatch: pytest.MonkeyPatch) -> None:
     """No key is generated or examined: an outsider costs only the gate's hash."""
     hellos = [
         drain(NoiseClient(CLIENT, psk=bytes(32)).new_mechanism(DEALER))[0],
@@ -297,7 +297,7 @@ def flooded(server: NoiseServer, hello: bytes) -> NoiseServer:
         lambda: NoiseClient(CLIENT, is_trusted=lambda _: True),
     ],
 )
-def test_under_recorded_hellos_clients_answer_a_cookie_and_get_in(
+def test_clients_connect_with_a_cookie_during_a_hello_replay_flood(
     make_client: Callable[[], NoiseClient],
 ) -> None:
     client = make_client()
@@ -309,7 +309,7 @@ def test_under_recorded_hellos_clients_answer_a_cookie_and_get_in(
     assert are_ready(one, two)
 
 
-def test_under_load_a_recorded_hello_costs_no_curve(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_under_load_a_recorded_hello_costs_no_key_exchange(monkeypatch: pytest.MonkeyPatch) -> None:
     client = NoiseClient(CLIENT, psk=PSK)
     recorded = drain(client.new_mechanism(DEALER))[0]
     server = flooded(NoiseServer(SERVER, psk=PSK), recorded)

@@ -45,7 +45,7 @@ def test_an_authority_approves_finds_and_revokes(tmp_path: Path) -> None:
         issuer.issue(replace(certificate_for(KEYS), mesh="home"))
 
 
-def test_its_secret_is_the_owners_alone(tmp_path: Path) -> None:
+def test_its_secret_is_readable_only_by_the_owner(tmp_path: Path) -> None:
     issuer = found(tmp_path)
     secret = tmp_path / "authority" / "authority_secret"
     assert stat.S_IMODE(os.stat(secret).st_mode) == 0o600

@@ -41,7 +41,7 @@ def again(issuer: Issuer) -> Issuer:
 
 
 @pytest.mark.integration
-def test_revocations_at_the_same_time_all_count(issuer: Issuer) -> None:
+def test_concurrent_revocations_all_take_effect(issuer: Issuer) -> None:
     members = [keys_of(number) for number in range(1, 7)]
     for number, keys in enumerate(members):
         issuer.issue(certificate_for(keys, name=f"m{number}"))
@@ -147,7 +147,7 @@ def test_a_clock_that_was_set_back_is_reported(issuer: Issuer) -> None:
 
 
 @pytest.mark.integration
-def test_copies_that_went_separate_ways_are_merged(issuer: Issuer, tmp_path: Path) -> None:
+def test_diverged_copies_are_merged(issuer: Issuer, tmp_path: Path) -> None:
     for number in (1, 2, 3):
         issuer.issue(certificate_for(keys_of(number), name=f"m{number}"))
     wide = issuer.members()[2]
@@ -194,9 +194,7 @@ def _swap(lines: list[bytes]) -> list[bytes]:
     ],
     ids=["changed", "removed", "cut", "swapped", "repeated", "inserted"],
 )
-def test_who_changes_the_journal_is_noticed(
-    issuer: Issuer, tamper: Callable[[list[bytes]], list[bytes]]
-) -> None:
+def test_journal_tampering_is_detected(issuer: Issuer, tamper: Callable[[list[bytes]], list[bytes]]) -> None:
     for number in (1, 2):
         issuer.issue(certificate_for(keys_of(number), name=f"m{number}"))
     issuer.revoke([keys_of(1).public_bytes], NOW)

@@ -20,7 +20,7 @@ def secret() -> EpochSecret:
     return EpochSecret(0, os.urandom(32))
 
 
-def test_what_is_for_one_member_is_read_by_it_alone(secret: EpochSecret) -> None:
+def test_a_unicast_announcement_is_readable_only_by_its_recipient(secret: EpochSecret) -> None:
     a, b, other = Member("a", secret), Member("b", secret), Member("other", secret)
     datagram = a.announcements.seal_to(b.keys.public_bytes, b"groups and names")
     assert datagram is not None

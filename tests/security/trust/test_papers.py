@@ -58,7 +58,7 @@ def test_documents_round_trip(data: bytes, decode: Callable[[bytes], object]) ->
 
 
 @pytest.mark.parametrize(("data", "decode"), DOCUMENTS)
-def test_no_bit_of_a_paper_can_be_changed(data: bytes, decode: Callable[[bytes], object]) -> None:
+def test_no_bit_of_a_document_can_be_changed(data: bytes, decode: Callable[[bytes], object]) -> None:
     for at in range(len(data)):
         forged = data[:at] + bytes((data[at] ^ 1,)) + data[at + 1 :]
         try:

@@ -27,7 +27,7 @@ def issuer(tmp_path: Path) -> Issuer:
     return Issuer.found(tmp_path / "authority", "lab", None)
 
 
-def test_former_certificates_stay_good_and_a_stolen_former_key_certifies_nobody(issuer: Issuer) -> None:
+def test_old_certificates_stay_valid_and_a_stolen_old_key_certifies_nobody(issuer: Issuer) -> None:
     kept, revoked, late = keys_of(1), keys_of(2), keys_of(3)
     certificates = [issuer.certify(certificate_for(keys)) for keys in (kept, revoked)]
     first, former = issuer.public_key, issuer._signer

@@ -188,7 +188,7 @@ def test_traffic_directly_after_the_last_handshake_command_is_decoded() -> None:
 
 
 @pytest.mark.parametrize("name", ["PLAIN", "CURVE", "NOISE"])
-def test_a_stranger_has_nothing_kept_for_it_but_a_short_hello(name: str) -> None:
+def test_only_a_short_hello_is_buffered_for_an_unauthenticated_peer(name: str) -> None:
     security = NoiseServer(curve_keys()[1]) if name == "NOISE" else securities(name)[1]
     server = End(config("ROUTER"), security)
     server.take(Greeting(name).encode())
@@ -196,7 +196,7 @@ def test_a_stranger_has_nothing_kept_for_it_but_a_short_hello(name: str) -> None
     assert "at most 1024" in str(server.error)
 
 
-def test_what_follows_hello_is_bounded_too() -> None:
+def test_data_after_hello_is_bounded_too() -> None:
     wire = pair("CURVE")
     wire.right.take(Greeting("CURVE").encode())
     wire.left.take(Greeting("CURVE").encode())
