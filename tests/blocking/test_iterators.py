@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import threading
 import traceback
 
@@ -38,6 +39,14 @@ def test_the_source_of_jobs_may_wait_for_their_results(pair):
     assert values == [2, 4, 8]
     (reader,) = threads
     blocking_until(lambda: not reader.is_alive())
+
+
+def test_a_callback_may_use_the_node_and_lasts_without_a_reference(pair):
+    a, b = pair
+    a.subscribe("ping").on_message(lambda message: a.publish("pong", message.value + 1, keep=True))
+    gc.collect()
+    b.publish("ping", 1, keep=True)
+    assert b.subscribe("pong").next(timeout=60).value == 2
 
 
 def test_a_timeout_of_the_source_keeps_its_text(pair):

@@ -30,9 +30,9 @@ _UNCHANGED = frozenset({"open_recording", "run"})
 """Functions that do not need the event loop, or create their own."""
 _FORWARDED = ("__len__", "__contains__", "__getitem__")
 _AUTHENTICATIONS = 16
-"""Most simultaneous calls of an authenticator."""
+"""Maximum number of simultaneous calls of an authenticator."""
 _LAST_LINGER = 1000
-"""Most milliseconds for sending queued messages after an interruption."""
+"""Time limit in milliseconds for sending queued messages after an interruption."""
 _IN_MEMORY = (list, tuple, range, set, frozenset, dict)
 """Sources of jobs that never block."""
 
@@ -340,7 +340,7 @@ def _protocol_methods(kind: type) -> dict[str, Any]:
     elif hasattr(kind, "__anext__"):
         members |= {"__next__": _next, "next": _next}
     if hasattr(kind, "next_many"):
-        members["next_many"] = _next_many
+        members |= {"next_many": _next_many, "on_message": _on_message}
     if hasattr(kind, "__aiter__"):
         members["__iter__"] = _iterator
     if hasattr(kind, "__aenter__"):
@@ -513,6 +513,21 @@ def _next_many(self: Blocking, *, timeout: float | None = None) -> list[Any]:
     """
     reader: Reader = self._reader  # type: ignore[assignment]
     return reader.read_many(timeout)
+
+
+def _on_message(self: Blocking, callback: Callable[[Any], object]) -> Blocking:
+    """Call a function with each message, in order, until the subscription is closed. Returns the subscription.
+
+    The function runs in a thread of its own, so it may wait and use the node. If it raises, the error is logged and
+    delivery goes on. Closing the subscription does not wait for a call that is running.
+
+    Raises:
+        TypeError: `callback` is not callable.
+        StateError: the subscription already has a callback.
+    """
+    reader: Reader = self._reader  # type: ignore[assignment]
+    reader.start_callback(callback, self)
+    return self
 
 
 def _open(self: Blocking, *, timeout: float | None = None) -> Blocking:

@@ -3,14 +3,21 @@
 from __future__ import annotations
 
 import asyncio
+import inspect
+import logging
+import threading
 from collections import deque
+from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from time import monotonic
 from typing import Any
 
+from covey.errors import StateError
+
 from .program import Program
 
+_log = logging.getLogger(__name__)
 _TOP_UP = 0.001
 """Seconds that `read_many` waits for further messages if it already has some."""
 
@@ -28,6 +35,7 @@ class Reader:
         self._source = source
         self._filling = asyncio.Lock()
         """Only its holder waits for the source, so that the other threads wake up as soon as there are items."""
+        self._has_callback = False
         # With `latest`, messages that waited in the buffer would become outdated.
         self._reads_ahead = hasattr(source, "next_many") and not source.latest
 
@@ -54,6 +62,33 @@ class Reader:
             if not self._wait(timeout, deadline, many=True):
                 raise StopAsyncIteration
         return items
+
+    def start_callback(self, callback: Callable[[Any], object], owner: object) -> None:
+        """Pass all messages to a function in a new thread, which keeps `owner` alive until the subscription ends."""
+        if not callable(callback):
+            raise TypeError(
+                f"callback must be a function that takes a message, not {type(callback).__name__}"
+            )
+        with self._program.lock:
+            if self._has_callback:
+                raise StateError("this subscription already has a callback; subscribe again for another one")
+            self._has_callback = True
+        name = f"covey callback for {self._source.pattern!r}"
+        threading.Thread(target=self._dispatch, args=(callback, owner), name=name, daemon=True).start()
+
+    def _dispatch(self, callback: Callable[[Any], object], _owner: object) -> None:
+        with suppress(StopIteration):
+            while True:
+                message = self.read(None)
+                try:
+                    if inspect.iscoroutine(result := callback(message)):
+                        self._program.wait_for(lambda: result)
+                except Exception:
+                    _log.exception(
+                        "the callback for %r failed on a message of topic %r",
+                        self._source.pattern,
+                        message.topic,
+                    )
 
     def _drain(self) -> list[Any]:
         items: list[Any] = []
