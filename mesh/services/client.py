@@ -294,7 +294,7 @@ class Caller:
         self.providers.exited(uuid)
         self._fail(lambda one: one.peer.uuid == uuid, ProviderGone, "its provider left before it answered")
 
-    def reconsider(self, peer: Peer) -> None:
+    def recheck_permissions(self, peer: Peer) -> None:
         """End the calls of services that a peer may no longer offer."""
         self._fail(
             lambda one: one.peer.uuid == peer.uuid and not self._may_offer(peer, one.service),
@@ -302,7 +302,7 @@ class Caller:
             "its provider may not offer it any more",
         )
 
-    def give_up_all_but(self, may_call: Callable[[str], bool]) -> None:
+    def fail_all_but(self, may_call: Callable[[str], bool]) -> None:
         """End the calls of services that this node may no longer call."""
         reason = "this node's certificate does not permit it any more"
         self._fail(lambda one: not may_call(one.service), CallRefused, reason)

@@ -117,13 +117,13 @@ class ServiceDispatcher:
 
     def reconsider(self, peer: Peer) -> None:
         """End the calls from and to a peer that its new certificate does not permit."""
-        self.provider.reconsider(peer)
-        self.caller.reconsider(peer)
+        self.provider.recheck_permissions(peer)
+        self.caller.recheck_permissions(peer)
 
     def give_up(self, may_offer: Callable[[str], bool], may_call: Callable[[str], bool]) -> None:
         """Withdraw the services, and end the calls, that this node is no longer permitted."""
         self.provider.withdraw_all_but(may_offer)
-        self.caller.give_up_all_but(may_call)
+        self.caller.fail_all_but(may_call)
 
     def repeat_offers(self) -> None:
         """Send this node's services again, if it ever had any."""

@@ -84,7 +84,7 @@ def test_a_file_that_was_cut_gives_what_comes_before_and_says_so(form: str, part
     whole, _ = read(content)
     found, problem = read(content[: int(len(content) * part)])
     assert found == whole[: len(found)]
-    assert "octet" in problem or "begin" in problem
+    assert "byte" in problem or "begin" in problem
 
 
 @given(some.sampled_from([*FORMS, "covey"]), some.floats(0, 1, exclude_max=True), some.binary(min_size=1))
@@ -108,14 +108,14 @@ def test_a_chunk_that_became_another_record_is_missed(kind: int) -> None:
     content[chunk] = kind
     found, problem = read(bytes(content))
     assert len(found) < 300
-    assert "octet" in problem
+    assert "byte" in problem
 
 
 def test_what_is_left_of_a_chunk_is_read() -> None:
     content = sample("covey")
     found, problem = read(content[: len(content) // 2])
     assert 50 < len(found) < 300
-    assert problem == "the record at octet 30 is not whole"
+    assert problem == "the record at byte 30 is not whole"
 
 
 @pytest.mark.integration
@@ -133,4 +133,4 @@ def test_a_chunk_that_claims_to_be_huge_is_refused() -> None:
     content = bytearray(sample("zstd"))
     at = content.index(b"zstd") - 16  # the size of the first chunk without compression
     content[at : at + 8] = (1 << 40).to_bytes(8, "little")
-    assert read(bytes(content)) == ([], f"the record at octet {at - 25} has more than 1024 MiB")
+    assert read(bytes(content)) == ([], f"the record at byte {at - 25} has more than 1024 MiB")

@@ -12,7 +12,7 @@
 Every call that can wait has an argument `timeout` in seconds, and Ctrl-C interrupts it. Any thread may use any object.
 
 Parts: `api.py` derives these names from covey's own. `program.py` has the event loop in which all of them live,
-`loop.py` how the calling threads turn it, and `helper.py` the thread that does so while they are busy. `iterators.py`
+`loop.py` how the calling threads run it, and `helper.py` the thread that does so while they are busy. `iterators.py`
 reads subscriptions and other iterators. `socket.py` and `poll.py` are the back end of pyzmq's, too.
 """
 

@@ -37,7 +37,7 @@ class Helped(Protocol):
         """Whether a thread waits for something in the loop."""
 
     def help(self) -> bool:
-        """Turn the loop unless a thread waits for something in it; return whether none does."""
+        """Run the loop unless a thread waits for something in it; return whether none does."""
 
     def fileno(self) -> int:
         """Return a descriptor that is readable when there is something to do."""

@@ -1,4 +1,4 @@
-"""An event loop that has no thread of its own: whoever waits for something in it turns it meanwhile.
+"""An event loop that has no thread of its own: whoever waits for something in it runs it meanwhile.
 
 covey's asyncio code runs on it unchanged. A thread uses it in three ways::
 
@@ -6,8 +6,8 @@ covey's asyncio code runs on it unchanged. A thread uses it in three ways::
     loop.wait(is_done, timeout)       wait for a condition
     with loop: ...                    call functions that want a running loop, and go on
 
-Any number of threads may do so at the same time. The first one that waits turns the loop; it lets the others in while
-nothing happens, and wakes each when it has what it waits for. While no thread waits, the helper turns the loop
+Any number of threads may do so at the same time. The first one that waits runs the loop; it lets the others in while
+nothing happens, and wakes each when it has what it waits for. While no thread waits, the helper runs the loop
 (`helper.py`).
 
 asyncio calls `select` once in each iteration. That is where a waiting thread looks whether it has what it wants, and
@@ -38,7 +38,7 @@ _NEVER: Final = float("inf")
 _SLICE: Final = 0.1 if os.name == "nt" else _NEVER
 """Seconds of a single wait. It is short on Windows, where Ctrl-C does not end one."""
 _UNWINDING: Final = 5.0
-"""Most seconds for an interrupted call to clean up."""
+"""Time limit in seconds for an interrupted call to clean up."""
 _ITERATIONS, _READS = 100, 3
 """Of one `turn`, and how many of them may read: a peer who always has something to say does not keep a thread."""
 _get_ident, _start_thread = native("_thread", "get_ident"), native("_thread", "start_new_thread")
@@ -54,10 +54,10 @@ class Loop(asyncio.SelectorEventLoop):
         uses: how often anything was done in the loop; while it stays the same, so does all that lives there.
         tick: seconds between two looks of the helper while threads use the loop again and again.
         is_attended: whether the helper will look at the loop soon anyway.
-        next_look: when the helper will turn the loop if nothing happens there before; None if it does not watch it.
+        next_look: when the helper will run the loop if nothing happens there before; None if it does not watch it.
         can_wait: set in `with loop` if what is due at its end may wait for the next call, or for the helper.
         pollers: threads that wait for descriptors themselves, among them the loop's; see `hold`.
-        observer: called when the loop was turned. The helper gives whoever sets it time to turn the loop first.
+        observer: called when the loop has run. The helper gives whoever sets it time to run the loop first.
     """
 
     _is_made = _is_abandoned = False
@@ -65,14 +65,14 @@ class Loop(asyncio.SelectorEventLoop):
     def __init__(self) -> None:
         self.lock = Lock()
         self._followers: dict[Any, Callable[[], object]] = {}
-        """What threads wait for while another one turns the loop, by the locks that wake them."""
+        """What threads wait for while another one runs the loop, by the locks that wake them."""
         self._leader = 0
-        """The thread that turns the loop, or waits for its descriptor; the others follow it."""
+        """The thread that runs the loop, or waits for its descriptor; the others follow it."""
         self._is_done: Callable[[], object] | None = None
         self._until = _NEVER
         self._iterations = 0
         self._is_woken = False
-        """Whether the thread that turns the loop will look again anyway."""
+        """Whether the thread that runs the loop will look again anyway."""
         self._outer: list[_Outer] = []
         self._process = os.getpid()
         self.due = _NEVER
@@ -94,7 +94,7 @@ class Loop(asyncio.SelectorEventLoop):
         """Close the loop; no thread may wait in it."""
         if self.is_foreign:
             return  # it would stop watching descriptors for the parent, too
-        with self.lock:  # the helper may be turning it
+        with self.lock:  # the helper may be running it
             super().close()
 
     def __del__(self) -> None:
@@ -102,7 +102,7 @@ class Loop(asyncio.SelectorEventLoop):
             super().__del__()
 
     def abandon(self) -> None:
-        """Never turn the loop again: this process was forked off from the one that does."""
+        """Never run the loop again: this process was forked off from the one that does."""
         self.lock = Lock()  # another thread of the parent may have held it
         self._is_abandoned = True
 
@@ -131,7 +131,7 @@ class Loop(asyncio.SelectorEventLoop):
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        """Do what was scheduled meanwhile, or leave it to the thread that turns the loop."""
+        """Do what was scheduled meanwhile, or leave it to the thread that runs the loop."""
         _step_back(self._outer.pop())
         can_wait, self.can_wait = self.can_wait, False
         try:
@@ -157,7 +157,7 @@ class Loop(asyncio.SelectorEventLoop):
                     self.wake()  # what they wait for may have been read just now
 
     def help(self) -> bool:
-        """Turn the loop unless a thread waits for something in it; return whether none does. For the helper."""
+        """Run the loop unless a thread waits for something in it; return whether none does. For the helper."""
         with self.lock:
             if self.has_waiter:
                 return False
@@ -167,7 +167,7 @@ class Loop(asyncio.SelectorEventLoop):
     def hold(self) -> None:
         """Keep the helper out until `release`: this thread is about to wait for the loop's descriptor itself.
 
-        Look after that whether there is anything to wait for: others may have turned the loop.
+        Look after that whether there is anything to wait for: others may have run the loop.
         """
         self.waits += 1
         with self.lock:
@@ -181,7 +181,7 @@ class Loop(asyncio.SelectorEventLoop):
         self.leave()
 
     def poll(self, poller: Any, descriptor: int, timeout: float | None) -> bool:
-        """Wait for a descriptor in place of turning the loop. The lock must be held once.
+        """Wait for a descriptor in place of running the loop. The lock must be held once.
 
         Args:
             poller: watches the descriptor and the loop's own, which tells of other things to do.
@@ -228,7 +228,7 @@ class Loop(asyncio.SelectorEventLoop):
             helper().attend(self)
 
     def end(self) -> None:
-        """Close the loop as soon as no thread turns it. Call it in the loop."""
+        """Close the loop as soon as no thread runs it. Call it in the loop."""
         self._is_over = True
 
     def wait(self, is_done: Callable[[], object], timeout: float | None = None) -> bool:
@@ -239,7 +239,7 @@ class Loop(asyncio.SelectorEventLoop):
             timeout: in seconds; None for as long as it takes.
 
         Raises:
-            StateError: this thread is just turning the loop.
+            StateError: this thread is already running the loop.
         """
         self._check_thread()
         until = _NEVER if timeout is None else monotonic() + timeout
@@ -297,7 +297,7 @@ class Loop(asyncio.SelectorEventLoop):
         Raises:
             TimeoutError: it takes longer than `timeout` seconds; it was cancelled.
             CancelledError: something else has cancelled it.
-            StateError: this thread is just turning the loop.
+            StateError: this thread is already running the loop.
         """
         self._check_thread()
         until = _NEVER if timeout is None else monotonic() + timeout
@@ -369,7 +369,7 @@ class Loop(asyncio.SelectorEventLoop):
             return in_thread(self, func, *args)
         return super().run_in_executor(executor, func, *args)
 
-    # -- how it turns -------------------------------------------------------------------------------------
+    # -- how it runs --------------------------------------------------------------------------------------
 
     def call_soon(
         self, callback: Callable[[*Ts], object], *args: *Ts, context: Context | None = None
@@ -386,7 +386,7 @@ class Loop(asyncio.SelectorEventLoop):
         return super().call_at(when, callback, *args, context=context)
 
     def _lead(self, is_done: Callable[[], object] | None, until: float) -> None:
-        """Turn the loop until `is_done()`; None for until there is nothing left to do. The lock is held."""
+        """Run the loop until `is_done()`; None for until there is nothing left to do. The lock is held."""
         self.uses += 1
         self._is_done, self._until, self._iterations = is_done, until, 0
         self._leader, outer = _get_ident(), _step_out()
@@ -413,7 +413,7 @@ class Loop(asyncio.SelectorEventLoop):
             self.leave()
 
     def _follow(self, is_done: Callable[[], object], until: float) -> None:
-        """Wait until the thread that turns the loop sees `is_done()`, or stops to turn it. The lock is held."""
+        """Wait until the thread that runs the loop sees `is_done()`, or stops running it. The lock is held."""
         gate = native("_thread", "allocate_lock")()
         gate.acquire()
         self._followers[gate] = is_done

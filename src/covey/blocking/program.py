@@ -27,9 +27,9 @@ _Result = TypeVar("_Result")
 _WITHOUT_PAUSE, _LONG_RUN = 0.0001, 100
 """Seconds between two calls of a program that hurries, and how many there must be before what they send may wait."""
 _LAST_LINGER: Final = 1000
-"""Most milliseconds for sending queued messages of sockets that are still open when the program ends."""
+"""Time limit in milliseconds for sending queued messages of sockets that are still open when the program ends."""
 _LAST_CALLS: Final = 3.0
-"""Most seconds for closing all open objects when the program ends."""
+"""Time limit in seconds for closing all open objects when the program ends."""
 
 
 class Program(Loop):
@@ -267,7 +267,7 @@ def in_threads(function: Callable[[Any], Any], limit: int) -> Callable[[Any], Aw
 
     Args:
         function: a function with one argument.
-        limit: most simultaneous calls. A call counts until it returns, even if its caller no longer waits.
+        limit: maximum number of simultaneous calls. A call counts until it returns, even if its caller no longer waits.
     """
     slots = asyncio.Semaphore(limit)
 

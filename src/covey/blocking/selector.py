@@ -11,7 +11,7 @@ from typing import Any, Final
 from .native import native
 
 _MOST: Final = 500
-"""Most sockets for one `select`; Python's limit on Windows is 512."""
+"""Maximum number of sockets for one `select`; Python's limit on Windows is 512."""
 _PAUSE: Final = 0.01
 """Seconds to wait for each part of the sockets if there are more."""
 

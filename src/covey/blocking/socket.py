@@ -29,7 +29,7 @@ T = TypeVar("T")
 CAN_RECEIVE, CAN_SEND = 1, 2
 """Bits of `BlockingSocket.state`; zmq.POLLIN and zmq.POLLOUT."""
 SMALL, LARGE, GATHERED = 4096, 128 * 1024, 900
-_MOST_BYTES = 4 << 20
+_MAX_BYTES = 4 << 20
 """Bytes of larger messages that are gathered."""
 _WITHOUT_PAUSE = 0.0001
 """Seconds between two messages of a stream."""
@@ -147,7 +147,7 @@ class BlockingSocket(Generic[S]):
         self.gathered.append(message)
         if len(message) >= SMALL:
             self._large_bytes += len(message)
-        is_enough = len(self.gathered) >= GATHERED or self._large_bytes >= _MOST_BYTES
+        is_enough = len(self.gathered) >= GATHERED or self._large_bytes >= _MAX_BYTES
         if is_enough and not self._flush(timeout, len(self.gathered) - 1):
             self.gathered.pop()
             raise WouldBlock("every peer's queue is full, or there is no peer")
@@ -368,7 +368,7 @@ class BlockingSocket(Generic[S]):
         return ready
 
     def _wait_for_link(self, wanted: int, until: float | None) -> int | None:
-        """Wait for the only peer's connection itself, which takes half the time of a turn of the event loop.
+        """Wait for the only peer's connection itself, which takes half the time of an event loop iteration.
 
         Returns:
             What is possible, 0 when the time is over, None if the event loop has something else to do.

@@ -11,7 +11,7 @@ from covey.errors import InvalidValue
 
 _DESCRIPTION = "metadata.yaml"
 _LARGEST = 16 << 20
-"""Most bytes of a description that are read."""
+"""Maximum number of bytes of a description that are read."""
 _PATHS = re.compile(r"^( *)relative_file_paths:[ \t]*\n((?:\1 *- .*(?:\n|\Z))+)", re.M)
 """The list of files, in the form in which ROS 2 and most libraries for YAML write it."""
 _MESSAGES_ARE_COMPRESSED = re.compile(r"^ *compression_mode: *['\"]?MESSAGE\b", re.M | re.I)

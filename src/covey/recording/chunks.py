@@ -24,8 +24,8 @@ from .formats import KEPT, MESSAGE, MISSED_TOPIC, OBJECT, RAW, RECORD, name_of, 
 if TYPE_CHECKING:
     from covey.mesh.topics.message import TopicMessage
 
-_MOST_CHANNELS = 60_000
-"""Most channels in one file; the format allows 65,535."""
+_MAX_CHANNELS = 60_000
+"""Maximum number of channels in one file; the format allows 65,535."""
 _SMALL = 500
 """MessagePack of fewer bytes is always converted to JSON."""
 _UNKNOWN_TIME, _MAX_TIME = 0, (1 << 64) - 1
@@ -111,7 +111,7 @@ class Channels:
     @property
     def is_full(self) -> bool:
         """Whether the next messages belong in another file."""
-        return len(self._channels) >= _MOST_CHANNELS
+        return len(self._channels) >= _MAX_CHANNELS
 
     def __getitem__(self, number: int) -> Channel:
         return self._channels[number - 1][0]
@@ -174,7 +174,7 @@ class ChunkBuilder:
 
         Args:
             messages: the messages; remaining ones belong to the next chunk.
-            received: arrival time of the first message, in nanoseconds since 1970; increased by 1 for every message.
+            received: arrival time of the first message, in Unix nanoseconds; increased by 1 for every message.
             limit: size of a chunk in bytes.
             until: monotonic time after which larger MessagePack is stored unchanged, as conversion takes long.
 

@@ -19,5 +19,5 @@ _BEGIN = time.time_ns() - _elapsed()
 
 
 def steady_time() -> int:
-    """Return nanoseconds since 1970, by the machine's clock at the start of the program."""
+    """Return Unix nanoseconds, by the machine's clock at the start of the program."""
     return _BEGIN + _elapsed()

@@ -7,7 +7,7 @@ from io import BufferedReader
 from typing import Any, BinaryIO, cast
 
 LARGEST = 1 << 30
-"""Most bytes of a chunk or of a message."""
+"""Maximum number of bytes of a chunk or of a message."""
 ZSTD_MAGIC = b"\x28\xb5\x2f\xfd"
 """How a file begins that is compressed as a whole."""
 

@@ -41,7 +41,7 @@ _TEXT, _JSON, _MSGPACK = int(Encoding.TEXT), int(Encoding.JSON), int(Encoding.MS
 _FAILURES = (ValueError, TypeError, RecursionError, OverflowError, msgspec.MsgspecError)
 """Errors for data that cannot be converted. Before msgspec 0.21, those of msgspec are no `ValueError`."""
 _DEEPEST = 16
-"""Most nested levels of a value that its schema describes."""
+"""Maximum number of nested levels of a value that its schema describes."""
 
 
 class _Object(msgspec.Struct, forbid_unknown_fields=True):

@@ -36,9 +36,9 @@ _SMALL = 4 << 20
 """Chunks of fewer bytes are merged with their neighbours, so that the summary of a long recording stays short."""
 _MERGED = 16 << 20
 """Small chunks are merged when they have this number of bytes in total."""
-_MOST_SMALL = 60
+_MAX_SMALL = 60
 """This number of small chunks is merged even if they have fewer bytes."""
-_LONGEST_SUMMARY = 32 << 20
+_MAX_SUMMARY_BYTES = 32 << 20
 """In bytes. The summary is written several times a second."""
 
 
@@ -141,7 +141,7 @@ class McapFile:
     @property
     def is_full(self) -> bool:
         """Whether the next messages must go into another file, as the summary is too long."""
-        return len(self._tail) > _LONGEST_SUMMARY
+        return len(self._tail) > _MAX_SUMMARY_BYTES
 
     def total_with(self, chunk: Chunk) -> int:
         """Return the size of the file with one more chunk."""
@@ -207,7 +207,7 @@ class McapFile:
                 break
             small.append(entry.chunk)
         count = len(small)
-        if count < 2 or (count < _MOST_SMALL and sum(len(chunk.records) for chunk in small) < _MERGED):
+        if count < 2 or (count < _MAX_SMALL and sum(len(chunk.records) for chunk in small) < _MERGED):
             return
         merged = merge(small[::-1])
         begin, others = (

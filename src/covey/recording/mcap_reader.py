@@ -79,11 +79,11 @@ class McapReader(Generic[T]):
         """What is wrong with the end of the file."""
         self._chunk_count = 0
         """Number of chunks, if the end of the file tells it."""
-        if self._take(len(MAGIC)) != MAGIC:
+        if self._read_exactly(len(MAGIC)) != MAGIC:
             raise Damage("it does not begin as an MCAP file")
         kind, length = self._next()
         if kind != Opcode.HEADER:
-            raise Damage(f"there is no header at octet {self._record}")
+            raise Damage(f"there is no header at byte {self._record}")
         self._skip(length)
         if stream.seekable():
             self._flaw = self._read_summary() and self._read_summary()  # a recorder may just have written it
@@ -119,7 +119,7 @@ class McapReader(Generic[T]):
             self._at = self._stream.seek(position)
             kind, length = self._next()
             if kind != Opcode.CHUNK:
-                raise Damage(f"there is no chunk at octet {position}")
+                raise Damage(f"there is no chunk at byte {position}")
             for records in self._chunk(length):
                 self._collect(records, waiting, begin, end)
             waiting.sort(key=_received)
@@ -167,14 +167,14 @@ class McapReader(Generic[T]):
         except StructError as error:
             raise self._not_whole() from error
         except KeyError as error:
-            raise Damage(f"no channel for a message of the record at octet {self._record}") from error
+            raise Damage(f"no channel for a message of the record at byte {self._record}") from error
 
     def _define(self, content: bytes) -> None:
         """Add a channel. Those of the index have a checksum, so they are not replaced."""
         try:
             channel = Channel.read(ReadDataStream(BytesIO(content)))
         except (McapError, StructError, ValueError) as error:
-            raise Damage(f"invalid channel in the record at octet {self._record}") from error
+            raise Damage(f"invalid channel in the record at byte {self._record}") from error
         known = self._channels.get(channel.id)
         if known is None or (not self._chunks and known[0] != content):
             self._channels[channel.id] = content, self._open_channel(channel)
@@ -190,7 +190,7 @@ class McapReader(Generic[T]):
             try:
                 kind, length = self._next()
                 if kind in _LOOSE:
-                    loose.append(RECORD.pack(kind, length) + self._take(length))
+                    loose.append(RECORD.pack(kind, length) + self._read_exactly(length))
                     size += length
                     if size < _AT_ONCE:
                         continue
@@ -207,24 +207,24 @@ class McapReader(Generic[T]):
         if self._flaw is not None:
             raise self._flaw
         if chunks < self._chunk_count:
-            raise Damage(f"{self._chunk_count - chunks} chunks are missing before octet {self._record}")
+            raise Damage(f"{self._chunk_count - chunks} chunks are missing before byte {self._record}")
 
     def _pass_over(self, kind: int, length: int, checksum: int | None) -> None:
         """Skip a record without messages; if it ends the data, check that this is the end."""
         if kind == Opcode.DATA_END:
-            (expected,) = _CHECKSUM.unpack(self._take(_CHECKSUM.size))
+            (expected,) = _CHECKSUM.unpack(self._read_exactly(_CHECKSUM.size))
             if length != _CHECKSUM.size or expected not in (0, checksum):
-                raise Damage(f"wrong checksum of everything before octet {self._record}")
+                raise Damage(f"wrong checksum of everything before byte {self._record}")
             return
         self._skip(length)
-        if kind == Opcode.FOOTER and self._take(len(MAGIC)) != MAGIC:
-            raise Damage(f"the footer at octet {self._record} is not at the end")
+        if kind == Opcode.FOOTER and self._read_exactly(len(MAGIC)) != MAGIC:
+            raise Damage(f"the footer at byte {self._record} is not at the end")
 
     def _chunk(self, length: int) -> Iterator[bytes]:
         """Yield the records of the chunk that comes next; if the file ends in it, those that are there."""
-        _, _, size, checksum, name_length = _CHUNK.unpack(self._take(_CHUNK.size))
-        name = self._take(min(name_length, length)).decode(errors="replace")
-        (stored,) = _LENGTH.unpack(self._take(_LENGTH.size))
+        _, _, size, checksum, name_length = _CHUNK.unpack(self._read_exactly(_CHUNK.size))
+        name = self._read_exactly(min(name_length, length)).decode(errors="replace")
+        (stored,) = _LENGTH.unpack(self._read_exactly(_LENGTH.size))
         rest = length - _CHUNK.size - name_length - _LENGTH.size - stored
         if rest < 0:
             raise self._not_whole()
@@ -234,24 +234,24 @@ class McapReader(Generic[T]):
         try:
             records = decompress(name, data, size)
         except ValueError as error:
-            raise Damage(f"{error}, in the chunk at octet {self._record}") from error
+            raise Damage(f"{error}, in the chunk at byte {self._record}") from error
         if len(data) < stored:
             yield records
             raise self._not_whole()
         if len(records) != size or (checksum and zlib.crc32(records) != checksum):
-            raise Damage(f"wrong checksum of the chunk at octet {self._record}")
+            raise Damage(f"wrong checksum of the chunk at byte {self._record}")
         yield records
         self._skip(rest)
 
     def _next(self) -> tuple[int, int]:
         """Return the kind and the length of the next record."""
         self._record = self._at
-        kind, length = RECORD.unpack(self._take(RECORD.size))
+        kind, length = RECORD.unpack(self._read_exactly(RECORD.size))
         if not kind:
-            raise Damage(f"there is no record at octet {self._record}")
+            raise Damage(f"there is no record at byte {self._record}")
         return kind, length
 
-    def _take(self, size: int) -> bytes:
+    def _read_exactly(self, size: int) -> bytes:
         """Return the next bytes of a record."""
         if size > LARGEST:
             raise self._too_large()
@@ -267,7 +267,7 @@ class McapReader(Generic[T]):
         except OSError:
             raise
         except Exception as error:  # the file is compressed as a whole, and the library has errors of its own
-            raise Damage(f"octet {self._at} cannot be read: {error}") from error
+            raise Damage(f"byte {self._at} cannot be read: {error}") from error
         self._at += len(data)
         if self._checksum is not None:
             self._checksum = zlib.crc32(data, self._checksum)
@@ -275,13 +275,13 @@ class McapReader(Generic[T]):
 
     def _skip(self, size: int) -> None:
         while size:
-            size -= len(self._take(min(size, _AT_ONCE)))
+            size -= len(self._read_exactly(min(size, _AT_ONCE)))
 
     def _not_whole(self) -> Damage:
-        return Damage(f"the record at octet {self._record} is not whole")
+        return Damage(f"the record at byte {self._record} is not whole")
 
     def _too_large(self) -> Damage:
-        return Damage(f"the record at octet {self._record} has more than {LARGEST >> 20} MiB")
+        return Damage(f"the record at byte {self._record} has more than {LARGEST >> 20} MiB")
 
     def _read_summary(self) -> Damage | None:
         """Read the index and the channels at the end of the file; return what is wrong with it."""
@@ -290,21 +290,21 @@ class McapReader(Generic[T]):
         self._stream.seek(max(tail_at, 0))
         tail = self._stream.read(_TAIL.size)
         if tail_at < self._at or len(tail) < _TAIL.size:
-            return Damage(f"it ends at octet {size}, too early")
+            return Damage(f"it ends at byte {size}, too early")
         kind, _, begin, _, checksum, magic = _TAIL.unpack(tail)
         if kind != Opcode.FOOTER or magic != MAGIC or begin > tail_at:
-            return Damage(f"it ends at octet {size}, too early")
+            return Damage(f"it ends at byte {size}, too early")
         if not begin:
             return None
         self._stream.seek(begin)
         summary = self._stream.read(tail_at - begin)
         if checksum and zlib.crc32(tail[:_CHECKED], zlib.crc32(summary)) != checksum:
-            return Damage(f"wrong checksum of the summary at octet {begin}")
+            return Damage(f"wrong checksum of the summary at byte {begin}")
         try:
             self._take_summary(summary)
         except (Damage, StructError):
             self._chunks = []
-            return Damage(f"invalid summary at octet {begin}")
+            return Damage(f"invalid summary at byte {begin}")
         return None
 
     def _take_summary(self, summary: bytes) -> None:

@@ -30,7 +30,7 @@ class Sink(Protocol):
     """A receiver of messages."""
 
     def put(self, messages: Sequence[TopicMessage[Any]], received: int) -> None:
-        """Add messages that arrived at `received`, in nanoseconds since 1970."""
+        """Add messages that arrived at `received`, in Unix nanoseconds."""
 
     def miss(self, count: int) -> None:
         """Count lost messages that no later message reports in `missed`."""
@@ -50,14 +50,14 @@ class Recorder:
         """Number of the first matching pattern by topic."""
         self._group = asyncio.TaskGroup()
         self._workers: list[asyncio.Task[None]] = []
-        self._told = 0
+        self._reported = 0
         """Lost messages that a later message reported in `missed`."""
 
     async def __aenter__(self) -> Self:
         await self._group.__aenter__()
         for number, subscription in enumerate(self._subscriptions):
             await subscription.__aenter__()
-            self._workers.append(self._group.create_task(self._take(number, subscription), name="record"))
+            self._workers.append(self._group.create_task(self._record(number, subscription), name="record"))
         return self
 
     async def __aexit__(
@@ -68,13 +68,13 @@ class Recorder:
             subscription.end()
         await asyncio.wait(self._workers)
         missed = sum(one.missed + one.dropped for one in self._subscriptions)
-        if missed > self._told:
-            self._sink.miss(missed - self._told)
+        if missed > self._reported:
+            self._sink.miss(missed - self._reported)
         for subscription in self._subscriptions:
             await subscription.aclose()
         await self._group.__aexit__(kind, error, trace)
 
-    async def _take(self, number: int, subscription: Subscription[Any]) -> None:
+    async def _record(self, number: int, subscription: Subscription[Any]) -> None:
         async for first in subscription:
             self._pass_on(number, [first, *subscription.take_all()])
 
@@ -84,7 +84,7 @@ class Recorder:
             self._pass_on(number, subscription.take_all())
 
     def _pass_on(self, number: int, messages: list[TopicMessage[Any]]) -> None:
-        self._told += sum([message.missed for message in messages])
+        self._reported += sum([message.missed for message in messages])
         if len(self._subscriptions) > 1:
             messages = [one for one in messages if self._owner(one.topic) == number]
         if messages:
@@ -105,7 +105,7 @@ class Recent:
 
     Args:
         seconds: how long to keep a message.
-        limit: most bytes of memory to use.
+        limit: maximum number of bytes of memory to use.
 
     Attributes:
         size: bytes of memory in use.
@@ -131,7 +131,7 @@ class Recent:
         """Do nothing: losses at the end of a recording come too late for `save`."""
 
     def trim(self, now: int) -> None:
-        """Remove messages beyond the limits of time and memory; `now` is in nanoseconds since 1970."""
+        """Remove messages beyond the limits of time and memory; `now` is in Unix nanoseconds."""
         batches = self._batches
         while batches and (
             batches[0][0] < now - self._span or (self.size > self._limit and len(batches) > 1)

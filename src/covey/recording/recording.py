@@ -32,8 +32,8 @@ if TYPE_CHECKING:
     from .mcap_reader import McapReader
 
 _log = logging.getLogger(__name__)
-_AT_ONCE, _OCTETS_AT_ONCE = 1000, 8 << 20
-"""Most messages, and most bytes, that are read at a time."""
+_AT_ONCE, _BYTES_AT_ONCE = 1000, 8 << 20
+"""Maximum number of messages, and of bytes, read at a time."""
 _LATE = int(0.2e9)
 """Nanoseconds by which messages may arrive later than the fastest ones. After more, a value was kept or a clock set."""
 _NEVER = 1 << 65
@@ -46,11 +46,11 @@ class Recorded(NamedTuple):
     """A message with its time of publication, by the clock of the recorder; of arrival if it was kept before."""
 
     time: int
-    """In nanoseconds since 1970."""
+    """In Unix nanoseconds."""
     message: TopicMessage[Any]
 
 
-_LONGEST_MAGIC = 16
+_MAX_MAGIC_LENGTH = 16
 _OTHERS = {
     b"SQLite format 3": "a bag of ROS 2 with the format SQLite; `ros2 bag convert` makes MCAP files of it",
     b"#ROSBAG V": "a bag of ROS 1; `mcap convert` makes an MCAP file of it",
@@ -89,7 +89,7 @@ class Recording:
             yield one.message
 
     def span(self) -> tuple[int, int]:
-        """Return the arrival times of the first and the last message, in nanoseconds since 1970.
+        """Return the arrival times of the first and the last message, in Unix nanoseconds.
 
         The last one is 0 if only reading everything would tell, as in files without an index.
 
@@ -119,7 +119,7 @@ class Recording:
 
         Args:
             patterns: patterns of the topics, as for `subscribe`; none for all.
-            begin: skip messages received before this time, in nanoseconds since 1970.
+            begin: skip messages received before this time, in Unix nanoseconds.
             end: skip messages received at this time or later.
         """
         wanted = [TopicPattern(one) for one in patterns]
@@ -140,7 +140,7 @@ class Recording:
 
             def open_channel(channel: Channel, file: RecordedFile = file) -> _ChannelSource | None:
                 source = _ChannelSource(channel, newest, are_compressed=file.has_compressed_messages)
-                return source if source.tells_losses or is_wanted(channel.topic) else None
+                return source if source.reports_losses or is_wanted(channel.topic) else None
 
             missed = 0
             try:
@@ -148,7 +148,7 @@ class Recording:
                     for received, published, source, data in reader.messages(
                         begin or 0, inf if end is None else end
                     ):
-                        if source.tells_losses:
+                        if source.reports_losses:
                             missed += (count := _missed(data, is_wanted))
                             self.missed += count
                         elif published != source.repeated:
@@ -250,7 +250,7 @@ class _ChannelSource:
         are_compressed: whether each message is compressed by itself.
 
     Attributes:
-        tells_losses: whether the messages are records about lost messages.
+        reports_losses: whether the messages are records about lost messages.
         repeated: time of publication of a kept value that the previous file has, too; -1 for none.
     """
 
@@ -258,7 +258,7 @@ class _ChannelSource:
         self, channel: Channel, newest: dict[tuple[str, UUID], list[int]], *, are_compressed: bool
     ) -> None:
         about = channel.metadata
-        self.tells_losses = channel.topic == MISSED_TOPIC and not about
+        self.reports_losses = channel.topic == MISSED_TOPIC and not about
         self._form, self._encoding = RAW, _ENCODINGS.get(channel.message_encoding, Encoding.BYTES)
         name, form = about.get("covey-encoding", "").upper(), about.get("covey-form", RAW)
         # A program that encodes the messages in another way may have copied the metadata.
@@ -330,7 +330,7 @@ def _opened(file: RecordedFile, open_channel: Callable[[Channel], Any]) -> Itera
     with open(path, "rb") as stream:
         if not stream.seekable():
             raise InvalidValue(f"{path} can only be read once; copy it into a file first")
-        begin = stream.read(_LONGEST_MAGIC)
+        begin = stream.read(_MAX_MAGIC_LENGTH)
         is_compressed = begin.startswith(ZSTD_MAGIC)
         stream.seek(0)
         for magic, what in _OTHERS.items():
@@ -352,7 +352,7 @@ def _some(messages: Iterator[Recorded], errors: list[Exception]) -> list[Recorde
         for one in messages:
             some.append(one)
             size += len(one.message.data)
-            if len(some) >= _AT_ONCE or size >= _OCTETS_AT_ONCE:
+            if len(some) >= _AT_ONCE or size >= _BYTES_AT_ONCE:
                 break
     except (InvalidValue, OSError) as error:
         errors.append(error)

@@ -11,7 +11,7 @@ if TYPE_CHECKING:
     from covey.mesh.topics.message import TopicMessage
 
 _LATEST = (1 << 63) - 1
-"""The latest time that numpy can represent, in nanoseconds since 1970."""
+"""The latest time that numpy can represent, in Unix nanoseconds."""
 
 
 def table_of(messages: Iterable[TopicMessage[Any]], *, with_topics: bool) -> numpy.ndarray[Any, Any]:

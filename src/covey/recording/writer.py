@@ -28,13 +28,13 @@ _INTERVAL = 0.3
 """Seconds between two writes. Earlier messages are safe if the process is killed."""
 _RETRY = 1.0
 """Seconds between attempts to write to a full disk."""
-_SHARE, _LONGEST = 0.1, 0.02
-"""Most time for converting values: as a share of the total time, and in seconds at a stretch. Beyond it, large values
+_SHARE, _MAX_CONVERSION = 0.1, 0.02
+"""Time limit for converting values: as a share of the total time, and in seconds at a stretch. Beyond it, large values
 are not converted."""
 _CHUNK = 16 << 20
 """A chunk with this number of bytes is written at once."""
 _WAITING = 512 << 20
-"""Most bytes that wait for the disk; further messages are dropped and counted as missed."""
+"""Maximum number of bytes that wait for the disk; further messages are dropped and counted as missed."""
 _FULL = (errno.ENOSPC, errno.EDQUOT)
 """Errors after which writing may work again, when somebody makes room."""
 
@@ -103,7 +103,7 @@ class RecordingWriter:
         """Total bytes that were passed to the thread, and that it has processed."""
         self._accepted = self._lost = self._last = self._former = 0
         self._cut_at = self._put_at = time.monotonic()
-        self._spare = _LONGEST
+        self._spare = _MAX_CONVERSION
         """Seconds that the next conversions may take."""
         self._has_work = threading.Event()
         self._is_closing = threading.Event()
@@ -123,7 +123,7 @@ class RecordingWriter:
             raise self.failure
 
     def put(self, messages: Sequence[TopicMessage[Any]], received: int, *, waits: bool = False) -> None:
-        """Queue messages for writing; `received` is in nanoseconds since 1970.
+        """Queue messages for writing; `received` is in Unix nanoseconds.
 
         If too many bytes wait for the disk, the messages are dropped and counted as missed; with `waits`, the call
         waits instead.
@@ -147,10 +147,10 @@ class RecordingWriter:
                 raise
 
     def _encode(self, messages: Sequence[TopicMessage[Any]], *, waits: bool) -> None:
-        self._tell_lost()
+        self._record_lost()
         self.missed += sum([message.missed for message in messages])
         now, left = time.monotonic(), iter(messages)
-        spare = min(self._spare + (now - self._put_at) * _SHARE, _LONGEST)
+        spare = min(self._spare + (now - self._put_at) * _SHARE, _MAX_CONVERSION)
         while True:
             self._last = self._builder.add(left, self._last, self._chunk, inf if waits else now + spare)
             if self._builder.size <= self._chunk:
@@ -176,7 +176,7 @@ class RecordingWriter:
         self._channels = Channels()
         self._builder = ChunkBuilder(self._channels)
 
-    def _tell_lost(self) -> None:
+    def _record_lost(self) -> None:
         if self._lost:
             self._last += 1
             self.missed += self._lost
@@ -224,13 +224,13 @@ class RecordingWriter:
         with self._lock:
             if self._lost and self._given - self._done <= _WAITING:
                 self._last = max(self._last, steady_time())
-                self._tell_lost()
+                self._record_lost()
             if self._builder.size:
                 self._cut()
 
     def _write(self, waiting: _UnwrittenChunk) -> None:
         """Write a chunk; while the disk is full, wait and try again."""
-        has_told = False
+        has_reported = False
         while True:
             try:
                 self._append(waiting)
@@ -238,14 +238,14 @@ class RecordingWriter:
             except OSError as error:
                 if error.errno not in _FULL:
                     raise
-                if not has_told:
-                    has_told = True
+                if not has_reported:
+                    has_reported = True
                     self._notice(
                         f"{self.paths[-1]}: {error.strerror}; recording continues when the disk has room"
                     )
                 if self._is_closing.wait(_RETRY):
                     raise
-        if has_told:
+        if has_reported:
             self._notice("the disk has room again; recording continues")
         self.messages += waiting.messages
 
