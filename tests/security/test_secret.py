@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 
 from covey.errors import KeyFileError, OptionError
 from covey.security.secret import Secret, Successor
+from covey.security.sodium import AeadKey
 
 FIXED = Secret(bytes(range(32)))
 DERIVED = "9829074a4b83c2c4cbce85bc52b9ec671a35aaaa880aa83ed0b6b7d587bb7239"
@@ -211,3 +212,12 @@ def test_members_agree_on_the_earliest_rotation_in_any_order(times, random):
     assert first.successor == second.successor == late.successor == Secret.read(first.text(), "").successor
     assert first.successor.begins == NOW + min(delay for delay, _ in times)
     assert first.successor.ends == NOW + min(map(sum, times))
+
+
+def test_a_reader_that_ignores_the_advance_sees_an_ordinary_later_successor():
+    secret = Secret(bytes(32))
+    secret.succeed(Successor(b"A" * 32, NOW + 100, NOW + 110), NOW)
+    secret.succeed(Successor(b"B" * 32, NOW + 5, NOW + 15, advance=96), NOW)
+    message = secret.tell_successor(NOW)
+    content = AeadKey(secret.derive("successor", "")).open(message[28:], b"CVN\x01", message[4:28])
+    assert content == b"B" * 32 + (NOW + 101).to_bytes(8) + (NOW + 111).to_bytes(8)

@@ -116,3 +116,10 @@ def test_without_a_secret_it_says_how_to_begin(machine):
 def test_options_for_members_of_an_authority_need_one(machine):
     status, _, errors = outcome(machine("kitchen", "invite", "--role", "robot"))
     assert (status, "--role needs --authority" in errors) == (2, True)
+
+
+def test_it_listens_only_at_the_given_port_and_interface(machine, unused_tcp_port):
+    with invited(machine, "--new", "--port", str(unused_tcp_port), "--interface", "127.0.0.1"):
+        socket.create_connection(("127.0.0.1", unused_tcp_port)).close()
+        with pytest.raises(ConnectionRefusedError):
+            socket.create_connection(("127.0.0.2", unused_tcp_port))
