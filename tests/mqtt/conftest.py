@@ -16,7 +16,7 @@ from .helpers import Client
 
 @pytest.fixture
 async def serve(loopback):
-    """Return a function that starts a broker, and returns its port and node; `stops[node]()` ends it."""
+    """Return a function that starts a broker and returns its port and node; see `stops[node]()`, `brokers[node]`."""
     async with AsyncExitStack() as stack:
 
         async def start(name="broker", *, access=None, limits=None, store="", **options):
@@ -25,10 +25,10 @@ async def serve(loopback):
             server = await own.enter_async_context(
                 MqttServer(node, access or Everybody(), limits or ClientLimits(), store)
             )
-            start.stops[node] = own.aclose
+            start.stops[node], start.brokers[node] = own.aclose, server.broker
             return await server.listen("127.0.0.1", 0), node
 
-        start.stops = {}
+        start.stops, start.brokers = {}, {}
 
         yield start
 

@@ -7,7 +7,16 @@ import random
 import pytest
 
 from covey.mesh.topics.pattern import TopicPattern
-from covey.mqtt.filters import LevelTree, check_filter, check_topic, fits, pattern_of, split_share
+from covey.mqtt.filters import (
+    LevelTree,
+    check_filter,
+    check_topic,
+    fits,
+    generalize,
+    includes,
+    pattern_of,
+    split_share,
+)
 from covey.mqtt.packets import PacketRefused
 
 
@@ -68,13 +77,26 @@ def test_coveys_pattern_fits_every_topic_of_a_filter():
             assert TopicPattern(pattern_of(name)).fits(topic.encode()), (name, topic)
 
 
+def test_a_generalized_filter_matches_all_that_its_two_filters_match():
+    rng = random.Random(9)
+    for _ in range(3000):
+        pair = [names(rng, ["a", "b", "+"]) + rng.choice(["", "/#"]) for _ in range(2)]
+        levels = [tuple(one.split("/")) for one in pair]
+        wide, topic = generalize(*levels), names(rng, ["a", "b"])
+        assert all(includes(wide, one) for one in levels), pair
+        if any(fits(one, topic) for one in pair):
+            assert fits("/".join(wide), topic), (pair, topic)
+        if includes(*levels) and fits(pair[1], topic):
+            assert fits(pair[0], topic), (pair, topic)
+
+
 @pytest.mark.parametrize("name", ["", "a/#/b", "a#", "a/b+", "+a", "a/" * 1000])
 def test_wrong_filters_are_refused(name):
     with pytest.raises(PacketRefused):
         check_filter(name)
 
 
-@pytest.mark.parametrize("name", ["", "a/+", "#", "a/" * 1000])
+@pytest.mark.parametrize("name", ["", "a/+", "#", "a\0b", "a\x1b[2J", "a/" * 1000])
 def test_wrong_topics_are_refused(name):
     with pytest.raises(PacketRefused):
         check_topic(name)

@@ -12,7 +12,7 @@ from covey.mqtt.reader import Acknowledged, OtherPacket, PacketReader, Published
 
 def reader_of(version, largest=1 << 20):
     reader = PacketReader()
-    reader.version, reader.largest, reader.most_aliases = version, largest, 10
+    reader.version, reader.max_packet, reader.max_aliases = version, largest, 10
     return reader
 
 

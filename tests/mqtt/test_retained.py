@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 import time
-from unittest.mock import Mock
 from uuid import UUID
 
 import pytest
 
-from covey.mqtt.access import Everybody
-from covey.mqtt.broker import Broker, ClientLimits
+from covey.mqtt.broker import ClientLimits
 from covey.mqtt.messages import Batch
 from covey.mqtt.retained import RetainedMessages
 
@@ -25,13 +23,13 @@ def test_a_change_is_later_than_what_it_changes_even_by_a_wrong_clock():
     assert ahead < cleared < messages.now("t")
 
 
-def test_the_will_of_a_client_whose_broker_died_stays_as_long_as_other_messages():
-    gone, mesh = UUID(int=2), Mock()
-    broker = Broker(HERE, mesh, Everybody(), ClientLimits(retain_for=100.0))
-    broker.take_will(Batch("state", [b"offline"], retain=True), gone)
-    broker.stand_in([])
-    assert [one.batch.payloads for one in broker.retained.within("#")] == [[b"offline"]]
-    assert mesh.keep.call_count == 1
+async def test_the_will_of_a_client_whose_broker_died_stays_as_long_as_other_messages(serve):
+    _, node = await serve(limits=ClientLimits(retain_for=100.0))
+    exchange = serve.brokers[node].exchange
+    exchange.presume_will(Batch("state", [b"offline"], retain=True), UUID(int=2))
+    exchange.stand_in([])
+    assert [one.batch.payloads for one in exchange.retained.within("#")] == [[b"offline"]]
+    assert [one.data for one in await node.get("state")] == [b"offline"]
 
 
 @pytest.mark.integration

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 
 import covey
-from covey.mqtt import broker
+from covey.mqtt import sessions
 from covey.mqtt.access import Guest, SecretPasswords, password_of
 from covey.mqtt.broker import ClientLimits
 
@@ -219,7 +219,7 @@ async def test_dashboards_read_how_the_broker_is(serve, connect):
 
 
 async def test_too_many_clients_are_refused_and_told_so_once(serve, connect, monkeypatch, caplog):
-    monkeypatch.setattr(broker, "_MOST_SESSIONS", 1)
+    monkeypatch.setattr(sessions, "MAX_SESSIONS", 1)
     port, _ = await serve()
     await connect(port, "first")
     for version, reason in ((5, 0x97), (5, 0x97), (4, 3)):

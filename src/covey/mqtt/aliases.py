@@ -1,34 +1,36 @@
-"""Numbers in place of topics, for clients of MQTT 5 that accept them to save octets (3.3.2.3.4). No I/O."""
+"""Topic aliases for MQTT 5 clients that accept them to save bytes (3.3.2.3.4). No I/O."""
 
 from __future__ import annotations
 
 from .messages import Batch
 from .packets import ALIAS, encode_property
 
-MOST_ALIASES = 1000
+MAX_ALIASES = 1000
+_MAX_TOPIC = 256
+"""Characters of a topic that gets an alias, which bounds the memory of a connection."""
 
 
 class TopicAliases:
     """The numbers that a broker gives to the first topics of a connection.
 
     Args:
-        most: how many the client accepts.
+        limit: how many the client accepts.
     """
 
-    def __init__(self, most: int) -> None:
-        self._most = min(most, MOST_ALIASES)
+    def __init__(self, limit: int) -> None:
+        self._limit = min(limit, MAX_ALIASES)
         self._numbers: dict[str, int] = {}
-        self._told = ""
-        """A topic whose number stands in the latest message."""
+        self._introduced = ""
+        """The topic whose alias the latest message introduces."""
 
     def shorten(self, batch: Batch, payload: bytes) -> Batch:
         """Return one of the messages as it is sent next; call `was_sent` after that."""
-        topic, self._told = batch.topic, ""
+        topic, self._introduced = batch.topic, ""
         number = self._numbers.get(topic)
         if number is None:
-            if len(self._numbers) >= self._most:
+            if len(self._numbers) >= self._limit or len(topic) > _MAX_TOPIC:
                 return batch.with_payloads([payload])
-            number, self._told = len(self._numbers) + 1, topic
+            number, self._introduced = len(self._numbers) + 1, topic
         else:
             topic = ""
         properties = encode_property(ALIAS, number) + batch.properties
@@ -36,6 +38,6 @@ class TopicAliases:
 
     def was_sent(self) -> None:
         """Use the number of the latest message's topic from now on, as the client has read it."""
-        if self._told:
-            self._numbers[self._told] = len(self._numbers) + 1
-            self._told = ""
+        if self._introduced:
+            self._numbers[self._introduced] = len(self._numbers) + 1
+            self._introduced = ""

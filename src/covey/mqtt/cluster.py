@@ -1,340 +1,465 @@
-"""Lets several brokers of a mesh serve the same clients.
+"""Lets the brokers of a mesh act as one.
 
-Brokers know each other by the services that they offer. Each tells the others on one topic what its clients retain,
-which clients connect, and for which shared subscriptions it has clients; whoever comes later, or missed something, asks
-for all of it. Of two statements on the same matter the newer one counts. So brokers that could not see each other for a
-while agree again by themselves.
+Brokers find each other by a service that they offer. A new one asks each other broker for its whole state, and from
+then on receives its changes: what clients retain, their wills, who connects, and which shared subscriptions have
+members. Of two statements on the same matter the newer one counts, so brokers agree again after a network partition.
+
+This state includes the messages of all topics. In a mesh with an authority it is therefore exchanged only among
+members that may publish and subscribe to everything anyway. A broker with a narrower certificate works on its own.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
+import math
 import time
-from collections import defaultdict
-from collections.abc import Coroutine
-from typing import TYPE_CHECKING, Any
+from collections import deque
+from collections.abc import Iterable
+from typing import TYPE_CHECKING
 from uuid import UUID
 
 import msgspec
+from msgspec.msgpack import encode
 
-from covey.errors import CoveyError
+from covey.bounded import BoundedTable
+from covey.errors import CoveyError, ServiceError
 from covey.mesh.events import Exited, Offered
-from covey.values import Value
+from covey.unexpected import contained, keep_running, run_until_one_ends
 
+from . import wire
+from .exchange import Exchange
 from .messages import Batch
-from .session import ClientSession, SessionState
+from .properties import is_well_formed
+from .session import ClientSession, session_tag
+from .sessions import MAX_SESSIONS, Sessions
+from .wire import ClientConnected, LastWill, Retained, Shares, Statement, statement_size
 
 if TYPE_CHECKING:
     from covey.mesh.node import Node
     from covey.mesh.peer import Peer
     from covey.mesh.services.server import Call
-    from covey.mesh.topics.message import TopicMessage
-
-    from .broker import Broker
+    from covey.security.trust.certificate import Certificate
 
 _log = logging.getLogger(__name__)
-TOPIC = "$covey/mqtt"
-_CLAIM = "$covey/mqtt/claim"
-"""Service that gives the session of a client away."""
-_TELL = "$covey/mqtt/tell"
-"""Service that repeats all statements of a broker."""
-_PATIENCE = 1.0
-"""Seconds to wait for another broker when a client connects."""
-_PAGE = 8 << 20
-"""Approximate octets of one answer."""
-_LAST = UUID(int=(1 << 128) - 1)
-_MOST_WILLS = 10_000
-"""Topics with a will, for each broker."""
-_LOOK = 0.2
-"""Seconds between two looks for new brokers."""
+_PAGE_BYTES = 8 << 20
+_MAX_BACKLOG_BYTES = 64 << 20
+"""Changes that wait for one broker. Beyond that they are dropped, and it asks for the whole state."""
+_MAX_WILL_BYTES = 64 << 20
+"""Memory for the wills of one other broker."""
+_SCAN_INTERVAL = 0.2
+_RETRY_INTERVAL = 1.0
+_CLAIM_GRACE = 15.0
+"""Seconds for which a session stays when its client is connected elsewhere, as a claim may still be on its way."""
+_LAST_WORDS_DELAY = 0.2
+"""Seconds within which subscribers get the last words of a broker that was lost."""
 
 
-class Retained(Value, tag="retained"):
-    """A client retains a message; without a payload, it clears the topic."""
+class OtherBroker:
+    """Another broker, and the changes that wait for it.
 
-    topic: str
-    payload: bytes
-    qos: int
-    properties: bytes
-    at: float
-    """From `RetainedMessages.now`."""
-    expires_in: float = 0.0
+    Attributes:
+        peer: its node.
+        groups: the shared subscriptions for which it has clients.
+        wills: to retain if it dies, by topic.
+        shift: seconds to add to its clock. The estimate errs on the early side, so that a client's connection there
+            never seems newer than a later one here.
+        lock: held while its whole state is read, so that changes are applied afterwards.
+        snapshot: this broker's state, while the other one reads it page by page.
+    """
 
+    def __init__(self, peer: Peer) -> None:
+        self.peer = peer
+        self.groups: set[tuple[str, str]] = set()
+        self.wills: dict[str, Retained] = {}
+        self.shift = 0.0
+        self.lock = asyncio.Lock()
+        self.snapshot: list[Statement] = []
+        self.needs_catch_up = asyncio.Event()
+        self.has_news = asyncio.Event()
+        self.is_up_to_date = asyncio.Event()
+        self.has_gap = self.groups_changed = False
+        self.tasks: list[asyncio.Task[None]] = []
+        self._backlog: deque[Statement] = deque()
+        self._backlog_bytes = self._will_bytes = 0
 
-class ClientConnected(Value, tag="connected"):
-    """A client connected."""
+    def enqueue(self, *statements: Statement) -> None:
+        """Queue changes, and wake the task that sends them."""
+        if self._backlog_bytes > _MAX_BACKLOG_BYTES:
+            self._backlog.clear()
+            self._backlog_bytes, self.has_gap = 0, True
+        self._backlog += statements
+        self._backlog_bytes += sum(map(statement_size, statements))
+        self.has_news.set()
+        self.is_up_to_date.clear()
 
-    client: str
-    at: float
-    """Seconds since 1970, by the clock of the broker that tells it."""
+    def next_page(self) -> list[Statement]:
+        """Remove and return the oldest queued changes."""
+        page, size = [], 0
+        while self._backlog and size < _PAGE_BYTES:
+            page.append(self._backlog.popleft())
+            size += statement_size(page[-1])
+        self._backlog_bytes -= size
+        if not self._backlog:
+            self.has_news.clear()
+        return page
 
-
-class LastWill(Value, tag="will"):
-    """A connected client leaves a retained message for the case that it is lost; without one, it takes that back."""
-
-    topic: str
-    message: Retained | None
-
-
-class Shares(Value, tag="shares"):
-    """The groups and filters of shared subscriptions for which a broker has clients."""
-
-    groups: list[tuple[str, str]]
-
-
-Statement = Retained | ClientConnected | LastWill | Shares
-
-
-class StatementPage(Value):
-    """A part of all statements of a broker."""
-
-    now: float
-    """Its clock."""
-    statements: list[Statement]
-    next: int
-    """The page that follows; 0 for none."""
-
-
-_statements = msgspec.msgpack.Decoder(list[Statement])
-_pages = msgspec.msgpack.Decoder(StatementPage)
-_sessions = msgspec.msgpack.Decoder(SessionState | None)
+    def set_will(self, topic: str, will: Retained | None) -> None:
+        """Store or remove a will."""
+        former = self.wills.pop(topic, None)
+        self._will_bytes -= statement_size(former) if former else 0
+        if will is not None and self._will_bytes < _MAX_WILL_BYTES:
+            self.wills[topic] = will
+            self._will_bytes += statement_size(will)
 
 
 class Cluster:
-    """The other brokers, and what this one and they tell each other.
+    """Shares retained messages, wills and shared subscriptions with the other brokers.
 
     Args:
-        node: the member of the mesh; running.
-        broker: of this node.
+        node: a running member of the mesh.
+        exchange: of this broker.
+        sessions: of this broker.
+
+    Attributes:
+        others: the other brokers.
+        may_join: whether the node's certificate permits it to work with other brokers.
     """
 
-    def __init__(self, node: Node, broker: Broker) -> None:
+    def __init__(self, node: Node, exchange: Exchange, sessions: Sessions) -> None:
+        certificate = node.certificate_of()
+        self.others: dict[UUID, OtherBroker] = {}
+        self.may_join = certificate is None or _permits_cluster(certificate)
+        self._has_authority = certificate is not None
         self._node = node
-        self._broker = broker
-        self._others: dict[UUID, set[tuple[str, str]]] = {}
-        """The other brokers, with the shared subscriptions for which they have clients."""
-        self._connected: dict[str, float] = {}
-        """When the clients of this broker connected, seconds since 1970."""
-        self._wills: defaultdict[UUID, dict[str, Retained]] = defaultdict(dict)
-        """Retained wills of the clients of each broker, also of this one, by topic."""
-        self._to_tell: list[Statement] = []
-        self._wake = asyncio.Event()
-        self._tasks: set[asyncio.Task[None]] = set()
-
-    def __contains__(self, uuid: UUID) -> bool:
-        return uuid in self._others
-
-    # -- sessions
-
-    async def claim(self, client: str, *, is_clean: bool) -> ClientSession | None:
-        """End a client's connections to other brokers, and return its session from there."""
-        self._connected[client] = time.time()
-        self._tell(ClientConnected(client, self._connected[client]))
-        if not self._others:
-            return None
-        answers = await asyncio.gather(*(self._claim_from(uuid, client) for uuid in self._others))
-        found = [one for one in answers if one is not None]
-        return None if is_clean or not found else ClientSession.restore(found[0])
-
-    async def _claim_from(self, uuid: UUID, client: str) -> SessionState | None:
-        try:
-            answer = await self._node.call(_CLAIM, client.encode(), peer=uuid, timeout=_PATIENCE)
-        except CoveyError as error:
-            _log.info("the broker %s does not answer for the session of %r: %s", uuid, client, error)
-            return None
-        return _sessions.decode(answer)
-
-    def _release(self, call: Call) -> bytes:
-        client = call.data.decode()
-        self._connected.pop(client, None)
-        session = self._broker.release(client)
-        return msgspec.msgpack.encode(session and session.state())
-
-    def left(self, client: str) -> None:
-        """Forget when a client connected, as it is gone."""
-        self._connected.pop(client, None)
-
-    # -- statements
-
-    def _tell(self, *statements: Statement) -> None:
-        self._to_tell += statements
-        self._wake.set()
-
-    def retain(self, batch: Batch, at: float) -> None:
-        """Tell that a client retains a message, or clears a topic."""
-        if self._others:
-            self._tell(_retained(batch, at))
-
-    def set_will(self, topic: str, batch: Batch | None) -> None:
-        """Tell which message is to be retained on a topic if this broker dies; None for no other."""
-        message = None
-        if batch is not None:  # its expiry is in seconds from publication
-            message = Retained(topic, batch.payloads[0], batch.qos, batch.properties, 0.0, batch.expires)
-        self._note_will(self._node.uuid, topic, message)
-        self._tell(LastWill(topic, message))
-
-    def _note_will(self, broker: UUID, topic: str, message: Retained | None) -> None:
-        if message is None:
-            self._wills[broker].pop(topic, None)
-        elif len(self._wills[broker]) < _MOST_WILLS:
-            self._wills[broker][topic] = message
-
-    def shares_changed(self) -> None:
-        """Tell for which shared subscriptions this broker has clients."""
-        self._tell(Shares(self._broker.router.shared()))
+        self._exchange = exchange
+        self._sessions = sessions
+        self._lost: BoundedTable[UUID, bool] = BoundedTable(1000)
+        self._locations: BoundedTable[str, tuple[UUID, float]] = BoundedTable(MAX_SESSIONS)
+        """By session tag: the broker to which a client connected last, and the Unix time."""
+        exchange.on_retained = self._retained
+        exchange.on_will = self._will_changed
+        exchange.on_groups_changed = self._groups_changed
+        exchange.router.serves = self._serves
+        exchange.feed.is_broker = self.others.__contains__
+        exchange.feed.is_outdated_will = self._has_moved_from
 
     async def run(self) -> None:
-        """Talk with the other brokers."""
-        async with (
-            self._node.serve(_CLAIM, self._release),
-            self._node.serve(_TELL, self._answer),
-            self._node.subscribe(TOPIC) as told,
-            asyncio.TaskGroup() as tasks,
-        ):
-            tasks.create_task(self._look())
-            tasks.create_task(self._hear_changes())
-            tasks.create_task(self._send())
-            async for message in told:
-                if message.topic == TOPIC:
-                    self._hear(message)
+        """Work with the other brokers, until cancelled."""
+        try:
+            # TELL comes last: whoever sees it also sees which other services this broker has.
+            async with (
+                self._node.serve(wire.UPDATE, self._handle_update),
+                self._node.serve(wire.TELL, self._handle_tell),
+            ):
+                await run_until_one_ends(self._scan_regularly(), self._watch_events(), self._read_topic())
+        finally:
+            for other in self.others.values():
+                for task in other.tasks:
+                    task.cancel()
+            self.others.clear()
 
-    async def _send(self) -> None:
-        while True:
-            await self._wake.wait()
-            self._wake.clear()
-            some, self._to_tell = self._to_tell, []
-            if self._others and some:
-                await self._node.publish(TOPIC, msgspec.msgpack.encode(some))
+    async def flush(self) -> None:
+        """Wait until the other brokers have all changes."""
+        for other in list(self.others.values()):
+            await other.is_up_to_date.wait()
 
-    async def _look(self) -> None:
-        """Notice brokers that come and go."""
-        while True:
-            there = {one.uuid: one for one in self._node.peers() if _TELL in one.services}
-            for peer in there.values():
+    # -- members
+
+    def caller_of(self, call: Call) -> OtherBroker:
+        """Return the broker that makes a call.
+
+        Raises:
+            ServiceError: the caller is not one.
+        """
+        if call.peer.uuid not in self.others:
+            self._scan()
+        other = self.others.get(call.peer.uuid)
+        if other is None or not self._trusts(call.peer):
+            raise ServiceError("only MQTT brokers that may use all topics can call this service")
+        return other
+
+    def _trusts(self, peer: Peer) -> bool:
+        if not self._has_authority:
+            return True
+        certificate = self._node.certificate_of(peer)
+        return certificate is not None and _permits_cluster(certificate)
+
+    def _scan(self) -> None:
+        present = {
+            one.uuid: one for one in self._node.peers() if wire.TELL in one.services and self._trusts(one)
+        }
+        for uuid in self.others.keys() - present.keys():
+            self._lose(uuid)
+        for peer in present.values():
+            if peer.uuid in self.others:
+                self.others[peer.uuid].peer = peer
+            else:
                 self._meet(peer)
-            for uuid in self._others.keys() - there.keys():
-                self._lose(uuid)
-            await asyncio.sleep(_LOOK)
 
-    async def _hear_changes(self) -> None:
-        """Notice brokers at once that come, as they may die soon, and that are lost, as subscribers get their wills."""
+    async def _scan_regularly(self) -> None:
+        while True:
+            self._scan()
+            await asyncio.sleep(_SCAN_INTERVAL)
+
+    async def _watch_events(self) -> None:
+        """React at once to new brokers, as they may die soon, and to lost ones, as subscribers get their wills."""
         async for event in self._node.events():
-            if isinstance(event, Offered) and event.service == _TELL:
-                self._meet(event.peer)
+            if isinstance(event, Offered) and event.service == wire.TELL:
+                self._scan()
             elif isinstance(event, Exited):
                 self._lose(event.peer.uuid)
 
     def _meet(self, peer: Peer) -> None:
-        """Ask another broker what it has to tell, if it is new."""
-        if peer.uuid not in self._others:
-            self._others[peer.uuid] = set()
-            self._spawn(self._catch_up(peer))
+        other = self.others[peer.uuid] = OtherBroker(peer)
+        other.needs_catch_up.set()
+        # A broker that returns may never have lost sight of this one, and would not ask for what it has missed.
+        other.has_gap = self._lost.pop(peer.uuid, False)
+        other.enqueue()
+        other.tasks = [
+            asyncio.create_task(keep_running("another MQTT broker", work), name="another MQTT broker")
+            for work in (lambda: self._send_changes(other), lambda: self._catch_up(other))
+        ]
+        self._exchange.mesh.has_other_brokers = True
 
     def _lose(self, uuid: UUID) -> None:
         """Take the place of a broker that is gone."""
-        if self._others.pop(uuid, None) is None:
+        other = self.others.pop(uuid, None)
+        if other is None:
             return
-        for one in self._wills.pop(uuid, {}).values():
-            self._broker.take_will(_batch(one), uuid)
-        if self._node.uuid < min(self._others, default=_LAST):
-            self._broker.stand_in(self._others)
+        self._exchange.mesh.has_other_brokers = bool(self.others)
+        self._lost[uuid] = True
+        other.is_up_to_date.set()
+        for task in other.tasks:
+            task.cancel()
+        for will in other.wills.values() if self._trusts(other.peer) else ():
+            known = self._exchange.retained.get(will.topic)
+            if will.will_of:
+                if not self._has_moved_from(will.will_of, uuid):
+                    self._exchange.presume_will(will.batch(), uuid)
+            elif known is None or known.keeper == uuid:
+                self._exchange.presume_will(will.batch(), uuid)
+            else:  # Without a tag, the feed cannot hold the last words back.
+                asyncio.get_running_loop().call_later(_LAST_WORDS_DELAY, self._route_retained, will.topic)
+        if all(self._node.uuid < one for one in self.others):
+            self._exchange.stand_in(self.others)
 
-    def _spawn(self, work: Coroutine[Any, Any, None]) -> None:
-        self._tasks.add(task := asyncio.create_task(work, name="other MQTT broker"))
-        task.add_done_callback(self._tasks.discard)
+    def _route_retained(self, topic: str) -> None:
+        known = self._exchange.retained.get(topic)
+        if known is not None:
+            self._exchange.router.route(known.batch.with_payloads(known.batch.payloads))
+            self._exchange.write()
 
-    def _hear(self, message: TopicMessage[Any]) -> None:
-        if message.missed:
-            self._spawn(self._catch_up(message.sender))
-        try:
-            statements = _statements.decode(message.data)
-        except msgspec.DecodeError:
-            return  # not a broker
-        self._believe(message.sender, statements, message.shift / 1e9)
+    # -- where clients are
 
-    def _answer(self, call: Call) -> bytes:
-        """Repeat a page of all statements."""
-        page = int(call.data)
-        everything = self._everything()
-        some, size, following = list[Statement](), 0, 0
-        for number, one in enumerate(everything[page:], page + 1):
-            some.append(one)
-            size += len(one.payload) if isinstance(one, Retained) else 0
-            if size > _PAGE and number < len(everything):
-                following = number
-                break
-        return msgspec.msgpack.encode(StatementPage(time.time(), some, following))
+    def client_connected(self, session: ClientSession) -> None:
+        """Announce a connection. It ends an older one at a broker that did not answer the claim."""
+        self.note_location(session.key, self._node.uuid, session.connected_at)
+        self._broadcast(ClientConnected(session.key, session.connected_at))
 
-    def _everything(self) -> list[Statement]:
-        retained = self._broker.retained
+    def note_location(self, key: str, broker: UUID, at: float) -> None:
+        """Record that a client connected to a broker at a Unix time, unless a later connection is known."""
+        tag = session_tag(key)
+        if at >= self._locations.get(tag, (broker, 0.0))[1]:
+            self._locations[tag] = broker, at
+
+    def _has_moved_from(self, tag: str, broker: UUID) -> bool:
+        return self._locations.get(tag, (broker, 0.0))[0] != broker
+
+    # -- sending
+
+    def _broadcast(self, statement: Statement) -> None:
+        for other in self.others.values():
+            other.enqueue(statement)
+
+    def _retained(self, batch: Batch, at: float) -> None:
+        if self.others:
+            self._broadcast(Retained.of(batch, at))
+
+    def _will_changed(self, topic: str, will: Batch | None) -> None:
+        if self.others:
+            self._broadcast(LastWill.of(topic, will))
+
+    def _groups_changed(self) -> None:
+        for other in self.others.values():
+            other.groups_changed = True
+            other.enqueue()
+
+    async def _send_changes(self, other: OtherBroker) -> None:
+        while True:
+            await other.has_news.wait()
+            statements, has_gap = other.next_page(), other.has_gap
+            if other.groups_changed:
+                statements.append(Shares(self._exchange.router.groups()))
+            other.has_gap = other.groups_changed = False
+            try:
+                if wire.UPDATE in other.peer.services:
+                    asked = time.time()
+                    answer = await self._node.call(
+                        wire.UPDATE, encode(wire.Update(statements, has_gap)), peer=other.peer
+                    )
+                    other.shift = asked - wire.decode_time(answer)
+                elif statements:
+                    await self._node.publish(wire.TOPIC, encode(statements))
+            except (CoveyError, msgspec.DecodeError, TypeError) as error:
+                _log.info("the broker %s did not take an update: %s", other.peer.name, error)
+                other.has_gap = True
+                other.enqueue()
+                await asyncio.sleep(_RETRY_INTERVAL)
+            if not other.has_news.is_set():
+                other.is_up_to_date.set()
+
+    def _handle_tell(self, call: Call) -> bytes:
+        """Return a page of this broker's whole state."""
+        other = self.caller_of(call)
+        if not (call.data.isdigit() and len(call.data) < 10):
+            raise ServiceError("the request must be a position")
+        start = end = int(call.data)
+        if not start:
+            other.snapshot = self._state()
+        size = 0
+        while end < len(other.snapshot) and size < _PAGE_BYTES:
+            size += statement_size(other.snapshot[end])
+            end += 1
+        statements = other.snapshot[start:end]
+        if end >= len(other.snapshot):
+            other.snapshot, end = [], 0
+        return encode(wire.StatementPage(time.time(), statements, end))
+
+    def _state(self) -> list[Statement]:
+        retained = self._exchange.retained
         return [
-            Shares(self._broker.router.shared()),
-            *(LastWill(topic, one) for topic, one in self._wills[self._node.uuid].items()),
-            *(ClientConnected(client, at) for client, at in self._connected.items()),
-            *(_retained(one.batch, one.at) for one in retained.all() if one.keeper == self._node.uuid),
+            Shares(self._exchange.router.groups()),
+            *(ClientConnected(one.key, one.connected_at) for one in self._sessions if one.outlet is not None),
+            *(LastWill.of(one.topic, one) for one in self._exchange.retained_wills()),
+            *(Retained.of(one.batch, one.at) for one in retained.all() if one.keeper == self._node.uuid),
             *(Retained(topic, b"", 0, b"", at) for topic, at in retained.cleared.items()),
         ]
 
-    async def _catch_up(self, peer: Peer) -> None:
-        """Ask another broker for all that it has to tell."""
-        number = 0
+    # -- receiving
+
+    async def _handle_update(self, call: Call) -> bytes:
+        other = self.caller_of(call)
         try:
-            while True:
-                asked = time.time()
-                page = _pages.decode(await self._node.call(_TELL, b"%d" % number, peer=peer))
-                self._believe(peer, page.statements, (asked + time.time()) / 2 - page.now)
-                number = page.next
-                if not number:
-                    return
-        except (CoveyError, msgspec.DecodeError) as error:
-            _log.info("the broker %s does not tell what its clients retain: %s", peer.name, error)
+            update = wire.decode_update(call.data)
+        except (msgspec.DecodeError, UnicodeDecodeError) as error:
+            raise ServiceError(f"invalid update: {error}") from None
+        async with other.lock:
+            self._apply(other, update.statements, is_news=True)
+        if update.has_gap:
+            other.needs_catch_up.set()
+        return encode(time.time())
 
-    def _believe(self, peer: Peer, statements: list[Statement], shift: float) -> None:
-        """Take over statements that are newer than what is known here; `shift` leads from its clock to ours."""
-        certificate = self._node.certificate_of(peer)
+    async def _read_topic(self) -> None:
+        async with self._node.subscribe(wire.TOPIC) as messages:
+            async for message in messages:
+                other = self.others.get(message.sender.uuid)
+                if other is None or message.topic != wire.TOPIC or wire.UPDATE in other.peer.services:
+                    continue
+                if message.missed:
+                    other.needs_catch_up.set()
+                try:
+                    statements = wire.decode_statements(message.data)
+                except (msgspec.DecodeError, UnicodeDecodeError):
+                    continue
+                other.shift = message.shift / 1e9
+                self._apply(other, statements, is_news=True)
 
-        def may_publish(topic: str) -> bool:
-            return certificate is None or certificate.permissions.publish.allows(topic)
+    async def _catch_up(self, other: OtherBroker) -> None:
+        """Read the whole state of another broker whenever changes may have been missed."""
+        while True:
+            await other.needs_catch_up.wait()
+            other.needs_catch_up.clear()
+            try:
+                async with other.lock:
+                    await self._read_state(other)
+            except (CoveyError, msgspec.DecodeError, UnicodeDecodeError, TypeError) as error:
+                _log.info("the broker %s did not send its state: %s", other.peer.name, error)
+                other.needs_catch_up.set()
+                await asyncio.sleep(_RETRY_INTERVAL)
 
+    async def _read_state(self, other: OtherBroker) -> None:
+        position = 0
+        while True:
+            asked = time.time()
+            page = wire.decode_page(await self._node.call(wire.TELL, b"%d" % position, peer=other.peer))
+            if not position:
+                for topic in list(other.wills):
+                    other.set_will(topic, None)
+            other.shift = asked - page.now
+            self._apply(other, page.statements, is_news=False)
+            if page.next <= position:
+                return
+            position = page.next
+
+    def _apply(self, other: OtherBroker, statements: Iterable[Statement], *, is_news: bool) -> None:
+        """Adopt statements. `is_news` says that their messages also arrive through the feed."""
         for one in statements:
-            if isinstance(one, Retained):
-                if may_publish(one.topic):
-                    self._broker.take_retained(_batch(one), one.at, peer.uuid)
-            elif isinstance(one, ClientConnected):
-                if self._connected.get(one.client, one.at + shift) < one.at + shift:
-                    self._broker.release(one.client)
-                    self._connected.pop(one.client, None)
-            elif isinstance(one, LastWill):
-                if peer.uuid in self._others and may_publish(one.topic):
-                    self._note_will(peer.uuid, one.topic, one.message)
-            elif peer.uuid in self._others:
-                self._others[peer.uuid] = set(one.groups)
+            with contained("a statement of another MQTT broker"):
+                if isinstance(one, Retained):
+                    self._apply_retained(other, one, is_news=is_news)
+                elif isinstance(one, ClientConnected):
+                    self._apply_connected(other, one.client, one.at + other.shift)
+                elif isinstance(one, Shares):
+                    other.groups = set(one.groups)
+                elif one.message is None or (
+                    one.message.topic == one.topic and is_well_formed(one.message.batch())
+                ):
+                    other.set_will(one.topic, one.message)
+        self._exchange.write()
+
+    def _apply_retained(self, other: OtherBroker, statement: Retained, *, is_news: bool) -> None:
+        batch, own = statement.batch(), self._node.uuid
+        if not is_well_formed(batch):
+            return
+        if statement.will_of:
+            # A broker that was stalled or cut off publishes the will of a client that has long been back here.
+            known = self._exchange.retained.get(batch.topic)
+            broker, since = self._locations.get(statement.will_of, (None, 0.0))
+            if (
+                broker == own
+                and known is not None
+                and known.keeper == own
+                and since <= known.at < statement.at
+            ):
+                self._exchange.repeat_retained(batch.topic, statement.at)
+                return
+        age = time.time() - statement.at - other.shift
+        published = time.perf_counter() - age if is_news else -math.inf
+        self._exchange.merge_retained(batch, statement.at, other.peer.uuid, published)
+
+    def _apply_connected(self, other: OtherBroker, key: str, at: float) -> None:
+        self.note_location(key, other.peer.uuid, at)
+        session = self._sessions.get(key)
+        if session is not None and session.connected_at < at:
+            self._sessions.suspend(session)
+            if session.lasts:
+                self._sessions.end_later(session, min(session.expiry, _CLAIM_GRACE))
 
     # -- shared subscriptions
 
-    def serves(self, group: str, name: str, batch: Batch) -> bool:
-        """Whether this broker gives a message to its clients of a shared subscription.
+    def _serves(self, group: str, name: str, batch: Batch) -> bool:
+        """Whether this broker gives a message to its members of a shared subscription.
 
-        A client's message is served by its own broker if that has such clients; else the publisher and time decide,
-        which all brokers know.
+        A client's message is served by its own broker if that has members. Otherwise the publisher and the time of
+        publication decide, which all brokers know.
         """
-        if batch.sender is not None or batch.origin is None:
+        if batch.origin is None:
             return True
-        uuid, published = batch.origin
-        candidates = [other for other, groups in self._others.items() if (group, name) in groups]
-        if uuid in candidates:
+        publisher, published = batch.origin
+        candidates = [uuid for uuid, other in self.others.items() if (group, name) in other.groups]
+        if publisher in candidates:
             return False
-        candidates.append(self._node.uuid)
-        candidates.sort()
-        return candidates[(uuid.int ^ published) % len(candidates)] == self._node.uuid
+        candidates = sorted([*candidates, self._node.uuid])
+        return candidates[(publisher.int ^ published) % len(candidates)] == self._node.uuid
 
 
-def _retained(batch: Batch, at: float) -> Retained:
-    expires_in = max(0.001, batch.expires - time.monotonic()) if batch.expires else 0.0
-    return Retained(batch.topic, batch.payloads[-1], batch.qos, batch.properties, at, expires_in)
-
-
-def _batch(one: Retained) -> Batch:
-    expires = time.monotonic() + one.expires_in if one.expires_in else 0.0
-    return Batch(one.topic, [one.payload], one.qos, retain=True, properties=one.properties, expires=expires)
+def _permits_cluster(certificate: Certificate) -> bool:
+    permissions = certificate.permissions
+    has_all_topics = all(
+        one.given is None or "**" in one.given for one in (permissions.publish, permissions.subscribe)
+    )
+    services = (wire.UPDATE, wire.HOLD, wire.CLAIM, wire.TELL)
+    return has_all_topics and all(
+        permissions.call.allows(one) and permissions.offer.allows(one) for one in services
+    )

@@ -8,18 +8,20 @@ import os
 import time
 from collections import deque
 from collections.abc import Iterator
+from contextlib import suppress
 from typing import Any
+
+from msgspec.structs import replace
 
 from covey.unexpected import note
 
 from .access import Guest
 from .aliases import TopicAliases
 from .broker import Broker
-from .messages import Batch
+from .messages import DUPLICATE, Batch
 from .packets import (
     ALIAS_MAX,
     ASSIGNED_ID,
-    AUTH,
     BAD_CLIENT,
     BAD_METHOD,
     BAD_PASSWORD,
@@ -27,6 +29,7 @@ from .packets import (
     CONNECT,
     DISCONNECT,
     GRANTED,
+    KEEP_ALIVE,
     MALFORMED,
     NO_SUBSCRIPTION,
     NOT_AUTHORIZED,
@@ -43,6 +46,7 @@ from .packets import (
     SERVER_KEEP_ALIVE,
     SUBACK,
     SUBSCRIBE,
+    TOO_LARGE,
     TOO_MANY,
     UNAVAILABLE,
     UNSUBACK,
@@ -57,7 +61,6 @@ from .packets import (
 from .reader import Acknowledged, OtherPacket, PacketReader, Published
 from .requests import (
     ConnectRequest,
-    Will,
     read_connect,
     read_disconnect,
     read_subscribe,
@@ -67,288 +70,391 @@ from .requests import (
 from .session import ClientSession
 
 _log = logging.getLogger(__name__)
-_MOST_WAITING = 4 << 20
-"""Octets that wait for a client; beyond that, messages with QoS 0 are dropped and counted."""
-_LAST_WORDS = 1.0
-"""Seconds for which a closed connection is still read. Closing at once would reset it, and the client would never read
-why."""
+CONNECT_TIMEOUT = 10.0
+"""Seconds from the start of a connection until CONNECT must be complete."""
+_WRITE_BUFFER = 4 << 20
+"""Bytes in the transport's buffer above which messages wait in the session instead."""
+_MAX_UNREAD_REPLIES = 1 << 20
+"""Bytes of acknowledgements on top of a full buffer; beyond that, the client is not read."""
+_CHUNK = 256 << 10
+"""Bytes that are parsed, or collected for writing, at a time."""
+_LINGER = 1.0
+"""Seconds for which a closed connection is still read. Closing at once would reset it, and the client would never see
+the reason."""
 _PUBACK = bytes((PUBACK << 4, 2))
-_OLD_REASONS = {
+_V3_RETURN_CODES = {
     UNSUPPORTED_VERSION: 1,
     BAD_CLIENT: 2,
     BAD_PASSWORD: 4,
     UNAVAILABLE: 3,
     QUOTA: 3,
     NOT_AUTHORIZED: 5,
+    TOO_LARGE: 5,
 }
 """The codes of MQTT 3.1.1 in CONNACK for reasons of MQTT 5."""
-_GOODBYE_WITH_WILL = 4
-_UNFLAGGED = {PUBREL: 2, SUBSCRIBE: 2, UNSUBSCRIBE: 2}
-"""The flags of packets that have some by definition; others have none."""
+_V3_SUBSCRIPTION_FAILED = 0x80
+_DISCONNECT_WITH_WILL = 4
+_REQUIRED_FLAGS = {PUBREL: 2, SUBSCRIBE: 2, UNSUBSCRIBE: 2}
+"""Other packets have no flags."""
 
 
 class ClientConnection(asyncio.Protocol):
     """Reads a client's packets, and acts for its session.
 
+    Args:
+        broker: serves the client.
+
     Attributes:
-        session: None until CONNECT was accepted.
-        will: published if the connection ends without a goodbye.
-        heard_at: when the client last sent something, monotonic seconds.
-        patience: longest silence, in seconds; 0 for any.
-        largest_out: octets of a packet that the client accepts; 0 for any.
-        aliases: numbers of topics, if the client accepts them.
+        session: None until CONNECT was answered.
+        is_authenticated: whether the password was accepted. Until then, packets have at most `MAX_CONNECT` bytes.
         address: of the client.
     """
 
     def __init__(self, broker: Broker) -> None:
-        self._broker = broker
         self.session: ClientSession | None = None
-        self.will: Will | None = None
-        self.heard_at = time.monotonic()
-        self.patience = 0.0
-        self.largest_out = 0
+        self.is_authenticated = self.is_congested = False
+        self.max_packet = 0
         self.aliases: TopicAliases | None = None
         self.address = ""
-        self._reader = PacketReader()
-        self._arrived: deque[bytes] = deque()
-        self._packets: Iterator[Published | Acknowledged | OtherPacket] = iter(())
-        self._connecting: asyncio.Task[None] | None = None
-        """Looks for the client's session; what the client sends meanwhile waits."""
+        self._broker = broker
         self._transport: Any = None
-        self._out: list[bytes] = []
-        self._is_full = self._is_over = False
+        self._opened_at = self._heard_at = time.monotonic()
+        self._max_silence = 0.0
+        """Seconds; 0 for any."""
         self._version = 0
         """As in CONNECT; 0 before."""
-
-    @property
-    def is_authenticated(self) -> bool:
-        """Whether CONNECT was accepted. Until then, packets have at most `MAX_CONNECT` bytes."""
-        return self.session is not None or self._connecting is not None
+        self._is_bridge = False
+        self._reader = PacketReader()
+        self._input: deque[bytes] = deque()
+        self._packets: Iterator[Published | Acknowledged | OtherPacket] = iter(())
+        self._fetching: asyncio.Task[None] | None = None
+        """Asks other brokers for the session; what the client sends meanwhile waits."""
+        self._output: list[bytes] = []
+        self._output_size = self._unread_replies = 0
+        self._is_paused = self._is_throttled = self._input_ended = self._is_closed = False
+        self._abort_timer: asyncio.TimerHandle | None = None
 
     # -- the transport
 
     def connection_made(self, transport: Any) -> None:
-        """Start."""
+        """Apply the admission limits."""
         self._transport = transport
-        transport.set_write_buffer_limits(high=_MOST_WAITING)
-        where = transport.get_extra_info("peername")
-        self.address = where[0] if isinstance(where, tuple) else str(where or "")
+        peer = transport.get_extra_info("peername")
+        self.address = peer[0] if isinstance(peer, tuple) else str(peer or "")
+        if not self._broker.admission.begin(self):
+            self.abort()
+            return
+        transport.set_write_buffer_limits(high=_WRITE_BUFFER)
         self._broker.connections.add(self)
 
+    def eof_received(self) -> bool:
+        """Close once the packets that have arrived are handled."""
+        self._input_ended = True
+        if self._is_closed:
+            self._transport.close()
+        elif self._fetching is None:
+            self.close()
+        return True
+
     def connection_lost(self, exc: Exception | None) -> None:
-        """Handle the end of the connection."""
-        self._is_over = True
-        if self._connecting is not None:
-            self._connecting.cancel()
-        if self.session is not None:
-            how = "lost" if self._version else "gone"
-            _log.info("the MQTT client %r at %s is %s", self.session.client, self.address, how)
-        self._broker.disconnected(self)
+        """End the session's connection once the packets that have arrived are handled."""
+        self._input_ended = True
+        if self._abort_timer is not None:
+            self._abort_timer.cancel()
+        if self._fetching is None:
+            self._detach()
+            self._broker.connections.discard(self)
 
     def pause_writing(self) -> None:
-        """Drop messages with QoS 0 from now on."""
-        self._is_full = True
+        """Let messages wait in the session."""
+        self.is_congested = True
 
     def resume_writing(self) -> None:
-        """Send all messages again."""
-        self._is_full = False
+        """Send what waits in the session."""
+        self.is_congested, self._unread_replies = False, 0
+        self._update_reading()
+        if self.session is not None and self.session.outlet is self:
+            self.session.flush()
+            self._broker.write()
 
-    def pause_reading(self) -> None:
-        """Read no more until `resume_reading`, because the mesh is slower than the client."""
-        self._transport.pause_reading()
+    def mesh_drained(self) -> None:
+        """Read again, as the mesh has caught up."""
+        self._is_throttled, self._heard_at = False, time.monotonic()
+        self._update_reading()
 
-    def resume_reading(self) -> None:
-        """Read again."""
-        if not self._is_over:
-            self._transport.resume_reading()
+    def _update_reading(self) -> None:
+        is_blocked = (
+            self._fetching is not None or self._is_throttled or self._unread_replies > _MAX_UNREAD_REPLIES
+        )
+        should_pause = is_blocked and not self._is_closed
+        if should_pause != self._is_paused and not self._input_ended:
+            self._is_paused = should_pause
+            if should_pause:
+                self._transport.pause_reading()
+            else:
+                self._transport.resume_reading()
+
+    def check_timeout(self, now: float) -> None:
+        """End the connection if CONNECT is overdue, or the client has been silent for too long."""
+        if not self.is_authenticated:
+            if now > self._opened_at + CONNECT_TIMEOUT and not self._is_closed:
+                self.fail_handshake(f"no CONNECT within {CONNECT_TIMEOUT:g} s")
+                self.abort()
+        elif self._max_silence and now > self._heard_at + self._max_silence and not self._is_throttled:
+            self.close(KEEP_ALIVE)
 
     # -- sending
 
     def send(self, data: bytes) -> None:
         """Send packets at the end of this step."""
-        if not self._is_over:
-            if not self._out:
-                self._broker.write_later(self)
-            self._out.append(data)
+        if self._is_closed:
+            return
+        if not self._output:
+            self._broker.write_later(self)
+        self._output.append(data)
+        self._output_size += len(data)
+        if self._output_size > _CHUNK:  # Only the transport notices congestion.
+            self.write_now()
 
-    def send_or_drop(self, data: bytes) -> bool:
-        """Send messages with QoS 0 unless too much waits already; return whether they were sent."""
-        if not self._is_full:
-            self.send(data)
-        return not self._is_full
+    def _reply(self, data: bytes) -> None:
+        """Send the answer to a packet. Unlike a message, it cannot wait in the session."""
+        self.send(data)
+        if self.is_congested:
+            self._unread_replies += len(data)
+            self._update_reading()
 
     def write_now(self) -> None:
         """Write the packets that were sent."""
-        out, self._out = self._out, []
-        if out and not self._transport.is_closing():
-            data = out[0] if len(out) == 1 else b"".join(out)
-            self._broker.traffic.octets_sent += len(data)
-            self._transport.write(data)
+        output, self._output, self._output_size = self._output, [], 0
+        if not output or self._transport.is_closing():
+            return
+        data = output[0] if len(output) == 1 else b"".join(output)
+        self._broker.accounts.bytes_sent += len(data)
+        self._transport.write(data)
+
+    # -- ending
 
     def close(self, reason: int = 0) -> None:
-        """End the connection; a client of MQTT 5 is told why."""
-        if self._is_over:
+        """End the connection; an MQTT 5 client gets the reason. The will does not wait for the socket to close."""
+        if self._is_closed:
             return
-        if reason and self._version == 5:
+        if reason and self._version == 5 and self.session is not None:
             self.send(packet(DISCONNECT << 4, bytes((reason,))))
         self.write_now()
-        self._is_over = True
-        try:
-            if self._transport.can_write_eof():
-                self._transport.write_eof()
-                asyncio.get_running_loop().call_later(_LAST_WORDS, self._transport.close)
-                return
-        except OSError:  # the client is gone
-            pass
-        self._transport.close()
+        self._detach()
+        transport = self._transport
+        if transport.is_closing():
+            self._broker.connections.discard(self)
+            return
+        self._abort_timer = asyncio.get_running_loop().call_later(_LINGER, transport.abort)
+        self._update_reading()
+        if transport.can_write_eof() and not self._input_ended:
+            with suppress(OSError):  # The client may be gone.
+                transport.write_eof()
+        else:
+            transport.close()
 
     def abort(self) -> None:
         """End the connection at once."""
+        self._detach()
         self._transport.abort()
 
-    def _refuse(self, reason: int) -> None:
-        """Answer CONNECT by a refusal, in the client's version."""
-        if self._version == 5:
-            self.send(packet(CONNACK << 4, bytes((0, reason, 0))))
-        elif reason in _OLD_REASONS:
-            self.send(packet(CONNACK << 4, bytes((0, _OLD_REASONS[reason]))))
-        self._version = 0  # no DISCONNECT follows
-        self.close()
+    def _detach(self) -> None:
+        if self._is_closed:
+            return
+        self._is_closed = True
+        self.fail_handshake()
+        self._input.clear()
+        self._reader, self._packets = PacketReader(), iter(())
+        self._broker.throttled.discard(self)
+        if self._fetching is not None:
+            self._fetching.cancel()
+            self._fetching = None
+        session = self.session
+        if session is not None and session.outlet is self:
+            _log.info("the MQTT client %r at %s is gone", session.client[:80], self.address)
+            self._broker.sessions.detach(session)
+
+    def fail_handshake(self, reason: str = "") -> None:
+        """Count a connection that ends before authentication against its address; report it if there is a reason."""
+        if self._broker.admission.end(self):
+            self._broker.admission.failed(self.address, reason)
+
+    def _refuse(self, error: PacketRefused) -> None:
+        """Report why the connection ends, and end it."""
+        if self.session is not None:
+            client = self.session.client[:80]
+            self._broker.admission.warn(self.address, f"the MQTT client {client!r} was disconnected: {error}")
+        else:
+            if self.is_authenticated:
+                self._broker.admission.warn(self.address, f"an MQTT client was refused: {error}")
+            self.fail_handshake(str(error))
+            if self._version == 5:
+                self.send(packet(CONNACK << 4, bytes((0, error.reason, 0))))
+            elif error.reason in _V3_RETURN_CODES and (self._version or error.reason == UNSUPPORTED_VERSION):
+                self.send(packet(CONNACK << 4, bytes((0, _V3_RETURN_CODES[error.reason]))))
+        self.close(error.reason)
 
     # -- reading
 
     def data_received(self, data: bytes) -> None:
         """Handle what the client sent."""
-        self.heard_at = time.monotonic()
-        self._broker.traffic.octets_received += len(data)
-        if not self._is_over:
-            self._arrived.append(data)
-            self._read()
+        if self._is_closed:
+            return
+        self._heard_at = time.monotonic()
+        self._broker.accounts.bytes_received += len(data)
+        if len(data) <= _CHUNK:
+            self._input.append(data)
+        else:
+            self._input += (data[start : start + _CHUNK] for start in range(0, len(data), _CHUNK))
+        self._process()
+        if not (self.is_authenticated or self.charge(len(data))):
+            self.abort()
 
-    def _read(self) -> None:
+    def charge(self, size: int) -> bool:
+        """Count bytes that arrived before CONNECT; return False, and report it, if there is no room for them."""
+        has_room = self._broker.admission.charge(self, size)
+        if not has_room:
+            self.fail_handshake("too much data before CONNECT")
+        return has_room
+
+    def _process(self) -> None:
         try:
-            while self._connecting is None and not self._is_over:
+            while self._fetching is None and not self._is_closed:
                 for one in self._packets:
                     self._handle(one)
-                    if self._connecting is not None or self._is_over:
+                    if self._fetching is not None or self._is_closed:
                         break
                 else:
-                    if not self._arrived:
+                    if not self._input:
                         break
-                    self._packets = self._reader.read(self._arrived.popleft())
+                    self._packets = self._reader.read(self._input.popleft())
         except PacketRefused as error:
-            self._end_by(error)
+            self._refuse(error)
         except Exception as error:
             note("a packet of an MQTT client", error)
             self.close(MALFORMED)
+        if self._input_ended and self._fetching is None:
+            self.close()
+        elif (
+            self._broker.exchange.mesh.outbox.is_congested
+            and self.session is not None
+            and not self._is_closed
+        ):
+            self._is_throttled = True
+            self._broker.throttled.add(self)
+            self._update_reading()
         self._broker.write()
-
-    def _end_by(self, error: PacketRefused) -> None:
-        who = f"the MQTT client {self.session.client!r}" if self.session is not None else "an MQTT client"
-        self._broker.warn(f"{who} at {self.address} was disconnected: {error}")
-        if self.session is None:
-            self._refuse(error.reason)
-        else:
-            self.close(error.reason)
 
     def _handle(self, one: Published | Acknowledged | OtherPacket) -> None:
         session = self.session
         if session is None:
             if not isinstance(one, OtherPacket) or one.first != CONNECT << 4:
                 raise PacketRefused(PROTOCOL_ERROR, "its first packet is not CONNECT")
-            self._connect(one.content)
+            self._handle_connect(one.content)
         elif isinstance(one, Published):
-            self._published(session, one)
+            self._handle_publish(session, one)
         elif isinstance(one, Acknowledged):
-            session.acknowledged_many(one.identifiers)
+            session.handle_pubacks(one.identifiers)
         else:
-            self._other(session, one.first >> 4, one.first & 15, one.content)
+            self._handle_other(session, one.first >> 4, one.first & 15, one.content)
 
-    def _other(self, session: ClientSession, kind: int, flags: int, content: bytes) -> None:
+    def _handle_other(self, session: ClientSession, kind: int, flags: int, content: bytes) -> None:
         if kind not in (PUBACK, PUBREC, PUBREL, PUBCOMP, SUBSCRIBE, UNSUBSCRIBE, PINGREQ, DISCONNECT):
-            why = (
-                "AUTH without a method"
-                if kind == AUTH
-                else f"a packet of type {kind}, which clients do not send"
-            )
-            raise PacketRefused(PROTOCOL_ERROR, why)
-        if flags != _UNFLAGGED.get(kind, 0) or (kind == PINGREQ and content):
-            raise PacketRefused(MALFORMED, "a packet has wrong flags or a wrong length")
+            raise PacketRefused(PROTOCOL_ERROR, f"a packet of type {kind}, which this broker does not expect")
         version = session.version
+        if version == 3 and kind in _REQUIRED_FLAGS:
+            flags &= ~DUPLICATE  # MQTT 3.1 marks these packets when it repeats them.
+        if flags != _REQUIRED_FLAGS.get(kind, 0) or (kind == PINGREQ and content):
+            raise PacketRefused(MALFORMED, "a packet has wrong flags or a wrong length")
         if kind == PINGREQ:
-            self.send(bytes((PINGRESP << 4, 0)))
+            self._reply(bytes((PINGRESP << 4, 0)))
         elif kind == SUBSCRIBE:
-            self._subscribe(session, content)
+            self._handle_subscribe(session, content)
         elif kind == UNSUBSCRIBE:
             identifier, names = read_unsubscribe(content, version)
-            codes = bytes(0 if self._broker.unsubscribe(session, one) else NO_SUBSCRIPTION for one in names)
-            self.send(packet(UNSUBACK << 4, identifier + (b"\0" + codes if version == 5 else b"")))
+            codes = bytes(
+                0 if self._broker.exchange.unsubscribe(session, one) else NO_SUBSCRIPTION for one in names
+            )
+            self._reply(packet(UNSUBACK << 4, identifier + (b"\0" + codes if version == 5 else b"")))
         elif kind == PUBREL:
             number, _ = read_ack(kind, content, version)
             session.received.discard(number)
-            self.send(encode_ack(PUBCOMP, number, version))
+            self._reply(encode_ack(PUBCOMP, number, version))
         elif kind == DISCONNECT:
-            self._say_goodbye(session, content)
+            self._handle_disconnect(session, content)
         else:
-            session.acknowledged(kind, *read_ack(kind, content, version))
+            number, reason = read_ack(kind, content, version)
+            if kind == PUBREC and reason < 0x80:
+                self._reply(encode_ack(PUBREL, number, version))
+            session.handle_ack(kind, number, reason)
 
-    # -- connecting
+    # -- CONNECT and DISCONNECT
 
-    def _connect(self, content: bytes) -> None:
-        limits = self._broker.limits
-        self._version = read_version(content)  # from now on, a refusal is answered
-        request = read_connect(content, limits.expiry)
+    def _handle_connect(self, content: bytes) -> None:
+        broker = self._broker
+        self._version = read_version(content)  # From now on, a refusal is answered.
+        request = read_connect(content, broker.limits.expiry)
         if request.method:
             raise PacketRefused(BAD_METHOD, f"it wants authentication by {request.method[:40]!r}")
-        guest = self._broker.access.admit(request.name, request.password)
-        if isinstance(guest, str):
-            raise PacketRefused(BAD_PASSWORD, guest)
+        broker.admission.end(self)  # `authenticate` counts a failure itself.
+        guest = broker.admission.authenticate(request.name, request.password, self.address)
+        self.is_authenticated = True
         if not request.client and (request.version == 3 or (request.version == 4 and not request.is_clean)):
             raise PacketRefused(BAD_CLIENT, "it has no client identifier")
-        will = request.will
-        if will is not None:
-            self._broker.gate.check_publication(guest, will.message)
-        self._connecting = asyncio.create_task(self._enter(request, guest), name="MQTT client")
+        if request.will is not None:
+            broker.gate.check_publication(guest, request.will.message)
+        if broker.cluster.others and request.client:
+            self._fetching = asyncio.create_task(self._fetch_session(request, guest), name="MQTT client")
+            self._update_reading()
+        else:
+            self._accept(request, guest, None)
 
-    async def _enter(self, request: ConnectRequest, guest: Guest) -> None:
-        """Find the client's session, perhaps at another broker, and answer CONNECT."""
+    async def _fetch_session(self, request: ConnectRequest, guest: Guest) -> None:
+        try:
+            try:
+                moved = await self._broker.handover.fetch(request.client, guest, is_clean=request.is_clean)
+            finally:
+                self._fetching = None
+            self._accept(request, guest, moved)
+        except PacketRefused as error:
+            self._refuse(error)
+        except Exception as error:
+            note("an MQTT client that connects", error)
+            self._refuse(PacketRefused(UNAVAILABLE, "an unexpected error"))
+        self._heard_at = time.monotonic()
+        self._update_reading()
+        self._process()
+
+    def _accept(self, request: ConnectRequest, guest: Guest, moved: ClientSession | None) -> None:
+        """Open the session, and send CONNACK."""
         broker, limits = self._broker, self._broker.limits
-        told: dict[int, Any] = {
+        granted: dict[int, Any] = {
             ALIAS_MAX: limits.aliases,
             PACKET_MAX: limits.largest,
             RECEIVE_MAX: limits.window,
         }
         client, keep_alive = request.client, request.keep_alive
         if not client:
-            client = told[ASSIGNED_ID] = f"covey-{os.urandom(8).hex()}"
+            client = granted[ASSIGNED_ID] = f"covey-{os.urandom(8).hex()}"
         if request.version == 5 and limits.keep_alive and not 0 < keep_alive <= limits.keep_alive:
-            keep_alive = told[SERVER_KEEP_ALIVE] = limits.keep_alive
-        try:
-            session, was_there = await broker.open_session(request, client)
-        except PacketRefused as error:
-            self._end_by(error)
-            return
-        except Exception as error:
-            note("an MQTT client that connects", error)
-            self._refuse(UNAVAILABLE)
-            return
-        self._connecting = None
-        self.largest_out, self.patience = request.largest, 1.5 * keep_alive
+            keep_alive = granted[SERVER_KEEP_ALIVE] = limits.keep_alive
+        self.session, existed = broker.sessions.open(request, client, guest, moved)
+        self.max_packet, self._max_silence, self._is_bridge = (
+            request.max_packet,
+            1.5 * keep_alive,
+            request.is_bridge,
+        )
         self.aliases = TopicAliases(request.aliases) if request.aliases else None
-        self._reader.version, self._reader.largest = request.version, limits.largest
-        self._reader.most_aliases = limits.aliases
-        properties = encode_properties(told) if request.version == 5 else b""
-        self.send(packet(CONNACK << 4, bytes((was_there and request.version > 3, GRANTED)) + properties))
-        self.session, session.outlet, session.guest = session, self, guest
-        _log.info("the MQTT client %r connected from %s", client, self.address)
-        if was_there:
-            session.resume()
-        self.will = request.will
-        if request.will is not None:
-            broker.set_will(request.will)
-        self._read()
+        self._reader.version, self._reader.max_packet = request.version, limits.largest
+        self._reader.max_aliases = limits.aliases
+        properties = encode_properties(granted) if request.version == 5 else b""
+        self.send(packet(CONNACK << 4, bytes((existed and request.version > 3, GRANTED)) + properties))
+        _log.info("the MQTT client %r connected from %s", client[:80], self.address)
+        broker.sessions.attach(self.session, self)
+        broker.cluster.client_connected(self.session)
 
-    def _say_goodbye(self, session: ClientSession, content: bytes) -> None:
+    def _handle_disconnect(self, session: ClientSession, content: bytes) -> None:
         reason, expiry = read_disconnect(content, session.version)
         if expiry is not None:
             if expiry and not session.lasts:
@@ -356,67 +462,59 @@ class ClientConnection(asyncio.Protocol):
                     PROTOCOL_ERROR, "it wants a session to last that was to end with its connection"
                 )
             session.expiry = expiry
-        if reason != _GOODBYE_WITH_WILL and self.will is not None:
-            self._broker.clear_will(self.will)
-            self.will = None
-        self._version = 0
+        if reason != _DISCONNECT_WITH_WILL:
+            self._broker.sessions.finish_will(session, publishes=False)
         self.close()
 
-    # -- messages and subscriptions
+    # -- PUBLISH and SUBSCRIBE
 
-    def _published(self, session: ClientSession, published: Published) -> None:
-        """Pass on what the client published, then acknowledge it."""
+    def _handle_publish(self, session: ClientSession, published: Published) -> None:
         batch, identifiers = published
-        self._broker.traffic.received += len(batch.payloads)
         if batch.qos == 2:
             for payload, identifier in zip(batch.payloads, identifiers, strict=True):
-                one = batch if len(identifiers) == 1 else batch.with_payloads([payload])
-                self._published_once(session, one, int.from_bytes(identifier))
+                self._publish_once(session, batch.with_payloads([payload]), int.from_bytes(identifier))
             return
-        reason = self._pass_on(session, batch)
-        if batch.qos == 1:
-            if not reason or session.version < 5:
-                self.send(_PUBACK + _PUBACK.join(identifiers))
-            else:
-                acks = [encode_ack(PUBACK, int.from_bytes(one), 5, reason) for one in identifiers]
-                self.send(b"".join(acks))
+        reason = self._broker.publish(session, batch)
+        if batch.qos == 0:
+            return
+        if not reason or session.version < 5:
+            self._reply(_PUBACK + _PUBACK.join(identifiers))
+        else:
+            head, tail = bytes((PUBACK << 4, 3)), bytes((reason,))
+            self._reply(head + (tail + head).join(identifiers) + tail)
 
-    def _published_once(self, session: ClientSession, batch: Batch, identifier: int) -> None:
-        """Pass on a message with QoS 2 unless it is a repetition."""
-        reason = 0
+    def _publish_once(self, session: ClientSession, batch: Batch, identifier: int) -> None:
+        """Publish a message with QoS 2 unless it is a repetition."""
+        reason, window = GRANTED, self._broker.limits.window
         if identifier not in session.received:
-            if len(session.received) >= self._broker.limits.window:
-                raise PacketRefused(
-                    TOO_MANY, f"more than {self._broker.limits.window} messages are under way"
-                )
-            reason = self._pass_on(session, batch)
+            if len(session.received) >= window:
+                raise PacketRefused(TOO_MANY, f"more than {window} messages are in flight")
+            reason = self._broker.publish(session, batch)
             if reason < 0x80:
                 session.received.add(identifier)
-        self.send(encode_ack(PUBREC, identifier, session.version, reason))
+        # Some clients take any reason in PUBREC for a failure, so "no subscribers" is left out.
+        self._reply(encode_ack(PUBREC, identifier, session.version, reason if reason >= 0x80 else GRANTED))
 
-    def _pass_on(self, session: ClientSession, batch: Batch) -> int:
-        """Publish messages; return the reason for the acknowledgement."""
-        try:
-            self._broker.gate.check_message(session.guest, batch)
-        except PacketRefused as error:
-            return error.reason
-        batch.sender = session.client
-        return self._broker.publish(batch, session)
-
-    def _subscribe(self, session: ClientSession, content: bytes) -> None:
-        request, codes, taken = read_subscribe(content, session.version), bytearray(), []
-        for one in request.wanted:
-            if isinstance(one, PacketRefused):
-                codes.append(one.reason)
+    def _handle_subscribe(self, session: ClientSession, content: bytes) -> None:
+        identifier, requests = read_subscribe(content, session.version)
+        codes, to_replay = bytearray(), []
+        for request in requests:
+            if isinstance(request, int):
+                codes.append(request)
                 continue
-            name, inner, wanted, handling = one
-            if not session.guest.may_subscribe(inner):
-                codes.append(NOT_AUTHORIZED if session.version == 5 else 0x80)
-                continue
-            codes.append(wanted.qos)
-            is_new = name not in session.wants
-            wants_retained = not wanted.group and (handling == 0 or (handling == 1 and is_new))
-            taken.append((name, inner, wanted, wants_retained))
-        self.send(packet(SUBACK << 4, request.packet + (b"\0" if session.version == 5 else b"") + codes))
-        for name, inner, wanted, wants_retained in taken:
-            self._broker.subscribe(session, name, inner, wanted, wants_retained=wants_retained)
+            if self._is_bridge:  # mosquitto's `try_private` stands for these two options of MQTT 5.
+                options = replace(request.options, no_local=not request.options.group, as_published=True)
+                request = request._replace(options=options)
+            try:
+                to_replay.append(self._broker.exchange.subscribe(session, request))
+                codes.append(request.options.qos)
+            except PacketRefused as error:
+                codes.append(error.reason if session.version == 5 else _V3_SUBSCRIPTION_FAILED)
+                if error.reason == QUOTA:
+                    client = session.client[:80]
+                    self._broker.admission.warn(
+                        self.address, f"the MQTT client {client!r} cannot subscribe: {error}"
+                    )
+        self._reply(packet(SUBACK << 4, identifier + (b"\0" if session.version == 5 else b"") + codes))
+        for subscription in filter(None, to_replay):
+            self._broker.replay(subscription)

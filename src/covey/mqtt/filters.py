@@ -1,10 +1,11 @@
-"""Topics and topic filters of MQTT, and what they are in covey."""
+"""Topics and topic filters of MQTT, and their counterparts in covey."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Final, Generic, TypeVar
+from typing import Any, Final, Generic, TypeVar
 
+from .messages import text_size
 from .packets import BAD_FILTER, BAD_TOPIC, FORBIDDEN_CHARACTERS, PROTOCOL_ERROR, PacketRefused
 
 CALL: Final = "$call/"
@@ -17,13 +18,15 @@ INTERNAL: Final = "$covey/"
 _SHARE: Final = "$share/"
 RESERVED: Final = (CALL, ANSWER, ERROR, SERVE, STATUS, _SHARE, INTERNAL)
 """Prefixes of topics that have a meaning to the broker, and do not pass between clients and the mesh."""
-OWN_TOPICS: Final = RESERVED
-_LONGEST_PATTERN = 4096
-"""Octets of a covey pattern."""
+_MAX_PATTERN = 4096
+"""Bytes of a covey pattern."""
 MAX_LEVELS = 200
 """Levels of a topic or filter."""
-_MAX_TOPIC = 0xFFFF
+MAX_TOPIC = 0xFFFF
 """Bytes of a topic."""
+_LEVEL_OVERHEAD = 300
+Levels = tuple[str, ...]
+"""A topic or filter, split at its slashes."""
 T = TypeVar("T")
 
 
@@ -35,8 +38,8 @@ def check_name(name: str) -> None:
         )
     if not name.isprintable() and FORBIDDEN_CHARACTERS.search(name):
         raise PacketRefused(BAD_TOPIC, f"the topic {name[:80]!r} has a control character")
-    if len(name) > _MAX_TOPIC // 4 and len(name.encode()) > _MAX_TOPIC:
-        raise PacketRefused(BAD_TOPIC, f"the topic {name[:80]!r} has more than {_MAX_TOPIC} bytes")
+    if len(name) > MAX_TOPIC // 4 and len(name.encode()) > MAX_TOPIC:
+        raise PacketRefused(BAD_TOPIC, f"the topic {name[:80]!r} has more than {MAX_TOPIC} bytes")
 
 
 def check_topic(name: str) -> None:
@@ -51,7 +54,9 @@ def check_filter(name: str) -> None:
     levels = name.split("/")
     wrong = any(len(one) > 1 and ("+" in one or "#" in one) for one in levels)
     if not name or wrong or "#" in levels[:-1] or len(levels) > MAX_LEVELS:
-        raise PacketRefused(BAD_FILTER, f"{name[:80]!r} is no topic filter")
+        raise PacketRefused(
+            BAD_FILTER, f"{name[:80]!r} is not a topic filter, or has more than {MAX_LEVELS} levels"
+        )
 
 
 def split_share(name: str) -> tuple[str, str]:
@@ -60,27 +65,23 @@ def split_share(name: str) -> tuple[str, str]:
         return "", name
     group, _, inner = name[len(_SHARE) :].partition("/")
     if not group or "+" in group or "#" in group:
-        raise PacketRefused(PROTOCOL_ERROR, f"{name[:80]!r} is no shared subscription: $share/GROUP/FILTER")
+        raise PacketRefused(
+            PROTOCOL_ERROR, f"{name[:80]!r} is not a shared subscription: $share/GROUP/FILTER"
+        )
     return group, inner
 
 
 def fits(name: str, topic: str) -> bool:
     """Whether a topic matches a filter."""
-    levels, parts = name.split("/"), topic.split("/")
-    if levels[0] in ("+", "#") and topic.startswith("$"):  # 4.7.2
+    if name.startswith(("+", "#")) and topic.startswith("$"):  # 4.7.2
         return False
-    for level, part in zip(levels, parts, strict=False):
-        if level == "#":
-            return True
-        if level not in ("+", part):
-            return False
-    return len(levels) == len(parts) or levels[len(parts) :] == ["#"]
+    return includes(tuple(name.split("/")), tuple(topic.split("/")))
 
 
 def pattern_of(name: str) -> str:
     """Return a covey pattern for all topics that match a filter, and perhaps some more.
 
-    covey has no pattern for one topic alone, and takes a star in a topic for a wildcard.
+    covey has no pattern for one topic alone, and treats a star in a topic as a wildcard.
     """
     if name == "#":
         return ""
@@ -88,15 +89,31 @@ def pattern_of(name: str) -> str:
     if "*" not in "".join(levels):
         levels.append("**")  # fits the topic itself, too
     pattern = "/".join(levels)
-    return pattern if len(pattern.encode()) <= _LONGEST_PATTERN else name.partition("+")[0].partition("#")[0]
+    return pattern if len(pattern.encode()) <= _MAX_PATTERN else name.partition("+")[0].partition("#")[0]
 
 
-class _Level(Generic[T]):
-    __slots__ = ("below", "here")
+def includes(wide: Levels, narrow: Levels) -> bool:
+    """Whether a filter matches a topic, or all that another filter matches. A leading `$` is not special here."""
+    for one, other in zip(wide, narrow, strict=False):
+        if one == "#":
+            return True
+        if one != other and (one != "+" or other == "#"):
+            return False
+    return len(wide) == len(narrow) or wide[len(narrow) :] == ("#",)
 
-    def __init__(self) -> None:
-        self.below: dict[str, _Level[T]] = {}
-        self.here: dict[object, T] = {}
+
+def generalize(first: Levels, second: Levels) -> Levels:
+    """Return the narrowest filter that includes two others."""
+    levels: list[str] = []
+    for one, other in zip(first, second, strict=False):
+        if "#" in (one, other):
+            return (*levels, "#")
+        levels.append(one if one == other else "+")
+    return tuple(levels) if len(first) == len(second) else (*levels, "#")
+
+
+_Level = dict[str | None, Any]
+"""The levels below by their names, and the value of this level under the key None."""
 
 
 class LevelTree(Generic[T]):
@@ -107,60 +124,84 @@ class LevelTree(Generic[T]):
     """
 
     def __init__(self) -> None:
-        self._root: _Level[T] = _Level()
+        self._root: _Level = {}
 
-    def add(self, name: str, value: T, owner: object = None) -> None:
-        """Set an owner's value for a topic or filter."""
+    def get(self, name: str) -> T | None:
+        """Return the value of exactly this topic or filter."""
         level = self._root
         for part in name.split("/"):
-            level = level.below.setdefault(part, _Level())
-        level.here[owner] = value
+            if part not in level:
+                return None
+            level = level[part]
+        return level.get(None)
 
-    def remove(self, name: str, owner: object = None) -> None:
-        """Remove an owner's value, if it is there."""
-        path, level = [], self._root
+    def growth(self, name: str) -> int:
+        """Return the bytes of memory for the levels that adding a name would create."""
+        level, parts = self._root, name.split("/")
+        for depth, part in enumerate(parts):
+            if part not in level:
+                return sum(map(_level_size, parts[depth:]))
+            level = level[part]
+        return 0
+
+    def add(self, name: str, value: T) -> None:
+        """Set the value of a topic or filter."""
+        level = self._root
         for part in name.split("/"):
-            if part not in level.below:
-                return
+            level = level.setdefault(part, {})
+        level[None] = value
+
+    def remove(self, name: str) -> int:
+        """Remove a name that is in the tree; return the bytes of memory of the levels that this frees."""
+        path, level, freed = [], self._root, 0
+        for part in name.split("/"):
             path.append((level, part))
-            level = level.below[part]
-        level.here.pop(owner, None)
-        for above, part in reversed(path):
-            if above.below[part].here or above.below[part].below:
+            level = level[part]
+        del level[None]
+        for parent, part in reversed(path):
+            if parent[part]:
                 break
-            del above.below[part]
+            del parent[part]
+            freed += _level_size(part)
+        return freed
 
     def matching(self, topic: str) -> Iterator[T]:
         """Yield the values of all filters that match a topic."""
-        levels = topic.split("/")
-        ahead = [(self._root, 0)]
-        while ahead:
-            level, at = ahead.pop()
-            has_wildcards = at > 0 or not topic.startswith("$")  # 4.7.2
-            if has_wildcards and "#" in level.below:
-                yield from level.below["#"].here.values()
-            if at == len(levels):
-                yield from level.here.values()
+        parts = topic.split("/")
+        stack = [(self._root, 0)]
+        while stack:
+            level, depth = stack.pop()
+            has_wildcards = depth > 0 or not topic.startswith("$")  # 4.7.2
+            if has_wildcards and "#" in level:
+                yield level["#"][None]
+            if depth == len(parts):
+                if None in level:
+                    yield level[None]
                 continue
-            if has_wildcards and "+" in level.below:
-                ahead.append((level.below["+"], at + 1))
-            if levels[at] in level.below:
-                ahead.append((level.below[levels[at]], at + 1))
+            if has_wildcards and "+" in level:
+                stack.append((level["+"], depth + 1))
+            if parts[depth] in level and parts[depth] not in ("+", "#"):
+                stack.append((level[parts[depth]], depth + 1))
 
     def within(self, name: str) -> Iterator[T]:
         """Yield the values of all topics that match a filter."""
-        levels = name.split("/")
-        ahead = [(self._root, 0)]
-        while ahead:
-            level, at = ahead.pop()
-            wanted = levels[at] if at < len(levels) else ""
-            if at == len(levels):
-                yield from level.here.values()
-            elif wanted in ("#", "+"):
-                if wanted == "#":
-                    yield from level.here.values()
-                is_root = level is self._root
-                below = [one for part, one in level.below.items() if not (is_root and part.startswith("$"))]
-                ahead += [(one, at + (wanted == "+")) for one in below]
-            elif wanted in level.below:
-                ahead.append((level.below[wanted], at + 1))
+        parts = name.split("/")
+        stack = [(self._root, 0)]
+        while stack:
+            level, depth = stack.pop()
+            wanted = parts[depth] if depth < len(parts) else None
+            if wanted in (None, "#") and None in level:
+                yield level[None]
+            if wanted in ("#", "+"):
+                is_root, following = level is self._root, depth + (wanted == "+")
+                stack += [
+                    (below, following)
+                    for part, below in level.items()
+                    if part is not None and not (is_root and part.startswith("$"))
+                ]
+            elif wanted is not None and wanted in level:
+                stack.append((level[wanted], depth + 1))
+
+
+def _level_size(part: str) -> int:
+    return _LEVEL_OVERHEAD + text_size(part)

@@ -9,33 +9,42 @@ from uuid import UUID
 from .packets import EXPIRY, SUBSCRIPTION_ID, U16, encode_property, varint
 
 IDENTIFIERS: Final = [U16.pack(number) for number in range(65536)]
-"""Packet identifiers, encoded."""
+"""Encoded packet identifiers."""
 RETAIN: Final = 1
-REPEATED: Final = 8
+DUPLICATE: Final = 8
 """Flags of PUBLISH (3.3.1)."""
+_BATCH_OVERHEAD, _MESSAGE_OVERHEAD = 600, 200
+"""Bytes of memory for the objects of a batch, and of each message with its entry among the unacknowledged ones."""
 
 
 class Batch:
     """Messages of one topic that were published together, with what they have in common.
 
-    Packets for subscribers are encoded once, and used for all subscribers with the same version and options.
+    Packets are encoded once for all subscribers with the same version and options.
 
     Args:
-        topic: valid in MQTT.
+        topic: of all messages.
         payloads: at least one.
         qos: 0, 1 or 2.
         retain: whether the publisher wants the last one retained.
-        properties: encoded properties of MQTT 5 that subscribers get as they are.
-        expires: monotonic time after which they are not delivered any more; 0 for never.
-        sender: the identifier of the client that published them; None for messages of the mesh.
-        origin: for a single message of the mesh, the uuid of its node and the time of publication.
+        properties: encoded MQTT 5 properties, which subscribers get unchanged.
+        expires: monotonic time after which they are no longer delivered; 0 for never.
+        sender: the key of the session that published them; None for other sources.
+        origin: for a message from the mesh, the uuid of its node and the time of publication.
+        uid: identifies a QoS 2 message at all brokers; 0 for none.
+        will_of: for a will, the tag of its client's session.
+
+    Attributes:
+        payload_size: bytes of all payloads.
+        holders: number of queues that refer to the batch.
     """
 
     __slots__ = (
+        "_common_size",
         "_encoded",
         "_heads",
-        "_size",
         "expires",
+        "holders",
         "origin",
         "payload_size",
         "payloads",
@@ -44,6 +53,8 @@ class Batch:
         "retain",
         "sender",
         "topic",
+        "uid",
+        "will_of",
     )
 
     def __init__(
@@ -57,6 +68,8 @@ class Batch:
         expires: float = 0.0,
         sender: str | None = None,
         origin: tuple[UUID, int] | None = None,
+        uid: int = 0,
+        will_of: str = "",
     ) -> None:
         self.topic = topic
         self.payloads = payloads
@@ -66,15 +79,33 @@ class Batch:
         self.expires = expires
         self.sender = sender
         self.origin = origin
+        self.uid = uid
+        self.will_of = will_of
+        self.holders = 0
         self._heads: dict[tuple[bool, int, tuple[int, ...], int], tuple[bytes, bytes]] = {}
         self._encoded: dict[tuple[bool, int, tuple[int, ...]], bytes] = {}
-        sizes = set(map(len, payloads))
-        self._size = sizes.pop() if len(sizes) == 1 else -1
-        """The size of every message; -1 if they differ."""
-        self.payload_size = self._size * len(payloads) if self._size >= 0 else sum(map(len, payloads))
+        size = len(payloads[0])
+        is_even = len(payloads) == 1 or len(set(map(len, payloads))) == 1
+        self._common_size = size if is_even else -1
+        self.payload_size = size * len(payloads) if is_even else sum(map(len, payloads))
+
+    @property
+    def memory(self) -> int:
+        """Approximate bytes of memory that the batch takes."""
+        overhead = _BATCH_OVERHEAD + _MESSAGE_OVERHEAD * len(self.payloads)
+        return overhead + text_size(self.topic) + len(self.properties) + self.payload_size
+
+    @property
+    def expires_in(self) -> float:
+        """Seconds until the messages expire; 0 for never."""
+        return max(0.001, self.expires - time.monotonic()) if self.expires else 0.0
+
+    def has_expired(self) -> bool:
+        """Whether it is too late to deliver the messages."""
+        return bool(self.expires) and self.expires <= time.monotonic()
 
     def with_payloads(self, payloads: list[bytes]) -> Batch:
-        """Return other messages that have the same in common."""
+        """Return a copy with other payloads."""
         return Batch(
             self.topic,
             payloads,
@@ -84,28 +115,30 @@ class Batch:
             expires=self.expires,
             sender=self.sender,
             origin=self.origin,
+            uid=self.uid,
+            will_of=self.will_of,
         )
 
     def head(self, version: int, first: int, ids: tuple[int, ...], size: int) -> tuple[bytes, bytes]:
-        """Return what precedes the packet identifier, and what stands between it and the payload.
+        """Return the parts of a packet before its identifier, and between the identifier and the payload.
 
         Args:
             version: of MQTT.
-            first: the first octet of the packet.
+            first: the first byte of the packet.
             ids: subscription identifiers.
             size: of the payload.
         """
         key = version == 5, first, ids, size
-        if not self.expires and key in self._heads:
+        if key in self._heads:
             return self._heads[key]
         topic, middle = self.topic.encode(), b""
         if version == 5:
             middle = self.properties + b"".join([encode_property(SUBSCRIPTION_ID, one) for one in ids])
             if self.expires:
-                middle += encode_property(EXPIRY, max(0, round(self.expires - time.monotonic())))
+                middle += encode_property(EXPIRY, min(round(self.expires_in), 0xFFFFFFFF))
             middle = varint(len(middle)) + middle
-        has_identifier = 2 if first & 6 else 0
-        length = 2 + len(topic) + has_identifier + len(middle) + size
+        identifier_size = 2 if first & 6 else 0
+        length = 2 + len(topic) + identifier_size + len(middle) + size
         found = self._heads[key] = bytes((first,)) + varint(length) + U16.pack(len(topic)) + topic, middle
         return found
 
@@ -114,8 +147,8 @@ class Batch:
         key = version == 5, first, ids
         found = self._encoded.get(key)
         if found is None:
-            if self._size >= 0:
-                head = b"".join(self.head(version, first, ids, self._size))
+            if self._common_size >= 0:
+                head = b"".join(self.head(version, first, ids, self._common_size))
                 found = head + head.join(self.payloads)
             else:
                 parts: list[bytes] = []
@@ -125,14 +158,32 @@ class Batch:
             self._encoded[key] = found
         return found
 
-    def one(
-        self, at: int, version: int, first: int, ids: tuple[int, ...], identifier: int
-    ) -> tuple[bytes, bytes, bytes, bytes]:
-        """Return the packet of one message with QoS 1 or 2, in parts."""
-        payload = self.payloads[at]
-        before, middle = self.head(version, first, ids, len(payload))
-        return before, IDENTIFIERS[identifier], middle, payload
+    def encoded_range(
+        self, start: int, identifiers: list[int], version: int, first: int, ids: tuple[int, ...]
+    ) -> bytes:
+        """Return the packets of consecutive messages with QoS 1 or 2, one for each packet identifier."""
+        parts: list[bytes] = []
+        size, before, middle = -1, b"", b""
+        for payload, identifier in zip(
+            self.payloads[start : start + len(identifiers)], identifiers, strict=True
+        ):
+            if len(payload) != size:
+                size = len(payload)
+                before, middle = self.head(version, first, ids, size)
+            parts += (before, IDENTIFIERS[identifier], middle, payload)
+        return b"".join(parts)
 
-    def has_expired(self) -> bool:
-        """Whether it is too late to deliver the messages."""
-        return 0 < self.expires <= time.monotonic()
+    def clear_cache(self) -> None:
+        """Release the encoded packets. They are copies that `memory` does not count."""
+        self._heads.clear()
+        self._encoded.clear()
+
+
+def deadline(seconds: float) -> float:
+    """Return `Batch.expires` for a lifetime, where 0 means unlimited."""
+    return time.monotonic() + seconds if seconds else 0.0
+
+
+def text_size(text: str) -> int:
+    """Return an upper bound for the bytes that the characters of a string take."""
+    return len(text) if text.isascii() else 4 * len(text)

@@ -1,142 +1,136 @@
-"""Publishes in the mesh, in order, what clients publish: at once where nothing has to wait."""
+"""Hands the messages of clients to the mesh in order, and synchronously whenever nothing has to wait."""
 
 from __future__ import annotations
 
 import asyncio
-import logging
 import types
 from collections import deque
 from collections.abc import Callable, Coroutine, Generator
-from typing import Any
+from typing import Any, NamedTuple
 
 from covey.errors import CoveyError
 from covey.unexpected import note
 
-_log = logging.getLogger(__name__)
-_HASTE = 10.0
-"""Seconds after that in which nobody is waited for."""
-_MOST_WAITING = 10_000
-_MOST_OCTETS = 16 << 20
-"""Work that waits, and the octets in it; beyond that, clients are not read."""
+_NO_WAITING_FOR = 10.0
+"""Seconds after a timeout during which full subscribers are not waited for."""
+_MAX_WAITING = 10_000
+_MAX_WAITING_BYTES = 16 << 20
+"""Waiting operations, and their memory; beyond that, publishers are not read."""
 Work = Coroutine[Any, Any, object]
 
 
+class _Operation(NamedTuple):
+    work: Work
+    fallback: Callable[[], Work] | None
+    memory: int
+    messages: int
+
+
 class Outbox:
-    """Does work one after the other.
+    """Runs operations one after the other.
 
     Args:
-        paused: called with True when much work waits, and with False when all is done.
-        patience: seconds to wait for subscribers whose queue is full. After that, they miss messages.
+        failed: called with the number of messages and the error of an operation that failed.
+        drained: called when the congestion is over.
+        timeout: seconds to wait for subscribers whose queue is full. After that, they miss messages.
 
     Attributes:
-        refused: number of messages that the mesh did not accept.
+        is_congested: whether so much waits that publishers should not be read.
     """
 
-    def __init__(self, paused: Callable[[bool], None], patience: float = 1.0) -> None:
-        self._patience = patience
-        self.refused = 0
-        self._paused = paused
-        self._is_paused = False
-        self._waiting: deque[tuple[Work, Callable[[], Work] | None, int]] = deque()
-        """The first one is being done."""
-        self._octets = 0
+    def __init__(
+        self, failed: Callable[[int, Exception], None], drained: Callable[[], None], timeout: float = 1.0
+    ) -> None:
+        self.is_congested = False
+        self._failed = failed
+        self._drained = drained
+        self._timeout = timeout
+        self._waiting: deque[_Operation] = deque()
+        """The first one is running."""
+        self._memory = 0
         self._wake = asyncio.Event()
-        self._hurries_until = 0.0
+        self._no_waiting_until = 0.0
 
     @property
     def may_wait(self) -> bool:
-        """Whether work should wait for subscribers whose queue is full."""
-        return not self._hurries_until or asyncio.get_running_loop().time() > self._hurries_until
+        """Whether operations should wait for subscribers whose queue is full."""
+        return not self._no_waiting_until or asyncio.get_running_loop().time() > self._no_waiting_until
 
-    def do(self, work: Work, otherwise: Callable[[], Work] | None = None, octets: int = 0) -> None:
-        """Do something after all else.
+    def submit(
+        self, work: Work, fallback: Callable[[], Work] | None = None, memory: int = 0, messages: int = 0
+    ) -> object:
+        """Run an operation after all earlier ones; return its result if it has finished at once, else None.
 
         Args:
-            work: usually finishes at once.
-            otherwise: returns what is done in place of it if it takes too long.
-            octets: that it occupies until it is done.
+            work: usually finishes without waiting.
+            fallback: returns the operation that replaces it after a timeout.
+            memory: bytes that it occupies until it has finished.
+            messages: how many are lost if it fails.
         """
         if not self._waiting:
             try:
-                rest = begin(work)
+                awaited = work.send(None)
+            except StopIteration as finished:
+                return finished.value
             except Exception as error:
-                self._note(error)
-                return
-            if rest is None:
-                return
-            work = rest
-        self._waiting.append((work, otherwise, octets))
-        self._octets += octets
+                self._fail(messages, error)
+                return None
+            work = _resume(work, awaited)
+        self._waiting.append(_Operation(work, fallback, memory, messages))
+        self._memory += memory
         self._wake.set()
-        is_much = len(self._waiting) > _MOST_WAITING or self._octets > _MOST_OCTETS
-        if is_much and not self._is_paused:
-            self._is_paused = True
-            self._paused(True)
+        self.is_congested |= len(self._waiting) > _MAX_WAITING or self._memory > _MAX_WAITING_BYTES
+        return None
 
     async def run(self) -> None:
-        """Do what has to wait, until cancelled."""
+        """Run the operations that have to wait, until cancelled."""
         while True:
             await self._wake.wait()
             self._wake.clear()
             await self.finish()
 
     async def finish(self) -> None:
-        """Do all that waits."""
+        """Run all waiting operations. `run` must not be running."""
         while self._waiting:
-            work, otherwise, octets = self._waiting[0]
+            operation = self._waiting[0]
             try:
-                await self._finish_one(work, otherwise)
+                await self._complete(operation)
             except Exception as error:
-                self._note(error)
+                self._fail(operation.messages, error)
             finally:
                 self._waiting.popleft()
-                self._octets -= octets
-        if self._is_paused:
-            self._is_paused = False
-            self._paused(False)
+                self._memory -= operation.memory
+        if self.is_congested:
+            self.is_congested = False
+            self._drained()
 
-    async def _finish_one(self, work: Work, otherwise: Callable[[], Work] | None) -> None:
-        if otherwise is None:
-            await work
+    async def _complete(self, operation: _Operation) -> None:
+        if operation.fallback is None:
+            await operation.work
             return
         try:
-            async with asyncio.timeout(self._patience):
-                await work
+            async with asyncio.timeout(self._timeout):
+                await operation.work
         except TimeoutError:
-            self._hurries_until = asyncio.get_running_loop().time() + _HASTE
-            await otherwise()
+            self._no_waiting_until = asyncio.get_running_loop().time() + _NO_WAITING_FOR
+            await operation.fallback()
 
-    def _note(self, error: Exception) -> None:
+    def _fail(self, messages: int, error: Exception) -> None:
         if not isinstance(error, CoveyError):
             note("a message of an MQTT client", error)
-            return
-        self.refused += 1  # it concerns this message alone
-        if self.refused == 1:
-            _log.warning(
-                "a message of an MQTT client did not reach the mesh: %s (further ones are only counted)",
-                error,
-            )
-
-
-def begin(work: Work) -> Work | None:
-    """Run a coroutine until it has to wait; return the rest of it, None if there is none."""
-    try:
-        waits_for = work.send(None)
-    except StopIteration:
-        return None
-    return _go_on(work, waits_for)
+        self._failed(messages, error)
 
 
 @types.coroutine
-def _go_on(work: Work, waits_for: Any) -> Generator[Any, Any, None]:
-    """Do the rest of a coroutine that waits for something."""
+def _resume(work: Work, awaited: Any) -> Generator[Any, Any, None]:
+    """Run the rest of a coroutine that was started outside a task."""
     while True:
         try:
             try:
-                given = yield waits_for
+                given = yield awaited
             except BaseException as error:
-                waits_for = work.throw(error)
+                awaited = work.throw(error)
             else:
-                waits_for = work.send(given)
+                awaited = work.send(given)
         except StopIteration:
             return

@@ -102,7 +102,7 @@ OF_CONNECT: Final = frozenset(
 )
 OF_CONNACK: Final = frozenset(_KINDS) - OF_WILL | {USER}
 """The properties that each packet may have."""
-_NOT_HANDED_ON: Final = frozenset((ALIAS, EXPIRY, SUBSCRIPTION_ID, WILL_DELAY))
+_NOT_FORWARDED: Final = frozenset((ALIAS, EXPIRY, SUBSCRIPTION_ID, WILL_DELAY))
 _NOT_ZERO: Final = frozenset((RECEIVE_MAX, PACKET_MAX, SUBSCRIPTION_ID))
 _ACK_CODES: Final = {
     PUBACK: frozenset((0, 0x10, 0x80, 0x83, 0x87, 0x90, 0x91, 0x97, 0x99)),
@@ -116,6 +116,8 @@ DISCONNECT_CODES: Final = frozenset(
 """The reasons that a client may give."""
 FORBIDDEN_CHARACTERS: Final = re.compile("[\0-\x1f\x7f-\x9f\ud800-\udfff\ufdd0-\ufdef\ufffe\uffff]")
 """NUL must not be in texts of MQTT, the others should not (1.5.4)."""
+_MAX_PROPERTIES: Final = 256 << 10
+"""Bytes of the properties of a packet, which bounds the memory for decoding them."""
 U16: Final = Struct("!H")
 _U32: Final = Struct("!I")
 NEVER: Final = 0xFFFFFFFF
@@ -138,7 +140,7 @@ class PacketRefused(Exception):
 
 
 def varint(number: int) -> bytes:
-    """Encode an integer in one to four octets (1.5.5)."""
+    """Encode an integer in one to four bytes (1.5.5)."""
     if number < 128:
         return bytes((number,))
     out = bytearray()
@@ -159,7 +161,7 @@ def read_varint(data: bytes, at: int) -> tuple[int, int]:
         if data[place] < 128:
             return value, place + 1
         shift += 7
-    raise PacketRefused(MALFORMED, "an integer has more than four octets")
+    raise PacketRefused(MALFORMED, "an integer has more than four bytes")
 
 
 def read_text(data: bytes, wrong: int = MALFORMED) -> str:
@@ -174,7 +176,7 @@ def read_text(data: bytes, wrong: int = MALFORMED) -> str:
 
 
 def read_field(data: bytes, at: int) -> tuple[bytes, int]:
-    """Return data that follows its length of two octets, and the position after it."""
+    """Return data that follows its length of two bytes, and the position after it."""
     begin = at + 2
     end = begin + int.from_bytes(data[at:begin])
     if begin > len(data) or end > len(data):
@@ -183,7 +185,7 @@ def read_field(data: bytes, at: int) -> tuple[bytes, int]:
 
 
 def field(value: str | bytes) -> bytes:
-    """Encode a text or data after its length of two octets."""
+    """Encode a text or data after its length of two bytes."""
     encoded = value.encode() if isinstance(value, str) else value
     return U16.pack(len(encoded)) + encoded
 
@@ -194,7 +196,7 @@ def field(value: str | bytes) -> bytes:
 def read_properties(
     data: bytes, at: int, allowed: frozenset[int], wrong: int = PROTOCOL_ERROR
 ) -> tuple[dict[int, Any], bytes, int]:
-    """Return the properties, those that go on to subscribers in their encoding, and the position after them.
+    """Return the properties, those for subscribers in encoded form, and the position after them.
 
     Args:
         data: a packet.
@@ -206,8 +208,10 @@ def read_properties(
     end = at + length
     if length < 0 or end > len(data):
         raise PacketRefused(MALFORMED, "the packet ends in its properties")
+    if length > _MAX_PROPERTIES:
+        raise PacketRefused(TOO_LARGE, f"the properties of a packet have more than {_MAX_PROPERTIES} bytes")
     found: dict[int, Any] = {}
-    handed_on = []
+    forwarded = []
     while at < end:
         begin, number = at, data[at]
         value, at = _read_value(data, at + 1, end, number)
@@ -216,14 +220,14 @@ def read_properties(
         if number == USER:
             found.setdefault(USER, []).append(value)
         elif number in found:
-            raise PacketRefused(PROTOCOL_ERROR, f"property {number:#x} stands twice")
+            raise PacketRefused(PROTOCOL_ERROR, f"property {number:#x} is repeated")
         else:
             found[number] = value
-        if number not in _NOT_HANDED_ON:
-            handed_on.append(data[begin:at])
+        if number not in _NOT_FORWARDED:
+            forwarded.append(data[begin:at])
     if at != end:
         raise PacketRefused(MALFORMED, "the properties have another length than stated")
-    return found, b"".join(handed_on), at
+    return found, b"".join(forwarded), at
 
 
 def _read_value(data: bytes, at: int, end: int, number: int) -> tuple[Any, int]:
@@ -288,7 +292,7 @@ def encode_properties(values: dict[int, Any]) -> bytes:
 
 
 def packet(first: int, content: bytes) -> bytes:
-    """Return a packet with its first octet and length."""
+    """Return a packet with its first byte and length."""
     return bytes((first,)) + varint(len(content)) + content
 
 
@@ -308,5 +312,5 @@ def read_ack(kind: int, content: bytes, version: int) -> tuple[int, int]:
     if content[:2] == b"\0\0" or reason not in _ACK_CODES[kind]:
         raise PacketRefused(PROTOCOL_ERROR, "an acknowledgement has a wrong identifier or reason")
     if len(content) > 3 and read_properties(content, 3, OF_ACK)[2] != len(content):
-        raise PacketRefused(MALFORMED, "an acknowledgement goes on after its properties")
+        raise PacketRefused(MALFORMED, "an acknowledgement continues after its properties")
     return int.from_bytes(content[:2]), reason

@@ -1,4 +1,4 @@
-"""What MQTT 5 tells of a message besides its payload, as properties of a message in the mesh, and the reverse. No I/O.
+"""Converts between the MQTT 5 properties of a message and its properties in the mesh. No I/O.
 
 User properties keep their names. The others have the names in `_NAMES`, so programs can read and set them:
 `publish("temp/kitchen", 21.5, properties={"content-type": "text/plain", "unit": "°C"})`.
@@ -13,13 +13,17 @@ from functools import partial
 from typing import Any, Final
 
 from covey.errors import OptionError
+from covey.mesh.topics.message import TopicMessage
 from covey.mesh.topics.properties import encode_properties
 
-from .filters import check_topic
+from .filters import MAX_TOPIC, RESERVED, check_topic
 from .messages import Batch
 from .packets import (
+    ALIAS,
     CONTENT_TYPE,
     CORRELATION,
+    EXPIRY,
+    FORBIDDEN_CHARACTERS,
     FORMAT,
     OF_PUBLISH,
     RESPONSE_TOPIC,
@@ -39,8 +43,11 @@ _NAMES: Final = {
 _EXPIRY: Final = "message-expiry"
 """Seconds after publication."""
 _ENCODED: Final = "mqtt"
-"""All properties in MQTT's encoding, as base64, where names stand twice or mean something else here."""
-_OWN: Final = {*_NAMES, _EXPIRY, _ENCODED}
+"""All properties in MQTT's encoding, as base64, if a name is repeated or means something else here."""
+_QOS, _UID, _WILL_OF = _FOR_BROKERS = "mqtt-qos", "mqtt-id", "mqtt-client"
+"""What brokers add for each other: a QoS other than 1, `Batch.uid` and `Batch.will_of`. Clients do not see them."""
+_OWN: Final = {*_NAMES, _EXPIRY, _ENCODED, *_FOR_BROKERS}
+_FORWARDED: Final = OF_PUBLISH - {ALIAS, EXPIRY}
 MAX_PROPERTIES: Final = 4096
 """Bytes of the properties of a message in the mesh."""
 
@@ -49,18 +56,22 @@ def fits_mesh(batch: Batch) -> bool:
     """Whether the mesh can carry the properties of messages."""
     if len(batch.properties) <= MAX_PROPERTIES // 4:  # No conversion makes them four times as long.
         return True
+    return _fit(to_mesh(batch))
+
+
+def _fit(texts: dict[str, str] | None) -> bool:
     try:
-        encode_properties(to_mesh(batch))
+        encode_properties(texts)
     except OptionError:
         return False
     return True
 
 
 def to_mesh(batch: Batch) -> dict[str, str] | None:
-    """Return the properties of messages as texts by name; None if they have none."""
+    """Return the properties of messages as strings by name; None if they have none."""
     if not (batch.properties or batch.expires):
         return None
-    found = _read(batch.properties)
+    found = decode_properties(batch.properties)
     users: list[tuple[str, str]] = found.pop(USER, [])
     texts = dict(users)
     if len(texts) < len(users) or texts.keys() & _OWN:
@@ -75,6 +86,51 @@ def to_mesh(batch: Batch) -> dict[str, str] | None:
     return texts
 
 
+def for_brokers(batch: Batch) -> dict[str, str] | None:
+    """Return `to_mesh` together with what other brokers need to know, if there is room for that."""
+    own = to_mesh(batch)
+    texts = dict(own or ())
+    if batch.qos != 1:
+        texts[_QOS] = str(batch.qos)
+    if batch.uid:
+        texts[_UID] = str(batch.uid)
+    if batch.will_of:
+        texts[_WILL_OF] = batch.will_of
+    return texts if own is None or _fit(texts) else own
+
+
+def batch_from_mesh(message: TopicMessage[Any], payloads: list[bytes]) -> Batch:
+    """Return a batch with the topic and properties of a message of the mesh."""
+    origin, texts = (message.sender.uuid, message.published), message.properties
+    if not texts:
+        return Batch(message.topic, payloads, 1, retain=message.keep, origin=origin)
+    properties, expires = from_mesh(texts, message.sent)
+    uid = texts.get(_UID, "")[:19]
+    return Batch(
+        message.topic,
+        payloads,
+        {"0": 0, "2": 2}.get(texts.get(_QOS, ""), 1),
+        retain=message.keep,
+        properties=properties,
+        expires=expires,
+        origin=origin,
+        uid=int(uid) if uid.isdecimal() else 0,
+        will_of=texts.get(_WILL_OF, ""),
+    )
+
+
+def is_well_formed(batch: Batch) -> bool:
+    """Whether a message from a file or another broker can be sent to clients without breaking their parser."""
+    topic = batch.topic
+    if (
+        not 0 < len(topic.encode()) <= MAX_TOPIC
+        or topic.startswith(RESERVED)
+        or FORBIDDEN_CHARACTERS.search(topic)
+    ):
+        return False
+    return batch.qos in (0, 1, 2) and (not batch.properties or bool(_valid(lambda: batch.properties)))
+
+
 def from_mesh(texts: Mapping[str, str], sent: float) -> tuple[bytes, float]:
     """Return the encoded properties of a message, and its monotonic time of expiry; 0 for never.
 
@@ -82,26 +138,28 @@ def from_mesh(texts: Mapping[str, str], sent: float) -> tuple[bytes, float]:
 
     Args:
         texts: by name.
-        sent: when it was published, seconds since 1970.
+        sent: when it was published, as Unix time.
     """
     expires = 0.0
     if texts.get(_EXPIRY, "").isdecimal():
         expires = time.monotonic() + int(texts[_EXPIRY][:10]) - (time.time() - sent)
     if _ENCODED in texts:
         return _valid(lambda: base64.b64decode(texts[_ENCODED], validate=True)), expires
-    parts = [_valid(partial(_encode, name, value)) for name, value in texts.items() if name != _EXPIRY]
+    forwarded = {name: value for name, value in texts.items() if name != _EXPIRY and name not in _FOR_BROKERS}
+    parts = [_valid(partial(_encode, name, value)) for name, value in forwarded.items()]
     return b"".join(parts), expires
 
 
-def _read(encoded: bytes) -> dict[int, Any]:
-    return read_properties(varint(len(encoded)) + encoded, 0, OF_PUBLISH)[0]
+def decode_properties(encoded: bytes) -> dict[int, Any]:
+    """Return the properties of a `Batch` by their numbers. Raises PacketRefused: they are not valid."""
+    return read_properties(varint(len(encoded)) + encoded, 0, _FORWARDED)[0]
 
 
 def _valid(encode: Callable[[], bytes]) -> bytes:
     """Return encoded properties if they are valid, else none."""
     try:
         encoded = encode()
-        found = _read(encoded)
+        found = decode_properties(encoded)
         if RESPONSE_TOPIC in found:
             check_topic(found[RESPONSE_TOPIC])
     except (ValueError, PacketRefused):

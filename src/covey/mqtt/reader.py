@@ -1,7 +1,7 @@
-"""Cuts what a client sends into packets. No I/O.
+"""Splits what a client sends into packets. No I/O.
 
-Clients that publish much send many PUBLISH packets of one topic in a row. They are read as one `Batch`, by few steps
-for each: the next packet of the same length begins with the same octets. PUBACKs come in rows, too.
+Busy clients send runs of PUBLISH packets on one topic. A run is read as one `Batch`, with little work for each packet:
+the next one of the same length begins with the same bytes. PUBACKs come in runs, too.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from functools import lru_cache
 from typing import Final, NamedTuple
 
 from .filters import check_topic
-from .messages import REPEATED, RETAIN, Batch
+from .messages import DUPLICATE, RETAIN, Batch
 from .packets import (
     ALIAS,
     BAD_ALIAS,
@@ -33,13 +33,13 @@ from .packets import (
 _PUBACK: Final = bytes((PUBACK << 4, 2))
 """Start of a PUBACK without a reason."""
 _CACHED_TOPIC = 256
-"""Octets of the longest topic whose name is cached."""
+"""Bytes of the longest topic whose name is cached."""
 MAX_CONNECT = 256 << 10
-"""Octets of the first packet."""
+"""Bytes of the first packet."""
 
 
 class Published(NamedTuple):
-    """Messages that the client published, with their packet identifiers (two octets each) if they have QoS 1 or 2."""
+    """Messages that the client published, with their packet identifiers (two bytes each) if they have QoS 1 or 2."""
 
     batch: Batch
     identifiers: list[bytes]
@@ -55,7 +55,7 @@ class OtherPacket(NamedTuple):
     """Any other packet."""
 
     first: int
-    """Its first octet."""
+    """Its first byte."""
     content: bytes
 
 
@@ -64,17 +64,17 @@ class PacketReader:
 
     Attributes:
         version: of MQTT; set it when CONNECT was accepted.
-        largest: octets of a packet that are accepted.
-        most_aliases: topic aliases that were offered to the client.
+        max_packet: bytes of a packet that are accepted.
+        max_aliases: topic aliases that were offered to the client.
     """
 
     def __init__(self) -> None:
         self.version = 0
-        self.largest = MAX_CONNECT
-        self.most_aliases = 0
+        self.max_packet = MAX_CONNECT
+        self.max_aliases = 0
         self._aliases: dict[int, str] = {}
-        self._parts: list[bytes] = []
-        """Parts of a packet that has not arrived whole."""
+        self._partial = bytearray()
+        """The start of a packet that is incomplete."""
         self._missing = 0
 
     def read(self, data: bytes) -> Iterator[Published | Acknowledged | OtherPacket]:
@@ -83,12 +83,8 @@ class PacketReader:
         Raises:
             PacketRefused: the client broke the protocol.
         """
-        self._missing -= len(data)
-        self._parts.append(data)
-        if self._missing > 0:
-            return
-        data = b"".join(self._parts)
-        self._parts, self._missing = [], 0
+        if self._partial:
+            data = self._complete(data)
         at, end = 0, len(data)
         while end - at >= 2:
             size, begin = data[at + 1], at + 2
@@ -96,11 +92,11 @@ class PacketReader:
                 size, begin = read_varint(data, at + 1)
                 if size < 0:
                     break
-            if size > self.largest:
-                raise PacketRefused(TOO_LARGE, f"a packet of {size} octets is larger than {self.largest}")
+            if size > self.max_packet:
+                raise PacketRefused(TOO_LARGE, f"a packet of {size} bytes is larger than {self.max_packet}")
             stop = begin + size
             if stop > end:
-                self._parts, self._missing = [data[at:]], stop - end
+                self._partial, self._missing = bytearray(data[at:]), stop - end
                 return
             if data[at] >> 4 == PUBLISH and self.version:
                 published, at = self._published(data, at, begin, stop, end)
@@ -112,7 +108,16 @@ class PacketReader:
                 first, at = data[at], stop
                 yield OtherPacket(first, data[begin:stop])
         if at < end:
-            self._parts = [data[at:]]
+            self._partial = bytearray(data[at:])
+
+    def _complete(self, data: bytes) -> bytes:
+        """Return the incomplete packet together with new data; nothing while it remains incomplete."""
+        self._partial += data
+        self._missing -= len(data)
+        if self._missing > 0:
+            return b""
+        data, self._partial, self._missing = bytes(self._partial), bytearray(), 0
+        return data
 
     def _published(self, data: bytes, at: int, begin: int, stop: int, end: int) -> tuple[Published, int]:
         """Return the PUBLISH at a position with those after it that have the same topic, and where they end.
@@ -128,14 +133,14 @@ class PacketReader:
         qos, topic_end = first >> 1 & 3, begin + 2 + int.from_bytes(data[begin : begin + 2])
         identifier_end = topic_end + (2 if qos else 0)
         body = identifier_end + (self.version == 5)
-        if qos == 3 or body > stop or (first & REPEATED and not qos):
+        if qos == 3 or body > stop or (first & DUPLICATE and not qos):
             raise PacketRefused(MALFORMED, "a PUBLISH has wrong flags or lengths")
         if qos and data[topic_end:identifier_end] == b"\0\0":
             raise PacketRefused(PROTOCOL_ERROR, "a PUBLISH has the identifier 0")
         if self.version == 5 and (data[identifier_end] or topic_end == begin + 2):
             return self._with_properties(data, first, begin, stop), stop
         topic, size, until = _topic(data[begin + 2 : topic_end]), stop - at, stop
-        if not first & (RETAIN | REPEATED):
+        if not first & (RETAIN | DUPLICATE):
             same = data[at:topic_end]
             while until + size <= end and data.startswith(same, until):
                 until += size
@@ -146,7 +151,7 @@ class PacketReader:
         skip, named = body - at, topic_end - at
         payloads = [data[one + skip : one + size] for one in starts]
         identifiers = [data[one + named : one + named + 2] for one in starts] if qos else []
-        if not first & (RETAIN | REPEATED):
+        if not first & (RETAIN | DUPLICATE):
             same = data[begin:topic_end]
             until = self._of_other_sizes(data, until, end, first, same, payloads, identifiers)
         if b"\0\0" in identifiers:
@@ -171,7 +176,7 @@ class PacketReader:
             if size > 127:
                 size, begin = read_varint(data, at + 1)
             stop = begin + size
-            if size < least or stop > end or size > self.largest or not data.startswith(topic, begin):
+            if size < least or stop > end or size > self.max_packet or not data.startswith(topic, begin):
                 break
             body = begin + least
             if self.version == 5 and data[body - 1]:
@@ -188,13 +193,13 @@ class PacketReader:
         packet = data[begin:stop]
         qos, topic_end = first >> 1 & 3, 2 + int.from_bytes(packet[:2])
         body = topic_end + (2 if qos else 0)
-        found, handed_on, payload = read_properties(packet, body, OF_PUBLISH)
+        found, forwarded, payload = read_properties(packet, body, OF_PUBLISH)
         if RESPONSE_TOPIC in found:
             check_topic(found[RESPONSE_TOPIC])
         topic, alias = packet[2:topic_end], found.get(ALIAS)
         name = _topic(topic) if topic else ""
         if alias is not None:
-            if not 0 < alias <= self.most_aliases:
+            if not 0 < alias <= self.max_aliases:
                 raise PacketRefused(BAD_ALIAS, f"the topic alias {alias} was not offered")
             if name:
                 self._aliases[alias] = name
@@ -206,14 +211,14 @@ class PacketReader:
             [packet[payload:]],
             qos,
             retain=bool(first & RETAIN),
-            properties=handed_on,
+            properties=forwarded,
             expires=time.monotonic() + found[EXPIRY] if EXPIRY in found else 0.0,
         )
         return Published(batch, [packet[topic_end:body]] if qos else [])
 
 
 def _acknowledged(data: bytes, at: int, end: int) -> tuple[list[int], int]:
-    """Return the identifiers of PUBACKs in a row, and where they end."""
+    """Return the identifiers of consecutive PUBACKs, and where they end."""
     until = at + 4
     while until + 4 <= end and data.startswith(_PUBACK, until):
         until += 4

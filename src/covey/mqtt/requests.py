@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Annotated, Any, NamedTuple
+
+from msgspec import Meta
 
 from covey.values import Value
 
@@ -23,6 +25,7 @@ from .packets import (
     OF_WILL,
     PACKET_MAX,
     PROTOCOL_ERROR,
+    QUOTA,
     RECEIVE_MAX,
     SESSION_EXPIRY,
     SUBSCRIPTION_ID,
@@ -33,8 +36,16 @@ from .packets import (
     read_properties,
     read_text,
 )
-from .session import WINDOW, Wanted
 
+WINDOW = 1000
+"""QoS 1 and 2 messages in flight to a client of MQTT 3.1.1, and from every client."""
+MAX_FILTERS = 200_000
+"""Filters in one packet, which bounds the memory for decoding it."""
+MAX_SUBSCRIPTION_ID = 268_435_455
+NEVER_RETAINED = 2
+"""The retain handling of a subscription that gets no retained messages."""
+_BRIDGE = 0x80
+"""Set in the version by bridges of mosquitto."""
 _VERSIONS = {(b"MQTT", 5), (b"MQTT", 4), (b"MQIsdp", 3)}
 _CLEAN, _HAS_WILL, _WILL_QOS, _WILL_RETAIN, _HAS_PASSWORD, _HAS_NAME = 2, 4, 24, 32, 64, 128
 """Flags of CONNECT (3.1.2.3)."""
@@ -63,8 +74,8 @@ class ConnectRequest(Value):
     """Seconds for which the session outlives the connection."""
     window: int
     """QoS 1 and 2 messages that the client accepts at a time."""
-    largest: int
-    """Octets of a packet that it accepts; 0 for any."""
+    max_packet: int
+    """Bytes of a packet that it accepts; 0 for any."""
     aliases: int
     """Topic aliases that it accepts."""
     name: str
@@ -72,6 +83,7 @@ class ConnectRequest(Value):
     will: Will | None
     method: str
     """Of extended authentication; empty for none."""
+    is_bridge: bool
 
 
 def read_version(content: bytes) -> int:
@@ -79,7 +91,7 @@ def read_version(content: bytes) -> int:
     protocol, at = read_field(content, 0)
     if len(content) < at + 4 or protocol not in (b"MQTT", b"MQIsdp"):
         raise PacketRefused(MALFORMED, f"CONNECT is too short, or for the protocol {protocol[:20]!r}")
-    version = content[at] & 0x7F  # bridges of mosquitto set the highest bit
+    version = content[at] & ~_BRIDGE
     if (protocol, version) not in _VERSIONS:
         raise PacketRefused(UNSUPPORTED_VERSION, f"version {version} of {protocol.decode()} is not supported")
     return version
@@ -90,13 +102,14 @@ def read_connect(content: bytes, default_expiry: float) -> ConnectRequest:
 
     Args:
         content: of the packet.
-        default_expiry: for lasting sessions of MQTT 3.1.1, which states none. Seconds.
+        default_expiry: for persistent sessions of MQTT 3.1.1, which states none. Seconds.
 
     Raises:
         PacketRefused: it is not valid.
     """
     version = read_version(content)
     _, at = read_field(content, 0)
+    is_bridge = bool(content[at] & _BRIDGE)
     flags, keep_alive = content[at + 1], int.from_bytes(content[at + 2 : at + 4])
     at += 4
     has_will_flags = flags & (_WILL_QOS | _WILL_RETAIN)
@@ -138,14 +151,15 @@ def read_connect(content: bytes, default_expiry: float) -> ConnectRequest:
         password,
         will,
         found.get(AUTH_METHOD, ""),
+        is_bridge,
     )
 
 
 def _read_will(content: bytes, at: int, flags: int, version: int) -> tuple[Will, int]:
     found: dict[int, Any] = {}
-    handed_on = b""
+    forwarded = b""
     if version == 5:
-        found, handed_on, at = read_properties(content, at, OF_WILL)
+        found, forwarded, at = read_properties(content, at, OF_WILL)
     raw, at = read_field(content, at)
     payload, at = read_field(content, at)
     topic = read_text(raw)
@@ -155,31 +169,50 @@ def _read_will(content: bytes, at: int, flags: int, version: int) -> tuple[Will,
         [payload],
         flags >> 3 & 3,
         retain=bool(flags & _WILL_RETAIN),
-        properties=handed_on,
+        properties=forwarded,
         expires=float(found.get(EXPIRY, 0)),
     )
     return Will(message, float(found.get(WILL_DELAY, 0))), at
 
 
-class Subscribe(Value):
-    """Subscriptions that a client asks for, by filter; an exception where one is not valid."""
+class Options(Value, gc=False):
+    """The options of a subscription."""
 
-    packet: bytes
-    """Identifier of the packet, two octets."""
-    wanted: list[tuple[str, str, Wanted, int] | PacketRefused]
-    """For each: the filter as it was sent and without its share, the options, and the handling of retained messages."""
+    qos: Annotated[int, Meta(ge=0, le=2)]
+    group: str = ""
+    """Of a shared subscription."""
+    identifier: Annotated[int, Meta(ge=0, le=MAX_SUBSCRIPTION_ID)] = 0
+    no_local: bool = False
+    as_published: bool = False
+    """Whether new messages keep their retain flag."""
 
 
-def read_subscribe(content: bytes, version: int) -> Subscribe:
-    """Decode a SUBSCRIBE. Raises PacketRefused: it is not valid."""
+class FilterRequest(NamedTuple):
+    """One entry of a SUBSCRIBE."""
+
+    name: str
+    """As the client sent it."""
+    filter: str
+    """Without the prefix of a shared subscription."""
+    options: Options
+    retain_handling: int
+
+
+def read_subscribe(content: bytes, version: int) -> tuple[bytes, list[FilterRequest | int]]:
+    """Return the packet identifier and the entries of a SUBSCRIBE, with a reason code for each invalid filter.
+
+    Raises:
+        PacketRefused: the packet is not valid.
+    """
     at, identifier = 2, 0
-    wanted: list[tuple[str, str, Wanted, int] | PacketRefused] = []
+    wanted: list[FilterRequest | int] = []
     if version == 5:
         found, _, at = read_properties(content, 2, OF_SUBSCRIBE, MALFORMED)
         identifier = found.get(SUBSCRIPTION_ID, 0)
     if at >= len(content) or content[:2] == b"\0\0":
         raise PacketRefused(MALFORMED, "SUBSCRIBE has no filter or identifier")
     while at < len(content):
+        _check_count(len(wanted))
         raw, at = read_field(content, at)
         if at == len(content):
             raise PacketRefused(MALFORMED, "SUBSCRIBE ends before its options")
@@ -198,21 +231,27 @@ def read_subscribe(content: bytes, version: int) -> Subscribe:
         except PacketRefused as error:
             if version < 5:
                 raise
-            wanted.append(error)
+            wanted.append(error.reason)
             continue
-        one = Wanted(options & 3, group, identifier, no_local, bool(options & 8))
-        wanted.append((name, inner, one, options >> 4 & 3))
-    return Subscribe(content[:2], wanted)
+        one = Options(options & 3, group, identifier, no_local, bool(options & 8))
+        wanted.append(FilterRequest(name, inner, one, options >> 4 & 3))
+    return content[:2], wanted
+
+
+def _check_count(count: int) -> None:
+    if count >= MAX_FILTERS:
+        raise PacketRefused(QUOTA, f"a packet has more than {MAX_FILTERS} filters")
 
 
 def read_unsubscribe(content: bytes, version: int) -> tuple[bytes, list[str]]:
     """Return the packet's identifier and the filters of an UNSUBSCRIBE. Raises PacketRefused: it is not valid."""
-    at, names = 2, []
+    at, names = 2, list[str]()
     if version == 5:
         _, _, at = read_properties(content, 2, OF_UNSUBSCRIBE, MALFORMED)
     if at >= len(content) or content[:2] == b"\0\0":
         raise PacketRefused(MALFORMED, "UNSUBSCRIBE has no filter or identifier")
     while at < len(content):
+        _check_count(len(names))
         raw, at = read_field(content, at)
         name = read_text(raw)
         check_filter(split_share(name)[1])
@@ -233,6 +272,6 @@ def read_disconnect(content: bytes, version: int) -> tuple[int, float | None]:
         return reason, None
     found, _, end = read_properties(content, 1, OF_DISCONNECT)
     if end != len(content):
-        raise PacketRefused(MALFORMED, "DISCONNECT goes on after its properties")
+        raise PacketRefused(MALFORMED, "DISCONNECT continues after its properties")
     expiry = found.get(SESSION_EXPIRY)
     return reason, None if expiry is None else float(expiry)

@@ -1,26 +1,29 @@
-"""The retained messages of a broker's clients. No I/O."""
+"""The retained messages of the clients of all brokers. No I/O."""
 
 from __future__ import annotations
 
 import math
 import time
-from collections.abc import Iterable, Iterator
+from collections import OrderedDict
+from collections.abc import Iterable
 from typing import NamedTuple
 from uuid import UUID
 
-from covey.bounded import BoundedTable
-
 from .filters import LevelTree
-from .messages import Batch
+from .messages import Batch, text_size
 
-MOST_RETAINED = 100_000
+MAX_RETAINED = 100_000
 """Topics with a retained message."""
-MOST_OCTETS = 256 << 20
-"""Octets of all retained messages."""
+MAX_RETAINED_BYTES = 256 << 20
+"""Memory for all retained messages, with their topics, levels and properties."""
+_MAX_CLEARED_BYTES = 32 << 20
+_MESSAGE_OVERHEAD, _CLEARED_OVERHEAD = 1000, 200
+_TOPIC_COPIES = 6
+"""The broker and its node hold a topic's name several times."""
 HALF_TICK = 5e-7
-"""Half of the least time between two changes of a topic. Seconds."""
+"""Half of the shortest time between two changes of a topic. Seconds."""
 CLEARED_FOR = 86400.0
-"""Seconds for which it is known that a topic was cleared, so that a broker that was away does not bring it back."""
+"""Seconds for which a cleared topic is remembered, so that a broker that was away does not bring its message back."""
 
 
 class RetainedMessage(NamedTuple):
@@ -33,6 +36,8 @@ class RetainedMessage(NamedTuple):
     """The broker that keeps it in the mesh."""
     ends: float
     """Monotonic time after which it is deleted; infinite for never."""
+    is_presumed: bool = False
+    """Whether it is the will of a client whose broker is out of reach. The client may still be connected there."""
 
 
 class RetainedMessages:
@@ -42,19 +47,19 @@ class RetainedMessages:
         lifetime: seconds after which the messages of this broker's clients are deleted; infinite for never.
 
     Attributes:
-        cleared: topics that were cleared, with the time from `now`.
+        cleared: topics that were cleared, with the time from `now`, the oldest first.
         changed: topics that changed, if somebody stores them.
     """
 
     def __init__(self, lifetime: float = math.inf) -> None:
-        self.cleared: BoundedTable[str, float] = BoundedTable(MOST_RETAINED)
+        self.cleared: OrderedDict[str, float] = OrderedDict()
         self.changed: set[str] | None = None
         self._lifetime = lifetime
         self._first_end = math.inf
         """No message ends before this time."""
         self._tree: LevelTree[RetainedMessage] = LevelTree()
         self._by_topic: dict[str, RetainedMessage] = {}
-        self._octets = 0
+        self._memory = self._cleared_memory = 0
 
     def __len__(self) -> int:
         return len(self._by_topic)
@@ -73,64 +78,81 @@ class RetainedMessages:
         return known.at if known is not None else self.cleared.get(topic, 0.0)
 
     def now(self, topic: str) -> float:
-        """Return the time in seconds since 1970, and after all that is known of a topic.
+        """Return the Unix time, but later than all known changes of a topic.
 
-        So the order of changes is right at all brokers, even if their clocks differ.
+        So all brokers agree on the order of changes, even if their clocks differ.
         """
         return max(time.time(), self.known_at(topic) + 2 * HALF_TICK)
 
-    def clear(self, topic: str, at: float) -> bool:
-        """Delete the message of a topic, and remember that; return whether there was one."""
-        while self.cleared and next(iter(self.cleared.values())) < at - CLEARED_FOR:
-            self.cleared.popitem(last=False)
+    def clear(self, topic: str, at: float) -> None:
+        """Delete the message of a topic, and remember that."""
+        self._unclear(topic)
         self.cleared[topic] = at
-        self._note(topic)
-        return self.remove(topic)
+        self._cleared_memory += _CLEARED_OVERHEAD + text_size(topic)
+        while (
+            self._cleared_memory > _MAX_CLEARED_BYTES or next(iter(self.cleared.values())) < at - CLEARED_FOR
+        ):
+            self._unclear(next(iter(self.cleared)))
+        self._note_change(topic)
+        self.remove(topic)
 
-    def put(self, batch: Batch, at: float, keeper: UUID, *, is_own: bool = False) -> bool:
-        """Retain the last message of a batch; return False if there is no room.
+    def _unclear(self, topic: str) -> None:
+        if self.cleared.pop(topic, None) is not None:
+            self._cleared_memory -= _CLEARED_OVERHEAD + text_size(topic)
+
+    def has_room(self, batch: Batch) -> bool:
+        """Whether a message can be retained. One that is no larger than the message it replaces always can."""
+        former = self._by_topic.get(batch.topic)
+        if former is None and len(self._by_topic) >= MAX_RETAINED:
+            return False
+        growth = _memory(batch) + (
+            self._tree.growth(batch.topic) if former is None else -_memory(former.batch)
+        )
+        return growth <= 0 or self._memory + growth <= MAX_RETAINED_BYTES
+
+    def put(
+        self, batch: Batch, at: float, keeper: UUID, *, is_own: bool = False, is_presumed: bool = False
+    ) -> None:
+        """Retain the last message of a batch, regardless of `has_room`.
 
         Args:
             batch: of one topic.
             at: from `now` of the broker whose client published it.
             keeper: the broker that keeps it in the mesh.
-            is_own: whether it is this one.
+            is_own: whether that is this one.
+            is_presumed: see `RetainedMessage`.
         """
-        ends = batch.expires or math.inf
+        topic, ends = batch.topic, batch.expires or math.inf
         if is_own:
             age = max(0.0, time.time() - at)
             ends = min(ends, time.monotonic() + self._lifetime - age)
-        one = RetainedMessage(batch.with_payloads(batch.payloads[-1:]), at, keeper, ends)
-        self.remove(batch.topic)
-        size = _size(one)
-        if len(self._by_topic) >= MOST_RETAINED or self._octets + size > MOST_OCTETS:
-            return False
-        self.cleared.pop(batch.topic, None)
-        self._octets += size
-        self._by_topic[batch.topic] = one
-        self._tree.add(batch.topic, one)
+        stored = batch.with_payloads(batch.payloads[-1:])
+        stored.sender, stored.uid = None, 0
+        former = self._by_topic.get(topic)
+        self._memory += _memory(stored) + (
+            self._tree.growth(topic) if former is None else -_memory(former.batch)
+        )
+        self._by_topic[topic] = one = RetainedMessage(stored, at, keeper, ends, is_presumed)
+        self._tree.add(topic, one)
+        self._unclear(topic)
         self._first_end = min(self._first_end, ends)
-        self._note(batch.topic)
-        return True
+        self._note_change(topic)
 
-    def remove(self, topic: str) -> bool:
-        """Delete the message of a topic; return whether there was one."""
+    def remove(self, topic: str) -> None:
+        """Delete the message of a topic, if there is one."""
         former = self._by_topic.pop(topic, None)
-        if former is None:
-            return False
-        self._octets -= _size(former)
-        self._tree.remove(topic)
-        self._note(topic)
-        return True
+        if former is not None:
+            self._memory -= _memory(former.batch) + self._tree.remove(topic)
+            self._note_change(topic)
 
-    def _note(self, topic: str) -> None:
+    def _note_change(self, topic: str) -> None:
         if self.changed is not None:
             self.changed.add(topic)
 
-    def within(self, name: str) -> Iterator[RetainedMessage]:
-        """Yield the messages of all topics that match a filter."""
+    def within(self, name: str) -> list[RetainedMessage]:
+        """Return the messages of all topics that match a filter."""
         now = time.monotonic()
-        return (one for one in list(self._tree.within(name)) if one.ends > now)
+        return [one for one in self._tree.within(name) if one.ends > now]
 
     def ended(self) -> list[RetainedMessage]:
         """Return the messages that are to be deleted now."""
@@ -143,5 +165,6 @@ class RetainedMessages:
         return [one for one in self._by_topic.values() if one.ends <= now]
 
 
-def _size(one: RetainedMessage) -> int:
-    return 500 + len(one.batch.topic) + len(one.batch.payloads[0]) + len(one.batch.properties)
+def _memory(batch: Batch) -> int:
+    content = len(batch.payloads[-1]) + len(batch.properties)
+    return _MESSAGE_OVERHEAD + _TOPIC_COPIES * text_size(batch.topic) + content

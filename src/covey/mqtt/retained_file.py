@@ -18,11 +18,11 @@ _log = logging.getLogger(__name__)
 _APPLICATION = 0x636F766D
 """Marks the files as those of covey's brokers (SQLite's application_id)."""
 _PAUSE = 0.3
-"""Seconds between two looks for changes."""
+"""Seconds between two checks for changes."""
 _SCHEMA = """CREATE TABLE retained (
     topic TEXT PRIMARY KEY, payload BLOB NOT NULL, qos INTEGER NOT NULL, properties BLOB NOT NULL, at REAL NOT NULL,
     ends REAL)"""
-"""`at` and `ends` are in seconds since 1970. Topics without a payload were cleared at that time."""
+"""`at` and `ends` are in Unix time. Topics without a payload were cleared at that time."""
 _Row = tuple[str, bytes, int, bytes, float, float | None]
 
 

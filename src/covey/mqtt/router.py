@@ -1,135 +1,229 @@
-"""Gives published messages to the sessions that subscribe to them. No I/O."""
+"""Finds the sessions that subscribe to a topic, and gives them its messages. No I/O."""
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import Callable
+import math
+import time
+from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
+from covey.bounded import BoundedTable
+
+from .accounting import Accounts
 from .filters import LevelTree
-from .messages import Batch
-from .session import ClientSession, Wanted
+from .messages import Batch, text_size
+from .packets import QUOTA, PacketRefused
+from .session import ClientSession, Route, Subscription
 
-_MOST_CACHED = 100_000
-"""Topics whose subscribers are remembered."""
+MAX_SESSION_BYTES = 160 << 20
+"""Memory for the subscriptions of one client: more than 100,000 of the usual kind."""
+_SUBSCRIPTION_OVERHEAD = 550
+_CACHE_BYTES = 32 << 20
+"""Memory for the routes of recent topics."""
+_CACHED_TOPIC_OVERHEAD, _ROUTE_OVERHEAD = 300, 100
+_MAX_OFFERS = 200_000
+"""Topics for which the router remembers which retained value subscribers have seen. Beyond that, one may repeat."""
+
+_Subscribers = dict[tuple[ClientSession, str], Subscription]
+"""The subscriptions to one filter by session and share group, the oldest first."""
 
 
-class _Taker(NamedTuple):
-    """A session that gets a topic, with what its subscriptions to it say together."""
-
-    session: ClientSession
-    qos: int
-    no_local: bool
-    as_published: bool
-    ids: tuple[int, ...]
-
-
-class _Takers(NamedTuple):
-    each: list[_Taker]
+class _Routes(NamedTuple):
+    each: list[Route]
     """Sessions that get every message."""
-    shared: dict[tuple[str, str], list[_Taker]]
-    """Those of whom one gets each message, by group and filter."""
+    shared: dict[tuple[str, str], list[Route]]
+    """By group and filter, the sessions of which one gets each message."""
 
 
-class SubscriptionIndex:
+class _Offer(NamedTuple):
+    """The retained value of a topic that all subscriptions up to a time have received."""
+
+    payload_hash: int
+    sent: float
+    """Unix time of its publication."""
+    until: float
+    """By `time.perf_counter`."""
+
+
+class _Group:
+    """A shared subscription."""
+
+    __slots__ = ("members", "turn")
+
+    def __init__(self) -> None:
+        self.members = self.turn = 0
+
+
+class Router:
     """The subscriptions of all sessions.
 
     Attributes:
-        serves: returns whether this broker serves a message for the clients of a shared subscription, which may also
-            have clients at other brokers.
+        serves: given group and filter of a shared subscription, which may have members at other brokers too, returns
+            whether this broker delivers a message.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, accounts: Accounts) -> None:
         self.serves: Callable[[str, str, Batch], bool] = lambda _group, _name, _batch: True
-        self._tree: LevelTree[tuple[ClientSession, str, Wanted]] = LevelTree()
-        self._shared: Counter[tuple[str, str]] = Counter()
-        """Number of clients by group and filter."""
-        self._cached: dict[str, _Takers] = {}
-        self._turn = 0
-        """Advances with each message for a shared subscription."""
+        self._accounts = accounts
+        self._tree: LevelTree[_Subscribers] = LevelTree()
+        self._groups: dict[tuple[str, str], _Group] = {}
+        self._cache: dict[str, _Routes] = {}
+        self._cache_bytes = 0
+        self._offers: BoundedTable[int, _Offer] = BoundedTable(_MAX_OFFERS)
+        """By the hash of the topic, so that long names take no memory."""
 
-    def subscribe(self, session: ClientSession, name: str, inner: str, wanted: Wanted) -> None:
-        """Add or replace a session's subscription: `name` as the client sent it, `inner` without its share."""
-        if wanted.group and name not in session.wants:
-            self._shared[wanted.group, inner] += 1
-        session.wants[name] = wanted
-        self._tree.add(inner, (session, inner, wanted), (session, name))
-        self._cached.clear()
+    # -- subscriptions
 
-    def unsubscribe(self, session: ClientSession, name: str, inner: str) -> bool:
-        """Remove a subscription; return whether it was there."""
-        wanted = session.wants.pop(name, None)
-        if wanted is None:
-            return False
-        if wanted.group:
-            self._shared[wanted.group, inner] -= 1
-            self._shared += Counter()  # without those at zero
-        self._tree.remove(inner, (session, name))
-        self._cached.clear()
-        return True
+    def add(self, name: str, subscription: Subscription) -> bool:
+        """Add or replace a subscription, named as the client sent it; return whether its filter is new here.
 
-    def route(self, batch: Batch) -> None:
-        """Give messages to the subscribers of their topic."""
-        takers = self._cached.get(batch.topic) or self._find(batch.topic)
-        for one in takers.each:
-            if not (one.no_local and one.session.client == batch.sender):
-                _deliver(one, batch)
-        for (group, name), some in takers.shared.items():
-            if self.serves(group, name, batch):
-                self._share(some, batch)
+        Raises:
+            PacketRefused: there is no room.
+        """
+        session, group = subscription.session, subscription.options.group
+        former, subscribers = session.subscriptions.get(name), self._tree.get(subscription.filter)
+        if former is not None:
+            subscription.memory = former.memory
+        else:
+            # Levels count for the subscription that adds them, until the tree has removed them.
+            subscription.memory = _SUBSCRIPTION_OVERHEAD + 2 * text_size(name)
+            levels = 0 if subscribers else self._tree.growth(subscription.filter)
+            if session.memory + subscription.memory + levels > MAX_SESSION_BYTES:
+                raise PacketRefused(QUOTA, f"its subscriptions already take {MAX_SESSION_BYTES >> 20} MiB")
+            self._accounts.reserve(subscription.memory + levels)
+            session.memory += subscription.memory + levels
+            if group:
+                self._groups.setdefault((group, subscription.filter), _Group()).members += 1
+        is_new = subscribers is None
+        if subscribers is None:
+            subscribers = {}
+            self._tree.add(subscription.filter, subscribers)
+        subscribers.pop((session, group), None)
+        subscribers[session, group] = session.subscriptions[name] = subscription
+        self._clear_cache()
+        return is_new
 
-    def _share(self, takers: list[_Taker], batch: Batch) -> None:
-        """Give each message to one of the takers, in turns; those that are connected come first."""
-        there = [one for one in takers if one.session.outlet is not None] or takers
-        for payload in batch.payloads:
-            self._turn += 1
-            one = batch if len(batch.payloads) == 1 else batch.with_payloads([payload])
-            _deliver(there[self._turn % len(there)], one)
+    def remove(self, name: str, subscription: Subscription) -> bool:
+        """Remove a subscription; return whether it was the last one with its filter."""
+        session, group = subscription.session, subscription.options.group
+        subscribers = self._tree.get(subscription.filter)
+        assert subscribers is not None
+        del session.subscriptions[name], subscribers[session, group]
+        freed = subscription.memory + (0 if subscribers else self._tree.remove(subscription.filter))
+        self._accounts.state_bytes -= freed
+        session.memory = max(0, session.memory - freed)
+        if group:
+            shared = self._groups[group, subscription.filter]
+            shared.members -= 1
+            if not shared.members:
+                del self._groups[group, subscription.filter]
+        self._clear_cache()
+        return not subscribers
 
-    def shared(self) -> list[tuple[str, str]]:
+    def subscribers(self, name: str) -> Iterable[Subscription]:
+        """Return the subscriptions to exactly this filter."""
+        return (self._tree.get(name) or {}).values()
+
+    def groups(self) -> list[tuple[str, str]]:
         """Return group and filter of all shared subscriptions."""
-        return sorted(self._shared)
+        return list(self._groups)
 
     def is_shared(self, topic: str) -> bool:
         """Whether a topic has shared subscriptions."""
-        return bool(self._shared and (self._cached.get(topic) or self._find(topic)).shared)
+        return bool(self._groups and self._routes(topic).shared)
 
-    def takers(self, topic: str) -> list[ClientSession]:
-        """Return the sessions that get every message of a topic."""
-        return [one.session for one in (self._cached.get(topic) or self._find(topic)).each]
+    def has_subscribers(self, topic: str) -> bool:
+        """Whether a session gets the messages of a topic."""
+        return any(self._routes(topic))
 
-    def has_takers(self, topic: str) -> bool:
-        """Whether a session subscribes to a topic."""
-        return any(self._cached.get(topic) or self._find(topic))
+    # -- messages
 
-    def _find(self, topic: str) -> _Takers:
-        by_session: dict[ClientSession, list[Wanted]] = {}
-        found = _Takers([], {})
-        for session, name, wanted in self._tree.matching(topic):
-            if not session.guest.may_read(topic):
-                continue
-            if wanted.group:
-                found.shared.setdefault((wanted.group, name), []).append(_taker(session, [wanted]))
-            else:
-                by_session.setdefault(session, []).append(wanted)
-        found.each.extend(_taker(session, several) for session, several in by_session.items())
-        if len(self._cached) >= _MOST_CACHED:
-            self._cached.clear()
-        self._cached[topic] = found
+    def route(self, batch: Batch) -> None:
+        """Give new messages to the subscribers of their topic."""
+        each, shared = self._cache.get(batch.topic) or self._routes(batch.topic)
+        for route in each:
+            if not (route.no_local and route.session.key == batch.sender):
+                route.session.deliver(batch, route)
+        for key, routes in shared.items():
+            if self.serves(*key, batch):
+                self._share(self._groups[key], routes, batch)
+        if batch.holders:
+            batch.clear_cache()
+
+    def route_to(self, session: ClientSession, batch: Batch) -> None:
+        """Give a message to one session alone, if that subscribes to its topic."""
+        matching = [one[session, ""] for one in self._tree.matching(batch.topic) if (session, "") in one]
+        if matching:
+            session.deliver(batch, Route.of(matching))
+
+    def _share(self, group: _Group, routes: list[Route], batch: Batch) -> None:
+        """Give each message to one member of a group, in turns; to an absent one only if none is connected."""
+        present = [one for one in routes if one.session.outlet is not None] or routes
+        for payload in batch.payloads:
+            group.turn += 1
+            route = present[group.turn % len(present)]
+            one = batch.with_payloads([payload])
+            route.session.deliver(one, route)
+
+    def _routes(self, topic: str) -> _Routes:
+        found = self._cache.get(topic)
+        if found is not None:
+            return found
+        found = _Routes([], {})
+        by_session: dict[ClientSession, list[Subscription]] = {}
+        count = 0
+        for subscribers in self._tree.matching(topic):
+            count += len(subscribers)
+            for (session, group), one in subscribers.items():
+                if not group:
+                    by_session.setdefault(session, []).append(one)
+                elif session.accepts(topic):  # A member that may not read the message must not get the turn.
+                    found.shared.setdefault((group, one.filter), []).append(Route.of([one]))
+        found.each.extend(map(Route.of, by_session.values()))
+        if self._cache_bytes > _CACHE_BYTES:
+            self._clear_cache()
+        self._cache_bytes += _CACHED_TOPIC_OVERHEAD + text_size(topic) + _ROUTE_OVERHEAD * count
+        self._cache[topic] = found
         return found
 
+    def _clear_cache(self) -> None:
+        self._cache.clear()
+        self._cache_bytes = 0
 
-def _taker(session: ClientSession, wanted: list[Wanted]) -> _Taker:
-    """Return one taker for overlapping subscriptions, so that the client gets one copy of each message."""
-    return _Taker(
-        session,
-        max(one.qos for one in wanted),
-        all(one.no_local for one in wanted),
-        any(one.as_published for one in wanted),
-        tuple(one.identifier for one in wanted if one.identifier),
-    )
+    # -- retained values that arrive after the subscription
 
+    def offer(self, batch: Batch, sent: float, made_after: float = -math.inf) -> None:
+        """Give a retained value from another member to the subscriptions that have not received it yet.
 
-def _deliver(taker: _Taker, batch: Batch) -> None:
-    retain = batch.retain and taker.as_published
-    taker.session.deliver(batch, min(taker.qos, batch.qos), taker.ids, retain=retain)
+        The same value can arrive several times and by several paths.
+
+        Args:
+            batch: one message.
+            sent: Unix time of its publication.
+            made_after: subscriptions that are older, by `time.perf_counter`, get it as a new message instead.
+        """
+        known = self._offers.get(hash(batch.topic))
+        if known is not None and (known.payload_hash == hash(batch.payloads[0]) or sent < known.sent):
+            made_after = max(made_after, known.until)
+        by_session: dict[ClientSession, list[Subscription]] = {}
+        has_subscribers = False
+        for subscribers in self._tree.matching(batch.topic):
+            has_subscribers = True
+            for one in reversed(subscribers.values()):
+                if one.since <= made_after:
+                    break
+                if one.wants_retained:
+                    by_session.setdefault(one.session, []).append(one)
+        for session, matching in by_session.items():
+            session.deliver(batch, Route.of(matching), is_replay=True)
+        batch.clear_cache()
+        if has_subscribers:
+            self.mark_seen(batch, sent)
+
+    def mark_seen(self, batch: Batch, sent: float) -> None:
+        """Record that all present subscribers have received a retained value."""
+        self._offers[hash(batch.topic)] = _Offer(hash(batch.payloads[-1]), sent, time.perf_counter())
+
+    def mark_replaced(self, topic: str) -> None:
+        """Record that subscribers have received a value from a client of this broker since the last offer."""
+        self._offers.pop(hash(topic), None)

@@ -1,57 +1,56 @@
-"""Runs a broker on a node: the mesh behind it, and the ports at which clients connect."""
+"""Runs a broker on a node: its tasks, its file, and the ports at which clients connect."""
 
 from __future__ import annotations
 
 import asyncio
+import logging
 import ssl
-from collections.abc import Coroutine, Sequence
-from contextlib import AsyncExitStack
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from contextlib import AsyncExitStack, suppress
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self
 
 from covey.errors import ResourceError
 from covey.transports.memory import keep_freed_memory
-from covey.unexpected import stop_task
+from covey.unexpected import keep_running, stop_task
 
 from .access import Access
 from .broker import Broker, ClientLimits
-from .cluster import Cluster
 from .connection import ClientConnection
-from .mesh import MeshLink
+from .packets import SHUTTING_DOWN
 from .retained_file import RetainedFile
-from .services import Services
-from .status import StatusTopics
+from .tls_layer import TlsLayer
 
 if TYPE_CHECKING:
     from covey.mesh.node import Node
 
-_LAST_PACKETS = 0.1
+_log = logging.getLogger(__name__)
+_LINGER = 0.1
 """Seconds that clients have to read why their connection ends."""
+_FLUSH_TIMEOUT = 1.0
+"""Seconds to pass the last changes on to other brokers."""
+_BACKLOG = 1024
+"""Connections that wait to be accepted; many devices reconnect together after a restart."""
 
 
 class MqttServer:
     """Serves MQTT clients while its context is open.
 
     Args:
-        node: a member of the mesh; running.
+        node: a running member of the mesh.
         access: decides who may connect.
         limits: for clients.
         store: file in which retained messages outlive this broker; empty for none.
 
     Attributes:
-        broker: for connections that come by another way than `listen`.
+        broker: for connections that do not come through `listen`.
     """
 
     def __init__(self, node: Node, access: Access, limits: ClientLimits, store: str = "") -> None:
-        link = MeshLink(node)
-        self.broker = link.broker = Broker(node.uuid, link, access, limits)
-        self.broker.node = node
-        self.broker.services = self._services = Services(node, self.broker)
-        self.broker.cluster = self._cluster = Cluster(node, self.broker)
-        self.broker.router.serves = self._cluster.serves
-        self.broker.status = self._status = StatusTopics(self.broker)
-        self._link = link
-        self._file = RetainedFile(store, self.broker.retained) if store else None
+        # Refusals of clients belong in the same counters and events as those at the node's own ports.
+        authorization = node._running.authorization
+        self.broker = Broker(node, access, limits, None if authorization is None else authorization.note)
+        self._file = RetainedFile(store, self.broker.exchange.retained) if store else None
         self._stack = AsyncExitStack()
 
     async def __aenter__(self) -> Self:
@@ -60,27 +59,33 @@ class MqttServer:
         Raises:
             ResourceError: the store cannot be used.
         """
-        keep_freed_memory()  # asyncio asks for 256 KiB at each read
+        keep_freed_memory()  # asyncio allocates 256 KiB for each read.
+        broker, exchange = self.broker, self.broker.exchange
         async with AsyncExitStack() as stack:
+
+            def start(work: Callable[[], Awaitable[None]], name: str) -> None:
+                stack.push_async_callback(stop_task, asyncio.create_task(keep_running(name, work), name=name))
+
             if self._file is not None:
                 stored = await self._file.open()
                 stack.push_async_callback(self._file.close)
-            tasks = await stack.enter_async_context(asyncio.TaskGroup())
-            for work, name in (
-                (self._link.run(), "MQTT messages"),
-                (self.broker.watch(), "MQTT clients"),
-                (self._cluster.run(), "other MQTT brokers"),
-                (self._status.run(), "status for MQTT clients"),
-            ):
-                stack.callback(tasks.create_task(work, name=name).cancel)
-            if self._file is not None:
-                self.broker.restore(stored)
-                stack.callback(
-                    tasks.create_task(self._file.run(), name="store of retained MQTT messages").cancel
+                exchange.restore(stored)
+                start(self._file.run, "store of retained MQTT messages")
+            stack.push_async_callback(exchange.feed.close)
+            stack.push_async_callback(exchange.services.close)
+            stack.push_async_callback(exchange.mesh.outbox.finish)
+            start(exchange.mesh.outbox.run, "MQTT messages")
+            start(exchange.feed.run, "kept values for MQTT clients")
+            start(broker.watch, "MQTT clients")
+            start(broker.status.run, "status for MQTT clients")
+            if broker.cluster.may_join:
+                start(broker.handover.run, "other MQTT brokers")
+            else:
+                _log.warning(
+                    "this broker shares no sessions with other brokers, because its certificate does not permit "
+                    "all topics and the services $covey/mqtt/*"
                 )
-            stack.push_async_callback(self._link.close)
-            stack.push_async_callback(self._services.close)
-            stack.push_async_callback(self._say_goodbye)
+            stack.push_async_callback(self._disconnect_all)
             self._stack = stack.pop_all()
         return self
 
@@ -90,11 +95,17 @@ class MqttServer:
         """End all connections."""
         await self._stack.aclose()
 
-    async def _say_goodbye(self) -> None:
-        if self.broker.connections:
-            self.broker.close()
-            await asyncio.sleep(_LAST_PACKETS)
-        for one in list(self.broker.connections):
+    async def _disconnect_all(self) -> None:
+        broker = self.broker
+        broker.sessions.close()
+        for one in list(broker.connections):
+            one.close(SHUTTING_DOWN)
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_FLUSH_TIMEOUT):
+                await broker.cluster.flush()
+        if broker.connections:
+            await asyncio.sleep(_LINGER)
+        for one in list(broker.connections):
             one.abort()
 
     def run(self, work: Coroutine[Any, Any, None], name: str) -> None:
@@ -108,18 +119,23 @@ class MqttServer:
         """Accept clients at a port; return its number.
 
         Args:
-            host: an address of this machine; None for all.
+            host: one or several addresses of this machine; None for all.
             port: 0 for any free one.
             encryption: settings of TLS; None for plain TCP.
 
         Raises:
             ResourceError: the port is in use, or not permitted.
         """
+
+        def accept() -> asyncio.Protocol:
+            connection = ClientConnection(self.broker)
+            if encryption is None:
+                return connection
+            return TlsLayer(encryption, connection, connection.fail_handshake, connection.charge)
+
         loop = asyncio.get_running_loop()
         try:
-            server = await loop.create_server(
-                lambda: ClientConnection(self.broker), host, port, ssl=encryption
-            )
+            server = await loop.create_server(accept, host, port, backlog=_BACKLOG)
         except OSError as error:
             raise ResourceError.of(f"TCP port {port}", error) from error
         self._stack.callback(server.close)

@@ -1,173 +1,198 @@
-"""Lets MQTT clients call the services of the mesh, and offer services.
+"""Lets clients call the services of the mesh, and offer services.
 
-==============================================  ====================================
-a client that                                   does
-==============================================  ====================================
-calls                                           subscribes to `$answer/+` and `$error/+`, publishes to `$call/upper/1`,
-                                                gets `$answer/1`
-offers                                          subscribes to `$serve/upper/+`, gets `$serve/upper/17`, publishes to
-                                                `$answer/17` or `$error/17`
-==============================================  ====================================
-
-A call with a response topic of MQTT 5 is answered there.
+A caller subscribes to `$answer/+` and `$error/+`, publishes to `$call/upper/1`, and gets `$answer/1`, or the answer on
+its MQTT 5 response topic. A provider subscribes to `$serve/upper/+`, gets `$serve/upper/17`, and publishes to
+`$answer/17` or `$error/17`.
 """
 
 from __future__ import annotations
 
 import asyncio
+import logging
 import os
-from collections.abc import Coroutine
-from contextlib import AsyncExitStack
+from collections.abc import Callable
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from covey.errors import CoveyError, ServiceError
-from covey.unexpected import note
+from covey.mesh.topics.json_values import to_payload, value_payload
+from covey.unexpected import contained
 
-from .filters import ANSWER, CALL, ERROR, SERVE, fits
+from .filters import ANSWER, CALL, ERROR, SERVE
+from .gate import called_service
 from .messages import Batch
-from .packets import (
-    CORRELATION,
-    GRANTED,
-    NOT_AUTHORIZED,
-    OF_PUBLISH,
-    QUOTA,
-    RESPONSE_TOPIC,
-    encode_property,
-    read_properties,
-    varint,
-)
+from .packets import CORRELATION, NOT_AUTHORIZED, QUOTA, RESPONSE_TOPIC, USER, PacketRefused, encode_property
+from .properties import decode_properties
+from .router import Router
+from .session import ClientSession, Route, Subscription
 
 if TYPE_CHECKING:
     from covey.mesh.node import Node
     from covey.mesh.services.server import Call
 
-    from .broker import Broker
-    from .session import ClientSession
-
-_MOST_CALLS = 1000
-"""Calls of all clients that are under way."""
-_PATIENCE = 30.0
+_log = logging.getLogger(__name__)
+MAX_CALLS = 1000
+MAX_CALL_BYTES = 64 << 20
+"""Unfinished calls of all clients, and the memory of their requests."""
+MAX_OFFERED = 1000
+"""Services that clients offer."""
+_ANSWER_TIMEOUT = 30.0
 """Seconds that a client has to answer a call."""
+_ERROR_MARK = encode_property(USER, ("error", "true"))
 
 
 class Services:
-    """Carries calls between clients and the mesh.
+    """Carries calls between clients and the mesh. The gate has checked everything that arrives here.
 
     Args:
-        node: the member of the mesh; running.
-        broker: has the clients.
+        node: a running member of the mesh.
+        router: has the subscriptions of callers and providers.
+        write: sends the packets that were produced.
     """
 
-    def __init__(self, node: Node, broker: Broker) -> None:
+    def __init__(self, node: Node, router: Router, write: Callable[[], None]) -> None:
         self._node = node
-        self._broker = broker
-        self._tasks: set[asyncio.Task[None]] = set()
-        self._offered: dict[str, AsyncExitStack] = {}
-        """Services that clients offer, by name."""
-        self._asked: dict[str, tuple[ClientSession, asyncio.Future[bytes]]] = {}
-        """Calls that clients answer, by the last level of their topic."""
+        self._router = router
+        self._write = write
+        self._calls: dict[asyncio.Task[None], tuple[ClientSession, int]] = {}
+        """Unfinished calls, with the caller and the memory of the request."""
+        self._call_bytes = 0
+        self._offers: dict[str, tuple[asyncio.Task[None], asyncio.Event]] = {}
+        """For each offered service, its task and an event that is set when the last provider has gone."""
+        self._asked: dict[ClientSession, dict[str, asyncio.Future[bytes]]] = {}
+        """The calls that each provider has to answer, by the last level of their topic."""
 
     # -- clients call
 
-    def publish(self, session: ClientSession, batch: Batch) -> int:
-        """Take a message on `$call`, `$answer` or `$error`; return the reason for its acknowledgement."""
-        kind, _, rest = batch.topic.partition("/")
-        if f"{kind}/" == CALL and "/" in rest:
-            name, _, label = rest.rpartition("/")
-            if len(self._tasks) >= _MOST_CALLS:
-                return QUOTA
-            self._spawn(self._call(session, batch, name, label), f"call of {name}")
-            return GRANTED
-        asked = self._asked.get(rest)
-        if asked is None or asked[0] is not session or asked[1].done():
-            return NOT_AUTHORIZED
-        if f"{kind}/" == ERROR:
-            asked[1].set_exception(ServiceError(batch.payloads[0].decode(errors="replace")))
+    def handle_message(self, session: ClientSession, batch: Batch) -> None:
+        """Handle messages on `$call`, `$answer` or `$error`.
+
+        Raises:
+            PacketRefused: there are too many calls, or nobody waits for this answer.
+        """
+        if batch.topic.startswith(CALL):
+            requests = [batch.with_payloads([one]) for one in batch.payloads[: MAX_CALLS + 1]]
+            memory = sum(one.memory for one in requests)
+            is_full = self._calls and self._call_bytes + memory > MAX_CALL_BYTES
+            if is_full or len(self._calls) + len(requests) > MAX_CALLS:
+                raise PacketRefused(QUOTA, "too many calls are unfinished")
+            self._call_bytes += memory
+            for one in requests:
+                task = asyncio.create_task(self._call_and_answer(session, one), name="call of an MQTT client")
+                self._calls[task] = session, one.memory
+                task.add_done_callback(self._call_ended)
+            return
+        answer = self._asked.get(session, {}).get(batch.topic.partition("/")[2])
+        if answer is None or answer.done():
+            raise PacketRefused(NOT_AUTHORIZED, f"no call waits for {batch.topic[:80]!r}")
+        if batch.topic.startswith(ERROR):
+            answer.set_exception(ServiceError(batch.payloads[0].decode(errors="replace")))
         else:
-            asked[1].set_result(batch.payloads[0])
-        return GRANTED
+            answer.set_result(batch.payloads[0])
 
-    def _spawn(self, work: Coroutine[Any, Any, None], name: str) -> None:
-        self._tasks.add(task := asyncio.create_task(work, name=name))
-        task.add_done_callback(self._tasks.discard)
+    def _call_ended(self, task: asyncio.Task[None]) -> None:
+        self._call_bytes -= self._calls.pop(task)[1]
 
-    async def _call(self, session: ClientSession, batch: Batch, name: str, label: str) -> None:
-        asked = read_properties(varint(len(batch.properties)) + batch.properties, 0, OF_PUBLISH)[0]
-        told = encode_property(CORRELATION, asked[CORRELATION]) if CORRELATION in asked else b""
-        try:
-            answer = await self._node.call(name, batch.payloads[0])
-            topic = asked.get(RESPONSE_TOPIC) or ANSWER + label
-        except CoveyError as error:
-            answer, topic = str(error).encode(), ERROR + label
-        deliver_to(session, Batch(topic, [answer], batch.qos, properties=told))
-        self._broker.write()
+    async def call(self, service: str, data: bytes) -> Any:
+        """Call a client of this broker if one offers the service, or else a member of the mesh."""
+        if self._providers(service):
+            return await self._ask(service, data)
+        return await self._node.call(service, data)
+
+    async def _call_and_answer(self, session: ClientSession, request: Batch) -> None:
+        with contained("a call of an MQTT client"):
+            label, asked = request.topic.rpartition("/")[2], decode_properties(request.properties)
+            properties = encode_property(CORRELATION, asked[CORRELATION]) if CORRELATION in asked else b""
+            try:
+                answer = value_payload(await self.call(called_service(request.topic), request.payloads[0]))
+                topics = [asked.get(RESPONSE_TOPIC) or ANSWER + label]
+            except CoveyError as error:
+                answer, properties = value_payload(str(error)), properties + _ERROR_MARK
+                topics = [ERROR + label, *([asked[RESPONSE_TOPIC]] if RESPONSE_TOPIC in asked else [])]
+            for topic in topics:
+                self._router.route_to(session, Batch(topic, [answer], request.qos, properties=properties))
+            self._write()
+
+    def cancel_calls(self, session: ClientSession) -> None:
+        """Cancel the unfinished calls of a client."""
+        for task, (caller, _) in self._calls.items():
+            if caller is session:
+                task.cancel()
 
     # -- clients offer
 
-    def subscribed(self, name: str) -> None:
-        """Offer a service in the mesh while clients subscribe to `$serve/NAME/+`."""
-        service = _served(name)
-        if service and service not in self._offered:
-            self._offered[service] = AsyncExitStack()
-            self._spawn(self._offer(service, name), f"service {service} of MQTT clients")
+    def check_room(self, name: str) -> None:
+        """Raise PacketRefused if a filter would offer one service too many."""
+        service = _offered_service(name)
+        if service and service not in self._offers and len(self._offers) >= MAX_OFFERED:
+            raise PacketRefused(QUOTA, f"clients already offer {MAX_OFFERED} services")
 
-    def unsubscribed(self, name: str) -> None:
+    def filter_added(self, name: str) -> None:
+        """Offer a service in the mesh if the filter is `$serve/NAME/+`."""
+        service = _offered_service(name)
+        if service and service not in self._offers:
+            withdrawn = asyncio.Event()
+            task = asyncio.create_task(self._offer(service, withdrawn), name="service of MQTT clients")
+            self._offers[service] = task, withdrawn
+
+    def filter_removed(self, name: str) -> None:
         """Withdraw a service that no client offers any more."""
-        service = _served(name)
-        if service in self._offered and not self._broker.router.has_takers(f"{SERVE}{service}/0"):
-            self._spawn(self._offered.pop(service).aclose(), f"end of the service {service}")
+        offer = self._offers.get(_offered_service(name))
+        if offer is not None:
+            offer[1].set()
 
-    async def _offer(self, service: str, name: str) -> None:
-        async def answer(call: Call) -> bytes:
-            return await self._ask(service, call.data)
-
+    async def _offer(self, service: str, withdrawn: asyncio.Event) -> None:
         try:
-            await self._offered[service].enter_async_context(self._node.serve(service, answer))
+            while self._router.subscribers(f"{SERVE}{service}/+"):  # A provider may come back at any point.
+                withdrawn.clear()
+                async with self._node.serve(service, partial(self._handle_call, service)):
+                    await withdrawn.wait()
         except CoveyError as error:
-            note(f"the service {name} of an MQTT client", error)
+            _log.warning("the service %r of an MQTT client cannot be offered: %s", service[:80], error)
+        finally:
+            del self._offers[service]
+
+    async def _handle_call(self, service: str, call: Call) -> bytes:
+        return await self._ask(service, to_payload(call.encoding, call.data))
+
+    def _providers(self, service: str) -> list[Subscription]:
+        if not _offered_service(name := f"{SERVE}{service}/+"):
+            return []
+        return [one for one in self._router.subscribers(name) if one.session.outlet is not None]
 
     async def _ask(self, service: str, data: bytes) -> bytes:
-        """Let one of the clients answer a call."""
-        label = os.urandom(8).hex()
-        topic = f"{SERVE}{service}/{label}"
-        takers = [one for one in self._broker.router.takers(topic) if one.outlet is not None]
-        if not takers:
+        """Let one of the providers answer a call."""
+        providers, label = self._providers(service), os.urandom(8).hex()
+        if not providers:
             raise ServiceError("the MQTT client that offers this service is away")
-        client = takers[int(label, 16) % len(takers)]
-        future: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
-        self._asked[label] = client, future
+        provider = providers[int(label, 16) % len(providers)]
+        session, asked = provider.session, self._asked.setdefault(provider.session, {})
+        answer = asked[label] = asyncio.Future[bytes]()
         try:
-            deliver_to(client, Batch(topic, [data], 1))
-            self._broker.write()
-            async with asyncio.timeout(_PATIENCE):
-                return await future
+            session.deliver(Batch(f"{SERVE}{service}/{label}", [data], 1), Route.of([provider]))
+            self._write()
+            async with asyncio.timeout(_ANSWER_TIMEOUT):
+                return await answer
         except TimeoutError:
-            raise ServiceError(f"the MQTT client {client.client!r} did not answer in time") from None
+            raise ServiceError(f"the MQTT client {session.client[:80]!r} did not answer in time") from None
         finally:
-            del self._asked[label]
+            del asked[label]
 
-    def left(self, session: ClientSession) -> None:
-        """Fail the calls that a client had not answered when it was lost."""
-        for client, future in self._asked.values():
-            if client is session and not future.done():
-                future.set_exception(ServiceError("the MQTT client that offers this service was lost"))
+    def client_left(self, session: ClientSession) -> None:
+        """Fail the calls that a client had not answered when its connection ended."""
+        for answer in self._asked.pop(session, {}).values():
+            if not answer.done():
+                answer.set_exception(ServiceError("the MQTT client that offers this service was lost"))
 
     async def close(self) -> None:
-        """Withdraw all services."""
-        for stack in self._offered.values():
-            await stack.aclose()
+        """Withdraw all services, and cancel all calls."""
+        tasks = [*self._calls, *(task for task, _ in self._offers.values())]
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
 
 
-def deliver_to(session: ClientSession, batch: Batch) -> None:
-    """Give a message to one client alone, if it subscribes to the topic."""
-    found = [one for name, one in session.wants.items() if fits(name, batch.topic)]
-    if found:
-        ids = tuple(one.identifier for one in found if one.identifier)
-        session.deliver(batch, min(batch.qos, max(one.qos for one in found)), ids)
-
-
-def _served(name: str) -> str:
-    """Return the service that a client offers by a subscription; empty for other filters."""
-    if name.startswith(SERVE) and name.endswith("/+"):
-        return name[len(SERVE) : -2]
-    return ""
+def _offered_service(name: str) -> str:
+    """Return the service that a filter offers; empty for other filters."""
+    service = name[len(SERVE) : -2] if name.startswith(SERVE) and name.endswith("/+") else ""
+    return "" if "+" in service or "#" in service else service

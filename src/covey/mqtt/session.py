@@ -1,16 +1,21 @@
-"""The session of an MQTT client: its subscriptions, and the messages on their way to it. No I/O."""
+"""The session of an MQTT client: its subscriptions, and the messages on their way to it. No I/O.
+
+Every message to a client enters through `ClientSession.deliver`, which checks the permission, and needs a `Route`,
+which is made from the subscriptions that match the topic.
+"""
 
 from __future__ import annotations
 
+import hashlib
 import time
 from collections import deque
+from collections.abc import Iterable, Iterator, Sequence
 from typing import NamedTuple, Protocol
 
-from covey.values import Value
-
 from .access import Guest
+from .accounting import Accounts
 from .aliases import TopicAliases
-from .messages import REPEATED, RETAIN, Batch
+from .messages import DUPLICATE, RETAIN, Batch
 from .packets import (
     NEVER,
     PROTOCOL_ERROR,
@@ -22,117 +27,177 @@ from .packets import (
     PacketRefused,
     encode_ack,
 )
+from .requests import WINDOW, Options, Will
 
-MOST_QUEUED = 10_000
-"""Messages that wait for one client; beyond that, the oldest are dropped and counted."""
-MOST_QUEUED_OCTETS = 64 << 20
-WINDOW = 1000
-"""Messages with QoS 1 and 2 that are under way to a client of MQTT 3.1.1, and from every client."""
-
-
-class Wanted(Value):
-    """A subscription of a session."""
-
-    qos: int
-    group: str = ""
-    """Of a shared subscription."""
-    identifier: int = 0
-    no_local: bool = False
-    as_published: bool = False
-    """Whether the client is told if a new message is retained."""
+MAX_QUEUED = 10_000
+"""New messages that wait for one client; beyond that, the oldest are dropped and counted."""
+MAX_QUEUED_BYTES = 64 << 20
+"""Memory of these and of the unacknowledged messages together."""
+_MAX_UNACKNOWLEDGED_BYTES = MAX_QUEUED_BYTES // 2
+_MAX_REPLAY_BYTES = 256 << 20
+"""Memory of the retained messages that wait for one client. All that a broker can retain fits."""
+_DELIVERY_OVERHEAD = 100
+_MAX_SUBSCRIPTION_IDS = 100
+_WRONG_ACKNOWLEDGEMENT = "an acknowledgement does not match the QoS of its message"
 
 
 class Outlet(Protocol):
     """The part of a connection that a session uses."""
 
-    largest_out: int
-    """Octets of a packet that the client accepts; 0 for any."""
+    address: str
+    max_packet: int
+    """Bytes of a packet that the client accepts; 0 for any."""
     aliases: TopicAliases | None
-    """Numbers of topics, if the client accepts them."""
+    """None unless the client accepts topic aliases."""
+    is_congested: bool
+    """Whether the write buffer is full. The connection calls `ClientSession.flush` when it has drained."""
 
     def send(self, data: bytes) -> None:
         """Send packets."""
-        ...
 
-    def send_or_drop(self, data: bytes) -> bool:
-        """Send packets unless too much waits already; return whether they were sent."""
-        ...
+    def close(self, reason: int = 0) -> None:
+        """End the connection."""
 
 
-class _Delivery(NamedTuple):
-    """One message on its way to the client."""
+class Subscription:
+    """A session's subscription to one filter.
+
+    Attributes:
+        filter: without the prefix of a shared subscription.
+        wants_retained: whether the client gets retained messages for it.
+        since: when it was made, by `time.perf_counter`.
+        memory: the bytes that were counted for it.
+    """
+
+    __slots__ = ("filter", "memory", "options", "session", "since", "wants_retained")
+
+    def __init__(self, session: ClientSession, name: str, options: Options, *, wants_retained: bool) -> None:
+        self.session = session
+        self.filter = name
+        self.options = options
+        self.wants_retained = wants_retained
+        self.since = time.perf_counter()
+        self.memory = 0
+
+
+class Route(NamedTuple):
+    """What the subscriptions of one session that match a topic ask for, so that the client gets a single copy."""
+
+    session: ClientSession
+    qos: int
+    no_local: bool
+    as_published: bool
+    ids: tuple[int, ...]
+
+    @classmethod
+    def of(cls, matching: Sequence[Subscription]) -> Route:
+        """Combine subscriptions of one session."""
+        qos, no_local, as_published, ids = 0, True, False, []
+        for one in matching:
+            options = one.options
+            qos = max(qos, options.qos)
+            no_local &= options.no_local
+            as_published |= options.as_published
+            if options.identifier:
+                ids.append(options.identifier)
+        return cls(matching[0].session, qos, no_local, as_published, tuple(ids[:_MAX_SUBSCRIPTION_IDS]))
+
+
+class Pending(NamedTuple):
+    """A message that a client has not acknowledged or not received yet, in a form that can move between brokers."""
 
     batch: Batch
-    at: int
-    """Its place in the batch."""
-    qos: int
+    """Has one payload."""
     first: int
-    """First octet of the packet."""
+    """The first byte of its packet."""
     ids: tuple[int, ...]
 
 
-_UNKNOWN = _Delivery(Batch("", [b""]), 0, 1, 0, ())
-"""Stands for a message that was acknowledged before; clients may repeat that."""
-_OTHER_QOS = "an acknowledgement is not the one that this message needs next"
+class _Delivery:
+    """The messages of a batch on their way to one client.
+
+    Attributes:
+        first: the first byte of their packets.
+        next: index of the first message that is still queued.
+        unacknowledged: number of messages that were sent and await their acknowledgement.
+    """
+
+    __slots__ = ("batch", "first", "ids", "memory", "next", "qos", "unacknowledged")
+
+    def __init__(self, batch: Batch, first: int, ids: tuple[int, ...]) -> None:
+        self.batch = batch
+        self.first = first
+        self.qos = first >> 1 & 3
+        self.ids = ids
+        self.memory = batch.memory
+        self.next = self.unacknowledged = 0
+
+    @property
+    def remaining(self) -> int:
+        """Number of messages that are still queued."""
+        return len(self.batch.payloads) - self.next
+
+    def pending(self, index: int) -> Pending:
+        """Return one of the messages."""
+        return Pending(self.batch.with_payloads([self.batch.payloads[index]]), self.first, self.ids)
 
 
-class MessageState(Value):
-    """A message on its way to a client, for another broker."""
+class _Queue:
+    """Deliveries, with their number of messages and their memory."""
 
-    topic: str
-    payload: bytes
-    qos: int
-    """As published."""
-    properties: bytes
-    expires_in: float
-    """Seconds; 0 for never."""
-    first: int
-    """First octet of its packet."""
-    ids: tuple[int, ...]
+    __slots__ = ("count", "deliveries", "memory")
 
-
-class SessionState(Value):
-    """A session, for another broker."""
-
-    client: str
-    wants: dict[str, Wanted]
-    received: list[int]
-    sent: dict[int, MessageState | None]
-    queue: list[MessageState]
-    dropped: int
+    def __init__(self) -> None:
+        self.deliveries: deque[_Delivery] = deque()
+        self.count = self.memory = 0
 
 
 class ClientSession:
-    """What a client has here while it is connected, and after that until it expires.
+    """What a client has at a broker while it is connected, and afterwards until it expires.
+
+    Args:
+        client: the client identifier.
+        guest: the owner. Another guest with the same client identifier has another session.
+        accounts: of the broker.
 
     Attributes:
-        client: its identifier.
-        guest: who it is, and what it may do.
+        key: identifies the session at all brokers.
         version: of MQTT.
         expiry: seconds for which the session outlives the connection.
+        connected_at: Unix time of the latest CONNECT.
         outlet: the connection; None while there is none.
-        wants: subscriptions by filter.
+        will: published if the connection ends without DISCONNECT.
+        subscriptions: by the filter as the client sent it.
+        memory: bytes that were counted for the session with its will and subscriptions.
         window: QoS 1 and 2 messages that the client accepts at a time.
         received: identifiers of QoS 2 messages that the client has not released yet.
-        delivered: number of messages that were sent to the client.
-        dropped: messages that were not delivered because the client was too slow, or away for too long.
     """
 
-    def __init__(self, client: str) -> None:
+    def __init__(self, client: str, guest: Guest, accounts: Accounts) -> None:
         self.client = client
-        self.guest = Guest("")
+        self.guest = guest
+        self.key = session_key(guest, client)
         self.version = 4
-        self.expiry = 0.0
+        self.expiry = self.connected_at = 0.0
         self.outlet: Outlet | None = None
-        self.wants: dict[str, Wanted] = {}
+        self.will: Will | None = None
+        self.subscriptions: dict[str, Subscription] = {}
+        self.memory = 0
         self.window = WINDOW
         self.received: set[int] = set()
-        self.delivered = self.dropped = 0
-        self._sent: dict[int, _Delivery | None] = {}
-        """Messages that the client has not acknowledged; None where PUBREL is on its way."""
-        self._queue: deque[_Delivery] = deque()
-        self._queued_octets = 0
+        self._accounts = accounts
+        self._replay = _Queue()
+        """Retained messages. They are sent first, as fast as the client reads."""
+        self._live = _Queue()
+        self._queued_qos0 = 0
+        """Number of queued deliveries with QoS 0, which later ones must not overtake."""
+        self._sent: dict[int, tuple[_Delivery, int] | None] = {}
+        """Unacknowledged messages by packet identifier; None once PUBREL was sent."""
+        self._sent_memory = 0
+        """Of the deliveries that have left their queue and await acknowledgements."""
         self._identifier = 0
+        self._inherited: frozenset[int] = frozenset()
+        """The uids of QoS 2 messages that came with the session from another broker, and may arrive here too."""
 
     @property
     def lasts(self) -> bool:
@@ -146,174 +211,301 @@ class ClientSession:
 
     @property
     def waiting(self) -> int:
-        """Number of messages that the client has not got or not acknowledged yet."""
-        return len(self._queue) + len(self._sent)
+        """Number of messages that the client has not received or not acknowledged yet."""
+        return self._replay.count + self._live.count + len(self._sent)
 
-    def deliver(self, batch: Batch, qos: int, ids: tuple[int, ...] = (), *, retain: bool = False) -> None:
-        """Send messages, or queue them until the client can take them.
+    @property
+    def waiting_memory(self) -> int:
+        """Bytes that these take."""
+        return self._replay.memory + self._live.memory + self._sent_memory
+
+    # -- the gate
+
+    def deliver(self, batch: Batch, route: Route, *, is_replay: bool = False) -> None:
+        """Send messages if the client may read them, or queue them until it can take them.
 
         Args:
             batch: the messages.
-            qos: with which the client gets them.
-            ids: identifiers of its subscriptions.
-            retain: whether they are marked as retained.
+            route: from the subscriptions that match their topic.
+            is_replay: whether it is a retained message from before the subscription.
         """
-        if not self.guest.may_read(batch.topic):
+        if not self.accepts(batch.topic) or batch.uid in self._inherited:
             return
-        first = PUBLISH << 4 | qos << 1 | (RETAIN if retain else 0)
-        outlet, count = self.outlet, len(batch.payloads)
-        if qos == 0:
-            if outlet is None:
-                return  # only QoS 1 and 2 wait for absent clients
+        qos, outlet = min(route.qos, batch.qos), self.outlet
+        if not qos and outlet is None:
+            return  # Only QoS 1 and 2 wait for absent clients.
+        first = (
+            PUBLISH << 4 | qos << 1 | (RETAIN if is_replay or (batch.retain and route.as_published) else 0)
+        )
+        if (
+            not qos
+            and outlet is not None
+            and not (outlet.is_congested or self._queued_qos0 or self._replay.count)
+        ):
+            self._send_qos0(outlet, batch, first, route.ids)
+            return
+        if is_replay:
+            has_room = self._replay.memory + batch.memory <= _MAX_REPLAY_BYTES
+        else:  # Messages with QoS 0 do not evict others.
+            has_room = bool(qos) or not self._is_over_limit(len(batch.payloads), batch.memory)
+        if not has_room:
+            self._count_overflow(len(batch.payloads))
+            return
+        self._enqueue(self._replay if is_replay else self._live, self._hold(batch, first, route.ids))
+        self.flush()
+        self._trim()
+
+    def accepts(self, topic: str) -> bool:
+        """Whether the client may read a topic, and MQTT can name it."""
+        return self.guest.may_read(topic) and "+" not in topic and "#" not in topic
+
+    # -- queues
+
+    def _hold(self, batch: Batch, first: int, ids: tuple[int, ...]) -> _Delivery:
+        delivery = _Delivery(batch, first, ids)
+        self._accounts.queue_bytes += _DELIVERY_OVERHEAD + (0 if batch.holders else delivery.memory)
+        batch.holders += 1
+        return delivery
+
+    def _release(self, delivery: _Delivery) -> None:
+        delivery.batch.holders -= 1
+        self._accounts.queue_bytes -= _DELIVERY_OVERHEAD + (0 if delivery.batch.holders else delivery.memory)
+
+    def _enqueue(self, queue: _Queue, delivery: _Delivery) -> None:
+        queue.deliveries.append(delivery)
+        queue.count += delivery.remaining
+        queue.memory += delivery.memory
+        self._queued_qos0 += not delivery.qos
+
+    def _advance(self, queue: _Queue, count: int) -> None:
+        """Remove messages of the first delivery from a queue, because they were sent or dropped."""
+        delivery = queue.deliveries[0]
+        delivery.next += count
+        queue.count -= count
+        if not delivery.remaining:
+            queue.deliveries.popleft()
+            queue.memory -= delivery.memory
+            self._queued_qos0 -= not delivery.qos
+            if delivery.unacknowledged:
+                self._sent_memory += delivery.memory
+            else:
+                self._release(delivery)
+
+    def _settle(self, delivery: _Delivery) -> None:
+        """Release a delivery without unacknowledged messages, unless some are still queued."""
+        if not delivery.remaining:
+            self._sent_memory -= delivery.memory
+            self._release(delivery)
+
+    def _is_over_limit(self, count: int = 0, memory: int = 0) -> bool:
+        live = self._live
+        return live.count + count > MAX_QUEUED or live.memory + self._sent_memory + memory > MAX_QUEUED_BYTES
+
+    def _trim(self) -> None:
+        """Drop the oldest queued messages until the limits hold."""
+        live = self._live
+        while live.count and self._is_over_limit():
+            count = live.deliveries[0].remaining
+            if live.count > MAX_QUEUED:
+                count = min(count, live.count - MAX_QUEUED)
+            self._advance(live, count)
+            self._count_overflow(count)
+
+    def _count_overflow(self, count: int) -> None:
+        self._accounts.drop(count, "a client reads too slowly, or is away", repr(self.client[:80]))
+
+    def discard(self) -> int:
+        """Drop all queued messages, and the unacknowledged ones of an absent client; return their number."""
+        count = self._replay.count + self._live.count
+        for queue in (self._replay, self._live):
+            while queue.count:
+                self._advance(queue, queue.deliveries[0].remaining)
+        if self.outlet is None:
+            for identifier, sent in list(self._sent.items()):
+                if sent is not None:
+                    self._forget(identifier)
+                    count += 1
+        return count
+
+    # -- sending
+
+    def flush(self) -> None:
+        """Send queued messages as far as the client takes them."""
+        outlet = self.outlet
+        while outlet is not None and not outlet.is_congested:
+            queue = self._replay if self._replay.count else self._live
+            if not queue.count:
+                return
+            delivery = queue.deliveries[0]
+            batch, count = delivery.batch, delivery.remaining
+            if batch.has_expired():
+                self._accounts.dropped += count
+            elif not delivery.qos:
+                rest = batch.with_payloads(batch.payloads[delivery.next :]) if delivery.next else batch
+                self._send_qos0(outlet, rest, delivery.first, delivery.ids)
+            else:
+                count = min(count, self.window - len(self._sent))
+                if count <= 0 or self._sent_memory >= _MAX_UNACKNOWLEDGED_BYTES:
+                    return
+                self._send_acknowledged(outlet, delivery, count)
+            batch.clear_cache()
+            self._advance(queue, count)
+
+    def _send_qos0(self, outlet: Outlet, batch: Batch, first: int, ids: tuple[int, ...]) -> None:
+        if outlet.aliases is None:
             data = batch.encoded(self.version, first, ids)
-            if outlet.aliases is not None or 0 < outlet.largest_out < len(data):
-                self._deliver_singly(outlet, batch, first, ids)
-            elif outlet.send_or_drop(data):
-                self.delivered += count
-            else:
-                self.dropped += count
-            return
-        if outlet is not None and not self._queue and len(self._sent) + count <= self.window:
-            # The usual case: the client takes them all, and one join writes them.
-            self._send(outlet, [_Delivery(batch, at, qos, first, ids) for at in range(count)])
-            return
-        for at in range(count):
-            self._queue.append(_Delivery(batch, at, qos, first, ids))
-            self._queued_octets += len(batch.payloads[at])
-        while len(self._queue) > MOST_QUEUED or self._queued_octets > MOST_QUEUED_OCTETS:
-            self._next_queued()
-            self.dropped += 1
-        self.send_queued()
+            if not 0 < outlet.max_packet < len(data):
+                outlet.send(data)
+                self._accounts.sent += len(batch.payloads)
+                return
+        for index in range(len(batch.payloads)):
+            self._send_one(outlet, batch, index, first, ids, 0)
 
-    def _deliver_singly(self, outlet: Outlet, batch: Batch, first: int, ids: tuple[int, ...]) -> None:
-        """Send those messages with QoS 0 that are small enough for the client (3.1.2.11.4)."""
-        aliases = outlet.aliases
-        for payload in batch.payloads:
-            one = aliases.shorten(batch, payload) if aliases is not None else batch
-            data = b"".join((*one.head(self.version, first, ids, len(payload)), payload))
-            if 0 < outlet.largest_out < len(data):
-                continue
-            if outlet.send_or_drop(data):
-                self.delivered += 1
-                if aliases is not None:
-                    aliases.was_sent()
-            else:
-                self.dropped += 1
-
-    def _next_queued(self) -> _Delivery:
-        one = self._queue.popleft()
-        self._queued_octets -= len(one.batch.payloads[one.at])
-        return one
-
-    def _send(self, outlet: Outlet, deliveries: list[_Delivery]) -> None:
-        """Send messages with QoS 1 and 2 under new identifiers."""
-        sent, identifier, parts, aliases = self._sent, self._identifier, list[bytes](), outlet.aliases
-        for one in deliveries:
+    def _send_acknowledged(self, outlet: Outlet, delivery: _Delivery, count: int) -> None:
+        """Send the next messages of a delivery with QoS 1 or 2 under new packet identifiers."""
+        batch, sent, identifier, identifiers = delivery.batch, self._sent, self._identifier, []
+        for index in range(delivery.next, delivery.next + count):
             identifier = identifier % 65535 + 1
             while identifier in sent:
                 identifier = identifier % 65535 + 1
-            batch, at = one.batch, one.at
-            if aliases is not None:
-                batch, at = aliases.shorten(batch, batch.payloads[at]), 0
-            encoded = batch.one(at, self.version, one.first, one.ids, identifier)
-            if 0 < outlet.largest_out < sum(map(len, encoded)):
-                continue
-            if aliases is not None:
-                aliases.was_sent()
-            sent[identifier] = one
-            parts += encoded
+            sent[identifier] = delivery, index
+            identifiers.append(identifier)
         self._identifier = identifier
-        self.delivered += len(parts) // 4
-        if parts:
-            outlet.send(b"".join(parts))
+        delivery.unacknowledged += count
+        if outlet.aliases is None:
+            data = batch.encoded_range(delivery.next, identifiers, self.version, delivery.first, delivery.ids)
+            if not 0 < outlet.max_packet < len(data):
+                outlet.send(data)
+                self._accounts.sent += count
+                return
+        for index, identifier in enumerate(identifiers, delivery.next):
+            if not self._send_one(outlet, batch, index, delivery.first, delivery.ids, identifier):
+                self._forget(identifier)
 
-    def send_queued(self) -> None:
-        """Send queued messages as far as the client takes them."""
-        if self.outlet is None or not self._queue:
-            return
-        some: list[_Delivery] = []
-        while self._queue and len(self._sent) + len(some) < self.window:
-            one = self._next_queued()
-            if not one.batch.has_expired():
-                some.append(one)
-        self._send(self.outlet, some)
+    def _send_one(
+        self, outlet: Outlet, batch: Batch, index: int, first: int, ids: tuple[int, ...], identifier: int
+    ) -> bool:
+        """Send a message, with a topic alias if possible; return False if it is too large (3.1.2.11.4)."""
+        payload, aliases = batch.payloads[index], outlet.aliases
+        one = batch.with_payloads([payload]) if aliases is None else aliases.shorten(batch, payload)
+        if identifier:
+            data = one.encoded_range(0, [identifier], self.version, first, ids)
+        else:
+            data = one.encoded(self.version, first, ids)
+        if 0 < outlet.max_packet < len(data):
+            self._accounts.drop(1, "a message is larger than a client accepts", repr(self.client[:80]))
+            return False
+        if aliases is not None:
+            aliases.was_sent()
+        outlet.send(data)
+        self._accounts.sent += 1
+        return True
 
     def resume(self) -> None:
-        """Repeat what the client had not acknowledged when its connection broke."""
-        assert self.outlet is not None
-        for identifier, one in self._sent.items():
-            if one is None:
-                self.outlet.send(encode_ack(PUBREL, identifier, self.version))
-            else:
-                first = one.first | REPEATED
-                parts = one.batch.one(one.at, self.version, first, one.ids, identifier)
-                self.outlet.send(b"".join(parts))
-        self.send_queued()
+        """Repeat what the client had not acknowledged when its connection broke, and send what is queued."""
+        outlet = self.outlet
+        assert outlet is not None
+        for identifier, sent in list(self._sent.items()):
+            if sent is None:
+                outlet.send(encode_ack(PUBREL, identifier, self.version))
+                continue
+            delivery, index = sent
+            if not self._send_one(
+                outlet, delivery.batch, index, delivery.first | DUPLICATE, delivery.ids, identifier
+            ):
+                self._forget(identifier)
+        self.flush()
 
-    def acknowledged_many(self, identifiers: list[int]) -> None:
-        """Handle PUBACKs without a reason."""
-        forget = self._sent.pop
+    # -- acknowledgements
+
+    def _forget(self, identifier: int) -> None:
+        sent = self._sent.pop(identifier, None)
+        if sent is not None:
+            sent[0].unacknowledged -= 1
+            if not sent[0].unacknowledged:
+                self._settle(sent[0])
+
+    def handle_pubacks(self, identifiers: list[int]) -> None:
+        """Handle consecutive PUBACKs. Unknown identifiers are ignored, as clients may repeat one.
+
+        Raises:
+            PacketRefused: a message has another QoS.
+        """
+        unacknowledged = self._sent
         for identifier in identifiers:
-            one = forget(identifier, _UNKNOWN)
-            if one is None or one.qos != 1:
-                raise PacketRefused(PROTOCOL_ERROR, _OTHER_QOS)
-        if self._queue:
-            self.send_queued()
+            if identifier in unacknowledged:
+                sent = unacknowledged[identifier]
+                if sent is None or (delivery := sent[0]).qos != 1:
+                    raise PacketRefused(PROTOCOL_ERROR, _WRONG_ACKNOWLEDGEMENT)
+                del unacknowledged[identifier]  # This is `_forget`, without a call for each message.
+                delivery.unacknowledged -= 1
+                if not delivery.unacknowledged:
+                    self._settle(delivery)
+        self.flush()
 
-    def acknowledged(self, kind: int, identifier: int, reason: int = 0) -> None:
-        """Handle PUBACK, PUBREC and PUBCOMP.
+    def handle_ack(self, kind: int, identifier: int, reason: int = 0) -> None:
+        """Handle PUBACK, PUBREC or PUBCOMP.
 
         Raises:
             PacketRefused: the message has another QoS.
         """
-        one = self._sent.get(identifier, _UNKNOWN)
-        if one is not _UNKNOWN:
-            expected = (PUBREC, PUBCOMP) if one is None else (PUBACK,) if one.qos == 1 else (PUBREC,)
+        is_known = identifier in self._sent
+        if is_known:
+            sent = self._sent[identifier]
+            expected = (PUBREC, PUBCOMP) if sent is None else (PUBACK,) if sent[0].qos == 1 else (PUBREC,)
             if kind not in expected:
-                raise PacketRefused(PROTOCOL_ERROR, _OTHER_QOS)
-        if kind == PUBREC and reason < 0x80:
-            if self.outlet is not None:
-                self.outlet.send(encode_ack(PUBREL, identifier, self.version))
-            if identifier in self._sent:
+                raise PacketRefused(PROTOCOL_ERROR, _WRONG_ACKNOWLEDGEMENT)
+        self._forget(identifier)
+        if kind == PUBREC and reason < 0x80 and is_known:
+            self._sent[identifier] = None
+        self.flush()
+
+    # -- moving between brokers
+
+    def unacknowledged(self) -> dict[int, Pending | None]:
+        """Return the messages in flight by packet identifier; None where PUBREL was sent."""
+        return {identifier: sent and sent[0].pending(sent[1]) for identifier, sent in self._sent.items()}
+
+    def queued(self) -> Iterator[Pending]:
+        """Yield the queued messages in order."""
+        for delivery in (*self._replay.deliveries, *self._live.deliveries):
+            for index in range(delivery.next, len(delivery.batch.payloads)):
+                yield delivery.pending(index)
+
+    def inherit(self, unacknowledged: dict[int, Pending | None], queued: Iterable[Pending]) -> int:
+        """Put the messages that waited at another broker before those that have arrived here meanwhile.
+
+        Returns:
+            How many of them the client may read.
+        """
+        arrived = list(self.queued())
+        self.discard()
+        inherited = [one for one in queued if self.accepts(one.batch.topic)]
+        for identifier, one in unacknowledged.items():
+            if one is None:
                 self._sent[identifier] = None
-            return
-        self._sent.pop(identifier, None)
-        self.send_queued()
-
-    # -- for another broker
-
-    def state(self) -> SessionState:
-        """Return all that another broker needs to go on with this session."""
-        return SessionState(
-            self.client,
-            self.wants,
-            list(self.received),
-            {identifier: one and _state_of(one) for identifier, one in self._sent.items()},
-            [_state_of(one) for one in self._queue],
-            self.dropped,
-        )
-
-    @classmethod
-    def restore(cls, state: SessionState) -> ClientSession:
-        """Return the session of another broker."""
-        session = cls(state.client)
-        session.wants, session.received, session.dropped = state.wants, set(state.received), state.dropped
-        session._sent = {
-            identifier: None if one is None else _delivery_of(one) for identifier, one in state.sent.items()
-        }
-        session._queue = deque(map(_delivery_of, state.queue))
-        session._queued_octets = sum(len(one.payload) for one in state.queue)
-        return session
+            elif self.accepts(one.batch.topic):
+                delivery = self._hold(*one)
+                delivery.next = delivery.unacknowledged = 1
+                self._sent[identifier] = delivery, 0
+                self._sent_memory += delivery.memory
+        everything = (*inherited, *filter(None, unacknowledged.values()))
+        self._inherited = frozenset(one.batch.uid for one in everything if one.batch.uid)
+        for one in (*inherited, *(one for one in arrived if one.batch.uid not in self._inherited)):
+            self._enqueue(self._live, self._hold(*one))
+        self._trim()
+        return len(inherited) + sum(one is not None for one in self._sent.values())
 
 
-def _state_of(one: _Delivery) -> MessageState:
-    batch = one.batch
-    expires_in = max(0.001, batch.expires - time.monotonic()) if batch.expires else 0.0
-    payload = batch.payloads[one.at]
-    return MessageState(batch.topic, payload, batch.qos, batch.properties, expires_in, one.first, one.ids)
+def session_key(guest: Guest, client: str) -> str:
+    """Return what identifies a session: the client identifier within the identity of its owner.
+
+    Client identifiers cannot contain NUL, so no client can choose another one's key.
+    """
+    identity = guest.identity
+    return f"{hashlib.sha256(identity).hexdigest()}\0{client}" if identity else client
 
 
-def _delivery_of(one: MessageState) -> _Delivery:
-    expires = time.monotonic() + one.expires_in if one.expires_in else 0.0
-    batch = Batch(one.topic, [one.payload], one.qos, properties=one.properties, expires=expires)
-    return _Delivery(batch, 0, one.first >> 1 & 3, one.first, one.ids)
+def session_tag(key: str) -> str:
+    """Return a short name for a session that does not reveal its client identifier."""
+    return hashlib.sha256(key.encode()).hexdigest()[:24]

@@ -1,18 +1,16 @@
-"""The topics below `$SYS` that tell of a broker, by the names that mosquitto gave them and dashboards read."""
+"""The topics below `$SYS` that describe a broker, with the names that mosquitto gave them and dashboards read."""
 
 from __future__ import annotations
 
 import asyncio
 import time
 from importlib.metadata import version
-from typing import TYPE_CHECKING
 
+from .exchange import Exchange
 from .filters import STATUS, fits
 from .messages import Batch
-
-if TYPE_CHECKING:
-    from .broker import Broker
-    from .session import ClientSession, Wanted
+from .session import Route, Subscription
+from .sessions import Sessions
 
 _VERSION = f"covey version {version('covey')}"
 _PERIOD = 10.0
@@ -20,57 +18,51 @@ _PERIOD = 10.0
 
 
 class StatusTopics:
-    """Tells clients that subscribe to `$SYS/#` how the broker is.
+    """Publishes the state of a broker to the clients that subscribe to `$SYS/#`."""
 
-    Args:
-        broker: has the clients.
-    """
-
-    def __init__(self, broker: Broker) -> None:
-        self._broker = broker
+    def __init__(self, exchange: Exchange, sessions: Sessions) -> None:
+        self._exchange = exchange
+        self._sessions = sessions
         self._since = time.monotonic()
-        self._most = 0
-        """Number of clients that were connected at a time."""
+        self._max_connected = 0
 
     def values(self) -> dict[str, object]:
-        """Return the present value of each topic, without its beginning `$SYS/broker/`."""
-        broker = self._broker
-        counted, sessions = broker.traffic, broker.sessions.values()
+        """Return the present value of each topic, without the prefix `$SYS/broker/`."""
+        accounts, sessions, retained = self._exchange.accounts, self._sessions, len(self._exchange.retained)
         connected = sum(one.outlet is not None for one in sessions)
-        sent = counted.sent + sum(one.delivered for one in sessions)
-        self._most = max(self._most, connected)
+        self._max_connected = max(self._max_connected, connected)
         return {
             "version": _VERSION,
             "uptime": f"{int(time.monotonic() - self._since)} seconds",
             "clients/connected": connected,
             "clients/disconnected": len(sessions) - connected,
             "clients/total": len(sessions),
-            "clients/maximum": self._most,
-            "subscriptions/count": sum(len(one.wants) for one in sessions),
-            "retained messages/count": len(broker.retained),
-            "store/messages/count": sum(one.waiting for one in sessions) + len(broker.retained),
-            "messages/received": counted.received,
-            "messages/sent": sent,
-            "publish/messages/received": counted.received,
-            "publish/messages/sent": sent,
-            "publish/messages/dropped": counted.dropped + sum(one.dropped for one in sessions),
-            "bytes/received": counted.octets_received,
-            "bytes/sent": counted.octets_sent,
+            "clients/maximum": self._max_connected,
+            "subscriptions/count": sum(len(one.subscriptions) for one in sessions),
+            "retained messages/count": retained,
+            "store/messages/count": sum(one.waiting for one in sessions) + retained,
+            "messages/received": accounts.received,
+            "messages/sent": accounts.sent,
+            "publish/messages/received": accounts.received,
+            "publish/messages/sent": accounts.sent,
+            "publish/messages/dropped": accounts.dropped,
+            "bytes/received": accounts.bytes_received,
+            "bytes/sent": accounts.bytes_sent,
         }
 
-    def subscribed(self, session: ClientSession, name: str, wanted: Wanted) -> None:
-        """Give a client the present values of the topics that match its filter."""
+    def replay(self, subscription: Subscription) -> None:
+        """Give a new subscription the present values of the topics that match it."""
         for batch in self._batches():
-            if fits(name, batch.topic):
-                session.deliver(batch, 0, (wanted.identifier,) if wanted.identifier else (), retain=True)
+            if fits(subscription.filter, batch.topic):
+                subscription.session.deliver(batch, Route.of([subscription]), is_replay=True)
 
     async def run(self) -> None:
-        """Tell again and again."""
+        """Publish periodically, until cancelled."""
         while True:
             await asyncio.sleep(_PERIOD)
             for batch in self._batches():
-                self._broker.router.route(batch)
-            self._broker.write()
+                self._exchange.router.route(batch)
+            self._exchange.write()
 
     def _batches(self) -> list[Batch]:
         return [

@@ -1,0 +1,59 @@
+"""What a broker counts: traffic, lost messages, and the memory that all clients share."""
+
+from __future__ import annotations
+
+import logging
+import math
+import time
+
+from .packets import QUOTA, PacketRefused
+
+_log = logging.getLogger(__name__)
+MAX_STATE_BYTES = 768 << 20
+"""Memory for the sessions, subscriptions and wills of all clients."""
+MAX_QUEUE_BYTES = 512 << 20
+"""Memory for the messages that wait for clients. A message that waits for several counts once."""
+_WARNING_INTERVAL = 60.0
+"""Seconds between two warnings about losses with the same cause."""
+
+
+class Accounts:
+    """The counters of one broker.
+
+    Attributes:
+        received: messages that clients published.
+        sent: messages that were sent to clients.
+        dropped: messages that were refused, or did not reach a subscriber.
+        bytes_received: of all packets.
+        bytes_sent: of all packets.
+        state_bytes: memory of sessions, subscriptions and wills.
+        queue_bytes: memory of the messages that wait for clients.
+    """
+
+    def __init__(self) -> None:
+        self.received = self.sent = self.dropped = self.bytes_received = self.bytes_sent = 0
+        self.state_bytes = self.queue_bytes = 0
+        self._warned_at: dict[str, float] = {}
+
+    def reserve(self, size: int) -> None:
+        """Count memory for a session, subscription or will.
+
+        Raises:
+            PacketRefused: there is no room.
+        """
+        if self.state_bytes + size > MAX_STATE_BYTES:
+            raise PacketRefused(QUOTA, f"sessions and subscriptions already take {MAX_STATE_BYTES >> 20} MiB")
+        self.state_bytes += size
+
+    def drop(self, count: int, cause: str, detail: str = "") -> None:
+        """Count lost messages, and warn at a limited rate. `cause` must be a constant text; `detail` may vary."""
+        self.dropped += count
+        now = time.monotonic()
+        if count and now > self._warned_at.get(cause, -math.inf) + _WARNING_INTERVAL:
+            self._warned_at[cause] = now
+            _log.warning(
+                "MQTT messages were dropped: %s%s (%d so far for all causes)",
+                cause,
+                f": {detail[:200]}" if detail else "",
+                self.dropped,
+            )

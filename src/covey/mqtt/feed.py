@@ -1,0 +1,379 @@
+"""The one stream of messages from the mesh to a broker's clients.
+
+Any number of client filters share a few subscriptions of the node, called *covers*. A filter joins a cover that
+includes it, or becomes a cover itself; when there are too many, the two most similar ones are replaced by a wider
+one. The router discards what no client asked for.
+
+All messages of a publisher arrive by one connection. The feed empties all covers in one step and merges their
+messages by publication time, so their order holds across topics. Where covers overlap, the oldest one is responsible
+for a topic. A replaced cover therefore stays open until its successor is established, and nothing is lost or
+repeated.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import heapq
+from collections.abc import Callable, Iterable
+from itertools import combinations
+from operator import attrgetter
+from typing import TYPE_CHECKING, Any
+from uuid import UUID
+
+from covey.errors import PermissionDenied
+from covey.mesh.topics.json_values import to_payload
+from covey.mesh.topics.message import TopicMessage
+from covey.unexpected import contained, note
+
+from .accounting import Accounts
+from .filters import RESERVED, Levels, check_topic, generalize, includes, pattern_of
+from .packets import PacketRefused
+from .properties import batch_from_mesh
+from .retained import RetainedMessages
+from .router import Router
+
+if TYPE_CHECKING:
+    from covey.mesh.node import Node
+    from covey.mesh.topics.subscription import Subscription
+
+MAX_COVERS = 32
+_MAX_COVER_LEVELS, _MAX_COVER_LEVEL_LENGTH = 8, 100
+"""Longer filters are cut, which bounds the cost of comparing them."""
+_OVERLAP = 5.0
+"""Seconds for which a replaced cover stays open."""
+_MAX_REPLACED = 100
+_MAX_REASSIGNED = 1000
+"""A cover that has become wider than necessary is only replaced if it has at most this many filters."""
+_FEW_FILTERS = 4
+_MAX_BATCH, _MAX_BATCH_BYTES = 1000, 1 << 20
+_MAX_CACHED_OWNERS, _MAX_CACHED_TOPIC = 10_000, 256
+_LOOKUP_TIMEOUT = 2.0
+"""Seconds to wait for the kept values of other members."""
+_LOOKUP_PAUSE = 0.02
+"""Seconds between two lookups, so that clients that subscribe at about the same time share one."""
+
+_Message = TopicMessage[Any]
+
+
+class _Cover:
+    """A subscription of the node, and the filters that rely on it.
+
+    Attributes:
+        subscription: None if the node's certificate permits no such topic.
+        lost: messages that the subscription had lost at the last count.
+    """
+
+    def __init__(self, levels: Levels, subscription: Subscription[Any] | None) -> None:
+        self.levels = levels
+        self.subscription = subscription
+        self.filters: set[str] = set()
+        self.task: asyncio.Task[None] | None = None
+        self.lost = 0
+
+
+class Feed:
+    """Subscribes to what clients want, and routes what other members publish and keep.
+
+    Args:
+        node: a running member of the mesh.
+        router: gets the messages.
+        retained: take precedence over older kept values.
+        accounts: count lost messages.
+        write: sends the packets that routing has produced.
+
+    Attributes:
+        is_broker: returns whether a member is a broker that shares its retained messages with this one.
+        is_outdated_will: given the tag of a session and a broker, returns whether the client has since moved on.
+    """
+
+    def __init__(
+        self,
+        node: Node,
+        router: Router,
+        retained: RetainedMessages,
+        accounts: Accounts,
+        write: Callable[[], None],
+    ) -> None:
+        self.is_broker: Callable[[UUID], bool] = lambda _uuid: False
+        self.is_outdated_will: Callable[[str, UUID], bool] = lambda _tag, _broker: False
+        self._node = node
+        self._router = router
+        self._retained = retained
+        self._accounts = accounts
+        self._write = write
+        self._open: list[_Cover] = []
+        """All covers, including replaced ones, the oldest first."""
+        self._active: list[_Cover] = []
+        self._cover_of: dict[str, _Cover] = {}
+        self._owners: dict[str, _Cover | None] = {}
+        """A cache of the cover that is responsible for a topic."""
+        self._tasks: set[asyncio.Task[None]] = set()
+        self._to_look_up: set[str] = set()
+        self._wake = asyncio.Event()
+
+    # -- filters
+
+    def add(self, name: str) -> bool:
+        """Follow a new filter; return whether the kept values for it will arrive without `look_up`."""
+        levels = _shortened(name)
+        for cover in self._active:
+            if includes(cover.levels, levels):
+                self._assign([name], cover)
+                return False
+        if len(self._active) >= MAX_COVERS:
+            candidates = [levels, *(one.levels for one in self._active)]
+            wider = max((generalize(*pair) for pair in combinations(candidates, 2)), key=_specificity)
+            merged = [one for one in self._active if includes(wider, one.levels)]
+            cover = self._subscribe(wider)
+            for one in merged:
+                self._assign(one.filters, cover)
+                self._replace(one)
+            if includes(wider, levels):
+                self._assign([name], cover)
+                return True
+        self._assign([name], self._subscribe(levels))
+        return True
+
+    def remove(self, name: str) -> None:
+        """Stop following a filter."""
+        cover = self._cover_of.pop(name)
+        cover.filters.remove(name)
+        self._to_look_up.discard(name)
+        if not cover.filters:
+            self._active.remove(cover)
+            self._close(cover)
+            return
+        # A client that watched `#` for a moment must not leave the broker subscribed to everything.
+        own_filter = "/".join(cover.levels)
+        has_shrunk = name == own_filter or len(cover.filters) == _FEW_FILTERS
+        if has_shrunk and own_filter not in cover.filters and len(cover.filters) <= _MAX_REASSIGNED:
+            self._replace(cover)
+            for one in cover.filters:
+                self.add(one)
+
+    def _assign(self, names: Iterable[str], cover: _Cover) -> None:
+        for name in names:
+            cover.filters.add(name)
+            self._cover_of[name] = cover
+
+    def _subscribe(self, levels: Levels) -> _Cover:
+        pattern = self._permitted_pattern("/".join(levels))
+        cover = _Cover(levels, None if pattern is None else aiter(self._node.subscribe(pattern)))
+        if cover.subscription is not None:
+            cover.task = asyncio.create_task(self._follow(cover, cover.subscription), name="MQTT feed")
+            self._track(cover.task)
+        self._open.append(cover)
+        self._active.append(cover)
+        self._owners.clear()
+        return cover
+
+    def _permitted_pattern(self, name: str) -> str | None:
+        """Return a pattern for a filter that the node's certificate permits, if there is one."""
+        # A certificate for `temp/*` permits the prefix `temp/x`, but not the pattern `temp/x/**`.
+        prefix = name.partition("+")[0].partition("#")[0].partition("*")[0].removesuffix("/")
+        for pattern in (pattern_of(name), prefix):
+            try:
+                self._node.subscribe(pattern)  # This only checks; a subscription opens when it is iterated.
+            except PermissionDenied:
+                continue
+            return pattern
+        return None
+
+    def _replace(self, cover: _Cover) -> None:
+        self._active.remove(cover)
+        asyncio.get_running_loop().call_later(_OVERLAP, self._close, cover)
+        if len(self._open) > len(self._active) + _MAX_REPLACED:
+            self._close(next(one for one in self._open if one not in self._active))
+
+    def _close(self, cover: _Cover) -> None:
+        if cover not in self._open:
+            return
+        if len(self._open) > 1:
+            self._drain()  # The responsibility for its topics passes on at a definite point of the stream.
+        self._open.remove(cover)
+        self._owners.clear()
+        if cover.task is not None and cover.subscription is not None:
+            cover.task.cancel()
+            self._track(asyncio.create_task(cover.subscription.aclose(), name="end of an MQTT feed"))
+
+    def _track(self, task: asyncio.Task[None]) -> None:
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+
+    async def close(self) -> None:
+        """End all subscriptions."""
+        for cover in list(self._open):
+            self._close(cover)
+        await asyncio.gather(*self._tasks, return_exceptions=True)
+
+    # -- new messages
+
+    async def _follow(self, cover: _Cover, subscription: Subscription[Any]) -> None:
+        while True:
+            try:
+                messages = await subscription.next_many()
+            except StopAsyncIteration:
+                return
+            self._drain(cover, messages)
+
+    def _drain(self, woken: _Cover | None = None, arrived: Iterable[_Message] = ()) -> None:
+        """Route all messages that have arrived for any cover."""
+        with contained("messages for MQTT clients"):
+            kept: list[_Message] = []
+            streams: list[list[_Message]] = []
+            for cover in self._open:
+                subscription = cover.subscription
+                if subscription is None:
+                    continue
+                messages = [*arrived, *subscription.take_all()] if cover is woken else subscription.take_all()
+                if not messages:
+                    continue
+                lost = subscription.missed + subscription.dropped
+                if lost > cover.lost:
+                    self._accounts.drop(lost - cover.lost, "they were lost on the way from another member")
+                    cover.lost = lost
+                kept += [one for one in messages if one.kept]
+                # A new node also gets messages from shortly before it subscribed, which MQTT clients must not.
+                began = subscription.began
+                messages = [one for one in messages if not one.kept and one.sent >= began]
+                if cover is not self._open[0]:
+                    messages = [one for one in messages if self._owner(one.topic) is cover]
+                if messages:
+                    streams.append(messages)
+            if kept:
+                self._offer(kept)
+            if streams:
+                self._route(streams[0] if len(streams) == 1 else _merge(streams))
+        self._write()
+
+    def _owner(self, topic: str) -> _Cover | None:
+        if topic in self._owners:
+            return self._owners[topic]
+        levels = tuple(topic.split("/"))
+        owner = next((one for one in self._open if one.subscription and includes(one.levels, levels)), None)
+        if len(self._owners) >= _MAX_CACHED_OWNERS:
+            self._owners.clear()
+        if len(topic) <= _MAX_CACHED_TOPIC:
+            self._owners[topic] = owner
+        return owner
+
+    def _route(self, messages: list[_Message]) -> None:
+        """Route messages, consecutive ones that differ only in their payload as one batch."""
+        start = 0
+        while start < len(messages):
+            head, end = messages[start], start + 1
+            # The brokers decide for each single message which of them serves a shared subscription.
+            if not (head.keep or self._router.is_shared(head.topic)):
+                end = _end_of_run(messages, start)
+            try:
+                self._route_run(messages[start:end])
+            except Exception as error:
+                note("a message for MQTT clients", error)
+                self._accounts.drop(end - start, "they could not be converted", repr(head.topic[:80]))
+            start = end
+
+    def _route_run(self, run: list[_Message]) -> None:
+        head = run[0]
+        if not (self._router.has_subscribers(head.topic) and _is_for_clients(head.topic)):
+            return
+        batch = batch_from_mesh(head, [to_payload(one.encoding, one.data) for one in run])
+        if batch.will_of and self.is_outdated_will(batch.will_of, head.sender.uuid):
+            return
+        self._router.route(batch)
+        if head.keep:
+            self._router.mark_seen(batch, head.sent)
+
+    # -- kept values
+
+    def look_up(self, name: str) -> None:
+        """Fetch what other members keep for a filter that has a new subscriber."""
+        if self._node.peers():  # The kept values of members that come later arrive through the covers.
+            self._to_look_up.add(name)
+            self._wake.set()
+
+    async def run(self) -> None:
+        """Look up kept values, until cancelled."""
+        while True:
+            await self._wake.wait()
+            self._wake.clear()
+            names, self._to_look_up = self._to_look_up, set()
+            if len(names) > MAX_COVERS:
+                wanted = {self._cover_of[one].levels for one in names}
+            else:
+                wanted = set(map(_shortened, names))
+            await asyncio.gather(*map(self._fetch, wanted))
+            await asyncio.sleep(_LOOKUP_PAUSE)
+
+    async def _fetch(self, levels: Levels) -> None:
+        with contained("kept values for MQTT clients"):
+            pattern = self._permitted_pattern("/".join(levels))
+            if pattern is not None:
+                found = await self._node.get(pattern, timeout=_LOOKUP_TIMEOUT)
+                self._offer(one for one in found if one.sender.uuid != self._node.uuid)
+                self._write()
+
+    def _offer(self, messages: Iterable[_Message]) -> None:
+        """Offer the newest kept value of each topic to subscribers, unless the retained messages cover it."""
+        newest: dict[str, _Message] = {}
+        for one in messages:
+            if one.topic not in newest or one.sent > newest[one.topic].sent:
+                newest[one.topic] = one
+        for topic, one in newest.items():
+            if self._is_superseded(one) or not (
+                self._router.has_subscribers(topic) and _is_for_clients(topic)
+            ):
+                continue
+            with contained("a kept value for MQTT clients"):
+                batch = batch_from_mesh(one, [to_payload(one.encoding, one.data)])
+                if not batch.has_expired():
+                    self._router.offer(batch, one.sent)
+
+    def _is_superseded(self, message: _Message) -> bool:
+        ours, sender = self._retained.get(message.topic), message.sender.uuid
+        if ours is None:
+            return self.is_broker(sender) and self._retained.known_at(message.topic) >= message.sent
+        return ours.at >= message.sent or ours.keeper == sender
+
+
+def _shortened(name: str) -> Levels:
+    """Return the levels of a short filter that includes this one."""
+    levels = name.split("/", _MAX_COVER_LEVELS)
+    if len(levels) > _MAX_COVER_LEVELS:
+        levels[-1] = "#"
+    return tuple("+" if len(one) > _MAX_COVER_LEVEL_LENGTH else one for one in levels)
+
+
+def _specificity(levels: Levels) -> tuple[int, int]:
+    return sum(one not in ("+", "#") for one in levels), len(levels)
+
+
+def _is_for_clients(topic: str) -> bool:
+    try:
+        check_topic(topic)
+    except PacketRefused:
+        return False
+    return not topic.startswith(RESERVED)
+
+
+def _end_of_run(messages: list[_Message], start: int) -> int:
+    """Return the end of the messages from `start` on that can form one batch."""
+    head = messages[start]
+    topic, properties = head.topic, head.properties
+    overhead = len(topic) + sum(len(name) + len(value) for name, value in properties.items())
+    size, stop = len(head.data), min(len(messages), start + _MAX_BATCH)
+    for end in range(start + 1, stop):
+        one = messages[end]
+        size += overhead + len(one.data)
+        if one.topic != topic or one.keep or size > _MAX_BATCH_BYTES or one.properties != properties:
+            return end
+    return stop
+
+
+def _merge(streams: list[list[_Message]]) -> list[_Message]:
+    """Return the messages of several covers, those of each publisher in the order of publication."""
+    by_publisher: dict[UUID, dict[int, list[_Message]]] = {}
+    for number, stream in enumerate(streams):
+        for one in stream:
+            by_publisher.setdefault(one.sender.uuid, {}).setdefault(number, []).append(one)
+    key = attrgetter("published")
+    return [one for lists in by_publisher.values() for one in heapq.merge(*lists.values(), key=key)]

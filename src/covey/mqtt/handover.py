@@ -1,0 +1,173 @@
+"""Moves a session to the broker to which its client connects, without a moment in which neither one subscribes.
+
+1. HOLD: the former broker ends the client's connection, returns its subscriptions, and goes on queueing messages.
+2. The new broker subscribes, and queues messages too.
+3. CLAIM: the former broker returns its messages, and deletes the session.
+
+Messages that are published during step 2 are in both queues. Those with QoS 2 are recognized by their uid; those with
+QoS 1 may arrive twice, as MQTT permits.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from typing import TYPE_CHECKING
+
+import msgspec
+from msgspec.msgpack import encode
+
+from covey.errors import CoveyError
+
+from . import wire
+from .access import Guest
+from .cluster import Cluster, OtherBroker
+from .exchange import Exchange
+from .filters import check_filter, split_share
+from .packets import PacketRefused
+from .requests import NEVER_RETAINED, FilterRequest
+from .session import ClientSession, Pending, session_key
+from .sessions import Sessions
+from .wire import SessionState
+
+if TYPE_CHECKING:
+    from covey.mesh.node import Node
+    from covey.mesh.services.server import Call
+
+_log = logging.getLogger(__name__)
+_ANSWER_TIMEOUT = 1.0
+"""Seconds for which a client that connects waits for a broker that may be dead."""
+_TRANSFER_TIMEOUT = 10.0
+"""Seconds for the messages of a session, from a broker that has just answered."""
+_IN_TRANSIT = 0.05
+"""Seconds for messages that were published before step 2 to reach the former broker."""
+_MAX_CONCURRENT = 200
+"""Clients for which other brokers are asked at a time; a service queues only so many calls."""
+
+
+class Handover:
+    """Fetches sessions from other brokers, and hands this broker's over.
+
+    Args:
+        node: a running member of the mesh.
+        cluster: knows the other brokers.
+        exchange: of this broker.
+        sessions: of this broker.
+    """
+
+    def __init__(self, node: Node, cluster: Cluster, exchange: Exchange, sessions: Sessions) -> None:
+        self._node = node
+        self._cluster = cluster
+        self._exchange = exchange
+        self._sessions = sessions
+        self._fetching: dict[str, asyncio.Event] = {}
+        self._slots = asyncio.Semaphore(_MAX_CONCURRENT)
+
+    async def run(self) -> None:
+        """Work with the other brokers, until cancelled."""
+        async with (
+            self._node.serve(wire.HOLD, self._handle_hold),
+            self._node.serve(wire.CLAIM, self._handle_claim),
+        ):
+            await self._cluster.run()
+
+    # -- the new broker
+
+    async def fetch(self, client: str, guest: Guest, *, is_clean: bool) -> ClientSession | None:
+        """End a client's connections to other brokers, and return its session from there for `Sessions.open`."""
+        key = session_key(guest, client)
+        while key in self._fetching:  # The connections of one client take turns.
+            await self._fetching[key].wait()
+        done = self._fetching[key] = asyncio.Event()
+        try:
+            async with self._slots:
+                return await self._fetch(
+                    ClientSession(client, guest, self._exchange.accounts), is_clean=is_clean
+                )
+        finally:
+            del self._fetching[key]
+            done.set()
+
+    async def _fetch(self, session: ClientSession, *, is_clean: bool) -> ClientSession | None:
+        others = list(self._cluster.others.values())
+        holding = set() if is_clean else {one for one in others if wire.HOLD in one.peer.services}
+        answers = await asyncio.gather(
+            *(self._ask(one, wire.HOLD if one in holding else wire.CLAIM, session.key) for one in others)
+        )
+        found = {other: state for other, state in zip(others, answers, strict=True) if state is not None}
+        if is_clean or not found:
+            self._exchange.accounts.dropped += sum(one.message_count for one in found.values())
+            return None
+        newest = max(found, key=lambda one: found[one].connected_at + one.shift)
+        session.connected_at = found[newest].connected_at + newest.shift
+        try:
+            self._subscribe(session, found[newest])
+            await asyncio.sleep(_IN_TRANSIT)
+            for other in holding & found.keys():
+                found[other] = (
+                    await self._ask(other, wire.CLAIM, session.key, _TRANSFER_TIMEOUT) or found[other]
+                )
+            self._inherit(session, found.pop(newest))
+        except BaseException:
+            self._sessions.end(session)
+            raise
+        self._exchange.accounts.dropped += sum(one.message_count for one in found.values())
+        return session
+
+    async def _ask(
+        self, other: OtherBroker, service: str, key: str, timeout: float = _ANSWER_TIMEOUT
+    ) -> SessionState | None:
+        try:
+            state: SessionState | None = wire.decode_session(
+                await self._node.call(service, key.encode(), peer=other.peer, timeout=timeout)
+            )
+        except (CoveyError, msgspec.DecodeError, UnicodeDecodeError, TypeError) as error:
+            _log.info("the broker %s did not answer for a session: %s", other.peer.name, error)
+            return None
+        return state
+
+    def _subscribe(self, session: ClientSession, state: SessionState) -> None:
+        """Repeat a session's subscriptions; they pass the same checks as those of a client."""
+        for name, options in state.wants.items():
+            try:
+                group, inner = split_share(name)
+                check_filter(inner)
+                if group == options.group:
+                    self._exchange.subscribe(session, FilterRequest(name, inner, options, NEVER_RETAINED))
+            except PacketRefused as error:
+                _log.info("a subscription of the MQTT client %r ends here: %s", session.client[:80], error)
+
+    def _inherit(self, session: ClientSession, state: SessionState) -> None:
+        sent: dict[int, Pending | None] = {}
+        for identifier, one in state.sent.items():
+            pending = None if one is None else one.pending()
+            if pending is not None or one is None:
+                sent[identifier] = pending
+        session.received = set(state.received)
+        queued = [pending for one in state.queue if (pending := one.pending()) is not None]
+        self._exchange.accounts.dropped += state.message_count - session.inherit(sent, queued)
+
+    # -- the former broker
+
+    def _suspend(self, call: Call) -> ClientSession | None:
+        """End the connection of the client that a call names; return its session if that lasts."""
+        other, key = self._cluster.caller_of(call), call.data.decode(errors="replace")
+        self._cluster.note_location(key, other.peer.uuid, time.time())
+        session = self._sessions.get(key)
+        if session is not None:
+            self._sessions.suspend(session)
+        return self._sessions.get(key)
+
+    def _handle_hold(self, call: Call) -> bytes:
+        session = self._suspend(call)
+        return encode(session and SessionState.of(session, with_messages=False))
+
+    def _handle_claim(self, call: Call) -> bytes:
+        session = self._suspend(call)
+        if session is None:
+            return encode(None)
+        state = SessionState.of(session, with_messages=True)
+        self._exchange.accounts.dropped += session.discard() - state.message_count
+        self._sessions.end(session)
+        return encode(state)

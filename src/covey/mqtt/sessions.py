@@ -1,0 +1,256 @@
+"""The sessions of a broker: how they begin, lose and regain their connection, and end; and their wills."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Iterator
+
+from covey.bounded import BoundedTable
+
+from .access import Access, Guest
+from .accounting import MAX_QUEUE_BYTES
+from .admission import ClientAdmission
+from .exchange import Exchange
+from .gate import Gate
+from .messages import deadline, text_size
+from .packets import NOT_AUTHORIZED, QUOTA, SHUTTING_DOWN, TAKEN_OVER, PacketRefused
+from .requests import ConnectRequest, Will
+from .session import ClientSession, Outlet, session_key, session_tag
+
+MAX_SESSIONS = 100_000
+_SESSION_OVERHEAD = 3000
+_WILL_COPIES = 4
+"""The broker and its node hold a will several times."""
+_TAKEOVERS_BEFORE_WARNING, _TAKEOVER_PERIOD = 3, 60.0
+"""So many takeovers within so many seconds suggest that two devices share a client identifier."""
+
+
+class Sessions:
+    """The sessions of one broker, by key. A session belongs to the identity that created it.
+
+    Args:
+        exchange: has their subscriptions, and publishes their wills.
+        access: decides whether guests may stay.
+        gate: checks wills.
+        admission: logs problems.
+    """
+
+    def __init__(self, exchange: Exchange, access: Access, gate: Gate, admission: ClientAdmission) -> None:
+        self._exchange = exchange
+        self._accounts = exchange.accounts
+        self._access = access
+        self._gate = gate
+        self._admission = admission
+        self._by_key: dict[str, ClientSession] = {}
+        self._expiry_timers: dict[ClientSession, asyncio.TimerHandle] = {}
+        self._will_timers: dict[ClientSession, asyncio.TimerHandle] = {}
+        self._takeovers: BoundedTable[int, tuple[float, int]] = BoundedTable(1000)
+        """By the hash of the key: when the count began, and the count."""
+
+    def __len__(self) -> int:
+        return len(self._by_key)
+
+    def __iter__(self) -> Iterator[ClientSession]:
+        return iter(self._by_key.values())
+
+    def get(self, key: str) -> ClientSession | None:
+        """Return a session."""
+        return self._by_key.get(key)
+
+    # -- connecting
+
+    def open(
+        self, request: ConnectRequest, client: str, guest: Guest, moved: ClientSession | None
+    ) -> tuple[ClientSession, bool]:
+        """End the client's former connection; return its session, and whether that existed. Call `attach` next.
+
+        Args:
+            request: its CONNECT.
+            client: its identifier.
+            guest: who it is.
+            moved: its session from another broker.
+
+        Raises:
+            PacketRefused: there is no room.
+        """
+        session = self._by_key.get(session_key(guest, client))
+        if session is not None:
+            if session.guest.permissions != guest.permissions:
+                self._revoke(session)
+                session = None
+            else:
+                continues = session.lasts and not request.is_clean
+                self._take_over(session, publishes_will=not continues)
+                if not continues or (moved is not None and moved.connected_at > session.connected_at):
+                    self.end(session)
+                    session = None
+        if session is not None and moved is not None:
+            self.end(moved)
+        existed = session is not None or moved is not None
+        if session is None:
+            session = moved or ClientSession(client, guest, self._accounts)
+            self._register(session)
+        session.version, session.window, session.expiry = request.version, request.window, request.expiry
+        self._accounts.state_bytes += _memory(client, guest) - _memory(client, session.guest)
+        session.guest, session.connected_at = guest, time.time()
+        if request.will is not None:
+            try:
+                self._set_will(session, request.will)
+            except PacketRefused:
+                self.detach(session)
+                raise
+        return session, existed
+
+    def _register(self, session: ClientSession) -> None:
+        try:
+            if len(self._by_key) >= MAX_SESSIONS:
+                raise PacketRefused(QUOTA, f"{MAX_SESSIONS} clients have a session here")
+            self._accounts.reserve(_memory(session.client, session.guest))
+        except PacketRefused:
+            self.end(session)
+            raise
+        self._by_key[session.key] = session
+
+    def attach(self, session: ClientSession, outlet: Outlet) -> None:
+        """Give a session its connection, after CONNACK was sent."""
+        session.outlet = outlet
+        session.resume()
+
+    def _take_over(self, session: ClientSession, *, publishes_will: bool) -> None:
+        """End a session's connection and timers, because its client has connected again.
+
+        A will must be published now or never: later, its "offline" would replace what the client says next.
+        """
+        outlet = session.outlet
+        if outlet is not None:
+            self._disconnect(session, TAKEN_OVER)
+            self._count_takeover(session, outlet.address)
+        self._cancel_expiry(session)
+        self.finish_will(session, publishes=publishes_will)
+
+    def _count_takeover(self, session: ClientSession, address: str) -> None:
+        now = time.monotonic()
+        since, count = self._takeovers.get(hash(session.key), (now, 0))
+        since, count = (since, count + 1) if now < since + _TAKEOVER_PERIOD else (now, 1)
+        self._takeovers[hash(session.key)] = since, count
+        if count == _TAKEOVERS_BEFORE_WARNING:
+            self._admission.warn(
+                address,
+                f"the MQTT client {session.client[:80]!r} keeps connecting while it is connected: "
+                "two devices may have the same client identifier",
+            )
+
+    def suspend(self, session: ClientSession) -> None:
+        """End the connection of a client that has connected to another broker. A lasting session stays for now."""
+        self._take_over(session, publishes_will=False)
+        self.detach(session)
+
+    # -- ending
+
+    def _disconnect(self, session: ClientSession, reason: int) -> None:
+        outlet, session.outlet = session.outlet, None
+        self._exchange.services.client_left(session)
+        if outlet is not None:
+            outlet.close(reason)
+
+    def detach(self, session: ClientSession) -> None:
+        """Handle the end of a session's connection."""
+        session.outlet = None
+        self._exchange.services.client_left(session)
+        if not session.lasts:
+            self.end(session)
+            return
+        if not session.never_ends:
+            self.end_later(session, session.expiry)
+        if session.will is not None and session.will.delay:
+            loop = asyncio.get_running_loop()
+            self._will_timers[session] = loop.call_later(session.will.delay, self.finish_will, session)
+        else:
+            self.finish_will(session)
+
+    def end_later(self, session: ClientSession, delay: float) -> None:
+        """End a session after some seconds, unless its client connects before."""
+        self._cancel_expiry(session)
+        self._expiry_timers[session] = asyncio.get_running_loop().call_later(delay, self.end, session)
+
+    def _cancel_expiry(self, session: ClientSession) -> None:
+        timer = self._expiry_timers.pop(session, None)
+        if timer is not None:
+            timer.cancel()
+
+    def end(self, session: ClientSession) -> None:
+        """Delete a session that has no connection. Its messages count as dropped, and its will is published."""
+        self._cancel_expiry(session)
+        if self._by_key.get(session.key) is session:
+            del self._by_key[session.key]
+            self._accounts.state_bytes -= _memory(session.client, session.guest)
+        for name in list(session.subscriptions):
+            self._exchange.unsubscribe(session, name)
+        self._accounts.dropped += session.discard()
+        self.finish_will(session)
+
+    def _revoke(self, session: ClientSession) -> None:
+        self.finish_will(session, publishes=False)
+        self._disconnect(session, NOT_AUTHORIZED)
+        self._exchange.services.cancel_calls(session)
+        self.end(session)
+
+    def end_revoked(self) -> None:
+        """End everything of the guests that were revoked or have expired, whether they are connected or not."""
+        for session in [one for one in self if not self._access.still_admits(one.guest)]:
+            self._admission.denied(
+                session.guest, "the guest was revoked, has expired, or has other permissions"
+            )
+            self._revoke(session)
+
+    def shed(self) -> None:
+        """Empty the largest queues if all together take too much memory."""
+        accounts = self._accounts
+        if accounts.queue_bytes > MAX_QUEUE_BYTES:
+            for session in sorted(self, key=lambda one: one.waiting_memory, reverse=True):
+                if accounts.queue_bytes < 0.9 * MAX_QUEUE_BYTES or not session.waiting_memory:
+                    break
+                if session.outlet is not None:  # Its unacknowledged messages cannot be dropped otherwise.
+                    session.outlet.close(QUOTA)
+                accounts.drop(
+                    session.discard(), "the queues of all clients are full", repr(session.client[:80])
+                )
+
+    def close(self) -> None:
+        """End all sessions, and publish the wills of clients that cannot say goodbye any more."""
+        for session in list(self):
+            self._disconnect(session, SHUTTING_DOWN)
+        for session in list(self):
+            self.end(session)
+
+    # -- wills
+
+    def _set_will(self, session: ClientSession, will: Will) -> None:
+        self._accounts.reserve(_WILL_COPIES * will.message.memory)
+        session.will, will.message.will_of = will, session_tag(session.key)
+        self._exchange.add_will(will.message)
+
+    def finish_will(self, session: ClientSession, *, publishes: bool = True) -> None:
+        """Publish or discard a session's will, if it has one."""
+        will, session.will = session.will, None
+        if will is None:
+            return
+        timer = self._will_timers.pop(session, None)
+        if timer is not None:
+            timer.cancel()
+        self._accounts.state_bytes -= _WILL_COPIES * will.message.memory
+        if publishes and self._access.still_admits(session.guest):
+            message = will.message.with_payloads(will.message.payloads)
+            message.expires = deadline(message.expires)
+            try:
+                self._gate.check_publication(session.guest, message)
+                self._exchange.publish(message)
+            except PacketRefused as error:
+                self._accounts.drop(1, "a will was refused", str(error))
+        self._exchange.remove_will(will.message)
+        self._exchange.write()
+
+
+def _memory(client: str, guest: Guest) -> int:
+    return _SESSION_OVERHEAD + 2 * text_size(client) + text_size(guest.name)

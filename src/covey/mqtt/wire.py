@@ -1,0 +1,208 @@
+"""What brokers send each other, encoded with MessagePack. No I/O.
+
+Unknown fields are ignored and new ones have defaults, so brokers of different versions understand each other.
+"""
+
+from __future__ import annotations
+
+from typing import Annotated, Final
+
+from msgspec import Meta
+from msgspec.msgpack import Decoder
+
+from covey.values import Value
+
+from .filters import RESERVED
+from .messages import Batch, deadline
+from .packets import NEVER, PUBLISH
+from .properties import is_well_formed
+from .requests import MAX_SUBSCRIPTION_ID, Options
+from .session import ClientSession, Pending
+
+UPDATE: Final = "$covey/mqtt/update"
+"""Service that takes an `Update`, and answers with the Unix time."""
+HOLD: Final = "$covey/mqtt/hold"
+"""Service that takes a session key, ends that client's connection, and returns the session without its messages."""
+CLAIM: Final = "$covey/mqtt/claim"
+"""Service that takes a session key, and hands the whole session over."""
+TELL: Final = "$covey/mqtt/tell"
+"""Service that takes a position, and returns a `StatementPage`. Members that offer it are brokers."""
+TOPIC: Final = "$covey/mqtt"
+"""Carries lists of statements to and from brokers that do not offer `UPDATE`."""
+
+_Time = Annotated[float, Meta(ge=0, le=8e9)]
+_Lifetime = Annotated[float, Meta(ge=0, le=NEVER)]
+_Identifier = Annotated[int, Meta(ge=1, le=65535)]
+_STATEMENT_OVERHEAD = 300
+
+
+class Retained(Value, tag="retained"):
+    """A client retains a message; without a payload, it clears the topic."""
+
+    topic: str
+    payload: bytes
+    qos: int
+    properties: bytes
+    at: _Time
+    """From `RetainedMessages.now`."""
+    expires_in: _Lifetime = 0.0
+    will_of: str = ""
+    """For a will, the tag of its client's session."""
+
+    @classmethod
+    def of(cls, batch: Batch, at: float) -> Retained:
+        """Return the statement for the last message of a batch."""
+        lifetime = min(batch.expires_in, NEVER)
+        return cls(batch.topic, batch.payloads[-1], batch.qos, batch.properties, at, lifetime, batch.will_of)
+
+    def batch(self) -> Batch:
+        """Return the message."""
+        return Batch(
+            self.topic,
+            [self.payload],
+            self.qos,
+            retain=True,
+            properties=self.properties,
+            expires=deadline(self.expires_in),
+            will_of=self.will_of,
+        )
+
+
+class ClientConnected(Value, tag="connected"):
+    """A client has connected."""
+
+    client: str
+    """The key of its session."""
+    at: _Time
+    """Unix time at the sender."""
+
+
+class LastWill(Value, tag="will"):
+    """A message is to be retained if the sender dies; without a message, this is withdrawn."""
+
+    topic: str
+    message: Retained | None
+
+    @classmethod
+    def of(cls, topic: str, will: Batch | None) -> LastWill:
+        """Return the statement for a will, whose `expires` is in seconds from publication."""
+        if will is None:
+            return cls(topic, None)
+        return cls(
+            topic,
+            Retained(topic, will.payloads[0], will.qos, will.properties, 0.0, will.expires, will.will_of),
+        )
+
+
+class Shares(Value, tag="shares"):
+    """The groups and filters of the shared subscriptions for which the sender has clients."""
+
+    groups: list[tuple[str, str]]
+
+
+Statement = Retained | ClientConnected | LastWill | Shares
+
+
+class StatementPage(Value):
+    """A part of the whole state of a broker."""
+
+    now: _Time
+    """Unix time at the sender."""
+    statements: list[Statement]
+    next: int
+    """The position of the following page; 0 for none."""
+
+
+class Update(Value):
+    """The latest changes at a broker."""
+
+    statements: list[Statement]
+    has_gap: bool = False
+    """Whether earlier ones were lost, so that the receiver must ask for the whole state."""
+
+
+def statement_size(statement: Statement) -> int:
+    """Return the approximate memory of a statement."""
+    if isinstance(statement, Retained):
+        return _STATEMENT_OVERHEAD + len(statement.topic) + len(statement.payload) + len(statement.properties)
+    if isinstance(statement, LastWill):
+        message = statement.message
+        return _STATEMENT_OVERHEAD + len(statement.topic) + (statement_size(message) if message else 0)
+    return _STATEMENT_OVERHEAD + (len(statement.client) if isinstance(statement, ClientConnected) else 0)
+
+
+class MessageState(Value):
+    """A message on its way to a client."""
+
+    topic: str
+    payload: bytes
+    qos: int
+    """As published."""
+    properties: bytes
+    expires_in: _Lifetime
+    first: int
+    """The first byte of its packet."""
+    ids: tuple[Annotated[int, Meta(ge=1, le=MAX_SUBSCRIPTION_ID)], ...]
+    uid: int = 0
+
+    @classmethod
+    def of(cls, pending: Pending) -> MessageState:
+        """Return the state of a message."""
+        batch, first, ids = pending
+        lifetime = min(batch.expires_in, NEVER)
+        return cls(
+            batch.topic, batch.payloads[0], batch.qos, batch.properties, lifetime, first, ids, batch.uid
+        )
+
+    def pending(self) -> Pending | None:
+        """Return the message; None if it is not valid."""
+        expires = deadline(self.expires_in)
+        batch = Batch(
+            self.topic, [self.payload], self.qos, properties=self.properties, expires=expires, uid=self.uid
+        )
+        is_valid = self.first >> 3 == PUBLISH << 1 and self.first & 6 in (2, 4) and is_well_formed(batch)
+        return Pending(batch, self.first, self.ids) if is_valid else None
+
+
+class SessionState(Value):
+    """A session."""
+
+    client: str
+    wants: dict[str, Options]
+    """Its subscriptions."""
+    received: list[_Identifier]
+    sent: dict[_Identifier, MessageState | None]
+    queue: list[MessageState]
+    dropped: int = 0
+    """Unused, but required by brokers that do not offer `HOLD`."""
+    connected_at: _Time = 0.0
+
+    @classmethod
+    def of(cls, session: ClientSession, *, with_messages: bool) -> SessionState:
+        """Return the state of a session. Calls, their answers and messages with QoS 0 stay behind."""
+        sent: dict[int, MessageState | None] = {}
+        queue: list[MessageState] = []
+        if with_messages:
+            unacknowledged = session.unacknowledged().items()
+            sent = {
+                key: one and MessageState.of(one) for key, one in unacknowledged if one is None or _moves(one)
+            }
+            queue = [MessageState.of(one) for one in session.queued() if _moves(one)]
+        wants = {name: one.options for name, one in session.subscriptions.items()}
+        return cls(session.client, wants, list(session.received), sent, queue, 0, session.connected_at)
+
+    @property
+    def message_count(self) -> int:
+        """Number of messages in it."""
+        return len(self.queue) + sum(one is not None for one in self.sent.values())
+
+
+def _moves(pending: Pending) -> bool:
+    return bool(pending.first & 6) and not pending.batch.topic.startswith(RESERVED)
+
+
+decode_statements = Decoder(list[Statement]).decode
+decode_page = Decoder(StatementPage).decode
+decode_update = Decoder(Update).decode
+decode_session = Decoder(SessionState | None).decode
+decode_time = Decoder(_Time).decode
