@@ -22,7 +22,7 @@ from uuid import UUID
 
 from covey.errors import PermissionDenied
 from covey.mesh.topics.json_values import to_payload
-from covey.mesh.topics.message import TopicMessage
+from covey.mesh.topics.message import TopicMessage, all_properties
 from covey.unexpected import contained, note
 
 from .accounting import Accounts
@@ -358,13 +358,13 @@ def _is_for_clients(topic: str) -> bool:
 def _end_of_run(messages: list[_Message], start: int) -> int:
     """Return the end of the messages from `start` on that can form one batch."""
     head = messages[start]
-    topic, properties = head.topic, head.properties
+    topic, properties = head.topic, all_properties(head)
     overhead = len(topic) + sum(len(name) + len(value) for name, value in properties.items())
     size, stop = len(head.data), min(len(messages), start + _MAX_BATCH)
     for end in range(start + 1, stop):
         one = messages[end]
         size += overhead + len(one.data)
-        if one.topic != topic or one.keep or size > _MAX_BATCH_BYTES or one.properties != properties:
+        if one.topic != topic or one.keep or size > _MAX_BATCH_BYTES or all_properties(one) != properties:
             return end
     return stop
 

@@ -13,7 +13,7 @@ from functools import partial
 from typing import Any, Final
 
 from covey.errors import OptionError
-from covey.mesh.topics.message import TopicMessage
+from covey.mesh.topics.message import TopicMessage, all_properties
 from covey.mesh.topics.properties import encode_properties
 
 from .filters import MAX_TOPIC, RESERVED, check_topic
@@ -44,8 +44,8 @@ _EXPIRY: Final = "message-expiry"
 """Seconds after publication."""
 _ENCODED: Final = "mqtt"
 """All properties in MQTT's encoding, as base64, if a name is repeated or means something else here."""
-_QOS, _UID, _WILL_OF = _FOR_BROKERS = "mqtt-qos", "mqtt-id", "mqtt-client"
-"""What brokers add for each other: a QoS other than 1, `Batch.uid` and `Batch.will_of`. Clients do not see them."""
+_QOS, _UID, _WILL_OF = _FOR_BROKERS = "$covey/qos", "$covey/id", "$covey/will"
+"""What brokers add for each other: a QoS other than 1, `Batch.uid` and `Batch.will_of`. Only brokers see them."""
 _OWN: Final = {*_NAMES, _EXPIRY, _ENCODED, *_FOR_BROKERS}
 _FORWARDED: Final = OF_PUBLISH - {ALIAS, EXPIRY}
 MAX_PROPERTIES: Final = 4096
@@ -101,7 +101,7 @@ def for_brokers(batch: Batch) -> dict[str, str] | None:
 
 def batch_from_mesh(message: TopicMessage[Any], payloads: list[bytes]) -> Batch:
     """Return a batch with the topic and properties of a message of the mesh."""
-    origin, texts = (message.sender.uuid, message.published), message.properties
+    origin, texts = (message.sender.uuid, message.published), all_properties(message)
     if not texts:
         return Batch(message.topic, payloads, 1, retain=message.keep, origin=origin)
     properties, expires = from_mesh(texts, message.sent)
