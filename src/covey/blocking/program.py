@@ -61,7 +61,7 @@ class Program(Loop):
     def _watch_main_thread(self) -> None:
         """Interrupt other threads if Ctrl-C ends the main thread. Otherwise Python would wait for them."""
         threading.main_thread().join()
-        if getattr(sys, "last_type", None) is KeyboardInterrupt:
+        if _was_interrupted():
             self.end_program()
 
     def end_program(self) -> None:
@@ -69,8 +69,8 @@ class Program(Loop):
         if self.is_usable:
             self.is_usable = False  # set first, so that waiting threads end without an error
             try:
-                self.run(self._close_all, _LAST_CALLS)
-            except (TimeoutError, asyncio.CancelledError):
+                self.run(self._close_all)
+            except (KeyboardInterrupt, asyncio.CancelledError):
                 return
 
     def run_in_executor(
@@ -93,15 +93,19 @@ class Program(Loop):
         return done
 
     async def _close_all(self) -> None:
+        deadline = self.time() + _LAST_CALLS
         for opened in reversed(list(self._open.values())):
+            # A node waits for readers of `wait=True` messages, and gives up by itself if they make no progress.
+            may_drain = type(opened).__name__ == "Node" and not _was_interrupted()
             try:
-                if isinstance(opened, BlockingSocket):
-                    linger = opened.socket.linger
-                    await opened.close_now(_LAST_LINGER if linger < 0 else min(linger, _LAST_LINGER))
-                else:
-                    await opened.__aexit__(None, None, None)
-            except Exception as error:  # continue with the other objects
+                async with asyncio.timeout_at(None if may_drain else deadline):
+                    await _close(opened)
+            except TimeoutError:
+                continue
+            except Exception as error:  # The other objects must still be closed.
                 note("closing what was open at the end of the program", error)
+            if may_drain:
+                deadline = max(deadline, self.time() + _LAST_LINGER / 1000)
         for task in asyncio.all_tasks() - {asyncio.current_task()}:
             task.cancel()
 
@@ -239,6 +243,19 @@ class Program(Loop):
         if threading.current_thread() is not threading.main_thread():
             raise SystemExit
         raise StateError("the program is exiting")
+
+
+def _was_interrupted() -> bool:
+    """Whether Ctrl-C has ended the main thread."""
+    return getattr(sys, "last_type", None) is KeyboardInterrupt
+
+
+async def _close(opened: Any) -> None:
+    if isinstance(opened, BlockingSocket):
+        linger = opened.socket.linger
+        await opened.close_now(_LAST_LINGER if linger < 0 else min(linger, _LAST_LINGER))
+    else:
+        await opened.__aexit__(None, None, None)
 
 
 async def _go_on(coroutine: Coroutine[Any, Any, Any], awaited: Any) -> Any:
