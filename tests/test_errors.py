@@ -40,6 +40,7 @@ def test_errors_survive_pickle_and_copy(
     assert (type(again), str(again), vars(again)) == (kind, str(error), vars(error))
 
 
+@pytest.mark.integration
 def test_a_traceback_names_the_module_that_users_know() -> None:
     code = "import covey; raise covey.SocketClosed('bye')"
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=False)

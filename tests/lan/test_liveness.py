@@ -117,5 +117,6 @@ async def test_intervals_may_be_a_tenth(remote: RemoteFactory, lan: LanFactory) 
     await asyncio.sleep(1.5)
     assert exits(a) == []
     b.driver.program.kill()
-    assert (await a.wait_event("Exited", name="b"))["reason"] == "link lost"
-    assert "b" in {peer["name"] for peer in await patient.ask("peers")}
+    early, late = [await node.wait_event("Exited", name="b") for node in (a, patient)]
+    assert early["reason"] == "link lost"
+    assert early["at"] < late["at"]

@@ -14,6 +14,7 @@ from tests.conftest import LanFactory
 from tests.mesh.conftest import RemoteFactory, remote
 from tests.mesh.key_helpers import Club, Pins
 from tests.mesh.remote import RemoteNode
+from tests.waiting import until
 
 __all__ = ["remote"]
 
@@ -90,6 +91,10 @@ async def test_who_is_out_reads_and_says_nothing_though_it_keeps_its_keys(
     assert (await a.wait_event("sealed"))["data"] == "the end"
     # A datagram of its own came to each of them for which it has no key: "lies", or what members said.
     for node, opened in ((a, 2), (b, 3), (bad, 1)):
-        counts = await node.ask("seal_counts")
-        assert counts["opened"] == opened
-        assert counts["waits"] or counts["unknown"]
+
+        async def has_unreadable_record(node: RemoteNode = node) -> bool:
+            counts = await node.ask("seal_counts")
+            return counts["waits"] or counts["unknown"]
+
+        await until(has_unreadable_record)
+        assert (await node.ask("seal_counts"))["opened"] == opened

@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import struct
 
+import pytest
+
 from covey.mesh.topics.wire import HEAD, STAMP, Kind
 
 from .test_unruly_member import LIMITED, club, enter, meet
@@ -12,6 +14,7 @@ from .test_unruly_member import LIMITED, club, enter, meet
 __all__ = ["club", "enter"]
 
 
+@pytest.mark.integration
 async def test_it_reports_losses_and_answers_only_for_what_it_may_publish(club, enter):
     reader, unruly = await enter(club.member("reader")), await enter(club.member("unruly", LIMITED))
     await meet(reader, unruly)

@@ -90,6 +90,7 @@ def start(shell: Shell, more: str = "") -> None:
     shell.program = int(told.removeprefix("runs as "))
 
 
+@pytest.mark.integration
 def test_a_job_in_the_background_leaves_the_terminal_to_the_shell(shell: Shell) -> None:
     start(shell, " &")
     assert shell.is_alive()
@@ -99,6 +100,7 @@ def test_a_job_in_the_background_leaves_the_terminal_to_the_shell(shell: Shell) 
     assert shell.told() == "typed x"
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("stop", ["typed", signal.SIGTSTP, signal.SIGSTOP])
 def test_a_job_that_was_stopped_takes_the_terminal_again_only_in_the_foreground(
     shell: Shell, stop: str | signal.Signals

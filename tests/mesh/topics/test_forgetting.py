@@ -31,15 +31,17 @@ async def test_a_keeper_that_was_away_deletes_what_was_forgotten_meanwhile(
             await robot.wait_subscribed("secret")
             await robot.publish("secret", "old")
             await robot.publish("open", "old")
-            while kept.stored < 2:  # noqa: ASYNC110 - nobody tells
-                await asyncio.sleep(0.01)
+            await until(lambda: kept.stored >= 2)
             assert await stored("secret") == ["old"]
         await robot.forget("secret")
         async with keeper.keeper("**", tmp_path / "kept"):
             await robot.wait_subscribed("secret")
             await robot.publish("secret", "new")
-            while await stored("secret") != ["new"]:  # noqa: ASYNC110
-                await asyncio.sleep(0.01)
+
+            async def is_stored() -> bool:
+                return await stored("secret") == ["new"]
+
+            await until(is_stored)
             assert await stored("open") == ["old"]
 
 
@@ -52,15 +54,17 @@ async def test_others_remember_it_if_the_publisher_is_gone_when_the_keeper_is_ba
             for topic in ("secret", "open"):
                 await robot.wait_subscribed(topic)
                 await robot.publish(topic, "old", keep=True)
-            while kept.stored < 2:  # noqa: ASYNC110 - nobody tells
-                await asyncio.sleep(0.01)
+            await until(lambda: kept.stored >= 2)
         await robot.wait_subscribed("something/else")
         await robot.forget("secret")
         await robot.__aexit__(None, None, None)
         back = await enter("keeper")
         async with back.keeper("**", tmp_path / "kept"):
-            while [one.topic for one in await other.get("**")] != ["open"]:  # noqa: ASYNC110
-                await asyncio.sleep(0.01)
+
+            async def is_stored() -> bool:
+                return [one.topic for one in await other.get("**")] == ["open"]
+
+            await until(is_stored)
 
 
 @pytest.mark.parametrize("mode", ["pinned", "authority"])

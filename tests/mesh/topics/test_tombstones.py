@@ -74,6 +74,7 @@ def test_a_statement_needs_the_permission_to_publish(tmp_path: Path) -> None:
     assert refusals == [("robot", "may not publish on 'y'")]
 
 
+@pytest.mark.integration
 def test_a_statement_of_a_former_member_is_ignored(tmp_path: Path) -> None:
     club = Club(tmp_path)
     revoked, expired = club.member("revoked"), club.member("expired", seconds=60)

@@ -38,8 +38,7 @@ async def run_until(
     expelled: list[bytes] = []
     task = asyncio.create_task(trust.watch(lambda key, _reason: expelled.append(key), Timings(**seconds)))
     await asyncio.sleep(0.1)
-    while not condition(expelled):  # noqa: ASYNC110 - neither logs nor files tell that they changed
-        await asyncio.sleep(0.02)
+    await until(lambda: condition(expelled))
     task.cancel()
     await asyncio.gather(task, return_exceptions=True)
 

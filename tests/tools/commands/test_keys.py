@@ -7,13 +7,13 @@ import json
 import os
 import subprocess
 import termios
-import time
 from pathlib import Path
 
 import pytest
 
 from covey.security.curve.keys import CurveKeys, load_public_key
 from tests.tools.cli import PATIENCE, covey_command, covey_environment, run_covey
+from tests.waiting import blocking_until
 
 pytestmark = pytest.mark.integration
 
@@ -176,8 +176,7 @@ def test_a_passphrase_is_typed_at_the_terminal_though_the_input_is_a_pipe(
         while b"Passphrase of" not in shown:
             shown += os.read(terminal, 1000)
         # Turning the echo off discards what was typed, and some versions of click show the prompt before that.
-        while termios.tcgetattr(inside)[3] & termios.ECHO:
-            time.sleep(0.01)
+        blocking_until(lambda: not termios.tcgetattr(inside)[3] & termios.ECHO)
         os.write(terminal, PASSPHRASE.encode() + b"\n")
         output, _ = command.communicate(timeout=PATIENCE)
     os.close(terminal)

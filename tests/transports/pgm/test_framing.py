@@ -51,6 +51,7 @@ def test_messages_survive_the_round_trip(sent: list[Message], capacity: int, pac
     assert unpack(pack(sent, capacity, packets * capacity)) == [one_frame_is_bare(each) for each in sent]
 
 
+@pytest.mark.integration
 @settings(max_examples=300)
 @given(messages, st.integers(0, 200), st.integers(1, 5))
 def test_after_a_loss_messages_are_whole_or_absent(sent: list[Message], at: int, count: int) -> None:

@@ -18,6 +18,9 @@ from covey.mesh.topics.subscribing.reader import TopicReader
 from covey.mesh.topics.subscription import MESSAGES_LIMIT, Subscription
 from covey.security.secret import Secret
 from tests.mesh.key_helpers import Club
+from tests.waiting import until
+
+pytestmark = pytest.mark.integration
 
 BOSS = UUID(int=7)
 PAGE = 5000
@@ -89,8 +92,7 @@ async def test_a_slow_subscriber_gets_everything_and_the_keeper_reads_no_faster(
         reader = TopicReader(tasks)
         reader.peer_entered(Peer(UUID(int=2), "b", ""), await publisher.bind("tcp://127.0.0.1:*"))
         async with Subscription("", reader.open, reader.remove) as heard:
-            while not heard.is_crowded:  # noqa: ASYNC110 - there is no event for what is tested
-                await asyncio.sleep(0.01)
+            await until(lambda: heard.is_crowded)
             count = keeper.read
             assert count < PAGES / 2
             found = [int((await anext(heard)).topic[2:]) for _ in range(PAGES * PAGE)]

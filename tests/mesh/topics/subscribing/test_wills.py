@@ -20,6 +20,7 @@ from covey.mesh.topics.subscribing.reader import TopicReader
 from covey.mesh.topics.subscribing.wills import WillRegistry
 from covey.mesh.topics.subscription import Subscription
 from covey.mesh.topics.wire import MAX_TOTAL_WILL_BYTES
+from tests.waiting import until
 
 FORMER, PRESENT = (Peer(UUID(int=number), "robot", "tcp://127.0.0.1:1") for number in (1, 2))
 
@@ -59,6 +60,7 @@ def test_what_is_stored_goes_with_the_peer_and_is_limited(caplog: pytest.LogCapt
     assert not words.covers("t/1")
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("comes_first", [True, False])
 async def test_a_node_that_was_only_thought_to_be_dead_has_its_value_back_in_keepers(
     enter: Callable[..., Any], tmp_path: Path, caplog: pytest.LogCaptureFixture, comes_first: bool
@@ -75,15 +77,17 @@ async def test_a_node_that_was_only_thought_to_be_dead_has_its_value_back_in_kee
         await robot.publish("end", "")
         assert (await anext(states)).value == "online"
         topics = home._runtime.topics._reader
-        while not topics.wills.covers("state"):  # noqa: ASYNC110 - nobody tells
-            await asyncio.sleep(0.01)
+        await until(lambda: topics.wills.covers("state"))
         peer, endpoint = topics._peers[robot.uuid]
         topics.peer_exited(robot.uuid, has_died=True)
         topics.peer_entered(peer, endpoint)
         assert [(await anext(states)).value for _ in range(2)] == ["offline", "online"]
         await robot.__aexit__(None, None, None)
-        while [one.stored for one in await home.get("state")] != [True]:  # noqa: ASYNC110
-            await asyncio.sleep(0.01)
+
+        async def is_stored() -> bool:
+            return [one.stored for one in await home.get("state")] == [True]
+
+        await until(is_stored)
         assert [one.value for one in await home.get("state")] == ["online"]
 
 
@@ -118,10 +122,8 @@ async def test_who_was_away_learns_that_last_words_were_taken_back(
     reader.peer_entered(FORMER, endpoint)
     async with Subscription("", reader.open, reader.remove) as heard:
         await reader.wait_complete(heard)
-        while not reader.wills.covers("state"):  # noqa: ASYNC110 - nobody tells
-            await asyncio.sleep(0.01)
+        await until(lambda: reader.wills.covers("state"))
         (pipe,) = publisher.table.subscribers
         publisher.pipe_refused(pipe, "a test")
         publisher.notices.withdraw_will("state")
-        while reader.wills.covers("state"):  # noqa: ASYNC110
-            await asyncio.sleep(0.01)
+        await until(lambda: not reader.wills.covers("state"))
