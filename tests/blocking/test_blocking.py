@@ -17,6 +17,7 @@ import pytest
 import covey.blocking as covey
 from covey.blocking.program import program
 from tests.blocking import stubs
+from tests.waiting import blocking_until
 
 TYPIST = Path(__file__).parents[1] / "lan" / "programs" / "typist.py"
 
@@ -171,10 +172,7 @@ def test_closed_sockets_leave_nothing_behind() -> None:
         covey.Pull()
         del socket
     gc.collect()
-    deadline = time.monotonic() + 10
-    while program().call(lambda: len(program()._open)) > before and time.monotonic() < deadline:
-        time.sleep(0.01)
-    assert program().call(lambda: len(program()._open)) <= before
+    blocking_until(lambda: program().call(lambda: len(program()._open)) <= before)
 
 
 def test_an_open_object_stays_open_until_it_is_closed() -> None:

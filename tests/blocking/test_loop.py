@@ -7,7 +7,6 @@ import multiprocessing
 import os
 import signal
 import threading
-import time
 from collections.abc import Callable, Coroutine, Iterator
 from typing import Any
 
@@ -16,6 +15,7 @@ import pytest
 import covey
 from covey.blocking.loop import Loop
 from tests.blocking.test_blocking import run
+from tests.waiting import blocking_until
 
 
 @pytest.fixture
@@ -97,10 +97,7 @@ def test_the_helper_turns_a_loop_that_nobody_waits_in(loop: Loop) -> None:
     loop.run(_after(0, None))
     with loop:
         loop.call_later(0.02, done.clear)
-    deadline = time.monotonic() + 60
-    while done.is_set() and time.monotonic() < deadline:
-        time.sleep(0.01)
-    assert not done.is_set()
+    blocking_until(lambda: not done.is_set())
 
 
 async def test_a_thread_with_a_running_loop_can_wait_too(loop: Loop) -> None:
