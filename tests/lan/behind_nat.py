@@ -2,11 +2,21 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from tests.conftest import LanFactory
 
 from .host import Host
 
-__all__ = ["isolated_clients", "no_connections", "only_port", "two_sites"]
+__all__ = [
+    "drop_unsolicited",
+    "forget_connections",
+    "isolated_clients",
+    "move_behind_nat",
+    "no_connections",
+    "only_port",
+    "two_sites",
+]
 
 _NAT = """
 table ip nat {{
@@ -33,16 +43,39 @@ table ip wall {{
 """
 
 
-def two_sites(lan: LanFactory) -> tuple[Host, Host, Host]:
-    """Return a public server, and a host in each of two sites behind a NAT. Both sites use the same addresses."""
-    server, *others = lan(["server", "gate1", "gate2", "laptop", "robot"]).hosts
-    for gate, host, network in zip(others[:2], others[2:], ("br1", "br2"), strict=True):
+def two_sites(lan: LanFactory, server: str = "server", others: Sequence[str] = ()) -> tuple[Host, Host, Host]:
+    """Return a public server, and a host in each of two sites behind a NAT. Both sites use the same addresses.
+
+    The routers are called `gate1` and `gate2`; `others` names further public hosts.
+    """
+    hosts = lan([server, "gate1", "gate2", "laptop", "robot", *others]).hosts
+    for gate, host, network in zip(hosts[1:3], hosts[3:5], ("br1", "br2"), strict=True):
         gate.add_interface("inner", "192.168.1.1/24", network=network)
         gate.shell(f"echo 1 > /proc/sys/net/ipv4/ip_forward; printf '{_NAT.format('eth0')}' | nft -f -")
         host.remove_interface("eth0")
         host.add_interface("eth0", "192.168.1.2/24", network=network)
         host.shell("ip route replace default via 192.168.1.1")
-    return server, others[2], others[3]
+    return hosts[0], hosts[3], hosts[4]
+
+
+def move_behind_nat(host: Host, number: int) -> None:
+    """Give a host of `two_sites` another address in its site."""
+    host.change_address(f"192.168.1.{number}/24")
+    host.shell("ip route replace default via 192.168.1.1")
+
+
+def drop_unsolicited(gate: Host) -> None:
+    """Let a router drop all packets of connections that it does not know, so that neither end sees a reset."""
+    gate.shell(
+        "echo 0 > /proc/sys/net/netfilter/nf_conntrack_tcp_loose\n"
+        "nft add rule ip wall pass ct state invalid drop\n"
+        "nft 'table ip quiet { chain own { type filter hook input priority 0; iifname eth0 drop; }; }'"
+    )
+
+
+def forget_connections(gate: Host) -> None:
+    """Let a router forget its connections; Linux does so when the masquerading address is removed."""
+    gate.change_address(str(gate.network_address))
 
 
 def isolated_clients(lan: LanFactory) -> tuple[Host, Host, Host]:

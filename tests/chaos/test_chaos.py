@@ -1,0 +1,19 @@
+"""The short chaos run: each kind of fault once, and no violation."""
+
+from __future__ import annotations
+
+import pytest
+
+from .mesh import Chaos
+
+pytestmark = pytest.mark.lan
+
+
+@pytest.mark.timeout(400)
+async def test_the_mesh_keeps_its_promises_and_recovers_from_every_kind_of_fault(lan, tmp_path):
+    chaos = Chaos(lan, tmp_path, seed=3, durations=(0.2, 1), say=print)
+    await chaos.start()
+    for kinds in (("kill", "stop", "cut"), ("move", "readdress"), ("forget", "kill")):
+        await chaos.inject(kinds)
+        await chaos.recover()
+    assert await chaos.finish() == [], chaos.logs
