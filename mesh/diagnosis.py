@@ -17,7 +17,6 @@ from covey.unexpected import contained
 if TYPE_CHECKING:
     from covey.discovery.beacon.udp import Datagram
     from covey.discovery.sighting import Place
-    from covey.discovery.strangers import Register
 
     from .trust_mode import Trust
 
@@ -32,6 +31,8 @@ _MOST_TOLD = 256
 """Explanations that are logged and remembered, as members may announce any number of nodes."""
 _LATEST = 256
 """Datagrams that are kept to be examined."""
+_TOGETHER = 2.5
+"""Seconds before the newest of them in which a node must have been heard to count; earlier ones have ended."""
 
 
 class Diagnosis:
@@ -64,8 +65,7 @@ class Diagnosis:
         self._unreached = unreached
         self._seen_at: dict[str, float] = {}
         """Since when nodes are not reached, by endpoint."""
-        self._foreign_datagrams: deque[tuple[Datagram, Place]] | None = None
-        self._heard: Register | None = None
+        self._foreign_datagrams: deque[tuple[float, Datagram, Place]] | None = None
         self._told: set[str] = set()
         self._timers: list[asyncio.TimerHandle] = []
         self._start()
@@ -93,7 +93,7 @@ class Diagnosis:
     def overheard(self, datagram: Datagram, place: Place) -> None:
         """Handle a datagram that reached the discovery port."""
         if self._foreign_datagrams is not None and not self._has_peers():
-            self._foreign_datagrams.append((datagram, place))
+            self._foreign_datagrams.append((asyncio.get_running_loop().time(), datagram, place))
 
     def explain(self) -> str:
         """Return one line that says why there are no peers and what to do; empty if there are some, or for unknown."""
@@ -157,7 +157,7 @@ class Diagnosis:
         return f"{refused[0]} refuses this node: it does not know this node's key, or the key was revoked"
 
     def _strangers(self) -> str:
-        if not self._foreign_datagrams and self._heard is None:
+        if not self._foreign_datagrams:
             return ""
         from covey.discovery.strangers import (  # loading this takes as long as starting a node
             Register,
@@ -165,12 +165,13 @@ class Diagnosis:
         )
 
         trust = self._trust
-        if self._heard is None:
-            self._heard = Register(trust.beacons() if trust is not None else None)
-        while self._foreign_datagrams:
-            self._heard.take(*self._foreign_datagrams.popleft())
+        heard = Register(trust.beacons() if trust is not None else None)
+        newest = self._foreign_datagrams[-1][0]
+        for at, datagram, place in self._foreign_datagrams:
+            if at > newest - _TOGETHER:
+                heard.take(datagram, place)
         has_keys = trust is not None and trust.has_lasting_keys
-        found = foreign_nodes(self._heard.nodes, self._mesh, is_open=trust is None, has_keys=has_keys)
+        found = foreign_nodes(heard.nodes, self._mesh, is_open=trust is None, has_keys=has_keys)
         return "; ".join(f"{text}; {remedy}" for text, remedy in found)
 
 
