@@ -67,7 +67,10 @@ class Referrals:
         uuid, place = sighting.uuid, _place(sighting.endpoint)
         if place is None or not announces(uuid):
             return False
-        if self._announcer.knows(uuid, now) or uuid in self._asked or uuid in self._waiting:
+        if self._announcer.knows(uuid, now) or uuid in self._waiting:
+            return True
+        if uuid in self._asked:  # It may have a new address, or a hub may know it by now.
+            self._plan_check(sighting, place, now)
             return True
         turn = self._phase * max(0, self._announcer.met - _AT_ONCE) / _QUESTIONS[0]
         referral = _Referral(sighting, place, now + turn)
@@ -89,10 +92,15 @@ class Referrals:
             del self._unchecked[referral.sighting.uuid]
         return [(one.sighting, one.place) for one in due if not self._announcer.knows(one.sighting.uuid, now)]
 
-    def accepts_connections(self, uuid: UUID) -> None:
+    def accepts_connections(self, sighting: Sighting) -> None:
         """Record that the TCP port of a node which is being asked is open."""
-        if uuid in self._asked:
-            self._asked[uuid].accepts_connections = True
+        if (referral := self._asked.get(sighting.uuid)) is not None:
+            referral.sighting, referral.accepts_connections = sighting, True
+
+    def _plan_check(self, sighting: Sighting, place: Place, now: float) -> None:
+        if sighting.uuid not in self._unchecked:
+            due = now + _PROMPT + self._announcer.promptness.delay(now)
+            self._unchecked[sighting.uuid] = _Referral(sighting, place, due)
 
     def handle_timeout(self, now: float) -> list[Sighting]:
         """Ask the nodes that are due; return the reports of those that we must connect to."""
@@ -136,8 +144,7 @@ class Referrals:
         if not self._announcer.beacon_heard(sighting.uuid, referral.place, now, sighting.public_key):
             return False
         if not referral.was_asked:
-            check_at = now + _PROMPT + self._announcer.promptness.delay(now)
-            self._unchecked[sighting.uuid] = _Referral(sighting, referral.place, check_at)
+            self._plan_check(sighting, referral.place, now)
         referral.due, referral.was_asked = now + _PATIENCE, True
         self._asked[sighting.uuid] = referral
         return True

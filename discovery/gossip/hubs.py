@@ -46,6 +46,8 @@ PROCESS = "X-covey-hub"
 """Connection property that identifies a hub's process, so that a client detects duplicates and itself."""
 RELAY = "X-covey-relay"
 """Connection property of hubs that join members which cannot reach each other. Its value is the hub's nonce."""
+ECHO, MAX_ECHO = b"CVE\x01", 8192
+"""A hub sends a frame with this prefix back, once for each connection, so that a client can test full-size packets."""
 _PING, _PONG = encode(ControlMessage.PING), encode(ControlMessage.PONG)
 _CONNECTING: dict[str, Any] = {
     "immediate": True,
@@ -244,7 +246,7 @@ class HubConnections:
                     links[address] = self._connect(address, choice)
             if choice.connected:
                 backoff.reset()
-                visit_at = min(visit_at, now + visit_pause)
+            visit_at = min(visit_at, now + visit_pause) if choice.connected else inf
             if now >= visit_at:
                 self._connect(random.choice(tuple(choice.found)), choice, is_visit=True)
                 visit_at, visit_pause = inf, min(2 * visit_pause, _LAST_VISIT)
@@ -259,6 +261,8 @@ class HubConnections:
         self._made += 1
         link = _Link(self._made, address, is_visit=is_visit)
         link.task = self._tasks.create_task(self._talk(link, choice), name=f"gossip with {address[1][0]}")
+        # The address is connected again only after this task is done.
+        link.task.add_done_callback(lambda task: self._stir() if task.cancelled() else None)
         return link
 
     async def _talk(self, link: _Link, choice: HubChoice) -> None:
@@ -370,7 +374,10 @@ class HubConnections:
         """Whether a connection leads to this node itself, or to a hub that is connected already."""
         if not process:
             return link.is_visit  # without a process id, it may be a hub that is connected already
-        known = {other.process for other in self._links.values() if other is not link}
+        others = (one for one in self._links.values() if one is not link)
+        known = {
+            one.process for one in others if link.is_visit or not one.is_visit
+        }  # A visit is about to end.
         return process == self._process or process in known
 
     def _stir(self) -> None:

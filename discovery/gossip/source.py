@@ -31,7 +31,7 @@ from ..record import Discard
 from ..relay.wire import MAGIC as RELAYED
 from ..sighting import Sighting
 from .core import GossipCore
-from .hubs import CONNECTION_OPTIONS, PROCESS, RELAY, HubConnections, HubTimings
+from .hubs import CONNECTION_OPTIONS, ECHO, MAX_ECHO, PROCESS, RELAY, HubConnections, HubTimings
 from .wire import GossipCodec, OpenTuples
 
 if TYPE_CHECKING:
@@ -118,6 +118,7 @@ class GossipSource:
             self._core, self._process, self._announce, self._settle, relays, timings, self._handle_synced
         )
         self._callers: dict[str, SocketAddress] = {}
+        self._echoed: BoundedTable[bytes, None] = BoundedTable(_TUPLES)
         self._stack = AsyncExitStack()
         self._task: asyncio.Task[None] | None = None
         self._timer: asyncio.TimerHandle | None = None
@@ -268,10 +269,17 @@ class GossipSource:
             async for client, *frames in self._router:
                 if self._relay is not None and frames[0].startswith(RELAYED):
                     self._handle_request(client, frames[0])
+                elif frames[0].startswith(ECHO):
+                    self._echo(client, frames[0])
                 elif len(frames) == 1:
                     with self._contained:
                         self._core.client_message(client, frames[0], self._now())
                         self._settle()
+
+    def _echo(self, client: bytes, frame: bytes) -> None:
+        if client not in self._echoed and len(frame) <= MAX_ECHO:
+            self._echoed[client] = None
+            self._send(client, frame)
 
     def _handle_request(self, client: bytes, data: bytes) -> None:
         assert self._router is not None

@@ -148,8 +148,8 @@ class FoundNodes(AnnouncementListener):
         with contained("nodes that others told of"):
             silent = referrals.handle_timeout(now)
             for sighting, place in referrals.to_check(now):
-                self._silent[sighting.uuid] = sighting
-                self._port_checks.check(sighting.uuid, place, place.port)
+                if self._silent.setdefault(sighting.uuid, sighting) is sighting:
+                    self._port_checks.check(sighting.uuid, place, place.port)
         for sighting in silent:
             with contained("a node that others told of"):
                 self.links.sighted(sighting)
@@ -163,7 +163,7 @@ class FoundNodes(AnnouncementListener):
         if sighting is None or uuid in links.table.records or self._referrals is None:
             return
         if failure is None:
-            self._referrals.accepts_connections(uuid)
+            self._referrals.accepts_connections(sighting)
         elif links.relays is None or not links.relays.hubs:
             if isinstance(failure, ConnectionRefusedError):
                 links.arrivals.settle(uuid)

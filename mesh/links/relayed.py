@@ -273,7 +273,7 @@ class RelayedWays:
         if (client := self._client()) is None:
             return False
         try:
-            sock, _ = await client.call(uuid, Target.MAILBOX)
+            sock, _ = await client.call(uuid, Target.MAILBOX, self._hubs_among_peers())
         except OSError as error:
             return isinstance(error, ConnectionAbortedError)
         sock.close()

@@ -62,3 +62,19 @@ async def test_the_doctor_says_how_a_seed_sees_this_host(lan):
     command = [sys.executable, "-m", "covey", "doctor", "--wait", "3", "--seed", server.address]
     found = await laptop.run(command, check=False, timeout=60)
     assert "there is a NAT between" in found.output, found
+
+
+@pytest.mark.parametrize("direction", [None, "sent", "received"])
+async def test_the_doctor_finds_a_path_to_the_seed_that_drops_full_size_packets(lan, direction):
+    server, laptop, _ = two_sites(lan)
+    seed = await server.start(
+        [sys.executable, "-m", "covey", "agent", "--json", "--gossip-bind", "tcp://*:5670"]
+    )
+    await seed.readline()
+    if direction:
+        server.drop(100, match="ip length gt 1300", direction=direction)
+    script = (
+        "import asyncio, sys, covey.tools.doctor.servers as s; print(asyncio.run(s.check_hubs(sys.argv[1:])))"
+    )
+    found = await laptop.run([sys.executable, "-c", script, server.address], timeout=60)
+    assert ("full-size packets vanish" if direction else "pass to and from") in found.output, found

@@ -102,10 +102,11 @@ async def _look_from_inside(
     from covey.endpoint import parse_tcp
     from covey.mesh.trust.key_checks import exclusion_text
     from covey.tools.doctor.facts import fault, note, ok, warning
-    from covey.tools.nodes import open_node, unreached_lines
+    from covey.tools.nodes import open_node, unreached_lines, wait_for_announced
 
     async with open_node(options, explains_itself=True) as node:
         await asyncio.sleep(wait)
+        await wait_for_announced(node)
         seen, unreached = node.seen_at, unreached_lines(node)
         exclusion = exclusion_text(node.public_key, node.statistics().members_heard, node.peers())
     findings = list(ours.membership)

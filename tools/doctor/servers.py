@@ -8,10 +8,13 @@ from collections.abc import Sequence
 from urllib.parse import urlsplit
 
 from covey.discovery.etcd.gateway import EtcdStore
+from covey.discovery.gossip.hubs import ECHO, MAX_ECHO, PROCESS
+from covey.discovery.gossip.wire import ControlMessage, encode
 from covey.discovery.seeds import seed_endpoint
-from covey.endpoint import parse_tcp
+from covey.endpoint import TcpAddress, parse_tcp
 from covey.errors import AuthenticationFailed, CoveyError, OptionError, PeerRefused, ResourceError
 from covey.messaging import Dealer
+from covey.messaging.events import HandshakeSucceeded
 
 from .facts import Finding, fault, ok
 from .probe_host import look_up
@@ -19,16 +22,33 @@ from .protocol import PATIENCE, try_tcp
 
 
 async def check_hubs(places: Sequence[str]) -> list[Finding]:
-    """Connect to each seed and gossip hub; return a finding for each.
+    """Connect to each seed and gossip hub; return the findings.
 
     Raises:
         EndpointError: an address is invalid.
     """
-    return list(await asyncio.gather(*(_check_hub(seed_endpoint(place)) for place in places)))
+    found = await asyncio.gather(*(_check_hub(seed_endpoint(place)) for place in places))
+    return [finding for findings in found for finding in findings]
 
 
-async def _check_hub(endpoint: str) -> Finding:
+async def _check_hub(endpoint: str) -> list[Finding]:
     address = parse_tcp(endpoint, for_bind=False)
+    if (failure := await _check_port(address)) is not None:
+        return [failure]
+    async with Dealer(linger=0) as dealer:
+        events = dealer.events()
+        await dealer.connect(endpoint)
+        try:
+            async with asyncio.timeout(PATIENCE):
+                hub = await anext(one.peer async for one in events if isinstance(one, HandshakeSucceeded))
+        except TimeoutError:
+            remedy = "another program uses that port, or the seed is stopped"
+            return [fault("seed", f"the program at {address} does not answer as a seed", remedy)]
+    findings = [ok("seed", f"the seed or hub at {address} answers")]
+    return [*findings, *await _check_packet_size(endpoint, address)] if PROCESS in hub.metadata else findings
+
+
+async def _check_port(address: TcpAddress) -> Finding | None:
     if not await look_up(address.host):
         text = f"the seed or hub {address.host} is neither an address nor a name that resolves"
         return fault("seed", text, "check the name, /etc/hosts and the resolver; try its address")
@@ -39,15 +59,40 @@ async def _check_hub(endpoint: str) -> Finding:
     if outcome != "connected":
         remedy = f"covey doctor {address.host}; a firewall may drop TCP port {address.port}"
         return fault("seed", f"the seed or hub at {address} is {outcome}", remedy)
+    return None
+
+
+async def _check_packet_size(endpoint: str, address: TcpAddress) -> list[Finding]:
+    """Test whether full-size packets pass. Handshakes are small, so they succeed on a path that drops large ones."""
+    large = ECHO.ljust(MAX_ECHO, b"\0")
+    reply = await _exchange(endpoint, large)
+    if reply is None and await _exchange(endpoint, encode(ControlMessage.PING)) is None:
+        return []  # Small packets are lost, too, so their size is not the cause.
+    reply = reply or await _exchange(endpoint, large)
+    if reply is not None:  # An older hub replies with a short frame.
+        way = "to and from" if reply == large else "to"
+        return [ok("mtu", f"full-size packets pass {way} the seed at {address}")]
+    text = (
+        f"full-size packets vanish between this host and the seed at {address}, while small ones pass: members are "
+        "found, but larger messages stall"
+    )
+    remedy = (
+        "let ICMP pass (destination unreachable), clamp the TCP MSS at the router or tunnel, or lower the MTU here: "
+        "ip link set DEV mtu 1280"
+    )
+    return [fault("mtu", text, remedy)]
+
+
+async def _exchange(endpoint: str, frame: bytes) -> bytes | None:
+    """Send a frame to a hub on a new connection; return its reply, or None if there is none in time."""
     async with Dealer(linger=0) as dealer:
         await dealer.connect(endpoint)
         try:
             async with asyncio.timeout(PATIENCE):
-                await dealer.wait_connected()
+                await dealer.send(frame)
+                return bytes(await dealer.recv())
         except TimeoutError:
-            remedy = "another program uses that port, or the seed is stopped"
-            return fault("seed", f"the program at {address} does not answer as a seed", remedy)
-    return ok("seed", f"the seed or hub at {address} answers")
+            return None
 
 
 _USER = "COVEY_ETCD_USER and COVEY_ETCD_PASSWORD"

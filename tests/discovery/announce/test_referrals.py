@@ -192,6 +192,6 @@ def test_a_node_that_answered_before_is_connected_to_if_only_tcp_passes_now() ->
     assert a.take(b.record)
     a.pass_time(0.3)
     assert a.checks == [b.speaker.uuid]
-    a.referrals.accepts_connections(b.speaker.uuid)
+    a.referrals.accepts_connections(b.record)
     a.pass_time(3.0)
     assert [uuid for _, uuid in a.connects] == [b.speaker.uuid]
