@@ -24,6 +24,7 @@ import sys
 import threading
 from collections import deque
 from collections.abc import Callable
+from contextlib import suppress
 from functools import wraps
 from itertools import repeat
 from typing import TYPE_CHECKING, Any, TypeVar, cast
@@ -60,6 +61,7 @@ _BATCH_BYTES = 256 * 1024  # roughly the bytes that are encoded at a time
 _SEALED_BATCH_BYTES = 512 * 1024  # likewise when sealed: each flush ends with a partial record
 _BATCH_MESSAGES = 2048
 _FIRST_BATCH = 64
+_MAX_SEND_BUFFER = 4 << 20
 _IOV_MAX = 512
 _LARGE = 16 * 1024  # message size above which several reads are decoded together
 _MIN_REPLY_SIZE = 4  # size of the headers of two short frames
@@ -192,6 +194,27 @@ class StreamLink:
     def is_unheard(self) -> bool:
         """Whether the remote host has stopped acknowledging our data."""
         return is_unheard(self._sock)
+
+    @property
+    def unacknowledged(self) -> int:
+        """Bytes in the kernel that the remote host has not acknowledged; 0 if the system does not count them."""
+        return unacknowledged(self._sock) if COUNTS_UNACKNOWLEDGED and not self._closed else 0
+
+    @property
+    def messages_in_flight(self) -> list[Message]:
+        """The messages that `in_flight` counts."""
+        return self._batch
+
+    def enlarge_send_buffer(self) -> None:
+        """Let the kernel accept as much as the system allows, so that the last frames get out before closing."""
+        with suppress(OSError), socket.socket() as probe:
+            # An automatically tuned buffer may already be larger than any that can be requested.
+            probe.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, _MAX_SEND_BUFFER)
+            option = socket.SOL_SOCKET, socket.SO_SNDBUF
+            if probe.getsockopt(*option) > self._sock.getsockopt(*option):
+                self._sock.setsockopt(*option, _MAX_SEND_BUFFER)
+        if self._unsent and not self._closed:
+            self._on_writable()
 
     @property
     def is_receiving(self) -> bool:

@@ -6,7 +6,6 @@ import asyncio
 import time
 from collections.abc import Callable
 from typing import Any, TypeVar
-from uuid import UUID
 
 from msgspec.structs import replace
 
@@ -14,7 +13,6 @@ from covey.unexpected import note
 
 from .message import Messages, TopicMessage
 from .subscription import MESSAGES_LIMIT, Subscription
-from .wire import LARGE
 
 T = TypeVar("T")
 _SLOW = 0.002
@@ -29,20 +27,24 @@ class LatestSubscription(Subscription[T]):
     """Keeps one message for each topic until the application takes it.
 
     Args:
-        patience: seconds after which a message is returned even if newer ones still arrive.
-
-    Attributes:
-        is_receiving: returns whether a part of a message from a peer has arrived.
+        is_replacement_due: returns whether a newer message of the same topic may be on its way.
+        max_wait: seconds after which a message is returned even if newer ones keep arriving.
     """
 
     latest = True
 
-    def __init__(self, *args: Any, patience: float = 0.5, **options: Any) -> None:
+    def __init__(
+        self,
+        *args: Any,
+        is_replacement_due: Callable[[TopicMessage[Any]], bool] = lambda _message: False,
+        max_wait: float = 0.5,
+        **options: Any,
+    ) -> None:
         super().__init__(*args, **options)
-        self._max_wait = patience
+        self._is_replacement_due = is_replacement_due
+        self._max_wait = max_wait
         self._newest: dict[str, TopicMessage[T]] = {}
         """By topic; the topic that has waited longest comes first."""
-        self.is_receiving: Callable[[UUID], bool] = lambda _uuid: False
         self._arrived = 0
         self._called_at = 0.0
         self._returned_at = time.monotonic()
@@ -65,15 +67,18 @@ class LatestSubscription(Subscription[T]):
 
     def _replace(self, messages: Messages) -> None:
         self._arrived += len(messages)
-        newest = self._newest
+        newest, last = self._newest, {}
         for message in messages:
+            last[message.topic] = message
             former = newest.get(message.topic)
             if former is not None:
                 self.skipped += 1
-                older, message = sorted((former, message), key=_age)
+                older, message = (message, former) if _is_stale(message, former) else (former, message)
                 if older.missed:
                     message = replace(message, missed=message.missed + older.missed)
             newest[message.topic] = message
+        for message in last.values():
+            self.ledger.note_conflated(message)
         while len(newest) > MESSAGES_LIMIT:
             del newest[next(iter(newest))]
             self.dropped += 1
@@ -107,11 +112,9 @@ class LatestSubscription(Subscription[T]):
                 break
 
     def _may_be_replaced(self) -> bool:
-        """Whether the next message is large and another one is arriving from its sender, which takes many reads."""
+        """Return whether the next message predates this call, and a newer one may be on its way."""
         first = next(iter(self._newest.values()), None)
-        if first is None or len(first.data) < LARGE or first.sent >= self._called_at:
-            return False
-        return self.is_receiving(first.sender.uuid)
+        return first is not None and first.sent < self._called_at and self._is_replacement_due(first)
 
     def take_all(self) -> list[TopicMessage[T]]:
         """Return the waiting messages."""
@@ -124,5 +127,7 @@ class LatestSubscription(Subscription[T]):
         super()._clear()
 
 
-def _age(message: TopicMessage[Any]) -> float:
-    return message.sent
+def _is_stale(message: TopicMessage[Any], waiting: TopicMessage[Any]) -> bool:
+    """Return whether a message is older than the one of its topic that is already waiting."""
+    undoes_last_words = message.keep and message.kept and not (message.stored or waiting.keep)
+    return message.sent < waiting.sent and not undoes_last_words

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
 from uuid import UUID
@@ -111,6 +111,35 @@ class Topics:
         """Wait until every subscriber of a topic can take another message."""
         await self.publisher.wait_for_room(topic)
 
+    async def flush(self, timeout: float | None) -> None:
+        """Implement `Node.flush`."""
+        if not self.publisher.table.published:
+            return
+        try:
+            async with asyncio.timeout(timeout):
+                await self._host.wait_for_discovery()
+                await self.publisher.flush(lambda: self._count_unconnected() > 0)
+        except TimeoutError:
+            unconnected = self._count_unconnected()
+            reason = (
+                f"{unconnected} of them are not connected"
+                if unconnected > 0
+                else "they or the network are too slow"
+            )
+            raise TimeoutError(
+                f"not all subscribers have the messages after {timeout:g} s: {reason}"
+            ) from None
+
+    async def drain(self) -> None:
+        """Before leaving, wait until subscribers have the `wait=True` messages, for as long as they make progress."""
+
+        def is_reconnecting() -> bool:
+            away = {one.node for one in self.publisher.table.away.values() if one.got_reliable}
+            away -= {one.node for one in self.publisher.table.subscribers.values() if one.patterns}
+            return bool(away) and any(uuid.bytes in away for uuid in self._host.subscribing_peers())
+
+        await self.publisher.drain(is_reconnecting)
+
     def forget(self, topic: str) -> None:
         """Delete the kept values and the last words of a topic."""
         self.start_publishing()
@@ -156,11 +185,14 @@ class Topics:
 
     def lacks_subscribers(self) -> bool:
         """Return whether a peer announces subscriptions but has not connected yet."""
-        table = self.publisher.table
-        subscribed = [one.node for one in table.subscribers.values() if one.patterns]
-        known = {*subscribed, *(one.node for one in table.away.values())}
+        return self._count_unconnected(one.node for one in self.publisher.table.away.values()) > 0
+
+    def _count_unconnected(self, excused: Iterable[bytes] = ()) -> int:
+        """Return the number of peers that announce subscriptions but have none at this node."""
+        subscribed = [one.node for one in self.publisher.table.subscribers.values() if one.patterns]
+        known = {*subscribed, *excused}
         anonymous = self.publisher.listeners() - len(subscribed)
-        return sum(uuid.bytes not in known for uuid in self._host.subscribing_peers()) > anonymous
+        return sum(uuid.bytes not in known for uuid in self._host.subscribing_peers()) - anonymous
 
     # -- subscribing
 
@@ -177,9 +209,16 @@ class Topics:
             for keeper in self.publisher.stored.keepers if own else ():
                 self._tasks.create_task(keeper.deliver_to(subscription), name="stored values")
 
-        return (LatestSubscription if latest else Subscription)(
-            pattern, start, self._close, own=own, kind=kind
-        )
+        subscription: Subscription[Any]
+        if latest:
+            is_due = self._reader.is_replacement_due
+            subscription = LatestSubscription(
+                pattern, start, self._close, own=own, kind=kind, is_replacement_due=is_due
+            )
+        else:
+            subscription = Subscription(pattern, start, self._close, own=own, kind=kind)
+        self._reader.check_limits(subscription)
+        return subscription
 
     def _open(self, subscription: Subscription[Any]) -> None:
         self._reader.open(subscription)

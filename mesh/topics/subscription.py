@@ -3,22 +3,23 @@
 from __future__ import annotations
 
 import asyncio
+import inspect
 import logging
 import time
 from collections import deque
 from collections.abc import Callable
-from itertools import chain, count
-from math import inf
+from itertools import count
 from types import TracebackType
 from typing import Any, Generic, Self
 from uuid import UUID
 
 import msgspec
 
-from covey.errors import InvalidValue
+from covey.errors import InvalidValue, StateError
 from covey.messaging.waiting import ResumingQueue
 from covey.unexpected import note
 
+from .ledger import Ledger
 from .losses import Losses
 from .message import Messages, T, TopicMessage, size_of
 from .pattern import TopicPattern
@@ -27,19 +28,16 @@ from .wire import WANTS_HISTORY, WANTS_KEPT
 
 _log = logging.getLogger(__name__)
 MESSAGES_LIMIT = 100_000
-"""Messages that one subscription queues; beyond that, the oldest are dropped and counted."""
+_MAX_QUEUED_BYTES = 256 << 20
+"""What one subscription queues. Beyond that, the oldest messages are dropped and counted."""
 _HIGH_WATER_MARK = MESSAGES_LIMIT // 4
-"""Queued messages from which on publishers that can wait must."""
-_MAX_RELIABLE_MESSAGES = 20 * MESSAGES_LIMIT
-"""The limit for messages of such a publisher: one read may bring a million before it notices."""
+"""Queue length above which publishers that can wait are asked to."""
+_MAX_RESERVED_MESSAGES = 20 * MESSAGES_LIMIT
+"""`wait=True` messages beyond the queue's limit. A million may be in flight before their publisher pauses."""
 _TURN = 0.01
-"""Seconds for which messages are returned without waiting before other tasks get their turn."""
+"""Seconds for which queued messages are returned before other tasks get to run."""
 _WAKE_RETRY_DELAY = 0.1
 """Seconds after which waiting tasks are woken if an error prevented it."""
-SAME_TIME = 0.1
-"""Seconds by which the times of one message may differ between two of its receivers."""
-_MAX_QUEUED_BYTES = 256 << 20
-"""Octets of data that one subscription queues."""
 _numbers = count(1)
 
 
@@ -72,7 +70,7 @@ class Subscription(Generic[T]):
     latest = False
 
     def __dir__(self) -> list[str]:  # for tab completion: only what users call
-        offered = {"aclose", "dropped", "missed", "next_many", "pattern", "rejected", "skipped"}
+        offered = {"aclose", "dropped", "missed", "next_many", "on_message", "pattern", "rejected", "skipped"}
         return [name for name in super().__dir__() if name.startswith("_") or name in offered]
 
     def __init__(
@@ -99,8 +97,11 @@ class Subscription(Generic[T]):
         self._opened = opened
         self._closed = closed
         self._is_open = self._ended = False
-        self._batches: deque[tuple[Messages, int]] = deque()
-        """Messages that arrived together, each with the octets of their data."""
+        self._batches: deque[tuple[Messages, int, bool]] = deque()
+        """Messages that arrived together, the size of their data, and whether they were sent with `wait=True`."""
+        self._reserved: deque[tuple[Messages, int]] = deque()
+        """`wait=True` messages that were moved out of the full queue instead of being dropped. They are read first."""
+        self._reserved_count = self._reserved_bytes = 0
         self._waiting = self._bytes = 0
         """Number of queued messages, and octets of their data."""
         self.drain_callbacks: list[Callable[[], None]] = []
@@ -111,8 +112,8 @@ class Subscription(Generic[T]):
         """Whether a task waits and nothing is queued, so that the next messages need not pass the queue."""
         self._turn_at = 0.0
         """Time at which other tasks should get their turn."""
-        self._stored: dict[tuple[object, ...], tuple[float, int]] = {}
-        """Messages from keepers, each with its time of publication by both clocks."""
+        self.ledger = Ledger()
+        self._callback_task: asyncio.Task[None] | None = None
         self._lost_before_new, self._lost_before_queued = Losses(), Losses()
         """What was lost on the way here, and what gave way in the queue."""
         self._readers = ResumingQueue()
@@ -157,11 +158,11 @@ class Subscription(Generic[T]):
 
     def _queue(self, messages: Messages, octets: int, *, waits: bool) -> None:
         waiting = self._waiting + len(messages)
-        self._batches.append((messages, octets))
+        self._batches.append((messages, octets, waits))
         self._waiting = waiting
         self._bytes += octets
         if self._bytes > _MAX_QUEUED_BYTES or waiting > MESSAGES_LIMIT:
-            self._make_room(_MAX_RELIABLE_MESSAGES if waits else MESSAGES_LIMIT)
+            self._make_room()
 
     def _wake_later(self, error: Exception) -> None:
         """Try again soon to wake waiting tasks."""
@@ -173,14 +174,21 @@ class Subscription(Generic[T]):
         if self._waiting or self._taken:
             self._readers.wake_all()
 
-    def _make_room(self, most: int) -> None:
-        """Drop the oldest messages until at most `most` wait, and their octets are within the limit."""
-        while True:
-            messages, octets = self._batches[0]
-            for_bytes = (self._bytes - _MAX_QUEUED_BYTES) * len(messages) // max(1, octets)
-            count = min(len(messages), max(self._waiting - most, for_bytes))
+    def _make_room(self) -> None:
+        """Drop or reserve the oldest messages until the queue is within its limits."""
+        while self._batches:
+            messages, size, waits = self._batches[0]
+            excess_bytes = self._bytes - self._reserved_bytes - _MAX_QUEUED_BYTES
+            excess = self._waiting - self._reserved_count - MESSAGES_LIMIT
+            count = min(len(messages), max(excess, excess_bytes * len(messages) // max(1, size)))
             if count <= 0:
                 return
+            if waits:
+                self._reserved.append((self._report_dropped(messages), size))
+                self._reserved_count += len(messages)
+                self._reserved_bytes += size
+                self._batches.popleft()
+                continue
             gone, rest = messages[:count], messages[count:]
             freed = size_of(gone)
             self._lost_before_queued.add_all(gone)
@@ -188,17 +196,29 @@ class Subscription(Generic[T]):
             self._waiting -= count
             self._bytes -= freed
             if rest:
-                self._batches[0] = rest, octets - freed
+                self._batches[0] = rest, size - freed, False
             else:
                 self._batches.popleft()
 
-    def put_stored(self, message: TopicMessage[Any]) -> None:
-        """Queue a keeper's message, unless another keeper sent the same one, or a newer one of the topic."""
-        key = (message.topic, message.publisher.uuid, message.published) if self.since else (message.topic,)
-        sent, published = self._stored.get(key, (-inf, -1))
-        if message.sent > sent + SAME_TIME and message.published != published:
-            self._stored[key] = message.sent, message.published
-            self.put(message)
+    def _report_dropped(self, messages: Messages) -> Messages:
+        return self._lost_before_queued.report(messages) if self._lost_before_queued else messages
+
+    def put_replayed(
+        self, messages: list[TopicMessage[Any]], position: int, *, ignore_position: bool, waits: bool
+    ) -> None:
+        """Queue those messages of a catch-up that the ledger admits; see `Ledger.admit_replayed`."""
+        replay = self.ledger.admit_replayed(messages, position, ignore_position=ignore_position)
+        self.missed += replay.superseded
+        if replay.was_overtaken:
+            # The gap precedes a message that the application already has, so the next one must not report it.
+            self._lost_before_new.pop((messages[0].topic, messages[0].sender.uuid), None)
+        if replay.fresh:
+            self.put_many(replay.fresh, waits=waits)
+
+    def put_stored(self, message: TopicMessage[Any], position: float = -1) -> None:
+        """Queue a keeper's message if the ledger admits it; see `Ledger.admit_stored`."""
+        if self.ledger.admit_history(message) if self.since else self.ledger.admit_stored(message, position):
+            self.put_many([message], waits=True)
 
     def lose(self, count: int, topic: str = "", publisher: UUID | None = None) -> None:
         """Count messages that were lost, of any topic or publisher if these are unknown."""
@@ -251,6 +271,43 @@ class Subscription(Generic[T]):
             found += self._read_batch()
         return found
 
+    def on_message(self, callback: Callable[[TopicMessage[T]], object]) -> Self:
+        """Call a function with each message, in order, until the subscription is closed. Returns the subscription.
+
+        ::
+
+            async with node.subscribe("temp/").on_message(window.show_reading):
+                await window.closed.wait()
+
+        The function runs in the event loop and may be async. If it raises, the error is logged and delivery goes on.
+
+        Raises:
+            TypeError: `callback` is not callable.
+            StateError: the subscription already has a callback.
+        """
+        if not callable(callback):
+            raise TypeError(
+                f"callback must be a function that takes a message, not {type(callback).__name__}"
+            )
+        if self._callback_task is not None:
+            raise StateError("this subscription already has a callback; subscribe again for another one")
+        loop = asyncio.get_running_loop()
+        self._open()
+        self._callback_task = loop.create_task(
+            self._dispatch(callback), name=f"callback for {self.pattern!r}"
+        )
+        return self
+
+    async def _dispatch(self, callback: Callable[[TopicMessage[T]], object]) -> None:
+        async for message in self:
+            try:
+                if inspect.isawaitable(result := callback(message)):
+                    await result
+            except Exception:
+                _log.exception(
+                    "the callback for %r failed on a message of topic %r", self.pattern, message.topic
+                )
+
     async def _take(self) -> list[TopicMessage[T]]:
         """Return the next messages that arrived together, in reverse order."""
         while not self._taken:  # or another reader took some meanwhile
@@ -274,9 +331,9 @@ class Subscription(Generic[T]):
 
     def _read_batch(self) -> list[TopicMessage[T]]:
         """Remove the next messages from the queue, and return those with the expected type."""
-        batch = self._next_batch()
+        is_reported, batch = bool(self._reserved), self._next_batch()
         try:
-            taken = [*(self._lost_before_queued.report(batch) if self._lost_before_queued else batch)]
+            taken = [*(batch if is_reported or not self._lost_before_queued else self._report_dropped(batch))]
             if self._kind is not Any:
                 taken = [typed for one in taken if (typed := self._read(one)) is not None]
             if self.drain_callbacks:
@@ -292,9 +349,14 @@ class Subscription(Generic[T]):
 
     def _next_batch(self) -> Messages:
         """Remove the next messages from the queue, and return them."""
-        taken, octets = self._batches.popleft()
+        if self._reserved:
+            taken, size = self._reserved.popleft()
+            self._reserved_count -= len(taken)
+            self._reserved_bytes -= size
+        else:
+            taken, size, _ = self._batches.popleft()
         self._waiting -= len(taken)
-        self._bytes -= octets
+        self._bytes -= size
         return taken
 
     def _read(self, message: TopicMessage[T]) -> TopicMessage[T] | None:
@@ -313,21 +375,30 @@ class Subscription(Generic[T]):
 
     def take_all(self) -> list[TopicMessage[T]]:
         """Return the queued messages."""
-        queued = (self._lost_before_queued.report(messages) for messages, _ in self._batches)
-        taken = [*reversed(self._taken), *chain.from_iterable(queued)]
+        taken = self._taken[::-1]
+        for messages, _ in self._reserved:
+            taken += messages
+        for messages, _, _ in self._batches:
+            taken += self._report_dropped(messages)
         self._clear()
         return taken
 
     def _clear(self) -> None:
         self._taken = []
         self._batches.clear()
-        self._waiting = self._bytes = 0
+        self._reserved.clear()
+        self._waiting = self._bytes = self._reserved_count = self._reserved_bytes = 0
         self._notify_drained()
 
     @property
     def is_crowded(self) -> bool:
         """Whether so many messages are queued that publishers that can wait should."""
         return self._waiting > _HIGH_WATER_MARK or self._bytes > _MAX_QUEUED_BYTES // 4
+
+    @property
+    def is_full(self) -> bool:
+        """Whether there is no room even for messages that must not be dropped."""
+        return self._reserved_count > _MAX_RESERVED_MESSAGES or self._reserved_bytes > _MAX_QUEUED_BYTES
 
     def _notify_drained(self) -> None:
         while self.drain_callbacks and not self.is_crowded:
@@ -346,6 +417,9 @@ class Subscription(Generic[T]):
             self._closed(self)
         self._clear()
         self.end()
+        task = self._callback_task
+        if task is not None and task is not asyncio.current_task() and task.cancel():
+            await asyncio.wait([task])
 
     async def __aenter__(self) -> Self:
         self._open()

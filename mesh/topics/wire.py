@@ -1,44 +1,53 @@
-"""The frames for topics between covey nodes (`docs/wire/topics.md`).
+"""The frames that covey nodes exchange for topics. `docs/wire/topics.md` specifies them.
 
-Both ends announce in their handshake that they support these (`PROPERTY`). Other subscribers, such as libzmq and older
-nodes, get each message as two frames, topic and data, and subscribe to prefixes like SUB sockets.
+Both ends announce these frames in their handshake (`PROPERTY`). Other subscribers, such as libzmq, subscribe to
+prefixes and get each message as two frames, topic and data. Frames marked * require `ACKS_PROPERTY` at both ends.
 
 ::
 
-    from the publisher, integers in network order
-    MESSAGE   2  length(2) topic  time(8) encoding(1)  data       data of 16 KiB and more is a second frame
-    KEPT      3  subscription(4)  a MESSAGE                       kept before the subscription began
-    CURRENT   4  subscription(4) more(1)                          all kept ones were sent; new ones follow
-    MISSED    5  count(8) topic                                   lost for this subscriber; no topic: on any topic
-    SINCE    25  count(8) topic                                   published since the mark that the subscriber stated
-    MARK     24  time(8)                                          messages of each topic are counted from now on
-    CLOCK     6  asked(8) time(8)                                 answers a HELLO or ASK_CLOCK
-    WILL      7  a MESSAGE                                        delivered if the publisher is lost
-    BLOCK    12  length(2) topic  encoding(1) begin(8) size(4)    messages of one size in a row: for each the time
-                 times(8 each)  data                              since `begin`, nanoseconds, then their data
-    COUNTERS 13  subscription(4) time(8)  MessagePack             counters of topics, once a second
-    NODE     14  subscription(4) time(8)  MessagePack             counters of the node, once a second
-    WAITING  15                                                   the publisher waits for room in the queue
-    FORGET    8  topic                                            its kept values and last words are gone
-    FORGOTTEN 26 until(8) topic                                   the same, with the time when it was forgotten
-    FORGOT   27  until(8) uuid(16) [length(2) proof] topic        the same of any node, to pass on (`witness.py`)
-    STORED    9  subscription(4) uuid(16) length(1) name  sent(8)  a MESSAGE     from a keeper
-    RECENT   10  subscription(4)  a MESSAGE or BLOCK              published while the subscriber was connecting
-    HISTORY  23  subscription(4)  MessagePack                     many from a keeper (`stored.py`)
-    COMPLETE 11  subscription(4) failed(1)                        stored ones were sent, too (if CURRENT said more)
-
-    MEMORY   20  descriptor(4)                                    memory for large frames, on the same machine
+    from the publisher; integers are in network byte order
+    MESSAGE    2  length(2) topic time(8) encoding(1) data      data of 16 KiB or more is a second frame
+    BLOCK     12  length(2) topic encoding(1) begin(8) size(4)  consecutive messages of one size; times are
+                  times(8 each) data                            nanoseconds since `begin`
+    KEPT       3  subscription(4) MESSAGE                       a kept value
+    RECENT    10  subscription(4) MESSAGE or BLOCK              from the replay buffer
+    WILL       7  MESSAGE                                       to be delivered if the publisher is lost
+    CURRENT    4  subscription(4) more(1)                       ends the catch-up; `more` if COMPLETE will follow
+    STORED     9  subscription(4) uuid(16) length(1) name       a value from a keeper
+                  sent(8) MESSAGE
+    HISTORY   23  subscription(4) MessagePack                   many messages from a keeper
+    COMPLETE  11  subscription(4) [failed(1)]                   ends the stored messages
+    MISSED     5  count(8) topic                                lost messages; an empty topic means unknown
+    MARK      24  time(8)                                       starts a checkpoint
+    SINCE     25  count(8) topic                                published since the checkpoint, and not replayed
+    CLOCK      6  asked(8) time(8)                              answers HELLO and ASK_CLOCK
+    COUNTERS  13  subscription(4) time(8) MessagePack           counters of topics, once a second
+    NODE      14  subscription(4) time(8) MessagePack           counters of the node, once a second
+    FORGET     8  topic                                         its kept values and last words are deleted
+    FORGOTTEN 26  until(8) topic                                the same, up to a timestamp
+    FORGOT    27  until(8) uuid(16) [length(2) proof] topic     a tombstone of any node (`tombstones.py`)
+    MEMORY    20  descriptor(4)                                 offers shared memory for large frames
+    WAITING   15                                                the subscriber should stop reading rather than drop
+    RELIABLE* 32  enabled(1) topic                              the topic's next messages have `wait=True`, or not
+    SYNC*     28  token(8)                                      requests an ACK
+    HELD*     34  topic                                         a newer message of the topic is being held back
+    SKIPPED*  35  subscription(4) count(8) topic                messages left out for `latest`; 0 means all that match
+    END*      36                                                everything was sent or reported
 
     from the subscriber
     HELLO       16  session(16) received(8) clock(8) newest(8)
-    SUBSCRIBE   17  subscription(4) flags(1) since(8) age(4)  pattern
-    ENTERING    22  microseconds(4)                               the next SUBSCRIBE also gets messages since then
-    FORGOTTEN   26  since(8)                                      the next SUBSCRIBE also asks what was forgotten since
+    SUBSCRIBE   17  subscription(4) flags(1) since(8) age(4) pattern
+    ENTERING    22  microseconds(4)                             the next SUBSCRIBE looks back this far
+    FORGOTTEN   26  since(8)                                    the next SUBSCRIBE also wants deletions since then
+    LATEST*     33                                              the next SUBSCRIBE wants only the newest messages
     UNSUBSCRIBE 18  subscription(4)
     ASK_CLOCK   19  clock(8)
-    MARK        24  time(8)                                       before HELLO: the newest that arrived, 0 for none;
-                                                                  later, the same asks for a new one
-    HAS_MEMORY  21  1                                             large frames may be in memory from now on
+    MARK        24  time(8)                                     states the newest checkpoint; after HELLO, also
+                                                                requests another
+    HAS_MEMORY  21  1                                           accepts the shared memory
+    ACK*        29  token(8)                                    everything before that SYNC has been delivered
+    PAUSE*      30  subscription(4)                             publishers that can wait must do so for its topics
+    RESUME*     31  subscription(4)
 """
 
 from __future__ import annotations
@@ -64,6 +73,12 @@ NODE_PROPERTY: Final = "X-Covey-Node"
 """Handshake property with a subscriber's uuid, 16 octets."""
 FLAGS_PROPERTY: Final = "X-Covey-Topic-Flags"
 """The same, stated by subscribers that understand the flags in the octet of the encoding (`properties.py`)."""
+ACKS_PROPERTY: Final = "X-Covey-Topic-Acks"
+"""Handshake property of nodes that support acknowledgements, per-subscription backpressure and conflation."""
+MAX_SUBSCRIPTIONS: Final = 10_000
+MAX_WATCHES: Final = 100
+MAX_TOTAL_PATTERN_BYTES: Final = 64 << 20
+"""What a publisher accepts from one node: subscriptions, traffic watches, and memory for their patterns."""
 LARGE: Final = 16 * 1024
 """Octets of data from which on it is sent as a frame of its own, without a copy."""
 MAX_WILLS: Final = 10_000
@@ -107,6 +122,15 @@ class Kind(enum.IntEnum):
     SINCE = 25
     FORGOTTEN = 26
     FORGOT = 27
+    SYNC = 28
+    ACK = 29
+    PAUSE = 30
+    RESUME = 31
+    RELIABLE = 32
+    LATEST = 33
+    HELD = 34
+    SKIPPED = 35
+    END = 36
 
 
 HEAD = Struct("!BH")
@@ -117,6 +141,8 @@ BLOCK = Struct("!BQI")
 """Encoding, begin and size of a block."""
 REPORT = Struct("!BIQ")
 """Kind, subscription and time."""
+SKIPPED_HEAD = Struct("!BIQ")
+"""Kind, subscription and count."""
 WITH_NUMBER = Struct("!BI")
 WITH_LONG_NUMBER = Struct("!BQ")
 """Kind, and a subscription or a short time; kind, and a time or a count."""
@@ -214,6 +240,18 @@ def read_block(frame: bytes | memoryview, end: int) -> Block:
     if not count or surplus:
         raise ValueError(f"a block of {len(frame)} octets does not fit messages of {size}")
     return Block(frame, encoding, begin, size, count, times_at, times_at + 8 * count)
+
+
+def published_in(frame: Message) -> tuple[bytes, int]:
+    """Return the topic of a MESSAGE or BLOCK frame and its number of messages. Any other frame has none."""
+    is_in_pieces = isinstance(frame, list) and not frame[0]  # See `TopicBatch.block`.
+    head = frame if isinstance(frame, bytes) else frame[is_in_pieces]
+    if head[0] not in (Kind.MESSAGE, Kind.BLOCK):
+        return b"", 0
+    end = HEAD.size + HEAD.unpack_from(head)[1]
+    if is_in_pieces:
+        return head[HEAD.size : end], len(frame) - 2
+    return head[HEAD.size : end], 1 if head[0] == Kind.MESSAGE else read_block(head, end).count
 
 
 WANTS_KEPT: Final = 1

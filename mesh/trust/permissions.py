@@ -70,6 +70,7 @@ NEEDS: Final[Mapping[type | Kind, Action | str | None]] = {
     Kind.FORGOTTEN: Action.PUBLISH,
     Kind.MISSED: Action.PUBLISH,
     Kind.SINCE: Action.PUBLISH,
+    Kind.SKIPPED: Action.PUBLISH,
     Kind.COUNTERS: Action.PUBLISH,
     Kind.FORGOT: None,  # every member may pass it on; the node that signed it must be permitted to publish
     Kind.NODE: None,
@@ -79,6 +80,10 @@ NEEDS: Final[Mapping[type | Kind, Action | str | None]] = {
     Kind.CLOCK: None,
     Kind.WAITING: None,
     Kind.MEMORY: None,
+    Kind.RELIABLE: None,
+    Kind.SYNC: None,
+    Kind.HELD: None,
+    Kind.END: None,
     # and from subscribers
     Kind.SUBSCRIBE: Action.SUBSCRIBE,
     Kind.HELLO: None,
@@ -86,6 +91,10 @@ NEEDS: Final[Mapping[type | Kind, Action | str | None]] = {
     Kind.UNSUBSCRIBE: None,
     Kind.ASK_CLOCK: None,
     Kind.HAS_MEMORY: None,
+    Kind.LATEST: None,
+    Kind.ACK: None,
+    Kind.PAUSE: None,
+    Kind.RESUME: None,
 }
 """What a peer's certificate must permit for each request; None if every member may send it."""
 _SHOWN = 100

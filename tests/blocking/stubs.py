@@ -38,10 +38,10 @@ _RETURNED = {"Jobs", "Keeper", "Serving", "Subscription", "TrafficWatch"}
 _INTERNAL = {
     "DropQueue": "clear end get_nowait put wait widen",
     "EventStream": "end has_reader put",
-    "Keeper": "find forget tell",
+    "Keeper": "deliver_to find forget",
     "Serving": "capacity end is_full run",
-    "Subscription": "end has_ended is_crowded lose put put_many put_stored stir take_all",
-    "TrafficWatch": "forget_publisher take_report",
+    "Subscription": "end has_ended is_crowded is_full lose put put_many put_replayed put_stored stir take_all",
+    "TrafficWatch": "forget_publisher handle_report",
 }
 """Members that only covey itself uses."""
 _CONTEXT = """

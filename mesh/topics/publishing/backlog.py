@@ -63,6 +63,18 @@ class Backlog:
         self._messages += messages
         return True
 
+    @property
+    def messages(self) -> int:
+        """Number of live messages that are waiting."""
+        return self._messages
+
+    def take_all(self) -> list[Message]:
+        """Remove and return all frames."""
+        entries, self._frames, self._messages, self.is_behind = self._frames, deque(), 0, False
+        return [
+            frame for entry, _ in entries for frame in (entry if isinstance(entry, Iterator) else (entry,))
+        ]
+
     def feed(self) -> None:
         """Give the next frames to the connection if it has sent almost all others."""
         pipe, size = self._pipe, 0

@@ -8,9 +8,10 @@ from typing import Any
 from msgspec.structs import replace
 
 from ..host import TopicHost
+from ..ledger import SAME_TIME
 from ..message import TopicMessage, message_of
 from ..publishing.table import TopicTable
-from ..subscription import SAME_TIME, Subscription
+from ..subscription import Subscription
 from .wills import WillRegistry
 
 
@@ -34,7 +35,7 @@ class LocalDelivery:
         self._subscriptions[subscription.number] = subscription
         self._table.set_local_sink(self._deliver)
         for kept in self._table.kept(subscription.asked):
-            subscription.put(replace(self._message(*kept), kept=True))
+            _put(subscription, replace(self._message(*kept), kept=True))
 
     def remove(self, subscription: Subscription[Any]) -> None:
         """Stop delivering to a subscription."""
@@ -52,4 +53,10 @@ class LocalDelivery:
         self._wills.put_many([message])
         for subscription in self._subscriptions.values():
             if subscription.asked.fits(encoded):
-                subscription.put(message)
+                _put(subscription, message)
+
+
+def _put(subscription: Subscription[Any], message: TopicMessage[Any]) -> None:
+    if message.keep:
+        subscription.ledger.note_kept(message)
+    subscription.put(message)

@@ -44,5 +44,5 @@ def test_a_silent_peer_is_connected_when_it_begins_to_publish() -> None:
 def test_a_node_that_watches_the_mesh_connects_to_all() -> None:
     reader: Any = Reader()
     publishers: Publishers = Publishers(two_peers(), lambda: publishers.start(reader))
-    publishers.watch_all(is_so=True)
+    publishers.watch_all(enabled=True)
     assert reader.connected == {TALKING, SILENT}

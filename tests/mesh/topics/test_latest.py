@@ -72,15 +72,15 @@ async def test_a_reader_that_blocks_its_loop_gets_what_was_published_last(loopba
 
 
 async def test_an_old_large_message_waits_for_the_one_that_is_arriving():
-    frames, looks = LatestSubscription("", lambda _: None, lambda _: None, patience=60), 0
+    looks = 0
 
-    def is_receiving(uuid):
+    def is_due(waiting):
         nonlocal looks
         looks += 1
         if looks == 6:  # later than a small message would arrive
             frames.put(message("a", 2))
-        return uuid == SENDER.uuid and looks < 6
+        return waiting.sender == SENDER and looks < 6
 
-    frames.is_receiving = is_receiving
+    frames = LatestSubscription("", lambda _: None, lambda _: None, is_replacement_due=is_due, max_wait=60)
     frames.put(TopicMessage("a", bytes(1 << 20), SENDER, published=1))
     assert (await anext(frames)).data == b"2"

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+import tracemalloc
 
 import pytest
 
@@ -61,3 +62,18 @@ async def test_topics_stay_sorted_while_they_come_and_go(monkeypatch: pytest.Mon
             prefix = f"{choose.randrange(10)}/"
             expected = sorted(name for name in topics.topics if name.startswith(prefix))
             assert [topic.name for topic in topics.with_prefix(prefix.encode())] == expected
+
+
+async def test_long_topic_names_take_bounded_memory() -> None:
+    async with TopicPublisher(linger=0) as publisher:
+        publisher.publish("kept", b"", keep=1)
+        tracemalloc.start()
+        try:
+            for number in range(600):
+                publisher.publish(str(number).ljust(65_000), b"")
+                if number % 50 == 0:
+                    assert [topic.name for topic in publisher.table.with_prefix(b"k")] == ["kept"]
+            size, _ = tracemalloc.get_traced_memory()
+        finally:
+            tracemalloc.stop()
+        assert size < 48 << 20

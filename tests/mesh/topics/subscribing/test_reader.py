@@ -21,6 +21,7 @@ from covey.mesh.topics.subscription import Subscription
 from covey.mesh.topics.tombstones import TombstoneLog
 from covey.mesh.topics.wire import STAMP, WANTS_COUNTERS, Kind
 from covey.messaging import Sub, XPub
+from tests.waiting import until
 
 PEER = Peer(UUID(int=1), "a", "tcp://127.0.0.1:1")
 
@@ -474,10 +475,10 @@ async def test_what_a_plain_publisher_sent_before_it_left_is_known(reader: Topic
         await publisher.recv()
         await publisher.send_multipart([b"t", b"1"])
         assert await take(heard, 1) == [b"1"]
-        count_live = time.time_ns()
+        arrived = time.time_ns()
         reader.peer_exited(PEER.uuid)
-        assert reader.has_told(PEER.uuid, heard, count_live)
-        assert not reader.has_told(PEER.uuid, heard, count_live + 10**9)
+        await publisher.close()
+        await until(lambda: arrived <= reader.position_of(PEER.uuid, heard) < arrived + 10**9)
 
 
 async def test_a_plain_subscriber_gets_two_frames_and_what_is_kept(publisher: TopicPublisher) -> None:

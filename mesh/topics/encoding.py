@@ -1,0 +1,43 @@
+"""Turns the arguments of `Node.publish` into the encoding byte and the content of a message."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from itertools import groupby
+from operator import itemgetter
+from typing import Any
+
+from covey.errors import MessageTooLarge
+
+from ..headers import LARGEST_FRAME
+from .properties import encode_properties, join
+from .values import EncodingName, encode_value
+
+
+def encode_message(
+    value: object, encoding: EncodingName | None, properties: Mapping[str, str] | None
+) -> tuple[int, bytes]:
+    """Return the encoding byte and the content of one message.
+
+    Raises:
+        TypeError: the value or the properties cannot be encoded.
+        MessageTooLarge: receivers would not accept it.
+    """
+    kind, encoded = encode_value(value, encoding)
+    if not isinstance(encoded, (bytes, bytearray, memoryview)):
+        raise TypeError(f"data must be bytes-like, not {type(encoded).__name__}")
+    data = bytes(encoded)
+    if len(data) > LARGEST_FRAME:
+        raise MessageTooLarge(len(data), LARGEST_FRAME, "a message between nodes")
+    return join(kind, data, encode_properties(properties)) if properties else (kind, data)
+
+
+def encode_runs(
+    values: list[Any], encoding: EncodingName | None, properties: Mapping[str, str] | None
+) -> list[tuple[int, list[bytes]]]:
+    """Encode several messages, and group consecutive ones that have the same encoding byte."""
+    if all(type(one) is bytes for one in values):
+        kind, head = encode_message(b"", encoding, properties)  # The properties precede the data.
+        return [(kind, [head + one for one in values] if head else values)]
+    encoded = [encode_message(one, encoding, properties) for one in values]
+    return [(kind, [content for _, content in run]) for kind, run in groupby(encoded, key=itemgetter(0))]

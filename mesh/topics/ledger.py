@@ -1,0 +1,182 @@
+"""The one place that decides whether a subscription already has a message, or something that supersedes it.
+
+Live messages need no check, because one connection delivers them in order. Everything else arrives by a second route
+and passes through the subscription's `Ledger`: a publisher's catch-up, a keeper's stored values, and last words.
+"""
+
+from __future__ import annotations
+
+from typing import Any, NamedTuple
+from uuid import UUID
+
+import msgspec
+
+from covey.bounded import BoundedTable
+
+from .message import TopicMessage
+
+SAME_TIME = 0.1
+"""Seconds by which two receivers may disagree about the time of one message."""
+_MAX_TOPICS = 100_000
+"""Topics that a ledger remembers. It stores hashes, so an entry takes about 300 bytes whatever the topic's length."""
+_MAX_PREDECESSORS = 4
+
+
+class _State(msgspec.Struct, gc=False):
+    """The value that a subscription currently has for a topic.
+
+    Attributes:
+        sent: its time by our clock, in seconds.
+        is_kept: whether it came from a publisher that keeps it, as opposed to a keeper or last words.
+        predecessors: publishers whose values on this topic it has replaced, such as earlier runs of the same program.
+    """
+
+    publisher: UUID
+    published: int
+    sent: float
+    is_kept: bool
+    predecessors: tuple[UUID, ...] = ()
+
+
+class Replay(NamedTuple):
+    """The verdict on messages from a publisher's catch-up.
+
+    Attributes:
+        fresh: those to deliver.
+        superseded: how many the subscription never got, but must not get now because it has a newer one.
+        was_overtaken: whether it already has one of them, or a newer one, from another route.
+    """
+
+    fresh: list[TopicMessage[Any]]
+    superseded: int
+    was_overtaken: bool
+
+
+class Ledger:
+    """What one subscription has received, as far as positions in publishers' streams do not already say so."""
+
+    __slots__ = ("_out_of_order", "_present", "_states")
+
+    def __init__(self) -> None:
+        self._states: BoundedTable[int, _State] = BoundedTable(_MAX_TOPICS)
+        """The current value of each topic that has a kept or stored one."""
+        self._out_of_order: BoundedTable[int, int] = BoundedTable(_MAX_TOPICS)
+        """By topic and publisher, the timestamp of the last message that arrived outside the publisher's order."""
+        self._present: set[UUID] = set()
+        """Publishers of kept values that are still in the mesh."""
+
+    # -- decisions
+
+    def admit_replayed(
+        self, messages: list[TopicMessage[Any]], position: int, *, ignore_position: bool = False
+    ) -> Replay:
+        """Judge messages of one topic from a publisher's catch-up.
+
+        Args:
+            messages: in order, at least one.
+            position: the subscription had the publisher's messages up to this timestamp when the catch-up began.
+            ignore_position: deliver a kept value although it is older than that. It may have been conflated away, or
+                hidden by last words.
+        """
+        has_until = self._out_of_order.get(_key(messages[0]), -1)
+        after = max(has_until, -1 if ignore_position or not position else position)
+        fresh = [one for one in messages if one.published > after]
+        superseded = sum(position < one.published < has_until and not one.kept for one in messages)
+        if fresh and fresh[-1].keep:
+            self.note_kept(fresh[-1])
+        return Replay(fresh, superseded, messages[0].published <= has_until)
+
+    def admit_stored(self, message: TopicMessage[Any], position: float = -1) -> bool:
+        """Return whether to deliver the newest value that a keeper has for a topic, and record it if so.
+
+        Args:
+            message: from the keeper.
+            position: the timestamp up to which its publisher has sent, or will send, its messages itself.
+        """
+        if message.published <= position or message.published == self._out_of_order.get(_key(message)):
+            return False
+        state = self._states.get(hash(message.topic))
+        if state is not None:
+            if message.published == state.published or message.sent <= state.sent + SAME_TIME * (
+                not state.is_kept
+            ):
+                return False
+            # A keeper dates last words by when it noticed the death, but their timestamp shows when they were set.
+            if (
+                self._is_taken_over(state, message)
+                and not message.keep
+                and message.published < state.published
+            ):
+                return False
+        self._note_stand_in(message, state)
+        return True
+
+    def admit_history(self, message: TopicMessage[Any]) -> bool:
+        """Return whether to deliver a message from a keeper's history, which another keeper may have sent already."""
+        key = hash((_key(message), message.published))
+        is_new, self._out_of_order[key] = key not in self._out_of_order, message.published
+        return is_new
+
+    def admit_will(self, message: TopicMessage[Any]) -> bool:
+        """Return whether to deliver last words. They lapse if another node has replaced their author's value."""
+        state = self._states.get(hash(message.topic))
+        if (
+            state is not None
+            and self._is_taken_over(state, message)
+            and message.publisher.uuid in state.predecessors
+        ):
+            return False
+        self._note_stand_in(message, state)
+        return True
+
+    def _is_taken_over(self, state: _State, message: TopicMessage[Any]) -> bool:
+        """Return whether the topic's value is kept by a present node other than a message's publisher."""
+        return (
+            state.is_kept and state.publisher != message.publisher.uuid and state.publisher in self._present
+        )
+
+    # -- records
+
+    def note_kept(self, message: TopicMessage[Any]) -> None:
+        """Record a message that its publisher keeps."""
+        publisher, key = message.sender.uuid, hash(message.topic)
+        state = self._states.get(key)
+        if state is not None and state.publisher is publisher and state.is_kept and not message.kept:
+            state.published, state.sent = message.published, message.sent
+            return
+        self._present.add(publisher)
+        if state is not None and self._is_taken_over(state, message) and message.sent < state.sent:
+            state.predecessors = _with(state.predecessors, publisher)
+        else:
+            self._states[key] = _replacing(state, message, is_kept=True)
+
+    def note_conflated(self, message: TopicMessage[Any]) -> None:
+        """Record a message of a `latest` subscription, for which publishers may reorder topics."""
+        self._out_of_order[_key(message)] = message.published
+
+    def _note_stand_in(self, message: TopicMessage[Any], state: _State | None) -> None:
+        self._states[hash(message.topic)] = _replacing(state, message, is_kept=False)
+        self._out_of_order[_key(message)] = message.published
+
+    def forget(self, topic: str, publisher: UUID) -> None:
+        """Record that a publisher no longer keeps a value for a topic."""
+        state = self._states.get(hash(topic))
+        if state is not None and state.publisher == publisher:
+            state.is_kept = False
+
+    def publisher_exited(self, publisher: UUID) -> None:
+        """Record that a publisher's kept values are gone."""
+        self._present.discard(publisher)
+
+
+def _key(message: TopicMessage[Any]) -> int:
+    return hash((message.topic, message.publisher.uuid))
+
+
+def _replacing(former: _State | None, message: TopicMessage[Any], *, is_kept: bool) -> _State:
+    predecessors = () if former is None else _with(former.predecessors, former.publisher)
+    return _State(message.publisher.uuid, message.published, message.sent, is_kept, predecessors)
+
+
+def _with(predecessors: tuple[UUID, ...], publisher: UUID) -> tuple[UUID, ...]:
+    return predecessors if publisher in predecessors else (*predecessors, publisher)[-_MAX_PREDECESSORS:]

@@ -1,0 +1,111 @@
+"""Sends only the newest message of each topic to `latest` subscriptions when the network or the reader is slow.
+
+A message can no longer be replaced once it is in a socket buffer or at a relay. So the publisher limits the bytes that
+the subscriber has not acknowledged, and holds back one message per topic while that window is full. The window grows
+while acknowledgements return promptly and shrinks when they queue up, as in delay-based congestion control.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict, deque
+from math import inf
+from time import monotonic_ns
+from typing import Protocol
+
+from covey.transports.link import Message, message_size
+
+from ..wire import SKIPPED_HEAD, Kind
+
+_MIN_WINDOW, _INITIAL_WINDOW, _MAX_WINDOW = 4 << 10, 64 << 10, 16 << 20
+"""Bytes that may be unacknowledged. One message can always be in flight, whatever its size."""
+_LOW_DELAY, _HIGH_DELAY = 50_000_000, 100_000_000
+"""Queueing delays in nanoseconds below which the window grows, and above which it shrinks."""
+_ACKS_PER_WINDOW = 4
+
+
+class Connection(Protocol):
+    """The part of `TopicSubscriber` that a conflator writes to."""
+
+    def send_message(self, frame: Message) -> None:
+        """Write a MESSAGE frame."""
+        ...
+
+    def send_control(self, frame: Message) -> None:
+        """Write any other frame."""
+        ...
+
+    def request_ack(self) -> int:
+        """Write a SYNC frame, and return its token: the monotonic time in nanoseconds."""
+        ...
+
+
+class Conflator:
+    """The send window and the held messages for one subscriber."""
+
+    def __init__(self, connection: Connection) -> None:
+        self._connection = connection
+        self._held: OrderedDict[bytes, tuple[Message, int]] = OrderedDict()
+        """By topic, the newest message and how many it replaced. The topic that has waited longest comes first."""
+        self._window = _INITIAL_WINDOW
+        self._sent = self._synced = self._acknowledged = 0
+        """Bytes sent so far, those followed by a SYNC, and those acknowledged."""
+        self._syncs: deque[tuple[int, int]] = deque()
+        """The unanswered tokens, each with the bytes sent before it."""
+        self._min_round_trip = inf
+
+    def offer(self, topic: bytes, frame: Message, skipped: int) -> None:
+        """Send a message, or hold it back. `skipped` counts the messages directly before it that were left out."""
+        held = self._held.get(topic)
+        if held is not None:
+            self._held[topic] = frame, held[1] + 1 + skipped
+            return
+        if self._held or not self._has_room():
+            self._held[topic] = frame, skipped
+            self._connection.send_control(bytes((Kind.HELD,)) + topic)
+        else:
+            if skipped:
+                self._connection.send_control(SKIPPED_HEAD.pack(Kind.SKIPPED, 0, skipped) + topic)
+            self._send(frame)
+        self._sync()
+
+    def handle_ack(self, token: int) -> None:
+        """Adapt the window to an acknowledgement, and send held messages while there is room."""
+        before = self._acknowledged
+        while self._syncs and self._syncs[0][0] <= token:
+            _, self._acknowledged = self._syncs.popleft()
+        if self._acknowledged == before:
+            return
+        round_trip = monotonic_ns() - token
+        self._min_round_trip = min(self._min_round_trip, round_trip)
+        if round_trip > self._min_round_trip + _HIGH_DELAY:
+            self._window = max(_MIN_WINDOW, self._window // 2)
+        elif self._held and round_trip < self._min_round_trip + _LOW_DELAY:
+            self._window = min(_MAX_WINDOW, self._window + min(self._window, self._acknowledged - before))
+        while self._held and self._has_room():
+            self._release_oldest()
+        self._sync()
+
+    def release_all(self) -> None:
+        """Send all held messages, because a frame follows that must not overtake them."""
+        while self._held:
+            self._release_oldest()
+        self._sync()
+
+    def _has_room(self) -> bool:
+        return self._sent - self._acknowledged < self._window
+
+    def _release_oldest(self) -> None:
+        topic, (frame, skipped) = self._held.popitem(last=False)
+        self._connection.send_control(SKIPPED_HEAD.pack(Kind.SKIPPED, 0, skipped) + topic)
+        self._send(frame)
+
+    def _send(self, frame: Message) -> None:
+        self._sent += message_size(frame)
+        self._connection.send_message(frame)
+
+    def _sync(self) -> None:
+        """Request an acknowledgement if enough was sent, or if a held message would otherwise wait forever."""
+        unsynced = self._sent - self._synced
+        if unsynced >= self._window // _ACKS_PER_WINDOW or (unsynced and self._held and not self._syncs):
+            self._synced = self._sent
+            self._syncs.append((self._connection.request_ack(), self._sent))

@@ -1,0 +1,161 @@
+"""Waits until subscribers have what was published, and accounts for the rest when the node leaves."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import Counter
+from collections.abc import Callable, Collection, Iterable
+
+from covey.messaging.pipe import Pipe
+from covey.messaging.socket import Socket
+from covey.transports.link import Message
+from covey.transports.stream import StreamLink
+
+from ..wire import WITH_NUMBER, Kind, published_in
+from .subscriber import TopicSubscriber
+from .table import TopicTable
+from .zmq_subscribers import ZmqSubscribers
+
+_log = logging.getLogger(__name__)
+STALL_TIMEOUT = 10.0
+"""Seconds without progress after which a leaving node gives up on a subscriber that lacks `wait=True` messages."""
+_POLL_INTERVAL = 0.005
+_REPORT_STALL_TIMEOUT, _REPORT_TIMEOUT = 0.2, 5.0
+"""Seconds without progress, and in total, for which closing waits until the final loss report is in the kernel."""
+_DISPENSABLE = frozenset(
+    (Kind.KEPT, Kind.STORED, Kind.HISTORY, Kind.COMPLETE, Kind.COUNTERS, Kind.NODE, Kind.WILL, Kind.SYNC)
+)
+"""Frames that a closing publisher may discard although they hold no message that counts as lost."""
+
+
+class Barrier:
+    """Tracks which subscribers have received everything that was published before it was created."""
+
+    def __init__(self, table: TopicTable, plain: ZmqSubscribers, *, only_reliable: bool = False) -> None:
+        self._table = table
+        self._plain = plain
+        self._only_reliable = only_reliable
+        self._tokens: dict[TopicSubscriber, int] = {}
+
+    def pending(self) -> list[Pipe]:
+        """Return the connections that have not passed the barrier. Those that were made since are included."""
+        self._table.flush()
+        pipes = [pipe for pipe, one in list(self._table.subscribers.items()) if self._is_behind(pipe, one)]
+        return pipes + [
+            pipe for pipe in self._plain.pipes if self._plain.is_behind(pipe) or _has_unsent(pipe)
+        ]
+
+    def _is_behind(self, pipe: Pipe, subscriber: TopicSubscriber) -> bool:
+        if not subscriber.patterns or (self._only_reliable and not subscriber.got_reliable):
+            return False
+        if not subscriber.has_acks:
+            return subscriber.backlog.is_behind or _has_unsent(pipe)
+        if subscriber.is_resuming:
+            return True
+        if subscriber not in self._tokens:
+            subscriber.release_held()
+            subscriber.report_losses()
+            self._tokens[subscriber] = subscriber.request_ack()
+        return subscriber.acknowledged < self._tokens[subscriber]
+
+
+async def wait_while_progressing(
+    pending: Callable[[], Collection[Pipe]], stall_timeout: float, is_reconnecting: Callable[[], bool] = bool
+) -> None:
+    """Wait until each pending connection is done, or has made no progress for `stall_timeout` seconds.
+
+    A subscriber that `is_reconnecting` gets the same time to come back.
+    """
+    clock = asyncio.get_running_loop().time
+    progress: dict[Pipe, tuple[int, float]] = {}
+    connected_at = clock()
+    while True:
+        now = clock()
+        connected_at = connected_at if (is_away := is_reconnecting()) else now
+        keeps_waiting = is_away and now < connected_at + stall_timeout
+        for pipe in pending():
+            delivered = _delivered_bytes(pipe)
+            if pipe not in progress or (delivered != progress[pipe][0] and _has_unsent(pipe)):
+                progress[pipe] = delivered, now
+            keeps_waiting |= now < progress[pipe][1] + stall_timeout
+        if not keeps_waiting:
+            return
+        await asyncio.sleep(_POLL_INTERVAL)
+
+
+async def finish(socket: Socket, table: TopicTable, seconds: float) -> None:
+    """Send what is queued for `seconds`. Then replace the rest with a loss report, so that both sides count it."""
+
+    def behind() -> dict[Pipe, TopicSubscriber]:
+        return {pipe: one for pipe, one in table.subscribers.items() if pipe.unsent or one.backlog.is_behind}
+
+    clock = asyncio.get_running_loop().time
+    deadline = clock() + seconds
+    table.flush()
+    for pipe, subscriber in list(table.subscribers.items()):
+        subscriber.release_held()
+        subscriber.report_losses()
+        pipe.flush()
+    while behind() and clock() < deadline:  # noqa: ASYNC110 - several events can empty a queue
+        await asyncio.sleep(_POLL_INTERVAL)
+    slow = behind()
+    for pipe, subscriber in slow.items():
+        lost = _discard_messages(pipe, subscriber)
+        socket.count_dropped(pipe, lost, "the node left before the subscriber had read them")
+        if lost:
+            _log.warning(
+                "leaving: a subscriber at %s is too slow, and misses %d messages", pipe.address, lost
+            )
+    for pipe, subscriber in list(table.subscribers.items()):
+        if subscriber.has_acks:
+            subscriber.send_control(bytes((Kind.END,)))
+        if pipe in slow and isinstance(pipe.link, StreamLink):
+            pipe.link.enlarge_send_buffer()
+    deadline = clock() + _REPORT_TIMEOUT
+    await wait_while_progressing(
+        lambda: [pipe for pipe in slow if pipe.unsent and clock() < deadline], _REPORT_STALL_TIMEOUT
+    )
+
+
+def _discard_messages(pipe: Pipe, subscriber: TopicSubscriber) -> int:
+    """Replace the queued messages with MISSED frames, and return their number."""
+    frames = [*pipe.outbox, *subscriber.backlog.take_all()]
+    pipe.reset()
+    lost = Counter[bytes]()
+    replays: dict[bytes, Counter[bytes]] = {}
+    for frame in frames:
+        head = frame if isinstance(frame, bytes) else frame[0]
+        if head and head[0] == Kind.RECENT:
+            topic, count = published_in(head[WITH_NUMBER.size :])
+            replays.setdefault(head[: WITH_NUMBER.size], Counter())[topic] += count
+        elif (published := published_in(frame))[1]:
+            lost[published[0]] += published[1]
+        elif head[0] not in _DISPENSABLE:
+            pipe.write(frame)
+    lost += _union(replays.values())
+    for topic, count in lost.items():
+        subscriber.report_loss(topic, count)
+    return lost.total()
+
+
+def _union(counters: Iterable[Counter[bytes]]) -> Counter[bytes]:
+    """Return the highest count for each topic, because several subscriptions replay the same messages."""
+    union = Counter[bytes]()
+    for counter in counters:
+        union |= counter
+    return union
+
+
+def count_unsent(pipe: Pipe) -> int:
+    """Return how many published messages are in the frames that the kernel has not accepted."""
+    in_flight: Iterable[Message] = pipe.link.messages_in_flight if isinstance(pipe.link, StreamLink) else ()
+    return sum(published_in(frame)[1] for frame in (*in_flight, *pipe.outbox))
+
+
+def _has_unsent(pipe: Pipe) -> bool:
+    return pipe.unsent > 0 or (isinstance(pipe.link, StreamLink) and pipe.link.unacknowledged > 0)
+
+
+def _delivered_bytes(pipe: Pipe) -> int:
+    return pipe.link.sent - pipe.link.unacknowledged if isinstance(pipe.link, StreamLink) else 0

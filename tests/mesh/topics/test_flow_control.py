@@ -1,0 +1,213 @@
+"""Backpressure, conflation, flushing and leaving, between a real publisher and a real reader."""
+
+from __future__ import annotations
+
+import asyncio
+from uuid import UUID
+
+import pytest
+
+import covey.mesh.topics.publishing.draining as draining
+import covey.mesh.topics.subscribing.source as source
+import covey.mesh.topics.subscription as subscription_module
+from covey.mesh.peer import Peer
+from covey.mesh.topics.latest import LatestSubscription
+from covey.mesh.topics.properties import WAITED
+from covey.mesh.topics.publishing.publisher import TopicPublisher
+from covey.mesh.topics.subscription import Subscription
+from tests.waiting import until
+
+PEER = Peer(UUID(int=1), "a", "")
+
+
+@pytest.fixture
+def short_queues(monkeypatch):
+    monkeypatch.setattr(subscription_module, "_HIGH_WATER_MARK", 10)
+    monkeypatch.setattr(subscription_module, "MESSAGES_LIMIT", 40)
+
+
+@pytest.fixture
+async def subscribe(reader, publisher):
+    reader.peer_entered(PEER, await publisher.bind("tcp://127.0.0.1:*"))
+
+    async def open_one(pattern, kind=Subscription):
+        heard = aiter(kind(pattern, reader.open, reader.remove))
+        await reader.wait_complete(heard)
+        await publisher.flush(bool)
+        return heard
+
+    return open_one
+
+
+def link_of(reader):
+    """Return the reader's connection. Pausing it has the effect of a stopped process or a saturated network."""
+    return reader._sources[PEER.uuid]._requests.link
+
+
+def numbers(messages):
+    return [int.from_bytes(one.data[:4]) for one in messages]
+
+
+def publish_numbers(publisher, topic, count, size=4, flags=0, **options):
+    for number in range(count):
+        publisher.table.publish(topic, number.to_bytes(4).ljust(size), flags, **options)
+    publisher.table.flush()
+
+
+async def is_blocked(awaitable):
+    """Start a task, and return it if it is still waiting after many iterations of the event loop."""
+    task = asyncio.ensure_future(awaitable)
+    for _ in range(50):
+        await asyncio.sleep(0)
+    assert not task.done()
+    return task
+
+
+@pytest.mark.usefixtures("short_queues")
+@pytest.mark.parametrize("flags", [0, WAITED], ids=["plain", "wait"])
+async def test_an_unread_subscription_does_not_stall_other_topics(subscribe, publisher, flags):
+    log, alarms = await subscribe("log"), await subscribe("alarm")
+    publisher.publish("log", bytes(4), WAITED)
+    publish_numbers(publisher, "log", 1000, flags=flags)
+    await publisher.flush(bool)
+    await publisher.wait_for_room("alarm")
+    publisher.publish("alarm", b"fire", WAITED)
+    assert (await anext(alarms)).data == b"fire"
+    assert numbers(log.take_all()) == [0, *range(0 if flags else 960, 1000)]
+    assert log.dropped == (0 if flags else 960)
+
+
+@pytest.mark.usefixtures("short_queues")
+async def test_a_publisher_waits_until_the_slow_subscription_is_read_or_closed(subscribe, publisher):
+    heard = await subscribe("t")
+    for relieve in (heard.next_many, heard.aclose):
+        publish_numbers(publisher, "t", 20, flags=WAITED)
+        await publisher.flush(bool)
+        waiting = await is_blocked(publisher.wait_for_room("t"))
+        await relieve()
+        await waiting
+
+
+@pytest.mark.usefixtures("short_queues")
+async def test_the_connection_pauses_at_the_hard_limit_instead_of_dropping(subscribe, publisher, monkeypatch):
+    monkeypatch.setattr(subscription_module, "_MAX_RESERVED_MESSAGES", 100)
+    heard, found = await subscribe("t"), []
+    publish_numbers(publisher, "t", 500, flags=WAITED)
+    await until(lambda: heard.is_full)
+    publish_numbers(publisher, "t", 500, flags=WAITED)
+    flushing = await is_blocked(publisher.flush(bool))
+    while len(found) < 1000:
+        found += await heard.next_many()
+    await flushing
+    assert numbers(found) == [*range(500)] * 2
+
+
+@pytest.mark.parametrize("size", [4, 100_000])
+async def test_flush_returns_when_the_subscription_has_everything(subscribe, reader, publisher, size):
+    heard = await subscribe("t")
+    link_of(reader).pause_reading()
+    publish_numbers(publisher, "t", 100, size)
+    flushing = await is_blocked(publisher.flush(bool))
+    link_of(reader).resume_reading()
+    await flushing
+    assert numbers(heard.take_all()) == [*range(100)]
+
+
+async def test_flush_works_with_a_subscriber_that_does_not_acknowledge(subscribe, publisher, monkeypatch):
+    monkeypatch.setattr(source, "ACKS_PROPERTY", "X-Unknown")
+    heard, found = await subscribe("t"), []
+    publish_numbers(publisher, "t", 100, 100_000, WAITED)
+    await publisher.flush(bool)
+    await publisher.close(0)
+    while len(found) < 100:
+        found += await heard.next_many()
+    assert numbers(found) == [*range(100)]
+
+
+async def test_draining_gives_up_on_a_subscriber_that_makes_no_progress(
+    subscribe, reader, publisher, monkeypatch
+):
+    monkeypatch.setattr("covey.mesh.topics.publishing.publisher.STALL_TIMEOUT", 0.02)
+    await subscribe("t")
+    link_of(reader).pause_reading()
+    publish_numbers(publisher, "t", 200, 100_000, WAITED)
+    await publisher.drain(bool)
+    assert next(iter(publisher.table.subscribers)).unsent
+
+
+@pytest.mark.parametrize("size", [1000, 100_000])
+async def test_what_a_closing_publisher_cannot_send_is_counted_on_both_sides(
+    subscribe, reader, publisher, monkeypatch, size
+):
+    monkeypatch.setattr(draining, "_REPORT_STALL_TIMEOUT", 60)
+    heard, count, link = await subscribe("t"), 30_000_000 // size, link_of(reader)
+    link.pause_reading()
+    publish_numbers(publisher, "t", count, size)
+    closing = asyncio.create_task(publisher.close(10))
+    await until(lambda: publisher.statistics().dropped)
+    link.resume_reading()
+    await closing
+    await until(lambda: reader.received() + heard.missed == count)
+    assert 0 < heard.missed == publisher.statistics().dropped
+
+
+@pytest.mark.parametrize("size", [4, 3000, 100_000])
+async def test_a_publisher_sends_only_the_newest_messages_to_a_slow_latest_subscription(
+    subscribe, reader, publisher, size
+):
+    frames, count = await subscribe("cam/", LatestSubscription), 3000 if size < 100_000 else 100
+    link_of(reader).pause_reading()
+    for number in range(count):
+        for topic in ("cam/a", "cam/b"):
+            publisher.publish(topic, number.to_bytes(4).ljust(size))
+    link_of(reader).resume_reading()
+    await until(lambda: reader.received() and frames.skipped == 2 * count - 2)
+    await publisher.flush(bool)
+    assert numbers(frames.take_all()) == [count - 1] * 2
+    assert link_of(reader).received < 250_000 + 3 * size
+    assert (frames.missed, publisher.statistics().dropped) == (0, 0)
+
+
+async def test_a_second_subscription_to_the_topic_turns_conflation_off_and_on(subscribe, publisher, reader):
+    frames, everything = await subscribe("t", LatestSubscription), await subscribe("t")
+    publish_numbers(publisher, "t", 1000)
+    await publisher.flush(bool)
+    assert numbers(everything.take_all()) == [*range(1000)]
+    await everything.aclose()
+    await until(lambda: publisher.table.topic("t").conflated)
+    publish_numbers(publisher, "t", 1000)
+    await publisher.flush(bool)
+    assert (numbers(frames.take_all()), frames.skipped) == ([999], 1999)
+    assert reader.received() < 1100
+
+
+async def test_the_catch_up_of_a_latest_subscription_has_one_message_per_topic(reader, publisher):
+    async with LatestSubscription("t", reader.open, reader.remove) as frames:
+        publish_numbers(publisher, "t", 100, 10_000)
+        reader.peer_entered(PEER, await publisher.bind("tcp://127.0.0.1:*"))
+        await reader.wait_complete(frames)
+        assert (numbers(frames.take_all()), frames.skipped) == ([99], 99)
+        assert link_of(reader).received < 20_000
+
+
+async def test_a_kept_value_that_was_held_back_arrives_after_a_reconnect(subscribe, reader, publisher):
+    states, others = await subscribe("state", LatestSubscription), await subscribe("other")
+    (subscriber,) = publisher.table.subscribers.values()
+    subscriber.conflator.handle_ack = lambda _token: None
+    publish_numbers(publisher, "state", 3, 100_000, keep=1)
+    publisher.publish("other", b"overtakes")
+    await anext(others)
+    assert numbers(states.take_all()) == [0]
+    for expected in ([2], []):
+        publisher.refuse_peers(lambda _peer: True, "a test")
+        await publisher.wait_for_subscribers("other", 1)
+        await publisher.flush(bool)
+        assert numbers(states.take_all()) == expected
+
+
+async def test_a_publisher_without_subscribers_flushes_and_closes_at_once():
+    async with TopicPublisher() as publisher:
+        publisher.publish("t", b"", WAITED)
+        await publisher.flush(bool)
+        await publisher.drain(bool)
+        assert await publisher.close(1000) == 0

@@ -1,0 +1,171 @@
+"""A message that arrives by a second route is delivered only if the subscription has nothing newer."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from itertools import pairwise
+from random import Random
+from uuid import UUID
+
+import pytest
+
+from covey.mesh.peer import Peer
+from covey.mesh.topics.latest import LatestSubscription
+from covey.mesh.topics.ledger import Ledger
+from covey.mesh.topics.message import StoredMessage, TopicMessage
+from covey.mesh.topics.publishing.publisher import TopicPublisher
+from covey.mesh.topics.subscription import Subscription
+from tests.waiting import until
+
+ROBOT, RESTARTED, KEEPER, THIRD = (Peer(UUID(int=n), f"node {n}", "") for n in range(1, 5))
+SECOND = 10**9
+
+
+def message(sender, published, sent=None, **fields):
+    return TopicMessage(
+        "t", b"", sender, published * SECOND, ((sent or published) - published) * SECOND, **fields
+    )
+
+
+def values(subscription):
+    return [one.data for one in subscription.take_all()]
+
+
+async def connect(reader, peer, publisher):
+    endpoint = await publisher.bind("tcp://127.0.0.1:*")
+    reader.peer_entered(peer, endpoint)
+    return endpoint
+
+
+class Store:
+    """A keeper that serves the messages in a list."""
+
+    def __init__(self):
+        self.messages = []
+
+    async def find(self, pattern, since, publisher=None):
+        yield self.messages
+
+
+def stored(publisher, peer, topic):
+    published, encoding, _, data = publisher.table.topic(topic).last
+    return StoredMessage(topic, peer.uuid, peer.name, published, published, encoding, data)
+
+
+def test_last_words_lapse_while_a_successor_keeps_the_topic():
+    for successor_stays in (True, False):
+        ledger = Ledger()
+        ledger.note_kept(message(ROBOT, 2, keep=True))
+        ledger.note_kept(message(RESTARTED, 5, keep=True))
+        if not successor_stays:
+            ledger.publisher_exited(RESTARTED.uuid)
+        assert ledger.admit_will(message(ROBOT, 1, sent=9)) != successor_stays
+
+
+def test_last_words_replace_a_value_that_another_node_kept_all_along():
+    ledger = Ledger()
+    ledger.note_kept(message(THIRD, 5, keep=True))
+    assert ledger.admit_will(message(ROBOT, 1, sent=9))
+
+
+@pytest.mark.parametrize(
+    ("published", "sent", "is_admitted"),
+    [(2, 2, False), (1, 9, False), (7, 7, True)],
+    ids=["older value", "last words of a former run", "newer value"],
+)
+def test_a_stored_value_replaces_a_kept_one_only_if_it_is_newer(published, sent, is_admitted):
+    ledger = Ledger()
+    ledger.note_kept(message(RESTARTED, 5, keep=True))
+    assert ledger.admit_stored(message(ROBOT, published, sent, stored=True)) == is_admitted
+
+
+def test_a_kept_value_comes_again_after_last_words():
+    ledger, online = Ledger(), message(ROBOT, 2, keep=True, kept=True)
+    assert ledger.admit_stored(online)
+    assert not ledger.admit_replayed([online], 0).fresh
+    assert ledger.admit_will(message(ROBOT, 1, sent=9))
+    assert ledger.admit_replayed([online], 2 * SECOND, ignore_position=True).fresh == [online]
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_values_never_go_back_whichever_route_they_take(seed):
+    random, ledger, position, delivered = Random(seed), Ledger(), 0, []
+    for newest in range(1, 200):
+        if random.random() < 0.3:
+            one = message(ROBOT, random.randint(1, newest), stored=True)
+            delivered += [one] * ledger.admit_stored(one, position)
+        elif random.random() < 0.2:
+            replay = [message(ROBOT, at) for at in range(random.randint(1, newest), newest + 1)]
+            delivered += ledger.admit_replayed(replay, position).fresh
+            position = newest * SECOND
+            assert delivered[-1].published == position
+    assert all(first.published < second.published for first, second in pairwise(delivered))
+
+
+async def test_a_latest_subscription_prefers_a_returning_value_to_last_words():
+    async with LatestSubscription("", lambda _: None, lambda _: None) as states:
+        states.put_many([message(ROBOT, 1, sent=9), message(ROBOT, 2, keep=True, kept=True)])
+        assert (await anext(states)).keep
+
+
+async def test_a_publisher_does_not_replay_what_a_keeper_has_overtaken(reader, publisher):
+    async with TopicPublisher(linger=0) as keeper, Subscription("t", reader.open, reader.remove) as heard:
+        endpoint = await connect(reader, ROBOT, publisher)
+        await connect(reader, KEEPER, keeper)
+        await reader.wait_complete(heard)
+        publisher.publish("t", b"0", keep=1)
+        assert (await anext(heard)).data == b"0"
+        reader.peer_exited(ROBOT.uuid, at_once=True, has_died=True)
+        for data in (b"1", b"2", b"3"):
+            publisher.publish("t", data, keep=1)
+        keeper.stored.broadcast([stored(publisher, ROBOT, "t")])
+        assert (await anext(heard)).data == b"3"
+        reader.peer_entered(ROBOT, endpoint)
+        await reader.wait_complete(heard)
+        publisher.publish("t", b"4", keep=1)
+        following = await anext(heard)
+        assert (following.data, following.missed, heard.missed) == (b"4", 0, 2)
+
+
+async def test_the_death_of_a_third_node_repeats_nothing_but_fetches_its_stored_values(reader, publisher):
+    store = Store()
+    publisher.stored.add(store)
+    publisher.publish("state", b"well", keep=1)
+    async with TopicPublisher(linger=0) as third, Subscription("", reader.open, reader.remove) as heard:
+        third.pipe_received = lambda *_: []  # It never answers.
+        third.publish("last", b"stored")
+        await connect(reader, ROBOT, publisher)
+        await connect(reader, THIRD, third)
+        await until(lambda: reader._sources[ROBOT.uuid].session.cursor(heard).is_complete)
+        store.messages.append(stored(third, THIRD, "last"))
+        reader.peer_exited(THIRD.uuid, has_died=True)
+        for data in (b"0", b"1", b"2"):
+            publisher.publish("count", data)
+        await reader.wait_complete(heard)
+        assert values(heard) == [b"well", b"0", b"1", b"2", b"stored"]
+
+
+async def test_last_words_of_a_former_run_do_not_replace_the_restarted_programs_value(reader, publisher):
+    async with TopicPublisher(linger=0) as restarted, Subscription("", reader.open, reader.remove) as heard:
+        for peer, run in ((ROBOT, publisher), (RESTARTED, restarted)):
+            run.notices.set_will("state", 0, b"offline")
+            run.publish("state", b"online", keep=1)
+            await connect(reader, peer, run)
+            await reader.wait_complete(heard)
+        # A busy node reads old datagrams late, so the dead run seems to have been alive until now.
+        reader.peer_exited(ROBOT.uuid, has_died=True, last_seen=time.time())
+        assert values(heard) == [b"online", b"online"]
+
+
+async def test_a_kept_value_that_comes_again_after_an_exit_is_marked_as_kept(reader, publisher):
+    async with Subscription("", reader.open, reader.remove) as heard:
+        publisher.publish("t", b"value", keep=1)
+        endpoint = await connect(reader, ROBOT, publisher)
+        await reader.wait_complete(heard)
+        await publisher.flush(bool)
+        reader.peer_exited(ROBOT.uuid, at_once=True, has_died=True)
+        await asyncio.sleep(0)
+        reader.peer_entered(ROBOT, endpoint)
+        await reader.wait_complete(heard)
+        assert [one.kept for one in heard.take_all()] == [False, True]

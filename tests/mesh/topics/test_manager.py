@@ -1,0 +1,113 @@
+"""Flushing, leaving, callbacks and limits, through the public methods of nodes."""
+
+from __future__ import annotations
+
+import asyncio
+import importlib
+
+import pytest
+
+import covey
+import covey.mesh.topics.subscribing.reader as reader_module
+from covey.errors import OptionError, StateError
+from tests.mesh.paths import firewall, pair, path
+from tests.waiting import until
+
+__all__ = ["firewall", "pair", "path"]
+
+
+@pytest.fixture
+def secret():
+    return None
+
+
+@pytest.mark.integration
+async def test_flush_waits_for_a_subscriber_that_is_still_connecting(pair):
+    publisher, reader = await pair()
+    async with reader.subscribe("t") as heard:
+        await until(publisher._runtime.links.table.subscribers)
+        await publisher.publish_many("t", range(1000))
+        await publisher.flush(timeout=60)
+        assert [one.value for one in heard.take_all()] == [*range(1000)]
+
+
+@pytest.mark.integration
+async def test_leaving_waits_for_messages_that_were_published_with_wait(enter):
+    reader, publisher = await enter("reader"), await enter("publisher")
+    async with reader.subscribe("t") as heard:
+        await publisher.wait_subscribed("t", timeout=60)
+        await publisher.flush()
+        link = reader._runtime.topics._reader._sources[publisher.uuid]._requests.link
+        link.pause_reading()
+        await publisher.publish_many("t", [bytes(1000)] * 30_000, wait=True)
+        with pytest.raises(TimeoutError, match="too slow"):
+            await publisher.flush(timeout=0.01)
+        asyncio.get_running_loop().call_later(
+            1.5, link.resume_reading
+        )  # Leaving otherwise takes less than 1 s.
+        await publisher.__aexit__(None, None, None)
+        assert (len(heard.take_all()), heard.missed, publisher.statistics().publish_dropped) == (30_000, 0, 0)
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+async def test_a_callback_gets_all_messages_although_it_raises(enter, caplog, is_async):
+    node, seen = await enter("a", settle=0), []
+
+    def show(message):
+        seen.append(message.value)
+        return 1 / message.value
+
+    async def show_later(message):
+        await asyncio.sleep(0)
+        show(message)
+
+    async with node.subscribe("t", own=True).on_message(show_later if is_async else show) as heard:
+        with pytest.raises(StateError, match="already has a callback"):
+            heard.on_message(print)
+        await node.publish_many("t", range(3))
+        await until(lambda: seen == [0, 1, 2])
+    assert "ZeroDivisionError" in caplog.text
+    assert not [task for task in asyncio.all_tasks() if task.get_name().startswith("callback")]
+
+
+async def test_a_callback_may_close_its_own_subscription(enter):
+    node, seen = await enter("a", settle=0), []
+    heard = node.subscribe("t", own=True)
+
+    async def take_one(message):
+        await heard.aclose()
+        seen.append(message.value)
+
+    heard.on_message(take_one)
+    await node.publish_many("t", range(3))
+    await heard._callback_task
+    assert seen == [0]
+
+
+@pytest.mark.parametrize(("limit", "value"), [("MAX_SUBSCRIPTIONS", 2), ("MAX_TOTAL_PATTERN_BYTES", 1100)])
+async def test_a_node_refuses_more_subscriptions_than_publishers_accept(enter, monkeypatch, limit, value):
+    monkeypatch.setattr(reader_module, limit, value)
+    node = await enter("a", settle=0)
+    made_early = node.subscribe("c")
+    async with node.subscribe("a"), node.subscribe("b"):
+        with pytest.raises(OptionError, match="at most"):
+            node.subscribe("c")
+        with pytest.raises(OptionError, match="at most"):
+            aiter(made_early)
+    async with made_early:
+        assert not made_early.has_ended
+
+
+async def test_the_repr_of_a_message_is_short(enter):
+    node = await enter("a", settle=0)
+    await node.publish("t", 21.5, keep=True)
+    await node.publish("u", "x" * 20_000, keep=True)
+    async with node.subscribe(own=True) as heard:
+        small, large = heard.take_all()
+    assert repr(small) == "TopicMessage(topic='t', value=21.5, sender='a', kept=True)"
+    assert len(repr(large)) < 150
+
+
+@pytest.mark.parametrize(("module", "name"), [("keeper", "Keeper"), ("traffic", "TrafficWatch")])
+def test_former_import_paths_still_work(module, name):
+    assert getattr(importlib.import_module(f"covey.mesh.topics.{module}"), name) is getattr(covey.mesh, name)
