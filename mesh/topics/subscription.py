@@ -113,6 +113,7 @@ class Subscription(Generic[T]):
         self._turn_at = 0.0
         """Time at which other tasks should get their turn."""
         self.ledger = Ledger()
+        self.wants_stored = True
         self._callback_task: asyncio.Task[None] | None = None
         self._lost_before_new, self._lost_before_queued = Losses(), Losses()
         """What was lost on the way here, and what gave way in the queue."""
@@ -217,6 +218,8 @@ class Subscription(Generic[T]):
 
     def put_stored(self, message: TopicMessage[Any], position: float = -1) -> None:
         """Queue a keeper's message if the ledger admits it; see `Ledger.admit_stored`."""
+        if not self.wants_stored:
+            return
         if self.ledger.admit_history(message) if self.since else self.ledger.admit_stored(message, position):
             self.put_many([message], waits=True)
 

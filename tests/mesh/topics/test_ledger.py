@@ -14,7 +14,9 @@ from covey.mesh.peer import Peer
 from covey.mesh.topics.latest import LatestSubscription
 from covey.mesh.topics.ledger import Ledger
 from covey.mesh.topics.message import StoredMessage, TopicMessage
+from covey.mesh.topics.publishing.history import as_message
 from covey.mesh.topics.publishing.publisher import TopicPublisher
+from covey.mesh.topics.storage.ingest import Ingest
 from covey.mesh.topics.subscription import Subscription
 from tests.waiting import until
 
@@ -126,6 +128,15 @@ async def test_a_publisher_does_not_replay_what_a_keeper_has_overtaken(reader, p
         publisher.publish("t", b"4", keep=1)
         following = await anext(heard)
         assert (following.data, following.missed, heard.missed) == (b"4", 0, 2)
+
+
+async def test_a_keeper_takes_a_value_from_its_publisher_although_another_keeper_has_it(reader, publisher):
+    publisher.publish("t", b"value", keep=1)
+    async with Ingest(Subscription("t", reader.open, reader.remove)).subscription as heard:
+        heard.put_stored(as_message(stored(publisher, ROBOT, "t")))
+        await connect(reader, ROBOT, publisher)
+        await reader.wait_complete(heard)
+        assert [one.stored for one in heard.take_all()] == [False]
 
 
 async def test_the_death_of_a_third_node_repeats_nothing_but_fetches_its_stored_values(reader, publisher):
