@@ -87,7 +87,7 @@ def pytest_configure(config: pytest.Config) -> None:
     guard = config.stash[_guard] = NetworkGuard()
     guard.install()
     try:
-        isolate(again=hasattr(config, "workerinput"))  # Each worker of pytest-xdist gets its own network.
+        isolate()
     except LanUnavailable as error:
         config.stash[_why_not_isolated] = str(error)
         guard.replace_namespace()
@@ -98,7 +98,9 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 def pytest_sessionstart(session: pytest.Session) -> None:
-    """Hide the developer's settings, memberships and proxies from the tests."""
+    """Give each worker its own network, and hide the developer's settings, memberships and proxies."""
+    if is_isolated() and hasattr(session.config, "workerinput"):
+        isolate(again=True)  # Any earlier, and pytest-rerunfailures could not connect to the controller.
     for name in list(os.environ):
         is_setting = name.startswith("COVEY_") and name not in _OWN_VARIABLES
         if is_setting or name in _FOREIGN_VARIABLES or name.lower().endswith("_proxy"):
