@@ -85,12 +85,12 @@ class Directory:
 
     Args:
         limit: maximum number of records; the least recently seen unconnected node is evicted.
-        patience: seconds of silence after which the record of an unconnected node is removed.
+        timeout: seconds of silence after which the record of an unconnected node is removed.
     """
 
-    def __init__(self, limit: int = 20_000, patience: float = 300.0) -> None:
+    def __init__(self, limit: int = 20_000, timeout: float = 300.0) -> None:
         self._limit = limit
-        self._patience = patience
+        self._timeout = timeout
         self._connected: dict[UUID, NodeRecord] = {}
         self._others: OrderedDict[UUID, NodeRecord] = OrderedDict()
         self._holders: dict[str, UUID] = {}
@@ -162,7 +162,7 @@ class Directory:
         return any(one.public_key is None or one.public_key != record.public_key for one in others)
 
     def node_disconnected(self, uuid: UUID, now: float) -> None:
-        """Mark a node as no longer connected; the record stays for `patience`."""
+        """Mark a node as no longer connected; the record stays for `timeout`."""
         record = self._connected.pop(uuid, None)
         if record is not None:
             self._unindex_name(record)
@@ -188,7 +188,7 @@ class Directory:
 
     def next_timeout(self) -> float | None:
         """Return when to call `handle_timeout`, in monotonic seconds; None for never."""
-        return next(iter(self._others.values())).last_seen + self._patience if self._others else None
+        return next(iter(self._others.values())).last_seen + self._timeout if self._others else None
 
     def _forget_oldest(self) -> Change:
         _, record = self._others.popitem(last=False)
@@ -225,16 +225,16 @@ class Directory:
 
     def _settle(self, uuid: UUID, endpoint: str) -> list[Change]:
         """Record which node uses an endpoint now; remove an unconnected node that had no other endpoint."""
-        former = self._others.get(self._holders.get(endpoint, uuid))
+        previous = self._others.get(self._holders.get(endpoint, uuid))
         self._holders[endpoint] = uuid
-        if former is None or former.uuid == uuid:
+        if previous is None or previous.uuid == uuid:
             return []
-        left = tuple(one for one in former.whereabouts if one.endpoint != endpoint)
-        self._others[former.uuid] = former = replace(former, whereabouts=left)
+        left = tuple(one for one in previous.whereabouts if one.endpoint != endpoint)
+        self._others[previous.uuid] = previous = replace(previous, whereabouts=left)
         if left:
             return []
-        del self._others[former.uuid]
-        return [Change(ChangeKind.SUPERSEDED, former)]
+        del self._others[previous.uuid]
+        return [Change(ChangeKind.SUPERSEDED, previous)]
 
     def _unindex_name(self, record: NodeRecord) -> None:
         """Remove a node from the index of connected nodes by name."""

@@ -10,7 +10,7 @@ from typing import Self
 
 from covey.system.interface import Interface
 from covey.system.interfaces import list_interfaces
-from covey.system.netlink import LONGEST, subscribe, tells_of_change
+from covey.system.netlink import RECEIVE_SIZE, subscribe, tells_of_change
 from covey.system.readers import socket_watcher
 
 _SETTLE = 0.1
@@ -75,7 +75,7 @@ class InterfaceWatch:
         assert self._socket is not None
         for _ in range(_PER_WAKEUP):
             try:
-                data = self._socket.recv(LONGEST)
+                data = self._socket.recv(RECEIVE_SIZE)
             except BlockingIOError:
                 return
             except OSError:

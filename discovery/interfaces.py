@@ -127,10 +127,10 @@ def choose(
 ) -> list[Candidate]:
     """Decide for each interface whether to use it. Raises InterfaceError if a pin is unknown, or cannot be used."""
     rows = list(interfaces)
-    meant = [_on_link(pin, rows) for pin in pins]
-    candidates = _without_duplicates(_classify(row, meant) for row in rows)
+    selected = [_on_link(pin, rows) for pin in pins]
+    candidates = _without_duplicates(_classify(row, selected) for row in rows)
     candidates = _with_ipv6(candidates, ipv6=ipv6)
-    for pin, name in zip(pins, meant, strict=True):
+    for pin, name in zip(pins, selected, strict=True):
         matches = [candidate for candidate in candidates if _is_named(candidate.interface, name)]
         if not matches:
             from covey.transports.lookup import numeric_family  # imported here, as only errors need it

@@ -149,7 +149,7 @@ class EventStream:
     def __init__(self, monitor: Monitor) -> None:
         self._monitor = monitor
         self._events: deque[SocketEvent] = deque()
-        self._news = asyncio.Event()
+        self._has_events = asyncio.Event()
         self._ended = False
         self.missed = 0
 
@@ -161,7 +161,7 @@ class EventStream:
             self._events.append(event)
         if isinstance(event, Closed):
             self._ended = True
-        self._news.set()
+        self._has_events.set()
 
     def __aiter__(self) -> Self:
         return self
@@ -171,15 +171,15 @@ class EventStream:
         while not self._events:
             if self._ended:
                 raise StopAsyncIteration
-            self._news.clear()
-            await self._news.wait()
+            self._has_events.clear()
+            await self._has_events.wait()
         return self._events.popleft()
 
     def close(self) -> None:
         """End the stream."""
         self._monitor.remove(self)
         self._ended = True
-        self._news.set()
+        self._has_events.set()
 
     async def __aenter__(self) -> Self:
         return self

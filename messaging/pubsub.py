@@ -403,14 +403,14 @@ class XPub(Publisher, Receiver[Any]):
                 self.check_topics(self._requested, pipe)
                 self._requested.add(topic, pipe)
             return True
-        told = super()._subscription(pipe, message)
-        return told or self.xpub_verboser or (self.xpub_verbose and message[0] == 1)
+        is_delivered = super()._subscription(pipe, message)
+        return is_delivered or self.xpub_verboser or (self.xpub_verbose and message[0] == 1)
 
     def pipe_received(self, pipe: Pipe, messages: list[Message]) -> list[Any]:
         """Apply or report subscriptions, and pass on other messages."""
         seen = super().pipe_received(pipe, messages)
-        told = sum(type(message) is bytes and message[:1] in (b"\x01", b"\x00") for message in seen)
-        pipe.uncounted = min(pipe.uncounted + told, _UNREAD_SUBSCRIPTIONS)
+        is_delivered = sum(type(message) is bytes and message[:1] in (b"\x01", b"\x00") for message in seen)
+        pipe.uncounted = min(pipe.uncounted + is_delivered, _UNREAD_SUBSCRIPTIONS)
         return [_SenderEntry(pipe, message) for message in seen] if self._is_manual else seen
 
     def wraps_entries(self) -> bool:

@@ -100,7 +100,7 @@ class Req(Probing, BalancedSender, _Lockstep):
 
     def __init__(self, **options: Unpack[Arguments]) -> None:
         super().__init__(**options)
-        self._asked: Pipe | None = None
+        self._pending_peer: Pipe | None = None
         self._waiting = False
         self._number = random.getrandbits(32)
 
@@ -113,7 +113,7 @@ class Req(Probing, BalancedSender, _Lockstep):
             return False
         pipe, link = found
         own = self.__dict__  # bypasses the check for options
-        own["_asked"], own["_waiting"] = pipe, True
+        own["_pending_peer"], own["_waiting"] = pipe, True
         pipe.send_encoded(link, _EMPTY_FRAME + encode_frame_header(len(data)) + data, [b"", data])
         return True
 
@@ -125,7 +125,7 @@ class Req(Probing, BalancedSender, _Lockstep):
     def exchange_link(self) -> StreamLink | None:
         """Return the connection on which `exchange_receive` may be called once it is readable."""
         found = _fast_path_peer(self) if self._waiting and not self._ready else None
-        if found is None or found[0] is not self._asked or self.option_values.get("req_correlate"):
+        if found is None or found[0] is not self._pending_peer or self.option_values.get("req_correlate"):
             return None
         return found[1]
 
@@ -133,10 +133,10 @@ class Req(Probing, BalancedSender, _Lockstep):
         """Return the reply if nothing else has arrived; otherwise the next argument for the link's `deliver`."""
         body = link.read_answer()
         if type(body) is bytes:
-            assert self._asked is not None
-            self._asked.received += 1
+            assert self._pending_peer is not None
+            self._pending_peer.received += 1
             own = self.__dict__
-            own["_asked"], own["_waiting"] = None, False
+            own["_pending_peer"], own["_waiting"] = None, False
         return body
 
     def give_back(self, reply: Message) -> None:
@@ -156,7 +156,7 @@ class Req(Probing, BalancedSender, _Lockstep):
 
     def awaits(self, pipe: Pipe) -> bool:
         """Return whether a reply from that peer is outstanding."""
-        return pipe is self._asked
+        return pipe is self._pending_peer
 
     def _outgoing(self, message: Message) -> Message:
         self._check_may_send()
@@ -178,7 +178,7 @@ class Req(Probing, BalancedSender, _Lockstep):
         pipe = pipes[0] if pipes else None
         if not super()._push(message):
             return False
-        self._asked = pipe
+        self._pending_peer = pipe
         self._waiting = True
         self._ready.clear()  # earlier messages are not replies to this request
         while self._readable:
@@ -234,9 +234,9 @@ class Req(Probing, BalancedSender, _Lockstep):
         for message in messages:
             if isinstance(message, bytes) or _envelope_size(message) >= len(message):
                 raise ProtocolError("a reply without the empty frame that ends its envelope")
-            if pipe is not self._asked or message[:size] != envelope or len(message) == size:
+            if pipe is not self._pending_peer or message[:size] != envelope or len(message) == size:
                 continue
-            self.__dict__["_asked"] = None
+            self.__dict__["_pending_peer"] = None
             answers.append(message[-1] if len(message) == size + 1 else message[size:])
         return answers
 

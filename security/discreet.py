@@ -29,10 +29,10 @@ def discreet(function: Callable[P, R]) -> Callable[P, R]:
         except CoveyError as error:
             del args, kwargs
             found, error.__context__ = error.__cause__, None
-            said = (
+            cause = (
                 OSError(found.errno, found.strerror, found.filename) if isinstance(found, OSError) else None
             )
-            raise error.with_traceback(None) from said
+            raise error.with_traceback(None) from cause
         except BaseException as error:
             del args, kwargs
             clear_frames(error.__traceback__)

@@ -128,19 +128,19 @@ class SealedGroup:
         Raises:
             ProtocolError: the message is malformed or about another group, or the member may only read.
         """
-        group, said = decode(message)
+        group, key_message = decode(message)
         if group != self._encoded_name:
             raise ProtocolError("a message with keys of another group")
         replies: list[HandOver] = []
-        if isinstance(said, Key):
+        if isinstance(key_message, Key):
             if not may_speak():
                 raise ProtocolError("keys for sending from a member that may only read")
-            key_id = self.receiver.add_key(member, said, now)
+            key_id = self.receiver.add_key(member, key_message, now)
             replies.append((member, encode(group, Have(key_id))))
             for watcher in self._watchers:
                 watcher()
-        elif isinstance(said, Have):
-            self.sender.has_keys(member, said.key_id)
+        elif isinstance(key_message, Have):
+            self.sender.has_keys(member, key_message.key_id)
         elif member in self.sender.members:
             self.sender.welcome(member)
         return [*replies, *self.outgoing()]
@@ -151,10 +151,10 @@ class SealedGroup:
 
     def outgoing(self) -> list[HandOver]:
         """Pop all queued messages for members, such as the keys of a new epoch."""
-        decoded: list[HandOver] = []
+        deliveries: list[HandOver] = []
         while (one := self.sender.next_message()) is not None:
-            decoded.append(one)
-        return decoded
+            deliveries.append(one)
+        return deliveries
 
     def watch(self, changed: Callable[[], None]) -> Callable[[], None]:
         """Call `changed` whenever keys arrive; return a function that unregisters the callback."""

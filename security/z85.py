@@ -5,7 +5,7 @@ from __future__ import annotations
 _ALPHABET = b"0123456789abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ.-:+=^!/*?&<>()[]{}@%$#"
 _VALUES = {character: value for value, character in enumerate(_ALPHABET)}
 _POWERS = (85**4, 85**3, 85**2, 85, 1)
-_LARGEST = 0xFFFF_FFFF
+_MAX_WORD = 0xFFFF_FFFF
 _KEY_SIZE = 32
 _FIELD = 2**255 - 19
 
@@ -56,7 +56,7 @@ def decode_z85(text: str | bytes) -> bytes:
             if value is None:
                 raise ValueError("a character that Z85 does not use")
             word = word * 85 + value
-        if word > _LARGEST:
+        if word > _MAX_WORD:
             raise ValueError("a Z85 group that exceeds 32 bits")
         data += word.to_bytes(4, "big")
     return bytes(data)

@@ -410,8 +410,8 @@ class StreamLink:
 
     def _adapt_batches(self, count: int, size: int) -> None:
         """Size the next batch from the message count and byte count of the last one."""
-        most = _SEALED_BATCH_BYTES if self._core.seals_stream else _BATCH_BYTES
-        self._batch_limit = max(1, min(_BATCH_MESSAGES, self._batch_limit * 8, most * count // size))
+        max_bytes = _SEALED_BATCH_BYTES if self._core.seals_stream else _BATCH_BYTES
+        self._batch_limit = max(1, min(_BATCH_MESSAGES, self._batch_limit * 8, max_bytes * count // size))
 
     def _placed(self, memory: MemoryWriter, batch: list[Message], outbox: deque[Message]) -> list[Message]:
         """Put large frames into shared memory. If it is full, the rest is requeued in the outbox."""
@@ -612,11 +612,11 @@ class StreamLink:
             self._sock.shutdown(socket.SHUT_WR)
         except OSError:
             return
-        pause, least, since = 0.001, sys.maxsize, 0.0
+        pause, lowest, since = 0.001, sys.maxsize, 0.0
         while not self._closed and (left := unacknowledged(self._sock)):
             now = self._loop.time()
-            if left < least:
-                least, since = left, now
+            if left < lowest:
+                lowest, since = left, now
             if now - since > _STALL_TIMEOUT or not self._empty_kernel_buffer():
                 return
             await asyncio.sleep(pause)

@@ -86,8 +86,8 @@ class LinuxSocket(UdpSocket):
         index, address, to = route.interface.index, route.interface.address, (route.destination, self._port)
         if self._is_ipv6:
             where = _PKTINFO6.pack(socket.inet_pton(socket.AF_INET6, address), index)
-            way = (socket.IPPROTO_IPV6, _IPV6_PKTINFO, where)
-            self._socket.sendmsg([datagram], [way], 0, (*to, 0, index))
+            pktinfo = (socket.IPPROTO_IPV6, _IPV6_PKTINFO, where)
+            self._socket.sendmsg([datagram], [pktinfo], 0, (*to, 0, index))
         else:
             where = _PKTINFO.pack(index, socket.inet_aton(address), bytes(4))
             self._socket.sendmsg([datagram], [(socket.IPPROTO_IP, _IP_PKTINFO, where)], 0, to)

@@ -106,8 +106,8 @@ class Pace:
         """Set how many other nodes are heard regularly, and how many in total."""
         self._heard = total
         settings = self._settings
-        least, interval = (regular + 1) / settings.segment_rate, settings.interval
-        while interval < min(least, settings.longest_interval):
+        needed, interval = (regular + 1) / settings.segment_rate, settings.interval
+        while interval < min(needed, settings.longest_interval):
             interval *= _STEP
         self.interval = max(settings.interval, min(interval, settings.longest_interval))
 
@@ -117,8 +117,8 @@ class Pace:
             return
         settings = self._settings
         pause = self._heard / settings.answer_rate
-        turn = self._phase * max(0, self._heard - settings.answer_at_once) / settings.answer_rate
-        self._answer = max(now + turn, self._last_sent + settings.answer_gap, self._last_answer + pause)
+        slot_delay = self._phase * max(0, self._heard - settings.answer_at_once) / settings.answer_rate
+        self._answer = max(now + slot_delay, self._last_sent + settings.answer_gap, self._last_answer + pause)
 
     def next_timeout(self) -> float:
         """Return when to call `is_due` next."""
@@ -145,9 +145,9 @@ class Pace:
         """Return the time until the next regular beacon: an interval, or a fraction of one just after the interval has
         grown.
         """
-        interval, former = self.interval, self._last_pause
+        interval, previous = self.interval, self._last_pause
         self._last_pause = interval
-        return interval if interval <= _GROWTH * former else interval * (1 - self._phase)
+        return interval if interval <= _GROWTH * previous else interval * (1 - self._phase)
 
     def _pop_due_burst(self, now: float) -> bool:
         """Remove due beacons of the burst; return whether to send one, unless another was sent just now."""

@@ -161,8 +161,8 @@ class UdpSocket:
     def send(self, datagram: bytes, route: Route) -> None:
         """Send to all nodes on a route. Raises OSError if sending fails; the next attempt may succeed."""
         if route.mode is Mode.MULTICAST_V4:
-            way = socket.inet_aton(route.interface.address)
-            self._socket.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_IF, way)
+            source_address = socket.inet_aton(route.interface.address)
+            self._socket.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_IF, source_address)
         self.send_to(datagram, route.destination, self._port, route.interface.index)
 
     def send_to(self, datagram: bytes, host: str, port: int, index: int) -> None:

@@ -314,6 +314,6 @@ class EtcdSource:
         return asyncio.get_running_loop().time()
 
 
-def _pause(failures: int, longest: float, shortest: float = _MIN_RETRY_DELAY) -> float:
+def _pause(failures: int, maximum: float, minimum: float = _MIN_RETRY_DELAY) -> float:
     """Return the seconds until the next attempt, doubled with each failure, with jitter."""
-    return min(shortest * 2 ** min(failures, 16), longest) * (0.5 + random.random() / 2)
+    return min(minimum * 2 ** min(failures, 16), maximum) * (0.5 + random.random() / 2)

@@ -118,8 +118,8 @@ def range_request(start: bytes, end: bytes, limit: int, revision: int) -> dict[s
 
 def watch_request(start: bytes, end: bytes, revision: int) -> dict[str, object]:
     """Return the request to watch a range of keys, starting at a revision."""
-    wish = {"key": _base64(start), "range_end": _base64(end), "start_revision": str(revision)}
-    return {"create_request": {**wish, "progress_notify": True, "fragment": True}}
+    key_range = {"key": _base64(start), "range_end": _base64(end), "start_revision": str(revision)}
+    return {"create_request": {**key_range, "progress_notify": True, "fragment": True}}
 
 
 def put_request(key: bytes, value: bytes, lease: int) -> dict[str, object]:

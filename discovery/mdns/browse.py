@@ -64,7 +64,7 @@ class Browser:
         self._zone = Zone(as_pins(interfaces))
         self._watcher = ServiceWatcher(self._zone, browsed_type(service_type), self._put)
         self._events: deque[ServiceEvent] = deque(maxlen=_MAX_EVENTS)
-        self._news = asyncio.Event()
+        self._has_events = asyncio.Event()
         self._stack = AsyncExitStack()
         self._is_open: bool | None = None
         """None before it is entered."""
@@ -93,7 +93,7 @@ class Browser:
         """Stop querying."""
         self._is_open = False
         await self._stack.aclose()
-        self._news.set()
+        self._has_events.set()
 
     def __aiter__(self) -> Self:
         return self
@@ -113,13 +113,13 @@ class Browser:
         while not self._events:
             if not self._is_open:
                 raise StopAsyncIteration
-            self._news.clear()
-            await self._news.wait()
+            self._has_events.clear()
+            await self._has_events.wait()
         return self._events.popleft()
 
     def _put(self, event: ServiceEvent) -> None:
         self._events.append(event)
-        self._news.set()
+        self._has_events.set()
 
 
 async def service_types(wait: float = 2.0, *, interfaces: str | Sequence[str] = ()) -> list[str]:
@@ -150,7 +150,7 @@ class ServiceWatcher:
 
     def __init__(self, zone: Zone, types: tuple[str, str], on_event: Callable[[ServiceEvent], None]) -> None:
         self._zone = zone
-        self._asked, self._full = types
+        self._query_type, self._full = types
         self._on_event = on_event
         self._known: dict[str, Service] = {}
         self._resolving: dict[str, asyncio.Task[None]] = {}
@@ -172,7 +172,7 @@ class ServiceWatcher:
     async def __aenter__(self) -> Self:
         await self._query()
         self._zone.moved = self._query
-        if not self._asked.startswith("_"):
+        if not self._query_type.startswith("_"):
             self._watch_subtype()
         return self
 
@@ -191,7 +191,7 @@ class ServiceWatcher:
 
         if self._browser is not None:
             await self._browser.async_cancel()
-        self._browser = AsyncServiceBrowser(self._zone.zeroconf, self._asked, handlers=[self._changed])
+        self._browser = AsyncServiceBrowser(self._zone.zeroconf, self._query_type, handlers=[self._changed])
 
     def _watch_subtype(self) -> None:
         """Handle the records of a subtype without underscore, which zeroconf queries but does not report."""
@@ -203,7 +203,7 @@ class ServiceWatcher:
         class Listener(RecordUpdateListener):
             def async_update_records(self, zc: Zeroconf, now: float, records: list[RecordUpdate]) -> None:
                 for update in records:
-                    record, asked = update.new, watcher._asked
+                    record, asked = update.new, watcher._query_type
                     if not isinstance(record, DNSPointer) or record.key != asked.lower():
                         continue
                     is_gone = record.is_expired(now)
@@ -211,7 +211,7 @@ class ServiceWatcher:
                     if not is_gone and watcher._browser is not None:
                         watcher._browser.query_scheduler.reschedule_ptr_first_refresh(record)
 
-        question = DNSQuestion(self._asked, _POINTER, _INTERNET)
+        question = DNSQuestion(self._query_type, _POINTER, _INTERNET)
         self._zone.zeroconf.async_add_listener(Listener(), [question])
 
     def _changed(
@@ -246,7 +246,7 @@ class ServiceWatcher:
         from zeroconf import AddressResolverIPv4, BadTypeInNameException
         from zeroconf.asyncio import AsyncServiceInfo
 
-        looks = list(_RECHECK_DELAYS) if name in self._known else []
+        rechecks = list(_RECHECK_DELAYS) if name in self._known else []
         while True:
             try:
                 info = AsyncServiceInfo(self._full, name)
@@ -259,8 +259,8 @@ class ServiceWatcher:
                     await AddressResolverIPv4(info.server).async_request(zeroconf, _IPV4_TIMEOUT_MS)
                     info.load_from_cache(zeroconf)
             self._update_service(name, _service(info, name, self._full))
-            if looks:
-                await asyncio.sleep(looks.pop(0))
+            if rechecks:
+                await asyncio.sleep(rechecks.pop(0))
             elif name not in self._changed_again:
                 return
 

@@ -48,7 +48,7 @@ class Service(Value):
     def __post_init__(self) -> None:
         browsed_type(self.type)
         if not 0 < len(self.name.encode()) <= MAX_INSTANCE_LENGTH or any(
-            letter < " " for letter in self.name
+            character < " " for character in self.name
         ):
             raise OptionError("name", f"must have 1 to {MAX_INSTANCE_LENGTH} bytes and no control characters")
         if not 0 <= self.port <= 65535:

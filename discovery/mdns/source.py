@@ -244,7 +244,7 @@ def _instance(name: str, uuid: UUID) -> str:
     """Return a unique name, because the check for a taken name is unreliable: nodes of one host share mDNS's port, and
     each unicast answer reaches only one of them.
     """
-    printable = "".join(letter for letter in name if letter.isprintable())
+    printable = "".join(character for character in name if character.isprintable())
     start = without_dots(printable).encode()[:_MAX_NAME_LENGTH].decode("utf-8", "ignore") or "covey"
     return f"{start} {uuid.hex[:_UUID_DIGITS]}"
 

@@ -64,8 +64,8 @@ class Zone:
         self.renew: Callable[[], Mapping[str, bytes]] | None = None
 
     async def __aenter__(self) -> Self:
-        present = present_interfaces(self._pins, ipv6=self._ipv6)
-        self.interfaces = tuple(present or usable_interfaces(self._pins))
+        current = present_interfaces(self._pins, ipv6=self._ipv6)
+        self.interfaces = tuple(current or usable_interfaces(self._pins))
         await asyncio.to_thread(_load)
         from zeroconf.asyncio import AsyncZeroconf
 

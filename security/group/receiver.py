@@ -94,14 +94,14 @@ class _Epoch:
         self.ids: dict[bytes, Generation] = {}
         self.is_used = False
         self.ends_at = inf
-        self.former: _Epoch | None = None
+        self.previous: _Epoch | None = None
         """The previous epoch, until its expiry has been scheduled."""
 
     def follows(self, now: float) -> None:
         """Schedule the previous epoch to expire `PREVIOUS_EPOCH_GRACE` seconds after `now`."""
-        if self.former is not None:
-            self.former.ends_at = min(self.former.ends_at, now + PREVIOUS_EPOCH_GRACE)
-            self.former = None
+        if self.previous is not None:
+            self.previous.ends_at = min(self.previous.ends_at, now + PREVIOUS_EPOCH_GRACE)
+            self.previous = None
 
 
 class GroupReceiver:
@@ -149,7 +149,7 @@ class GroupReceiver:
         epoch = next((one for one in epochs if one.name == key.epoch), None)
         if epoch is None:
             epoch = _Epoch(sender, key)
-            epoch.former = epochs[-1] if epochs else None
+            epoch.previous = epochs[-1] if epochs else None
             if now is not None:
                 epoch.follows(now)
             epochs.append(epoch)
@@ -218,7 +218,7 @@ class GroupReceiver:
             if first & 15 == epoch.ids[key_id].cipher and bool(flags & SIGNED) == bool(epoch.verifying_key):
                 messages = self._open_one(record, number, epoch, epoch.ids[key_id])
                 if messages is not None:
-                    if messages and epoch.former is not None:
+                    if messages and epoch.previous is not None:
                         epoch.follows(now)
                     return messages
         if is_old:
@@ -254,12 +254,12 @@ class GroupReceiver:
             self._learn(epoch, generation)
 
     def _signed(self, header: bytes, content: bytes, verifying_key: bytes) -> bytes:
-        said, signature = content[:-SIGNATURE_SIZE], content[-SIGNATURE_SIZE:]
+        body, signature = content[:-SIGNATURE_SIZE], content[-SIGNATURE_SIZE:]
         if len(signature) < SIGNATURE_SIZE or not self._verify(
-            verifying_key, signature, _LABEL + header + said
+            verifying_key, signature, _LABEL + header + body
         ):
             raise ProtocolError("a record that its sender did not sign")
-        return said
+        return body
 
     # -- records awaiting their key
 
@@ -318,7 +318,7 @@ def _pop_unused_epoch(epochs: list[_Epoch]) -> _Epoch:
     When many members leave within a second, a sender distributes keys that it never uses, and continues with its
     current ones.
     """
-    present = next((one for one in reversed(epochs) if one.is_used), epochs[0])
-    spare = next(one for one in epochs if one is not present)
-    epochs.remove(spare)
-    return spare
+    current = next((one for one in reversed(epochs) if one.is_used), epochs[0])
+    unused = next(one for one in epochs if one is not current)
+    epochs.remove(unused)
+    return unused

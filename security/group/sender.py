@@ -140,12 +140,12 @@ class GroupSender:
         The keys never decrypt earlier records: after a restart, a member could not distinguish those from replays.
         """
         self._discard_inherited_keys()
-        present = self._current
-        if member not in self._members and present.is_used:
-            present.generation = present.generation.next()
-            present.is_used = False
+        current = self._current
+        if member not in self._members and current.is_used:
+            current.generation = current.generation.next()
+            current.is_used = False
         self._members[member] = None
-        self._queue_keys(member, present)
+        self._queue_keys(member, current)
         if self._next is not None:
             self._queue_keys(member, self._next)
 
@@ -218,13 +218,13 @@ class GroupSender:
             self.on_hand_over()
         if self._silenced is not None:
             self._silenced()
-        present, number = self._current, self._number
+        current, number = self._current, self._number
         self._number = number + 1
-        present.is_used = True
-        header = present.generation.header(number, is_signed=self._signer is not None)
+        current.is_used = True
+        header = current.generation.header(number, is_signed=self._signer is not None)
         if self._signer is not None:
             content += self._signer.sign(_LABEL + header + content)
-        return present.generation.seal(header, number, content)
+        return current.generation.seal(header, number, content)
 
     # -- helpers
 

@@ -150,8 +150,8 @@ class NoiseClientMechanism(NoiseMechanism):
 
     def _send_hello(self, cookie: bytes = b"") -> None:
         known = self._plan.server_key if self._plan.pattern.knows_responder else None
-        said = self._hello + cookie
-        self._send(make_command(HELLO, said + gate_tag(gate_key(self._plan.psk, known or b""), said)))
+        hello = self._hello + cookie
+        self._send(make_command(HELLO, hello + gate_tag(gate_key(self._plan.psk, known or b""), hello)))
         self._expect(WELCOME, self._receive_welcome)
 
     def _dispatch(self, name: bytes, data: bytes) -> None:
@@ -239,12 +239,12 @@ class NoiseServerMechanism(NoiseMechanism):
         pattern, suite = self._choice(data)
         known = self._plan.static.public if pattern.knows_responder else b""
         psks = (self._plan.psk,) if self._plan.psks is None else self._plan.psks()
-        said, tag = data[:-GATE_SIZE], data[-GATE_SIZE:]
-        tags = ((one, gate_tag(gate_key(one, known), said)) for one in psks)
+        hello, tag = data[:-GATE_SIZE], data[-GATE_SIZE:]
+        tags = ((one, gate_tag(gate_key(one, known), hello)) for one in psks)
         psk = next((one for one, expected in tags if hmac.compare_digest(expected, tag)), None)
         if psk is None:
             raise HandshakeFailed("NOISE: a HELLO from a client without the pre-shared key or our public key")
-        message = self._fresh_message(said[HEADER_SIZE:])
+        message = self._fresh_message(hello[HEADER_SIZE:])
         if message is None:
             return
         self._records = suite.records
@@ -287,14 +287,14 @@ class NoiseServerMechanism(NoiseMechanism):
     def _receive_initiate(self, data: bytes, noise: HandshakeState) -> None:
         if noise.is_over:
             receiving, sending = noise.split()
-            said = receiving.decrypt(b"", data)
+            payload = receiving.decrypt(b"", data)
         else:
-            said = noise.read_message(data)
+            payload = noise.read_message(data)
             receiving, sending = noise.split()
         self._plan.overdue.initiated()
         self._ciphers = receiving, sending
         self.remote_key = noise.remote_static or b""
-        properties = decode_metadata(said)
+        properties = decode_metadata(payload)
         if RECORDS_PROPERTY in properties:
             self._records = negotiate_record_cipher(properties.pop(RECORDS_PROPERTY))
             self._metadata[RECORDS_PROPERTY] = bytes((self._records.code,))

@@ -53,7 +53,7 @@ REVOCATIONS_FILE: Final = "revocations"
 KNOWN_AUTHORITY_FILE: Final = "known_authority"
 GUEST_SUFFIX: Final = ".guest"
 MAX_GUESTS: Final = 1024
-_LONGEST = 2 * MAX_REVOCATIONS + 65_536
+_MAX_FILE_SIZE = 2 * MAX_REVOCATIONS + 65_536
 _REPLACED = "a list that was signed with a key that the authority has replaced"
 
 
@@ -163,11 +163,11 @@ class Authority:
                 remember_authority(self.directory, membership.authority)
             return
         if known != membership.authority and (rotation is None or known not in rotation.keys):
-            words, former = (Fingerprint.of(one).words for one in (membership.authority, known))
+            words, previous = (Fingerprint.of(one).words for one in (membership.authority, known))
             remedy = in_shell("covey", "join", "accept", path, "--dir", self.directory)
             raise OptionError(
                 "membership",
-                f"{path} is of another authority ({words}) than before ({former}); if its owner confirms these "
+                f"{path} is of another authority ({words}) than before ({previous}); if its owner confirms these "
                 f"words: {remedy}",
             )
 
@@ -202,8 +202,8 @@ class Authority:
         try:
             with locked(self.directory):
                 try:
-                    present = newer_list(self.directory, path, text)
-                    is_late = present is not None and present.number > RevocationList.decode(data).number
+                    current = newer_list(self.directory, path, text)
+                    is_late = current is not None and current.number > RevocationList.decode(data).number
                 except KeyFileError as error:  # otherwise the existing one is damaged and gets replaced
                     is_late = error.reason == _REPLACED
                 if is_late:
@@ -251,10 +251,10 @@ def newer_list(directory: str, path: str, text: str) -> RevocationList | None:
     fresh = _signed_list(path, text, membership.revocations.mesh, keys)
     if not fresh.is_issued_by(keys[-1]):
         raise KeyFileError(path, _REPLACED)
-    present = membership.revocations
+    current = membership.revocations
     with contextlib.suppress(KeyFileError):  # missing or damaged
-        present = _later_list(present, place, files.get(place, ""), keys)
-    return present if present != fresh and _later_list(present, path, text, keys) is present else None
+        current = _later_list(current, place, files.get(place, ""), keys)
+    return current if current != fresh and _later_list(current, path, text, keys) is current else None
 
 
 def rotation_in(files: Mapping[str, str], membership: Membership) -> Rotation | None:
@@ -280,16 +280,16 @@ def _keys(membership: Membership, rotation: Rotation | None) -> Sequence[bytes]:
     return (membership.authority,) if rotation is None else rotation.keys
 
 
-def _later_list(present: RevocationList, path: str, text: str, keys: Sequence[bytes]) -> RevocationList:
-    """Return the list in a file if it replaces `present`, else `present`.
+def _later_list(current: RevocationList, path: str, text: str, keys: Sequence[bytes]) -> RevocationList:
+    """Return the list in a file if it supersedes `current`, and otherwise `current`.
 
     Lists of the current key, the last in `keys`, replace those of old keys, whatever their numbers, and never the other
     way round: someone else may have an old key.
     """
-    found = _signed_list(path, text, present.mesh, keys)
+    found = _signed_list(path, text, current.mesh, keys)
     if not found.is_issued_by(keys[-1]):
-        return present
-    return found if found.number > present.number or not present.is_issued_by(keys[-1]) else present
+        return current
+    return found if found.number > current.number or not current.is_issued_by(keys[-1]) else current
 
 
 def _signed_list(path: str, text: str, mesh: str, keys: Sequence[bytes]) -> RevocationList:
@@ -309,4 +309,4 @@ def texts_of(*paths: str) -> dict[str, str]:
 
 
 def _read(path: str) -> str:
-    return read_key_file(path, secret=False, limit=_LONGEST)
+    return read_key_file(path, secret=False, limit=_MAX_FILE_SIZE)

@@ -190,15 +190,15 @@ class Rotation(Value):
 
     @classmethod
     def make(
-        cls, mesh: str, former: Self | None, old: Signer, new: Signer, certificates: Iterable[Certificate]
+        cls, mesh: str, previous: Self | None, old: Signer, new: Signer, certificates: Iterable[Certificate]
     ) -> Self:
         """Return the rotation from the old key to the new one; the given certificates stay valid.
 
         Raises OptionError if there were too many rotations or there are too many certificates.
         """
-        keys = (*(former.keys if former is not None else (old.public_bytes,)), new.public_bytes)
+        keys = (*(previous.keys if previous is not None else (old.public_bytes,)), new.public_bytes)
         signed = old.sign(_NEXT_KEY, text8("mesh", mesh) + new.public_bytes)
-        signatures = (*(former.signatures if former is not None else ()), signed)
+        signatures = (*(previous.signatures if previous is not None else ()), signed)
         ids = sorted({key_id(one.encode()) for one in certificates})
         if len(signatures) > _MAX_STEPS or len(ids) > _MAX_CERTIFICATES:
             raise OptionError(

@@ -133,7 +133,7 @@ class Issuer:
             public = bytes.fromhex(values["authority/public-key"])
         except (KeyError, ValueError) as error:
             raise KeyFileError(path, "not the key of an authority") from error
-        content = _kept(path, kept, public, passphrase)
+        content = _unlock_secret(path, kept, public, passphrase)
         signer = Signer(content[:SEED_SIZE])
         if signer.public_bytes != public:
             raise KeyFileError(path, "damaged: its public and secret key do not belong together")
@@ -248,7 +248,7 @@ class Issuer:
             self._commit(Entry("rotated", current.issued, number=current.number + 1))
             return
         last = journal.entries[-1]
-        missing = [one for one in last.members() if self._is_news(one)]
+        missing = [one for one in last.members() if self._is_newer(one)]
         revoked = current.revoked.union(*(one.revoked for one in journal.entries))
         number = max(one.number for one in journal.entries)
         if not missing and revoked == current.revoked and number <= current.number:
@@ -279,7 +279,7 @@ class Issuer:
             )
 
     def _apply(self, entry: Entry, fresh: RevocationList | None) -> None:
-        for one in filter(self._is_news, entry.members()):
+        for one in filter(self._is_newer, entry.members()):
             text = enarmor(CERTIFICATE_TITLE, one.encode())
             write_key_file(self._path_of(one), text, secret=False, overwrite=True)
         if fresh is not None:
@@ -303,14 +303,14 @@ class Issuer:
     def _path_of(self, certificate: Certificate) -> str:
         return os.path.join(self.folder, _MEMBERS, key_id(certificate.curve_key).hex())
 
-    def _present(self, certificate: Certificate) -> Certificate | None:
+    def _current_certificate(self, certificate: Certificate) -> Certificate | None:
         """Return the current certificate for the same key, or None."""
         path = self._path_of(certificate)
         return self._member(path) if os.path.lexists(path) else None
 
-    def _is_news(self, certificate: Certificate) -> bool:
-        present = self._present(certificate)
-        return present is None or certificate.replaces(present)
+    def _is_newer(self, certificate: Certificate) -> bool:
+        existing = self._current_certificate(certificate)
+        return existing is None or certificate.replaces(existing)
 
     # -- members
 
@@ -337,23 +337,25 @@ class Issuer:
                 raise OptionError(
                     "key", "is revoked; make new keys on the member's machine: covey join request --new-keys"
                 )
-            former = self._present(certificate)
-            if former is not None:
-                signers = {former.signing_key, certificate.signing_key}
+            previous = self._current_certificate(certificate)
+            if previous is not None:
+                signers = {previous.signing_key, certificate.signing_key}
                 if len(signers) > 1 and not signers <= set(self._public_keys):
                     # A request proves only its signing key: otherwise one could replace another member's certificate.
                     raise OptionError(
                         "key",
-                        f"belongs to {former.name}; to change this, make new keys on the member's machine",
+                        f"belongs to {previous.name}; to change this, make new keys on the member's machine",
                     )
-                if certificate.not_before <= former.not_before:
-                    begins = former.not_before + 1  # the newer one must begin later, whatever our clock shows
+                if certificate.not_before <= previous.not_before:
+                    begins = (
+                        previous.not_before + 1
+                    )  # the newer one must begin later, whatever our clock shows
                     end = max(begins, certificate.not_after)
                     certificate = replace(certificate, not_before=begins, not_after=end)
             signed = certificate.signed(self._signer)
             withdrawn = frozenset[bytes]()
-            if former is not None and _permits_more(former, signed):
-                withdrawn = frozenset((certificate_id(former),))
+            if previous is not None and _permits_more(previous, signed):
+                withdrawn = frozenset((certificate_id(previous),))
                 self.has_withdrawn = True
             number = revocations.number + bool(withdrawn)
             time = now or certificate.not_before
@@ -457,12 +459,12 @@ class Issuer:
             members, lists = self._without_old_keys(members, lists, current)
             theirs = max(lists, key=lambda one: one.number, default=current)
             revoked = frozenset[bytes]().union(*(one.revoked for one in lists))
-            news = [one for one in members if self._is_news(one)]
+            updated = [one for one in members if self._is_newer(one)]
             more = (revoked | self._superseded(members)) - current.revoked
-            if news or more or (theirs.number >= current.number and theirs != current):
+            if updated or more or (theirs.number >= current.number and theirs != current):
                 number = max(theirs.number, current.number) + 1
-                names = tuple(one.name for one in members if key_id(one.curve_key) in more or one in news)
-                certificates = tuple(one.encode() for one in news)
+                names = tuple(one.name for one in members if key_id(one.curve_key) in more or one in updated)
+                certificates = tuple(one.encode() for one in updated)
                 self._commit(Entry("merged", now, names, certificates, more, number))
             return self.revocations()
 
@@ -471,7 +473,7 @@ class Issuer:
     ) -> tuple[list[Certificate], list[RevocationList]]:
         """Return the documents that are still trusted, and report what the others would have changed."""
         valid = [one for one in members if counts(one, self.public_key, self.rotation)]
-        approved = [one.name for one in members if one not in valid and self._is_news(one)]
+        approved = [one.name for one in members if one not in valid and self._is_newer(one)]
         recent = [one for one in lists if one.is_issued_by(self.public_key)]
         more = (
             frozenset[bytes]().union(*(one.revoked for one in lists if one not in recent)) - current.revoked
@@ -523,7 +525,7 @@ class Issuer:
 
     def _superseded(self, members: Iterable[Certificate]) -> set[bytes]:
         """Return the ids of certificates, here or in `members`, that permit more than a newer one for the same key."""
-        pairs = [(one, other) for one in members if (other := self._present(one)) is not None]
+        pairs = [(one, other) for one in members if (other := self._current_certificate(one)) is not None]
         pairs = [(one, other) if one.replaces(other) else (other, one) for one, other in pairs]
         return {
             certificate_id(older) for newer, older in pairs if newer != older and _permits_more(older, newer)
@@ -562,17 +564,17 @@ def check_name(mesh: str) -> None:
         raise OptionError("mesh", "must be a name without quotes")
 
 
-def _permits_more(former: Certificate, certificate: Certificate) -> bool:
+def _permits_more(previous: Certificate, certificate: Certificate) -> bool:
     """Whether an old certificate is still valid, and permits more than its replacement or has another name."""
-    return former.not_after >= certificate.not_before and (
-        former.not_after > certificate.not_after
-        or former.name != certificate.name
-        or not set(former.roles) <= set(certificate.roles)
-        or not certificate.permissions.include(former.permissions)
+    return previous.not_after >= certificate.not_before and (
+        previous.not_after > certificate.not_after
+        or previous.name != certificate.name
+        or not set(previous.roles) <= set(certificate.roles)
+        or not certificate.permissions.include(previous.permissions)
     )
 
 
-def _kept(path: str, kept: str, public: bytes, passphrase: PassphraseSource | None) -> bytes:
+def _unlock_secret(path: str, kept: str, public: bytes, passphrase: PassphraseSource | None) -> bytes:
     if is_locked(kept):
         content = unlock(kept, ask(passphrase, path), _CONTEXT + public, path)
     else:

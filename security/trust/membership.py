@@ -36,7 +36,7 @@ _WHAT = "a membership"
 _PURPOSE = "membership 1"
 _KEY_SIZE = 32
 _SEALED_SIZE = SECRET_SIZE + 48
-_LONGEST = len(_MAGIC) + _KEY_SIZE + _SEALED_SIZE + 6 + MAX_CERTIFICATE + MAX_REVOCATIONS + SIGNATURE_SIZE
+_MAX_SIZE = len(_MAGIC) + _KEY_SIZE + _SEALED_SIZE + 6 + MAX_CERTIFICATE + MAX_REVOCATIONS + SIGNATURE_SIZE
 _REQUEST_MAGIC = b"CVJ\x01"
 _MAX_REQUEST_SIZE = len(_REQUEST_MAGIC) + 256 + 64 + SIGNATURE_SIZE
 
@@ -78,7 +78,7 @@ class Membership(Value):
     @classmethod
     def decode(cls, data: bytes) -> Self:
         """Return the decoded membership. Raises ProtocolError if it is malformed, or a signature in it is wrong."""
-        reader = Reader(data, _WHAT, _MAGIC, _LONGEST)
+        reader = Reader(data, _WHAT, _MAGIC, _MAX_SIZE)
         authority, sealed = reader.take(_KEY_SIZE), reader.take(_SEALED_SIZE)
         certificate = Certificate.decode(reader.take(reader.number(2)))
         revocations = RevocationList.decode(reader.take(reader.number(4)))

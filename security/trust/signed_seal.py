@@ -185,7 +185,7 @@ class MemberAnnouncements:
         keys: CurveKeys,
         sealing: SealingKeys,
         sealer: SignedSealer,
-        papers: MemberVerdicts,
+        verdicts: MemberVerdicts,
         random: Callable[[int], bytes] = os.urandom,
     ) -> None:
         from nacl import bindings
@@ -199,8 +199,8 @@ class MemberAnnouncements:
         self._sealer = sealer
         self._random = random
         self._shared: OrderedDict[bytes, bytes] = OrderedDict()
-        self._verdicts = papers
-        self.refusal_of, self.is_member = papers.refusal_of, papers.is_member
+        self._verdicts = verdicts
+        self.refusal_of, self.is_member = verdicts.refusal_of, verdicts.is_member
 
     @property
     def room(self) -> int:

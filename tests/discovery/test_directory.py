@@ -108,7 +108,7 @@ def test_endpoints_of_one_node_are_bounded() -> None:
 
 
 def test_silent_nodes_expire_but_connected_ones_do_not() -> None:
-    directory = Directory(patience=60.0)
+    directory = Directory(timeout=60.0)
     directory.receive_sighting(seen(A), 0.0)
     directory.receive_sighting(seen(B, "tcp://10.0.0.2:1"), 0.0)
     directory.node_connected(A)
@@ -119,7 +119,7 @@ def test_silent_nodes_expire_but_connected_ones_do_not() -> None:
 
 
 def test_a_disconnected_node_is_remembered_for_a_while() -> None:
-    directory = Directory(patience=60.0)
+    directory = Directory(timeout=60.0)
     directory.receive_sighting(seen(A), 0.0)
     directory.node_connected(A)
     directory.node_disconnected(A, 100.0)
@@ -158,7 +158,7 @@ def test_a_connected_node_is_not_superseded() -> None:
 
 
 def test_endpoints_are_forgotten_with_their_nodes() -> None:
-    directory = Directory(patience=60.0)
+    directory = Directory(timeout=60.0)
     for port in range(1, 30):
         directory.receive_sighting(seen(A, f"tcp://10.0.0.1:{port}"), 0.0)
     assert len(directory._holders) == 8

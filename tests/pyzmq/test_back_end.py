@@ -435,10 +435,10 @@ with zmq.Context() as context, context.socket(zmq.DEALER) as one, context.socket
     port = one.bind_to_random_port("tcp://127.0.0.1")
     one.bind("inproc://here")
     other.curve_serverkey, other.curve_publickey, other.curve_secretkey = public, *zmq.curve_keypair()
-    with context.socket(zmq.DEALER) as stranger:
-        stranger.linger = 0
-        stranger.connect(f"tcp://127.0.0.1:{port}")
-        stranger.send(b"not encrypted")
+    with context.socket(zmq.DEALER) as outsider:
+        outsider.linger = 0
+        outsider.connect(f"tcp://127.0.0.1:{port}")
+        outsider.send(b"not encrypted")
         assert not one.poll(300)
     for endpoint in ("inproc://here", f"tcp://127.0.0.1:{port}"):
         other.connect(endpoint)

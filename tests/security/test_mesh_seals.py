@@ -43,10 +43,10 @@ def test_independently_created_sealers_agree() -> None:
     assert BeaconSealer(Secret(bytes(range(32))), "lab").open(SEALER.seal(CONTENT)) == CONTENT
 
 
-@pytest.mark.parametrize("stranger", [BeaconSealer(SECRET, "lab2"), BeaconSealer(Secret.generate(), "lab")])
-def test_another_secret_or_mesh_reads_nothing(stranger: BeaconSealer) -> None:
+@pytest.mark.parametrize("outsider", [BeaconSealer(SECRET, "lab2"), BeaconSealer(Secret.generate(), "lab")])
+def test_another_secret_or_mesh_reads_nothing(outsider: BeaconSealer) -> None:
     datagram = SEALER.seal(CONTENT)
-    assert stranger.open(datagram) is None
+    assert outsider.open(datagram) is None
     assert datagram.startswith(BEACON_MAGIC)
 
 

@@ -51,13 +51,13 @@ def test_members_connect_without_knowing_each_others_keys() -> None:
     assert {name: two.peer_metadata[name] for name in DEALER} == DEALER
 
 
-@pytest.mark.parametrize("stranger", [member("lab2"), member(secret=Secret.generate())])
-def test_other_meshes_and_secrets_are_kept_out(stranger: MeshTrust) -> None:
+@pytest.mark.parametrize("outsider", [member("lab2"), member(secret=Secret.generate())])
+def test_other_meshes_and_secrets_are_kept_out(outsider: MeshTrust) -> None:
     bob = member()
     with pytest.raises(HandshakeFailed):
-        meet(stranger.client_security(bob.keys.public_bytes), bob.server_security())
+        meet(outsider.client_security(bob.keys.public_bytes), bob.server_security())
     with pytest.raises(HandshakeFailed):
-        meet(bob.client_security(stranger.keys.public_bytes), stranger.server_security())
+        meet(bob.client_security(outsider.keys.public_bytes), outsider.server_security())
 
 
 def test_members_use_only_noise() -> None:

@@ -66,7 +66,7 @@ _BATCH: Final = 1024
 """Number of messages dequeued from the owner at a time."""
 _MAX_CALLS_PER_ITERATION: Final = 16
 """Maximum number of system calls before yielding to the loop's other work, such as NAKs."""
-_READS_PER_TURN: Final = 64
+_MAX_READS_PER_ITERATION: Final = 64
 
 
 class PgmSenderLink(BaseGroupLink):
@@ -192,7 +192,7 @@ class PgmSenderLink(BaseGroupLink):
 
     def _on_feedback(self, sock: socket.socket) -> None:
         now = self._loop.time()
-        for _ in range(_READS_PER_TURN):
+        for _ in range(_MAX_READS_PER_ITERATION):
             try:
                 if self.endpoint.raw and not self.endpoint.address.is_ipv6:
                     data, where = sock.recvfrom(65_535)
@@ -211,7 +211,7 @@ class PgmSenderLink(BaseGroupLink):
 
     def _on_forwarded(self) -> None:
         now = self._loop.time()
-        for _ in range(_READS_PER_TURN):
+        for _ in range(_MAX_READS_PER_ITERATION):
             forwarded = self._siblings.receive()
             if forwarded is None:
                 break

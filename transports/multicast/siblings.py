@@ -60,9 +60,9 @@ class SiblingSocket:
             return False
         if not HAS_UNIX_SOCKETS:
             return True
-        letter = bytes((len(source),)) + source.encode() + packet
+        envelope = bytes((len(source),)) + source.encode() + packet
         try:
-            self.sock.sendto(letter, self._name(tsi))
+            self.sock.sendto(envelope, self._name(tsi))
         except (ConnectionRefusedError, FileNotFoundError):
             self._forward_to_foreign_senders(packet)
         except OSError:
@@ -83,13 +83,13 @@ class SiblingSocket:
     def receive(self) -> tuple[bytes, str] | None:
         """Return (packet, the receiver that sent it), or None if there is none."""
         try:
-            letter = self.sock.recv(_MAX_PACKET_SIZE)
+            envelope = self.sock.recv(_MAX_PACKET_SIZE)
         except OSError:
             return None
-        if not letter:
+        if not envelope:
             return b"", ""
-        end = letter[0] + 1
-        return letter[end:], letter[1:end].decode("latin-1")
+        end = envelope[0] + 1
+        return envelope[end:], envelope[1:end].decode("latin-1")
 
     def close(self) -> None:
         """Close the socket."""

@@ -76,9 +76,9 @@ class PgmTransport:
             return open_sender(endpoint, options, owner)
 
         def report(event: Event) -> None:
-            reporter = _report(event)
-            if reporter is not None and settings.report is not None:
-                settings.report(endpoint, reporter)
+            link_report = _report(event)
+            if link_report is not None and settings.report is not None:
+                settings.report(endpoint, link_report)
 
         return open_receiver(endpoint, options, owner, report)
 

@@ -110,8 +110,8 @@ class FlowControl:
         for receiver, each in self._reporters.items():
             if min(each.lead + each.window, each.expected + self._span) >= sequence:
                 continue
-            factor = self._timeout if each.has_progressed else self._unproven_timeout
-            deadline = max(each.progressed_at, blocked_since) + factor
+            timeout = self._timeout if each.has_progressed else self._unproven_timeout
+            deadline = max(each.progressed_at, blocked_since) + timeout
             if deadline <= now:
                 overdue.append(receiver)
                 continue

@@ -310,7 +310,7 @@ class Unpacker:
         """Decode frames from `data`, which starts with one, and store the rest. Return False for an invalid frame."""
         position, end = 0, len(data)
         append, limit = self.messages.append, self._limit + 1
-        factor = 0
+        cooldown = 0
         while position < end:
             length = data[position]
             if length == _LONG_LENGTH:
@@ -332,12 +332,12 @@ class Unpacker:
                     return False
             else:
                 append(data[body:stop])
-                if factor:
-                    factor -= 1
+                if cooldown:
+                    cooldown -= 1
                 else:
                     same = self._decode_short if body - position < _LONG_HEAD else self._decode_long
                     after = same(data, stop, length)
-                    factor = 0 if after > stop else _BLOCK
+                    cooldown = 0 if after > stop else _BLOCK
                     stop = after
             position = stop
         return True

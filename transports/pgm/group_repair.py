@@ -36,7 +36,7 @@ class ParityPlan(Struct):
     """For each group, the number of parity packets that arrived or have timed out."""
     count: int = 0
     """Total number of parity packets requested."""
-    singly: list[int] = []
+    individually: list[int] = []
 
 
 class _ReceivedGroup(Struct):
@@ -109,7 +109,7 @@ class GroupRepair:
         """Request a group after a back-off that shrinks with the number of missing packets, since only the largest
         request matters.
         """
-        factor = _BACK_OFF_FACTOR / max(self._lacking(group), 1)
+        factor = _BACK_OFF_FACTOR / max(self._missing_count(group), 1)
         self._detector.expedite(range(group, self.end_of(group) + 1), now, factor, again=again)
 
     def parity_arrived(self, sequence: int, header: PacketHeader, data: Data, now: float) -> None:
@@ -117,7 +117,7 @@ class GroupRepair:
         group = self.group_of(sequence)
         run = ParityGroup.find(data.options)
         index = (run.number if run is not None else 0) * self.group_size + sequence - group
-        if group < self._floor or index >= spare_packets(self.group_size) or self._lacking(group) <= 0:
+        if group < self._floor or index >= spare_packets(self.group_size) or self._missing_count(group) <= 0:
             return
         known, varying = self._at(group), bool(header.flags & c.OPTIONS_VAR_PKTLEN)
         if known.varying is None:
@@ -128,7 +128,7 @@ class GroupRepair:
         self.byte_count += len(data.tsdu)
         known.seen = max(known.seen, index + 1)
         known.promised = max(known.promised, known.seen)
-        if self._lacking(group) > 0 and not self._is_promised(group):
+        if self._missing_count(group) > 0 and not self._is_promised(group):
             self._expedite(group, now, again=True)
 
     # --- requests --------------------------------------------------------------------------------------------
@@ -140,15 +140,15 @@ class GroupRepair:
         for sequence in sequences:
             group = self.group_of(sequence)
             if group < self._floor:
-                plan.singly.append(sequence)
+                plan.individually.append(sequence)
             elif self.end_of(group) <= lead:
                 groups[group] = None
             elif now < (until := self._wait(group, lead, now)):
                 self._detector.postpone(sequence, until)
             else:
-                plan.singly.append(sequence)
+                plan.individually.append(sequence)
         for group in groups:
-            count = max(self._lacking(group), 1)
+            count = max(self._missing_count(group), 1)
             plan.parity.append(group + count - 1)
             plan.seen.append(self._at(group).seen)
             plan.count += count
@@ -166,7 +166,7 @@ class GroupRepair:
             known.waits_until = now + wait
         return known.waits_until
 
-    def _lacking(self, group: int) -> int:
+    def _missing_count(self, group: int) -> int:
         """Return how many more packets, data or parity, the group needs."""
         known = self._groups.get(group)
         if known is None:
@@ -176,7 +176,7 @@ class GroupRepair:
     def confirmed(self, nak: Nak, expected: int, lead: int, now: float) -> None:
         """Handle an NCF for parity, or another receiver's NAK: the packets that it requests will be sent."""
         seen = ParitySeen.find(nak.options)
-        told = seen.counts if seen is not None else ()
+        reported = seen.counts if seen is not None else ()
         is_ours = seen is None or seen.tag == self.tag
         done: set[int] = set()
         for position, wire in enumerate(nak.sequences):
@@ -187,7 +187,7 @@ class GroupRepair:
             done.add(group)
             if group >= self._floor:
                 known = self._at(group)
-                total = (told[position] if position < len(told) else known.seen) + low + 1
+                total = (reported[position] if position < len(reported) else known.seen) + low + 1
                 known.promised = max(known.promised, min(total, spare_packets(self.group_size)))
             if self._is_promised(group):
                 for sequence in range(max(group, expected), self.end_of(group) + 1):
@@ -196,7 +196,7 @@ class GroupRepair:
     def _is_promised(self, group: int) -> bool:
         """Whether the source will send all packets that the group lacks."""
         known = self._groups.get(group)
-        return known is not None and known.seen + self._lacking(group) <= known.promised
+        return known is not None and known.seen + self._missing_count(group) <= known.promised
 
     def overdue(self, sequences: Iterable[int]) -> None:
         """Stop waiting for the confirmed parity packets of these sequences' groups, so that others are requested."""
@@ -210,7 +210,7 @@ class GroupRepair:
     def recover(self, group: int, window: ReceiveWindow, now: float) -> int:
         """Compute a group's missing packets if enough have arrived; return their number."""
         known = self._groups.get(group)
-        if known is None or not known.parity or self._lacking(group) > 0:
+        if known is None or not known.parity or self._missing_count(group) > 0:
             return 0
         parity, known.parity = known.parity, {}
         self.byte_count -= sum(map(len, parity.values()))

@@ -174,7 +174,7 @@ class LossDetector:
             if missing.state == _BACK_OFF or missing.is_overtaken or (missing.asked_at, sequence) >= newest:
                 continue
             missing.is_overtaken = True
-            wait = self._data.least(missing.unanswered + 1) if missing.state == _WAIT_DATA else 0.0
+            wait = self._data.minimum_wait(missing.unanswered + 1) if missing.state == _WAIT_DATA else 0.0
             self._timers.set(sequence, now + wait)
 
     def _cut(self, sequence: int) -> bool:

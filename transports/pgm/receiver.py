@@ -332,7 +332,7 @@ class PgmReceiver:
         if isinstance(body, Spm) and not (
             find_option(body.options, c.OPT_FIN) or find_option(body.options, c.OPT_RST)
         ):
-            source = self._meet(key, (body.lead + 1) & c.SEQUENCE_MASK, now)
+            source = self._admit(key, (body.lead + 1) & c.SEQUENCE_MASK, now)
             if self._introductions is not None:
                 self._introductions.made(key)
                 source.join_at(body)
@@ -342,7 +342,7 @@ class PgmReceiver:
     def _admit_by_data(self, key: Key, first: int, now: float) -> PgmSource | None:
         introductions = self._introductions
         if introductions is None or not introductions.awaits(key, now):
-            return self._meet(key, first, now)
+            return self._admit(key, first, now)
         if introductions.is_due(key, now):
             self._outbox += self._writer(key).spmr()
         return None
@@ -350,7 +350,7 @@ class PgmReceiver:
     def _writer(self, key: Key) -> UpstreamWriter:
         return UpstreamWriter(_identity(key), self._port, self.group, self._settings.flow_packets)
 
-    def _meet(self, key: Key, first: int, now: float) -> PgmSource:
+    def _admit(self, key: Key, first: int, now: float) -> PgmSource:
         identity = _identity(key)
         source = PgmSource(identity, first, self._settings, self._writer(key), self._draw, now)
         evicted = self._sources.add(key, source)

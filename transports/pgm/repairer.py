@@ -204,12 +204,12 @@ class Repairer:
         if self._parity is None or not self._parity.on_demand:
             return
         low = self._group_size - 1
-        for wire, told in zip_longest(sequences, seen[: len(sequences)]):
+        for wire, seen_count in zip_longest(sequences, seen[: len(sequences)]):
             count = (wire & low) + 1
             self.requested += count
             group = unwrap(wire & ~low & c.SEQUENCE_MASK, self._window.lead)
             if self._holds(group):
-                self._parity_queue.request(group, count, now, told)
+                self._parity_queue.request(group, count, now, seen_count)
             elif group < self._window.trail:
                 self.unrepairable += count
 

@@ -161,7 +161,7 @@ class PgmSource:
     def _handle_individually(self, run: PlainRun, now: float) -> None:
         for wire, tsdu in zip(run.sequences, run.tsdus(), strict=True):
             sequence = unwrap(wire, self.window.lead)
-            self._take(sequence, tsdu, now, is_repair=run.is_repair)
+            self._accept(sequence, tsdu, now, is_repair=run.is_repair)
             self._settle(now, unwrap(run.trail, sequence))
 
     # --- data ----------------------------------------------------------------------------------------------
@@ -172,12 +172,12 @@ class PgmSource:
         if header.flags & c.OPTIONS_PARITY:
             self._on_parity(sequence, header, data, now)
             return
-        self._take(sequence, as_item(data), now, is_repair=header.type == c.RDATA)
+        self._accept(sequence, as_item(data), now, is_repair=header.type == c.RDATA)
         self._settle(now, unwrap(data.trail, sequence))
         if find_option(data.options, c.OPT_FIN):
             self._finish()
 
-    def _take(self, sequence: int, item: bytes | Fragmented, now: float, *, is_repair: bool) -> None:
+    def _accept(self, sequence: int, item: bytes | Fragmented, now: float, *, is_repair: bool) -> None:
         """Accept a packet if it is new and its sequence number is plausible."""
         window, counts, parity = self.window, self.counts, self._parity
         if sequence in window:
@@ -415,20 +415,20 @@ class PgmSource:
         if verdict.ask:
             if verdict.is_repeated:
                 self._writer.repeat()
-            self._ask(verdict.ask, now)
+            self._send_naks(verdict.ask, now)
         for sequence in verdict.lost:
             self.window.accept(sequence, None)
         if verdict.lost:
             self._settle(now)
 
-    def _ask(self, sequences: list[int], now: float) -> None:
+    def _send_naks(self, sequences: list[int], now: float) -> None:
         parity, counts = self._parity, self.counts
         naks: list[Upstream] = []
         if parity is not None and parity.on_demand:
             plan = parity.plan(sequences, self.window.lead, now)
             naks += self._writer.naks(plan.parity, plan.seen, parity.tag)
             counts.requested += plan.count
-            sequences = plan.singly
+            sequences = plan.individually
         naks += self._writer.naks(sequences) if sequences else ()
         self._outbox += naks
         counts.naks += len(naks)

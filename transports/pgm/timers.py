@@ -133,11 +133,11 @@ class RoundTrip:
     def wait(self, attempts: int) -> float:
         """Return the timeout in seconds for attempt number `attempts`, counted from 1."""
         base = self.smoothed + 4 * self._variation if self.smoothed else _FIRST_WAIT
-        longest = max(self._maximum, 2 * self.smoothed)
-        return min(max(base, _WAIT_MIN) * 1.5 ** min(attempts - 1, 12), longest)
+        maximum_wait = max(self._maximum, 2 * self.smoothed)
+        return min(max(base, _WAIT_MIN) * 1.5 ** min(attempts - 1, 12), maximum_wait)
 
     @staticmethod
-    def least(attempts: int) -> float:
+    def minimum_wait(attempts: int) -> float:
         """Return the minimum timeout in seconds for attempt number `attempts`."""
         return _WAIT_MIN * 1.5 ** min(attempts - 1, 12)
 
@@ -165,7 +165,7 @@ class BackOff:
         return factor * limit * math.log1p(uniform * self._scale) / self._lambda
 
 
-_PATIENCE: Final = 0.004
+_INITIAL_PAUSE: Final = 0.004
 _MAX_PAUSE: Final = 0.1
 
 
@@ -179,7 +179,7 @@ class WakeUpNaks:
     """
 
     def __init__(self) -> None:
-        self._pause = _PATIENCE
+        self._pause = _INITIAL_PAUSE
         self.deadline: float | None = None
         """The time of the next such NAK; None while no repair is expected."""
 
@@ -190,7 +190,7 @@ class WakeUpNaks:
 
     def repaired(self, now: float) -> None:
         """Record that a repair arrived: the next NAK can be sent immediately."""
-        self._pause = _PATIENCE
+        self._pause = _INITIAL_PAUSE
         self.deadline = now
 
     def take(self, now: float, promised: Callable[[], int | None]) -> int | None:
@@ -200,7 +200,7 @@ class WakeUpNaks:
         sequence = promised()
         if sequence is None:
             self.deadline = None
-            self._pause = _PATIENCE
+            self._pause = _INITIAL_PAUSE
         else:
             self.deadline = now + self._pause
             self._pause = min(2 * self._pause, _MAX_PAUSE)

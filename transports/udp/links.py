@@ -36,7 +36,7 @@ MAX_DATAGRAM: Final = 8192
 """Size of libzmq's buffers: the maximum size of a RADIO datagram, including the group's length byte and name."""
 MAX_BODY: Final = 65_507
 """Maximum size in bytes of a DGRAM message: the limit of UDP over IPv4."""
-_READS_PER_TURN: Final = 256
+_MAX_READS_PER_ITERATION: Final = 256
 _MAX_MESSAGES_PER_ITERATION: Final = 4096
 _MAX_CALLS_PER_ITERATION: Final = 64
 _MAX_SEGMENTS: Final = 64
@@ -95,7 +95,7 @@ class UdpReader(_UdpLink):
         messages: list[Message] = []
         malformed = 0
         room = min(self._owner.link_room(), _MAX_MESSAGES_PER_ITERATION)
-        for _ in range(_READS_PER_TURN):
+        for _ in range(_MAX_READS_PER_ITERATION):
             if len(messages) >= room:
                 break
             try:

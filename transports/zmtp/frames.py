@@ -323,11 +323,11 @@ class FrameDecoder:
         """Decode frames one by one, until it is time to look for a run, or none is complete."""
         data, position, parts = self._data, self._position, self._parts
         end = len(data)
-        largest = self.max_size if self.max_size >= 0 else MAX_FRAME_SIZE
+        max_body_size = self.max_size if self.max_size >= 0 else MAX_FRAME_SIZE
         stretch = min(limit - len(messages), _RUN_RETRY) + len(messages)
         is_bytes = type(data) is bytes
         unusual = 0xFF & ~LONG if self._is_sealed else 0xFF & ~(LONG | MORE)
-        if is_bytes and parts is None and largest >= SHORT_FRAME_MAX and not self._is_sealed:
+        if is_bytes and parts is None and max_body_size >= SHORT_FRAME_MAX and not self._is_sealed:
             position = cut_short(cast("bytes", data), position, messages, stretch - len(messages))
         while len(messages) < stretch and position < end:
             flags = data[position]
@@ -335,7 +335,7 @@ class FrameDecoder:
             if begin > end:
                 break
             size = _LONG_SIZE.unpack_from(data, position + 1)[0] if flags & LONG else data[position + 1]
-            if size > largest:
+            if size > max_body_size:
                 self._refuse_size(size)
             after = begin + size
             if after > end:

@@ -295,10 +295,10 @@ def _flush_at_exit() -> None:
     cores = [
         one for one in sockets if isinstance(one, Core) and one.socket.linger and not one.loop.is_foreign
     ]
-    least, until = sys.maxsize, 0.0
+    lowest, until = sys.maxsize, 0.0
     while unsent := sum(core.unsent for core in cores):
-        if unsent < least:
-            least, until = unsent, monotonic() + _EXIT_TIMEOUT
+        if unsent < lowest:
+            lowest, until = unsent, monotonic() + _EXIT_TIMEOUT
         elif monotonic() > until:
             return
         sleep(_TRACKER_POLL_INTERVAL)

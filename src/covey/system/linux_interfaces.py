@@ -51,23 +51,21 @@ def _query_netlink() -> list[Interface]:
     for body in dump(RTM_GETADDR):
         family, prefix, index = _ADDRESS_HEAD.unpack_from(body)
         if family in (socket.AF_INET, socket.AF_INET6):
-            response = attributes(body[_ADDRESS_HEAD.size :])
-            address = socket.inet_ntop(family, response.get(_IFA_LOCAL) or response[_IFA_ADDRESS])
+            attrs = attributes(body[_ADDRESS_HEAD.size :])
+            address = socket.inet_ntop(family, attrs.get(_IFA_LOCAL) or attrs[_IFA_ADDRESS])
             version = 4 if family == socket.AF_INET else 6
-            addresses.setdefault(index, []).append((version, address, prefix, _text(response, _IFA_LABEL)))
+            addresses.setdefault(index, []).append((version, address, prefix, _text(attrs, _IFA_LABEL)))
     links = {}
     for body in dump(RTM_GETLINK):
         hardware, index, flags = _LINK_HEAD.unpack_from(body)
         links[index] = hardware, flags, attributes(body[_LINK_HEAD.size :])
-    names = {index: _text(response, _IFLA_NAME) for index, (_, _, response) in links.items()}
+    names = {index: _text(attrs, _IFLA_NAME) for index, (_, _, attrs) in links.items()}
     ports: dict[int, list[str]] = {}
-    for index, (_, _, response) in links.items():
-        ports.setdefault(int.from_bytes(response.get(_IFLA_MASTER, b""), sys.byteorder), []).append(
-            names[index]
-        )
+    for index, (_, _, attrs) in links.items():
+        ports.setdefault(int.from_bytes(attrs.get(_IFLA_MASTER, b""), sys.byteorder), []).append(names[index])
     rows = []
-    for index, (hardware, flags, response) in links.items():
-        about = attributes(response.get(_IFLA_LINKINFO, b"")) if len(links) > _PLAIN else {}
+    for index, (hardware, flags, attrs) in links.items():
+        about = attributes(attrs.get(_IFLA_LINKINFO, b"")) if len(links) > _PLAIN else {}
         for version, address, prefix, label in sorted(addresses.get(index, [(4, "", 0, "")]), key=_family):
             rows.append(
                 Interface(
@@ -91,8 +89,8 @@ def _family(row: tuple[int, str, int, str]) -> int:
     return row[0]
 
 
-def _text(response: dict[int, bytes], kind: int) -> str:
-    return response.get(kind, b"").rstrip(b"\0").decode("ascii", "replace")
+def _text(attrs: dict[int, bytes], kind: int) -> str:
+    return attrs.get(kind, b"").rstrip(b"\0").decode("ascii", "replace")
 
 
 def _query_ioctls() -> Iterator[Interface]:

@@ -39,7 +39,7 @@ _GROUPS = 0x1 | 0x10 | 0x100
 """RTMGRP_LINK, RTMGRP_IPV4_IFADDR, RTMGRP_IPV6_IFADDR."""
 _AF_BRIDGE = 7
 _CHANGES = (RTM_NEWLINK, RTM_DELLINK, RTM_NEWADDR, RTM_DELADDR)
-LONGEST = 65_536
+RECEIVE_SIZE = 65_536
 """Receive buffer size in bytes; the kernel's datagrams are shorter."""
 _REQUEST = Struct("=IHHII16x")
 
@@ -107,7 +107,7 @@ def dump(request_type: int) -> list[bytes]:
     with _open() as kernel:
         kernel.sendto(_REQUEST.pack(_REQUEST.size, request_type, NLM_F_REQUEST | NLM_F_DUMP, 1, 0), (0, 0))
         while True:
-            for kind, body in messages(kernel.recv(LONGEST)):
+            for kind, body in messages(kernel.recv(RECEIVE_SIZE)):
                 if kind == NLMSG_ERROR:
                     number = -int.from_bytes(body[:4], sys.byteorder, signed=True)
                     raise OSError(number, os.strerror(number))

@@ -376,8 +376,8 @@ def test_in_a_large_mesh_few_beacons_accompany_the_announcements() -> None:
     crowd = [encode(Beacon(UUID(int=1000 + number), 4000)) for number in range(60)]
     now, sent = 0.1, []
     for _ in range(20):
-        for stranger in crowd:
-            hear(core, stranger, now)
+        for outsider in crowd:
+            hear(core, outsider, now)
         now = max(now, core.next_timeout())
         core.handle_timeout(now)
         sent += kinds(core)

@@ -65,10 +65,10 @@ def test_a_datagram_shows_neither_node_nor_key_nor_port() -> None:
         assert clear not in datagram
 
 
-@pytest.mark.parametrize("stranger", [sealed("other"), sealed(secret=Secret(bytes(32))), OpenBeacons()])
-def test_other_meshes_secrets_and_open_nodes_are_not_seen(stranger: SealedBeacons | OpenBeacons) -> None:
+@pytest.mark.parametrize("outsider", [sealed("other"), sealed(secret=Secret(bytes(32))), OpenBeacons()])
+def test_other_meshes_secrets_and_open_nodes_are_not_seen(outsider: SealedBeacons | OpenBeacons) -> None:
     core = member()
-    assert hear(core, stranger.encode(YOURS, departing=False)) is None
+    assert hear(core, outsider.encode(YOURS, departing=False)) is None
     assert (core.statistics().foreign, core.statistics().known) == (1, 0)
     assert core.next_timeout() == 1.0
 

@@ -48,8 +48,8 @@ def test_only_nodes_that_pinned_a_member_receive_it() -> None:
     datagram = SignedBeacons(sealer(BOB), 7).encode(said, departing=False)
     assert len(datagram) == 180
     assert hearer().decode(datagram) == Beacon(said.uuid, 4000, BOB.public_bytes, 7)
-    stranger = SignedBeacons(sealer(EVE, pin(ALICE)), 1)
-    assert stranger.decode(datagram) is Discard.FOREIGN
+    outsider = SignedBeacons(sealer(EVE, pin(ALICE)), 1)
+    assert outsider.decode(datagram) is Discard.FOREIGN
     assert said.uuid.bytes not in datagram
     assert BOB.public_bytes not in datagram
 

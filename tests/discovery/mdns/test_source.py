@@ -91,10 +91,10 @@ async def test_mdns_is_suspended_during_a_flood(loopback: str, caplog: pytest.Lo
     ear, late = Ear(), uuid4()
     async with source(ear, loopback, uuid4(), 4001, flood=(1.0, 100.0), flood_pause=0.1) as flooded:
         assert await flooded.wait_started()
-        with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as stranger:
-            stranger.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_IF, socket.inet_aton("127.0.0.1"))
+        with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as outsider:
+            outsider.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_IF, socket.inet_aton("127.0.0.1"))
             for start in (0, 60):
-                stranger.sendto(invented(range(start, start + 60)), ("224.0.0.251", 5353))
+                outsider.sendto(invented(range(start, start + 60)), ("224.0.0.251", 5353))
         async with source(Ear(), loopback, late, 4002):
             await ear.until(lambda sighting: sighting.uuid == late)
     assert "mDNS is flooded" in caplog.text

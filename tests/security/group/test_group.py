@@ -73,10 +73,10 @@ def test_an_outsider_sees_neither_group_nor_content_nor_sender() -> None:
         for clear in (b"weather", b"secret", b"lab", b"a" * 3):
             assert clear not in record
     assert records[0][HEADER.size :] != records[1][HEADER.size :]
-    stranger = SealedGroup("lab")
-    assert hear(stranger, records[0]) is None
-    assert stranger.receiver.give_up(WAITING_TIME) == 1
-    assert stranger.counts().unknown == 1
+    outsider = SealedGroup("lab")
+    assert hear(outsider, records[0]) is None
+    assert outsider.receiver.give_up(WAITING_TIME) == 1
+    assert outsider.counts().unknown == 1
 
 
 def test_keys_differ_between_processes_epochs_and_groups() -> None:
@@ -182,7 +182,7 @@ def test_consecutive_departures_cause_no_loss_for_remaining_members() -> None:
 
 def test_requesting_keys_does_not_confer_membership() -> None:
     members = company("a", "b")
-    assert members["a"].take("stranger", members["b"].asking()) == []
+    assert members["a"].take("outsider", members["b"].asking()) == []
     assert [name for name, _ in members["a"].take("b", members["b"].asking())] == ["b"]
 
 
@@ -359,14 +359,14 @@ def test_keys_distributed_by_two_members_open_a_record_once(sign: bool) -> None:
 
 
 def test_records_from_non_members_are_rejected() -> None:
-    members, stranger = company("a", "b"), SealedGroup("lab")
-    ((_, handed),) = stranger.welcome("b")
-    members["b"].take("stranger", handed)
-    assert hear(members["b"], say(stranger)) == []
+    members, outsider = company("a", "b"), SealedGroup("lab")
+    ((_, handed),) = outsider.welcome("b")
+    members["b"].take("outsider", handed)
+    assert hear(members["b"], say(outsider)) == []
     assert members["b"].senders == ("a",)
     assert members["b"].counts().unknown == 1
-    members["b"].welcome("stranger")
-    assert hear(members["b"], say(stranger)) == [MESSAGE]
+    members["b"].welcome("outsider")
+    assert hear(members["b"], say(outsider)) == [MESSAGE]
 
 
 @pytest.mark.parametrize("way", ["asks", "is welcomed again"])

@@ -108,11 +108,11 @@ def test_sheet_size_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_a_missed_list_is_inferred_from_announcements() -> None:
-    revoked, member, stranger = keys(2), keys(5), keys(5)
-    stranger.first = Secret(b"S" * 32)
-    stranger._mask_key = stranger.first.derive("epoch", "lab")
+    revoked, member, outsider = keys(2), keys(5), keys(5)
+    outsider.first = Secret(b"S" * 32)
+    outsider._mask_key = outsider.first.derive("epoch", "lab")
     for _ in range(500):  # names a list at random
-        revoked.opening(stranger.own(os.urandom)[0])
+        revoked.opening(outsider.own(os.urandom)[0])
         assert revoked.missing() == 0
     nonce = member.own(os.urandom)[0]
     for _ in range(5):  # the same datagram over several routes

@@ -26,8 +26,8 @@ def test_a_unicast_announcement_is_readable_only_by_its_recipient(secret: EpochS
     assert datagram is not None
     assert b.announcements.open_from(datagram) == (b"groups and names", a.keys.public_bytes, a.certificate)
     assert b.announcements.open(datagram) == b"groups and names"
-    for stranger in (other, a, Member("b", EpochSecret(0, os.urandom(32)))):
-        assert stranger.announcements.open_from(datagram) is None
+    for outsider in (other, a, Member("b", EpochSecret(0, os.urandom(32)))):
+        assert outsider.announcements.open_from(datagram) is None
 
 
 def test_programs_of_one_member_understand_each_other(secret: EpochSecret) -> None:

@@ -107,7 +107,7 @@ async def test_plain_connections_serve_radio_and_dish_too(here: Node) -> None:
 @pytest.mark.usefixtures("lossy")
 @pytest.mark.parametrize("where", [GROUP, RANGE])
 async def test_sealed_messages_reach_only_members(here: Node, there: Node, where: str) -> None:
-    speaker, listener, stranger = SealedGroup("lab"), SealedGroup("lab"), SealedGroup("lab")
+    speaker, listener, outsider = SealedGroup("lab"), SealedGroup("lab"), SealedGroup("lab")
     listener.welcome("speaker")
     for _, message in speaker.welcome("listener"):
         listener.take("speaker", message)
@@ -115,7 +115,7 @@ async def test_sealed_messages_reach_only_members(here: Node, there: Node, where
         asyncio.timeout(60),
         Radio(security=speaker) as radio,
         Dish(security=listener) as dish,
-        Dish(security=stranger) as deaf,
+        Dish(security=outsider) as deaf,
     ):
         events = radio.events()
         for one in (dish, deaf):
@@ -131,4 +131,4 @@ async def test_sealed_messages_reach_only_members(here: Node, there: Node, where
         assert listener.counts().forged == 0
         with pytest.raises(WouldBlock):
             deaf.recv_nowait()
-        assert stranger.counts().opened == 0
+        assert outsider.counts().opened == 0
