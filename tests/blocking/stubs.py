@@ -186,7 +186,8 @@ class Stubs:
         if name in Options.__annotations__:
             option = Options.__annotations__[name]
             return f"    {name}: {self.text(option.__forward_arg__, Options.__module__)}\n"
-        return f"    {name}: Any\n"
+        is_counter = isinstance(original, int) and not issubclass(kind, Socket)
+        return f"    {name}: {type(original).__name__ if is_counter else 'Any'}\n"
 
 
 class _Renamed(ast.NodeTransformer):

@@ -139,6 +139,12 @@ def tour_topics(a, b):
         ]
         messages.aclose(**T)
     reopen(lambda: b.subscribe("t"))
+    received = []
+    with b.subscribe("callback").on_message(received.append):
+        a.wait_subscribed("callback", **T)
+        a.publish("callback", 1)
+        a.flush(**T)
+        blocking_until(lambda: received)
     a.keep("kept", 4, **T)
     a.last_words("kept", 5, **T)
     assert [one.value for one in b.get("kept", **T)] == [4]
@@ -168,7 +174,7 @@ def tour_keeper_and_traffic(a, b, folder):
         while not (traffic.topics() and traffic.nodes() and traffic.links()):
             traffic.wait_change()
         traffic.aclose(**T)
-    reopen(lambda: b.keeper("log/", folder / "log.sqlite"))
+    reopen(lambda: b.keeper("other/", folder / "other.sqlite"))
 
 
 def tour_life_of_a_node(options):

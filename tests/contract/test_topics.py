@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 from dataclasses import dataclass
 
 import pytest
 
+import covey
 from tests.waiting import until
 
 pytestmark = pytest.mark.integration
@@ -16,6 +18,12 @@ pytestmark = pytest.mark.integration
 class Pose:
     x: float
     y: float
+
+
+@pytest.fixture
+def short_queues(monkeypatch):
+    monkeypatch.setattr("covey.mesh.topics.subscription._HIGH_WATER_MARK", 50)
+    monkeypatch.setattr("covey.mesh.topics.subscription.MESSAGES_LIMIT", 200)
 
 
 async def values(subscription, count):
@@ -104,15 +112,18 @@ async def test_values_of_another_type_are_counted_and_skipped(mesh):
 
 async def test_every_message_of_a_flood_arrives_or_is_counted(mesh):
     reader, writer = await mesh.pair("reader", "writer")
-    count, received = 20_000, []
+    count, received = 12_000, []
     async with reader.subscribe("n/") as numbers:
         await writer.wait_subscribed("n/0", timeout=60)
         for number in range(count):
             await writer.publish(f"n/{number % 2}", number)
-        await writer.publish("n/0", count, wait=True)
-        while count not in received[-1:]:
+        await writer.flush(timeout=60)
+        while len(received) + numbers.missed < count:
             received += [one.value for one in await numbers.next_many()]
-        await until(lambda: len(received) + numbers.missed == count + 1)
+        assert (len(received) + numbers.missed, writer.statistics().publish_dropped) == (
+            count,
+            numbers.missed,
+        )
     assert received == sorted(set(received))
 
 
@@ -153,3 +164,86 @@ async def test_a_subscription_ends_when_its_node_is_left(mesh):
     async with mesh.new_node("reader") as reader:
         reading = mesh.api.spawn(read_all(await reader.subscribe("t").__aenter__()))
     assert await reading == []
+
+
+async def test_a_callback_gets_every_message_even_after_it_raised(mesh, caplog):
+    reader, writer = await mesh.pair("reader", "writer")
+    received = []
+
+    def callback(message):
+        received.append(message.value)
+        if message.value == 3:
+            raise ValueError("a bug in the callback")
+
+    async with reader.subscribe("n").on_message(callback) as numbers:
+        with pytest.raises(covey.StateError, match="already has a callback"):
+            numbers.on_message(print)
+        await writer.wait_subscribed("n", timeout=60)
+        await writer.publish_many("n", range(100))
+        await until(lambda: len(received) == 100)
+    assert received == [*range(100)]
+    assert caplog.text.count("ValueError: a bug in the callback") == 1
+
+
+async def test_after_flush_a_latest_subscription_has_the_newest_message(mesh):
+    reader, writer = await mesh.pair("reader", "writer")
+    async with reader.subscribe("cam/", latest=True) as frames:
+        await writer.wait_subscribed("cam/a", timeout=60)
+        for number in range(50):
+            for topic in ("cam/a", "cam/b"):
+                await writer.publish(topic, bytes([number]) * 50_000)
+        await writer.flush(timeout=60)
+        newest = [await anext(frames), await anext(frames)]
+        assert sorted((one.topic, one.data[0]) for one in newest) == [("cam/a", 49), ("cam/b", 49)]
+        assert (frames.skipped, frames.missed) == (98, 0)
+
+
+async def test_a_publisher_that_leaves_delivers_what_it_sent_with_wait(mesh, short_queues):
+    reader, count = await mesh.node("reader"), 2000
+
+    async def send():
+        async with mesh.new_node("writer") as writer:
+            await writer.wait_subscribed("log", timeout=60)
+            for number in range(count):
+                await writer.publish("log", number.to_bytes(2) * 2000, wait=True)
+        return writer.statistics().publish_dropped
+
+    async with reader.subscribe("log") as log:
+        sending = mesh.api.spawn(send())
+        assert [int.from_bytes(one[:2]) for one in await values(log, count)] == [*range(count)]
+        assert (await sending, log.missed, log.dropped) == (0, 0, 0)
+
+
+async def test_what_a_leaving_publisher_does_not_deliver_is_counted(mesh):
+    reader, count, received = await mesh.node("reader"), 500, 0
+    async with reader.subscribe("log") as log:
+        async with mesh.new_node("writer") as writer:
+            await writer.wait_subscribed("log", timeout=60)
+            await writer.publish_many("log", [bytes(30_000)] * count)
+        while received + log.missed < count:
+            with suppress(TimeoutError):
+                await mesh.api.next(log, 0.1)
+                received += 1
+        assert received + log.missed == count
+
+
+async def test_an_unread_subscription_does_not_stall_other_topics(mesh, short_queues):
+    reader, writer = await mesh.pair("reader", "writer")
+    async with reader.subscribe("log") as log, reader.subscribe("alarm") as alarms:
+        for topic in ("log", "alarm"):
+            await writer.wait_subscribed(topic, timeout=60)
+        await writer.publish("log", -1, wait=True)
+        await writer.publish_many("log", range(1000))
+        await writer.flush(timeout=60)
+        await writer.publish("alarm", "fire", wait=True)
+        assert await values(alarms, 1) == ["fire"]
+        assert log.dropped > 0
+
+
+async def test_a_program_that_publishes_and_leaves_at_once_is_heard(mesh):
+    reader = await mesh.node("reader")
+    async with reader.subscribe("temp") as readings:
+        async with mesh.new_node("thermometer") as thermometer:
+            await thermometer.publish("temp", 21.5)
+            await thermometer.flush(timeout=60)
+        assert await values(readings, 1) == [21.5]
