@@ -430,3 +430,23 @@ def test_addresses_are_parsed():
 def test_an_invalid_filter_is_refused_at_the_start(name):
     with pytest.raises(OptionError, match="'in'"):
         Route(BrokerAddress("127.0.0.1", 1883), [name], [""])
+
+
+async def test_a_bridge_stops_although_its_broker_no_longer_reads(bridges, robot, monkeypatch):
+    monkeypatch.setattr("covey.mqtt.bridge.client._KEEP_ALIVE", 3600)
+    writers = []
+
+    def accept(_reader, writer):
+        writers.append(writer)
+        writer.transport.pause_reading()
+        writer.write(b"\x20\x03\0\0\0")
+
+    async with await asyncio.start_server(accept, "127.0.0.1", 0) as server:
+        bridge = await bridges(BrokerAddress("127.0.0.1", server.sockets[0].getsockname()[1]), wait=False)
+        await until(lambda: bridge._session)
+        await robot.wait_subscribed("robot/map", timeout=60)
+        await robot.publish("robot/map", bytes(20 << 20))
+        await until(lambda: bridge._session.client.in_flight)
+        await asyncio.wait_for(bridge.stop(), 60)
+        assert bridge.dropped == 1
+        writers[0].transport.abort()

@@ -199,21 +199,38 @@ async def test_a_body_is_checked(http, headers, body, status):
         assert len(await node.get("t")) == (status == 200)
 
 
-async def test_bodies_in_progress_share_a_budget(http, monkeypatch):
-    monkeypatch.setattr(api, "MAX_BODY_BYTES", 0)
-    async with http(limits=ClientLimits(largest=1_000_000)) as (session, _, port):
+async def test_large_bodies_in_progress_share_a_budget(http, monkeypatch):
+    monkeypatch.setattr(api, "MAX_BODY_BYTES", 50_000)
+    async with http(limits=ClientLimits(largest=1_000_000)) as (session, node, port):
 
-        async def is_answered_by(status):
-            return await status_of(session.put("/topics/t", data=bytes(600_000))) == status
+        async def statuses():
+            large = await status_of(session.put("/topics/t", data=bytes(990_000)))
+            return [large, *[await status_of(session.get(f"/topics/{one}")) for one in ("large", "small")]]
 
+        async def are(expected):
+            return await statuses() == expected
+
+        await node.publish("large", bytes(100_000), keep=True)
+        await node.publish("small", 1, keep=True)
         _, writer = await asyncio.open_connection("127.0.0.1", port)
-        writer.write(b"PUT /topics/t HTTP/1.1\r\nHost: x\r\nContent-Length: 900000\r\n\r\n" + bytes(250_000))
-        _, other = await asyncio.open_connection("127.0.0.1", port)
-        other.write(b"PUT /topics/t HTTP/1.1\r\nHost: x\r\nContent-Length: 900000\r\n\r\n" + bytes(250_000))
-        await until(lambda: is_answered_by(503))
+        writer.write(b"PUT /topics/t HTTP/1.1\r\nHost: x\r\nContent-Length: 900000\r\n\r\n" + bytes(60_000))
+        await until(lambda: are([503, 503, 200]))
         writer.close()
-        other.close()
-        await until(lambda: is_answered_by(200))
+        await until(lambda: are([200, 200, 200]))
+
+
+async def test_a_stream_that_is_not_read_is_disconnected(http, monkeypatch):
+    monkeypatch.setattr(api, "_IO_TIMEOUT", 0.05)
+    monkeypatch.setattr(api, "MAX_STREAMS", 1)
+    headers = {"Accept": "text/event-stream"}
+    async with http() as (session, node, _), session.get("/topics/t", headers=headers):
+        assert await status_of(session.get("/topics/u", headers=headers)) == 503
+
+        async def has_room():
+            await node.publish("t", "x" * 1_000_000)
+            return await status_of(session.get("/topics/u", headers=headers)) == 200
+
+        await until(has_room)
 
 
 async def test_a_token_reads_but_does_not_write_and_expires(http, monkeypatch):

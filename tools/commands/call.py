@@ -70,7 +70,7 @@ def command(
                 report_failure(service, error, str(error), as_json=as_json)
                 return 1
             async for one in messages_from(data, sys.stdin):
-                if not await is_answered(node, service, one, target, timeout, as_json=as_json):
+                if not await call_once(node, service, one, target, timeout, as_json=as_json):
                     status = 1
         return status
 
@@ -96,7 +96,7 @@ async def find_provider(node: Node, service: str, peer: str | None, wait: float)
     return None
 
 
-async def is_answered(
+async def call_once(
     node: Node, service: str, data: bytes, peer: UUID | None, timeout: float, *, as_json: bool
 ) -> bool:
     """Call once, print the answer or the error, and return whether there was an answer."""

@@ -23,7 +23,7 @@ COUNTERS = {
     "malformed": "Invalid messages and announcements.",
     "refused": "Connections refused or failed in their handshake.",
     "undelivered": "Whispers and shouts to peers that left before they were connected.",
-    "relayed": "Octets passed on between peers that cannot connect to each other.",
+    "relayed": "Bytes relayed between peers that cannot connect to each other.",
     "unexpected_errors": "Errors of covey itself that something received from outside caused; they are logged.",
     "calls": "Calls of other nodes' services.",
     "calls_failed": "Calls without an answer.",
@@ -44,7 +44,9 @@ class _NodeCollector(Collector):
     def collect(self) -> Iterator[Metric]:
         """Yield all metrics of the node."""
         node, counters = self._node, self._node.statistics()
-        info = GaugeMetricFamily("covey_node_info", "Who this node is.", labels=("name", "mesh", "uuid"))
+        info = GaugeMetricFamily(
+            "covey_node_info", "The name, mesh and uuid of this node.", labels=("name", "mesh", "uuid")
+        )
         info.add_metric((node.name, node.mesh, str(node.uuid)), 1)
         yield info
         if counters.certificate_ends:

@@ -25,7 +25,7 @@ class Status:
 
     Args:
         node: the running node.
-        trust: the name of its mode of trust.
+        trust: the name of its security mode.
         interfaces: the interfaces that the user chose; empty for every usable one.
 
     Attributes:

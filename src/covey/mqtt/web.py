@@ -7,8 +7,8 @@ import os
 import time
 import zlib
 from base64 import b64decode, urlsafe_b64decode, urlsafe_b64encode
-from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager, suppress
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from contextlib import asynccontextmanager, contextmanager, suppress
 from ipaddress import ip_address
 from typing import TYPE_CHECKING, Any
 from urllib.parse import urlsplit
@@ -37,13 +37,17 @@ MAX_STREAMS = 100
 MAX_REQUESTS = 1000
 """Requests in progress, including streams."""
 MAX_BODY_BYTES = 64 << 20
-"""Bytes of the bodies of all requests in progress."""
+"""Bytes that all requests and responses in progress may hold. Small ones always pass."""
+_SMALL_BODY = 64 << 10
+_MAX_LOOKUPS = 8
+"""Requests that collect kept values at a time. How much they will hold is not known before."""
+_MEMORY_POLL_INTERVAL = 0.05
 TOKEN_LIFETIME = 86_400
 _IO_TIMEOUT = 30.0
 """Seconds for which a client may stall while it sends a body or reads a response."""
 _HEARTBEAT = 15.0
 """Seconds between comments in an idle event stream, which reveal dead clients and keep proxies from closing it."""
-_WRITE_SIZE = 256 << 10
+_WRITE_SIZE = 64 << 10
 _NONCE_SIZE = 24
 _CONTENT_TYPES = {
     "json": "application/json",
@@ -74,6 +78,7 @@ class WebApi:
         self._origins = frozenset(one.rstrip("/").lower() for one in origins)
         self._require_tls = require_tls
         self._token_key = AeadKey(os.urandom(32))
+        self._lookups = asyncio.Semaphore(_MAX_LOOKUPS)
         self._streams = self._requests = self._body_bytes = 0
 
     def add_to(self, application: web.Application) -> None:
@@ -196,7 +201,7 @@ class WebApi:
         async with self._body(request) as body:
             answer = await self._broker.call(guest, request.match_info["name"], body)
         kind = "bytes" if isinstance(answer, bytes) else "text" if isinstance(answer, str) else "json"
-        return await _respond(request, kind, value_payload(answer))
+        return await self._respond(request, kind, value_payload(answer))
 
     @asynccontextmanager
     async def _body(self, request: web.Request) -> AsyncIterator[bytes]:
@@ -217,7 +222,7 @@ class WebApi:
                 self._body_bytes += len(part)
                 if size > limit:
                     raise too_large
-                if self._body_bytes > max(MAX_BODY_BYTES, limit) and size > _WRITE_SIZE:
+                if self._body_bytes > max(MAX_BODY_BYTES, limit) and size > _SMALL_BODY:
                     raise _busy("Too many large requests are in progress.")
             if inflater and not inflater.eof:
                 raise web.HTTPBadRequest(text="The compressed body is incomplete.\n")
@@ -233,18 +238,49 @@ class WebApi:
         pattern = request.match_info["topic"]
         if "text/event-stream" in request.headers.get("Accept", ""):
             return await self._follow(request, guest, pattern)
-        found = [one for one in await self._node.get(pattern) if guest.may_read(one.topic)]
+        async with self._lookups:
+            found = [one for one in await self._node.get(pattern) if guest.may_read(one.topic)]
         if exact := [one for one in found if one.topic == pattern]:
-            newest = max(exact, key=lambda one: one.sent)
-            return await _respond(request, _kind_of(newest), to_payload(newest.encoding, newest.data))
-        if pattern and "*" not in pattern and not pattern.endswith("/"):
+            found = [max(exact, key=lambda one: one.sent)]
+        elif pattern and "*" not in pattern and not pattern.endswith("/"):
             raise web.HTTPNotFound(text=f"No node keeps a value of {pattern}.\n")
-        async with _Output(request, _CONTENT_TYPES["json"]) as output:
-            await output.add(b"[")
-            for index, message in enumerate(found):
-                await output.add(b"," * (index > 0) + _message_json(message))
-            await output.add(b"]")
+        size = sum(len(one.data) for one in found)
+        if size > _SMALL_BODY and self._body_bytes > MAX_BODY_BYTES:
+            raise _busy("Too many large requests are in progress.")
+        with self._holding(size):
+            if exact:
+                return await self._respond(
+                    request, _kind_of(found[0]), to_payload(found[0].encoding, found[0].data)
+                )
+            async with _Output(request, _CONTENT_TYPES["json"]) as output:
+                await output.add(b"[")
+                for index, message in enumerate(found):
+                    with self._holding(len(entry := _message_json(message))):
+                        await output.add(b"," * (index > 0), entry)
+                await output.add(b"]")
+            return output.response
+
+    async def _respond(self, request: web.Request, kind: str, data: bytes) -> web.StreamResponse:
+        with self._holding(len(data)):
+            async with _Output(request, _CONTENT_TYPES[kind], len(data)) as output:
+                await output.add(data)
         return output.response
+
+    @contextmanager
+    def _holding(self, size: int) -> Iterator[None]:
+        """Count memory against `MAX_BODY_BYTES` inside the block."""
+        self._body_bytes += size
+        try:
+            yield
+        finally:
+            self._body_bytes -= size
+
+    async def _send_event(self, output: _Output, message: TopicMessage[Any]) -> None:
+        # Slow readers free their share when they finish or are disconnected, so this wait ends.
+        while len(message.data) > _SMALL_BODY and self._body_bytes > MAX_BODY_BYTES:  # noqa: ASYNC110
+            await asyncio.sleep(_MEMORY_POLL_INTERVAL)
+        with self._holding(len(event := _message_json(message))):
+            await output.add(b"data: ", event, b"\n\n")
 
     async def _follow(self, request: web.Request, guest: Guest, pattern: str) -> web.StreamResponse:
         """Send messages as server-sent events."""
@@ -267,7 +303,7 @@ class WebApi:
                         break
                     for message in batch:
                         if guest.may_read(message.topic):
-                            await output.add(b"data: " + _message_json(message) + b"\n\n")
+                            await self._send_event(output, message)
                     await output.flush()
             return output.response
         finally:
@@ -295,12 +331,12 @@ class _Output:
                 await self.flush()
         return kind is not None and issubclass(kind, ConnectionError)
 
-    async def add(self, data: bytes) -> None:
-        view = memoryview(data)
-        for start in range(0, len(view), _WRITE_SIZE):
-            self._buffer += view[start : start + _WRITE_SIZE]
-            if len(self._buffer) >= _WRITE_SIZE:
-                await self.flush()
+    async def add(self, *parts: bytes) -> None:
+        for view in map(memoryview, parts):
+            for start in range(0, len(view), _WRITE_SIZE):
+                self._buffer += view[start : start + _WRITE_SIZE]
+                if len(self._buffer) >= _WRITE_SIZE:
+                    await self.flush()
 
     async def flush(self) -> None:
         data, self._buffer = self._buffer, bytearray()
@@ -313,12 +349,6 @@ class _Output:
             if self._request.transport is not None:
                 self._request.transport.abort()
             raise ConnectionError("the client does not read") from None
-
-
-async def _respond(request: web.Request, kind: str, data: bytes) -> web.StreamResponse:
-    async with _Output(request, _CONTENT_TYPES[kind], len(data)) as output:
-        await output.add(data)
-    return output.response
 
 
 async def _answer_preflight(_request: web.Request) -> web.StreamResponse:

@@ -36,7 +36,11 @@ async def statuses(place: str, path: str = "status.json", **headers: str) -> int
     node = FakeNode([peer()])
     async with (
         StatusPage(
-            node, Status(node, "secret", ()), TcpAddress(place, 0), origins=["https://dash.example/"]
+            node,
+            Status(node, "secret", ()),
+            TcpAddress(place, 0),
+            origins=["https://dash.example/"],
+            host_names=["Kitchen.fritz.box"],
         ) as url,
         aiohttp.ClientSession() as client,
         client.get(
@@ -85,3 +89,9 @@ async def test_a_link_from_another_site_opens_the_page() -> None:
     followed = {"Sec_Fetch_Site": "cross-site", "Sec_Fetch_Mode": "navigate", "Sec_Fetch_Dest": "document"}
     assert await statuses("127.0.0.1", "", **followed) == 200
     assert await statuses("127.0.0.1", "changes", **followed) == 403
+
+
+@pytest.mark.parametrize("place", ["127.0.0.1", "0.0.0.0"])
+async def test_an_allowed_host_name_is_accepted(place: str) -> None:
+    assert await statuses(place, Host="kitchen.fritz.box:8670") == 200
+    assert await statuses(place, Host="cellar.fritz.box:8670") == 403

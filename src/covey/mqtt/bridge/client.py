@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import socket
 import ssl
 import threading
 from collections.abc import Awaitable, Callable
@@ -21,6 +22,7 @@ from .address import BrokerAddress
 _KEEP_ALIVE = 30
 _CONNECT_TIMEOUT = 30.0
 """Seconds to wait for CONNACK."""
+_CLOSE_TIMEOUT = 0.5
 _RECEIVE_MAXIMUM = 0xFFFF
 """A broker drops what fits neither this window nor its queue; mosquitto's defaults make that 1020 retained messages."""
 _MAX_IN_FLIGHT = 1000
@@ -121,6 +123,7 @@ class BrokerClient:
         self._replies: dict[int, asyncio.Future[Any]] = {}
         self._server_keep_alive = _KEEP_ALIVE
         self._is_closed = False
+        self._has_ended = threading.Event()
         # paho's thread only appends to this list, so all state changes in the event loop, in the order of the packets.
         self._inbox: list[tuple[Callable[..., Awaitable[None] | None], tuple[Any, ...]]] = []
         self._inbox_bytes = 0
@@ -265,7 +268,7 @@ class BrokerClient:
             if flags.is_disconnect_packet_from_server
             else "the connection ended",
         )
-        client.on_end = lambda reason: post(self._handle_end, reason)
+        client.on_end = self._post_end
         properties: Any = Properties(PacketTypes.CONNECT)  # type: ignore[no-untyped-call]
         properties.ReceiveMaximum = _RECEIVE_MAXIMUM
         client.connect(self._address.host, self._address.port, _KEEP_ALIVE, properties=properties)
@@ -275,11 +278,21 @@ class BrokerClient:
             self._close()
 
     def _close(self) -> None:
+        # paho's thread goes on for as long as it has something to write, even if the broker no longer reads.
+        if not self._has_ended.wait(_CLOSE_TIMEOUT) and isinstance(
+            sock := self._paho.socket(), socket.socket
+        ):
+            with suppress(OSError):
+                sock.shutdown(socket.SHUT_RDWR)
         # paho forgets its thread as that ends, which races with `loop_stop`.
         with suppress(AttributeError):
             self._paho.loop_stop()
-        if (sock := self._paho.socket()) is not None:
-            sock.close()
+        if (remaining := self._paho.socket()) is not None:
+            remaining.close()
+
+    def _post_end(self, reason: str) -> None:
+        self._has_ended.set()
+        self._post(self._handle_end, reason)
 
     def _post_message(self, message: paho.MQTTMessage) -> None:
         with self._inbox_changed:
