@@ -14,6 +14,15 @@ from covey.mqtt.packets import (
     read_properties,
     read_varint,
 )
+from tests.waiting import TIMEOUT, until
+
+
+async def meet(serve, *nodes):
+    """Wait until the brokers of these nodes work together."""
+    clusters = [serve.brokers[one].cluster for one in nodes]
+    await until(lambda: all(len(one.others) == len(nodes) - 1 for one in clusters))
+    for one in clusters:
+        await one.flush()
 
 
 class Client:
@@ -61,8 +70,8 @@ class Client:
         self.writer.write(data)
 
     async def read(self):
-        """Return first octet and content of the next packet."""
-        async with asyncio.timeout(10):
+        """Return first byte and content of the next packet."""
+        async with asyncio.timeout(TIMEOUT):
             head = await self.reader.readexactly(2)
             while head[-1] > 127:
                 head += await self.reader.readexactly(1)
@@ -95,14 +104,31 @@ class Client:
             _, _, end = read_properties(content, end, OF_DELIVERY)
         return topic, content[end:], bool(first & 1)
 
+    async def ack(self, topic, payload, **options):
+        """Publish with QoS 1, and return the reason code of the acknowledgement."""
+        self.publish(topic, payload, qos=1, **options)
+        first, content = await self.read()
+        assert first == 0x40, (first, content)
+        return content[2] if len(content) > 2 else 0
+
+    async def sync(self):
+        """Wait until the broker has handled all that was sent; nothing else may arrive before."""
+        self.send(b"\xc0\0")
+        assert await self.read() == (0xD0, b"")
+
     async def ended(self):
         """Wait until the broker ends the connection; return what came before."""
-        async with asyncio.timeout(10):
+        async with asyncio.timeout(TIMEOUT):
             return await self.reader.read()
 
     def abort(self):
         """End without a goodbye."""
         self.writer.transport.abort()
+
+    async def leave(self):
+        """Say goodbye, and wait until the broker has handled that."""
+        self.send(b"\xe0\0")
+        await self.ended()
 
     async def close(self):
         self.send(b"\xe0\0")

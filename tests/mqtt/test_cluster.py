@@ -4,10 +4,17 @@ from __future__ import annotations
 
 import asyncio
 import sys
+import time
 
 import pytest
+from msgspec.msgpack import decode, encode
 
 import covey
+from covey.mqtt import wire
+from covey.mqtt.packets import field, packet
+from tests.waiting import until
+
+from .helpers import meet
 
 pytestmark = pytest.mark.integration
 
@@ -16,10 +23,14 @@ pytestmark = pytest.mark.integration
 async def brokers(serve):
     """Return the ports of two brokers that know each other, and their nodes."""
     (first, one), (second, other) = await serve("one"), await serve("other")
-    for node in (one, other):
-        await node.wait_for_service("$covey/mqtt/tell", timeout=10)
-    await asyncio.sleep(1.1)  # subscriptions of a node that has only just entered get earlier messages, too
+    await meet(serve, one, other)
     return first, second, one, other
+
+
+def retained_at(serve, node, topic):
+    """Return the payload that a broker retains."""
+    known = serve.brokers[node].exchange.retained.get(topic)
+    return known and known.batch.payloads[0]
 
 
 async def knows(port, connect, topic):
@@ -66,35 +77,39 @@ async def test_a_client_that_connects_elsewhere_loses_its_former_connection(brok
     assert await former.ended() == b"\xe0\x01\x8e"
 
 
-async def test_the_newest_retained_message_counts_at_every_broker(brokers, connect):
-    first, second, *_ = brokers
+async def test_the_newest_retained_message_counts_at_every_broker(brokers, serve, connect):
+    first, second, *nodes = brokers
+
+    async def all_retain(payload):
+        await until(lambda: all(retained_at(serve, node, "lamp") == payload for node in nodes))
+
     one, other = await connect(first, "one"), await connect(second, "other")
     one.publish("lamp", b"on", retain=True, qos=1)
     await one.read()
-    await asyncio.sleep(0.3)
+    await all_retain(b"on")
     other.publish("lamp", b"off", retain=True, qos=1)
     await other.read()
-    await asyncio.sleep(0.3)
+    await all_retain(b"off")
     for port in (first, second):
         client = await connect(port, f"new{port}")
         await client.subscribe("lamp")
         assert await client.message() == ("lamp", b"off", True)
     one.publish("lamp", b"", retain=True, qos=1)
     await one.read()
-    await asyncio.sleep(0.3)
+    await all_retain(None)
     client = await connect(second, "last")
     await client.subscribe("lamp", "other")
     one.publish("other", b"no retained one came before")
     assert (await client.message())[0] == "other"
 
 
-async def test_shared_subscriptions_span_brokers(brokers, connect):
+async def test_shared_subscriptions_span_brokers(brokers, serve, connect):
     first, second, one, _ = brokers
     workers = [await connect(port, f"w{port}") for port in (first, second)]
     for worker in workers:
         await worker.subscribe("$share/g/jobs")
     await one.wait_subscribed("jobs", 1, timeout=10)
-    await asyncio.sleep(0.5)
+    await serve.brokers[one].cluster.flush()
     boss = await connect(first, "boss")
     for number in range(10):
         boss.publish("jobs", b"%d" % number)
@@ -118,6 +133,145 @@ async def test_one_broker_after_the_other_keeps_what_a_lost_one_retained(serve, 
             async with asyncio.timeout(20):
                 while [(one.data, one.sender.uuid) for one in await program.get("lamp")] != expected:
                     pass
+
+
+async def test_a_session_moves_while_its_former_connection_is_open(brokers, connect):
+    first, second, *_ = brokers
+    former = await connect(first, "plug", clean=False)
+    await former.subscribe("orders/#", qos=1)
+    assert (await connect(second, "plug", clean=False)).connack[0] == 1
+    await former.ended()
+
+
+@pytest.mark.parametrize("qos", [1, 2])
+async def test_a_client_that_moves_misses_nothing_and_gets_qos_2_once(brokers, serve, connect, qos):
+    *ports, one, other = brokers
+    mover = await connect(ports[0], "mover", clean=False)
+    await mover.subscribe("orders", qos=qos)
+    await mover.leave()
+    boss, count = await connect(ports[0], "boss"), 0
+
+    async def publish():
+        nonlocal count
+        while True:
+            boss.publish("orders", b"%d" % count, qos=qos)
+            count += 1
+            await boss.read()
+            if qos == 2:
+                boss.send(b"\x62\2\0\1")
+                await boss.read()
+            await asyncio.sleep(0.002)
+
+    publishing = asyncio.create_task(publish())
+    for port in (ports[1], ports[0], ports[1]):  # It acknowledges nothing, so all messages move with it.
+        mover = await connect(port, "mover", clean=False)
+    publishing.cancel()
+    got = []
+    while len(set(got)) < count:
+        first, content = await mover.read()
+        assert first >> 1 & 3 == qos
+        got.append(int(content[10:]))
+        mover.send(b"\x40\2" + content[8:10] if qos == 1 else b"")
+    assert list(dict.fromkeys(got)) == list(range(count))
+    assert qos == 1 or len(got) == count
+    assert [serve.brokers[node].accounts.dropped for node in (one, other)] == [0, 0]
+
+
+async def test_qos_and_order_across_topics_survive_the_way_to_another_broker(brokers, connect):
+    first, second, one, _ = brokers
+    reader, writer = await connect(second, "reader", version=5), await connect(first, "writer")
+    await reader.subscribe("a/#", "b/#", "+/x", qos=2)
+    for topic in ("a/x", "b/y", "c/x"):
+        await one.wait_subscribed(topic)
+    sent = [(("a/x", "b/y", "c/x", "b/y")[number % 4], number % 3) for number in range(60)]
+    for number, (topic, qos) in enumerate(sent):
+        writer.publish(topic, b"%d" % number, qos=qos, identifier=number + 1)
+    for number, (topic, qos) in enumerate(sent):
+        first_byte, content = await reader.read()
+        without_properties = b"\0%d" % number
+        assert (content[2:5].decode(), first_byte >> 1 & 3) == (topic, qos)
+        assert content[5 + 2 * bool(qos) :] == without_properties
+
+
+async def test_packets_behind_connect_count_although_the_client_has_closed(brokers, connect):
+    first, *_ = brokers
+    reader = await connect(first, "reader")
+    await reader.subscribe("temp")
+    _, writer = await asyncio.open_connection("127.0.0.1", first)
+    hello = packet(0x10, field("MQTT") + b"\4\2\0\0" + field("sensor"))
+    writer.write(hello + packet(0x30, field("temp") + b"21.5") + b"\xe0\0")
+    writer.close()
+    assert await reader.message() == ("temp", b"21.5", False)
+
+
+async def test_a_subscriber_of_a_new_broker_gets_each_retained_message_of_the_others_once(serve, connect):
+    first, one = await serve("one")
+    writer = await connect(first, "writer")
+    for number in range(300):
+        writer.publish(f"config/{number}", b"x", retain=True)
+    await writer.sync()
+    second, other = await serve("other")
+    reader = await connect(second, "reader")
+    await reader.subscribe("config/#")
+    assert len({(await reader.message())[0] for _ in range(300)}) == 300
+    await meet(serve, one, other)
+    await until(lambda: len(serve.brokers[other].exchange.retained) == 300)
+    await one.wait_subscribed("config/end")
+    writer.publish("config/end", b"")
+    assert (await reader.message())[0] == "config/end"
+
+
+async def test_a_late_will_does_not_replace_what_its_client_has_retained_elsewhere(brokers, serve, connect):
+    first, second, one, other = brokers
+    will = ("state", b"offline", 1, True)
+    former = await connect(first, "plug", will=will)
+    await serve.brokers[one].cluster.flush()
+    # The first broker is stalled: it hears neither the claim nor that the client has connected elsewhere.
+    serve.brokers[one].sessions.get = lambda _key: None
+    device = await connect(second, "plug", will=will)
+    await device.ack("state", b"online", retain=True)
+    await until(lambda: retained_at(serve, one, "state") == b"online")
+    await device.subscribe("state")
+    assert await device.message() == ("state", b"online", True)
+    former.abort()
+    assert await device.message() == ("state", b"online", False)
+    await until(lambda: [retained_at(serve, node, "state") for node in (one, other)] == [b"online"] * 2)
+
+
+async def test_a_broker_without_the_update_service_takes_part_through_the_topic(serve, connect, loopback):
+    port, node = await serve()
+    message = {
+        "type": "retained",
+        "topic": "old/1",
+        "payload": b"1",
+        "qos": 1,
+        "properties": b"",
+        "at": time.time(),
+    }
+    queued = {"topic": "q", "payload": b"waited", "qos": 1, "properties": b"", "expires_in": 0.0}
+    session = {"client": "c", "wants": {"q": {"qos": 1}}, "received": [], "sent": {}, "dropped": 0}
+    session["queue"] = [queued | {"first": 0x32, "ids": []}]
+    async with (
+        covey.Node("old", interface=loopback) as old,
+        old.subscribe(wire.TOPIC) as statements,
+        old.serve(wire.CLAIM, lambda call: encode(session if call.data == b"c" else None)),
+        old.serve(wire.TELL, lambda _: encode({"now": time.time(), "statements": [message], "next": 0})),
+    ):
+        await until(lambda: retained_at(serve, node, "old/1"))
+        await old.wait_subscribed(wire.TOPIC)
+        invalid = [{"properties": b"\xff"}, {"qos": 3}, {"topic": "a\0"}, {"topic": "$SYS/x"}]
+        await old.publish(wire.TOPIC, b"\xc1")
+        await old.publish(wire.TOPIC, encode([message | {"topic": "bad", "at": float("nan")}]))
+        await old.publish(wire.TOPIC, encode([message | {"topic": "bad"} | one for one in invalid]))
+        await old.publish(wire.TOPIC, encode([message | {"topic": "old/2"}]))
+        await until(lambda: retained_at(serve, node, "old/2"))
+        assert len(serve.brokers[node].exchange.retained) == 2
+        client = await connect(port, "c", clean=False)
+        assert await client.message() == ("q", b"waited", False)
+        await client.ack("new", b"x", retain=True)
+        async for one in statements:
+            if any(statement.get("topic") == "new" for statement in decode(one.data)):
+                break
 
 
 async def reach(host, connect, name, port=1883, **options):
@@ -205,7 +359,7 @@ async def test_a_device_moves_between_brokers_that_are_killed(lan, connect):
 
 
 @pytest.mark.lan
-async def test_a_device_behind_a_cut_cable_is_online_again_when_it_is_mended(lan, connect):
+async def test_a_device_behind_a_cut_cable_is_online_again_when_it_is_repaired(lan, connect):
     here, there = hosts = lan(hosts=2).hosts
     for host in hosts:
         await host.start([sys.executable, "-m", "covey", "mqtt"])

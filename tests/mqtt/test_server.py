@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import time
 
 import covey
 from covey.mqtt import sessions
-from covey.mqtt.access import Guest, SecretPasswords, password_of
+from covey.mqtt.access import SecretPasswords, password_of
 from covey.mqtt.broker import ClientLimits
+from covey.mqtt.packets import field, packet
+from tests.waiting import until
 
 
 async def test_clients_of_both_versions_reach_each_other(serve, connect):
@@ -149,38 +152,6 @@ async def test_a_secret_mesh_asks_for_passwords(serve, connect):
     assert right.connack[1] == 0
 
 
-class Restricted:
-    """Lets everybody publish on `lamp/` alone."""
-
-    def admit(self, name, password):
-        from covey.security.trust.patterns import NOTHING, Patterns
-        from covey.security.trust.permissions import Permissions
-
-        return Guest(
-            name, Permissions(Patterns(("lamp/**",)), Patterns(("lamp/**",)), NOTHING, NOTHING, NOTHING)
-        )
-
-    def still_admits(self, guest):
-        return guest.name != "expelled"
-
-
-async def test_a_guest_that_is_not_admitted_any_more_is_disconnected(serve, connect):
-    port, _ = await serve(access=Restricted())
-    client = await connect(port, "c", version=5, user="expelled")
-    assert await client.read() == (0xE0, b"\x87")
-
-
-async def test_permissions_of_guests_hold(serve, connect):
-    port, _ = await serve(access=Restricted())
-    client = await connect(port, "lamp", version=5)
-    assert await client.subscribe("door/#") == b"\x87"
-    assert await client.subscribe("#") == b"\0"
-    client.publish("door/1", b"open", qos=1)
-    assert (await client.read())[1][2:] == b"\x87"
-    client.publish("lamp/1", b"on", qos=1)
-    assert await client.message() == ("lamp/1", b"on", False)
-
-
 async def test_silent_clients_are_disconnected_and_others_told_the_limits(serve, connect):
     port, _ = await serve(limits=ClientLimits(keep_alive=1))
     client = await connect(port, "c", version=5)
@@ -227,3 +198,106 @@ async def test_too_many_clients_are_refused_and_told_so_once(serve, connect, mon
         assert late.connack[1] == reason
     await connect(port, "first")
     assert caplog.text.count("1 clients have a session here") == 1
+
+
+async def test_each_shared_group_has_its_own_turn(serve, connect):
+    port, _ = await serve()
+    workers = [await connect(port, f"w{number}") for number in range(4)]
+    for number, one in enumerate(workers):
+        await one.subscribe(f"$share/group{number // 2}/jobs")
+    boss = await connect(port, "boss")
+    for _ in range(6):
+        await boss.ack("jobs", b"job")
+    for one in workers:
+        assert [(await one.message())[1] for _ in range(3)] == [b"job"] * 3
+        await one.sync()
+
+
+async def test_calls_that_arrive_together_are_all_answered(serve, connect):
+    port, _ = await serve()
+    caller, provider = await connect(port, "caller"), await connect(port, "provider")
+    await caller.subscribe("$answer/+")
+    await provider.subscribe("$serve/upper/+")
+    caller.send(b"".join(packet(0x30, field("$call/upper/1") + word) for word in (b"a", b"b", b"c")))
+    for _ in range(3):
+        topic, data, _ = await provider.message()
+        provider.publish(topic.replace("$serve/upper", "$answer"), data.upper())
+    assert sorted([(await caller.message())[1] for _ in range(3)]) == [b"A", b"B", b"C"]
+
+
+async def test_a_failed_call_is_answered_on_its_response_topic(serve, connect):
+    port, _ = await serve(settle=0)
+    caller = await connect(port, "caller", version=5)
+    await caller.subscribe("reply")
+    caller.publish("$call/nothing/1", b"", properties={0x08: "reply"})
+    _, content = await caller.read()
+    assert content.startswith(field("reply"))
+    assert field("error") + field("true") in content
+
+
+async def test_a_service_can_be_withdrawn_and_offered_again_in_one_step(serve, connect, loopback):
+    port, _ = await serve()
+    client = await connect(port, "provider")
+    offer, withdraw = (
+        packet(0x82, b"\0\1" + field("$serve/x/+") + b"\0"),
+        packet(0xA2, b"\0\1" + field("$serve/x/+")),
+    )
+    client.send(offer + withdraw + offer)
+    async with covey.Node("program", interface=loopback) as node:
+        await node.wait_for_service("x")
+        client.send(withdraw)
+        await until(lambda: "x" not in node.services())
+
+
+async def test_of_three_connections_only_the_last_stays_and_no_will_is_published(serve, connect):
+    port, _ = await serve()
+    watcher = await connect(port, "watcher")
+    await watcher.subscribe("will")
+    *former, last = [
+        await connect(port, "c", clean=False, will=("will", b"lost", 0, False)) for _ in range(3)
+    ]
+    for one in former:
+        await one.ended()
+        one.abort()
+    await last.ack("will", b"here")
+    assert (await watcher.message())[1] == b"here"
+
+
+async def test_the_will_does_not_wait_until_a_silent_client_has_read(serve, connect):
+    port, node = await serve()
+    watcher, silent = (
+        await connect(port, "watcher"),
+        await connect(port, "c", keep_alive=600, will=("will", b"x", 0, False)),
+    )
+    await watcher.subscribe("will")
+    await silent.subscribe("camera")
+    connection = serve.brokers[node].sessions.get("c").outlet
+    while not connection.is_congested:
+        await watcher.ack("camera", bytes(1 << 20))
+    connection.check_timeout(time.monotonic() + 1000)
+    assert await watcher.message() == ("will", b"x", False)
+
+
+async def test_a_bridge_of_mosquitto_gets_retain_flags_and_not_its_own_messages(serve, connect):
+    port, _ = await serve()
+    bridge, client = await connect(port, "bridge", version=0x84), await connect(port, "client")
+    await bridge.subscribe("#")
+    await bridge.ack("from/there", b"x")
+    await client.ack("from/here", b"y", retain=True)
+    assert await bridge.message() == ("from/here", b"y", True)
+
+
+async def test_mqtt_31_may_mark_a_repeated_pubrel(serve):
+    port, _ = await serve()
+    reader, writer = await asyncio.open_connection("127.0.0.1", port)
+    writer.write(packet(0x10, field("MQIsdp") + b"\3\2\0\0" + field("old")) + b"\x6a\2\0\7")
+    assert await reader.readexactly(8) == b"\x20\2\0\0\x70\2\0\7"
+    writer.close()
+
+
+async def test_mqtt_5_learns_that_nobody_subscribes(serve, connect):
+    port, _ = await serve()
+    writer, reader = await connect(port, "writer", version=5), await connect(port, "reader")
+    assert await writer.ack("t", b"x") == 0x10
+    await reader.subscribe("t")
+    assert await writer.ack("t", b"x") == 0

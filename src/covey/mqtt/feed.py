@@ -15,6 +15,7 @@ from __future__ import annotations
 import asyncio
 import heapq
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from itertools import combinations
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any
@@ -23,6 +24,7 @@ from uuid import UUID
 from covey.errors import PermissionDenied
 from covey.mesh.topics.json_values import to_payload
 from covey.mesh.topics.message import TopicMessage, all_properties
+from covey.security.trust.patterns import EVERYTHING
 from covey.unexpected import contained, note
 
 from .accounting import Accounts
@@ -63,9 +65,9 @@ class _Cover:
         lost: messages that the subscription had lost at the last count.
     """
 
-    def __init__(self, levels: Levels, subscription: Subscription[Any] | None) -> None:
+    def __init__(self, levels: Levels) -> None:
         self.levels = levels
-        self.subscription = subscription
+        self.subscription: Subscription[Any] | None = None
         self.filters: set[str] = set()
         self.task: asyncio.Task[None] | None = None
         self.lost = 0
@@ -158,7 +160,10 @@ class Feed:
 
     def _subscribe(self, levels: Levels) -> _Cover:
         pattern = self._permitted_pattern("/".join(levels))
-        cover = _Cover(levels, None if pattern is None else aiter(self._node.subscribe(pattern)))
+        cover = _Cover(levels)
+        if pattern is not None:
+            with suppress(PermissionDenied):  # The certificate has just expired.
+                cover.subscription = aiter(self._node.subscribe(pattern))
         if cover.subscription is not None:
             cover.task = asyncio.create_task(self._follow(cover, cover.subscription), name="MQTT feed")
             self._track(cover.task)
@@ -171,13 +176,11 @@ class Feed:
         """Return a pattern for a filter that the node's certificate permits, if there is one."""
         # A certificate for `temp/*` permits the prefix `temp/x`, but not the pattern `temp/x/**`.
         prefix = name.partition("+")[0].partition("#")[0].partition("*")[0].removesuffix("/")
-        for pattern in (pattern_of(name), prefix):
-            try:
-                self._node.subscribe(pattern)  # This only checks; a subscription opens when it is iterated.
-            except PermissionDenied:
-                continue
-            return pattern
-        return None
+        certificate = self._node.certificate_of()
+        permitted = EVERYTHING if certificate is None else certificate.permissions.subscribe
+        return next(
+            (one for one in (pattern_of(name), prefix) if permitted.overlaps(one.partition("*")[0])), None
+        )
 
     def _replace(self, cover: _Cover) -> None:
         self._active.remove(cover)
@@ -305,7 +308,7 @@ class Feed:
             await asyncio.sleep(_LOOKUP_PAUSE)
 
     async def _fetch(self, levels: Levels) -> None:
-        with contained("kept values for MQTT clients"):
+        with contained("kept values for MQTT clients"), suppress(PermissionDenied):
             pattern = self._permitted_pattern("/".join(levels))
             if pattern is not None:
                 found = await self._node.get(pattern, timeout=_LOOKUP_TIMEOUT)
