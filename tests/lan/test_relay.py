@@ -72,3 +72,16 @@ async def test_the_direct_way_is_taken_as_soon_as_it_works(remote, lan, options)
     await first.wait_event("Exited", name="seed")
     await first.ask("whisper", uuid=second.uuid, frames=["direct"])
     await second.wait_event("Whisper", uuid=first.uuid, frames=["direct"])
+
+
+async def test_members_meet_again_after_an_outage_that_ends_without_udp(remote, lan):
+    server, _, robot = two_sites(lan, others=("office",))
+    _, *members = await meet(remote, server, [server._lan["office"], robot])
+    robot.cut()
+    await members[1].wait_event("Exited", name="m0")
+    await members[0].wait_event("Exited", name="m1")
+    server._lan["gate2"].shell("nft insert rule ip wall pass ip protocol udp drop")
+    robot.heal()
+    await members[1].wait_event("Entered", name="m0")
+    await members[0].wait_event("Entered", name="m1")
+    await talk(members)

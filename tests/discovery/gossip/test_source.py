@@ -257,3 +257,37 @@ async def test_a_wrong_endpoint_is_the_users_error() -> None:
     with pytest.raises(EndpointError):
         async with source(Ear(), uuid4(), 4000, connect=("nonsense",)):
             pass
+
+
+def sealed(secret: Secret, first_sequence: int, tag: str) -> SealedTuples:
+    return SealedTuples(SealedBeacons(BeaconSealer(secret, "lab"), first_sequence), tag)
+
+
+async def test_a_new_address_counts_after_a_later_node_has_shared_the_member_and_a_recording_does_not() -> (
+    None
+):
+    secret, member, seen = Secret.generate(), Announcement(uuid4(), 4000, KEY), []
+    own, hearsay = sealed(secret, 100, "own"), sealed(secret, 900, "seed")
+    receiver = GossipSource(
+        Announcement(uuid4(), 1), seen.append, GossipNetwork(), codec=sealed(secret, 1, "us")
+    )
+    _, recorded = first = own.encode(member, "10.0.0.1")
+    for key, value in (first, hearsay.encode(member, "10.0.0.1"), own.encode(member, "10.0.0.2")):
+        receiver._handle_tuple(key, value)
+    receiver._handle_tuple("covey-other", recorded)
+    receiver._handle_tuple(first[0], recorded)
+    assert [one.endpoint for one in seen] == [f"tcp://10.0.0.{number}:4000" for number in (1, 1, 2)]
+    assert receiver.counts["replayed"] == 2
+
+
+@pytest.mark.parametrize("is_missing", [True, False])
+async def test_a_missing_node_is_reported_again_when_its_tuple_is_renewed(is_missing: bool) -> None:
+    seen: list[Sighting] = []
+    receiver = GossipSource(Announcement(uuid4(), 1), seen.append, GossipNetwork())
+    receiver.is_missing = lambda _: is_missing
+    frame = encode(Publish(uuid4().hex, "tcp://10.0.0.1:4000", 60_000))
+    for now in (0.0, 20.0):
+        receiver._core.remote_message(1, frame, now)
+        receiver._settle()
+    await receiver.__aexit__()
+    assert len(seen) == 1 + is_missing

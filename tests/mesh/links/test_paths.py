@@ -2,11 +2,23 @@
 
 from __future__ import annotations
 
-from covey.mesh import Whisper
+import asyncio
+import socket
+
+import pytest
+
+from covey.discovery.gossip.hubs import HubConnections
+from covey.discovery.relay import hub as hub_module
+from covey.discovery.relay.passing import Passage
+from covey.mesh import Node, Whisper
+from covey.mesh.links import arrivals
+from covey.mesh.peers import connection_checks
 from tests.mesh.paths import firewall, pair, path
-from tests.waiting import event_of
+from tests.waiting import event_of, until
 
 __all__ = ["firewall", "pair", "path"]
+
+pytestmark = pytest.mark.integration
 
 
 async def test_whispers_arrive_in_both_directions(pair):
@@ -14,3 +26,90 @@ async def test_whispers_arrive_in_both_directions(pair):
     for sender, receiver in ((first, second), (second, first)):
         await sender.whisper(receiver.uuid, b"hello")
         assert (await event_of(receiver.events(), Whisper)).peer.uuid == sender.uuid
+
+
+async def test_only_a_relayed_peer_names_its_hub(pair, path):
+    first, _ = await pair()
+    assert {peer.name: peer.relay for peer in first.peers()} == {
+        "hub": "",
+        "second": "hub" * (path == "relayed"),
+    }
+
+
+@pytest.mark.parametrize("path", ["called back", "relayed"])
+async def test_an_indirect_connection_has_no_delay_and_keepalive(pair):
+    first, second = await pair()
+    sock = first._running.links.outgoing._connections[second.uuid]._dealer.pipe.link._sock
+    assert sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY)
+    assert sock.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE)
+
+
+async def test_a_publisher_waits_only_for_peers_that_subscribe(pair):
+    first, second = await pair()
+    await first.wait_for_listeners(timeout=60)
+    async with second.subscribe("t"):
+        await until(lambda: second.uuid in first._running.links.table.subscribers())
+    await until(lambda: second.uuid not in first._running.links.table.subscribers())
+
+
+@pytest.mark.parametrize("secret", [None])
+@pytest.mark.parametrize("path", ["relayed"])
+async def test_a_short_program_waits_for_a_member_that_takes_long_to_reach(
+    firewall, enter, loopback, monkeypatch
+):
+    monkeypatch.setattr(arrivals, "_TIMEOUT", 60)
+    monkeypatch.setattr(arrivals, "_MAX_WAIT", 60)
+    await enter("hub", **firewall.hub_options)
+    robot = await enter("robot", **firewall.options())
+    await robot.wait_for_peers(1)
+    await robot.publish("state", "well", keep=True)
+    call = hub_module.RelayHub._call
+
+    async def slow_call(*arguments):
+        await asyncio.sleep(0.4)  # A call in each direction takes longer than `settle`.
+        await call(*arguments)
+
+    monkeypatch.setattr(hub_module.RelayHub, "_call", slow_call)
+
+    async def run(use):
+        async with Node(mesh="lab", secret=None, interface=loopback, **firewall.options()) as node:
+            return await use(node)
+
+    async with robot.serve("upper", lambda call: call.data.upper()), robot.subscribe("temp") as temperatures:
+        assert await run(lambda node: node.call("upper", b"hello")) == b"HELLO"
+        assert [one.value for one in await run(lambda node: node.get("state", timeout=60))] == ["well"]
+        await run(lambda node: node.publish("temp", 21.5))
+        async with asyncio.timeout(60):
+            assert (await anext(temperatures)).value == 21.5
+
+
+@pytest.mark.parametrize("path", ["relayed"])
+async def test_messages_flow_again_when_the_hub_acknowledges_data_but_forwards_none(pair, monkeypatch):
+    monkeypatch.setattr(connection_checks, "_REMOTE_CHECK", 0.1)
+    monkeypatch.setattr(connection_checks, "_SLOW_ANSWER", 0.5)
+    passages, begin = [], Passage.__init__
+    monkeypatch.setattr(
+        Passage, "__init__", lambda self, *rest: (begin(self, *rest), passages.append(self))[0]
+    )
+    first, second = await pair(evasive=0.5)
+    async with second.subscribe("t") as messages, asyncio.timeout(60):
+        await first.wait_subscribed("t")
+        for passage in passages:
+            for end in passage._ends if not passage.closed.done() else ():
+                passage._watcher.remove_reader(end.fileno())
+        await first.publish("t", "again", keep=True)
+        assert (await anext(messages)).value == "again"
+
+
+@pytest.mark.parametrize("path", ["relayed"])
+async def test_a_visit_to_a_hub_leaves_the_registration_there_alone(pair, monkeypatch):
+    connections, connect = [], HubConnections._connect
+    monkeypatch.setattr(
+        HubConnections,
+        "_connect",
+        lambda *given, **more: connections.append(given) or connect(*given, **more),
+    )
+    first, _ = await pair()
+    seen_at = await until(lambda: first.seen_at)
+    await connect(*connections[0], is_visit=True).task
+    assert first.seen_at == seen_at

@@ -1,0 +1,43 @@
+"""Waiting for nodes that are announced, but not reached yet."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from uuid import uuid4
+
+from covey.discovery.sighting import new_uuid
+from covey.mesh.links import arrivals as module
+from covey.mesh.links.arrivals import Arrivals
+
+
+async def test_a_wait_lasts_until_the_seed_has_answered_and_its_nodes_are_settled():
+    arrivals, answered, node = Arrivals(), asyncio.get_running_loop().create_future(), new_uuid(os.urandom)
+    arrivals.expect_seed(answered)
+    waiting = asyncio.create_task(arrivals.wait())
+    arrivals.announced(node)
+    answered.set_result(None)
+    await asyncio.sleep(0)
+    assert arrivals.expected() == [node]
+    assert not waiting.done()
+    arrivals.settle(node)
+    await waiting
+    assert not arrivals
+
+
+async def test_nobody_waits_for_a_plain_zre_node_or_for_a_second_attempt():
+    arrivals, node = Arrivals(), new_uuid(os.urandom)
+    arrivals.announced(node)
+    arrivals.settle(node)
+    arrivals.announced(node)
+    arrivals.progressed(node)
+    arrivals.announced(uuid4())
+    assert not arrivals
+
+
+async def test_a_node_that_makes_no_progress_is_given_up(monkeypatch):
+    monkeypatch.setattr(module, "_TIMEOUT", 0.01)
+    arrivals = Arrivals()
+    arrivals.announced(new_uuid(os.urandom))
+    await arrivals.wait()
+    assert arrivals.expected() == []

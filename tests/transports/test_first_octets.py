@@ -1,0 +1,60 @@
+"""Two protocols on one port."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+
+import pytest
+
+from covey.messaging.waiting import TaskSet
+from covey.transports import first_octets
+from tests.waiting import until
+
+
+class Port:
+    def __init__(self):
+        self.tasks, self.other, self.usual, self.sockets = TaskSet(), [], [], []
+        self._accept = first_octets.by_first_octets(
+            b"CVL\1", self.other.append, self.usual.append, self.tasks.spawn
+        )
+
+    def connect(self):
+        client, accepted = socket.socketpair()
+        self.sockets += [client, accepted]
+        accepted.setblocking(False)
+        self._accept(accepted)
+        return client, accepted
+
+
+@pytest.fixture
+async def port(monkeypatch):
+    monkeypatch.setattr(first_octets, "_SILENCE_TIMEOUT", 600)
+    port = Port()
+    yield port
+    await port.tasks.close()
+    for sock in port.sockets:
+        sock.close()
+
+
+async def test_first_bytes_that_come_late_and_in_pieces_still_decide(port):
+    (late, first), (zmtp, second) = port.connect(), port.connect()
+    for piece in (b"CV", b"L\1 and more"):
+        await asyncio.sleep(0.06)
+        late.send(piece)
+    zmtp.send(b"\xff")
+    await until(lambda: port.other and port.usual)
+    assert (port.other, port.usual) == ([first], [second])
+    assert first.recv(100) == b"CVL\1 and more"
+
+
+async def test_a_client_that_stays_silent_is_a_usual_one(port, monkeypatch):
+    monkeypatch.setattr(first_octets, "_SILENCE_TIMEOUT", 0.01)
+    _, accepted = port.connect()
+    assert await until(lambda: port.usual) == [accepted]
+
+
+async def test_only_a_few_silent_clients_wait(port):
+    accepted = [port.connect()[1] for _ in range(first_octets._MAX_UNDECIDED + 3)]
+    await until(lambda: len(port.usual) == 3)
+    assert set(port.usual) == set(accepted[:3])
