@@ -109,7 +109,8 @@ def _probe_user_namespace() -> None:
     command = ["unshare", "--map-root-user", "--net", "--uts", "ip", "link", "set", "lo", "up"]
     probe = subprocess.run(command, capture_output=True, text=True, check=False)
     if probe.returncode != 0:
-        raise LanUnavailable(f"this machine allows no network namespaces ({probe.stderr.strip()})")
+        reason = probe.stderr.strip() or "unshare failed"
+        raise LanUnavailable(f"this machine allows no network namespaces ({reason})")
 
 
 def _network_identity() -> str:

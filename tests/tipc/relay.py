@@ -18,6 +18,8 @@ from typing import Any
 
 import pytest
 
+from tests.lan import is_isolated
+from tests.network_guard import NO_SUBPROCESSES
 from tests.tipc.kernel import INSIDE_VARIABLE, KernelError, TestKernel, kernel_missing
 
 __all__ = ["REQUIRE_VARIABLE", "relay_folder"]
@@ -91,7 +93,7 @@ class HostRelay:
         return True
 
     def _reports_of(self, item: pytest.Item) -> list[pytest.TestReport]:
-        missing = kernel_missing()
+        missing = kernel_missing() if is_isolated() else NO_SUBPROCESSES
         if missing is not None:
             return [_without_kernel(item, missing, required=os.environ.get(REQUIRE_VARIABLE) == "1")]
         try:
