@@ -37,14 +37,17 @@ _REASONS = {
     errno.ENODEV: ("no such device", ""),
 }
 """Reason and advice for each error of a failed bind."""
-DEAD_PATH: Final = 6
+_DEAD_PATH = 6
 """Seconds without an acknowledgement after which a watched path counts as dead."""
+WATCHED_MAXRT: Final = 4500
+"""`tcp_maxrt` for watched connections that never fill their peer's buffer. Sending data suspends keepalive and starts
+this timeout, so a dead path is found after twice this time at worst."""
 _PROBE_AFTER = 2
 WATCHED_PATH: Final[dict[str, Any]] = {
     "tcp_keepalive": 1,
     "tcp_keepalive_idle": _PROBE_AFTER,
     "tcp_keepalive_intvl": 1,
-    "tcp_keepalive_cnt": DEAD_PATH - _PROBE_AFTER,
+    "tcp_keepalive_cnt": _DEAD_PATH - _PROBE_AFTER,
 }
 """The socket options that do what `watch_path` does."""
 _PORT_TRIES = 16  # attempts to find a port that is free at all addresses of a name
@@ -193,12 +196,12 @@ def _set_tcp(sock: socket.socket, options: StreamOptions) -> None:
 
 
 def watch_path(sock: socket.socket) -> None:
-    """Keep an idle connection known to NATs, and let the kernel close it `DEAD_PATH` seconds after its path has died.
+    """Keep an idle connection known to NATs, and let the kernel close it six seconds after its path has died.
 
     The kernel answers the probes, so a peer whose program is busy or stopped stays connected.
     """
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-    keep_alive(sock, idle=_PROBE_AFTER, interval=1, count=DEAD_PATH - _PROBE_AFTER)
+    keep_alive(sock, idle=_PROBE_AFTER, interval=1, count=_DEAD_PATH - _PROBE_AFTER)
 
 
 async def _places(endpoint: str, address: TcpAddress, options: StreamOptions) -> list[SocketAddress]:

@@ -21,7 +21,7 @@ from covey.messaging.dealer_router import Dealer
 from covey.messaging.events import Disconnected, HandshakeSucceeded, Retried
 from covey.transports.connector import Backoff
 from covey.transports.lookup import SocketAddress, lookup
-from covey.transports.tcp import DEAD_PATH, WATCHED_PATH
+from covey.transports.tcp import WATCHED_MAXRT, WATCHED_PATH
 from covey.unexpected import contained
 from covey.values import Value
 
@@ -38,7 +38,7 @@ CONNECTION_OPTIONS: dict[str, Any] = {
     "sndhwm": 20_000,
     "linger": 0,
     "maxmsgsize": 1048576,  # far above our own limit: a long tuple of another program must not end a connection
-    "tcp_maxrt": 1000 * DEAD_PATH,
+    "tcp_maxrt": WATCHED_MAXRT,
     **WATCHED_PATH,
 }
 """Socket options of hubs and clients. A member behind NAT can only be called while this connection works."""
@@ -53,7 +53,8 @@ _CONNECTING: dict[str, Any] = {
     "immediate": True,
     "reconnect_ivl_max": 2000,
     "connect_timeout": 3000,
-    "heartbeat_ivl": 10_000,
+    "heartbeat_ivl": 2000,  # This starts `tcp_maxrt` soon after the path has died.
+    "heartbeat_timeout": 18_000,
 }
 """Further options of clients. Only they send heartbeats: a busy member stays registered, and a stopped hub is left."""
 _LAST_VISIT, _VISIT = 600.0, 5.0

@@ -20,7 +20,7 @@ from covey.discovery.relay.client import Hub
 from covey.discovery.relay.sockets import first_connected
 from covey.discovery.relay.wire import Target
 from covey.endpoint import parse_tcp
-from covey.transports.tcp import DEAD_PATH, WATCHED_PATH, TcpTransport
+from covey.transports.tcp import WATCHED_MAXRT, WATCHED_PATH, TcpTransport
 from covey.transports.transport import ListeningSocket, StreamOptions, StreamTransport
 from covey.unexpected import contained
 
@@ -356,4 +356,4 @@ class _PeerTransport:
 
 def _watched(options: StreamOptions) -> StreamOptions:
     """Return options that find a dead path within seconds. A user timeout overrides keepalive, so it shrinks, too."""
-    return replace(options, **WATCHED_PATH, tcp_maxrt=min(options.tcp_maxrt, 1000 * DEAD_PATH))
+    return replace(options, **WATCHED_PATH, tcp_maxrt=min(options.tcp_maxrt, WATCHED_MAXRT))
