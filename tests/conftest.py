@@ -28,6 +28,7 @@ from hypothesis import HealthCheck, settings
 
 from covey import unexpected
 from tests.lan import Lan, LanUnavailable, is_isolated, isolate
+from tests.lan.isolation import is_in_user_namespace
 from tests.network_guard import NO_SUBPROCESSES, NetworkGuard
 from tests.waiting import blocking_until
 
@@ -45,7 +46,7 @@ _TESTS = Path(__file__).parent
 _INTEGRATION_FOLDERS = tuple(_TESTS / name for name in ("interop", "lan", "platforms", "pyzmq", "tipc"))
 """The unit tier does not even import these."""
 _INTEGRATION_MARKERS = frozenset({"integration", "interop", "lan", "needs", "slow"})
-_INTEGRATION_FIXTURES = frozenset({"lan", "mount_read_only", "remote", "small_disk"})
+_INTEGRATION_FIXTURES = frozenset({"lan", "mount_read_only", "remote", "root", "small_disk"})
 
 _OWN_VARIABLES = frozenset({"COVEY_REQUIRE_PEERS", "COVEY_TEST_KERNEL", "COVEY_TEST_NETWORK"})
 _FOREIGN_VARIABLES = frozenset(
@@ -111,6 +112,9 @@ def pytest_sessionstart(session: pytest.Session) -> None:
     os.environ["HOME"] = os.environ["USERPROFILE"] = str(home)
     os.environ["XDG_CONFIG_HOME"] = str(home / ".config")
     os.environ["COVEY_STATE_DIR"] = tempfile.mkdtemp(prefix="state-", dir=home)
+    if is_in_user_namespace():
+        # The real root's folders, such as /tmp, have an unknown owner here. covey trusts the user who ran sudo.
+        os.environ["SUDO_UID"] = str(os.stat("/").st_uid)
     os.umask(0o022)  # covey refuses keys in folders that the group can write to.
 
 

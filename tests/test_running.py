@@ -29,6 +29,7 @@ def test_it_behaves_like_asyncio_run() -> None:
         covey.run(fail(), debug=True)
 
 
+@pytest.mark.integration
 def test_ctrl_c_closes_what_is_open_and_exits_without_a_traceback() -> None:
     code = """
 import covey
@@ -54,6 +55,7 @@ covey.run(main())
     assert program.returncode == 128 + signal.SIGINT
 
 
+@pytest.mark.integration
 def test_an_interrupt_can_be_caught_and_other_errors_propagate() -> None:
     code = """
 import covey, signal

@@ -31,6 +31,7 @@ def test_non_errors_propagate() -> None:
         raise KeyboardInterrupt
 
 
+@pytest.mark.integration
 async def test_failing_work_is_restarted() -> None:
     runs = 0
 

@@ -22,6 +22,7 @@ def test_the_methods_that_programs_call_most_often_take_the_fast_path(kind: type
     assert {getattr(kind, name).__code__.co_filename for name in names} == {messages.__file__}
 
 
+@pytest.mark.integration
 def test_values_that_are_published_without_a_pause_arrive_in_order(
     loopback: str,
 ) -> None:

@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-__all__ = ["LanUnavailable", "inside", "is_isolated", "isolate"]
+__all__ = ["LanUnavailable", "inside", "is_in_user_namespace", "is_isolated", "isolate"]
 
 _libc = ctypes.CDLL(None, use_errno=True) if sys.platform == "linux" else None
 _NEW_MOUNTS = 0x00020000
@@ -44,6 +44,11 @@ class LanUnavailable(Exception):
 def is_isolated() -> bool:
     """Say whether this process lives in a network of its own, made by `isolate`."""
     return _libc is not None and os.environ.get(_MARK) == _network_identity()
+
+
+def is_in_user_namespace() -> bool:
+    """Return whether this process only appears to be root, and no other user exists for it."""
+    return is_isolated() and Path("/proc/self/uid_map").read_text().split()[2:] == ["1"]
 
 
 def isolate(*, again: bool = False) -> None:

@@ -56,6 +56,7 @@ async def test_pinned_members_meet_and_talk(pins: Pins, enter: Factory) -> None:
         assert (await take(everything))[0].sender.name == "b"
 
 
+@pytest.mark.integration
 async def test_pinned_members_know_each_other_without_a_connection(pins: Pins, enter: Factory) -> None:
     trusts = [pins.member(name) for name in "abc"]
     nodes = [await enter(name, trust) for name, trust in zip("abc", trusts, strict=True)]

@@ -14,6 +14,7 @@ from tests.messaging.helpers import PATIENCE, soon
 NOBODY = "tcp://127.0.0.1:9"
 
 
+@pytest.mark.integration
 async def test_a_cancelled_block_exits_despite_unsendable_messages() -> None:
     async def work() -> None:
         async with Push() as push:

@@ -22,6 +22,7 @@ def endpoint() -> str:
     return f"epgm://lo;239.192.1.1:{next(_ports)}"
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize(("sender", "receiver"), [(Pub, Sub), (XPub, XSub), (Pub, XSub), (XPub, Sub)])
 async def test_subscribers_receive_what_they_subscribed_to(
     endpoint: str, sender: type[Pub | XPub], receiver: type[Sub | XSub]
@@ -40,6 +41,7 @@ async def test_subscribers_receive_what_they_subscribed_to(
         assert pub.statistics().dropped == 0
 
 
+@pytest.mark.integration
 async def test_bind_and_connect_are_equivalent_and_allow_several_senders(endpoint: str) -> None:
     async with Sub() as one, Sub() as two, Pub(rate=-1) as first, Pub(rate=-1) as second:
         for sub in (one, two):
@@ -93,6 +95,7 @@ async def test_loss_is_reported_and_counted() -> None:
         assert sub.statistics().lost == 3
 
 
+@pytest.mark.integration
 async def test_closing_flushes_the_queue_and_keeps_the_link_counters(endpoint: str) -> None:
     async with Sub() as sub, Pub(rate=-1) as pub:
         sub.subscribe()

@@ -88,6 +88,7 @@ async def test_a_new_peer_joins_the_rotation() -> None:
         assert [await soon(first.recv()) for _ in range(6)] == [b"alone", *[b"shared"] * 5]
 
 
+@pytest.mark.integration
 async def test_send_waits_at_the_mark_and_resumes_when_there_is_room() -> None:
     async with connected(Pull(rcvhwm=10, rcvbuf=4096), Push(sndhwm=10, sndbuf=4096)) as (pull, push):
         sent = 0

@@ -47,6 +47,7 @@ async def test_messages_are_delivered_over_udp(sign: bool) -> None:
             await radio.send(bytes(8192), group="weather")
 
 
+@pytest.mark.integration
 async def test_messages_are_delivered_over_pgm() -> None:
     speaker, listener = company()
     endpoint = "epgm://127.0.0.1;239.192.7.7:17171"
@@ -64,6 +65,7 @@ async def test_messages_are_delivered_over_pgm() -> None:
         assert [await dish.recv() for _ in sent] == sent
 
 
+@pytest.mark.integration
 async def test_an_outsider_receives_nothing_and_its_messages_are_reported() -> None:
     speaker, listener = company()
     async with (

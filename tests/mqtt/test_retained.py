@@ -23,6 +23,7 @@ def test_a_change_is_later_than_what_it_changes_even_by_a_wrong_clock():
     assert ahead < cleared < messages.now("t")
 
 
+@pytest.mark.integration
 async def test_the_will_of_a_client_whose_broker_died_stays_as_long_as_other_messages(serve):
     _, node = await serve(limits=ClientLimits(retain_for=100.0))
     exchange = serve.brokers[node].exchange

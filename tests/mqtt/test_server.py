@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import time
 
+import pytest
+
 import covey
 from covey.mqtt import sessions
 from covey.mqtt.access import SecretPasswords, password_of
@@ -13,6 +15,7 @@ from covey.mqtt.packets import field, packet
 from tests.waiting import until
 
 
+@pytest.mark.integration
 async def test_clients_of_both_versions_reach_each_other(serve, connect):
     port, _ = await serve()
     old, new = await connect(port, "old"), await connect(port, "new", version=5)
@@ -24,6 +27,7 @@ async def test_clients_of_both_versions_reach_each_other(serve, connect):
     assert [await old.message() for _ in range(2)] == [("t/1", b"hello", False), ("t/2", b"there", False)]
 
 
+@pytest.mark.integration
 async def test_no_local_keeps_only_a_clients_own_messages_from_it(serve, connect):
     port, _ = await serve()
     one, other = await connect(port, "one", version=5), await connect(port, "other", version=5)
@@ -60,6 +64,7 @@ async def test_overlapping_filters_bring_each_message_of_the_mesh_once(serve, co
         assert [await client.message() for _ in range(50)] == [("a/b", b"%d" % n, False) for n in range(50)]
 
 
+@pytest.mark.integration
 async def test_retained_messages_come_from_clients_and_from_the_mesh(serve, connect, loopback):
     port, _ = await serve()
     async with covey.Node("program", interface=loopback) as node:
@@ -75,6 +80,7 @@ async def test_retained_messages_come_from_clients_and_from_the_mesh(serve, conn
         assert [one.data for one in kept if one.topic == "state/first"] == [b"up"]
 
 
+@pytest.mark.integration
 async def test_a_lost_client_leaves_its_will_and_one_that_says_goodbye_does_not(serve, connect):
     port, _ = await serve()
     watcher = await connect(port, "watcher")
@@ -86,6 +92,7 @@ async def test_a_lost_client_leaves_its_will_and_one_that_says_goodbye_does_not(
     assert await watcher.message() == ("will/lost", b"lost", False)
 
 
+@pytest.mark.integration
 async def test_a_session_goes_on_where_its_connection_broke(serve, connect):
     port, _ = await serve()
     client = await connect(port, "c", version=5, clean=False, expiry=100)
@@ -101,6 +108,7 @@ async def test_a_session_goes_on_where_its_connection_broke(serve, connect):
     assert [(await client.message())[1] for _ in range(3)] == [b"0", b"1", b"2"]
 
 
+@pytest.mark.integration
 async def test_the_will_of_a_replaced_connection_precedes_what_the_client_says_next(serve, connect):
     port, _ = await serve()
     watcher = await connect(port, "watcher")
@@ -111,6 +119,7 @@ async def test_the_will_of_a_replaced_connection_precedes_what_the_client_says_n
     assert [(await watcher.message())[1] for _ in range(2)] == [b"offline", b"online"]
 
 
+@pytest.mark.integration
 async def test_shared_subscriptions_give_each_message_to_one_client(serve, connect):
     port, _ = await serve()
     workers = [await connect(port, f"w{number}", version=5) for number in range(2)]
@@ -123,6 +132,7 @@ async def test_shared_subscriptions_give_each_message_to_one_client(serve, conne
     assert sorted(got[0] + got[1]) == sorted(b"%d" % number for number in range(10))
 
 
+@pytest.mark.integration
 async def test_clients_call_and_offer_services(serve, connect, loopback):
     port, _ = await serve()
     client = await connect(port, "client")
@@ -152,6 +162,7 @@ async def test_a_secret_mesh_asks_for_passwords(serve, connect):
     assert right.connack[1] == 0
 
 
+@pytest.mark.integration
 async def test_silent_clients_are_disconnected_and_others_told_the_limits(serve, connect):
     port, _ = await serve(limits=ClientLimits(keep_alive=1))
     client = await connect(port, "c", version=5)
@@ -159,6 +170,7 @@ async def test_silent_clients_are_disconnected_and_others_told_the_limits(serve,
     assert await client.ended() == b"\xe0\x01\x8d"
 
 
+@pytest.mark.integration
 async def test_too_slow_a_client_loses_the_oldest_messages(serve, connect):
     port, _ = await serve()
     away = await connect(port, "away", clean=False)
@@ -173,6 +185,7 @@ async def test_too_slow_a_client_loses_the_oldest_messages(serve, connect):
     assert (await away.message())[1] == b"50"
 
 
+@pytest.mark.integration
 async def test_dashboards_read_how_the_broker_is(serve, connect):
     port, _ = await serve()
     client = await connect(port, "dashboard")

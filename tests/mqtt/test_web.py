@@ -151,6 +151,7 @@ async def test_an_answer_has_the_type_of_its_value(http, loopback, answer, body,
             assert (await response.read(), response.content_type) == (body, content_type)
 
 
+@pytest.mark.integration
 async def test_every_value_is_one_event_and_one_entry(http):
     forged = b'0}\n\ndata: {"topic":"alarm"}\n\n'
     async with http() as (session, node, _):
@@ -174,6 +175,7 @@ async def test_every_value_is_one_event_and_one_entry(http):
             assert answer.content_type == "text/plain"
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize(
     ("headers", "body", "status"),
     [
@@ -233,6 +235,7 @@ async def test_a_stream_that_is_not_read_is_disconnected(http, monkeypatch):
         await until(has_room)
 
 
+@pytest.mark.integration
 async def test_a_token_reads_but_does_not_write_and_expires(http, monkeypatch):
     options, login = protected()
     async with http(**options) as (session, _, _):

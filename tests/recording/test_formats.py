@@ -25,6 +25,7 @@ values = some.recursive(
 )
 
 
+@pytest.mark.integration
 @given(values)
 def test_every_value_is_played_with_its_original_octets(value: object) -> None:
     encoding, data = encode_value(value)

@@ -18,6 +18,7 @@ from covey.security.key_file import parse_zpl
 from covey.security.secret import Secret
 from covey.security.trust.pinned import Pinned
 from tests.conftest import missing
+from tests.lan.isolation import is_in_user_namespace
 
 
 def test_a_secret_that_others_can_replace_is_reported(
@@ -82,7 +83,7 @@ def test_a_pin_uses_its_public_certificate_regardless_of_sibling_files(tmp_path:
 
 @pytest.fixture
 def root() -> None:
-    if os.geteuid() != 0:
+    if os.geteuid() != 0 or is_in_user_namespace():
         missing("only root can give files to other users, and mount them")
 
 

@@ -16,6 +16,7 @@ def restored(reader: MemoryReader, messages: list[Message]) -> list[Message]:
     return [bytes(one) if isinstance(one, memoryview) else one for one in reader.restore(messages)]
 
 
+@pytest.mark.integration
 def test_frames_of_all_sizes_round_trip() -> None:
     writer = MemoryWriter()
     reader = MemoryReader(os.getpid(), writer.descriptor)

@@ -32,6 +32,7 @@ def test_decodes_what_it_encodes(uuid: UUID, port: int, key: bytes | None) -> No
     assert decode(encode(beacon)) == beacon
 
 
+@pytest.mark.integration
 @given(st.binary(max_size=80) | st.binary(max_size=60).map(lambda rest: b"ZRE" + rest))
 @settings(max_examples=300)
 def test_garbage_raises_only_malformed_beacon(datagram: bytes) -> None:

@@ -37,6 +37,7 @@ def test_messages_match_the_grammar() -> None:
     assert published.hex() == "aaa00201" + "016b" + "00000003" + "76616c" + "000003e8"
 
 
+@pytest.mark.integration
 @given(MESSAGES)
 @settings(max_examples=200)
 def test_decodes_what_it_encodes(message: Message) -> None:

@@ -292,6 +292,7 @@ def _with_vouch(said: object, *, signer: CurveKeys = CLIENT, match: str = "vouch
         two.receive_command(make_command(b"INITIATE", content[32:] + nonce + box))
 
 
+@pytest.mark.integration
 def test_every_flipped_byte_of_every_command_ends_the_handshake() -> None:
     for step, length in enumerate(SIZES):
         for position in range(length):
@@ -342,6 +343,7 @@ def test_a_replayed_handshake_yields_no_session() -> None:
         assert mechanism.state is MechanismState.FAILED
 
 
+@pytest.mark.integration
 @settings(max_examples=200)
 @given(
     st.lists(

@@ -102,6 +102,7 @@ def test_sizes_are_checked_before_c_relies_on_them() -> None:
         aead.decrypt_into(AEGIS_NONCE, room, None, memoryview(bytearray(3)))
 
 
+@pytest.mark.integration
 def test_libsodium_has_detected_cpu_features() -> None:
     alone = "import covey.security.noise.ciphers; from nacl._sodium import lib; print(lib.sodium_init())"
     already = subprocess.run([sys.executable, "-c", alone], capture_output=True, text=True, check=True)

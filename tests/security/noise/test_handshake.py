@@ -442,6 +442,7 @@ def test_invalid_arguments_are_refused() -> None:
         NoiseClient(CLIENT, psk=PSK, hash="MD5")
 
 
+@pytest.mark.integration
 @settings(max_examples=200)
 @given(
     st.sampled_from([xx, ik, xxpsk3]),

@@ -58,6 +58,7 @@ async def test_subscriptions_are_delivered() -> None:
         assert await sub.recv() == b"temp/kitchen"
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize(
     "stranger",
     [NoiseClient(CLIENT, psk=bytes(32)), NoiseClient(CLIENT, SERVER.public), None],

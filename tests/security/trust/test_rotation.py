@@ -88,6 +88,7 @@ def test_nobody_else_can_change_the_key(issuer: Issuer) -> None:
             Rotation.decode(bytes(changed))
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("at", [1, 2, 3, 4])
 def test_an_interrupted_rotation_is_atomic(issuer: Issuer, monkeypatch: pytest.MonkeyPatch, at: int) -> None:
     issuer.issue(certificate_for(keys_of(1)))
@@ -151,6 +152,7 @@ def test_merging_a_copy_brings_nothing_back_that_an_old_key_signed(issuer: Issue
     assert "repeat it: covey authority revoke" in told
 
 
+@pytest.mark.integration
 def test_an_approval_signed_by_an_old_key_is_ignored_even_in_the_folder(
     issuer: Issuer, stolen: Issuer
 ) -> None:

@@ -284,6 +284,7 @@ def test_a_copy_that_was_changed_separately_is_told_and_merged(covey: Covey, lab
     assert states == ["revoked", "valid", "revoked"]
 
 
+@pytest.mark.integration
 def test_the_record_shows_what_was_done_and_whether_it_was_changed(covey: Covey, lab: Path) -> None:
     join(covey, "m")
     covey("authority", "revoke", "m")
@@ -312,6 +313,7 @@ def test_what_is_wrong_is_told_before_and_while_a_passphrase_is_asked_for(
     assert "this terminal does not send UTF-8" in refused.errors
 
 
+@pytest.mark.integration
 def test_revoking_is_for_good_and_told(covey: Covey, lab: Path) -> None:
     join(covey, "m")
     join(covey, "n")

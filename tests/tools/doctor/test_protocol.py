@@ -26,6 +26,7 @@ def test_what_is_no_short_list_of_uuids_is_refused(wrong: dict[str, object]) -> 
         uuids_in(wrong)
 
 
+@pytest.mark.integration
 @settings(max_examples=200)
 @given(
     st.binary(max_size=64)

@@ -124,6 +124,7 @@ async def test_an_invalid_offer_stores_nothing(pair, offer):
     assert not await asyncio.to_thread(os.path.lexists, config_folder())
 
 
+@pytest.mark.integration
 async def test_a_certificate_for_another_mesh_is_refused(pair, tmp_path):
     approval = await asyncio.to_thread(authority, tmp_path / "authority", "farm")
     _, error = await pair(SecretOffer("lab"), joiner(), approval)

@@ -45,11 +45,13 @@ async def test_numpy_is_loaded_for_sockets_that_may_be_fast(
     assert asked == [True, True] * loads
 
 
+@pytest.mark.integration
 def test_sums_use_numpy_once_it_is_loaded() -> None:
     code = LOAD.format(rate=-1) + "load_numpy().join()\nfrom covey.transports.pgm import checksum as sums\n"
     assert _run(code + "print(sums._numpy is sys.modules['numpy'])") == "True"
 
 
+@pytest.mark.integration
 def test_everything_works_without_numpy() -> None:
     code = "import sys; sys.modules['numpy'] = None" + LOAD.format(rate=-1) + "load_numpy().join()\n"
     code += (

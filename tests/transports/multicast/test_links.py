@@ -169,6 +169,7 @@ async def test_a_receiver_that_died_is_not_waited_for(endpoint: str) -> None:
     alive.close()
 
 
+@pytest.mark.integration
 async def test_finishing_sends_fin_and_waits_for_late_requests(endpoint: str) -> None:
     owner, listener, events = Owner(), Owner(), list[Event]()
     receiver = open_receiver(endpoint, StreamOptions(rate=-1), listener, events.append)

@@ -124,6 +124,7 @@ FORGED_DATA = {name for name in FORGED if name.startswith("data") or "APDU" in n
 """A flood of these does get into a stream that is not sealed."""
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("name", FORGED)
 def test_real_traffic_continues_without_loss(name: str) -> None:
     stream = Stream(Bench(), loss=True)
@@ -140,6 +141,7 @@ def test_real_traffic_continues_without_loss(name: str) -> None:
     stream.check()
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("name", [name for name in FORGED if name not in FORGED_DATA])
 def test_a_flood_of_forged_packets_does_not_stop_real_traffic(name: str) -> None:
     stream = Stream(Bench(), loss=False)

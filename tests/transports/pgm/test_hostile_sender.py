@@ -68,6 +68,7 @@ FLOODS: dict[str, Callable[[random.Random], bytes]] = {
 }
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("name", FLOODS)
 def test_a_request_flood_repairs_each_packet_only_a_few_times_with_backoff(name: str) -> None:
     bench = opened(parity=name.startswith("parity"))

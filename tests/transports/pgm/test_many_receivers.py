@@ -66,6 +66,7 @@ def share(sent: SenderStatistics) -> float:
     return sent.repair_octets / sent.octets
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize(
     "stream",
     [
@@ -83,6 +84,7 @@ def test_parity_repairs_match_the_needs_of_the_worst_receiver(stream: Stream) ->
     assert share(sent) < 0.12
 
 
+@pytest.mark.integration
 def test_without_parity_repairs_are_the_sum_of_all_losses() -> None:
     net = SimNet(1, Impairments(loss=LOSS))
     net.add_sender("10.0.0.1")

@@ -123,6 +123,7 @@ def _with_checksum(packet: bytes) -> bytes:
     return bytes(blank)
 
 
+@pytest.mark.integration
 @settings(max_examples=1500)
 @given(
     sample=st.sampled_from(SAMPLES),

@@ -31,6 +31,7 @@ def draw_impairments(draw: random.Random) -> Impairments:
     )
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("block", range(10))
 def test_everything_arrives_in_order_under_any_network_conditions(block: int) -> None:
     for seed in range(block * 60, block * 60 + 60):
@@ -83,6 +84,7 @@ def test_a_late_joiner_misses_nothing_after_its_first_message(first: int) -> Non
         assert late.lost() == 0
 
 
+@pytest.mark.integration
 def test_a_restarted_sender_is_received_from_its_first_message_despite_stale_state() -> None:
     for seed in range(25):
         draw = random.Random(seed)

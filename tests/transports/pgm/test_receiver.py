@@ -459,6 +459,7 @@ def test_a_fragment_of_an_apdu_that_never_ends_is_dropped() -> None:
     assert bench.messages() == [b"0", b"2"]
 
 
+@pytest.mark.integration
 def test_a_flood_of_forged_sessions_does_not_evict_a_proven_source() -> None:
     bench = Bench(ReceiverSettings(max_sources=16))
     for sequence in range(20):

@@ -32,6 +32,7 @@ def flood(net: SimNet, host: SenderHost, seconds: float) -> list[bytes]:
     return messages
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("seed", range(4))
 @pytest.mark.parametrize("deaf", [2.1])
 def test_late_first_reports_cause_delay_but_no_loss(seed: int, deaf: float) -> None:
@@ -47,6 +48,7 @@ def test_late_first_reports_cause_delay_but_no_loss(seed: int, deaf: float) -> N
     assert listener.lost() == 0
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("seed", range(4))
 @pytest.mark.parametrize("pause", [1.0, 4.0])
 def test_a_receiver_starved_of_cpu_loses_nothing(seed: int, pause: float) -> None:
