@@ -293,7 +293,8 @@ async def test_the_will_does_not_wait_until_a_silent_client_has_read(serve, conn
 
 async def test_a_bridge_of_mosquitto_gets_retain_flags_and_not_its_own_messages(serve, connect):
     port, _ = await serve()
-    bridge, client = await connect(port, "bridge", version=0x84), await connect(port, "client")
+    will = ("$SYS/broker/connection/there/state", b"0", 1, True)
+    bridge, client = await connect(port, "bridge", version=0x84, will=will), await connect(port, "client")
     await bridge.subscribe("#")
     await bridge.ack("from/there", b"x")
     await client.ack("from/here", b"y", retain=True)

@@ -18,6 +18,7 @@ from covey.unexpected import note
 from .access import Guest
 from .aliases import TopicAliases
 from .broker import Broker
+from .filters import BRIDGE_STATE
 from .messages import DUPLICATE, Batch
 from .packets import (
     ALIAS_MAX,
@@ -402,6 +403,8 @@ class ClientConnection(asyncio.Protocol):
         self.is_authenticated = True
         if not request.client and (request.version == 3 or (request.version == 4 and not request.is_clean)):
             raise PacketRefused(BAD_CLIENT, "it has no client identifier")
+        if request.will is not None and request.will.message.topic.startswith(BRIDGE_STATE):
+            request = replace(request, will=None)
         if request.will is not None:
             broker.gate.check_publication(guest, request.will.message)
         if broker.cluster.others and request.client:

@@ -11,7 +11,7 @@ from typing import NoReturn
 from covey.security.trust.permissions import UNRESTRICTED, Permissions
 
 from .access import Guest
-from .filters import ANSWER, CALL, ERROR, INTERNAL, RESERVED, SERVE, STATUS, check_name
+from .filters import ANSWER, BRIDGE_STATE, CALL, ERROR, INTERNAL, RESERVED, SERVE, STATUS, check_name
 from .messages import Batch
 from .packets import BAD_TOPIC, NOT_AUTHORIZED, QUOTA, TOO_LARGE, PacketRefused
 from .properties import MAX_PROPERTIES, fits_mesh
@@ -58,6 +58,10 @@ class Gate:
             is_allowed = guest.permissions.call.allows(service) and self.own.call.allows(service)
             if service.startswith(INTERNAL) or not is_allowed:
                 self._deny(guest, f"calling {service[:80]!r} is not permitted")
+        elif topic.startswith(BRIDGE_STATE):  # This is routine, so it is not reported as an offence.
+            raise PacketRefused(
+                NOT_AUTHORIZED, "the state of bridges is not published; set `notifications false`"
+            )
         elif not topic.startswith((ANSWER, ERROR)):  # Only the client that was asked can answer a call.
             self._deny(guest, f"{topic[:80]!r} is reserved for the broker")
 
