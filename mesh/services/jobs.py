@@ -27,7 +27,7 @@ from covey.system.threads import ThreadedIterator
 from covey.values import Value
 
 from ..config import content
-from ..events import Event, Exited, Offered, Withdrew
+from ..events import Evasive, Event, Exited, Offered, Withdrew
 from ..peer import Liveness, Peer
 from ..streams import EventHub
 from ..topics.values import decode_value, encode_value
@@ -90,7 +90,7 @@ class _Job:
 class _Attempt:
     """One call for a job."""
 
-    __slots__ = ("answer", "is_tracked", "job", "number", "timer", "worker")
+    __slots__ = ("answer", "is_replaced", "is_tracked", "job", "number", "timer", "worker")
     number: int
     answer: asyncio.Future[Answer]
 
@@ -98,6 +98,8 @@ class _Attempt:
         self.job = job
         self.worker = worker
         self.is_tracked = is_tracked
+        self.is_replaced = False
+        """Whether its job was requeued, so that only a successful answer still counts."""
         self.timer: asyncio.TimerHandle | None = None
 
     def stop_timer(self) -> None:
@@ -305,7 +307,7 @@ class Jobs(Generic[J, R]):
     # -- scheduling
 
     def _handle_event(self, event: Event) -> bool:
-        if isinstance(event, Offered | Withdrew | Exited):
+        if isinstance(event, Offered | Withdrew | Evasive | Exited):
             self._schedule()
         return False
 
@@ -348,11 +350,21 @@ class Jobs(Generic[J, R]):
                 self._workers[uuid] = _Worker(peer, now)
                 self._caller.connect(peer)
             self._workers[uuid].update(peer, self._caller.providers.capacities.get(uuid), self._service)
+            if peer.liveness is not Liveness.ALIVE and self._max_attempts > 1:
+                self._recall_unstarted(self._workers[uuid])
         if self._workers:
             self._warn_at = inf
         elif now >= self._warn_at:
             self._warn_at = inf
             _log.warning("no node offers the service %r; its jobs wait for one", self._service)
+
+    def _recall_unstarted(self, worker: _Worker) -> None:
+        """Requeue the jobs that a silent worker has not started; their timeouts would never expire there."""
+        for attempt in [one for one in worker.running if one.is_tracked and one.timer is None]:
+            attempt.is_replaced = True
+            worker.running.remove(attempt)
+            self._caller.cancel(attempt.number)
+            self._requeue(attempt.job)
 
     def _assign(self, worker: _Worker) -> bool:
         """Send the next job to a worker; return whether there was one for it."""
@@ -401,7 +413,7 @@ class Jobs(Generic[J, R]):
         answer.add_done_callback(partial(self._handle_outcome, attempt))
 
     def _start_timer(self, attempt: _Attempt) -> None:
-        if self._timeout is not None and attempt.timer is None:
+        if self._timeout is not None and attempt.timer is None and not attempt.is_replaced:
             attempt.timer = self._loop.call_later(self._timeout, self._handle_timeout, attempt)
 
     def _handle_timeout(self, attempt: _Attempt) -> None:
@@ -419,14 +431,13 @@ class Jobs(Generic[J, R]):
         if attempt not in self._attempts:
             return
         job, worker = attempt.job, attempt.worker
-        was_lost = attempt not in worker.running
         self._release(attempt)
         self._schedule()
         if job not in self._open:
             return
         if error is None:
             self._handle_answer(attempt, answer.result())
-        elif was_lost:
+        elif attempt.is_replaced:
             return  # The attempt that replaced this one decides.
         elif isinstance(error, NotTaken):
             self._refused(job, worker)
@@ -457,6 +468,7 @@ class Jobs(Generic[J, R]):
             return
         self._requeue(job)
         # The worker may come back with the answer, which counts if it is the first one.
+        attempt.is_replaced = True
         self._attempts.add(attempt)
         job.attempts.append(attempt)
         self._await_answer(attempt, self._caller.expect(attempt.number, attempt.worker.peer, self._service))
@@ -465,7 +477,7 @@ class Jobs(Generic[J, R]):
         """Report the result of a job, and cancel its other attempts."""
         job = attempt.job
         self._open.remove(job)
-        if job.losses:
+        if attempt.is_replaced:
             for queue in (self._queue, self._last_tries):
                 if job in queue:
                     queue.remove(job)

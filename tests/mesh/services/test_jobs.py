@@ -6,9 +6,11 @@ import asyncio
 import threading
 
 import pytest
+from msgspec.structs import replace
 
 import covey
 from covey.errors import ProviderGone, ServiceError
+from covey.mesh.peer import Liveness
 from covey.mesh.services import server
 from covey.mesh.services.messages import Answer, Offers, encode
 from tests.mesh.conftest import remote
@@ -237,3 +239,26 @@ async def test_a_worker_that_reports_no_capacity_still_gets_jobs_and_timeouts(en
     async with worker.serve("work", lambda _: asyncio.Event().wait()):
         found = await results(boss.map("work", range(2), timeout=0.05))
     assert [type(one.error) for one in found] == [covey.CallTimeout] * 2
+
+
+async def test_a_job_with_a_timeout_does_not_wait_at_a_silent_worker(enter, monkeypatch):
+    boss, silent, other = await enter("boss"), await enter("silent"), await enter("other")
+    async with silent.serve("work", lambda _: asyncio.Event().wait(), limit=1) as serving:
+        await boss.wait_for_service("work", timeout=60)
+        occupying = asyncio.create_task(boss.call("work", timeout=None))
+        await until(lambda: serving.tasks)
+        working = asyncio.create_task(results(boss.map("work", [1], retry=True, timeout=60)))
+        await until(lambda: len(serving.tasks) == 2)
+        caller = boss._running.start_services().caller
+        peer_of = caller._peer_of
+        monkeypatch.setattr(
+            caller,
+            "_peer_of",
+            lambda uuid: (
+                replace(peer_of(uuid), liveness=Liveness.EVASIVE) if uuid == silent.uuid else peer_of(uuid)
+            ),
+        )
+        async with other.serve("work", double), asyncio.timeout(60):
+            assert [(one.worker, one.error) for one in await working] == [("other", None)]
+        await until(lambda: len(serving.tasks) == 1)
+        occupying.cancel()
