@@ -1,4 +1,4 @@
-"""Messages as nodes of earlier releases read them."""
+"""Converts frames for legacy nodes, which do not understand flags in the encoding byte."""
 
 from __future__ import annotations
 

@@ -16,11 +16,11 @@ from .subscription import MESSAGES_LIMIT, Subscription
 
 T = TypeVar("T")
 _SLOW = 0.002
-"""Seconds without a call after which newer messages may wait in the connections."""
+"""If the application was away for longer than this many seconds, newer messages may be waiting in the sockets."""
 _QUIET = 4
-"""Turns of the event loop without a message after which none waits there; reading one takes up to three."""
+"""Loop iterations without a message after which the sockets count as empty. Reading a message takes up to three."""
 _NEXT_READ = 0.001
-"""Seconds after which to look again while a large message arrives."""
+"""Seconds between two checks while a newer message is on its way."""
 
 
 class LatestSubscription(Subscription[T]):
@@ -94,15 +94,15 @@ class LatestSubscription(Subscription[T]):
             self._open()
             if not (
                 self._waiting or self._taken or self._ended
-            ):  # the loop may not have run since the last call
+            ):  # The event loop may not have run since the last call.
                 await self._readers.wait()
-            self._turn_at = 0.0  # look for newer messages first
+            self._turn_at = 0.0  # Look for newer messages first.
         taken = await super()._take()
         self._returned_at = time.monotonic()
         return taken
 
     async def _yield_to_loop(self) -> None:
-        """Let everything arrive that was sent before this call."""
+        """Let everything that was sent before this call arrive."""
         quiet, deadline = 0, time.monotonic() + self._max_wait
         while quiet < _QUIET and time.monotonic() < deadline:
             before, is_arriving = self._arrived, self._may_be_replaced()
@@ -117,7 +117,7 @@ class LatestSubscription(Subscription[T]):
         return first is not None and first.sent < self._called_at and self._is_replacement_due(first)
 
     def take_all(self) -> list[TopicMessage[T]]:
-        """Return the waiting messages."""
+        """Remove and return the waiting messages."""
         taken = [*self._taken, *self._newest.values()]
         self._clear()
         return taken

@@ -9,23 +9,23 @@ from msgspec.structs import replace
 from .message import MessageBlock, Messages
 
 _MAX_TOPICS, _MAX_TOPIC_LENGTH = 10_000, 1000
-"""Topics whose lost messages are reported in their own next message, and letters of such a topic. For others, the next
-message of any topic reports them."""
+"""The number and length of topics whose losses are tracked separately. The next message of any topic reports the
+rest."""
 _ANY = ("", None)
 
 
 class Losses(dict[tuple[str, UUID | None], int]):
-    """Numbers of messages by topic and publisher."""
+    """Counts of lost messages by topic and publisher."""
 
     def add(self, count: int, topic: str = "", publisher: UUID | None = None) -> None:
-        """Count messages, of any topic or publisher if these are unknown."""
+        """Count lost messages. Without a topic or publisher, the next message of any reports them."""
         key = topic, publisher
         if key not in self and (len(self) >= _MAX_TOPICS or len(topic) > _MAX_TOPIC_LENGTH):
             key = _ANY
         self[key] = self.get(key, 0) + count
 
     def add_all(self, messages: Messages) -> None:
-        """Count messages, and the losses that they were to report."""
+        """Count dropped messages, including the losses that they were going to report."""
         if isinstance(messages, MessageBlock):
             self.add(len(messages) + messages.missed, messages.topic, messages.sender.uuid)
             return
@@ -33,7 +33,7 @@ class Losses(dict[tuple[str, UUID | None], int]):
             self.add(1 + one.missed, one.topic, one.sender.uuid)
 
     def report(self, messages: Messages) -> Messages:
-        """Return the messages, where the first one of each topic and publisher reports their losses."""
+        """Return the messages with pending losses added to the first one of each topic and publisher."""
         if isinstance(messages, MessageBlock):
             return replace(
                 messages, missed=messages.missed + self._take(messages.topic, messages.sender.uuid)

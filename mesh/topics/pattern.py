@@ -9,27 +9,27 @@ from typing import Generic, TypeVar
 from covey.errors import OptionError
 
 MAX_TOPIC_BYTES = 0xFFFF
-"""Octets of a topic, and of a prefix."""
+"""The limit for a topic or a prefix."""
 MAX_PATTERN_BYTES = 4096
-"""Octets of a pattern with stars."""
+"""The limit for a pattern with stars."""
 _PATTERN_OVERHEAD, _STAR_OVERHEAD = 500, 500
-"""Octets of memory that a pattern takes, without its text, and each of its stars."""
+"""Bytes of memory for a pattern without its text, and for each of its stars."""
 _Level = Callable[[bytes], bool]
 P = TypeVar("P", bound=Hashable)
 
 
 class TopicPattern:
-    """A pattern, which is compared with topics by levels, the parts between slashes.
+    """A pattern that is compared with topics level by level. Levels are the parts between slashes.
 
-    `*` stands for one level or a part of one, `**` for any number of levels, or none. Without a star, a pattern is a
-    prefix: `temp/` fits `temp/kitchen`. The number of comparisons is at most the levels of the pattern times those of
-    the topic.
+    `*` stands for one level or a part of one, and `**` for any number of levels, including none. A pattern without
+    stars is a prefix: `temp/` matches `temp/kitchen`. A match takes at most as many comparisons as the pattern's levels
+    times the topic's.
 
     Attributes:
         text: the pattern as it was given.
-        prefix: start of every topic that fits; sent to nodes that do not support stars.
-        is_prefix: whether every topic with this prefix fits.
-        size: octets of memory that it takes, about.
+        prefix: the start of every matching topic. Publishers that do not support stars get this instead.
+        is_prefix: whether every topic with this prefix matches.
+        size: the approximate memory that it takes, in bytes.
 
     Raises:
         OptionError: `**` is not a level of its own, or the pattern is too long.
@@ -44,13 +44,13 @@ class TopicPattern:
         self.prefix = encoded
         self.size = _PATTERN_OVERHEAD + 2 * len(encoded) + _STAR_OVERHEAD * encoded.count(b"*")
         self._levels: list[_Level | None] = []
-        longest = MAX_TOPIC_BYTES if self.is_prefix else MAX_PATTERN_BYTES
-        if len(encoded) > longest:
-            raise OptionError("pattern", f"must have at most {longest} octets; got {len(encoded)}")
+        limit = MAX_TOPIC_BYTES if self.is_prefix else MAX_PATTERN_BYTES
+        if len(encoded) > limit:
+            raise OptionError("pattern", f"must have at most {limit} bytes; got {len(encoded)}")
         if self.is_prefix:
             return
         literal, _, _ = encoded.partition(b"*")
-        # `robot/**` fits `robot`, too.
+        # `robot/**` also matches `robot`.
         self.prefix = literal[:-1] if encoded[len(literal) :].startswith(b"**") and literal else literal
         for level in encoded.split(b"/"):
             if level == b"**":
@@ -76,8 +76,7 @@ class TopicPattern:
 class PatternIndex(Generic[P]):
     """Finds the owners of the patterns that match a topic.
 
-    Looks up the start of the topic once for each length of the patterns' prefixes. So the time depends on the number of
-    different lengths, not of patterns.
+    It does one lookup for each distinct prefix length, so the time does not depend on the number of patterns.
     """
 
     def __init__(self) -> None:
@@ -85,7 +84,7 @@ class PatternIndex(Generic[P]):
         self._lengths: Counter[int] = Counter()
 
     def add(self, owner: P, pattern: TopicPattern) -> None:
-        """Add the pattern of an owner that has none yet."""
+        """Add a pattern. Each owner has at most one."""
         entries = self._entries.get(pattern.prefix)
         if entries is None:
             entries = self._entries[pattern.prefix] = {}
@@ -111,13 +110,13 @@ class PatternIndex(Generic[P]):
 
 
 def without_mqtt(text: str) -> str:
-    """Return a pattern with `*` for the level `+`, and `**` for `#`, as MQTT's users mean them."""
+    """Translate MQTT's wildcards: the level `+` becomes `*`, and `#` becomes `**`."""
     stars = {"+": "*", "#": "**"}
     return "/".join(stars.get(level, level) for level in text.split("/"))
 
 
 def _match(pattern: Sequence[_Level | None], topic: Sequence[bytes]) -> bool:
-    """Compare level by level. If one does not match, the last `**` takes one more level."""
+    """Compare level by level. On a mismatch, backtrack and let the last `**` consume one more level."""
     at = tried = 0
     star = -1
     for_star = 0

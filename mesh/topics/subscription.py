@@ -42,34 +42,33 @@ _numbers = count(1)
 
 
 class Subscription(Generic[T]):
-    """The messages of topics that match a pattern: `async with` it, then `async for` over it.
+    """The messages of topics that match a pattern. Enter it with `async with`, then iterate with `async for`.
 
     Iterating without `async with` works too; the subscription then lasts until `aclose`.
 
     Attributes:
-        pattern: as in `Node.subscribe`.
-        own: whether messages of this node are included.
-        number: identifies the subscription at publishers.
-        since: time from which on all messages of keepers are wanted; 0 for the newest values only. Nanoseconds.
-        wants: flags for publishers (`wire.py`).
-        opened_at: time of the start, monotonic seconds.
-        began: the same in seconds since 1970. Older kept values are marked as `kept`.
-        lookback: seconds before that from which on messages are wanted, too, as the node has only just entered.
-        forgotten: called when a publisher has deleted what it kept of a topic, also while this node was away: with the
-            topic, the publisher's uuid, and the time of publication up to which its messages are meant. Set it before
-            the subscription opens.
-        publisher_lost: called with the uuid of a peer that was lost without a goodbye.
+        pattern: the pattern given to `Node.subscribe`.
+        own: whether this node's messages are included.
+        latest: whether only the newest message of each topic is returned.
+        missed: number of messages that were lost because the publisher's queue was full or the connection broke.
         dropped: number of messages that were dropped because the application read too slowly.
-        missed: number of messages that were lost because the publisher's queue was full, or the connection broke.
-        rejected: number of messages whose value had another type than expected.
-        latest: whether it returns only the newest message of each topic.
-        skipped: number of messages that were left out for that reason.
+        rejected: number of messages whose value did not have the expected type.
+        skipped: number of messages that `latest` left out.
+        number: identifies the subscription to publishers.
+        since: keepers send all messages from this time on, in nanoseconds; 0 for only the newest values.
+        wants: the flags of its SUBSCRIBE frame (`wire.py`).
+        opened_at: the monotonic time at which it was opened.
+        began: the same as Unix time. Older kept values are marked as `kept`.
+        lookback: it also gets messages from this many seconds earlier, because the node has just entered.
+        forgotten: called with topic, publisher and timestamp when a publisher deletes its values up to that timestamp,
+            even if that happened while this node was away. Set it before opening the subscription.
+        publisher_lost: called with the UUID of a peer that was lost without a goodbye.
     """
 
     dropped = missed = rejected = skipped = 0
     latest = False
 
-    def __dir__(self) -> list[str]:  # for tab completion: only what users call
+    def __dir__(self) -> list[str]:  # Tab completion offers only what applications use.
         offered = {"aclose", "dropped", "missed", "next_many", "on_message", "pattern", "rejected", "skipped"}
         return [name for name in super().__dir__() if name.startswith("_") or name in offered]
 
@@ -93,7 +92,7 @@ class Subscription(Generic[T]):
         self.forgotten: Callable[[str, UUID, int], None] | None = None
         self.publisher_lost: Callable[[UUID], None] = lambda _uuid: None
         self._kind = kind
-        decoder(kind)  # raises TypeError for an unsupported type
+        decoder(kind)  # This raises a TypeError for an unsupported type.
         self._opened = opened
         self._closed = closed
         self._is_open = self._ended = False
@@ -103,20 +102,20 @@ class Subscription(Generic[T]):
         """`wait=True` messages that were moved out of the full queue instead of being dropped. They are read first."""
         self._reserved_count = self._reserved_bytes = 0
         self._waiting = self._bytes = 0
-        """Number of queued messages, and octets of their data."""
+        """Number of queued messages, and the size of their data."""
         self.drain_callbacks: list[Callable[[], None]] = []
         """Functions to call once when `is_crowded` becomes false."""
         self._taken: list[TopicMessage[T]] = []
-        """The next messages, in reverse."""
+        """The messages to return next, in reverse order."""
         self._is_expected = False
-        """Whether a task waits and nothing is queued, so that the next messages need not pass the queue."""
+        """Whether a task is waiting on an empty queue, so that the next messages can bypass it."""
         self._turn_at = 0.0
-        """Time at which other tasks should get their turn."""
+        """The time at which to yield to the event loop."""
         self.ledger = Ledger()
         self.wants_stored = True
         self._callback_task: asyncio.Task[None] | None = None
         self._lost_before_new, self._lost_before_queued = Losses(), Losses()
-        """What was lost on the way here, and what gave way in the queue."""
+        """Losses still to be reported: those on the way here, and those dropped from the queue."""
         self._readers = ResumingQueue()
 
     # -- received messages
@@ -128,13 +127,13 @@ class Subscription(Generic[T]):
     def put_many(
         self, messages: Messages, octets: int | None = None, *, at_once: bool = False, waits: bool = False
     ) -> None:
-        """Queue messages; without memory for that, count them as lost.
+        """Queue messages, or count them as lost if memory runs out.
 
         Args:
-            messages: at least one.
-            octets: of all their data, if the caller knows it.
-            at_once: whether waiting tasks may continue before this returns.
-            waits: whether their publisher waits while this subscription is crowded.
+            messages: one or more messages.
+            octets: the size of their data, if the caller knows it.
+            at_once: whether a waiting task may run before this returns.
+            waits: whether they must not be dropped, because their publisher waits for this subscription.
         """
         is_expected, self._is_expected = self._is_expected, False
         try:
@@ -157,21 +156,21 @@ class Subscription(Generic[T]):
         except Exception as error:
             self._wake_later(error)
 
-    def _queue(self, messages: Messages, octets: int, *, waits: bool) -> None:
+    def _queue(self, messages: Messages, size: int, *, waits: bool) -> None:
         waiting = self._waiting + len(messages)
-        self._batches.append((messages, octets, waits))
+        self._batches.append((messages, size, waits))
         self._waiting = waiting
-        self._bytes += octets
+        self._bytes += size
         if self._bytes > _MAX_QUEUED_BYTES or waiting > MESSAGES_LIMIT:
             self._make_room()
 
     def _wake_later(self, error: Exception) -> None:
-        """Try again soon to wake waiting tasks."""
+        """Schedule another attempt to wake waiting tasks."""
         asyncio.get_running_loop().call_later(_WAKE_RETRY_DELAY, self.stir)
         note("a subscription", error)
 
     def stir(self) -> None:
-        """Wake waiting tasks if there are messages, as an error may have prevented it."""
+        """Wake waiting tasks if there are messages, in case an error prevented that earlier."""
         if self._waiting or self._taken:
             self._readers.wake_all()
 
@@ -224,7 +223,7 @@ class Subscription(Generic[T]):
             self.put_many([message], waits=True)
 
     def lose(self, count: int, topic: str = "", publisher: UUID | None = None) -> None:
-        """Count messages that were lost, of any topic or publisher if these are unknown."""
+        """Count lost messages. Without a topic or publisher, the next message of any reports them."""
         if count:
             self.missed += count
             self._lost_before_new.add(count, topic, publisher)
@@ -313,10 +312,10 @@ class Subscription(Generic[T]):
 
     async def _take(self) -> list[TopicMessage[T]]:
         """Return the next messages that arrived together, in reverse order."""
-        while not self._taken:  # or another reader took some meanwhile
+        while not self._taken:  # Another task may have taken messages in the meantime.
             if self._waiting:
                 if time.monotonic() >= self._turn_at:
-                    await self._yield_to_loop()  # even if there is always a next message
+                    await self._yield_to_loop()  # A busy subscription must not starve other tasks.
                     self._turn_at = time.monotonic() + _TURN
                     continue
                 self._taken = self._read_batch()[::-1]
@@ -363,7 +362,7 @@ class Subscription(Generic[T]):
         return taken
 
     def _read(self, message: TopicMessage[T]) -> TopicMessage[T] | None:
-        """Return a message with its value in the expected type; else count and log it, and return None."""
+        """Decode a message's value as the expected type. If that fails, count and log it, and return None."""
         try:
             value = decode_value(message.encoding, message.data, self._kind)
         except InvalidValue as error:
@@ -377,7 +376,7 @@ class Subscription(Generic[T]):
         return msgspec.structs.replace(message, _value=value)
 
     def take_all(self) -> list[TopicMessage[T]]:
-        """Return the queued messages."""
+        """Remove and return all queued messages, without waiting."""
         taken = self._taken[::-1]
         for messages, _ in self._reserved:
             taken += messages
@@ -395,7 +394,7 @@ class Subscription(Generic[T]):
 
     @property
     def is_crowded(self) -> bool:
-        """Whether so many messages are queued that publishers that can wait should."""
+        """Whether the queue is above its high-water mark, so that publishers with `wait=True` should pause."""
         return self._waiting > _HIGH_WATER_MARK or self._bytes > _MAX_QUEUED_BYTES // 4
 
     @property
@@ -409,7 +408,7 @@ class Subscription(Generic[T]):
             try:
                 go_on()
             except Exception as error:
-                self.drain_callbacks.append(go_on)  # is tried again with the next messages
+                self.drain_callbacks.append(go_on)  # The next read retries it.
                 note("a subscription that is read again", error)
                 return
 

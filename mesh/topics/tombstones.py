@@ -1,8 +1,8 @@
-"""Remembers which topics nodes have forgotten, for keepers that were away.
+"""Tombstones record which topics nodes have forgotten, for keepers that were away at the time.
 
-A node that forgets a topic says so in a tombstone, the frame FORGOT. Some subscribers hold it, and pass it on unchanged
-to keepers that come later. Where nodes have keys of their own, the tombstone is signed, so it can only delete what its
-author published.
+A node that forgets a topic sends a tombstone (the frame FORGOT). Some subscribers hold it and forward it unchanged to
+keepers that connect later. Where nodes have their own keys, it is signed, so it can only delete what its author
+published.
 """
 
 from __future__ import annotations
@@ -17,26 +17,26 @@ from ..peer import Peer
 from .wire import Kind
 
 _MAX_TOMBSTONES, _MAX_BYTES = 10_000, 16 << 20
-"""Statements that a node holds, and their octets; beyond that, the oldest are removed."""
+"""The number and total size of the tombstones that a node holds. Beyond that, the oldest are evicted."""
 _PURPOSE = "forgot 1"
 _HEAD = Struct("!BQ16s")
 _LENGTH = Struct("!H")
 
 
 class Signatures(Protocol):
-    """The part of a mode of trust that proves who said something."""
+    """The part of a trust mode that signs and verifies messages."""
 
     def sign(self, purpose: str, message: bytes) -> bytes:
-        """Return the proof that this node says a message."""
+        """Return this node's signature of a message, with whatever else is needed to verify it."""
         ...
 
     def signer_of(self, uuid: UUID, proof: bytes, purpose: str, message: bytes) -> bytes | None:
-        """Return the public key of a node if it is a member and made this proof; else None."""
+        """Return the public key of a node if it is a member and the proof is valid, otherwise None."""
         ...
 
 
 class Tombstone(NamedTuple):
-    """A node keeps nothing of a topic any more that it published until a time, in nanoseconds since 1970."""
+    """A node has deleted what it published on a topic up to the timestamp `until`."""
 
     publisher: UUID
     topic: bytes
@@ -45,12 +45,12 @@ class Tombstone(NamedTuple):
 
 
 class TombstoneLog:
-    """Makes the tombstones of one node, checks those of others, and holds both.
+    """Creates this node's tombstones, verifies those of others, and holds both.
 
     Args:
-        uuid: of the node.
-        signatures: None if nodes have no keys of their own.
-        on_foreign: called when the tombstone of another node is added.
+        uuid: identifies this node.
+        signatures: signs and verifies tombstones; None if nodes have no keys of their own.
+        on_foreign: called when another node's tombstone is added.
     """
 
     def __init__(
@@ -71,11 +71,11 @@ class TombstoneLog:
         return self._signatures is not None
 
     def entries(self) -> list[Tombstone]:
-        """Return the tombstones that are held, the oldest first."""
+        """Return all tombstones, oldest first."""
         return list(self._held.values())
 
     def create(self, topic: bytes, until: int) -> bytes:
-        """Hold the tombstone that this node has forgotten a topic, and return its frame."""
+        """Add a tombstone of this node, and return its frame."""
         head = _HEAD.pack(Kind.FORGOT, until, self.uuid.bytes)
         if self._signatures is not None:
             proof = self._signatures.sign(_PURPOSE, head + topic)
@@ -83,13 +83,15 @@ class TombstoneLog:
         self._hold(tombstone := Tombstone(self.uuid, topic, until, head + topic))
         return tombstone.frame
 
-    def accept(self, frame: bytes, sender: Peer, may_hear: Callable[[Peer, bytes], bool]) -> Tombstone | None:
-        """Hold and return the tombstone in a frame, unless it is known, not proven or not permitted.
+    def accept(
+        self, frame: bytes, sender: Peer, may_receive: Callable[[Peer, bytes], bool]
+    ) -> Tombstone | None:
+        """Add and return the tombstone in a FORGOT frame, unless it is known, unverified or not permitted.
 
         Args:
-            frame: of the kind FORGOT.
+            frame: the received frame.
             sender: the peer that sent it, which need not be its author.
-            may_hear: returns whether a node may publish on a topic, and this node receive it.
+            may_receive: returns whether a node may publish on a topic and this node may receive it.
 
         Raises:
             ValueError, struct.error: the frame is malformed.
@@ -104,9 +106,9 @@ class TombstoneLog:
             return None
         if self._signatures is not None:
             key = self._signatures.signer_of(publisher, proof, _PURPOSE, head + topic)
-            if key is None or not may_hear(Peer(publisher, "", sender.endpoint, public_key=key), topic):
+            if key is None or not may_receive(Peer(publisher, "", sender.endpoint, public_key=key), topic):
                 return None
-        topic.decode()  # else every node that gets it later would close its connection to this one
+        topic.decode()  # If we forwarded invalid UTF-8, the receivers would disconnect us.
         self._hold(tombstone := Tombstone(publisher, topic, until, frame))
         self._on_foreign()
         return tombstone

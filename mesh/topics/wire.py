@@ -70,9 +70,9 @@ from covey.transports.zmtp.runs import cut_bodies
 PROPERTY: Final = "X-Covey-Topics"
 PROTOCOL: Final = b"1"
 NODE_PROPERTY: Final = "X-Covey-Node"
-"""Handshake property with a subscriber's uuid, 16 octets."""
+"""Handshake property with a subscriber's UUID, 16 bytes."""
 FLAGS_PROPERTY: Final = "X-Covey-Topic-Flags"
-"""The same, stated by subscribers that understand the flags in the octet of the encoding (`properties.py`)."""
+"""Handshake property of subscribers that understand the flags in the encoding byte (`properties.py`)."""
 ACKS_PROPERTY: Final = "X-Covey-Topic-Acks"
 """Handshake property of nodes that support acknowledgements, per-subscription backpressure and conflation."""
 MAX_SUBSCRIPTIONS: Final = 10_000
@@ -80,21 +80,19 @@ MAX_WATCHES: Final = 100
 MAX_TOTAL_PATTERN_BYTES: Final = 64 << 20
 """What a publisher accepts from one node: subscriptions, traffic watches, and memory for their patterns."""
 LARGE: Final = 16 * 1024
-"""Octets of data from which on it is sent as a frame of its own, without a copy."""
+"""Data of this size or larger is sent as a frame of its own, which avoids a copy."""
 MAX_WILLS: Final = 10_000
-"""Topics for which one node may have last words."""
 MAX_WILL_BYTES: Final = 64 * 1024
-"""Octets of data of one of them."""
 MAX_TOTAL_WILL_BYTES: Final = 16 << 20
-"""Octets of topics and data of all of them."""
+"""Limits for the last words of one node: their number, the size of one, and the total size with their topics."""
 MAX_TIME: Final = (1 << 63) - 1
-"""The latest time of a message, nanoseconds since 1970."""
+"""The largest timestamp, as Unix time in nanoseconds."""
 PREVIEW_BYTES: Final = 64
-"""First octets of such data that are kept for reports."""
+"""How much of a large value is retained for traffic reports."""
 
 
 class Kind(enum.IntEnum):
-    """The first octet of a frame. 0 and 1 are ZeroMQ's subscriptions."""
+    """The first byte of a frame. 0 and 1 are ZeroMQ's subscriptions."""
 
     MESSAGE = 2
     KEPT = 3
@@ -145,7 +143,7 @@ SKIPPED_HEAD = Struct("!BIQ")
 """Kind, subscription and count."""
 WITH_NUMBER = Struct("!BI")
 WITH_LONG_NUMBER = Struct("!BQ")
-"""Kind, and a subscription or a short time; kind, and a time or a count."""
+"""A kind followed by a 4-byte or an 8-byte number."""
 CLOCK = Struct("!QQ")
 HELLO = Struct("!16sQQQ")
 SUBSCRIBE = Struct("!IBQI")
@@ -153,7 +151,7 @@ SUBSCRIBE = Struct("!IBQI")
 
 
 _UINT64: Final = "L" if array("L").itemsize == 8 else "Q"
-"""The type of an array of times; Python converts to the first in less than half the time."""
+"""The array type for timestamps. Python converts to "L" in less than half the time, where that has 8 bytes."""
 
 
 def nearby_name(uuid: UUID) -> str:
@@ -162,14 +160,14 @@ def nearby_name(uuid: UUID) -> str:
 
 
 def marked(kind: Kind, mark: bytes, message: Message) -> Message:
-    """Return a message as a frame of another kind; `mark` is the number of its subscription, or empty."""
+    """Wrap a message in a frame of another kind. `mark` is the packed number of its subscription, or empty."""
     if isinstance(message, bytes):
         return bytes((kind,)) + mark + message
     return [bytes((kind,)) + mark + message[0], message[1]]
 
 
 def encode_times(times: list[int]) -> bytes:
-    """Return the times of a block."""
+    """Encode the timestamps of a block."""
     column = array(_UINT64, times)
     if sys.byteorder == "little":
         column.byteswap()
@@ -177,12 +175,12 @@ def encode_times(times: list[int]) -> bytes:
 
 
 class Block(msgspec.Struct, frozen=True, gc=False):
-    """The messages of a BLOCK frame, or some of them in a row. `read_block` makes it.
+    """The messages of a BLOCK frame, or a consecutive range of them.
 
     Attributes:
-        begin: what their times in the frame are counted from. Nanoseconds since 1970.
-        size: octets of each one's content.
-        times_at, contents_at: where the time and the content of the first one are in the frame.
+        begin: the origin of the timestamps in the frame, as Unix time in nanoseconds.
+        size: bytes of content in each message.
+        times_at, contents_at: the offsets of the first timestamp and the first content in the frame.
     """
 
     frame: bytes | memoryview
@@ -194,18 +192,18 @@ class Block(msgspec.Struct, frozen=True, gc=False):
     contents_at: int
 
     def part(self, first: int, end: int) -> Block:
-        """Return the messages from `first` to before `end`."""
+        """Return the messages from index `first` up to but excluding `end`."""
         times_at, contents_at = self.times_at + 8 * first, self.contents_at + self.size * first
         return Block(self.frame, self.encoding, self.begin, self.size, end - first, times_at, contents_at)
 
     @property
     def last_time(self) -> int:
-        """When the last one was published. Nanoseconds since 1970."""
+        """The timestamp of the last message."""
         end = self.times_at + 8 * self.count
         return self.begin + int.from_bytes(self.frame[end - 8 : end])
 
     def times(self) -> Iterator[int]:
-        """Return when each was published. Nanoseconds since 1970."""
+        """Return the timestamps of the messages."""
         column = array(_UINT64)
         column.frombytes(self.frame[self.times_at : self.times_at + 8 * self.count])
         if sys.byteorder == "little":
@@ -213,7 +211,7 @@ class Block(msgspec.Struct, frozen=True, gc=False):
         return map(add, column, repeat(self.begin))
 
     def contents(self) -> list[bytes]:
-        """Return the content of each."""
+        """Return the contents of the messages."""
         if not self.size:
             return [b""] * self.count
         contents = cut_bodies(self.frame, self.contents_at, 0, self.size, self.count)
@@ -232,13 +230,13 @@ def read_block(frame: bytes | memoryview, end: int) -> Block:
     """Return the block in a frame whose topic ends at `end`.
 
     Raises:
-        ValueError: its length does not fit the stated size of messages.
+        ValueError: its length does not match the stated size of messages.
     """
     encoding, begin, size = BLOCK.unpack_from(frame, end)
     times_at = end + BLOCK.size
     count, surplus = divmod(len(frame) - times_at, size + 8)
     if not count or surplus:
-        raise ValueError(f"a block of {len(frame)} octets does not fit messages of {size}")
+        raise ValueError(f"a block of {len(frame)} bytes does not match messages of {size}")
     return Block(frame, encoding, begin, size, count, times_at, times_at + 8 * count)
 
 
@@ -263,7 +261,14 @@ WANTS_VALUES: Final = 32
 WANTS_LARGE: Final = 64
 WANTS_NODE: Final = 128
 WANTS_BATCHES: Final = WANTS_VALUES
-"""Flags of SUBSCRIBE, in this order: send kept values; send all that keepers stored since the given time; send counters
-instead of messages; the subscriber has what was kept before the given time; SUBSCRIBE was sent right after connecting;
-with the counters, also send small newest values; newest values of any size; the counters of the node; the subscriber
-reads HISTORY (without WANTS_COUNTERS)."""
+"""Flags of SUBSCRIBE.
+
+WANTS_KEPT: send kept values.
+WANTS_HISTORY: send everything that keepers have stored since the given time.
+WANTS_COUNTERS: send counters instead of messages.
+HAS_ALL_KEPT: the subscriber has the values that were kept before the given time.
+IS_EARLY: the request was sent right after connecting.
+WANTS_VALUES, WANTS_LARGE: with the counters, send the newest values if they are small, or of any size.
+WANTS_NODE: also send the counters of the node.
+WANTS_BATCHES: without WANTS_COUNTERS, send HISTORY frames instead of STORED.
+"""

@@ -14,9 +14,9 @@ _CACHE_LIMIT = 4096
 
 
 class PermittedTable(SubscriptionTable[P]):
-    """Like its base, but a limited peer only gets topics that its permissions allow.
+    """A subscription table in which a restricted peer matches only its permitted topics.
 
-    Costs nothing while no peer is limited, else one lookup for each recent topic.
+    It costs nothing while no peer is restricted, and otherwise one cache lookup per message.
     """
 
     def __init__(self) -> None:
@@ -25,7 +25,7 @@ class PermittedTable(SubscriptionTable[P]):
         self._permitted: dict[bytes, tuple[tuple[P, ...], tuple[P, ...]]] = {}
 
     def limit(self, peer: P, patterns: Patterns) -> None:
-        """Limit a peer's subscriptions to these patterns, instead of earlier ones."""
+        """Restrict a peer to these patterns, replacing any earlier restriction."""
         if patterns == self._limits.get(peer):
             return
         if not patterns.is_everything:
@@ -35,7 +35,7 @@ class PermittedTable(SubscriptionTable[P]):
             self._permitted.clear()
 
     def remove_peer(self, peer: P) -> list[bytes]:
-        """Remove a peer and its limits; return the topics that have no subscriber any more."""
+        """Remove a peer and its restriction, and return the topics that are left without a subscriber."""
         if self._limits.pop(peer, None) is not None:
             self._permitted.clear()
         return super().remove_peer(peer)
@@ -47,7 +47,7 @@ class PermittedTable(SubscriptionTable[P]):
         if not limits:
             return found
         wanted, permitted = self._permitted.get(topic, ((), ()))
-        if wanted is not found:  # the base's cache returns the same tuple until something changes
+        if wanted is not found:  # The base class returns the same tuple until something changes.
             permitted = tuple(one for one in found if one not in limits or limits[one].allows(topic))
             if len(self._permitted) >= _CACHE_LIMIT:
                 self._permitted.clear()

@@ -1,4 +1,4 @@
-"""Frames for a subscriber that must wait for their turn."""
+"""Queues a subscriber's catch-up, and the frames that must not overtake it."""
 
 from __future__ import annotations
 
@@ -11,24 +11,24 @@ from covey.messaging.pipe import Pipe
 from covey.transports.link import Message, message_size
 
 _CHUNK_BYTES = 1 << 20
-"""Octets that are given to the connection together."""
+"""Bytes that are passed to the connection in one step."""
 _FEW = 100
-"""Frames that the connection may still have to send then."""
+"""The next step begins when the connection has no more than this many frames left to send."""
 _MAX_MESSAGES = 10_000
-"""Messages that wait behind kept values; the queue of a subscriber has as many."""
+"""Live messages that may wait behind a catch-up. This equals the length of a subscriber's queue."""
 _MAX_WAITING = 50_000
-"""Frames that may wait for a subscriber, with answers to its requests; it is cut off if it does not read them."""
+"""Frames that may wait for a subscriber, including replies. One that sends requests without reading is disconnected."""
 
 
 class Backlog:
-    """Sends kept values as fast as a subscriber takes them, and after them what was published meanwhile.
+    """Sends catch-ups as fast as a subscriber reads them, followed by what was published in the meantime.
 
-    Kept values may be many. Each is read when it is its turn, so those that wait take no memory. Meanwhile the
-    connection counts as full (`Pipe.full`), so that no message overtakes them.
+    A catch-up may be long, so its frames are generated lazily. Until it is done, the connection counts as full
+    (`Pipe.full`), which diverts live messages here.
 
     Attributes:
-        is_behind: whether kept values wait, or frames behind them.
-        written: number of frames that waited and were given to the connection.
+        is_behind: whether anything is waiting.
+        written: number of frames that have passed through to the connection.
     """
 
     __slots__ = ("_frames", "_is_feeding", "_messages", "_pipe", "is_behind", "written")
@@ -36,27 +36,27 @@ class Backlog:
     def __init__(self, pipe: Pipe) -> None:
         self._pipe = pipe
         self._frames: deque[tuple[Message | Iterator[Message], int]] = deque()
-        """Frames, each with its number of published messages."""
+        """Frames and catch-ups, each with its number of live messages."""
         self._messages = self.written = 0
         self.is_behind = self._is_feeding = False
 
     def check_length(self, queued: int = 0) -> None:
-        """Check the number of frames that wait, together with `queued` others.
+        """Check the number of waiting frames plus `queued` others.
 
         Raises:
-            ProtocolError: they are too many.
+            ProtocolError: there are too many.
         """
         if len(self._frames) + queued > _MAX_WAITING:
             raise ProtocolError("a subscriber does not read what it asks for")
 
     def present(self, frames: Iterator[Message]) -> None:
-        """Send kept values."""
+        """Queue a catch-up, and start sending."""
         self.is_behind = self._pipe.full = True
         self._frames.append((frames, 0))
         self.feed()
 
     def add(self, frame: Message, messages: int = 0, *, always: bool = True) -> bool:
-        """Let a frame wait; return False if too many messages do, unless `always`."""
+        """Queue a frame. Unless `always` is set, return False instead if too many messages are waiting."""
         if self._messages + messages > _MAX_MESSAGES and not always:
             return False
         self._frames.append((frame, messages))
@@ -76,7 +76,7 @@ class Backlog:
         ]
 
     def feed(self) -> None:
-        """Give the next frames to the connection if it has sent almost all others."""
+        """Pass the next frames to the connection once it has sent nearly all earlier ones."""
         pipe, size = self._pipe, 0
         if self._is_feeding or len(pipe.outbox) > _FEW:
             return
@@ -92,7 +92,7 @@ class Backlog:
                 self._write(frame)
         self._is_feeding, self.is_behind = False, bool(self._frames)
         pipe.full = self.is_behind or pipe.room <= 0
-        if self.is_behind and not pipe.unsent:  # else the connection calls when it has sent the frames
+        if self.is_behind and not pipe.unsent:  # Otherwise the connection calls back when it has sent them.
             asyncio.get_running_loop().call_soon(pipe.host.pipe_flushed, pipe)
 
     def _write(self, frame: Message) -> None:

@@ -1,4 +1,4 @@
-"""Counts what was published on each topic since certain moments."""
+"""Counts what was published on each topic since a checkpoint."""
 
 from __future__ import annotations
 
@@ -7,10 +7,10 @@ from typing import Generic, Protocol, TypeVar
 
 
 class Counted(Hashable, Protocol):
-    """A topic as far as its messages are counted."""
+    """The part of a topic that checkpoints use."""
 
     mark: int
-    """The newest mark when its last message was published."""
+    """The newest checkpoint at the time of its last message."""
     messages: int
 
 
@@ -18,32 +18,33 @@ T = TypeVar("T", bound=Counted)
 
 
 class Checkpoints(Generic[T]):
-    """Moments that a publisher and its subscribers refer to, to find out what was lost with a connection.
+    """Points in time that a publisher and its subscribers refer to in order to count what a broken connection lost.
 
-    A subscriber knows the last mark that reached it, and counts for each topic what it received since. The publisher
-    knows what it published since. Both costs no work for messages, apart from the first one of a topic after a mark.
+    A subscriber counts per topic what it has received since the last checkpoint that reached it, and the publisher
+    knows what it has published since. Only the first message of a topic after a checkpoint causes any work.
 
     Attributes:
-        newest: the last mark, named by its time; 0 for none.
+        newest: the timestamp of the newest checkpoint; 0 for none.
     """
 
     def __init__(self) -> None:
         self.newest = 0
         self._before: dict[int, dict[T, int]] = {}
-        """For each mark, the topics with messages until the next mark, and how many each had had before."""
+        """For each checkpoint, the topics that had messages before the next one, with their message counts at its
+        start."""
 
     def __len__(self) -> int:
         return sum(map(len, self._before.values()))
 
     def make(self, now: int) -> int:
-        """Return a mark for this moment: the newest one if nothing was published since."""
+        """Return a checkpoint for the present moment, reusing the newest if nothing was published since."""
         if not self.newest or self._before[self.newest]:
             self.newest = now
             self._before[now] = {}
         return self.newest
 
     def note(self, topic: T) -> None:
-        """Handle the first message of a topic since the newest mark, before it is counted."""
+        """Record a topic's count before its first message since the newest checkpoint."""
         topic.mark = self.newest
         if self.newest:
             self._before[self.newest][topic] = topic.messages
@@ -54,7 +55,7 @@ class Checkpoints(Generic[T]):
             counts.pop(topic, None)
 
     def since(self, mark: int) -> dict[T, int]:
-        """Return how many messages each topic has had since a mark."""
+        """Return how many messages each topic has had since a checkpoint."""
         before: dict[T, int] = {}
         for at in reversed(self._before):
             if at < mark:
@@ -63,7 +64,7 @@ class Checkpoints(Generic[T]):
         return {topic: topic.messages - count for topic, count in before.items()}
 
     def keep(self, needed: Collection[int]) -> None:
-        """Remove all marks but these."""
+        """Remove all checkpoints except these."""
         if not needed:
             self._before.clear()
             self.newest = 0
@@ -73,5 +74,5 @@ class Checkpoints(Generic[T]):
                 older = counts
             elif at != self.newest:
                 del self._before[at]
-                if older is not None:  # these topics had no messages between the older mark and this one
+                if older is not None:  # These topics had no messages between the two checkpoints.
                     older.update({topic: count for topic, count in counts.items() if topic not in older})

@@ -1,4 +1,4 @@
-"""The latest frames that a node published, for subscribers that are new or were away."""
+"""The most recent frames that a node has published, for subscribers that are new or reconnect."""
 
 from __future__ import annotations
 
@@ -11,24 +11,24 @@ from covey.transports.link import Message
 from .topic import Topic
 
 ReplayEntry = tuple[int, Topic, Message, int, bool]
-"""The time of its last message, its topic, the frame, about its octets, and whether it was kept."""
+"""The timestamp of the frame's last message, its topic, the frame, its approximate size, and whether it was kept."""
 
 _MAX_FRAMES = 10_000
 _MAX_BYTES, _MAX_EXPANDED_BYTES = 2 << 20, 32 << 20
-"""Limits; the second while somebody is expected. Else the frames fit into a processor's cache, as each message would
-take a fifth more time."""
+"""The usual size limit, and the limit while a subscriber is expected. The usual one fits into the CPU cache; the
+larger one makes each message a fifth slower."""
 _MAX_AGE = 30.0
 """Seconds after which frames are released."""
 
 
 class ReplayBuffer:
-    """Holds frames within limits of number, size and age.
+    """Holds frames within limits on number, size and age.
 
     Args:
-        now: returns the time by the clock of the messages.
+        now: returns the current timestamp.
 
     Attributes:
-        frames: the oldest first.
+        frames: the entries, oldest first.
     """
 
     def __init__(self, now: Callable[[], int]) -> None:
@@ -38,25 +38,25 @@ class ReplayBuffer:
         self._release: asyncio.TimerHandle | None = None
         self._bytes, self._max_bytes = 0, _MAX_BYTES
 
-    def add(self, frames: Iterable[ReplayEntry], octets: int) -> None:
-        """Hold frames that have so many octets together, and release the oldest ones that no longer fit."""
-        held, octets = self.frames, self._bytes + octets
+    def add(self, frames: Iterable[ReplayEntry], size: int) -> None:
+        """Append frames whose total size is `size`, and evict the oldest ones that no longer fit."""
+        held, size = self.frames, self._bytes + size
         held.extend(frames)
-        while octets > self._max_bytes or len(held) > _MAX_FRAMES:
-            octets -= held.popleft()[3]
-        self._bytes = octets
+        while size > self._max_bytes or len(held) > _MAX_FRAMES:
+            size -= held.popleft()[3]
+        self._bytes = size
         if self._release is None:
             self._release = self._loop.call_later(_MAX_AGE, self._release_old)
 
     def expand(self) -> None:
-        """Hold more frames for a while, as a subscriber is connecting, or does not answer."""
+        """Raise the size limit for a while, because a subscriber is connecting or not responding."""
         self._max_bytes = _MAX_EXPANDED_BYTES
         if self._release is not None:
             self._release.cancel()
         self._release = self._loop.call_later(_MAX_AGE, self._release_old)
 
     def _release_old(self) -> None:
-        """Release frames that no subscriber wants any more."""
+        """Evict expired frames, and return to the usual size limit."""
         self._max_bytes = _MAX_BYTES
         held, old = self.frames, self._now() - int(_MAX_AGE * 1e9)
         while held and (held[0][0] < old or self._bytes > self._max_bytes):

@@ -1,7 +1,7 @@
-"""How long messages have been stored, whatever the clocks of machines say.
+"""Measures the age of stored messages without trusting the wall clock.
 
-A clock may be wrong when a keeper starts, and is set later. So ages count the time for which the machine runs. Between
-two runs of a keeper, the clock and the uptime must agree that time has passed.
+The clock may be wrong when a keeper starts, and be corrected later. Ages therefore count only the time for which the
+machine was running. Between two runs of a keeper, both the clock and the uptime must show that time has passed.
 """
 
 from __future__ import annotations
@@ -11,24 +11,24 @@ from typing import NamedTuple, Self
 
 
 class Moment(NamedTuple):
-    """A moment in the life of a file. Milliseconds."""
+    """A point in the life of a file. All fields are in milliseconds."""
 
     run: int
-    """For how long machines have run with the file."""
+    """Total running time of the machines that have used the file."""
     time: int
-    """By the clock, since 1970."""
+    """Wall-clock time since 1970."""
     uptime: int
-    """Since the machine started."""
+    """Time since the machine booted."""
 
     @classmethod
     def now(cls, run: int = 0) -> Self:
-        """Return this moment."""
+        """Return the current moment."""
         return cls(run, time.time_ns() // 1_000_000, time.monotonic_ns() // 1_000_000)
 
     def later(self, now: Moment) -> Moment:
-        """Return `now` with the time for which the machine certainly ran since this moment, which another keeper saw.
+        """Return `now` with its `run` advanced by the time for which the machine has certainly run since this moment.
 
-        After a restart of the machine, that is at most its uptime.
+        After a reboot, that is at most the uptime.
         """
         by_uptime = now.uptime - self.uptime if now.uptime >= self.uptime else now.uptime
         return now._replace(run=self.run + max(0, min(now.time - self.time, by_uptime)))

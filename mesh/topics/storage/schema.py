@@ -36,12 +36,12 @@ _FROM_VERSION_1 = (
     "DROP INDEX by_time",
     "ALTER TABLE messages RENAME TO former",
 )
-"""Makes room for the tables of this version. `MessageStore` then moves the messages."""
+"""Makes room for the current tables. `MessageStore` then migrates the messages."""
 
 
 @contextmanager
 def explaining(path: str) -> Iterator[None]:
-    """Convert errors of SQLite to a ResourceError."""
+    """Convert SQLite errors to `ResourceError`."""
     try:
         yield
     except sqlite3.Error as error:
@@ -73,7 +73,7 @@ def open_database(path: str) -> sqlite3.Connection:
 
 
 def keep_private(path: str) -> None:
-    """Create a file if it is missing, and take away the rights of other users.
+    """Create a file if it is missing, and make it accessible to its owner only.
 
     Raises:
         ResourceError: it cannot be opened.
@@ -95,12 +95,12 @@ def _prepare(database: sqlite3.Connection, path: str) -> None:
     execute = database.execute
     execute("PRAGMA locking_mode = EXCLUSIVE")
     execute("PRAGMA journal_mode = WAL")
-    execute("PRAGMA synchronous = FULL")  # stored messages also survive a power failure
-    execute("PRAGMA fullfsync = 1")  # needed for that on macOS, without effect elsewhere
-    execute("PRAGMA journal_size_limit = 16777216")  # the journal grows with large messages
+    execute("PRAGMA synchronous = FULL")  # Stored messages must survive a power failure.
+    execute("PRAGMA fullfsync = 1")  # macOS needs this for the same guarantee.
+    execute("PRAGMA journal_size_limit = 16777216")  # The journal grows with large messages.
     execute("BEGIN IMMEDIATE")
     (version,) = execute("PRAGMA user_version").fetchone()
-    # SQLite before 3.7.17 does not know the application's number.
+    # SQLite before 3.7.17 has no application_id.
     (application,) = execute("PRAGMA application_id").fetchone() or (_APPLICATION if version else 0,)
     is_empty = not application and not execute("SELECT count(*) FROM sqlite_master").fetchone()[0]
     if not is_empty and application != _APPLICATION:

@@ -1,4 +1,4 @@
-"""What a publisher forgets stays forgotten, also by keepers that were away."""
+"""What a publisher forgets stays forgotten, even by keepers that were away."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ async def test_a_keeper_that_was_away_deletes_what_was_forgotten_meanwhile(
             assert await stored("open") == ["old"]
 
 
-async def test_others_remember_it_if_the_publisher_is_gone_when_the_keeper_is_back(
+async def test_subscribers_forward_tombstones_of_a_departed_publisher(
     enter: Callable[..., Any], tmp_path: Path
 ) -> None:
     robot, keeper, other = [await enter(name) for name in ("robot", "keeper", "other")]
@@ -68,7 +68,9 @@ async def test_others_remember_it_if_the_publisher_is_gone_when_the_keeper_is_ba
 
 
 @pytest.mark.parametrize("mode", ["pinned", "authority"])
-async def test_the_same_holds_where_nodes_have_keys(mode: str, loopback: str, tmp_path: Path) -> None:
+async def test_tombstones_are_forwarded_where_nodes_have_keys(
+    mode: str, loopback: str, tmp_path: Path
+) -> None:
     if mode == "pinned":
         pins = Pins(tmp_path)
         members = {name: pins.member(name) for name in ("robot", "keeper", "other")}

@@ -49,7 +49,7 @@ def test_matching_agrees_with_the_definition() -> None:
 
 
 @pytest.mark.parametrize("pattern", ["a**/b", "**a", "*" * 3, "*/" + "x" * 5000, "x" * 70_000])
-def test_patterns_that_cannot_be_read(pattern: str) -> None:
+def test_invalid_patterns_are_refused(pattern: str) -> None:
     with pytest.raises(OptionError, match="pattern"):
         TopicPattern(pattern)
 

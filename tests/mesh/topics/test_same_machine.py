@@ -65,7 +65,9 @@ async def test_messages_of_several_sizes_keep_their_order(enter: Callable[..., A
 
 
 @pytest.mark.parametrize("size", [100, 257, 1000])
-async def test_messages_in_a_row_come_complete_and_in_order(enter: Callable[..., Any], size: int) -> None:
+async def test_consecutive_messages_arrive_complete_and_in_order(
+    enter: Callable[..., Any], size: int
+) -> None:
     publisher, reader = await enter("a"), await enter("b")
     count = 50_000
 

@@ -1,4 +1,4 @@
-"""Subscribers connect to those who publish, and to nobody else."""
+"""Subscribers connect only to nodes that publish."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import pytest
 
 
 @pytest.mark.integration
-async def test_who_publishes_nothing_is_not_connected_to(enter: Callable[..., Any]) -> None:
+async def test_subscribers_do_not_connect_to_silent_nodes(enter: Callable[..., Any]) -> None:
     a, b, c = [await enter(name) for name in "abc"]
     for node in (a, b, c):
         await node.wait_for_peers(2, timeout=60)
@@ -32,7 +32,7 @@ async def test_who_publishes_nothing_is_not_connected_to(enter: Callable[..., An
                     pass
 
 
-async def test_who_waits_for_subscribers_gets_them(enter: Callable[..., Any]) -> None:
+async def test_waiting_for_subscribers_makes_them_connect(enter: Callable[..., Any]) -> None:
     a, b = await enter("a"), await enter("b")
     async with a.subscribe("t") as messages:
         await b.wait_for_peers(1, timeout=60)

@@ -66,7 +66,9 @@ async def test_all_waiting_messages_can_be_taken_together() -> None:
 
 @pytest.mark.integration
 @pytest.mark.parametrize("is_waiting", [False, True])
-async def test_the_oldest_messages_give_way_and_are_counted_on_their_own_topic(*, is_waiting: bool) -> None:
+async def test_the_oldest_messages_are_dropped_and_are_counted_on_their_own_topic(
+    *, is_waiting: bool
+) -> None:
     subscription = Record().make()
     subscription.lose(2, "a", SENDER.uuid)
     for topic in "aaabbac" + "d" * (MESSAGES_LIMIT - 3) + "aba":
@@ -89,7 +91,7 @@ def block_of(topic: str, numbers: range) -> MessageBlock:
 
 @pytest.mark.integration
 @pytest.mark.parametrize("seed", range(5))
-async def test_received_and_missed_add_up_for_each_topic_whatever_gives_way(seed: int) -> None:
+async def test_received_and_missed_add_up_for_each_topic_whatever_is_dropped(seed: int) -> None:
     chance, subscription = random.Random(seed), Record().make()
     published, counted = Counter[str](), Counter[str]()
 
@@ -115,7 +117,7 @@ async def test_received_and_missed_add_up_for_each_topic_whatever_gives_way(seed
     assert counted == published
 
 
-async def test_the_next_message_tells_what_was_lost_before_it() -> None:
+async def test_the_next_message_reports_what_was_lost_before_it() -> None:
     subscription = Record().make()
     subscription.lose(3)
     subscription.put(TopicMessage("t", b"1", SENDER))
@@ -157,7 +159,7 @@ async def test_a_waiting_task_gets_messages_at_once_and_later_ones_after_them() 
     assert [one.data for one in await subscription.next_many()] == [b"b", b"c", b"d"]
 
 
-async def test_the_oldest_message_gives_way_also_after_a_wait_that_timed_out() -> None:
+async def test_the_oldest_message_is_dropped_even_after_a_wait_that_timed_out() -> None:
     subscription = Record().make()
     with pytest.raises(TimeoutError):
         await asyncio.wait_for(anext(subscription), 0.001)

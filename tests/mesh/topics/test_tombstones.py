@@ -1,4 +1,4 @@
-"""Statements on what a node has forgotten: others can pass them on, but not make them up."""
+"""Tombstones, which other nodes can forward but not forge."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def trusts(request: pytest.FixtureRequest, tmp_path: Path) -> list[Any]:
     return [PinnedTrust(Pinned(pins.pinned, one), "lab") for one in keys]
 
 
-def test_a_signed_statement_is_believed_whoever_passes_it_on(trusts: list[Any]) -> None:
+def test_a_signed_tombstone_is_accepted_whoever_forwards_it(trusts: list[Any]) -> None:
     uuid = trusts[0].new_id()
     other, keeper = (TombstoneLog(trust.new_id(), trust) for trust in trusts[1:])
     assert take(other, TombstoneLog(uuid, trusts[0]).create(b"t", 5)) == (uuid, b"t", 5)
@@ -75,7 +75,7 @@ def test_a_statement_needs_the_permission_to_publish(tmp_path: Path) -> None:
 
 
 @pytest.mark.integration
-def test_a_statement_of_a_former_member_is_ignored(tmp_path: Path) -> None:
+def test_a_tombstone_of_a_former_member_is_ignored(tmp_path: Path) -> None:
     club = Club(tmp_path)
     revoked, expired = club.member("revoked"), club.member("expired", seconds=60)
     keeper = AuthorityTrust(club.member("keeper", seconds=1e6), "lab", lambda: time.time() + 1800)
@@ -88,7 +88,7 @@ def test_a_statement_of_a_former_member_is_ignored(tmp_path: Path) -> None:
         )
 
 
-def test_only_a_later_statement_replaces_another() -> None:
+def test_only_a_later_tombstone_replaces_another() -> None:
     author, tombstones = TombstoneLog(UUID(int=7)), TombstoneLog()
     taken = [take(tombstones, author.create(b"t", until)) is not None for until in (5, 5, 3, 8)]
     assert taken == [True, False, False, True]
@@ -96,7 +96,7 @@ def test_only_a_later_statement_replaces_another() -> None:
 
 
 @pytest.mark.parametrize(("length", "count"), [(5, 11_000), (60_000, 300)])
-def test_the_newest_statements_are_held_within_a_number_and_a_size(length: int, count: int) -> None:
+def test_tombstones_are_limited_in_number_and_size(length: int, count: int) -> None:
     author, tombstones = TombstoneLog(UUID(int=7)), TombstoneLog()
     for number in range(count):
         take(tombstones, author.create(b"%0*d" % (length, number), 5))

@@ -1,4 +1,4 @@
-"""Subscriptions narrowed to what their owners may hear."""
+"""Subscriptions restricted to the topics that their owners may receive."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from covey.mesh.topics.publishing.acl import PermittedTable
 from covey.security.trust.patterns import EVERYTHING, Patterns
 
 
-def test_a_limited_peer_gets_what_it_may_and_others_everything() -> None:
+def test_only_restricted_peers_are_filtered() -> None:
     table: PermittedTable[str] = PermittedTable()
     table.limit("free", EVERYTHING)
     table.limit("limited", Patterns(("temp/*",)))
@@ -19,7 +19,7 @@ def test_a_limited_peer_gets_what_it_may_and_others_everything() -> None:
     assert table.match(b"temp/x") == ("free", "limited", "late")
 
 
-def test_who_comes_back_begins_without_limits() -> None:
+def test_removing_a_peer_removes_its_restriction() -> None:
     table: PermittedTable[str] = PermittedTable()
     table.limit("peer", Patterns(()))
     table.add(b"t", "peer")
@@ -29,7 +29,7 @@ def test_who_comes_back_begins_without_limits() -> None:
     assert table.match(b"t") == ("peer",)
 
 
-def test_what_is_remembered_of_topics_is_bounded() -> None:
+def test_the_match_cache_is_bounded() -> None:
     table: PermittedTable[str] = PermittedTable()
     table.limit("peer", Patterns(("a*",)))
     table.add(b"", "peer")

@@ -32,9 +32,7 @@ def subscription(reader: TopicReader, pattern: str) -> Subscription[Any]:
     return Subscription(pattern, reader.open, reader.remove)
 
 
-async def test_what_is_published_while_kept_values_are_on_their_way_follows_them(
-    publisher: TopicPublisher, reader: TopicReader
-) -> None:
+async def test_live_messages_wait_behind_kept_values(publisher: TopicPublisher, reader: TopicReader) -> None:
     reader.peer_entered(Peer(UUID(int=1), "a", ""), await publisher.bind("tcp://127.0.0.1:*"))
     async with subscription(reader, "") as everything, subscription(reader, "live") as live:
         await publisher.wait_for_subscribers("live", 1)

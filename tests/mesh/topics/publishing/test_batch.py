@@ -55,7 +55,7 @@ def test_the_frames_of_all_parts_have_each_message_once_and_in_order(seed: int) 
     assert found == [*enumerate(batch.data, 1000)]
 
 
-def test_messages_get_different_times_from_a_clock_that_seldom_ticks() -> None:
+def test_messages_get_different_times_from_a_coarse_clock() -> None:
     batch = batch_of([1] * 6, 1)
     batch.times = [500, 500, 500, 900, 900, 1300]
     batch.separate_times(500)

@@ -1,4 +1,4 @@
-"""Moments since which publications are counted."""
+"""Checkpoints, since which published messages are counted."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ class Publisher:
         return {topic.name: count for topic, count in self.checkpoints.since(mark).items()}
 
 
-def test_messages_since_each_mark_are_counted_by_topic() -> None:
+def test_messages_since_each_checkpoint_are_counted_by_topic() -> None:
     publisher = Publisher()
     publisher.publish("aab")
     first = publisher.checkpoints.make(1)
@@ -36,14 +36,14 @@ def test_messages_since_each_mark_are_counted_by_topic() -> None:
     assert publisher.since(second) == {"a": 1, "c": 2}
 
 
-def test_moments_without_messages_between_them_are_one_mark() -> None:
+def test_a_checkpoint_is_reused_until_something_is_published() -> None:
     publisher = Publisher()
     assert publisher.checkpoints.make(1) == publisher.checkpoints.make(2) == 1
     publisher.publish("a")
     assert publisher.checkpoints.make(3) == 3
 
 
-def test_marks_that_nobody_needs_take_no_memory_and_change_no_count() -> None:
+def test_unused_checkpoints_take_no_memory_and_change_no_count() -> None:
     publisher = Publisher()
     checkpoints = []
     for number in range(1, 100):

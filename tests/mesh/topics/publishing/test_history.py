@@ -1,4 +1,4 @@
-"""How stored messages are sent to subscribers, and who answers for them."""
+"""How stored messages are sent to subscribers, and who vouches for them."""
 
 from __future__ import annotations
 

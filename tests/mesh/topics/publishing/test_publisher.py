@@ -1,4 +1,4 @@
-"""Our topics."""
+"""The publishing socket."""
 
 from __future__ import annotations
 

@@ -12,7 +12,7 @@ from covey.mesh.topics.pattern import TopicPattern
 from covey.mesh.topics.publishing.publisher import TopicPublisher
 
 
-async def test_old_topics_give_way_unless_they_keep_a_value_and_their_messages_still_count(
+async def test_old_topics_are_evicted_unless_they_keep_a_value_and_their_messages_still_count(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(table, "_MAX_TOPICS", 10)
@@ -48,7 +48,7 @@ async def test_messages_published_in_one_step_count_like_others(data: list[bytes
             assert publisher.table.publish_many("t", data) in (0, ~0)
         assert publisher.table.published == 3 * len(data)
         topic = publisher.table.topics["t"]
-        assert (topic.octets, topic.last[3]) == (3 * sum(map(len, data)), data[-1])
+        assert (topic.size_bytes, topic.last[3]) == (3 * sum(map(len, data)), data[-1])
 
 
 async def test_topics_stay_sorted_while_they_come_and_go(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -70,7 +70,7 @@ async def test_all_messages_arrive(
             assert {(one.missed, one.keep) for one in found} == {(0, has_flags and not is_legacy)}
             assert all(earlier.published < later.published for earlier, later in pairwise(found))
         topic = publisher.table.topics["t"]
-        assert (topic.messages, topic.octets) == (1 + len(sent), 20_000 + sum(map(len, sent)))
+        assert (topic.messages, topic.size_bytes) == (1 + len(sent), 20_000 + sum(map(len, sent)))
         assert publisher.table.writer.copies == 2 * topic.messages
 
 

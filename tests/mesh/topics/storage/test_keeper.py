@@ -316,7 +316,7 @@ async def test_an_unexpected_error_costs_only_the_messages_that_caused_it(
         await keep()
 
 
-async def test_a_message_that_fits_several_patterns_is_stored_once(enter: Factory, tmp_path: Path) -> None:
+async def test_a_message_that_matches_several_patterns_is_stored_once(enter: Factory, tmp_path: Path) -> None:
     node = await enter("one")
     async with node.keeper(["t/**", "t/1", ""], tmp_path / "a.db") as keeper, asyncio.timeout(60):
         for topic in ("t/1", "t/2", "u", "t/1"):
@@ -325,3 +325,11 @@ async def test_a_message_that_fits_several_patterns_is_stored_once(enter: Factor
     async with node.keeper([], tmp_path / "a.db") as keeper:  # only serves
         assert keeper.topics == 3
         assert [one.topic for one in await node.get(since=1)] == ["t/1", "t/2", "u", "t/1"]
+
+
+async def test_a_message_that_arrives_while_a_keeper_closes_is_stored(enter, tmp_path):
+    node = await enter("keeper", settle=0)
+    async with node.keeper("t", tmp_path / "kept") as keeper:
+        (reading,) = keeper._tasks - {keeper._cleaning}
+        reading.add_done_callback(lambda _: node._runtime.topics.publisher.publish("t", b"late"))
+    assert (keeper.stored, keeper.missed) == (1, 0)

@@ -124,7 +124,7 @@ def clocks(monkeypatch: pytest.MonkeyPatch) -> Clocks:
     return Clocks(monkeypatch)
 
 
-def test_old_messages_are_gone_after_their_time_also_over_a_restart(tmp_path: Path, clocks: Clocks) -> None:
+def test_messages_expire_even_across_a_restart(tmp_path: Path, clocks: Clocks) -> None:
     with opened(tmp_path / "a.db", max_age=DAY) as store:
         store.add([message("old", 1)])
         clocks.run(DAY / 2)
@@ -272,7 +272,7 @@ def test_files_that_cannot_be_used_say_why(tmp_path: Path) -> None:
         MessageStore(tmp_path / "missing/a.db", 1, None)
 
 
-def test_a_damaged_file_is_told(tmp_path: Path) -> None:
+def test_a_damaged_file_is_reported(tmp_path: Path) -> None:
     path = tmp_path / "a.db"
     with opened(path) as store:
         store.add([message("t", number, bytes(10_000)) for number in range(50)])
@@ -328,7 +328,7 @@ PRAGMA application_id = 1668249209; PRAGMA user_version = 1;
 
 
 @pytest.mark.integration
-def test_a_file_of_version_1_opens_completely_also_after_an_interruption(
+def test_a_file_of_version_1_opens_completely_even_after_an_interruption(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     path = tmp_path / "a.db"

@@ -99,7 +99,7 @@ async def test_kept_values_come_first_and_once(
             assert third.take_all() == []
 
 
-async def test_what_is_published_while_a_newcomer_is_on_its_way_reaches_it(
+async def test_a_new_subscriber_gets_messages_published_while_it_connects(
     reader: TopicReader, publisher: TopicPublisher
 ) -> None:
     publisher.publish("t", b"too old", keep=1)
@@ -145,7 +145,7 @@ async def test_a_subscription_can_look_back(reader: TopicReader, publisher: Topi
 
 
 @pytest.mark.parametrize("held", [10, 3])
-async def test_what_a_broken_connection_lost_comes_again_as_far_as_it_is_held_and_the_rest_is_counted(
+async def test_a_reconnect_replays_buffered_messages_and_counts_the_rest(
     reader: TopicReader, publisher: TopicPublisher, monkeypatch: pytest.MonkeyPatch, held: int
 ) -> None:
     monkeypatch.setattr("covey.mesh.topics.publishing.replay_buffer._MAX_FRAMES", held)
@@ -171,7 +171,7 @@ async def test_what_a_broken_connection_lost_comes_again_as_far_as_it_is_held_an
 
 
 @pytest.mark.parametrize("is_replaced", [False, True])
-async def test_a_peer_that_is_back_sends_again_what_was_missed(
+async def test_a_returning_peer_replays_missed_messages(
     reader: TopicReader, publisher: TopicPublisher, is_replaced: bool
 ) -> None:
     async with subscription(reader, "t") as heard:
@@ -181,7 +181,7 @@ async def test_a_peer_that_is_back_sends_again_what_was_missed(
         publisher.publish("t", b"1")
         assert await take(heard, 2) == [b"kept", b"1"]
         reader.peer_exited(PEER.uuid, at_once=True, has_died=True)
-        while publisher.connected_count():  # noqa: ASYNC110 - nobody tells when there is none
+        while publisher.connected_count():  # noqa: ASYNC110 - there is no event for this
             await asyncio.sleep(0.01)
         for _ in range(5):
             publisher.publish("t", b"lost")
@@ -234,7 +234,7 @@ async def test_messages_arrive_or_are_counted_as_missed_on_their_own_topic(
             assert len(one.take_all()) + one.missed == 9
 
 
-async def test_messages_in_a_row_are_counted_for_those_who_are_away_until_they_say_goodbye(
+async def test_batched_messages_are_counted_for_absent_subscribers_until_they_say_goodbye(
     reader: TopicReader, publisher: TopicPublisher, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("covey.mesh.topics.publishing.replay_buffer._MAX_FRAMES", 0)
@@ -246,7 +246,7 @@ async def test_messages_in_a_row_are_counted_for_those_who_are_away_until_they_s
             await publisher.wait_for_subscribers("t", 2)
             await other.wait_complete(heard)
             other.peer_exited(PEER.uuid, at_once=True, has_died=True)
-            while publisher.connected_count() > 1:  # noqa: ASYNC110 - nobody tells when there is one
+            while publisher.connected_count() > 1:  # noqa: ASYNC110 - there is no event for this
                 await asyncio.sleep(0.01)
             for _ in range(1000):
                 publisher.table.publish("t", b"lost")
@@ -260,7 +260,7 @@ async def test_messages_in_a_row_are_counted_for_those_who_are_away_until_they_s
         assert [one.node for one in publisher.table.away.values()] == [reader.host.uuid.bytes]
 
 
-async def test_a_slow_subscriber_is_told_what_it_missed(reader: TopicReader) -> None:
+async def test_losses_are_reported_to_a_slow_subscriber(reader: TopicReader) -> None:
     async with TopicPublisher(linger=0, sndhwm=2) as publisher, subscription(reader, "t") as heard:
         await meet(reader, publisher)
         await publisher.wait_for_subscribers("t", 1)
@@ -312,7 +312,7 @@ async def test_last_words_are_delivered_when_a_peer_dies_and_not_when_it_leaves(
         assert [(message.topic, message.value) for message in states.take_all()] == [("state/a", "offline")]
 
 
-async def test_a_peer_with_too_long_last_words_is_refused(
+async def test_a_peer_with_oversized_last_words_is_refused(
     reader: TopicReader, publisher: TopicPublisher
 ) -> None:
     await meet(reader, publisher)
@@ -321,7 +321,7 @@ async def test_a_peer_with_too_long_last_words_is_refused(
         (subscriber,) = publisher.table.subscribers.values()
         topic = publisher.table.topic("t")
         subscriber.send_control(bytes((Kind.WILL,)) + topic.head + STAMP.pack(0, 0) + bytes(65_537))
-        while publisher.connected_count():  # noqa: ASYNC110 - nobody tells when there is none
+        while publisher.connected_count():  # noqa: ASYNC110 - there is no event for this
             await asyncio.sleep(0.01)
 
 
@@ -415,7 +415,7 @@ async def test_a_subscriber_that_asks_for_too_much_is_refused(
             source._requests.pipe.write(
                 request.pack(Kind.SUBSCRIBE, number + 10_000, flags, 0, 0) + patterns.encode()
             )
-        while publisher.connected_count():  # noqa: ASYNC110 - nobody tells when there is none
+        while publisher.connected_count():  # noqa: ASYNC110 - there is no event for this
             await asyncio.sleep(0.01)
 
 
@@ -425,7 +425,7 @@ async def test_subscribers_learn_what_was_forgotten_and_until_when(
     reported: list[tuple[str, UUID, int]] = []
 
     def tell(*order: Any) -> None:
-        if order not in reported:  # a witness hears it twice
+        if order not in reported:  # it arrives as a notice and as a tombstone
             reported.append(order)
 
     publisher.notices.tombstones = TombstoneLog(PEER.uuid)
@@ -512,7 +512,7 @@ async def test_messages_of_one_turn_arrive_in_order(
         assert publisher.table.published == reader.received() == 1001
 
 
-async def test_nobody_is_connected_to_while_nothing_is_subscribed(
+async def test_a_reader_without_subscriptions_does_not_connect(
     reader: TopicReader, publisher: TopicPublisher
 ) -> None:
     await meet(reader, publisher)
@@ -534,7 +534,7 @@ async def test_what_a_leaving_peer_published_last_is_still_read(reader: TopicRea
         assert await take(everything, 1000) == [str(number).encode() for number in range(1000)]
 
 
-async def test_peers_reached_from_an_address_that_is_gone_are_connected_to_anew() -> None:
+async def test_connections_from_a_lost_address_are_replaced() -> None:
     one, other = TopicPublisher(linger=0), TopicPublisher(linger=0)
     async with one, other, asyncio.TaskGroup() as tasks, asyncio.timeout(60):
         origins = {await each.bind("tcp://127.0.0.1:*"): "10.0.0.1" for each in (one, other)}
@@ -590,7 +590,7 @@ async def test_nothing_comes_twice_or_uncounted_if_this_node_moves_again_before_
         await reader.close()
 
 
-async def test_own_messages_go_to_those_who_ask_for_them(
+async def test_own_messages_reach_only_subscriptions_with_own(
     reader: TopicReader, publisher: TopicPublisher
 ) -> None:
     local = LocalDelivery(publisher.table, reader.wills, reader.host)
@@ -622,7 +622,7 @@ async def test_a_closed_reader_ends_subscriptions_old_and_new(reader: TopicReade
 
 
 @pytest.mark.parametrize("size", [10, 1000])
-async def test_an_application_may_close_a_subscription_amid_what_came_together(
+async def test_an_application_may_close_a_subscription_in_the_middle_of_a_batch(
     reader: TopicReader, publisher: TopicPublisher, size: int
 ) -> None:
     await meet(reader, publisher)

@@ -1,4 +1,4 @@
-"""What is published, as told by the publishers."""
+"""Traffic as reported by the publishers."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ Factory = Callable[..., Awaitable[Any]]
 
 
 @pytest.mark.integration
-async def test_counters_tell_what_was_published(enter: Factory) -> None:
+async def test_counters_show_what_was_published(enter: Factory) -> None:
     watching, publisher, subscriber = (
         await enter("watching"),
         await enter("publisher"),
@@ -50,7 +50,7 @@ async def test_counters_tell_what_was_published(enter: Factory) -> None:
 
 
 @pytest.mark.integration
-async def test_every_node_tells_what_it_sends_and_to_whom(enter: Factory) -> None:
+async def test_every_node_reports_what_it_sends_and_to_whom(enter: Factory) -> None:
     watching, camera, display, idle = [
         await enter(name) for name in ("watching", "camera", "display", "idle")
     ]
@@ -91,7 +91,7 @@ async def test_every_node_tells_what_it_sends_and_to_whom(enter: Factory) -> Non
         assert topic.readers == {display.uuid}
 
 
-async def test_an_array_is_made_small_for_those_who_look_at_it(enter: Factory) -> None:
+async def test_arrays_are_downsampled_for_viewers(enter: Factory) -> None:
     watching, camera = await enter("watching"), await enter("camera")
     await camera.publish("image", numpy.arange(480 * 640, dtype="<u4").reshape(480, 640), keep=True)
     async with watching.traffic("image", values="large") as traffic, asyncio.timeout(60):
@@ -106,7 +106,7 @@ async def test_an_array_is_made_small_for_those_who_look_at_it(enter: Factory) -
 
 
 @pytest.mark.integration
-async def test_a_publisher_that_does_not_report_any_more_sends_nothing(
+async def test_rates_fall_to_zero_when_a_publisher_stops_reporting(
     enter: Factory, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     watching, publisher, subscriber = [await enter(name) for name in ("watching", "publisher", "subscriber")]
@@ -122,7 +122,7 @@ async def test_a_publisher_that_does_not_report_any_more_sends_nothing(
             await traffic.wait_change(0.1)
 
 
-def test_a_rate_is_right_for_what_happens_often_and_seldom() -> None:
+def test_rates_are_correct_for_frequent_and_rare_messages() -> None:
     often, seldom = _Meter(), _Meter()
     for second in range(31):
         often.read(second, second - 0.01, 50 * second, 5000 * second)
@@ -135,14 +135,14 @@ def test_a_rate_is_right_for_what_happens_often_and_seldom() -> None:
     assert seldom.rates(90) == (0, 0)
 
 
-def test_what_was_not_there_at_the_last_report_has_a_rate_at_its_first_one() -> None:
+def test_a_new_topic_has_a_rate_in_its_first_report() -> None:
     new = _Meter(20.0)
     new.read(20.0, 19.9, 50, 5000)
     assert new.rates(20.0) == (50, 5000)
 
 
 @pytest.mark.integration
-async def test_who_loses_messages_is_told_by_those_who_send_them(enter: Factory) -> None:
+async def test_publishers_report_which_subscribers_lose_messages(enter: Factory) -> None:
     watching, publisher, slow = [await enter(name) for name in ("watching", "publisher", "slow")]
     async with watching.traffic() as traffic, slow.subscribe("t"), asyncio.timeout(60):
         await publisher.wait_subscribed("t")

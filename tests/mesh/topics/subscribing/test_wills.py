@@ -47,7 +47,7 @@ def test_the_last_sign_of_life_may_be_unknown() -> None:
         assert [one.data for one in words.remove(FORMER.uuid)] == expected
 
 
-def test_what_is_stored_goes_with_the_peer_and_is_limited(caplog: pytest.LogCaptureFixture) -> None:
+def test_last_words_are_limited_and_removed_with_their_peer(caplog: pytest.LogCaptureFixture) -> None:
     words = WillRegistry()
     for number in range(300):
         words.add(TopicMessage(f"t/{number}", bytes(60_000), FORMER, 1))
@@ -91,7 +91,7 @@ async def test_a_node_that_was_only_thought_to_be_dead_has_its_value_back_in_kee
         assert [one.value for one in await home.get("state")] == ["online"]
 
 
-async def test_last_words_can_be_taken_back_while_the_kept_value_stays(
+async def test_last_words_can_be_withdrawn_while_the_kept_value_stays(
     reader: TopicReader, publisher: TopicPublisher
 ) -> None:
     publisher.forget("state")
@@ -114,7 +114,7 @@ async def test_last_words_can_be_taken_back_while_the_kept_value_stays(
     assert [data for _, data, _, _ in publisher.table.kept(TopicPattern("state"))] == [b"online"]
 
 
-async def test_who_was_away_learns_that_last_words_were_taken_back(
+async def test_a_returning_subscriber_learns_that_last_words_were_withdrawn(
     reader: TopicReader, publisher: TopicPublisher
 ) -> None:
     publisher.notices.set_will("state", 0, b"offline")
