@@ -45,7 +45,7 @@ def test_a_signed_tombstone_is_accepted_whoever_forwards_it(trusts: list[Any]) -
     assert [take(keeper, one.frame) for one in other.entries()] == [(uuid, b"t", 5)]
 
 
-def test_a_statement_that_its_node_did_not_sign_is_ignored(trusts: list[Any]) -> None:
+def test_a_tombstone_that_its_node_did_not_sign_is_ignored(trusts: list[Any]) -> None:
     robot, unruly, keeper = trusts
     uuid, tombstones = robot.new_id(), TombstoneLog(keeper.new_id(), keeper)
     frame = TombstoneLog(uuid, robot).create(b"t", 5)
@@ -62,7 +62,7 @@ def test_a_statement_that_its_node_did_not_sign_is_ignored(trusts: list[Any]) ->
     assert take(tombstones, frame) == (uuid, b"t", 5)
 
 
-def test_a_statement_needs_the_permission_to_publish(tmp_path: Path) -> None:
+def test_a_tombstone_needs_the_permission_to_publish(tmp_path: Path) -> None:
     club, refusals = Club(tmp_path), []
     robot = AuthorityTrust(club.member("robot", Permissions(Patterns(("x",)))), "lab")
     keeper = AuthorityTrust(club.member("keeper"), "lab")

@@ -359,7 +359,7 @@ async def test_a_peer_whose_clock_is_impossible_is_refused(
             await reader.wait_complete(another)
 
 
-async def test_little_is_kept_of_peers_that_are_gone(
+async def test_the_state_of_departed_peers_is_bounded(
     reader: TopicReader, publisher: TopicPublisher, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     endpoint = await meet(reader, publisher)
