@@ -35,8 +35,8 @@ async def messages_from(data: str, stream: TextIO) -> AsyncIterator[bytes]:
 async def lines_from(stream: TextIO) -> AsyncIterator[bytes]:
     """Yield each line without its line ending (LF or CR LF), including an unterminated last line.
 
-    Text that was written on Windows is converted to plain UTF-8: UTF-8 or UTF-16 with a byte order mark, and
-    Windows-1252 with CR LF. All other bytes pass unchanged.
+    Text that was written on Windows is converted to plain UTF-8: UTF-8 or UTF-16 with a byte order mark, UTF-16 or
+    Windows-1252 with CR LF, and a single unterminated line of Windows-1252. All other bytes pass unchanged.
 
     Nothing else may read from the stream. A thread reads it, because an event loop cannot watch files and /dev/null.
 
@@ -61,7 +61,7 @@ def _read(
     """Put batches of lines into the queue until the input ends, then None."""
     from concurrent.futures import CancelledError
 
-    for lines in chain(_split_lines(_without_bom(_chunks(source))), [None]):
+    for lines in chain(_split_lines(_as_utf_8(_chunks(source))), [None]):
         putting = batches.put(lines)
         try:
             asyncio.run_coroutine_threadsafe(putting, loop).result()
@@ -78,51 +78,61 @@ def _chunks(source: RawIOBase) -> Iterator[bytes]:
             yield chunk
 
 
-def _without_bom(chunks: Iterator[bytes]) -> Iterator[bytes]:
+def _as_utf_8(chunks: Iterator[bytes]) -> Iterator[bytes]:
     """Remove a byte order mark, and convert UTF-16 to UTF-8."""
     head = b""
     for chunk in chunks:
         head += chunk
-        ends_inside_newline = head.startswith(codecs.BOM_UTF16_LE) and head.endswith(b"\0\n")
+        ends_inside_newline = head.endswith(b"\r\0\n") or (
+            head.startswith(codecs.BOM_UTF16_LE) and head.endswith(b"\0\n")
+        )
         if len(head) >= _CHUNK_SIZE or (b"\n" in head and not ends_inside_newline):
             break
-    if not _is_utf_16(head):
+    if (encoding := _utf_16_encoding(head)) is None:
         yield head.removeprefix(codecs.BOM_UTF8)
         yield from chunks
         return
-    for text in codecs.iterdecode(chain([head], chunks), "utf-16", "replace"):
+    for text in codecs.iterdecode(chain([head], chunks), encoding, "replace"):
         yield text.encode()
 
 
-def _is_utf_16(head: bytes) -> bool:
-    """Distinguish UTF-16 from binary lines that happen to begin like it, by the first line ending."""
-    if not head.startswith(_UTF_16_BOMS):
-        return False
+def _utf_16_encoding(head: bytes) -> str | None:
+    """Return the codec if the input is UTF-16. The first line ending distinguishes it from binary lines."""
+    has_bom = head.startswith(_UTF_16_BOMS)
+    encoding = "utf-16" if has_bom else "utf-16-le"  # `cmd /u` writes no byte order mark.
     try:
-        text = codecs.getincrementaldecoder("utf-16")().decode(head)
+        text = codecs.getincrementaldecoder(encoding)().decode(head)
     except UnicodeError:
-        return False
-    return "\n" in text or (len(head) % 2 == 0 and not head.endswith(b"\n"))
+        return None
+    if has_bom:
+        is_text = "\n" in text or (len(head) % 2 == 0 and not head.endswith(b"\n"))
+    else:
+        first, newline, _ = head.partition(b"\n")
+        is_text = bool(newline) and first.endswith(b"\r\0") and text[len(first) // 2 :].startswith("\n")
+    return encoding if is_text else None
 
 
 def _split_lines(chunks: Iterator[bytes]) -> Iterator[list[bytes]]:
     """Yield the lines that each chunk completes. Stop after a line that is too long."""
     rest = bytearray()
-    has_crlf = False
+    is_from_windows: bool | None = None
     for chunk in chunks:
         head, *lines = chunk.split(b"\n")
         rest += head
         if lines:
             lines.insert(0, bytes(rest))
             rest = bytearray(lines.pop())
-            has_crlf = lines[-1].endswith(b"\r")
+            is_from_windows = lines[-1].endswith(b"\r")
             yield [_from_windows(line[:-1]) if line.endswith(b"\r") else line for line in lines]
         if len(rest) > _MAX_LINE_BYTES:
             yield [bytes(rest)]
             return
     if rest:
         last = bytes(rest).removesuffix(b"\r")
-        yield [_from_windows(last) if has_crlf else last]
+        if is_from_windows is None:
+            # Notepad does not end a single line, so only the content distinguishes it from binary data.
+            is_from_windows = 2 * len(last.decode("ascii", "ignore")) >= len(last)
+        yield [_from_windows(last) if is_from_windows else last]
 
 
 def _from_windows(line: bytes) -> bytes:

@@ -21,6 +21,13 @@ from covey.tools.input import lines_from
         (b"\xff\xfe\x00\x01\nab\n", [b"\xff\xfe\x00\x01", b"ab"]),
         (b"K\xfcche.txt\n", [b"K\xfcche.txt"]),
         (b"\x01\xfc\r\n\x81\r\n", [b"\x01\xfc", b"\x81"]),
+        (b"K\xfcche 21 \xb0C", ["Küche 21 °C".encode()]),
+        (b"\xfc\xe9a", [b"\xfc\xe9a"]),
+        (b"one\nK\xfcche", [b"one", b"K\xfcche"]),
+        (b"a\r\0\n\0b\n", [b"a\r\0", b"\0b"]),
+        ("\ufeffKüche".encode("utf-16-le"), ["Küche".encode()]),
+        ("\ufeffKüche\ntwo".encode("utf-16-le"), ["Küche".encode(), b"two"]),
+        ("\ufeffKüche\ntwo\n".encode("utf-16-be"), ["Küche".encode(), b"two"]),
         (b"x" * 200_000 + b"\ny\n", [b"x" * 200_000, b"y"]),
     ],
 )
@@ -33,10 +40,13 @@ async def test_lines_of_a_file(tmp_path: Path, data: bytes, lines: list[bytes]) 
 
 @pytest.mark.parametrize("chunk_size", [1, 3, 1000])
 @pytest.mark.parametrize("end", ["", "\r\n"])
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-16-le", "utf-16-be", "cp1252"])
-async def test_text_from_windows_becomes_utf_8(tmp_path, monkeypatch, encoding, end, chunk_size):
+@pytest.mark.parametrize(
+    ("encoding", "bom"),
+    [("utf-8", True), ("utf-16-le", True), ("utf-16-le", False), ("utf-16-be", True), ("cp1252", False)],
+)
+async def test_text_from_windows_becomes_utf_8(tmp_path, monkeypatch, encoding, bom, end, chunk_size):
     lines = ["Küche 21 °C", "", "5 €\tcafé"] + (["上 🐦"] if encoding != "cp1252" else [])
-    data = (("" if encoding == "cp1252" else "\ufeff") + "\r\n".join(lines) + end).encode(encoding)
+    data = (("\ufeff" if bom else "") + "\r\n".join(lines) + end).encode(encoding)
     chunks = [data[start : start + chunk_size] for start in range(0, len(data), chunk_size)]
     monkeypatch.setattr("covey.tools.input._chunks", lambda source: iter(chunks))
     with (tmp_path / "input").open("w+") as file:
