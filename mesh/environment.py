@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Final
 from msgspec.structs import replace
 
 from covey.errors import OptionError
-from covey.security.member_files import member_folder, membership_advice, stored_modes
+from covey.security.member_files import member_folder, membership_advice, secret_path, stored_modes
 from covey.values import Value
 
 from .config import (
@@ -65,7 +65,11 @@ ETCD_VARIABLES: Final = {
 _IMPLIED_MODES: Final = {"secret_file": "secret", "pinned": "pinned", "authority": "authority"}
 _TRUE: Final = ("1", "yes", "true", "on", "y", "t")
 _FALSE: Final = ("0", "no", "false", "off", "n", "f")
+PLAYBACK_MESH: Final = "playback"
+"""The default mesh of `covey play`, so that no robot moves because of a recording."""
 TEST_INTERFACES: Final = ("127.0.0.1",)
+active_test_ports: Final[list[int]] = []
+"""The ports of this process's open test networks, which stay in effect if a test clears the environment."""
 
 
 class MeshOptions(Value):
@@ -152,6 +156,8 @@ def read_trust(
         paths = {key: _setting(given, key) for key in paths}
         mode = _setting(given, "mode")
     keys = _setting(given, "keys")
+    if mesh == PLAYBACK_MESH and mode != "open" and not any(paths.values()) and not stored_modes(mesh):
+        paths["secret_file"] = _playback_secret()
     if mode is None:
         present = [key for key, path in paths.items() if path is not None]
         if len(present) > 1:
@@ -186,6 +192,21 @@ def _stored_mode(mesh: str) -> str:
             "select one with --trust secret or --trust authority (in Python, trust=)",
         )
     return modes[0] if modes else "open"
+
+
+def _playback_secret() -> str | None:
+    """Return the secret file of this machine's usual mesh, so that its recordings are not played in the clear."""
+    usual = _setting({}, "mesh")
+    if usual in (None, PLAYBACK_MESH):
+        usual = DEFAULT_MESH
+    modes = stored_modes(usual)
+    if modes == ("authority",):
+        raise OptionError(
+            "trust",
+            f"this machine's certificate for {usual!r} is not valid in the mesh {PLAYBACK_MESH!r}; "
+            "give --secret-file FILE, or `--trust open` for no encryption",
+        )
+    return secret_path(usual) if modes else None
 
 
 def _setting(given: Mapping[str, Any], key: str) -> Any:
@@ -276,7 +297,7 @@ def open_mesh_warning(mesh: str) -> str:
 
 def isolated(config: NodeConfig) -> NodeConfig:
     """Inside `covey.testing`, replace all discovery by beacons on the test's own loopback port."""
-    if config.test_port or not (port := _test_port()):
+    if config.test_port or not (port := isolation_port()):
         return config
     return replace(
         config, interfaces=TEST_INTERFACES, discover=Discover(("beacon",)), media=None, test_port=port
@@ -285,8 +306,9 @@ def isolated(config: NodeConfig) -> NodeConfig:
 
 def in_test_network() -> bool:
     """Whether this process runs inside `covey.testing.network`."""
-    return bool(_test_port())
+    return bool(isolation_port())
 
 
-def _test_port() -> int:
-    return int(os.environ.get(TEST_PORT) or 0)
+def isolation_port() -> int:
+    """Return the beacon port of the current test network; 0 outside `covey.testing`."""
+    return active_test_ports[-1] if active_test_ports else int(os.environ.get(TEST_PORT) or 0)

@@ -15,6 +15,8 @@ from typing import TYPE_CHECKING, Final
 from covey.blocking.program import Program, program
 from covey.endpoint import split_endpoint
 from covey.errors import EndpointError, OptionError
+from covey.mesh.config import TEST_PORT
+from covey.mesh.environment import isolation_port
 from covey.mesh.node import Node
 from covey.mesh.sockets import SocketNames, run_in
 
@@ -83,7 +85,8 @@ _shared_nodes: dict[tuple[Program, frozenset[tuple[str, str]]], asyncio.Task[Soc
 
 
 async def _shared(running: Program) -> SocketNames:
-    settings = frozenset(item for item in os.environ.items() if item[0].startswith("COVEY_"))
+    variables = {**os.environ, TEST_PORT: str(isolation_port())}
+    settings = frozenset(item for item in variables.items() if item[0].startswith("COVEY_"))
     key = running, settings
     starting = _shared_nodes.get(key)
     if starting is None:

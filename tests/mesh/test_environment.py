@@ -6,6 +6,7 @@ import asyncio
 import logging
 import os
 import shutil
+from unittest import mock
 
 import click
 import pytest
@@ -16,6 +17,7 @@ from covey import mesh_names
 from covey.errors import CoveyError, KeyFileError, OptionError
 from covey.security.member_files import make_folder, member_folder, save_seeds, secret_path
 from covey.testing import network
+from covey.tools.commands import play
 from covey.tools.nodes import open_node, secret_of
 from covey.tools.options import mesh_options
 from tests.mesh.key_helpers import Club, Pins
@@ -205,6 +207,56 @@ def test_a_command_is_open_on_request():
     assert settings_of(command("--mesh", "lab", "--trust", "open")) == DEFAULTS | {"mesh": "lab"}
 
 
+def player(*arguments):
+    """Return the node of `covey play`."""
+
+    class Created(Exception):
+        pass
+
+    def intercept(options, **_):
+        raise Created(open_node(options))
+
+    with mock.patch.object(play, "open_node", intercept):
+        try:
+            play.command.main(["file", *arguments], standalone_mode=False)
+        except Created as created:
+            return created.args[0]
+
+
+PLAYBACK_NODES = [player, lambda: command("--mesh", "playback"), lambda: covey.Node(mesh="playback")]
+
+
+@pytest.mark.parametrize("create", PLAYBACK_NODES)
+@pytest.mark.parametrize(
+    ("joined", "variables", "trust"),
+    [
+        ({}, {}, "open"),
+        ({"covey": HOME}, {}, HOME),
+        ({"covey": HOME}, {"TRUST": "open"}, "open"),
+        ({"covey": HOME}, {"SECRET_FILE": "file"}, FILE),
+        ({"covey": HOME}, {"MESH": "lab", "TRUST": "secret"}, LAB),
+        ({"playback": FILE}, {}, FILE),
+        ({"playback": FILE}, {"MESH": "farm"}, FILE),
+    ],
+)
+def test_members_play_and_watch_recordings_encrypted(monkeypatch, create, joined, variables, trust):
+    for mesh, secret in joined.items():
+        join(mesh, secret)
+    set_variables(monkeypatch, variables)
+    assert settings_of(create()) == DEFAULTS | {"mesh": "playback", "trust": trust}
+
+
+@pytest.mark.parametrize("create", PLAYBACK_NODES)
+def test_a_member_of_an_authority_does_not_play_in_the_clear(monkeypatch, create):
+    monkeypatch.setenv("COVEY_MESH", "farm")
+    with pytest.raises((OptionError, click.UsageError), match="--trust open"):
+        create()
+
+
+def test_a_recording_is_played_into_a_named_mesh_with_its_membership():
+    assert settings_of(player("--mesh", "lab")) == DEFAULTS | IN_LAB
+
+
 def truncate(path):
     open(path, "w").close()
 
@@ -269,3 +321,13 @@ def test_a_test_network_ignores_stored_and_configured_discovery(monkeypatch, rea
         "interfaces": ("127.0.0.1",),
         "media": ("beacon",),
     }
+
+
+@pytest.mark.parametrize("read", [*READERS, covey.Node])
+def test_a_test_network_survives_a_cleared_environment(read):
+    variables = {"COVEY_MESH": "lab", "XDG_CONFIG_HOME": os.environ["XDG_CONFIG_HOME"]}
+    with mock.patch.dict(os.environ), network():
+        os.environ.clear()
+        os.environ.update(variables)
+        found = settings_of(read())
+    assert (found["interfaces"], found["seeds"]) == (("127.0.0.1",), ())

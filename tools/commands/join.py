@@ -12,6 +12,7 @@ import click
 from msgspec.structs import asdict
 
 from covey.errors import KeyFileError, ProtocolError
+from covey.mesh.environment import TEST_INTERFACES, in_test_network
 from covey.security.member_files import member_folder
 from covey.security.trust.authority import (
     MEMBERSHIP_FILE,
@@ -86,6 +87,8 @@ def by_code(
 
     text, _, seed = normalized(" ".join(words)).partition("@")
     code, seed = Code.read(text), seed.strip()
+    if in_test_network():
+        interfaces, seed = TEST_INTERFACES, ""
 
     async def join() -> int:
         async with connected(code, interfaces, seed) as line:

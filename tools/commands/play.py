@@ -8,10 +8,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 import click
-from click.core import ParameterSource
-from msgspec.structs import replace
 
 from covey.errors import CoveyError, InvalidValue
+from covey.mesh.environment import PLAYBACK_MESH
 from covey.tools.advice import printable
 from covey.tools.nodes import alone_text, open_node
 from covey.tools.options import MeshCommand, MeshOptions, mesh_options, wait_option
@@ -24,11 +23,12 @@ if TYPE_CHECKING:
     from covey.mesh.node import Node
     from covey.recording.player import Player
 
-_MESH = "playback"
-"""The default mesh for playing, so that no robot moves because of a recording."""
 
-
-@click.command(cls=MeshCommand, short_help="Publish a recording again.")
+@click.command(
+    cls=MeshCommand,
+    short_help="Publish a recording again.",
+    context_settings={"default_map": {"mesh": PLAYBACK_MESH}},  # This takes precedence over COVEY_MESH.
+)
 @click.argument("file", nargs=-1, required=True, type=click.Path(exists=True, path_type=Path))
 @click.option("--topic", "topics", multiple=True, help="Play only this topic or pattern; repeatable.")
 @click.option("--rename", "renamed", metavar="OLD=NEW", multiple=True, help="Publish OLD as NEW; repeatable.")
@@ -106,18 +106,14 @@ def command(
 
 
 def _open(options: MeshOptions) -> Node:
-    """Return a node of the mesh that the command line names, else of the mesh for playbacks."""
-    if click.get_current_context().get_parameter_source("mesh") is ParameterSource.COMMANDLINE:
-        return open_node(options, explains_itself=True)
     try:
-        return open_node(replace(options, mesh=_MESH, mesh_is_given=True), explains_itself=True)
-    except CoveyError:
-        uses_membership = options.trust.mode == "secret" and not options.trust.secret_file
-        if options.trust.mode != "authority" and not uses_membership:
+        return open_node(options, explains_itself=True)
+    except CoveyError as error:
+        if options.mesh != PLAYBACK_MESH or options.trust.mode != "authority":
             raise
         raise click.UsageError(
-            f"this machine is not a member of the mesh {_MESH}. `--trust open` plays into an open mesh of that name, "
-            f"which `covey sub --mesh {_MESH} --trust open` shows. --mesh NAME plays into another mesh"
+            f"{error}. Give --secret-file FILE, or `--trust open` for no encryption; "
+            "--mesh NAME plays into another mesh"
         ) from None
 
 

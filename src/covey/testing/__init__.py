@@ -17,6 +17,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 
 from covey.mesh.config import TEST_PORT
+from covey.mesh.environment import active_test_ports
 
 __all__ = ["network"]
 _PORTS = range(20_000, 32_000)
@@ -30,13 +31,15 @@ def network() -> Iterator[None]:
     This applies to all nodes that are created or entered in the context, also in child processes. They find each other
     within milliseconds, and ignore interfaces, seeds, hubs and etcd, so they cannot reach a real mesh or another test.
     """
-    former = os.environ.get(TEST_PORT)
-    os.environ[TEST_PORT] = str(_free_port())
+    former, port = os.environ.get(TEST_PORT), _free_port()
+    os.environ[TEST_PORT] = str(port)
+    active_test_ports.append(port)
     try:
         yield
     finally:
+        active_test_ports.remove(port)
         if former is None:
-            del os.environ[TEST_PORT]
+            os.environ.pop(TEST_PORT, None)
         else:
             os.environ[TEST_PORT] = former
 
