@@ -77,6 +77,7 @@ def isolate(*, again: bool = False) -> None:
         if _libc.unshare(wanted | _NEW_USER) != 0:
             reason = os.strerror(ctypes.get_errno())
             raise LanUnavailable(f"this machine allows no network namespaces ({reason})")
+        os.environ.setdefault("LOGNAME", str(user))  # Otherwise, pytest would use root's temporary folder.
         Path("/proc/self/setgroups").write_text("deny")
         Path("/proc/self/uid_map").write_text(f"0 {user} 1")
         Path("/proc/self/gid_map").write_text(f"0 {group} 1")
