@@ -196,6 +196,8 @@ class Cluster:
                 self.others[peer.uuid].peer = peer
             else:
                 self._meet(peer)
+        # Brokers without UPDATE would pass the properties for brokers on to their clients.
+        self._exchange.mesh.has_other_brokers = any(wire.UPDATE in one.services for one in present.values())
 
     async def _scan_regularly(self) -> None:
         while True:
@@ -220,14 +222,12 @@ class Cluster:
             asyncio.create_task(keep_running("another MQTT broker", work), name="another MQTT broker")
             for work in (lambda: self._send_changes(other), lambda: self._catch_up(other))
         ]
-        self._exchange.mesh.has_other_brokers = True
 
     def _lose(self, uuid: UUID) -> None:
         """Take the place of a broker that is gone."""
         other = self.others.pop(uuid, None)
         if other is None:
             return
-        self._exchange.mesh.has_other_brokers = bool(self.others)
         self._lost[uuid] = True
         other.is_up_to_date.set()
         for task in other.tasks:

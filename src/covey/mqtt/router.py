@@ -20,6 +20,7 @@ MAX_SESSION_BYTES = 160 << 20
 _SUBSCRIPTION_OVERHEAD = 550
 _CACHE_BYTES = 32 << 20
 """Memory for the routes of recent topics."""
+_MAX_CACHED_TOPIC = 1024
 _CACHED_TOPIC_OVERHEAD, _ROUTE_OVERHEAD = 300, 100
 _MAX_OFFERS = 200_000
 """Topics for which the router remembers which retained value subscribers have seen. Beyond that, one may repeat."""
@@ -180,6 +181,8 @@ class Router:
                 elif session.accepts(topic):  # A member that may not read the message must not get the turn.
                     found.shared.setdefault((group, one.filter), []).append(Route.of([one]))
         found.each.extend(map(Route.of, by_session.values()))
+        if len(topic) > _MAX_CACHED_TOPIC:
+            return found
         if self._cache_bytes > _CACHE_BYTES:
             self._clear_cache()
         self._cache_bytes += _CACHED_TOPIC_OVERHEAD + text_size(topic) + _ROUTE_OVERHEAD * count
