@@ -111,10 +111,10 @@ def grows(name: str, read: Callable[[Any], object], make: Callable[[int], Any]) 
 
 
 def documented(function: Callable[..., Any]) -> tuple[type[Exception], ...]:
-    """Return the exceptions that the docstring of a function names behind `Raises`, in one line or as a list."""
+    """Return the exceptions that the docstring of a function names after `Raises`, in a sentence or a list."""
     text = inspect.getdoc(inspect.unwrap(function)) or ""
     names = re.findall(r"^ +([\w, ]+): ", text.partition("Raises:\n")[2], re.MULTILINE)
-    names += re.findall(r"\bRaises (\w+): ", text)
+    names += re.findall(r"\bRaises\s+(\w+)(?::|\s+if)\s", text)
     return tuple(_exceptions()[name] for name in ", ".join(names).split(", ") if name)
 
 
