@@ -14,7 +14,7 @@ from covey.security.mechanism import AuthenticationReply, AuthenticationRequest,
 
 from .link import LinkSettings
 
-Spawner = Callable[[Coroutine[Any, Any, None], str], None]
+Spawner = Callable[[Coroutine[Any, Any, None], str], asyncio.Task[None]]
 """Runs a coroutine as a named task, which is cancelled when its owner closes."""
 
 _log = logging.getLogger(__name__)

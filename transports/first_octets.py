@@ -49,7 +49,7 @@ def by_first_octets(
                     while is_undecided(sock):  # noqa: ASYNC110 - peeked bytes keep the socket readable
                         await asyncio.sleep(_POLL_INTERVAL)
             dispatch(sock)
-        except BaseException:
+        except Exception:
             sock.close()
             raise
         finally:
@@ -57,7 +57,9 @@ def by_first_octets(
 
     def accept(sock: socket.socket) -> None:
         if is_undecided(sock):
-            spawn(wait_and_dispatch(sock), "first bytes of a connection")
+            task = spawn(wait_and_dispatch(sock), "first bytes of a connection")
+            # A task that is cancelled before its first step runs none of its code, so it cannot close the socket.
+            task.add_done_callback(lambda done: sock.close() if done.cancelled() else None)
         else:
             dispatch(sock)
 

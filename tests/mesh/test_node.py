@@ -20,7 +20,7 @@ from covey.mesh.zre.messages import WhisperMessage, encode
 from covey.messaging import Dealer, Sub
 from covey.messaging.events import HandshakeFailure
 from covey.security.secret import Secret
-from tests.waiting import event_of
+from tests.waiting import event_of, until
 
 Factory = Callable[..., Any]
 
@@ -287,7 +287,7 @@ async def test_a_plain_sub_is_refused_by_a_secret_mesh(loopback: str) -> None:
         with pytest.raises(TimeoutError):
             await a.wait_subscribed("t", timeout=0.3)
         assert await a.publish("t", b"secret") == 0
-        assert a.statistics().refused > 0
+        await until(lambda: a.statistics().refused)
 
 
 async def test_a_member_cannot_speak_as_another(loopback: str) -> None:
@@ -314,7 +314,7 @@ async def test_a_member_cannot_speak_as_another(loopback: str) -> None:
                 await honest.wait_connected()
                 while not isinstance(await anext(thefts), HandshakeFailure):
                     pass
-            assert a.statistics().refused
+            await until(lambda: a.statistics().refused)
             assert stolen.connected_count() == 0
         await b.whisper(a.uuid, b"b itself")
         assert (await event_of(events, Whisper)).data == b"b itself"

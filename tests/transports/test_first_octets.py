@@ -37,6 +37,12 @@ async def port(monkeypatch):
         sock.close()
 
 
+async def test_a_connection_accepted_just_before_closing_is_closed(port):
+    _, accepted = port.connect()
+    await port.tasks.close()
+    assert accepted.fileno() == -1
+
+
 async def test_first_bytes_that_come_late_and_in_pieces_still_decide(port):
     (late, first), (zmtp, second) = port.connect(), port.connect()
     for piece in (b"CV", b"L\1 and more"):
