@@ -141,11 +141,10 @@ class Ledger:
         """Record a message that its publisher keeps."""
         publisher, key = message.sender.uuid, hash(message.topic)
         state = self._states.get(key)
-        if state is not None and state.publisher is publisher and state.is_kept and not message.kept:
-            state.published, state.sent = message.published, message.sent
-            return
         self._present.add(publisher)
-        if state is not None and self._is_taken_over(state, message) and message.sent < state.sent:
+        if state is not None and state.publisher is publisher and state.is_kept:
+            state.published, state.sent = message.published, message.sent
+        elif state is not None and self._is_taken_over(state, message) and message.sent < state.sent:
             state.predecessors = _with(state.predecessors, publisher)
         else:
             self._states[key] = _replacing(state, message, is_kept=True)

@@ -71,8 +71,7 @@ async def test_nothing_is_sent_to_a_subscription_that_was_closed(
     await meet(reader, publisher)
     async with subscription(reader, "a"):
         await publisher.wait_for_subscribers("a", 1)
-    while publisher.publish("a", b""):  # noqa: ASYNC110
-        await asyncio.sleep(0.01)
+    await until(lambda: not (publisher.publish("a", b"")))
 
 
 @pytest.mark.parametrize("size", [1, 100_000])
@@ -181,8 +180,7 @@ async def test_a_returning_peer_replays_missed_messages(
         publisher.publish("t", b"1")
         assert await take(heard, 2) == [b"kept", b"1"]
         reader.peer_exited(PEER.uuid, at_once=True, has_died=True)
-        while publisher.connected_count():  # noqa: ASYNC110 - there is no event for this
-            await asyncio.sleep(0.01)
+        await until(lambda: not (publisher.connected_count()))
         for _ in range(5):
             publisher.publish("t", b"lost")
         if is_replaced:
@@ -246,8 +244,7 @@ async def test_batched_messages_are_counted_for_absent_subscribers_until_they_sa
             await publisher.wait_for_subscribers("t", 2)
             await other.wait_complete(heard)
             other.peer_exited(PEER.uuid, at_once=True, has_died=True)
-            while publisher.connected_count() > 1:  # noqa: ASYNC110 - there is no event for this
-                await asyncio.sleep(0.01)
+            await until(lambda: publisher.connected_count() <= 1)
             for _ in range(1000):
                 publisher.table.publish("t", b"lost")
             other.peer_entered(PEER, endpoint)
@@ -255,8 +252,7 @@ async def test_batched_messages_are_counted_for_absent_subscribers_until_they_sa
             assert heard.missed == 1000
             publisher.table.forget_sessions(b"x" * 16)
         await other.close()
-        while publisher.connected_count():  # noqa: ASYNC110
-            await asyncio.sleep(0.01)
+        await until(lambda: not (publisher.connected_count()))
         assert [one.node for one in publisher.table.away.values()] == [reader.host.uuid.bytes]
 
 
@@ -321,8 +317,7 @@ async def test_a_peer_with_oversized_last_words_is_refused(
         (subscriber,) = publisher.table.subscribers.values()
         topic = publisher.table.topic("t")
         subscriber.send_control(bytes((Kind.WILL,)) + topic.head + STAMP.pack(0, 0) + bytes(65_537))
-        while publisher.connected_count():  # noqa: ASYNC110 - there is no event for this
-            await asyncio.sleep(0.01)
+        await until(lambda: not (publisher.connected_count()))
 
 
 async def test_a_peer_can_report_no_more_losses_than_it_can_have_published(
@@ -353,8 +348,7 @@ async def test_a_peer_whose_clock_is_impossible_is_refused(
         await reader.wait_complete(heard)
         (subscriber,) = publisher.table.subscribers.values()
         subscriber.send_control(Struct("!BQQ").pack(Kind.CLOCK, time.time_ns(), theirs))
-        while publisher.table.subscribers.get(subscriber.pipe) is subscriber:  # noqa: ASYNC110
-            await asyncio.sleep(0.01)
+        await until(lambda: subscriber.pipe is None)
         async with subscription(reader, "t") as another:
             await reader.wait_complete(another)
 
@@ -415,8 +409,7 @@ async def test_a_subscriber_that_asks_for_too_much_is_refused(
             source._requests.pipe.write(
                 request.pack(Kind.SUBSCRIBE, number + 10_000, flags, 0, 0) + patterns.encode()
             )
-        while publisher.connected_count():  # noqa: ASYNC110 - there is no event for this
-            await asyncio.sleep(0.01)
+        await until(lambda: not (publisher.connected_count()))
 
 
 async def test_subscribers_learn_what_was_forgotten_and_until_when(
