@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from random import Random
 from uuid import UUID
 
 import pytest
@@ -203,6 +204,32 @@ async def test_a_kept_value_that_was_held_back_arrives_after_a_reconnect(subscri
         await publisher.wait_for_subscribers("other", 1)
         await publisher.flush(bool)
         assert numbers(states.take_all()) == expected
+
+
+@pytest.mark.parametrize("seed", range(5))
+async def test_latest_and_full_subscriptions_stay_ordered_across_random_disconnects(
+    subscribe, publisher, seed
+):
+    random, seen, newest = Random(seed), [], {}
+    frames, everything = await subscribe("cam/", LatestSubscription), await subscribe("log")
+    for number in range(600):
+        topic = random.choice(["cam/a", "cam/b", "cam/c", "log"])
+        publisher.table.publish(topic, number.to_bytes(4).ljust(random.choice([4, 40_000])), keep=1)
+        newest[topic] = number
+        if random.random() < 0.1:
+            await asyncio.sleep(0)
+            seen += frames.take_all()
+        if random.random() < 0.005:
+            publisher.refuse_peers(lambda _peer: True, "a test")
+            await publisher.wait_for_subscribers("log", 1)
+    await publisher.flush(bool)
+    seen += frames.take_all() + everything.take_all()
+    for topic, last in newest.items():
+        found = numbers(one for one in seen if one.topic == topic)
+        assert (found, found[-1]) == (sorted(set(found)), last)
+    assert (
+        sum(one.topic == "log" for one in seen) + everything.missed == publisher.table.topic("log").messages
+    )
 
 
 async def test_a_publisher_without_subscribers_flushes_and_closes_at_once():

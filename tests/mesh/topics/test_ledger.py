@@ -157,13 +157,19 @@ async def test_the_death_of_a_third_node_repeats_nothing_but_fetches_its_stored_
         assert values(heard) == [b"well", b"0", b"1", b"2", b"stored"]
 
 
-async def test_last_words_of_a_former_run_do_not_replace_the_restarted_programs_value(reader, publisher):
+@pytest.mark.parametrize("is_live", [False, True], ids=["catch-up", "live"])
+async def test_last_words_of_a_former_run_do_not_replace_the_restarted_programs_value(
+    reader, publisher, is_live
+):
     async with TopicPublisher(linger=0) as restarted, Subscription("", reader.open, reader.remove) as heard:
         for peer, run in ((ROBOT, publisher), (RESTARTED, restarted)):
             run.notices.set_will("state", 0, b"offline")
-            run.publish("state", b"online", keep=1)
             await connect(reader, peer, run)
+            if is_live:
+                await reader.wait_complete(heard)
+            run.publish("state", b"online", keep=1)
             await reader.wait_complete(heard)
+            await run.flush(bool)
         # A busy node reads old datagrams late, so the dead run seems to have been alive until now.
         reader.peer_exited(ROBOT.uuid, has_died=True, last_seen=time.time())
         assert values(heard) == [b"online", b"online"]
