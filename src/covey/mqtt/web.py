@@ -332,7 +332,8 @@ class _Output:
         return kind is not None and issubclass(kind, ConnectionError)
 
     async def add(self, *parts: bytes) -> None:
-        for view in map(memoryview, parts):
+        for part in parts:
+            view = memoryview(part)
             for start in range(0, len(view), _WRITE_SIZE):
                 self._buffer += view[start : start + _WRITE_SIZE]
                 if len(self._buffer) >= _WRITE_SIZE:
