@@ -149,7 +149,7 @@ class LibzmqSocket:
         return [[frame.encode("latin-1") for frame in message] for message in messages]
 
     async def digest(self, count: int = 1, timeout: float = 60.0) -> list[dict[str, Any]]:
-        """Receive messages and return `sizes` and `sha256` of each, as `zmq_peer.digest` computes them."""
+        """Receive messages and return `sizes` and `sha256` of each, as `payloads.digest` computes them."""
         answer: list[dict[str, Any]] = await self._ask("digest", timeout, count=count, timeout=timeout)
         return answer
 

@@ -12,7 +12,7 @@ import covey
 from covey.messaging.socket import Socket
 from covey.security.mechanism import AuthenticationReply, AuthenticationRequest
 from tests.interop.libzmq import Libzmq, LibzmqSocket
-from tests.interop.peers.zmq_peer import digest
+from tests.interop.peers.payloads import digest
 from tests.messaging.helpers import soon
 
 __all__ = ["PAIRS", "SIZES", "Match", "exchange", "match"]

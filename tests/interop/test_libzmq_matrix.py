@@ -9,7 +9,7 @@ import pytest
 
 from tests.interop.conftest import LibzmqFactory
 from tests.interop.matching import PAIRS, SIZES, exchange, match
-from tests.interop.peers.zmq_peer import digest, pattern
+from tests.interop.peers.payloads import digest, pattern
 
 pytestmark = pytest.mark.interop
 

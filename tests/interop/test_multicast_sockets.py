@@ -9,7 +9,7 @@ import pytest
 from covey.messaging import Dgram, Dish, Pub, Radio, Sub
 from tests.conftest import LanFactory
 from tests.interop.conftest import LibzmqFactory
-from tests.interop.peers.zmq_peer import digest, pattern
+from tests.interop.peers.payloads import digest, pattern
 from tests.lan import Host
 
 pytestmark = [pytest.mark.interop, pytest.mark.lan]

@@ -9,7 +9,7 @@ import pytest
 from tests.conftest import LanFactory
 from tests.interop.conftest import LibzmqFactory, PyreFactory
 from tests.interop.driver import PeerError
-from tests.interop.peers.zmq_peer import digest, pattern
+from tests.interop.peers.payloads import digest, pattern
 
 pytestmark = pytest.mark.interop
 

@@ -9,7 +9,7 @@ import pytest
 from tests.conftest import LanFactory
 from tests.interop.conftest import LibzmqFactory
 from tests.interop.libzmq import LibzmqSocket
-from tests.interop.peers.zmq_peer import digest, pattern
+from tests.interop.peers.payloads import digest, pattern
 from tests.interop.pgm import PgmProcess
 from tests.lan import Host
 

@@ -12,7 +12,7 @@ import covey
 from tests.interop.conftest import LibzmqFactory
 from tests.interop.libzmq import Libzmq
 from tests.interop.matching import PAIRS, exchange, match
-from tests.interop.peers.zmq_peer import digest, pattern
+from tests.interop.peers.payloads import digest, pattern
 from tests.messaging.helpers import soon
 
 pytestmark = pytest.mark.interop

@@ -14,7 +14,7 @@ import sys
 from collections import deque
 from typing import Any
 
-from zmq_peer import digest, pattern  # type: ignore[import-not-found]
+from payloads import digest, pattern  # type: ignore[import-not-found]
 
 from covey.transports.link import Link, Message
 from covey.transports.multicast.transport import open_receiver, open_sender

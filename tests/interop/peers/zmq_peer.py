@@ -18,7 +18,6 @@ answers with sizes and SHA-256 of what arrived.
 
 from __future__ import annotations
 
-import hashlib
 import json
 import queue
 import sys
@@ -29,26 +28,11 @@ from typing import Any
 
 import zmq
 import zmq.utils.z85
-
-__all__ = ["digest", "pattern"]
+from payloads import digest, pattern
 
 _CAPABILITIES = ("curve", "draft", "gssapi", "ipc", "norm", "pgm", "tipc")
 
 Request = dict[str, Any]
-
-
-def pattern(size: int, seed: int = 0) -> bytes:
-    """Return `size` bytes that follow from the seed."""
-    block = hashlib.sha256(seed.to_bytes(8, "big")).digest()
-    return (block * (size // len(block) + 1))[:size]
-
-
-def digest(frames: list[bytes]) -> dict[str, Any]:
-    """Return the sizes of a message's frames and the SHA-256 of all of them, one after the other."""
-    total = hashlib.sha256()
-    for frame in frames:
-        total.update(frame)
-    return {"sizes": [len(frame) for frame in frames], "sha256": total.hexdigest()}
 
 
 class Worker:

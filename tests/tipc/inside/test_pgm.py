@@ -11,7 +11,7 @@ import pytest_asyncio
 
 import covey
 from tests.interop.libzmq import Libzmq, LibzmqSocket
-from tests.interop.peers.zmq_peer import digest, pattern
+from tests.interop.peers.payloads import digest, pattern
 from tests.tipc.cluster import Cluster, Node, node_address
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
