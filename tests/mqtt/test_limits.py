@@ -1,4 +1,4 @@
-"""Limits count memory, strangers cost little, and no accepted message is lost without being counted."""
+"""Limits count memory, unauthenticated clients cost little, and no accepted message is lost without being counted."""
 
 from __future__ import annotations
 

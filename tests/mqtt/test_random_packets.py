@@ -7,7 +7,11 @@ import random
 
 import pytest
 
+from covey import unexpected
 from covey.mqtt.packets import encode_properties, field, packet
+from tests.waiting import until
+
+from .helpers import meet
 
 MESSAGES = 1000
 
@@ -79,3 +83,51 @@ async def test_broken_packets_end_only_the_connection_that_sent_them(serve, conn
         client.abort() if rng.random() < 0.5 else await client.close()
     witness.publish("witness", b"well")
     assert await witness.message() == ("witness", b"well", False)
+
+
+@pytest.mark.integration
+async def test_random_clients_at_two_brokers_cause_no_error_and_leave_nothing_behind(serve, connect):
+    (here, one), (there, other) = await serve("one"), await serve("other")
+    await meet(serve, one, other)
+    rng, errors, clients = random.Random(5), unexpected.count(), {}
+
+    def name(*levels):
+        return "/".join(rng.choices(levels, k=rng.randint(1, 3)))
+
+    for _ in range(1500):
+        identifier, action = f"c{rng.randrange(8)}", rng.random()
+        client = clients.get(identifier)
+        if client is None or action < 0.03:
+            will = rng.choice([None, (name("a", "b"), b"lost", rng.randrange(3), rng.random() < 0.5)])
+            lasts = rng.random() < 0.5
+            clients[identifier] = await connect(
+                rng.choice([here, there]),
+                identifier,
+                version=5,
+                clean=not lasts,
+                expiry=100 * lasts,
+                will=will,
+            )
+        elif action < 0.05:
+            clients.pop(identifier).abort()
+        elif action < 0.45:
+            prefix = rng.choice(["", "", "", "$share/g/", "$serve/"])
+            wanted = field(
+                prefix + name("a", "b", "+", str(rng.randrange(50))) + rng.choice(["", "/#", "/+"])
+            )
+            is_subscribe = action < 0.35
+            client.send(packet(0x82 if is_subscribe else 0xA2, b"\0\1\0" + wanted + b"\1" * is_subscribe))
+        else:
+            topic = rng.choice(["", "", "", "$call/"]) + name("a", "b")
+            client.publish(topic, rng.choice([b"", b"x"]), qos=rng.randrange(3), retain=rng.random() < 0.3)
+        await asyncio.sleep(0)
+    for number in range(8):
+        await (await connect(here, f"c{number}")).leave()
+    brokers = [serve.brokers[node] for node in (one, other)]
+
+    def retained(broker):
+        return {one.batch.topic: one.batch.payloads for one in broker.exchange.retained.all()}
+
+    await until(lambda: not any(one.accounts.state_bytes or one.accounts.queue_bytes for one in brokers))
+    await until(lambda: retained(brokers[0]) == retained(brokers[1]))
+    assert unexpected.count() == errors

@@ -98,7 +98,7 @@ def test_what_breaks_the_protocol_is_refused(data):
         list(reader_of(5 if data[:1] == b"\x30" and b"\x23" in data else 4).read(data))
 
 
-def test_too_large_a_packet_is_refused_by_its_first_octets():
+def test_too_large_a_packet_is_refused_by_its_first_bytes():
     with pytest.raises(PacketRefused, match="larger"):
         list(reader_of(4, 1000).read(b"\x30\xe9\x07"))
 

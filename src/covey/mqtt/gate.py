@@ -49,7 +49,10 @@ class Gate:
                 QUOTA, f"the properties of a message must have at most {MAX_PROPERTIES} bytes"
             )
         if not topic.startswith(RESERVED):
-            if not (guest.permissions.publish.allows(topic) and self.own.publish.allows(topic)):
+            is_unrestricted = guest.permissions is self.own is UNRESTRICTED
+            if not is_unrestricted and not (
+                guest.permissions.publish.allows(topic) and self.own.publish.allows(topic)
+            ):
                 self._deny(guest, f"publishing on {topic[:80]!r} is not permitted")
         elif topic.startswith(CALL):
             service = called_service(topic)

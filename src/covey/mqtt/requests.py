@@ -27,6 +27,7 @@ from .packets import (
     PROTOCOL_ERROR,
     QUOTA,
     RECEIVE_MAX,
+    RESPONSE_TOPIC,
     SESSION_EXPIRY,
     SUBSCRIPTION_ID,
     UNSUPPORTED_VERSION,
@@ -164,6 +165,8 @@ def _read_will(content: bytes, at: int, flags: int, version: int) -> tuple[Will,
     payload, at = read_field(content, at)
     topic = read_text(raw)
     check_topic(topic)
+    if RESPONSE_TOPIC in found:
+        check_topic(found[RESPONSE_TOPIC])
     message = Batch(
         topic,
         [payload],

@@ -15,9 +15,9 @@ from .messages import Batch, text_size
 from .packets import QUOTA, PacketRefused
 from .session import ClientSession, Route, Subscription
 
-MAX_SESSION_BYTES = 160 << 20
+MAX_SESSION_BYTES = 192 << 20
 """Memory for the subscriptions of one client: more than 100,000 of the usual kind."""
-_SUBSCRIPTION_OVERHEAD = 550
+_SUBSCRIPTION_OVERHEAD = 700
 _CACHE_BYTES = 32 << 20
 """Memory for the routes of recent topics."""
 _MAX_CACHED_TOPIC = 1024
