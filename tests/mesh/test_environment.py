@@ -117,6 +117,7 @@ DISCOVERY = {
 }
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("read", READERS)
 @pytest.mark.parametrize(
     ("variables", "expected"),
@@ -151,6 +152,7 @@ def test_all_readers_agree(monkeypatch, read, variables, expected):
     assert settings_of(read()) == DEFAULTS | expected
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("read", [*READERS, covey.Node, covey.blocking.Node])
 @pytest.mark.parametrize(
     ("variables", "message"),
@@ -170,12 +172,14 @@ def test_all_readers_refuse_the_same_variables(monkeypatch, read, variables, mes
         read()
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("create", [*READERS, covey.Node, lambda: covey.Node(secret=None, trust=None)])
 def test_a_member_is_never_open_by_omission(create):
     join("covey", FILE)
     assert secret_of(create()) == FILE
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize(
     ("variables", "arguments", "mesh", "trust"),
     [
@@ -266,6 +270,7 @@ def dangle(path):
     os.symlink("missing", path)
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("read", [*READERS, covey.Node])
 @pytest.mark.parametrize(
     ("mesh", "file", "damage"),
@@ -309,6 +314,7 @@ async def test_the_warning_of_an_open_mesh_names_the_memberships(caplog, loopbac
     assert "member of 'farm', 'home', 'lab': select one with --mesh" in caplog.text
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("read", [*READERS, covey.Node])
 @pytest.mark.parametrize("variables", [{}, DISCOVERY])
 def test_a_test_network_ignores_stored_and_configured_discovery(monkeypatch, read, variables):

@@ -45,6 +45,7 @@ def memory_of(fill):
         tracemalloc.stop()
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("name", NAMES.values(), ids=NAMES)
 @pytest.mark.parametrize("table", ["retained", "cleared", "subscriptions", "routes", "queue"])
 def test_a_full_table_takes_no_more_memory_than_its_limit(monkeypatch, table, name):
@@ -126,6 +127,7 @@ def test_every_message_is_sent_or_counted_and_its_memory_is_released(monkeypatch
     assert (accounts.queue_bytes, client.waiting_memory) == (0, 0)
 
 
+@pytest.mark.integration
 async def test_all_memory_is_released_when_clients_have_gone(serve, connect):
     port, node = await serve()
     broker, rng = serve.brokers[node], random.Random(1)
@@ -140,6 +142,7 @@ async def test_all_memory_is_released_when_clients_have_gone(serve, connect):
     assert (broker.accounts.state_bytes, broker.accounts.queue_bytes, len(broker.sessions)) == (0, 0, 0)
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("version", [4, 5])
 async def test_what_is_refused_is_counted_and_mqtt_5_learns_why(serve, connect, monkeypatch, caplog, version):
     monkeypatch.setattr(retained, "MAX_RETAINED_BYTES", 10_000)
@@ -152,6 +155,7 @@ async def test_what_is_refused_is_counted_and_mqtt_5_learns_why(serve, connect, 
     assert "no room for more retained messages" in caplog.text
 
 
+@pytest.mark.integration
 async def test_properties_that_the_mesh_cannot_carry_are_refused(serve, connect):
     port, _ = await serve()
     client = await connect(port, "c", version=5)
@@ -182,6 +186,7 @@ async def test_a_client_that_does_not_read_has_bounded_queues(serve, connect, mo
     assert (got, got[-1]) == (sorted(got), 39)
 
 
+@pytest.mark.integration
 async def test_the_queues_of_all_clients_together_are_bounded(serve, connect, monkeypatch):
     for module in (sessions, broker_module):
         monkeypatch.setattr(module, "MAX_QUEUE_BYTES", 100_000)

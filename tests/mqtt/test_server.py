@@ -53,6 +53,7 @@ async def test_programs_of_the_mesh_and_clients_reach_each_other(serve, connect,
         assert (reading.topic, reading.data) == ("temp/kitchen", b"21.5")
 
 
+@pytest.mark.integration
 async def test_overlapping_filters_bring_each_message_of_the_mesh_once(serve, connect, loopback):
     port, _ = await serve()
     client = await connect(port, "one")
@@ -213,6 +214,7 @@ async def test_too_many_clients_are_refused_and_told_so_once(serve, connect, mon
     assert caplog.text.count("1 clients have a session here") == 1
 
 
+@pytest.mark.integration
 async def test_each_shared_group_has_its_own_turn(serve, connect):
     port, _ = await serve()
     workers = [await connect(port, f"w{number}") for number in range(4)]
@@ -262,6 +264,7 @@ async def test_a_service_can_be_withdrawn_and_offered_again_in_one_step(serve, c
         await until(lambda: "x" not in node.services())
 
 
+@pytest.mark.integration
 async def test_of_three_connections_only_the_last_stays_and_no_will_is_published(serve, connect):
     port, _ = await serve()
     watcher = await connect(port, "watcher")
@@ -276,6 +279,7 @@ async def test_of_three_connections_only_the_last_stays_and_no_will_is_published
     assert (await watcher.message())[1] == b"here"
 
 
+@pytest.mark.integration
 async def test_the_will_does_not_wait_until_a_silent_client_has_read(serve, connect):
     port, node = await serve()
     watcher, silent = (
@@ -291,6 +295,7 @@ async def test_the_will_does_not_wait_until_a_silent_client_has_read(serve, conn
     assert await watcher.message() == ("will", b"x", False)
 
 
+@pytest.mark.integration
 async def test_a_bridge_of_mosquitto_gets_retain_flags_and_not_its_own_messages(serve, connect):
     port, _ = await serve()
     will = ("$SYS/broker/connection/there/state", b"0", 1, True)
@@ -309,6 +314,7 @@ async def test_mqtt_31_may_mark_a_repeated_pubrel(serve):
     writer.close()
 
 
+@pytest.mark.integration
 async def test_mqtt_5_learns_that_nobody_subscribes(serve, connect):
     port, _ = await serve()
     writer, reader = await connect(port, "writer", version=5), await connect(port, "reader")

@@ -201,6 +201,7 @@ async def test_a_body_is_checked(http, headers, body, status):
         assert len(await node.get("t")) == (status == 200)
 
 
+@pytest.mark.integration
 async def test_large_bodies_in_progress_share_a_budget(http, monkeypatch):
     monkeypatch.setattr(api, "MAX_BODY_BYTES", 50_000)
     async with http(limits=ClientLimits(largest=1_000_000)) as (session, node, port):
@@ -221,6 +222,7 @@ async def test_large_bodies_in_progress_share_a_budget(http, monkeypatch):
         await until(lambda: are([200, 200, 200]))
 
 
+@pytest.mark.integration
 async def test_a_stream_that_is_not_read_is_disconnected(http, monkeypatch):
     monkeypatch.setattr(api, "_IO_TIMEOUT", 0.05)
     monkeypatch.setattr(api, "MAX_STREAMS", 1)

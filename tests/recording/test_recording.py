@@ -90,7 +90,7 @@ async def test_a_recording_without_its_end_gives_what_is_there(
         async for one in covey.open_recording(path, other):
             read.append(one.value["x"])  # noqa: PERF401 - those before the error count
 
-    with pytest.raises(InvalidValue, match=r"run\.mcap is damaged \(.+ octet \d+"):
+    with pytest.raises(InvalidValue, match=r"run\.mcap is damaged \(.+ byte \d+"):
         await read_all()
     assert 20 < len(read) < 100
     assert read == [*range(len(read) - 1), 99]

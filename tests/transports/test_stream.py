@@ -36,6 +36,7 @@ def fail_once(monkeypatch: pytest.MonkeyPatch, owner: Any, name: str) -> None:
     monkeypatch.setattr(owner, name, method)
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("is_sealed", [False, True])
 @pytest.mark.parametrize(
     ("owner", "name"),

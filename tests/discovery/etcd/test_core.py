@@ -3,6 +3,7 @@ from __future__ import annotations
 import json
 from uuid import UUID, uuid4
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -104,6 +105,7 @@ def test_a_mesh_with_a_slash_stays_within_its_prefix() -> None:
     assert OpenRecords("a/b").prefix.count(b"/") == OpenRecords("a").prefix.count(b"/")
 
 
+@pytest.mark.integration
 @settings(max_examples=300)
 @given(
     st.binary(max_size=300), st.sampled_from([b"", b'{"uuid": ', b"CVR\x01", b'{"endpoint": 7, "uuid": []}'])

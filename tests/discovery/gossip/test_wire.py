@@ -67,6 +67,7 @@ def test_refuses_what_is_no_gossip(frame: bytes) -> None:
         decode(frame)
 
 
+@pytest.mark.integration
 @given(st.binary(max_size=40), st.booleans())
 @settings(max_examples=300)
 def test_garbage_raises_nothing_but_malformed_gossip(data: bytes, is_signed: bool) -> None:
@@ -157,6 +158,7 @@ def test_a_node_keeps_its_key_and_others_get_their_own() -> None:
     assert codec.encode(Announcement(NODE, 4000, KEY), "h")[0] not in (first[0], other[0])
 
 
+@pytest.mark.integration
 @given(st.text(max_size=60), st.text(max_size=200), st.booleans())
 @settings(max_examples=200)
 def test_garbage_never_raises(key: str, value: str, is_ours: bool) -> None:

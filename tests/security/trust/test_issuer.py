@@ -95,6 +95,7 @@ def test_foreign_lists_and_members_are_reported(tmp_path: Path) -> None:
         issuer.members()
 
 
+@pytest.mark.integration
 def test_remaining_members_get_a_new_secret_with_each_list(tmp_path: Path) -> None:
     issuer = found(tmp_path)
     staying, stolen, expired, guest = (keys_of(number) for number in (1, 2, 3, 4))

@@ -69,6 +69,7 @@ def _fail(*_: object, **__: object) -> None:
     raise KeyFileError("file", "no space left on device")
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("at", range(3))
 def test_the_next_command_completes_a_restriction_that_was_interrupted(
     issuer: Issuer, monkeypatch: pytest.MonkeyPatch, at: int

@@ -473,6 +473,7 @@ def test_several_authorities_are_told_apart(covey: Covey, lab: Path) -> None:
     assert covey("authority", "list", "--authority", "home.authority").output == ""
 
 
+@pytest.mark.integration
 def test_a_program_with_libzmq_is_certified_by_its_public_key_and_revoked_by_name(
     covey: Covey, lab: Path, tmp_path: Path
 ) -> None:

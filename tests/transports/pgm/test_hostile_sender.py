@@ -83,6 +83,7 @@ def test_a_request_flood_repairs_each_packet_only_a_few_times_with_backoff(name:
     assert repairs < 30 * PACKETS
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("name", FLOODS)
 def test_data_continues_under_a_flood_of_requests(name: str) -> None:
     bench = opened(parity=name.startswith("parity"))
@@ -145,6 +146,7 @@ def test_spm_requests_are_answered_at_most_once_per_millisecond() -> None:
     assert spms <= 110
 
 
+@pytest.mark.integration
 def test_forged_receivers_block_the_sender_for_at_most_twice_the_timeout() -> None:
     bench = Bench(SenderSettings(flow=True, flow_timeout=1.0))
     bench.sleep(0.1)

@@ -129,6 +129,7 @@ def test_losing_one_kind_of_packet_only_delays(kind: int) -> None:
     assert all(each.messages() == messages for each in hosts)
 
 
+@pytest.mark.integration
 def test_more_loss_than_a_group_has_parity_packets_is_repaired_too() -> None:
     net = SimNet(3, Impairments(loss=0.6))
     host = net.add_sender("10.0.0.1", SenderSettings(parity=ParitySettings(128)))

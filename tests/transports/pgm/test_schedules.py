@@ -156,6 +156,7 @@ def test_a_late_joiner_may_ask_for_history() -> None:
     assert late.messages() == messages
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("loss", [0.0, 0.2])
 @pytest.mark.parametrize("offers", [True, False])
 def test_history_comes_first_even_if_data_arrives_first(loss: float, offers: bool) -> None:

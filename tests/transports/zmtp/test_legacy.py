@@ -41,6 +41,7 @@ def test_any_chunking_of_1_0_frames_decodes_to_the_same(sent: list[Message], ste
     assert decoder.buffered == 0
 
 
+@pytest.mark.integration
 @settings(max_examples=200, deadline=None)
 @given(st.binary(max_size=100))
 def test_garbage_raises_only_protocol_errors(data: bytes) -> None:

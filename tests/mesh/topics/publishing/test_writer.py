@@ -74,6 +74,7 @@ async def test_all_messages_arrive(
         assert publisher.table.writer.copies == 2 * topic.messages
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("is_cut", [False, True])
 @pytest.mark.parametrize("seed", range(3))
 async def test_what_does_not_arrive_is_counted_in_its_place(seed: int, *, is_cut: bool) -> None:

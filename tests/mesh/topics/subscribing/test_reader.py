@@ -143,6 +143,7 @@ async def test_a_subscription_can_look_back(reader: TopicReader, publisher: Topi
         assert await take(new, 1) == [b"end"]
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("held", [10, 3])
 async def test_a_reconnect_replays_buffered_messages_and_counts_the_rest(
     reader: TopicReader, publisher: TopicPublisher, monkeypatch: pytest.MonkeyPatch, held: int
@@ -392,6 +393,7 @@ async def test_names_of_topics_are_cached_up_to_a_limit(
         assert sum(map(len, source._live._routes)) < 1 << 20
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize(
     ("patterns", "flags", "count"),
     [("a*/" * 1000, 0, 1000), ("x" * 65_000, 0, 1000), ("t", WANTS_COUNTERS, 200)],
