@@ -7,7 +7,9 @@ give up without such a node waits here first: `get`, `call`, `wait_for_listeners
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Iterable
 from contextlib import suppress
+from functools import partial
 from itertools import takewhile
 from uuid import UUID, uuid4
 
@@ -48,10 +50,14 @@ class Arrivals:
             self._known[uuid] = None
             self._expect(uuid)
 
-    def expect_seed(self, answered: asyncio.Future[None]) -> None:
-        """Expect that a seed announces nodes, until a future is done."""
-        self._expect(key := uuid4())
-        answered.add_done_callback(lambda _: self.settle(key))
+    def expect_seeds(self, answers: Iterable[asyncio.Future[None]]) -> None:
+        """Expect that seeds announce nodes, each until its future is done."""
+        for answer in answers:
+            self._expect(key := uuid4())
+            answer.add_done_callback(partial(self._seed_answered, key))
+
+    def _seed_answered(self, key: UUID, _answer: asyncio.Future[None]) -> None:
+        self.settle(key)
 
     def _expect(self, uuid: UUID) -> None:
         self._deadlines[uuid] = self._loop.time() + _TIMEOUT

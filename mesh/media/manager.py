@@ -21,7 +21,6 @@ from ..medium import Medium, Surroundings
 
 if TYPE_CHECKING:
     from ..config import Discover, NodeConfig
-    from ..links.arrivals import Arrivals
     from ..peer import Peer
     from .gossip import PeerExchange
 
@@ -115,11 +114,10 @@ class Sources:
         if self._exchange is not None:
             await self._exchange.close()
 
-    def expect_seeds(self, arrivals: Arrivals) -> None:
-        """Expect the first nodes from each medium that asks seeds or hubs."""
-        for source in self._in_use:
-            if (synced := getattr(source, "synced", None)) is not None and not synced.done():
-                arrivals.expect_seed(synced)
+    def unanswered_seeds(self) -> list[asyncio.Future[None]]:
+        """Return a future for each medium that still waits for the first nodes from its seeds or hubs."""
+        futures = (getattr(source, "synced", None) for source in self._in_use)
+        return [one for one in futures if one is not None and not one.done()]
 
     @property
     def farewell(self) -> float:

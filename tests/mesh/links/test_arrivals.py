@@ -13,7 +13,7 @@ from covey.mesh.links.arrivals import Arrivals
 
 async def test_a_wait_lasts_until_the_seed_has_answered_and_its_nodes_are_settled():
     arrivals, answered, node = Arrivals(), asyncio.get_running_loop().create_future(), new_uuid(os.urandom)
-    arrivals.expect_seed(answered)
+    arrivals.expect_seeds([answered])
     waiting = asyncio.create_task(arrivals.wait())
     arrivals.announced(node)
     answered.set_result(None)
