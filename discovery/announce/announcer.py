@@ -28,14 +28,14 @@ from covey.bounded import BoundedTable
 from covey.errors import ProtocolError
 
 from ..sighting import Place, announces
-from .precautions import Allowance, Asked, Formers, Promptness, ProvenNode, Tokens
+from .precautions import Asked, DepartedNodes, ProvenNode, RttEstimator, TokenBucket, Tokens
 from .wire import (
     ASKS,
     KIND_ADVERTISEMENT,
     KIND_CALL,
     KIND_DOUBT,
     KIND_VOUCH,
-    LONGEST_BODY,
+    MAX_BODY,
     NO_TOKEN,
     PARTIAL,
     QUESTIONS,
@@ -56,7 +56,7 @@ from .wire import (
     repetition,
 )
 
-_LEAST_PAUSE = 0.02
+_MIN_PAUSE = 0.02
 """Seconds between checks which nodes to ask again, however many were asked."""
 _MAX_ASKED = 1024
 _MAX_KNOWN = 20_000
@@ -122,7 +122,7 @@ class Announcer:
         self.is_open = is_open
         self.advertisement: Advertisement | None = None
         self.discarded = 0
-        self.promptness = Promptness()
+        self.promptness = RttEstimator()
         self.replayed: Callable[[Place], None] | None = None
         self._uuid = uuid
         self._raw = uuid.bytes
@@ -130,15 +130,15 @@ class Announcer:
         self._listener = listener
         self._sequence = first_sequence
         self._tokens = Tokens(random)
-        self._allowance, self._answers = Allowance(*QUESTIONS), Allowance(*QUESTIONS)
+        self._allowance, self._answers = TokenBucket(*QUESTIONS), TokenBucket(*QUESTIONS)
         self._known: dict[UUID, ProvenNode] = {}
         self._raw_known: dict[bytes, ProvenNode] = {}
         self._asked: BoundedTable[UUID, Asked] = BoundedTable(_MAX_ASKED)
-        self._formers = Formers(_MAX_KNOWN)
+        self._formers = DepartedNodes(_MAX_KNOWN)
         self._outgoing: list[tuple[Place, bytes]] = []
         self._content = b""
         self._flags = 0
-        self._room = LONGEST_BODY
+        self._room = MAX_BODY
         self._due = inf
         self._transmit: Callable[[], None] | None = None
         self._repeat: Callable[[], None] | None = None
@@ -242,7 +242,7 @@ class Announcer:
         for uuid, asked in list(self._asked.items()):
             if now >= asked.due:
                 self._ask_again(uuid, asked, now)
-        self._due = max(min((asked.due for asked in self._asked.values()), default=inf), now + _LEAST_PAUSE)
+        self._due = max(min((asked.due for asked in self._asked.values()), default=inf), now + _MIN_PAUSE)
 
     def forget(self, uuid: UUID, until: float) -> None:
         """Treat a node as gone, and ignore it until `until` (monotonic seconds); then it must prove itself again."""

@@ -60,7 +60,7 @@ class Tokens:
         return token if token != NO_TOKEN else self._fresh()
 
 
-class Formers:
+class DepartedNodes:
     """Nodes that are gone, each with its last sequence and the time until which it is ignored."""
 
     __slots__ = ("_nodes",)
@@ -81,7 +81,7 @@ class Formers:
         return uuid in self._nodes and now < self._nodes[uuid][1]
 
 
-class Allowance:
+class TokenBucket:
     """A token bucket. Time in monotonic seconds.
 
     Args:
@@ -206,8 +206,8 @@ class RateLimits:
     ) -> None:
         self._rate = rate
         self._most = most
-        self._together = Allowance(*together)
-        self._allowances: BoundedTable[str, Allowance] = BoundedTable(places)
+        self._together = TokenBucket(*together)
+        self._allowances: BoundedTable[str, TokenBucket] = BoundedTable(places)
 
     def __len__(self) -> int:
         """Return the number of stored addresses."""
@@ -217,7 +217,7 @@ class RateLimits:
         """Take one token of this address; return whether there was one."""
         allowance = self._allowances.get(source)
         if allowance is None:
-            allowance = self._allowances[source] = Allowance(self._rate, self._most)
+            allowance = self._allowances[source] = TokenBucket(self._rate, self._most)
         else:
             self._allowances.move_to_end(source)
         return allowance.take(now) and self._together.take(now)
@@ -237,7 +237,7 @@ _LONGEST = 5.0
 """Longest pause. Seconds."""
 
 
-class Promptness:
+class RttEstimator:
     """Measures how long answers take at present. Time in monotonic seconds.
 
     On an overloaded machine or link, an answer takes seconds. Asking again meanwhile adds load, until no answer comes

@@ -17,7 +17,7 @@ from covey.errors import EndpointError
 
 from ..sighting import Place, Sighting, announces
 from .announcer import Announcer
-from .precautions import Allowance
+from .precautions import TokenBucket
 
 _QUESTIONS = (200.0, 100.0)
 """Questions a second, and at once: thousands of nodes may be reported together, and the announcer has other work."""
@@ -57,7 +57,7 @@ class Referrals:
     def __init__(self, announcer: Announcer, phase: float) -> None:
         self._announcer = announcer
         self._phase = phase
-        self._allowance = Allowance(*_QUESTIONS)
+        self._allowance = TokenBucket(*_QUESTIONS)
         self._waiting: OrderedDict[UUID, _Referral] = OrderedDict()
         self._asked: OrderedDict[UUID, _Referral] = OrderedDict()
         self._unchecked: OrderedDict[UUID, _Referral] = OrderedDict()

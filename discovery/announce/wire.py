@@ -9,7 +9,7 @@
     0      2        4          8        12              44
     | port | topics | interval | status | public key    | name | mesh | headers | groups | services
 
-Texts are UTF-8 after their length: one octet for names and groups, two for the values of headers.
+Texts are UTF-8 after their length: one byte for names and groups, two for the values of headers.
 """
 
 from __future__ import annotations
@@ -30,11 +30,11 @@ if TYPE_CHECKING:
     from covey.security.trust.signed_seal import MemberAnnouncements
 
 PREFIX = b"CVA"
-"""First octets of every announcement, open or sealed."""
+"""First bytes of every announcement, open or sealed."""
 MAGIC = PREFIX + b"\x01"
-"""First octets of an open announcement. Zyre, czmq and pyre read only datagrams that begin with `ZRE`."""
-LONGEST_BODY = 1278
-"""Octets before sealing: the whole datagram fits into one Ethernet frame, also in a tunnel."""
+"""First bytes of an open announcement. Zyre, czmq and pyre read only datagrams that begin with `ZRE`."""
+MAX_BODY = 1278
+"""Bytes before sealing: the whole datagram fits into one Ethernet frame, also in a tunnel."""
 TOKEN_SIZE = 8
 NO_TOKEN = bytes(TOKEN_SIZE)
 
@@ -55,7 +55,7 @@ BEHIND = 1 << 8
 """Not on the wire: the sender is a member without the newest revocation list, so it cannot read our datagrams."""
 
 PLAIN_ADVERTISEMENT = bytes((KIND_ADVERTISEMENT, 0))
-"""First octets of an advertisement that is complete and asks for nothing."""
+"""First bytes of an advertisement that is complete and asks for nothing."""
 UUID_AT, SEQUENCE_AT, ECHO_AT, CONTENT_AT = slice(2, 18), slice(18, 26), slice(34, 42), 42
 """Offsets in the body (see the top of this file)."""
 
@@ -73,12 +73,12 @@ _SHORT = Struct("!H")
 _NO_KEY = bytes(32)
 _NO_HEADERS: Mapping[str, str] = MappingProxyType({})
 _BEACON, _GOODBYE = 22, bytes(2)
-"""Octets of a plain ZRE beacon, and the port that means goodbye."""
-_LONGEST_INTERVAL = 3600.0
+"""Bytes of a plain ZRE beacon, and the port that means goodbye."""
+_MAX_INTERVAL = 3600.0
 _SILENT, _DEAF = 1, 2
-"""Bits of the last octet of an advertisement."""
+"""Bits of the last byte of an advertisement."""
 _CHECKSUM = 4
-_LONGEST = len(MAGIC) + LONGEST_BODY + _CHECKSUM
+_LONGEST = len(MAGIC) + MAX_BODY + _CHECKSUM
 
 
 class Advertisement(Value):
@@ -98,7 +98,7 @@ class Advertisement(Value):
     interval: float = 1.0
     """Seconds between its announcements."""
     public_key: bytes | None = None
-    """32 octets."""
+    """32 bytes."""
     services: tuple[str, ...] = ()
     """Services that it offers."""
     is_silent: bool = False
@@ -153,17 +153,17 @@ def encode_notice(
 def decode_notice(body: bytes) -> Notice:
     """Return the head of a body, with the content still encoded. Raises ProtocolError: the body is too short."""
     if len(body) < _HEAD.size:
-        raise ProtocolError(f"an announcement has at least {_HEAD.size} octets, got {len(body)}")
+        raise ProtocolError(f"an announcement has at least {_HEAD.size} bytes, got {len(body)}")
     return Notice(_HEAD.unpack_from(body), body[_HEAD.size :])
 
 
-def encode_advertisement(advertisement: Advertisement, room: int = LONGEST_BODY) -> bytes | None:
-    """Return the encoded advertisement, or None if it does not fit into a body of `room` octets."""
+def encode_advertisement(advertisement: Advertisement, room: int = MAX_BODY) -> bytes | None:
+    """Return the encoded advertisement, or None if it does not fit into a body of `room` bytes."""
     parts = [
         _ADVERTISEMENT.pack(
             advertisement.port,
             advertisement.topics_port,
-            round(1000 * min(advertisement.interval, _LONGEST_INTERVAL)),
+            round(1000 * min(advertisement.interval, _MAX_INTERVAL)),
             advertisement.status & 0xFFFFFFFF,
             advertisement.public_key or _NO_KEY,
         ),
@@ -173,7 +173,7 @@ def encode_advertisement(advertisement: Advertisement, room: int = LONGEST_BODY)
     ]
     for key, value in advertisement.headers.items():
         encoded = value.encode()
-        if len(encoded) > LONGEST_BODY:
+        if len(encoded) > MAX_BODY:
             return None
         parts += (_text(key), _SHORT.pack(len(encoded)), encoded)
     parts.append(_SHORT.pack(min(len(advertisement.groups), 0xFFFF)))
@@ -194,18 +194,18 @@ def repetition(body: bytes, content: bytes) -> int:
 
 
 def present_in(beacon: bytes) -> bytes:
-    """Return the uuid (16 octets) in a plain ZRE beacon; empty for a goodbye and for other datagrams."""
+    """Return the uuid (16 bytes) in a plain ZRE beacon; empty for a goodbye and for other datagrams."""
     return beacon[4:20] if len(beacon) == _BEACON and beacon[20:] != _GOODBYE else b""
 
 
 def decode_advertisement(content: bytes) -> Advertisement:
-    """Return the advertisement in the content of a notice. Octets after it are ignored.
+    """Return the advertisement in the content of a notice. Bytes after it are ignored.
 
     Raises:
         ProtocolError: it is too short, too long, or has an invalid value.
     """
     if len(content) < _ADVERTISEMENT.size:
-        raise ProtocolError(f"an advertisement has at least {_ADVERTISEMENT.size} octets, got {len(content)}")
+        raise ProtocolError(f"an advertisement has at least {_ADVERTISEMENT.size} bytes, got {len(content)}")
     port, topics_port, interval, status, key = _ADVERTISEMENT.unpack_from(content)
     fields = Fields(content, "an advertisement", _ADVERTISEMENT.size)
     name, mesh = fields.text(), fields.text()
@@ -224,7 +224,7 @@ def decode_advertisement(content: bytes) -> Advertisement:
         MappingProxyType(headers) if headers else _NO_HEADERS,
         groups,
         status,
-        min(interval / 1000, _LONGEST_INTERVAL),
+        min(interval / 1000, _MAX_INTERVAL),
         None if key == _NO_KEY else _checked_key(key),
         services,
         bool(flags & _SILENT),
@@ -248,13 +248,13 @@ def encode_word(word: Word) -> bytes:
 def decode_word(content: bytes) -> Word:
     """Return the question or answer in the content of a notice. Raises ProtocolError: it is too short."""
     if len(content) < _WORD.size:
-        raise ProtocolError(f"a question about a member has {_WORD.size} octets, got {len(content)}")
+        raise ProtocolError(f"a question about a member has {_WORD.size} bytes, got {len(content)}")
     uuid, age = _WORD.unpack_from(content)
     return Word(UUID(bytes=uuid), age / 1000)
 
 
 def encode_call(ticket: bytes, target: int) -> bytes:
-    """Return the content of a call: a ticket of 16 octets, and what the receiver shall connect to this node."""
+    """Return the content of a call: a ticket of 16 bytes, and what the receiver shall connect to this node."""
     return _WORD.pack(ticket, target)
 
 
@@ -294,4 +294,4 @@ class OpenSealing:
 
 
 AnnouncementSealing: TypeAlias = "OpenSealing | AnnouncementSealer | MemberAnnouncements"
-"""Turns bodies of at most `LONGEST_BODY` octets into datagrams and back. `open` never raises."""
+"""Turns bodies of at most `MAX_BODY` bytes into datagrams and back. `open` never raises."""

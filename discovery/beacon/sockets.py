@@ -12,7 +12,7 @@ from covey.system.interface import Interface
 from covey.system.readers import socket_watcher
 from covey.unexpected import note
 
-from ..announce.precautions import Allowance
+from ..announce.precautions import TokenBucket
 from ..sighting import Place
 from .routes import Mode, Route
 from .udp import Datagram, UdpSocket
@@ -72,7 +72,7 @@ class BeaconSockets:
         """Timers of the sockets that the event loop is currently not watching."""
         self._gates: dict[UdpSocket, FloodFilter] = {}
         self._lifts: dict[UdpSocket, asyncio.TimerHandle] = {}
-        self._full_wakeups = Allowance(*full_wakeups)
+        self._full_wakeups = TokenBucket(*full_wakeups)
         self._flood_pause = flood_pause
         self._names: dict[int, str] = {}
         self._addresses: dict[str, tuple[str, int]] = {}

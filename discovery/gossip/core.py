@@ -22,12 +22,12 @@ from covey.values import Value
 
 from .wire import ControlMessage, Message, Publish, decode, encode
 
-MOST_OCTETS = 8 << 20
+MAX_BYTES = 8 << 20
 """Maximum bytes of all keys and values together: any program can publish, and all clients get everything."""
 
 _SAME = 2.5
 """Seconds for which the encoded frame of an expiring tuple is reused."""
-_LEAST_GAIN = 1 / 6
+_MIN_GAIN = 1 / 6
 """A repeated tuple must extend the time to live by at least this share to be forwarded."""
 
 
@@ -55,12 +55,12 @@ class _Tuple:
 class TupleStore:
     """Stores at most `limit` tuples and 8 MiB; the ones that were accepted longest ago are dropped first."""
 
-    __slots__ = ("_entries", "_limit", "_octets", "displaced")
+    __slots__ = ("_bytes", "_entries", "_limit", "displaced")
 
     def __init__(self, limit: int) -> None:
         self._limit = limit
         self._entries: OrderedDict[str, _Tuple] = OrderedDict()
-        self._octets = 0
+        self._bytes = 0
         self.displaced = 0
         """The number of tuples that were dropped because the store was full."""
 
@@ -76,7 +76,7 @@ class TupleStore:
         expires = now + ttl if ttl else inf
         entry = self._entries.get(heard.key)
         if entry is not None and entry.value == heard.value:
-            if expires - entry.expires <= ttl * _LEAST_GAIN or entry.expires == inf:
+            if expires - entry.expires <= ttl * _MIN_GAIN or entry.expires == inf:
                 return TupleChange.KNOWN
             entry.expires, entry.framed_for = expires, -1.0
             self._entries.move_to_end(heard.key)
@@ -87,14 +87,14 @@ class TupleStore:
         if entry is not None:
             self._forget(heard.key)
         self._entries[heard.key] = _Tuple(heard.value, expires)
-        self._octets += len(heard.key) + len(heard.value)
-        while len(self._entries) > self._limit or self._octets > MOST_OCTETS:
+        self._bytes += len(heard.key) + len(heard.value)
+        while len(self._entries) > self._limit or self._bytes > MAX_BYTES:
             self._forget(next(iter(self._entries)))
             self.displaced += 1
         return TupleChange.NEW
 
     def _forget(self, key: str) -> None:
-        self._octets -= len(key) + len(self._entries.pop(key).value)
+        self._bytes -= len(key) + len(self._entries.pop(key).value)
 
     def forget_expired(self, now: float) -> None:
         """Drop expired tuples."""
@@ -123,7 +123,7 @@ _REFRESH = 1 / 3
 """Share of the time to live after which our own tuples are published again."""
 _FIRST_PING = 1.0
 _SHORTEST_PING = 0.4
-_LONGEST_PING = 10.0
+_MAX_PING = 10.0
 _SLOWER = 1.5
 _SAFE = 0.6
 _HELLO_PAUSE = 0.3
@@ -140,7 +140,7 @@ class Remote:
     def __init__(self) -> None:
         self.is_connected = False
         self.interval = _FIRST_PING
-        self._ceiling = _LONGEST_PING
+        self._ceiling = _MAX_PING
         self.ping_at = inf
         self._said_hello = -inf
 
@@ -213,8 +213,8 @@ class GossipCore:
         """Publish a tuple of our own, and repeat it before it expires.
 
         Args:
-            key: at most 255 octets.
-            value: at most 4096 octets.
+            key: at most 255 bytes.
+            value: at most 4096 bytes.
             ttl: seconds; 0 for ever, as in zgossip.
 
         Raises:

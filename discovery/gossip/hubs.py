@@ -63,9 +63,9 @@ _REMEMBERED = 300.0
 """Seconds for which an address stays valid after name servers omit it: some return a part of the list each time."""
 _ENOUGH = 2
 """Hubs to stay connected to, as one may fail."""
-_FIRST_TRIES, _MOST_TRIES = 2, 1024
+_FIRST_TRIES, _MAX_TRIES = 2, 1024
 """Addresses tried at the same time, doubled each time up to a maximum, until enough hubs answer."""
-_FIRST_PAUSE, _LONGEST_PAUSE = 1.0, 60.0
+_FIRST_PAUSE, _MAX_PAUSE = 1.0, 60.0
 """Seconds for which an address is skipped, doubled each time up to a maximum. Later, a load balancer may route it to
 another machine."""
 
@@ -100,7 +100,7 @@ class HubChoice:
     def pass_over(self, address: SocketAddress, now: float) -> None:
         """Skip an address for a while, as it leads to this node itself, or to a hub that is connected already."""
         _, pause = self._passed_over.get(address, (now, _FIRST_PAUSE / 2))
-        pause = min(2 * pause, _LONGEST_PAUSE)
+        pause = min(2 * pause, _MAX_PAUSE)
         self._passed_over[address] = (now + pause, pause)
         self.connected.discard(address)
 
@@ -112,7 +112,7 @@ class HubChoice:
         if len(kept) == _ENOUGH:
             last = self._rank(kept[-1])
             return kept + [address for address in others if self._rank(address) < last][:_FIRST_TRIES]
-        tries, self._tries = self._tries, min(2 * self._tries, _MOST_TRIES)
+        tries, self._tries = self._tries, min(2 * self._tries, _MAX_TRIES)
         return kept + others[:tries]
 
     def next_timeout(self, now: float) -> float:
@@ -358,7 +358,7 @@ class HubConnections:
                 if hub.sees:
                     return
                 self._send_quietly(link, relays.registration(hub))
-                pause = min(2 * pause, _LONGEST_PAUSE)
+                pause = min(2 * pause, _MAX_PAUSE)
 
         self._forget_relay(link)
         hub = relays.add_hub(link.address, nonce if len(nonce) == NONCE_SIZE else UNKNOWN_NONCE)

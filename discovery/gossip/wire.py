@@ -31,11 +31,11 @@ from ..record import Discard, Record
 SIGNATURE = 0xAAA0
 VERSION = 1
 PUBLISH = 2
-LONGEST_KEY = 255
-"""Octets, as the length field has one."""
-LONGEST_VALUE = 4096
-"""Octets that a hub accepts; the length field permits more, but the tuple of a node is much shorter."""
-LONGEST_TTL = 0xFFFFFFFF
+MAX_KEY = 255
+"""Bytes, as the length field has one."""
+MAX_VALUE = 4096
+"""Bytes that a hub accepts; the length field permits more, but the tuple of a node is much shorter."""
+MAX_TTL = 0xFFFFFFFF
 """Milliseconds; czmq sends zero, which means for ever."""
 
 _HEADER = struct.Struct("!HBB")
@@ -60,9 +60,9 @@ class Publish(Value):
     """A tuple."""
 
     key: str
-    """At most 255 octets."""
+    """At most 255 bytes."""
     value: str
-    """At most `LONGEST_VALUE` octets."""
+    """At most `MAX_VALUE` bytes."""
     ttl: int = 0
     """Remaining time to live in milliseconds; 0 for ever."""
 
@@ -76,9 +76,9 @@ def encode(message: Message) -> bytes:
     if isinstance(message, ControlMessage):
         return _HEADER.pack(SIGNATURE, message, VERSION)
     key, value = message.key.encode(), message.value.encode()
-    if len(key) > LONGEST_KEY or len(value) > LONGEST_VALUE:
-        raise ValueError(f"a tuple of {len(key)} and {len(value)} octets is too long")
-    ttl = _TTL.pack(min(max(message.ttl, 0), LONGEST_TTL))
+    if len(key) > MAX_KEY or len(value) > MAX_VALUE:
+        raise ValueError(f"a tuple of {len(key)} and {len(value)} bytes is too long")
+    ttl = _TTL.pack(min(max(message.ttl, 0), MAX_TTL))
     header = _HEADER.pack(SIGNATURE, PUBLISH, VERSION)
     return b"".join((header, bytes((len(key),)), key, _LENGTH.pack(len(value)), value, ttl))
 
@@ -86,18 +86,18 @@ def encode(message: Message) -> bytes:
 def decode(frame: bytes) -> Message:
     """Return the message. Raises ProtocolError: wrong signature, version, id, length or text."""
     if len(frame) < _HEADER.size:
-        raise ProtocolError(f"gossip: a message of only {len(frame)} octets")
+        raise ProtocolError(f"gossip: a message of only {len(frame)} bytes")
     signature, kind, version = _HEADER.unpack_from(frame)
     if signature != SIGNATURE or version != VERSION:
         raise ProtocolError(f"gossip: signature {signature:04x}, version {version}")
     if kind == PUBLISH:
         fields = Fields(frame, "a tuple", _HEADER.size)
-        message = Publish(fields.text(), fields.text(4, LONGEST_VALUE), fields.number(4))
+        message = Publish(fields.text(), fields.text(4, MAX_VALUE), fields.number(4))
         if fields.left:
-            raise ProtocolError(f"gossip: {fields.left} octets after the tuple")
+            raise ProtocolError(f"gossip: {fields.left} bytes after the tuple")
         return message
     if kind not in _SIGNALS or len(frame) != _HEADER.size:
-        raise ProtocolError(f"gossip: message {kind} of {len(frame)} octets")
+        raise ProtocolError(f"gossip: message {kind} of {len(frame)} bytes")
     return _SIGNALS[kind]
 
 

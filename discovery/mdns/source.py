@@ -17,7 +17,7 @@ from covey.errors import CoveyError
 from covey.system.interface import Interface
 from covey.unexpected import contained, keep_running, stop_task
 
-from ..announce.precautions import Allowance
+from ..announce.precautions import TokenBucket
 from ..beacon.codec import Beacon, BeaconCodec
 from ..beacon.replay import ReplayGuard
 from ..interfaces import InterfaceAway
@@ -150,7 +150,7 @@ class MdnsSource:
         self._replay = ReplayGuard(_MAX_SENDERS)
         self._zone: Zone
         self._flooded = asyncio.Event()
-        self._token_bucket = Allowance(*self._flood)
+        self._token_bucket = TokenBucket(*self._flood)
         self._task: asyncio.Task[None] | None = None
         self._started = asyncio.Event()
         self.is_running = False
@@ -184,7 +184,7 @@ class MdnsSource:
                     continue
                 _logger.warning("mDNS is flooded; covey ignores it for %.0f s", self._flood_pause)
                 await asyncio.sleep(self._flood_pause)
-                self._token_bucket = Allowance(*self._flood)
+                self._token_bucket = TokenBucket(*self._flood)
                 self._flooded.clear()
         except CoveyError as error:
             _logger.warning("mDNS does not work here: %s", error)

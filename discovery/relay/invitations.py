@@ -14,7 +14,7 @@ C = TypeVar("C")
 class Invitations(Generic[C]):
     """Members that wait for a new machine, by the number of their code.
 
-    This is all that a hub does for strangers. `C` is what the hub keeps for a waiting member.
+    This is all that a hub does for non-members. `C` is what the hub keeps for a waiting member.
     """
 
     def __init__(self) -> None:

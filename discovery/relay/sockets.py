@@ -24,7 +24,7 @@ T = TypeVar("T")
 class Reception:
     """Reads the first message of accepted connections, which anybody may open.
 
-    If too many are silent, the oldest is closed, so that strangers cannot keep members out.
+    If too many are silent, the oldest is closed, so that non-members cannot keep members out.
 
     Args:
         handle: gets a connection and its first message. It owns the connection, unless it raises.

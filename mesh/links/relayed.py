@@ -53,7 +53,7 @@ _Connection: TypeAlias = tuple[socket.socket, Hub | None]
 """A socket, and the hub that it leads to, if any."""
 
 
-class RelayedWays:
+class RelayRoutes:
     """The paths of a node's connections.
 
     Args:
@@ -314,7 +314,7 @@ class RelayedWays:
 class _PeerTransport:
     """Dials one connection to a peer, and again after each loss. Implements `StreamTransport`."""
 
-    def __init__(self, ways: RelayedWays, uuid: UUID, target: Target, direct: StreamTransport) -> None:
+    def __init__(self, ways: RelayRoutes, uuid: UUID, target: Target, direct: StreamTransport) -> None:
         self._ways = ways
         self._uuid = uuid
         self._target = target

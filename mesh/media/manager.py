@@ -30,7 +30,7 @@ _MDNS_AFTER = 5.0
 """Seconds from the start until mDNS is imported and started; other media come first."""
 _MDNS_FAREWELL = 0.3
 """Seconds that mDNS takes for its goodbye."""
-_SPREAD, _LONGEST_SPREAD = 0.05, 1800.0
+_SPREAD, _MAX_SPREAD = 0.05, 1800.0
 """Nodes start mDNS at random times within this many seconds times the square of the number of peers, as every node
 answers every other one; and the upper limit of that time."""
 
@@ -228,7 +228,7 @@ class DelayedMdns:
             await asyncio.sleep(left)
 
     def _spread(self) -> float:
-        return min(_SPREAD * self._around.crowd() ** 2, _LONGEST_SPREAD)
+        return min(_SPREAD * self._around.crowd() ** 2, _MAX_SPREAD)
 
 
 def knows_tipc() -> bool:

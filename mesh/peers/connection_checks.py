@@ -30,7 +30,7 @@ _ANSWER = 2.0
 _SLOW_ANSWER = 5.0
 """Seconds for the answer without such an event, as TCP may be slow on a bad link."""
 _NOT_BACK = 10.0
-"""Seconds after which a connection that is not established, though its peer is there, is begun anew."""
+"""Seconds after which a connection that is not established, though its peer is there, is begun again."""
 _QUIET, _UNCONFIRMED = 15.0, 0.1
 """Seconds without a message after which a connection is tested, as it may be dead although its peer is alive. The
 second value applies while messages of the application are unconfirmed; if the peer is lost, these are undelivered."""

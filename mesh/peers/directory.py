@@ -33,13 +33,13 @@ _FOR_GOOD = frozenset(
 """Reasons of an exit after which covey does not try to reach a peer again."""
 _CHANGES = 10_000
 """Changes that are queued for one reader; beyond that, the oldest are dropped."""
-_LONGEST_RETRY = 60.0
+_MAX_RETRY = 60.0
 """Most seconds between two attempts to reach a lost node."""
 _BACKOFF = 1.25
 """Factor between pauses, so that a peer that returns is found after at most a fifth of its absence."""
 _RETRIES = 1024
 """Number of lost nodes that are tried again."""
-_LEAST_SWEEP = 1.0
+_MIN_SWEEP = 1.0
 """Least seconds between searches for nodes that have been silent for long."""
 
 
@@ -169,7 +169,7 @@ class PeerDirectory:
         if record is None or record.is_connected:
             return
         _log.debug("trying %s again", uuid)
-        self._plan_retry(uuid, min(_BACKOFF * pause, _LONGEST_RETRY))
+        self._plan_retry(uuid, min(_BACKOFF * pause, _MAX_RETRY))
         for sighting in _sightings(record):
             self._meet(sighting)
 
@@ -191,7 +191,7 @@ class PeerDirectory:
     def _plan_sweep(self, now: float) -> None:
         due = self.directory.next_timeout()
         self._sweep = (
-            None if due is None else self._loop.call_at(max(due, now + _LEAST_SWEEP), self._sweep_silent)
+            None if due is None else self._loop.call_at(max(due, now + _MIN_SWEEP), self._sweep_silent)
         )
 
     def _sweep_silent(self) -> None:

@@ -32,7 +32,7 @@ from math import inf
 from typing import Protocol
 from uuid import UUID
 
-from covey.discovery.announce.precautions import Promptness
+from covey.discovery.announce.precautions import RttEstimator
 from covey.discovery.beacon.pace import phase_of
 from covey.unexpected import note
 
@@ -47,7 +47,7 @@ _ASK_FROM = 1.15         # intervals    of silence until a peer is asked, as its
 _ASK_BEYOND_FROM = 0.7   # intervals    the same on another link, where only answers are signs of life. Each pair of
 #                                       nodes has its own time between the two, so that one node of it asks for both
 _ASK_EVERY = 0.05        # intervals    between questions, as datagrams get lost
-_MOST_QUESTIONS = 100    # questions    after which a peer is asked only once per interval, to save work
+_MAX_QUESTIONS = 100    # questions    after which a peer is asked only once per interval, to save work
 # Silent though asked: the peer is EVASIVE.
 _SILENT = 1.75           # intervals    of silence until a peer is evasive
 _QUESTIONS = 10          # questions    without an answer before that, so that a pause of this process does no harm
@@ -69,7 +69,7 @@ _NO_FAREWELL = 1.0       # intervals    after which the goodbye is ignored if th
 _CLOSING = 0.1           # intervals    until a port that greeted all the same is probed again, as it may be closing
 _EARLY_GOODBYES = 64     # nodes        whose goodbye came before they entered
 # Peers that do not announce themselves: their pauses are learned.
-_LEAST_PAUSE = 0.2       # evasive      is the shortest learned pause: one second by default
+_MIN_PAUSE = 0.2       # evasive      is the shortest learned pause: one second by default
 _LEARNED = 0.1           # share        of the newest pause in the average
 _OUTLIER = 1.6           # averages     that a pause counts at most, so that one outage does not delay for minutes
 # Others.
@@ -107,14 +107,14 @@ class FailureDetector:
     """
 
     def __init__(
-        self, peers: Peers, timings: Timings, interval: Callable[[], float], promptness: Promptness | None
+        self, peers: Peers, timings: Timings, interval: Callable[[], float], promptness: RttEstimator | None
     ) -> None:
         self.wake_at = inf
         self.has_calls: Callable[[UUID], bool] = lambda _uuid: False
         self._peers = peers
         self._timings = timings
         self._own_interval = interval
-        self._promptness = promptness or Promptness()
+        self._promptness = promptness or RttEstimator()
         self._delay = 0.0
         self._turn = 0
         self._early_goodbyes: deque[UUID] = deque(maxlen=_EARLY_GOODBYES)
@@ -168,7 +168,7 @@ class FailureDetector:
         pause, record.beat_at = now - record.beat_at, now
         if pause >= _LEARNED * record.pause:
             record.pause += _LEARNED * (min(pause, _OUTLIER * record.pause) - record.pause)
-            record.pause = max(record.pause, _LEAST_PAUSE * self._timings.evasive)
+            record.pause = max(record.pause, _MIN_PAUSE * self._timings.evasive)
 
     def inform(self, now: float) -> None:
         """Inform peers on other links of a change of this node, by questions that are repeated until an answer."""
@@ -370,7 +370,7 @@ class FailureDetector:
             record.counted_from = max(record.counted_from, now - _ASK_FROM * unit)
         record.asked += 1
         record.asked_at = now
-        pause = max(_ASK_EVERY * unit, self._delay) if record.asked < _MOST_QUESTIONS else unit
+        pause = max(_ASK_EVERY * unit, self._delay) if record.asked < _MAX_QUESTIONS else unit
         record.due = min(now + pause, record.deadline)
         record.has_news = False
         self._peers.actions.append(Ask(record.uuid))

@@ -74,7 +74,7 @@ class PeerRecord:
         """Bytes of its HELLO; 0 before it."""
         self.early: list[Event] = []
         """Messages from it since HELLO, while this node does not reach it yet."""
-        self.early_octets = 0
+        self.early_bytes = 0
         self.state = PeerState.SIGHTED
         self.met_at = self.heard_at = now
 

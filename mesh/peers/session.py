@@ -22,7 +22,7 @@ LAST_SEQUENCE = 65535
 _MODULUS = LAST_SEQUENCE + 1
 _MODULUS_OF_PYRE = _MODULUS - 1
 """pyre counts modulo 65535: after 65534 it sends and expects 0."""
-_MOST_DOUBTFUL = 64 << 20
+_MAX_DOUBTFUL = 64 << 20
 """Bytes of messages that are kept until it is known whether a peer counts like pyre."""
 _NUMBER = struct.Struct("!I")
 _SAID_AGAIN = 1 << 14
@@ -45,7 +45,7 @@ class PeerSession:
         self._former = b""
         self._modulus = _MODULUS
         self.doubtful: list[Any] | None = None
-        self._doubtful_octets = self.doubtful_until = 0
+        self._doubtful_bytes = self.doubtful_until = 0
         self._received = FIRST_SEQUENCE - 1
         self.begin(0)
 
@@ -120,12 +120,12 @@ class PeerSession:
 
     def doubt(self) -> None:
         """Keep the messages sent from now on until PING number `doubtful_until` is answered."""
-        self.doubtful, self._doubtful_octets = [], 0
+        self.doubtful, self._doubtful_bytes = [], 0
 
-    def keep(self, message: object, octets: int) -> None:
+    def keep(self, message: object, size: int) -> None:
         """Keep a message, if there is room."""
-        self._doubtful_octets += octets
-        if self.doubtful is not None and self._doubtful_octets <= _MOST_DOUBTFUL:
+        self._doubtful_bytes += size
+        if self.doubtful is not None and self._doubtful_bytes <= _MAX_DOUBTFUL:
             self.doubtful.append(message)
 
     def count_as_pyre(self) -> None:

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 from uuid import UUID
 
 from covey.bounded import BoundedTable
-from covey.discovery.announce.precautions import Promptness
+from covey.discovery.announce.precautions import RttEstimator
 from covey.discovery.announce.wire import Advertisement
 from covey.discovery.sighting import Place
 
@@ -58,7 +58,7 @@ class PeerTable:
         timings: Timings,
         interval: Callable[[], float] = lambda: 1.0,
         wall_offset: float = 0.0,
-        promptness: Promptness | None = None,
+        promptness: RttEstimator | None = None,
     ) -> None:
         self.records: dict[UUID, PeerRecord] = {}
         self.events: deque[Event] = deque()

@@ -11,7 +11,7 @@ from collections import Counter
 from collections.abc import Callable, Mapping
 
 from covey.bounded import BoundedTable
-from covey.discovery.announce.precautions import Allowance, RateLimits
+from covey.discovery.announce.precautions import RateLimits, TokenBucket
 
 from ..events import Offence, Refused
 
@@ -39,7 +39,7 @@ class Audit:
         self._refusals: Counter[tuple[str, str, str]] = Counter()
         self._reasons: Counter[str] = Counter()
         self._told: BoundedTable[tuple[Offence, str, str, str], tuple[float, int]] = BoundedTable(_REMEMBERED)
-        self._allowance = Allowance(*_REPORTS)
+        self._allowance = TokenBucket(*_REPORTS)
         self._rations = RateLimits(*_REPORTS_OF_ONE, _REMEMBERED)
 
     def counts(self) -> Mapping[str, int]:

@@ -2,7 +2,7 @@
 
 How two nodes become peers over connections::
 
-    report ──► Connect, Send HELLO ────────────────► peer: HELLO from a stranger
+    report ──► Connect, Send HELLO ────────────────► peer: HELLO from an unknown node
     HELLO from the peer ◄────────────────────────── peer: Connect, Send HELLO
     Entered                                          Entered, as its connection is established
 
@@ -71,11 +71,11 @@ from .messages import (
 )
 from .outbound import Outbound
 
-_STRANGERS = (25.0, 150.0, 256, (25.0, 300.0))
+_UNKNOWN_NODES = (25.0, 150.0, 256, (25.0, 300.0))
 """Limits of connections because of forgeable beacons: per second and in a burst for one address, number of addresses,
 and the same for all addresses together."""
-_MOST_EARLY, _MOST_EARLY_OCTETS = 10_000, 16 << 20
-"""Messages of a node that is not reached yet, and their octets, that are held. With more, it enters all the same."""
+_MAX_EARLY, _MAX_EARLY_BYTES = 10_000, 16 << 20
+"""Messages of a node that is not reached yet, and their bytes, that are held. With more, it enters all the same."""
 _ONE_MEETING = 3.0
 """Seconds after the first contact in which a peer may send a second HELLO, as it may not have received ours before."""
 
@@ -107,7 +107,7 @@ class ZreCore:
         self._wake_at = inf
         self._claims = Claims(MAX_PEERS + MAX_CANDIDATES)
         self._foreign = Quarantine(MAX_REMEMBERED)
-        self._strangers = RateLimits(*_STRANGERS)
+        self._unknown_nodes = RateLimits(*_UNKNOWN_NODES)
         self._outbound = Outbound(own, self.table, timings, membership or OwnGroups())
         self._checks = ConnectionChecks(self.table, self._outbound, timings)
 
@@ -190,7 +190,7 @@ class ZreCore:
         if self._own.secret:
             if key is None or not self._claims.claim(uuid, key):
                 return
-        elif sighting.via == "beacon" and not self._strangers.take(sighting.source or "", now):
+        elif sighting.via == "beacon" and not self._unknown_nodes.take(sighting.source or "", now):
             return
         self.table.replace_at(endpoint, unless_up=True)
         proven = key if self._own.secret else None
@@ -496,8 +496,8 @@ class ZreCore:
             self.table.events.append(event)
         elif isinstance(event, Whisper | Shout):  # `Entered` will tell the rest
             record.early.append(event)
-            record.early_octets += sum(map(len, event.frames))
-            if len(record.early) >= _MOST_EARLY or record.early_octets >= _MOST_EARLY_OCTETS:
+            record.early_bytes += sum(map(len, event.frames))
+            if len(record.early) >= _MAX_EARLY or record.early_bytes >= _MAX_EARLY_BYTES:
                 self.table.enter(record, record.heard_at)
 
     def offered(self, uuid: UUID, services: Collection[str]) -> None:

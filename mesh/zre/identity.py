@@ -20,9 +20,9 @@ from ..headers import HEADER_MESH, HEADER_TOPICS, MAX_STRING
 from ..medium import ClusterEndpoints
 
 IDENTITY_PREFIX = b"\x01"
-"""Stands before the 16 octets of the uuid in a DEALER's routing id, as libzmq reserves ids that start with zero."""
+"""Stands before the 16 bytes of the uuid in a DEALER's routing id, as libzmq reserves ids that start with zero."""
 IDENTITY_LENGTH = 17
-"""Octets of a routing id."""
+"""Bytes of a routing id."""
 
 SMALL_HELLO, MAX_TOLD = 4096, 64 << 20
 """Bytes. HELLOs up to the first size are always accepted, larger ones up to the second size for all peers together."""
@@ -69,14 +69,14 @@ class OwnNode(Value):
     """Sorts a peer's endpoints, those first that this node can most likely reach."""
 
     def __post_init__(self) -> None:
-        """Check the limits of ZRE. Raises ValueError if the name or a header name has more than 255 octets."""
+        """Check the limits of ZRE. Raises ValueError if the name or a header name has more than 255 bytes."""
         for text in (self.name, *self.headers):
             if len(text.encode()) > MAX_STRING:
-                raise ValueError(f"must have at most {MAX_STRING} octets; got {text[:40]!r}...")
+                raise ValueError(f"must have at most {MAX_STRING} bytes; got {text[:40]!r}...")
 
     @property
     def routing_id(self) -> bytes:
-        """The routing id of our connections to peers, 17 octets."""
+        """The routing id of our connections to peers, 17 bytes."""
         return IDENTITY_PREFIX + self.uuid.bytes
 
     def can_connect_to(self, endpoint: str) -> bool:
@@ -129,7 +129,7 @@ def is_of_one_link(endpoint: str) -> bool:
 
 
 def is_reachable(endpoint: str) -> bool:
-    """Whether `endpoint` is a TIPC one, or `tcp://host:port` without a source address chosen by a stranger."""
+    """Whether `endpoint` is a TIPC one, or `tcp://host:port` without a source address chosen by an unknown node."""
     if not endpoint.startswith(("tcp://", "tipc://")):
         return False
     try:

@@ -16,15 +16,15 @@ Every message is a first frame and, for WHISPER and SHOUT, content frames::
      8   ELECT     group string, challenger string       (Zyre only)
      9   LEADER    group string, leader string           (Zyre only)
     10   GOODBYE   -                                     (Zyre only)
-    11   DOUBT     uuid 16 octets                        (covey only: do you receive that node?)
-    12   VOUCH     uuid 16 octets, age u32 ms            (covey only: yes, last received so long ago)
+    11   DOUBT     uuid 16 bytes                        (covey only: do you receive that node?)
+    12   VOUCH     uuid 16 bytes, age u32 ms            (covey only: yes, last received so long ago)
 
-    string      length u8,  octets (UTF-8)
-    longstr     length u32, octets (UTF-8)
+    string      length u8,  bytes (UTF-8)
+    longstr     length u32, bytes (UTF-8)
     strings     count u32,  longstr ...
     dictionary  count u32,  (string, longstr) ...
 
-Numbers are in network order. Octets after the last field are ignored, as in Zyre. So covey can add two numbers to
+Numbers are in network order. Bytes after the last field are ignored, as in Zyre. So covey can add two numbers to
 HELLO, session u32 and heard u32, and the session to other messages between covey nodes. Source: RFC 36, "TCP Protocol
 Grammar"; Zyre's zre_msg for 8 to 10.
 
@@ -48,13 +48,13 @@ from covey.values import Value
 from ..headers import MAX_GROUPS, MAX_HEADERS, MAX_HELLO, MAX_STRING
 
 SIGNATURE = 0xAAA1
-"""First two octets of every message, network order."""
+"""First two bytes of every message, network order."""
 VERSION = 2
-"""Octet after the message id. Zyre sends 2 even if its beacons have version 3."""
+"""Byte after the message id. Zyre sends 2 even if its beacons have version 3."""
 _HEAD = struct.Struct("!HBBH")
 _U32 = struct.Struct("!I")
 _SESSION = struct.Struct("!II")
-_LONGEST_AGE = (1 << 32) - 1
+_MAX_AGE = (1 << 32) - 1
 
 
 class Hello(Value):
@@ -177,17 +177,17 @@ Message: TypeAlias = (
 
 
 def _string(text: str) -> bytes:
-    octets = text.encode()
-    if len(octets) > MAX_STRING:
+    encoded = text.encode()
+    if len(encoded) > MAX_STRING:
         raise ValueError(
-            f"a ZRE string must have at most {MAX_STRING} octets; got {len(octets)}: {text[:40]!r}..."
+            f"a ZRE string must have at most {MAX_STRING} bytes; got {len(encoded)}: {text[:40]!r}..."
         )
-    return bytes((len(octets),)) + octets
+    return bytes((len(encoded),)) + encoded
 
 
 def _longstr(text: str) -> bytes:
-    octets = text.encode()
-    return _U32.pack(len(octets)) + octets
+    encoded = text.encode()
+    return _U32.pack(len(encoded)) + encoded
 
 
 def _encode_hello(hello: Hello) -> bytes:
@@ -215,12 +215,12 @@ def _encode_fields(message: Message) -> bytes:
         case Doubt(uuid=node):
             return node.bytes
         case Vouch(uuid=node, age=age):
-            return node.bytes + _U32.pack(min(round(age * 1000), _LONGEST_AGE))
+            return node.bytes + _U32.pack(min(round(age * 1000), _MAX_AGE))
     return b""
 
 
 def encode(message: Message, sequence: int) -> list[bytes]:
-    """Return the frames of a message. Raises ValueError if a string is longer than 255 octets."""
+    """Return the frames of a message. Raises ValueError if a string is longer than 255 bytes."""
     first = _HEAD.pack(SIGNATURE, message.id, VERSION, sequence) + _encode_fields(message)
     if isinstance(message, (WhisperMessage, ShoutMessage)):
         return [first, *message.content]
@@ -265,7 +265,7 @@ def decode(frames: Sequence[bytes]) -> tuple[Message, int]:
     """
     first = frames[0] if frames else b""
     if not _HEAD.size <= len(first) <= MAX_HELLO:
-        raise ProtocolError(f"ZRE first frame of {len(first)} octets")
+        raise ProtocolError(f"ZRE first frame of {len(first)} bytes")
     signature, number, version, sequence = _HEAD.unpack_from(first)
     if signature != SIGNATURE or version != VERSION:
         raise ProtocolError(f"not a ZRE version {VERSION} message: starts with {first[:4].hex()}")

@@ -160,7 +160,7 @@ ARP_FILTER = (
         ("ip rule add to 10.77.0.2 prohibit priority 9", "route", "a rule of this host refuses them"),
         ("ip route add 10.77.0.0/25 via 10.77.0.254", "route", "10.77.0.0/25 go to the gateway"),
         ("ip addr del 127.0.0.1/8 dev lo", "interface", "no address 127.0.0.1"),
-        ("ip link set eth0 mtu 1000", "mtu", "packets of 1500 octets from 10.77.0.2 are lost"),
+        ("ip link set eth0 mtu 1000", "mtu", "packets of 1500 bytes from 10.77.0.2 are lost"),
         (
             "ip link add br9 type bridge\nip link set eth0 master br9\nip link set br9 up",
             "interface",
@@ -199,7 +199,7 @@ async def test_hosts_without_a_node_tell_of_the_link_too(lan: LanFactory) -> Non
     second.shell("ip link set eth0 mtu 1400")
     found = await doctor(first)
     assert found.faults() == {"mtu"}
-    found.says("mtu", "fault", "1500 octets vanish", "ip link set eth0 mtu 1400")
+    found.says("mtu", "fault", "1500 bytes vanish", "ip link set eth0 mtu 1400")
 
 
 async def test_a_link_that_loses_and_delays(lan: LanFactory) -> None:
@@ -390,7 +390,7 @@ async def test_mtus_that_differ(lan: LanFactory) -> None:
     while not found.faults():  # echoes were so slow that it gives no verdict
         found = await doctor(first, second.name)
     assert found.faults() == {"mtu"}
-    found.says("mtu", "fault", "1500 octets vanish", "up to 1400 octets pass", "ip link set eth0 mtu 1400")
+    found.says("mtu", "fault", "1500 bytes vanish", "up to 1400 bytes pass", "ip link set eth0 mtu 1400")
 
 
 async def test_a_point_to_point_link_alone(lan: LanFactory) -> None:

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from covey.discovery.announce.wire import LONGEST_BODY
+from covey.discovery.announce.wire import MAX_BODY
 from covey.errors import OptionError, ProtocolError
 from covey.security.mesh_seals import (
     BEACON_MAGIC,
@@ -127,7 +127,7 @@ def test_reserved_bytes_are_ignored() -> None:
     assert len(CONTENT) == BEACON_SIZE
 
 
-@pytest.mark.parametrize("size", [0, 1, 253, 254, 255, LONGEST_BODY])
+@pytest.mark.parametrize("size", [0, 1, 253, 254, 255, MAX_BODY])
 def test_a_body_round_trips_and_is_padded_to_few_sizes(size: int) -> None:
     sealer = AnnouncementSealer(SECRET, "lab")
     body = bytes(size)

@@ -16,8 +16,8 @@ from covey.messaging import Rep
 from .beacon_listener import BeaconListener
 from .link_layer import own_link_addresses
 from .protocol import (
-    LARGEST_COUNT,
-    LARGEST_MESSAGE,
+    MAX_COUNT,
+    MAX_MESSAGE,
     PORT,
     Echoes,
     any_address,
@@ -45,7 +45,7 @@ async def answer(listener: BeaconListener, key: bytes | None, on_ready: Callable
     with udp:
         has_ipv6 = udp.family == socket.AF_INET6
         async with (
-            Rep(maxmsgsize=LARGEST_MESSAGE, ipv6=has_ipv6) as rep,
+            Rep(maxmsgsize=MAX_MESSAGE, ipv6=has_ipv6) as rep,
             open_free_port() as free_port,
             asyncio.TaskGroup() as tasks,
         ):
@@ -101,6 +101,6 @@ class Answering:
     async def _send(self, question: dict[str, Any]) -> dict[str, Any]:
         uuids = uuids_in(question)
         kinds = [Mode(kind) for kind in question["uuids"]]
-        count = min(int(question.get("count", 1)), LARGEST_COUNT)
+        count = min(int(question.get("count", 1)), MAX_COUNT)
         taken = await self._listener.send(dict(zip(kinds, uuids, strict=True)), count)
         return {"sent": {mode.value: number for mode, number in taken.items()}}

@@ -25,7 +25,7 @@ from .facts import PathFacts, Series
 from .link_layer import known_link_address, link_addresses, ping
 from .probe_host import look_up
 from .protocol import (
-    LARGEST_MESSAGE,
+    MAX_MESSAGE,
     PORT,
     ask_for_echoes,
     connect_both_ways,
@@ -49,10 +49,10 @@ _SERIES = 20
 _LARGE_SERIES = 5
 _BEACONS = 5
 _HEADERS = {4: 28, 6: 48}
-"""Octets of the headers of IP and UDP."""
+"""Bytes of the headers of IP and UDP."""
 _SMALLEST_MTU = 576
-_LARGEST_PROBED = 9000
-"""Octets; only loopback interfaces accept more, and such packets are not used."""
+_MAX_PROBED = 9000
+"""Bytes; only loopback interfaces accept more, and such packets are not used."""
 _NONSENSE = (CoveyError, TimeoutError, ValueError, TypeError, KeyError, OverflowError)
 """Errors of invalid or missing answers."""
 _SETTLE = 0.3
@@ -134,7 +134,7 @@ async def _echoes(facts: PathFacts, mtu: int) -> PathFacts:
     """Test small datagrams, then the largest ones, then find the largest size that passes."""
     where = (facts.target, PORT)
     small = await ask_for_echoes(where, _SMALL, _SERIES, _SLOWEST)
-    size = min(mtu, _LARGEST_PROBED)
+    size = min(mtu, _MAX_PROBED)
     if not small.arrived or size <= _SMALLEST_MTU:
         return replace(facts, udp=small)
     headers = _HEADERS[6 if ":" in facts.target else 4]
@@ -163,7 +163,7 @@ async def _echoes(facts: PathFacts, mtu: int) -> PathFacts:
 
 
 async def _ask(facts: PathFacts, endpoint: str, listener: BeaconListener, key: bytes | None) -> PathFacts:
-    async with Req(linger=0, maxmsgsize=LARGEST_MESSAGE, ipv6=True) as req:
+    async with Req(linger=0, maxmsgsize=MAX_MESSAGE, ipv6=True) as req:
         await req.connect(endpoint)
         nonce = os.urandom(16).hex()
         asked = time.time()
@@ -252,9 +252,9 @@ _VISITED = 8
 _LARGE_COUNT = 3
 _USUAL_MTU = 1500
 _TAG = 4
-"""Octets that network cards accept beyond their MTU, for a VLAN tag."""
+"""Bytes that network cards accept beyond their MTU, for a VLAN tag."""
 _STEP = 32
-"""Octets between the sizes that are tried first."""
+"""Bytes between the sizes that are tried first."""
 
 
 async def visit(

@@ -119,7 +119,7 @@ class Queue(Value):
     delay: float = 0.0
     """Seconds."""
     rate: float = 0.0
-    """Octets a second; 0 for no limit."""
+    """Bytes a second; 0 for no limit."""
 
 
 class HostFacts(Value):
@@ -129,7 +129,7 @@ class HostFacts(Value):
     pin_error: str = ""
     """Why the interfaces that the user chose cannot be used."""
     mtus: Mapping[str, int] = field(default_factory=dict)
-    """By name of the interface, octets."""
+    """By name of the interface, bytes."""
     without_carrier: tuple[str, ...] = ()
     """Interfaces that are up but have no link."""
     join_errors: Mapping[str, str] = field(default_factory=dict)
@@ -255,7 +255,7 @@ class PathFacts(Value):
     """Datagrams as large as our interface allows, not fragmented."""
     large_there: int | None = None
     large_size: int = 0
-    """Octets of such a packet."""
+    """Bytes of such a packet."""
     own_mtu: int = 0
     """MTU of our interface, if it is less than `large_size`; else 0."""
     path_mtu: int = 0

@@ -21,7 +21,7 @@ _SIBLINGS = ("macvlan", "ipvlan")
 _DEAF = (3, 8)
 """Values of arp_ignore with which some or all requests stay unanswered (Linux, ip-sysctl)."""
 _BAD_LOSS, _BAD_DELAY, _BAD_RATE = 0.1, 0.1, 125_000
-"""Loss (share of packets), delay (seconds) and rate (octets a second) at which nodes lose each other."""
+"""Loss (share of packets), delay (seconds) and rate (bytes a second) at which nodes lose each other."""
 _UNSET = ("0.0.0.0", "255.255.255.255")
 """Values, besides the address itself, that mean that no broadcast address was configured."""
 
@@ -235,7 +235,7 @@ def _settings(facts: HostFacts, used: list[Interface]) -> Iterator[Finding]:
         mtu = facts.mtus.get(row.name, _SMALLEST_MTU)
         if row.family == 4 and mtu < _SMALLEST_MTU:
             remedy = f"large datagrams are fragmented; if the link can: ip link set {row.name} mtu 1500"
-            yield warning("mtu", f"{row.name} only takes packets of up to {mtu} octets", remedy)
+            yield warning("mtu", f"{row.name} only takes packets of up to {mtu} bytes", remedy)
 
 
 def _arp(row: Interface, facts: HostFacts) -> Iterator[Finding]:

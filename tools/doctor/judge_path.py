@@ -290,16 +290,16 @@ def _size(facts: PathFacts) -> Iterator[Finding]:
     if not series.sent:
         return
     if series.arrived:
-        yield ok("mtu", f"packets of {size} octets pass both ways")
+        yield ok("mtu", f"packets of {size} bytes pass both ways")
     elif facts.udp.sent and _loss(facts).verdict is Verdict.FAULT:
         return  # the cause of the other losses also explains lost large packets
     elif 0 < facts.path_mtu < size:
         yield ok(
             "mtu",
-            f"packets of up to {facts.path_mtu} octets pass to {peer}, as routers report and senders respect",
+            f"packets of up to {facts.path_mtu} bytes pass to {peer}, as routers report and senders respect",
         )
     elif 0 < facts.own_mtu < size:
-        text = f"packets of {size} octets from {peer} are lost: the MTUs differ, {name} has {facts.own_mtu}"
+        text = f"packets of {size} bytes from {peer} are lost: the MTUs differ, {name} has {facts.own_mtu}"
         yield fault("mtu", text, f"ip link set {name} mtu {size}")
     else:
         way = {None: "", 0: f" on the way to {peer}"}.get(facts.large_there, f" on the way from {peer}")
@@ -309,10 +309,10 @@ def _size(facts: PathFacts) -> Iterator[Finding]:
                 "a link on the way takes smaller ones, and the ICMP messages that would report it are dropped"
             )
             first = "let ICMP pass (destination unreachable), or "
-        text = f"packets of {size} octets vanish{way}, while small ones pass: {why}"
+        text = f"packets of {size} bytes vanish{way}, while small ones pass: {why}"
         yield fault(
             "mtu",
-            text + (f"; up to {fitting} octets pass" if fitting else ""),
+            text + (f"; up to {fitting} bytes pass" if fitting else ""),
             f"{first}set the same MTU on both ends and in between: ip link set {name or 'DEV'} mtu {fitting or 1280}",
         )
 

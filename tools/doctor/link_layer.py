@@ -146,7 +146,7 @@ def _arp_answer(frame: bytes, target: bytes) -> bytes | None:
 
 
 HEADERS = 28
-"""Octets of the headers of IP and ICMP."""
+"""Bytes of the headers of IP and ICMP."""
 _ECHO_LAYOUT = struct.Struct("!BBHHH8sH")
 _ECHO_REQUEST, _ECHO_REPLY = 8, 0
 _ECHO_GAP = 0.01
@@ -159,7 +159,7 @@ def ping(
     """Send ICMP echoes to hosts; return the round-trip time of those that came back, by host and position.
 
     Args:
-        sizes: octets of each packet with its headers; the result names positions in this list.
+        sizes: bytes of each packet with its headers; the result names positions in this list.
         patience: seconds to wait after the last one.
 
     Returns:
@@ -239,7 +239,7 @@ _INSTRUCTION = struct.Struct("=HBBI")
 _LINK_HEADER = 0xFFE00000
 """Offset of the link's header (SKF_LL_OFF, linux/filter.h)."""
 _LOAD, _LOAD_HALF, _JUMP_EQUAL, _RETURN = 0x20, 0x28, 0x15, 0x06
-_MOST_MIRRORED = 64
+_MAX_MIRRORED = 64
 
 
 @contextmanager
@@ -270,7 +270,7 @@ def _take_own(link: socket.socket, name: str, seen: set[tuple[str, str]]) -> Non
     except OSError:
         return
     source = packet[_SOURCE]
-    if len(source) == 4 and any(source) and len(seen) < _MOST_MIRRORED:
+    if len(source) == 4 and any(source) and len(seen) < _MAX_MIRRORED:
         # A bridge's own queries come from 0.0.0.0.
         seen.add((name, socket.inet_ntoa(source)))
 

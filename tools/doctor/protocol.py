@@ -10,9 +10,9 @@
     {"do": "echoed", "series": HEX}        -> {"arrived": N}
 
 The proof is HMAC-SHA256 of role and nonce, with the mesh's key for the purpose `doctor`; it is empty without a secret.
-Datagrams that are echoed begin with `MAGIC` and eight octets that identify their series. They come back unchanged, so
+Datagrams that are echoed begin with `MAGIC` and eight bytes that identify their series. They come back unchanged, so
 nothing is amplified. `door` is a free TCP port, like those of nodes. A host that connects there and sends the number of
-a port of its own in two octets is connected back at its source address, and learns the result.
+a port of its own in two bytes is connected back at its source address, and learns the result.
 """
 
 from __future__ import annotations
@@ -42,9 +42,9 @@ PORT: Final = 5669
 """TCP and UDP port where a doctor answers."""
 MAGIC: Final = b"CVD\x01"
 SERIES_SIZE: Final = 8
-LARGEST_MESSAGE: Final = 8192
-LARGEST_LIST: Final = 16
-LARGEST_COUNT: Final = 20
+MAX_MESSAGE: Final = 8192
+MAX_LIST: Final = 16
+MAX_COUNT: Final = 20
 
 
 def encode(message: dict[str, Any]) -> bytes:
@@ -72,7 +72,7 @@ def uuids_in(message: dict[str, Any]) -> list[UUID]:
     found = message.get("uuids")
     if isinstance(found, dict):
         found = list(found.values())
-    if not isinstance(found, list) or len(found) > LARGEST_LIST:
+    if not isinstance(found, list) or len(found) > MAX_LIST:
         raise ProtocolError("doctor: a short list of uuids is expected")
     try:
         return [UUID(each) for each in found]
@@ -88,9 +88,9 @@ def proof(key: bytes | None, role: bytes, nonce: str) -> str:
 PATIENCE = 3.0
 """Seconds for connecting, and for each message."""
 _HEADERS, _STAMP = 40, 12
-"""Octets of the headers of IPv4 and TCP, and of a timestamp in the latter."""
+"""Bytes of the headers of IPv4 and TCP, and of a timestamp in the latter."""
 _LONGEST = 32
-"""Maximum octets of the result of a connection."""
+"""Maximum bytes of the result of a connection."""
 _Visitor = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
 
 
@@ -239,7 +239,7 @@ async def ask_for_echoes(target: tuple[str, int], size: int, count: int, patienc
 
     Args:
         target: numeric address, with its zone if it has one, and port.
-        size: octets of each, without headers.
+        size: bytes of each, without headers.
         patience: seconds to wait after the last one.
     """
     loop = asyncio.get_running_loop()

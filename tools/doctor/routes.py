@@ -44,7 +44,7 @@ from .link_layer import link_addresses, packet_socket, words_of
 _QUESTION = Struct("=IHHIIBBBBBBBBI")
 _ATTRIBUTE = Struct("=HH")
 _ROUTE_SIZE = 12
-"""Octets of the header of a route."""
+"""Bytes of the header of a route."""
 _NUMBER = Struct("=I")
 _ERROR = Struct("=i")
 _REFUSALS = {errno.EINVAL: "blackhole", errno.EACCES: "prohibit", errno.EHOSTUNREACH: "unreachable"}
@@ -158,7 +158,7 @@ def _way(answer: bytes) -> Way:
     return Way()
 
 
-_MOST_KNOWN = 8
+_MAX_KNOWN = 8
 _ANSWER_TIME = 0.5
 """Seconds to wait for answers; sleeping phones answer late."""
 _GATEWAY, _COMPLETE = 0x2, 0x2
@@ -172,7 +172,7 @@ def known_hosts(interfaces: Iterable[Interface]) -> dict[str, Interface]:
     found: dict[str, Interface] = {}
     for host in (*_gateways(), *_neighbours(), *_named()):
         link = next((one for one in rows if one.reaches(host)), None)
-        if link is not None and host not in own and len(found) < _MOST_KNOWN:
+        if link is not None and host not in own and len(found) < _MAX_KNOWN:
             found.setdefault(host, link)
     return found
 

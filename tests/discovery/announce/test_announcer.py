@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from covey.discovery.announce.announcer import Announcer
-from covey.discovery.announce.wire import LONGEST_BODY, Advertisement, AnnouncementSealing, OpenSealing, Word
+from covey.discovery.announce.wire import MAX_BODY, Advertisement, AnnouncementSealing, OpenSealing, Word
 from covey.discovery.sighting import Place, announces, new_uuid
 from covey.security.mesh_seals import AnnouncementSealer
 from covey.security.secret import Secret
@@ -263,7 +263,7 @@ def test_what_does_not_fit_is_left_out_and_said_so() -> None:
     a, b = Speaker(air, 1), Speaker(air, 2)
     advertisement = a.announcer.advertisement
     assert advertisement is not None
-    a.announcer.update(replace(advertisement, headers={"h": "x" * LONGEST_BODY}, groups=("g",)))
+    a.announcer.update(replace(advertisement, headers={"h": "x" * MAX_BODY}, groups=("g",)))
     air.announce(a)
     air.settle()
     assert (b.peers[a.uuid].name, dict(b.peers[a.uuid].headers), b.peers[a.uuid].groups) == ("n1", {}, ())

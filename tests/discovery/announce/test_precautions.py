@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import random
 
-from covey.discovery.announce.precautions import Promptness, RateLimits
+from covey.discovery.announce.precautions import RateLimits, RttEstimator
 
 
 def test_each_address_has_its_own_and_it_grows_back() -> None:
@@ -27,9 +27,9 @@ def test_many_addresses_together_have_an_end_too() -> None:
     assert sum(rations.take(str(number), 101.0) for number in range(1000)) == 5
 
 
-def after(*seconds: float) -> Promptness:
+def after(*seconds: float) -> RttEstimator:
     """Return what was observed when answers took so long, at time 100."""
-    promptness = Promptness()
+    promptness = RttEstimator()
     for took in seconds:
         promptness.answered(100.0 - took, 100.0)
     return promptness
@@ -56,7 +56,7 @@ def test_slowness_is_forgotten() -> None:
 
 
 def test_pauses_grow_until_answers_come_within_them() -> None:
-    rng, promptness, now = random.Random(1), Promptness(), 100.0
+    rng, promptness, now = random.Random(1), RttEstimator(), 100.0
     for _ in range(400):
         now += 0.01
         pause = max(0.05, promptness.delay(now))

@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from covey.discovery.announce.wire import (
-    LONGEST_BODY,
+    MAX_BODY,
     NO_TOKEN,
     Advertisement,
     OpenSealing,
@@ -78,7 +78,7 @@ def test_a_damaged_card_is_a_card_or_a_protocol_error(
 
 
 def test_what_is_too_long_is_no_card() -> None:
-    assert encode_advertisement(Advertisement("n", 1, 1, headers={"h": "x" * LONGEST_BODY})) is None
+    assert encode_advertisement(Advertisement("n", 1, 1, headers={"h": "x" * MAX_BODY})) is None
     assert (
         encode_advertisement(
             Advertisement("n", 1, 1, groups=tuple(f"group {number}" for number in range(200)))

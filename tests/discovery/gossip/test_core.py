@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from covey.discovery.gossip.core import MOST_OCTETS, GossipCore
+from covey.discovery.gossip.core import MAX_BYTES, GossipCore
 from covey.discovery.gossip.wire import ControlMessage, Message, Publish, decode, encode
 
 ANN, BOB = b"ann", b"bob"
@@ -207,7 +207,7 @@ def test_the_longest_tuples_take_no_more_memory_than_many() -> None:
     for number in range(4000):
         core.client_message(ANN, encode(Publish(f"k{number}", "v" * 4000)), 0.0)
         core.frames_to_send()
-    assert len(core.store) == MOST_OCTETS // (len("k3999") + 4000)
+    assert len(core.store) == MAX_BYTES // (len("k3999") + 4000)
 
 
 def test_clients_that_do_not_read_share_what_waits_for_them() -> None:
