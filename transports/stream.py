@@ -402,7 +402,7 @@ class StreamLink:
                 buffers = self._core.encode(batch)
                 self._batch, self._written = batch, 0
                 self._write(buffers)
-                if waiting > 1:
+                if waiting > 1 or self._unsent:  # After blocking, the next batch comes from a long queue.
                     self._adapt_batches(len(batch), sum(map(len, buffers)) or 1)
         except BaseException as error:
             self._batch = [b""] * (waiting - len(outbox))  # dequeued messages count as lost
