@@ -307,15 +307,16 @@ async def _look_regularly(trust: Trust, peers: Callable[[], Sequence[Peer]], eve
 
 
 def _is_offence(error: Exception) -> bool:
-    """Whether this node refused a peer, rather than that a connection broke or the peer refused this node."""
-    return isinstance(error, RemoteError) and not isinstance(error, PeerRefused)
+    """Whether this node refused a peer, rather than that a connection broke or the peer refused this node.
+
+    A handshake also times out when a member is stopped, or its NAT forgets the connection.
+    """
+    return isinstance(error, RemoteError) and not isinstance(error, PeerRefused | HandshakeTimeout)
 
 
 def _is_nobodys_fault(error: Exception) -> bool:
-    """Whether a connection failed for a harmless reason: a libzmq server, which needs CURVE, or a stopped program."""
-    return isinstance(error, HandshakeTimeout) or (
-        isinstance(error, MechanismMismatch) and (error.theirs, error.ours) == ("CURVE", "NOISE")
-    )
+    """Whether a connection failed for a harmless reason: a libzmq server, which needs CURVE."""
+    return isinstance(error, MechanismMismatch) and (error.theirs, error.ours) == ("CURVE", "NOISE")
 
 
 def _offence_in(verdict: str) -> tuple[Offence, str]:
