@@ -42,7 +42,9 @@ if TYPE_CHECKING:
     from covey.security.trust.certificate import Certificate
 
 _log = logging.getLogger(__name__)
-_PAGE_BYTES = 8 << 20
+_PAGE_BYTES = 4 << 20
+_STATEMENTS_PER_STEP = 500
+"""Statements that are applied before clients get their turn."""
 _MAX_BACKLOG_BYTES = 64 << 20
 """Changes that wait for one broker. Beyond that they are dropped, and it asks for the whole state."""
 _MAX_WILL_BYTES = 64 << 20
@@ -345,7 +347,7 @@ class Cluster:
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
             raise ServiceError(f"invalid update: {error}") from None
         async with other.lock:
-            self._apply(other, update.statements, is_news=True)
+            await self._apply(other, update.statements, is_news=True)
         if update.has_gap:
             other.needs_catch_up.set()
         return encode(time.time())
@@ -363,7 +365,7 @@ class Cluster:
                 except (msgspec.DecodeError, UnicodeDecodeError):
                     continue
                 other.shift = message.shift / 1e9
-                self._apply(other, statements, is_news=True)
+                await self._apply(other, statements, is_news=True)
 
     async def _catch_up(self, other: OtherBroker) -> None:
         """Read the whole state of another broker whenever changes may have been missed."""
@@ -387,14 +389,17 @@ class Cluster:
                 for topic in list(other.wills):
                     other.set_will(topic, None)
             other.shift = asked - page.now
-            self._apply(other, page.statements, is_news=False)
+            await self._apply(other, page.statements, is_news=False)
             if page.next <= position:
                 return
             position = page.next
 
-    def _apply(self, other: OtherBroker, statements: Iterable[Statement], *, is_news: bool) -> None:
+    async def _apply(self, other: OtherBroker, statements: Iterable[Statement], *, is_news: bool) -> None:
         """Adopt statements. `is_news` says that their messages also arrive through the feed."""
-        for one in statements:
+        for number, one in enumerate(statements, 1):
+            if not number % _STATEMENTS_PER_STEP:
+                self._exchange.write()
+                await asyncio.sleep(0)
             with contained("a statement of another MQTT broker"):
                 if isinstance(one, Retained):
                     self._apply_retained(other, one, is_news=is_news)
