@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from math import inf
 from typing import Any
 
 from msgspec.structs import replace
@@ -32,8 +33,11 @@ class LocalDelivery:
 
     def add(self, subscription: Subscription[Any]) -> None:
         """Deliver the kept values to a subscription, and new messages from now on."""
-        self._subscriptions[subscription.number] = subscription
-        self._table.set_local_sink(self._deliver)
+        # A snapshot never begins, so it needs no new messages. Setting the sink takes time for every topic.
+        if subscription.began < inf:
+            if not self._subscriptions:
+                self._table.set_local_sink(self._deliver)
+            self._subscriptions[subscription.number] = subscription
         for kept in self._table.kept(subscription.asked):
             _put(subscription, replace(self._message(*kept), kept=True))
 

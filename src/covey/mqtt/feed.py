@@ -49,6 +49,8 @@ _MAX_REASSIGNED = 1000
 _FEW_FILTERS = 4
 _MAX_BATCH, _MAX_BATCH_BYTES = 1000, 1 << 20
 _MAX_CACHED_OWNERS, _MAX_CACHED_TOPIC = 10_000, 256
+_MAX_LOOKUPS = 200
+"""With more new filters at a time, their covers are looked up instead."""
 _LOOKUP_TIMEOUT = 2.0
 """Seconds to wait for the kept values of other members."""
 _LOOKUP_PAUSE = 0.02
@@ -300,7 +302,7 @@ class Feed:
             await self._wake.wait()
             self._wake.clear()
             names, self._to_look_up = self._to_look_up, set()
-            if len(names) > MAX_COVERS:
+            if len(names) > _MAX_LOOKUPS:
                 wanted = {self._cover_of[one].levels for one in names}
             else:
                 wanted = set(map(_shortened, names))
