@@ -183,27 +183,25 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
     os.environ["XDG_CONFIG_HOME"] = str(item.config.stash[_home] / f"config-{next(_test_numbers)}")
 
 
-@pytest.hookimpl(wrapper=True)
-def pytest_runtest_makereport(item: pytest.Item) -> Iterator[pytest.TestReport]:
-    """Report what the network guard refused, even if the code under test handled the error."""
-    report = yield
+@pytest.hookimpl(wrapper=True, tryfirst=True)
+def pytest_runtest_makereport(item: pytest.Item, call: pytest.CallInfo) -> Iterator[pytest.TestReport]:
+    """Let what the network guard refused decide the outcome, even if the code under test handled the error."""
     guard = item.config.stash[_guard]
     violations, guard.violations = ", ".join(sorted(set(guard.violations))), []
     refused_process, guard.refused_process = guard.refused_process, False
-    if violations and not item.get_closest_marker("integration"):
-        report.outcome = "failed"
-        report.longrepr = (
-            f"A unit test must stay on loopback, but it tried {violations}. Mark it `integration`."
-        )
-    elif violations or refused_process:
-        reason = (
-            NO_SUBPROCESSES
-            if refused_process
-            else "leaves loopback, which is only safe in a network namespace"
-        )
-        report.outcome = "failed" if REQUIRE_PEERS else "skipped"
-        report.longrepr = reason if REQUIRE_PEERS else (__file__, 0, f"Skipped: {reason}")
-    return report
+    try:
+        if violations and not item.get_closest_marker("integration"):
+            advice = "Mark it `integration`."
+            pytest.fail(
+                f"A unit test must stay on loopback, but it tried {violations}. {advice}", pytrace=False
+            )
+        if violations:
+            missing("leaves loopback, which is only safe in a network namespace")
+        if refused_process:
+            missing(NO_SUBPROCESSES)
+    except (pytest.fail.Exception, pytest.skip.Exception):
+        call.excinfo = pytest.ExceptionInfo.from_current()
+    return (yield)
 
 
 @pytest.hookimpl(wrapper=True)

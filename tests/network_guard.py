@@ -7,11 +7,13 @@ be started.
 
 from __future__ import annotations
 
+import asyncio
 import errno
 import importlib
 import socket
 import sys
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from functools import lru_cache, wraps
 from ipaddress import IPv4Address, IPv6Address, ip_address
 from typing import Any
@@ -86,6 +88,7 @@ class NetworkGuard:
     def _audit(self, event: str, arguments: tuple[Any, ...]) -> None:
         if event in _SPAWN_EVENTS and self.is_active and arguments[0] != _LDCONFIG:
             self.refused_process = True
+            _cancel_test()
             pytest.skip(NO_SUBPROCESSES)
 
     def _check_before(self, owner: object, name: str, check: Callable[..., None]) -> None:
@@ -193,6 +196,14 @@ class NetworkGuard:
     def _refuse(self, what: str) -> None:
         self.violations.append(what)
         raise OSError(errno.ENETUNREACH, f"the tests' network guard refused {what}")
+
+
+def _cancel_test() -> None:
+    """End an async test, which would otherwise wait for a process that another task could not start."""
+    with suppress(RuntimeError):  # No event loop is running.
+        for task in asyncio.all_tasks() - {asyncio.current_task()}:
+            if getattr(task.get_coro(), "__name__", "").startswith("test_"):
+                task.cancel()
 
 
 @lru_cache(maxsize=1024)

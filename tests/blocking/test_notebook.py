@@ -6,14 +6,12 @@ import subprocess
 import sys
 import textwrap
 from collections.abc import Iterator
-from importlib.util import find_spec
 from pathlib import Path
 
 import pytest
 
 import covey.blocking as covey
 from covey.blocking import program
-from tests.conftest import missing
 
 NOTEBOOK = Path(__file__).parents[2] / "examples" / "notebook.ipynb"
 RUN = """
@@ -27,9 +25,8 @@ for cell in notebook.cells:
 """
 
 
+@pytest.mark.needs("nbclient", "ipykernel")
 def test_the_notebook_publishes_subscribes_and_calls_a_service() -> None:
-    if find_spec("nbclient") is None or find_spec("ipykernel") is None:
-        missing("nbclient and ipykernel")
     done = subprocess.run(
         [sys.executable, "-c", RUN, str(NOTEBOOK)], capture_output=True, text=True, timeout=100
     )

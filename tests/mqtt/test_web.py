@@ -382,6 +382,7 @@ for (const options of [{}, {mode: "no-cors", method: "POST", body: "forged"}, {m
 </script>"""
 
 
+@pytest.mark.interop
 async def test_a_page_speaks_mqtt_with_its_usual_library(http):
     library = Path(__file__).parents[2] / "build/js/node_modules/mqtt/dist/mqtt.min.js"
     if not await asyncio.to_thread(library.exists):
