@@ -1,1 +1,1 @@
-"""The modes of trust, permissions in a protected mesh, and reports of refused access."""
+"""Security modes, permissions in a protected mesh, and reports of refused access."""

@@ -1,8 +1,8 @@
-"""Counts refused access and reports it at a limited rate. Has no clock and writes no log.
+"""Counts refused access and rate-limits the reports. Does no I/O and reads no clock.
 
-The first refusal of a kind is reported at once, repetitions together after ten seconds or more. There is a limit of
-reports per second for all sources, and one for each source: reasons may contain text from the other side, such as a
-key, and one source that varies it must not suppress the reports on others.
+The first refusal of a kind is reported at once; repeats are aggregated for at least ten seconds. There is a
+global rate limit and one per source: reasons may contain remote input, such as a key, and a source that
+varies it must not suppress the reports about other sources.
 """
 
 from __future__ import annotations
@@ -18,16 +18,16 @@ from ..events import Offence, Refused
 _PAUSE = 10.0
 """Seconds between two reports of the same refusal."""
 _REMEMBERED = 1024
-"""Different refusals that are remembered; beyond that, the one reported longest ago is forgotten."""
+"""Maximum distinct refusals tracked; beyond that, the least recently reported one is evicted."""
 _COUNTED = 200
-"""Pairs of source and reason with their own counters; further ones share one."""
+"""Maximum (source, reason) pairs with their own counter; the rest share one."""
 _REASONS = 20
-"""Reasons of one source with their own counters."""
+"""Maximum reasons per source with their own counter."""
 _OTHERS = "others"
 _REPORTS = 10.0, 50.0
-"""Reports per second, and in a burst."""
+"""Global report limit: rate per second, and burst size."""
 _REPORTS_OF_ONE = 1.0, 10.0
-"""The same for one source."""
+"""Report limit per source: rate per second, and burst size."""
 
 
 class Audit:
@@ -47,14 +47,14 @@ class Audit:
         return {offence.value: self._counts[offence] for offence in Offence}
 
     def refusals(self) -> Mapping[tuple[str, str, str], int]:
-        """Return the number of refusals by (offence, source, reason); beyond the limits, it is counted as `others`."""
+        """Return refusal counts by (offence, source, reason); overflow is counted under `others`."""
         return dict(self._refusals)
 
     def note(self, offence: Offence, source: str, who: str, reason: str, now: float) -> None:
         """Count a refusal; `now` is monotonic seconds."""
         self._counts[offence] += 1
         source = source.removeprefix("tcp://")
-        # repeated attempts come from different ports
+        # Ignore the port, which changes with every attempt.
         host = _host(source)
         self._count(offence.value, host, reason)
         what = (offence, host, who, reason)

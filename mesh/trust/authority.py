@@ -1,4 +1,4 @@
-"""The mode of trust in which an authority certifies members."""
+"""The security mode in which an authority certifies members."""
 
 from __future__ import annotations
 
@@ -37,13 +37,13 @@ if TYPE_CHECKING:
 _log = logging.getLogger(__name__)
 _NO_PERMISSIONS = Permissions(*[NOTHING] * 6)
 _PATIENCE = 1.5
-"""Seconds in which members send their revocation list to a node that has an older one."""
+"""Seconds allowed for members to send their revocation list to a node that has an older one."""
 _OLD_LIST = 90 * 86_400
 """Seconds after which covey warns that a revocation list may be out of date."""
 
 
 class AuthorityTrust(KeyTrust):
-    """Accepts nodes with a certificate of the authority."""
+    """Accepts nodes that hold a certificate issued by the authority."""
 
     restricts = True
 
@@ -61,19 +61,19 @@ class AuthorityTrust(KeyTrust):
         self._expel: Expel = lambda _key, _reason: None
         self._timings = Timings()
         self._warned: set[tuple[str, bytes]] = set()
-        """Warnings that were logged once, with the certificate or list that they are about."""
+        """Warnings already logged, each with the certificate or list it concerns."""
         self._has_changes = asyncio.Event()
-        """Set when the folder must be read again."""
+        """Set when the directory must be reloaded."""
         self._saving = asyncio.Event()
         self._learned = asyncio.Event()
         self._signed = float("-inf"), 0.0
-        """The newest time that the authority signed, and the monotonic time when this node got it."""
+        """The latest timestamp signed by the authority, and the monotonic time at which it was received."""
         self._learn_time(papers.membership.certificate.not_before)
         self._roll.examine(self.certificate.encode(), self.keys.public_bytes, self._now())
         self._trouble = ""
-        """The logged reason why the folder cannot be read."""
+        """The last logged error from reading the directory."""
         self._in_force = {papers.revocations.signature}
-        """Signatures of the lists that were valid since the start."""
+        """Signatures of every list that has been in force since startup."""
         self._own = -1, _NO_PERMISSIONS
         """The generation of this node's permissions, and the permissions."""
         self._invite(papers.guests)
@@ -85,10 +85,11 @@ class AuthorityTrust(KeyTrust):
             text = f"{directory} contains {self._described(own.refusal)}; {_mending(own, self._now())}"
             raise OptionError("authority", text)
 
-    # -- the time
+    # -- time
 
     def _now(self) -> float:
-        """Return Unix seconds by this machine's clock, but not before the newest time that the authority signed."""
+        """Return this machine's Unix time, but no earlier than the latest timestamp signed by the
+        authority."""
         if self._roll.signed_at > self._signed[0]:
             self._learn_time(self._roll.signed_at)
         signed, at = self._signed
@@ -129,9 +130,9 @@ class AuthorityTrust(KeyTrust):
         return not self._roll.revocations.names(public_key) and belongs_to(uuid, public_key)
 
     def verdict(self, public_key: bytes, metadata: Mapping[str, bytes]) -> str:
-        """Return why the proven owner of a key is refused, or an empty text.
+        """Return why the authenticated owner of a key is refused, or an empty string.
 
-        libzmq clients send no certificate; theirs is already known.
+        libzmq clients send no certificate, so theirs must be known in advance.
         """
         data = metadata.get(CERTIFICATE_PROPERTY, b"")
         now = self._now()
@@ -156,7 +157,8 @@ class AuthorityTrust(KeyTrust):
         return found
 
     def refusal_of(self, public_key: bytes, certificate: bytes | None) -> str:
-        """Return why announcements of the owner of a key are ignored, or an empty text. Stores a valid certificate."""
+        """Return why announcements from this key are ignored, or an empty string. Stores a valid
+        certificate."""
         if certificate is None:
             self.hear(public_key)
         if certificate is None and not self._roll.revocations.names(public_key):
@@ -169,7 +171,8 @@ class AuthorityTrust(KeyTrust):
 
     @property
     def request_keys(self) -> SealingKeys:
-        """Keys that members have, too, who were away and miss the newest revocations: a hub brings them back."""
+        """The first epoch's keys, so that members that missed revocations while offline can rejoin through a
+        hub."""
         return self._epochs.of_first()
 
     def introduce(self, certificate: bytes) -> None:
@@ -180,7 +183,7 @@ class AuthorityTrust(KeyTrust):
         return super().members_heard() or int(self._epochs.missing() > 0)
 
     def is_member(self, public_key: bytes) -> bool:
-        """Whether a valid certificate of the owner of a key is known."""
+        """Whether a valid certificate is known for this key."""
         return self._roll.certificate_of(public_key, self._now()) is not None
 
     def psk_of(self, server_key: bytes) -> bytes:
@@ -193,7 +196,7 @@ class AuthorityTrust(KeyTrust):
 
     @property
     def common_secret(self) -> Secret | None:
-        """The first secret of the authority, which all present and former members have."""
+        """The authority's first secret, known to all current and former members."""
         return self._epochs.first
 
     def permissions_of(self, public_key: bytes | None) -> Permissions:
@@ -210,14 +213,14 @@ class AuthorityTrust(KeyTrust):
         return self._described(refusal) if refusal is not None else ""
 
     def _described(self, refusal: Refusal) -> str:
-        """Return why this node's certificate is refused; if it has expired, also until when it was valid."""
+        """Return why this node's certificate is refused, including the expiry date if it has expired."""
         reason: str = refusal.value
         if refusal is not Refusal.EXPIRED:
             return reason
         return f"{reason} (valid until {_date(self.certificate.not_after)}, which is past by this machine's clock)"
 
     def name_of(self, public_key: bytes) -> str:
-        """Return the name that the authority gave to the owner of a key; empty for a stranger."""
+        """Return the certified name for a key; empty for a non-member."""
         known = self._roll.last_known(public_key)
         return known.name if known is not None else ""
 
@@ -236,7 +239,8 @@ class AuthorityTrust(KeyTrust):
         return b"" if self._roll.rotation is None else self._roll.rotation.data
 
     def take(self, data: bytes, rotation: bytes = b"") -> bool:
-        """Handle the proof of the authority's new key, then a list; return whether the list is new."""
+        """Apply the authority's key rotation proof, then a revocation list; return whether the list is
+        new."""
         dropped = self._roll.follow(rotation) if rotation else None
         if dropped is not None:
             self.generation += 1
@@ -266,11 +270,11 @@ class AuthorityTrust(KeyTrust):
         for key in gone:
             self._expel(key, "revoked")
         for key in self._roll.replaced():
-            self.changed(key)  # it has no permissions until it sends the newer one
+            self.changed(key)  # it has no permissions until it presents its new certificate
         return True
 
     def _learn(self, secret: EpochSecret | None) -> None:
-        """Accept announcements that are sealed with a new secret, and use it for our own a little later."""
+        """Accept announcements sealed with a new secret now, and switch our own to it after a delay."""
         if secret is not None:
             self._epochs.learn(secret)
             self._learned.set()
@@ -291,7 +295,7 @@ class AuthorityTrust(KeyTrust):
                     has_changes.clear()
                     await self._reread()
             finally:
-                if time.monotonic() - started > _PATIENCE:  # for commands that run for a moment
+                if time.monotonic() - started > _PATIENCE:  # short commands exit before the periodic check
                     self._look_for_missing_list()
 
     async def _reread(self) -> None:
@@ -311,7 +315,7 @@ class AuthorityTrust(KeyTrust):
         found = papers.revocations
         try:
             is_news = self.take(found.encode(), b"" if papers.rotation is None else papers.rotation.data)
-        except ProtocolError:  # an old key signed it, in an old copy of the authority's folder
+        except ProtocolError:  # signed with a retired key, by a stale copy of the authority
             is_news = False
         if is_news:
             self.list_changed()
@@ -319,7 +323,7 @@ class AuthorityTrust(KeyTrust):
             self._put_back(found)
 
     def _put_back(self, found: RevocationList) -> None:
-        """Write the list that is in force to this node's folder again, as a restarted node reads it from there."""
+        """Restore the current list to this node's directory, from which it is loaded after a restart."""
         if found.signature not in self._in_force:
             _log.warning(
                 "%s had revocation list %d, which is ignored because list %d is in force; the authority's folder is an "
@@ -331,7 +335,7 @@ class AuthorityTrust(KeyTrust):
         self._saving.set()
 
     def _invite(self, guests: Mapping[str, bytes]) -> None:
-        """Accept the certificates in this node's folder: those of libzmq programs, which cannot send one."""
+        """Accept the guest certificates in this node's directory; libzmq programs cannot send their own."""
         keys: set[bytes] = set()
         for name, data in guests.items():
             found = self._examined(data, _key_in(data), self._now())
@@ -346,7 +350,7 @@ class AuthorityTrust(KeyTrust):
             self._expel(key, "no guest any more")
 
     def _renew(self, papers: Papers) -> None:
-        """Use a new certificate of this node; if it is not valid yet, read it again after some seconds."""
+        """Switch to this node's renewed certificate; if it is not valid yet, retry in a few seconds."""
         fresh = papers.membership.certificate
         if fresh == self.certificate:
             return
@@ -383,7 +387,7 @@ class AuthorityTrust(KeyTrust):
         while True:
             await self._learned.wait()
             self._learned.clear()
-            # A list of an old key may have had a larger number.
+            # A list signed with a retired key may have had a higher number.
             newest = min(self._epochs.newest, self.number)
             await asyncio.sleep(self._timings.new_secret)
             self._epochs.spoken = newest
@@ -394,7 +398,7 @@ class AuthorityTrust(KeyTrust):
             if lacked == (lacked := self._epochs.missing()):
                 self._look_for_missing_list()
             before, expired = expired, self._roll.expired(self._now())
-            if before != expired:  # also fewer, after the clock was corrected
+            if before != expired:  # the set also shrinks if the clock is corrected
                 self.generation += 1
             for key in expired - before:
                 if key == self.keys.public_bytes:
@@ -405,7 +409,7 @@ class AuthorityTrust(KeyTrust):
             if self.certificate.renew_from <= self._now() <= self.certificate.not_after:
                 self._warn_once(
                     self.certificate.signature,
-                    "this node's certificate expires at %s; renew it before: covey authority renew %s, then covey join "
+                    "this node's certificate expires at %s; renew it before then: covey authority renew %s, then covey join "
                     "accept",
                     _date(self.certificate.not_after),
                     in_shell(self.certificate.name),
@@ -413,7 +417,8 @@ class AuthorityTrust(KeyTrust):
             await asyncio.sleep(self._timings.certificate_check)
 
     def _look_for_missing_list(self) -> None:
-        """Warn if members use a newer revocation list, but do not send it: they send it to all that are not revoked."""
+        """Warn if members use a newer revocation list but withhold it, which they do only from revoked
+        nodes."""
         missing = self._epochs.missing()
         if missing:
             self._warn_once(
@@ -449,26 +454,26 @@ class AuthorityTrust(KeyTrust):
         )
 
     def _warn_once(self, paper: bytes, text: str, *facts: str) -> None:
-        """Log a warning, once for each certificate or list that it is about."""
+        """Log a warning once per certificate or list."""
         if (text, paper) not in self._warned:
             self._warned.add((text, paper))
             _log.warning(text, *facts)
 
 
 def _mending(refused: Objection, now: float) -> str:
-    """Return what to do when this node's own certificate is refused."""
+    """Return the remedy for a refusal of this node's own certificate."""
     if refused.refusal is Refusal.EARLY:
         return "check the clocks of this machine and of the authority"
     if refused.refusal is Refusal.EXPIRED:
         renew = f"covey authority renew {in_shell(refused.name)}, then covey join accept"
-        return f"if it really is {_date(now)}, renew it: {renew}; else correct the clock"
+        return f"if it really is {_date(now)}, renew it: {renew}; otherwise correct the clock"
     if refused.refusal is Refusal.REVOKED:
         return "request a certificate for new keys: covey join request --new-keys"
     return "accept the newest one, or have the request approved again"
 
 
 def _key_in(certificate: bytes) -> bytes:
-    """Return the key in a certificate, which no connection has proved yet; empty if the data is invalid."""
+    """Return the still unauthenticated key in a certificate; empty if the data is invalid."""
     try:
         return Certificate.decode(certificate).curve_key
     except ProtocolError:
@@ -478,10 +483,11 @@ def _key_in(certificate: bytes) -> bytes:
 def _date(seconds: float) -> str:
     try:
         return time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(seconds))
-    except (OverflowError, ValueError, OSError):  # later than this system can show
+    except (OverflowError, ValueError, OSError):  # beyond the platform's range of dates
         return f"{seconds:.0f} s after 1970"
 
 
 def _as_given(certificate: Certificate) -> Permissions:
-    """Return a certificate's permissions; without limits, the object UNRESTRICTED, as callers compare with `is`."""
+    """Return a certificate's permissions, normalized to the UNRESTRICTED singleton, which callers test with
+    `is`."""
     return UNRESTRICTED if certificate.permissions == UNRESTRICTED else certificate.permissions

@@ -1,6 +1,6 @@
-"""The additional work of a node in a protected mesh: permissions, revocations, and reports of refused access.
+"""Enforces permissions and revocations in a protected mesh, and reports refused access.
 
-Connects a running node with its mode of trust. In an open mesh, a node has no authorization.
+`Authorization` connects a running node to its security mode. Nodes in an open mesh have none.
 """
 
 from __future__ import annotations
@@ -49,13 +49,13 @@ if TYPE_CHECKING:
 _log = logging.getLogger(__name__)
 _KEY_TEXT = 40
 _OTHERS_FIRST = 1.0
-"""Seconds after a revocation list came in a whisper until it is sent to peers that do not have it."""
+"""Seconds to wait before forwarding a whispered revocation list to peers that still lack it."""
 _TOLD_CLOSED = 64
-"""Members whose refusal of this node is logged."""
+"""Maximum number of members logged as refusing this node."""
 
 
 class Authorization:
-    """Runs from `start` to `stop`, in the loop's thread; `hub` gets the events of refused access."""
+    """Runs in the event loop's thread from `start` to `stop`, and emits `Refused` events to `hub`."""
 
     def __init__(self, trust: Trust, hub: EventHub, timings: Timings) -> None:
         self.trust = trust
@@ -73,10 +73,10 @@ class Authorization:
         self.refused_by: set[str] = set()
         """Endpoints of nodes that refused this node's key; only the first few dozen."""
 
-    # -- life
+    # -- lifecycle
 
     def set_endpoint(self, listener: PeerListener) -> None:
-        """Watch the connections of a listener; called before it accepts any."""
+        """Monitor a listener's connections. Call this before it accepts any."""
         self._streams = [listener.router.events(), listener.publisher.events()]
 
     def topic_access(self) -> AccessPolicy:
@@ -95,12 +95,12 @@ class Authorization:
         links: Links,
         dispatcher: Callable[[], ServiceDispatcher | None],
     ) -> None:
-        """Start to watch members, certificates and revocations for a running node."""
+        """Start watching members, certificates and revocations for a running node."""
         trust = self.trust
         self._groups = lambda: links.membership.groups
 
         def say(header: str, text: str) -> None:
-            """Add a header to HELLO and announcements, besides those of the application."""
+            """Add a header to HELLO and announcements, alongside the application's headers."""
             self._headers[header] = text
             links.say(header, text)
 
@@ -142,14 +142,15 @@ class Authorization:
     # -- revocations
 
     def handles(self, event: Event) -> bool:
-        """Handle whispers between nodes and unpermitted ones; return whether the application must not get the event."""
+        """Intercept internal and unauthorized whispers; return True to hide the event from the
+        application."""
         if not isinstance(event, Whisper):
             return False
         first = event.frames[0] if event.frames else b""
         if first == SERVICE_WORD and len(event.frames) > 1:
             return False  # services have their own permissions
         if MAGIC.startswith(first[: len(MAGIC)]) and (sealed_group := group_of(event.data)) is not None:
-            # Keys, which the group takes if this node is in it. Applications must not get them.
+            # A key message: the group consumes it if this node is a member. Applications must never see it.
             return NODE_GROUP + sealed_group.decode(errors="replace") not in self._groups()
         if self._exchange is None:
             return False
@@ -163,7 +164,7 @@ class Authorization:
         is_ours = self._exchange.heard(event.peer, event.frames)
         is_ours = is_ours or not self.permissions.may_whisper(event.peer)
         if self.trust.number != before:
-            # Most other peers get it from the same sender first.
+            # Delay forwarding, because most peers will get the list from the same sender.
             self._loop.call_later(_OTHERS_FIRST, self._exchange.tell_all)
         return is_ours
 
@@ -177,9 +178,9 @@ class Authorization:
             self._exchange.exited(event.peer.uuid)
 
     def permitted(self, advertisement: Advertisement, where: Sighting) -> Advertisement:
-        """Return an advertisement without the groups and services that its node is not permitted.
+        """Return an advertisement without the groups and services that its node is not permitted to use.
 
-        Also reads the number of the node's revocation list.
+        Also records the number of the node's revocation list.
         """
         if self._exchange is not None:
             self._exchange.noticed(where.uuid, advertisement.headers)
@@ -196,7 +197,7 @@ class Authorization:
         self.note(offence, source, who, reason)
 
     def replayed(self, source: str) -> None:
-        """Report a recorded announcement that was sent again."""
+        """Report a replayed announcement."""
         self.note(Offence.REPLAY, source, "", "a recorded announcement")
 
     def meddled(self, address: str, group: str, *, altered: int, replayed: int) -> None:
@@ -212,7 +213,7 @@ class Authorization:
     # -- reports
 
     def count(self, counters: NodeStatistics) -> NodeStatistics:
-        """Return a node's counters with those of refused access, and the end of its certificate."""
+        """Return a node's statistics with the refusal counters and certificate expiry filled in."""
         audit, heard = self._audit, self.trust.members_heard()
         counters = replace(counters, offences=audit.counts(), refusals=audit.refusals(), members_heard=heard)
         own = self.trust.certificate
@@ -221,7 +222,7 @@ class Authorization:
         return replace(counters, certificate_ends=own.not_after, certificate_renewal=own.renew_from)
 
     def note(self, offence: Offence, source: str, who: str, reason: str) -> None:
-        """Count refused access, and report it unless the same was reported a moment ago."""
+        """Count refused access, and report it unless an identical refusal was just reported."""
         self._audit.note(offence, source, who, reason, self._loop.time())
 
     def _tell(self, refused: Refused) -> None:
@@ -244,7 +245,7 @@ class Authorization:
                     self._disconnected(event)
 
     def _dialled(self, event: SocketEvent) -> None:
-        """Handle events of outgoing connections; a stranger may use the endpoint of a member."""
+        """Handle events of outgoing connections; a non-member may be listening on a member's endpoint."""
         if not isinstance(event, HandshakeFailure):
             self._disconnected(event)
         elif isinstance(event.error, PeerRefused):
@@ -253,7 +254,8 @@ class Authorization:
             self._handshake_failed(event)
 
     def _turned_away(self, endpoint: str) -> None:
-        """Log, once for each member, that it refuses this node, so that a revoked node learns why it has no peers."""
+        """Log once per member that it refuses this node, so that a revoked node learns why it has no
+        peers."""
         if endpoint not in self.refused_by and len(self.refused_by) < _TOLD_CLOSED:
             self.refused_by.add(endpoint)
             _log.warning(
@@ -295,7 +297,7 @@ class _CertifiedAccess(AccessPolicy):
 
 
 async def _look_regularly(trust: Trust, peers: Callable[[], Sequence[Peer]], every: float) -> None:
-    """Look for copied keys, and whether this machine's key was removed."""
+    """Periodically check for copied keys and for the removal of this machine's key."""
     own = trust.keys.public_bytes
     looks = [Copies(own, trust.machine, peers, trust.name_of).look]
     if not trust.restricts:  # an authority's members learn more from revocation lists
@@ -307,7 +309,7 @@ async def _look_regularly(trust: Trust, peers: Callable[[], Sequence[Peer]], eve
 
 
 def _is_offence(error: Exception) -> bool:
-    """Whether this node refused a peer, rather than that a connection broke or the peer refused this node.
+    """Whether this node refused the peer, as opposed to a broken connection or a refusal by the peer.
 
     A handshake also times out when a member is stopped, or its NAT forgets the connection.
     """

@@ -1,4 +1,4 @@
-"""Watches a directory for changes: with inotify, or by a check twice a second where that is missing."""
+"""Watches a directory for changes with inotify, or by polling twice a second where that is unavailable."""
 
 from __future__ import annotations
 
@@ -15,17 +15,17 @@ _EVENTS = 0x2 | 0x4 | 0x8 | 0x40 | 0x80 | 0x100 | 0x200 | 0x400 | 0x800
 _GONE = 0x400 | 0x800 | 0x8000
 """IN_DELETE_SELF, IN_MOVE_SELF, IN_IGNORED: the directory itself is gone or was replaced."""
 _QUIET = 0.05
-"""Seconds to wait for further changes before the callback, as writing a file causes several."""
+"""Debounce delay in seconds, because writing one file causes several events."""
 _LOOK_EVERY = 0.5
-"""Seconds between checks where inotify cannot report: on other systems, and while there is no directory."""
+"""Polling interval in seconds, used on systems without inotify and while the directory is missing."""
 _BUFFER = 65_536
 
 
 class DirectoryWatch:
-    """Calls back after each change, in the loop's thread. Use it in `async with`.
+    """An async context manager that runs a callback in the event loop's thread after each change.
 
     Args:
-        path: of the directory, which may be missing or deleted and created again.
+        path: the directory to watch. It may be missing, or be deleted and recreated.
         changed: called soon after each burst of changes; without inotify, twice a second.
     """
 
@@ -83,7 +83,8 @@ class DirectoryWatch:
             self._watch()
 
     async def _follow_links(self, seen: list[tuple[str, int, int, int]]) -> None:
-        """Check the targets of symbolic links twice a second, as inotify does not report when they change."""
+        """Poll the targets of symbolic links twice a second, because inotify does not report changes to
+        them."""
         while True:
             if not seen:
                 await self._has_changes.wait()
@@ -122,7 +123,7 @@ def _inotify(path: str) -> int:
 
 
 def _behind_links(path: str) -> list[tuple[str, int, int, int]]:
-    """Return the targets of symbolic links to the directory and in it, with data that changes when they do."""
+    """Return the path, device, inode and mtime behind each symbolic link to or in the directory."""
     linked = [path] if os.path.realpath(path) != os.path.abspath(path) else []
     with contextlib.suppress(OSError), os.scandir(path) as entries:
         linked += [entry.path for entry in entries if entry.is_symlink()]

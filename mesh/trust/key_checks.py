@@ -1,4 +1,4 @@
-"""Notices that the key of a member was copied to another machine, or that this machine's key was removed."""
+"""Detects that a member's key was copied to another machine, or that this machine's key was removed."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ _log = logging.getLogger(__name__)
 HEADER_MACHINE = "X-COVEY-MACHINE"
 """Header in HELLO and announcements: `machine_mark` of the sender."""
 _LOOKS = 3
-"""Checks in a row that must find a key on two machines, as a restarted node may be present twice for a while."""
+"""Consecutive checks that must find a key on two machines; a restarted node may briefly appear twice."""
 _MISSED = 2
-"""Checks in a row in which members do not answer, as they may just have started."""
+"""Consecutive checks in which members must fail to respond; they may have only just started."""
 
 
 class Copies:
@@ -35,7 +35,7 @@ class Copies:
         self._peers = peers
         self._name_of = name_of
         self._found: dict[bytes, int] = {}
-        """For each key, how many checks in a row found it on two machines."""
+        """The number of consecutive checks that found each key on two machines."""
 
     def look(self) -> None:
         """Check all peers, and log keys that are in use twice."""
@@ -58,10 +58,11 @@ class Copies:
 
 
 class Exclusion:
-    """Checks whether members are heard that do not answer this machine, as they do if its key was removed.
+    """Detects members that announce themselves but do not respond, a sign that this machine's key was
+    removed.
 
     Args:
-        heard: returns how many members are heard, whether they answer or not.
+        heard: returns the number of members whose announcements arrive, responsive or not.
     """
 
     def __init__(
@@ -73,7 +74,7 @@ class Exclusion:
         self._missed = 0
 
     def look(self) -> None:
-        """Check, and log it once until a member answers again."""
+        """Run the check. The warning is not repeated until a member has responded again."""
         text = exclusion_text(self._own, self._heard(), self._peers())
         self._missed = self._missed + 1 if text else 0
         if self._missed == _MISSED:
@@ -81,12 +82,12 @@ class Exclusion:
 
 
 def exclusion_text(own: bytes | None, members: int, peers: Iterable[Peer]) -> str:
-    """Return a line that says why no member answers this machine; empty if one does, or none is heard.
+    """Return a line explaining why no member responds; empty if one does, or if none is announcing itself.
 
     Args:
         own: this machine's public key.
-        members: number of members that are heard, whether they answer or not.
-        peers: those that answer.
+        members: the number of members whose announcements arrive, responsive or not.
+        peers: the members that respond.
     """
     if not members or any(peer.public_key != own for peer in peers):
         return ""

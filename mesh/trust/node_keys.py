@@ -1,4 +1,4 @@
-"""The common part of the modes of trust with lasting keys, and the mode with keys that are pinned in a directory."""
+"""The base class of the security modes with long-term keys, and the mode with keys pinned in a directory."""
 
 from __future__ import annotations
 
@@ -39,23 +39,24 @@ if TYPE_CHECKING:
     from covey.security.trust.authority import Authority
 
 _LARGEST_ANNOUNCED = 700
-"""Octets of a certificate in announcements; a member with a larger one is found by connecting."""
+"""Maximum bytes of a certificate in an announcement; a member with a larger one is discovered by
+connecting."""
 _TAG_SIZE = _NAME_SIZE = 16
 _MOST_HEARD = 8192
 _PATIENCE = 0.8
-"""Seconds after which a member that is heard should have answered; it is asked three times until then."""
+"""Seconds within which an announced member should respond; it is queried three times in that period."""
 _LATELY = 10.0
-"""Seconds after which a member that is not heard any more does not count."""
+"""Seconds of silence after which a member is no longer counted."""
 _UUID_SIZE, _LENGTH_SIZE, _KEY_SIZE = 16, 2, 32
 _REQUEST = b"request"
 
 
 class KeyTrust(Trust):
-    """The common part of pinned keys and an authority: connections, node ids and seals.
+    """Connection security, node IDs and sealing, shared by the pinned-key and authority modes.
 
     Attributes:
         sealing_keys: keys that seal announcements.
-        guests: public keys of programs with libzmq, which use CURVE.
+        guests: public keys of libzmq programs, which use CURVE.
     """
 
     has_lasting_keys = True
@@ -67,7 +68,7 @@ class KeyTrust(Trust):
         self.sealing_keys = sealing_keys
         self.guests: frozenset[bytes] = frozenset()
         self._heard: BoundedTable[bytes, tuple[float, float]] = BoundedTable(_MOST_HEARD)
-        """When the announcements of each member to all were heard first and last, monotonic seconds."""
+        """Monotonic times of each member's first and latest broadcast announcement."""
         self._mesh = mesh
         own = self.keys.public_bytes
         self._signer = Signer.of_member(self.keys)
@@ -75,11 +76,11 @@ class KeyTrust(Trust):
 
     @abstractmethod
     def psk_of(self, server_key: bytes) -> bytes:
-        """Return the pre-shared key for connections to the owner of a key, 32 octets."""
+        """Return the 32-byte pre-shared key for connections to the owner of a key."""
 
     @abstractmethod
     def verdict(self, public_key: bytes, metadata: Mapping[str, bytes]) -> str:
-        """Return why the proven owner of a key is refused; empty if it is accepted."""
+        """Return why the authenticated owner of a key is refused; empty if it is accepted."""
 
     def shown(self) -> Mapping[str, bytes]:
         """Return the metadata that this node sends with its key."""
@@ -114,7 +115,7 @@ class KeyTrust(Trust):
         return sum(first < now - _PATIENCE and last > now - _LATELY for first, last in self._heard.values())
 
     def hear(self, public_key: bytes) -> None:
-        """Note an announcement of a member to all."""
+        """Record a broadcast announcement from a member."""
         now = time.monotonic()
         first, last = self._heard.get(public_key, (now, now))
         if public_key != self.keys.public_bytes:
@@ -123,7 +124,7 @@ class KeyTrust(Trust):
     # -- connections
 
     def server_security(self) -> Security:
-        """Return the security of sockets that accept members by NOISE, and guests, if there are any, by CURVE."""
+        """Return server security that accepts members over NOISE and, if there are any, guests over CURVE."""
         psk = self.psk_of(self.keys.public_bytes)
         noise = KeyNoiseServer(self.keys, self, psk, self.shown)
         return ServerChoice(noise, GuestServer(self.keys, self), offers_second=lambda: bool(self.guests))
@@ -132,7 +133,7 @@ class KeyTrust(Trust):
         return KeyNoiseClient(self.keys, server_key, self.psk_of(server_key), self.verdict, self.shown)
 
     def __call__(self, request: AuthenticationRequest, /) -> AuthenticationReply:
-        """Decide whether to accept a connection with a proven key."""
+        """Decide whether to accept a connection whose key has been authenticated."""
         (key,) = request.credentials
         reason = self.verdict(key, request.metadata)
         if not reason and request.mechanism == GuestServer.mechanism and key not in self.guests:
@@ -144,7 +145,7 @@ class KeyTrust(Trust):
             return AuthenticationReply(400, reason)
         return AuthenticationReply(200, "OK", user_id=encode_z85(key))
 
-    # -- statements that others pass on
+    # -- signatures for forwarded messages
 
     def sign(self, purpose: str, message: bytes) -> bytes:
         """Return this node's public key, its signature, and its certificate if it has one."""
@@ -187,11 +188,12 @@ class KeyTrust(Trust):
 
     @property
     def request_keys(self) -> SealingKeys:
-        """The keys that seal what members and hubs say to each other."""
+        """The keys that seal messages between members and hubs."""
         return self.sealing_keys
 
     def introduce(self, certificate: bytes) -> None:
-        """Take a certificate that came with a message whose signature is to be checked; empty for none."""
+        """Learn the certificate attached to a message before its signature is verified; empty if there is
+        none."""
 
     def records(self) -> RecordCodec:
         from covey.discovery.etcd.records import SignedRecords
@@ -204,14 +206,15 @@ class KeyTrust(Trust):
         return SignedRecords(self._sealer, tag[:_TAG_SIZE], os.urandom(_NAME_SIZE), time.time_ns() // 1000)
 
     def tipc_names(self) -> ServiceNames:
-        """Return names that strangers cannot guess or, without a common secret, names made from the mesh's name."""
+        """Return service names derived from the shared secret, which non-members cannot guess, or else from
+        the mesh name."""
         from covey.discovery.tipc.core import ServiceNames
 
         return ServiceNames.of(self._mesh, self.common_secret)
 
 
 class _SignedRequests:
-    """Seals what members and hubs say to each other, and signs it; it has the sender's certificate.
+    """Signs and seals messages between members and hubs, and attaches the sender's certificate.
 
     ::
 
@@ -255,7 +258,7 @@ class PinnedTrust(KeyTrust):
         self._pins: dict[bytes, Pin] = {}
         self._faults: list[str] = []
         self._trouble = ""
-        """The logged reason why no node is accepted."""
+        """The last logged error from reading the directory, during which no node is accepted."""
         self._use(pinned.pins, pinned.faults)
 
     def admits(self, public_key: bytes) -> bool:
@@ -270,7 +273,7 @@ class PinnedTrust(KeyTrust):
         return self.verdict(public_key, {})
 
     def psk_of(self, server_key: bytes) -> bytes:
-        """Return a key derived from the server's public key, which only nodes have that pinned it."""
+        """Return a key derived from the server's public key, which only the nodes that pinned it know."""
         return pinned_psk(server_key, self._mesh)
 
     def name_of(self, public_key: bytes) -> str:

@@ -47,7 +47,7 @@ NEEDS: Final[Mapping[type | Kind, Action | str | None]] = {
     zre.Vouch: None,  # it can delay the exit of a silent node for a minute at most
     zre.Elect: None,
     zre.Leader: None,
-    # Whispers: messages of services and sealed groups have needs of their own, the rest is for applications.
+    # Whispers: service and sealed-group messages have their own rules; the rest go to the application.
     zre.WhisperMessage: None,
     Whisper: Action.WHISPER,
     services.Offers: Action.OFFER,
@@ -98,13 +98,13 @@ NEEDS: Final[Mapping[type | Kind, Action | str | None]] = {
 }
 """What a peer's certificate must permit for each request; None if every member may send it."""
 _SHOWN = 100
-"""Characters of a topic in reports; the rest is cut, as peers choose it and reports use memory."""
+"""Maximum characters of a topic in a report. Peers choose the topic, so it is truncated to bound memory."""
 _JUDGED_LIMIT = 4096
-"""Pairs of member and topic whose permission is cached."""
+"""Maximum (member, topic) pairs in the permission cache."""
 
 
 class PermissionChecks:
-    """Checks the actions of this node and of its peers. A peer is given as `Peer`, or by endpoint, name and key.
+    """Authorizes the actions of this node and its peers, given as a `Peer` or by endpoint, name and key.
 
     Args:
         note: called with kind, source, name and reason of each refusal.
@@ -139,7 +139,8 @@ class PermissionChecks:
             self._refuse(_WORDS[action], subject, own.of(action))
 
     def demand_whisper(self, peer: Peer | None, frames: Sequence[bytes]) -> None:
-        """Check that this node may whisper to a peer, if its name is known. The peer's own check decides.
+        """Check that this node may whisper to a peer whose name is known. The receiver's check is
+        authoritative.
 
         Raises:
             PermissionDenied: this node's certificate does not permit it.

@@ -1,8 +1,8 @@
 """Sends the newest revocation list and renewed certificates to other members.
 
-Every member sends the number of its list in HELLO (`X-COVEY-REVOCATIONS`). A member that meets one with a smaller
-number whispers the list to it. A member that gets a newer list whispers it to all peers with a smaller number. So a
-list spreads from peer to peer, and reaches members that were away as soon as they are back.
+Every member sends the number of its list in HELLO (`X-COVEY-REVOCATIONS`), and whispers the list to any peer
+with a lower number, both on meeting it and on receiving a newer list. Lists therefore spread epidemically,
+and reach offline members as soon as they return.
 """
 
 from __future__ import annotations
@@ -32,10 +32,10 @@ _log = logging.getLogger(__name__)
 HEADER_REVOCATIONS = "X-COVEY-REVOCATIONS"
 """HELLO header: the number of the list."""
 WORD = b"\0covey revocations 1"
-"""First frame of a whisper with a list in its second frame. Applications do not get it."""
+"""First frame of a whisper that carries a list in its second frame. Hidden from applications."""
 
 WORD_ROTATED = b"\0covey revocations 2"
-"""The same, with the proof of the authority's new key in the third frame."""
+"""Like `WORD`, with the authority's key rotation proof in the third frame."""
 
 
 class RevocationExchange:
@@ -61,7 +61,7 @@ class RevocationExchange:
         self._refused = refused
         self._known: dict[UUID, int] = {}
         self._older: set[UUID] = set()
-        """Nodes of old versions, which do not support new keys of the authority."""
+        """Nodes that run a version without support for authority key rotation."""
         self._corrected: set[UUID] = set()
         """Peers that were sent this node's list because theirs was not valid."""
         self._rotation = trust.rotation
@@ -87,7 +87,7 @@ class RevocationExchange:
         self._corrected.discard(uuid)
 
     def heard(self, peer: Peer, frames: Sequence[bytes]) -> bool:
-        """Handle a whisper if it has a revocation list; return whether it has."""
+        """Handle a whisper that carries a revocation list; return False for any other whisper."""
         if len(frames) < 2 or (len(frames), frames[0]) not in ((2, WORD), (3, WORD_ROTATED)):
             return False
         try:
@@ -98,26 +98,26 @@ class RevocationExchange:
             return True
         if is_news:
             self._forget_numbers()
-            # Unordered lists are merged, so the result may be news to the sender.
+            # Unordered lists are merged, so the result may be new to the sender.
             self._known[peer.uuid] = self._source.number if self._source.has_ordered_numbers else 0
             self._say_number()
         return True
 
     def _correct(self, uuid: UUID) -> None:
-        """Send this node's list to a peer that has missed the authority's new key, whatever number its own list has."""
+        """Send our list to a peer that missed the authority's key rotation, regardless of its list number."""
         if self._source.rotation and uuid in self._known and uuid not in self._corrected:
             self._corrected.add(uuid)
             self._known[uuid] = 0
             self._tell(uuid)
 
     def changed(self) -> None:
-        """Send a list that did not come from a peer to all peers."""
+        """Send a locally changed list to all peers."""
         self._forget_numbers()
         self._say_number()
         self.tell_all()
 
     def _forget_numbers(self) -> None:
-        """After the authority changed its key, ignore the numbers of lists that the old key signed."""
+        """After a key rotation, discard the numbers of lists signed with the old key."""
         if self._rotation != self._source.rotation:
             self._rotation = self._source.rotation
             self._known = dict.fromkeys(self._known, 0)
@@ -150,19 +150,20 @@ def _number_in(headers: Mapping[str, str]) -> int:
 HEADER_CERTIFICATE = "X-COVEY-CERTIFICATE"
 """Header in announcements and HELLO: a checksum of the certificate, once it was renewed."""
 WORD_CERTIFICATE = b"\0covey certificate 1"
-"""First frame of a whisper with the sender's certificate in its second frame. Applications do not get it."""
+"""First frame of a whisper that carries the sender's certificate in its second frame. Hidden from
+applications."""
 
 
 class Renewals:
     """Applies new certificates of this node and its peers to existing subscriptions, groups, services and calls.
 
-    A node that gets a new certificate while it runs sends it to all peers at once: in a whisper to connected ones.
-    Others see the change of `X-COVEY-CERTIFICATE` in its announcement, and ask. Then both ends stop what the new
+    A running node that gets a new certificate immediately whispers it to its connected peers. The others see
+    `X-COVEY-CERTIFICATE` change in its announcement and request it. Both ends then stop whatever the new
     certificate does not permit.
 
     Args:
         permissions: its `watchers` are called afterwards.
-        dispatcher: returns the node's services, None if it does not use any.
+        dispatcher: returns the node's service dispatcher, or None if it uses no services.
         say: adds a header to HELLO and announcements.
     """
 
@@ -182,16 +183,16 @@ class Renewals:
         self._trust.changed = self._changed
 
     def heard(self, peer: Peer, frames: Sequence[bytes]) -> str | None:
-        """Handle a whisper if it has a certificate.
+        """Handle a whisper that carries a certificate.
 
-        Return why the certificate is invalid, or an empty text if it is valid; None for another whisper.
+        Return why the certificate is invalid, an empty string if it is valid, or None for any other whisper.
         """
         if len(frames) != 2 or frames[0] != WORD_CERTIFICATE:
             return None
         return self._trust.refusal_of(peer.public_key or b"", frames[1])
 
     def _changed(self, public_key: bytes | None) -> None:
-        # Later, as this may be called in a handshake, or while the core handles a message.
+        # Deferred, because this may be called during a handshake or while the core is handling a message.
         self._loop.call_soon(self._apply, public_key)
 
     def _apply(self, public_key: bytes | None) -> None:
@@ -206,7 +207,7 @@ class Renewals:
     # -- this node's certificate
 
     def _ours(self) -> None:
-        """Stop what it does not permit, and send it to all peers, with groups and services that they may accept now."""
+        """Enforce our new certificate, send it to all peers, and advertise groups and services again."""
         links, dispatcher = self._links, self._dispatcher()
         for group in sorted(links.membership.groups):
             if not self._may(Action.GROUP, group):
