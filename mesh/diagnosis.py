@@ -1,4 +1,4 @@
-"""Explains why a node has no peers or does not reach some nodes, by its network, what it received, and refusals."""
+"""Explains why a node has no peers or cannot reach some nodes, from its interfaces, received traffic and refusals."""
 
 from __future__ import annotations
 
@@ -22,27 +22,27 @@ if TYPE_CHECKING:
 
 _log = logging.getLogger(__name__)
 _LISTEN_AFTER = 0.5
-"""Seconds from the start until datagrams of other meshes are collected; most nodes have peers by then."""
+"""Seconds after startup before datagrams from other meshes are collected; most nodes have peers by then."""
 _LONGEST_PAUSE = 60.0
-"""Most seconds between two tries to find an explanation; the pauses double."""
+"""Maximum seconds between diagnosis attempts, which back off exponentially."""
 _LASTING = 75.0
-"""Seconds after which a node that refuses connections is reported: its announcements outlive it by a minute."""
+"""Seconds before a node that refuses connections is reported; its announcements outlive it by a minute."""
 _MOST_TOLD = 256
-"""Explanations that are logged and remembered, as members may announce any number of nodes."""
+"""Maximum explanations logged and remembered, because members may announce any number of nodes."""
 _LATEST = 256
-"""Datagrams that are kept to be examined."""
+"""Number of recent datagrams kept for diagnosis."""
 _TOGETHER = 2.5
-"""Seconds before the newest of them in which a node must have been heard to count; earlier ones have ended."""
+"""Only nodes heard within this many seconds of the newest datagram count; the others have exited."""
 
 
 class Diagnosis:
     """Collects datagrams while the node has no peers, and logs each explanation once.
 
     Args:
-        interfaces: names or addresses that the node was told to use; empty for every usable one.
+        interfaces: the configured interface names or addresses; empty for all usable ones.
         refused_by: returns the endpoints of nodes that refused this node's key.
-        unreached: returns the reason for each node that was announced, but cannot be reached, by endpoint.
-        log_after: seconds until the first try to find an explanation.
+        unreached: returns, by endpoint, why each announced node is unreachable.
+        log_after: seconds until the first diagnosis attempt.
     """
 
     def __init__(
@@ -64,7 +64,7 @@ class Diagnosis:
         self._refused_by = refused_by
         self._unreached = unreached
         self._seen_at: dict[str, float] = {}
-        """Since when nodes are not reached, by endpoint."""
+        """When each endpoint was first found unreachable."""
         self._foreign_datagrams: deque[tuple[float, Datagram, Place]] | None = None
         self._told: set[str] = set()
         self._timers: list[asyncio.TimerHandle] = []
@@ -79,9 +79,9 @@ class Diagnosis:
         ]
 
     def peer_exited(self) -> None:
-        """Look for an explanation again if that was the last peer."""
+        """Restart the diagnosis if the last peer has just exited."""
         if not self._has_peers():
-            self._told.add(self._network())  # media log changes of the network
+            self._told.add(self._network())  # the discovery backends already log network changes
             self.stop()
             self._start()
 
@@ -96,7 +96,7 @@ class Diagnosis:
             self._foreign_datagrams.append((asyncio.get_running_loop().time(), datagram, place))
 
     def explain(self) -> str:
-        """Return one line that says why there are no peers and what to do; empty if there are some, or for unknown."""
+        """Return one line on why there are no peers and what to do; empty if there are peers or no cause is known."""
         if self._has_peers():
             return ""
         return (
@@ -120,7 +120,7 @@ class Diagnosis:
         self._timers[1] = asyncio.get_running_loop().call_later(self._pause, self._report)
 
     def _report_unreached(self) -> None:
-        """Log once about each node that stays out of reach."""
+        """Log each persistently unreachable node once."""
         now, unreached = asyncio.get_running_loop().time(), self._unreached()
         self._seen_at = {place: self._seen_at.get(place, now) for place in unreached}
         for place, why in unreached.items():
@@ -179,20 +179,22 @@ REFUSED = "refuses connections; its program has ended, or a firewall blocks its 
 
 
 def why_unreached(endpoint: str, failure: OSError | None, *, has_hub: bool) -> str:
-    """Return the likely reason why a node is not reached, and what to do.
+    """Return the likely reason why the node at `endpoint` is unreachable, and what to do.
 
     Args:
-        endpoint: of the node.
-        failure: of the last attempt to connect to it; None if it accepts connections, but does not answer.
+        failure: the error from the last connection attempt; None if the node accepts connections but does not
+            respond.
         has_hub: whether this node is connected to a seed or hub.
     """
     seed = "" if has_hub else "; name a seed that both reach: --seed HOST"
     if failure is None:
-        return f"cannot connect to this node; a firewall or a NAT before this machine is in between{seed}"
+        return (
+            f"cannot connect to this node; a firewall or a NAT in front of this machine is in between{seed}"
+        )
     if failure.errno == errno.ECONNREFUSED:
         return REFUSED
     if failure.errno in (errno.ENETUNREACH, errno.EHOSTUNREACH, errno.EADDRNOTAVAIL):
         if endpoint.startswith("tcp://["):
-            return f"has only an IPv6 address, which this machine does not reach{seed}"
+            return f"has only an IPv6 address, which this machine cannot reach{seed}"
         return f"is in a network to which this machine has no route{seed}"
     return f"does not answer; a firewall, a NAT or a Wi-Fi that isolates its clients is in between{seed}"

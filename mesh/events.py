@@ -1,4 +1,4 @@
-"""The events of a mesh: of peers, of machines in a TIPC cluster, and of refused access."""
+"""Mesh events: peers and their messages, TIPC cluster changes, and refused access."""
 
 from __future__ import annotations
 
@@ -11,35 +11,35 @@ from covey.values import Value
 from .peer import ExitReason, Peer
 
 _OWN = b"\0covey "
-"""Start of whispers that covey itself sends."""
+"""Prefix of covey's internal whispers."""
 
 
 def is_of_application(content: Sequence[bytes]) -> bool:
-    """Whether an application sent this content of a whisper or shout, and not covey itself."""
+    """Whether a whisper or shout came from an application rather than from covey itself."""
     return not content or not content[0].startswith(_OWN)
 
 
 class Entered(Value):
-    """A peer entered the mesh; from now on it can get messages."""
+    """A peer entered the mesh and can now receive messages."""
 
     peer: Peer
 
 
 class Exited(Value):
-    """A peer is gone."""
+    """A peer left the mesh or was declared dead."""
 
     peer: Peer
     reason: ExitReason
 
 
 class Evasive(Value):
-    """A peer is silent for too long, or its connection broke; it either comes back or exits."""
+    """A peer is suspect: it has been silent for too long or its connection broke. It either recovers or exits."""
 
     peer: Peer
 
 
 class Joined(Value):
-    """A peer entered a group."""
+    """A peer joined a group."""
 
     peer: Peer
     group: str
@@ -74,7 +74,7 @@ class Whisper(Value):
 
     @property
     def data(self) -> bytes:
-        """The content; several frames are joined."""
+        """The payload, with all frames concatenated."""
         return b"".join(self.frames)
 
 
@@ -87,18 +87,18 @@ class Shout(Value):
 
     @property
     def data(self) -> bytes:
-        """The content; several frames are joined."""
+        """The payload, with all frames concatenated."""
         return b"".join(self.frames)
 
 
 class Missed(Value):
-    """The reader of events was too slow: `count` events were discarded here."""
+    """The reader was too slow: `count` events were dropped at this point in the stream."""
 
     count: int
 
 
 class NodeUp(Value):
-    """Another node of the TIPC cluster can be reached; also reported for those that could be from the start."""
+    """Another TIPC cluster node became reachable. Also reported for nodes that are reachable at startup."""
 
     node: str
     """Its address as in `tipc://` endpoints: zone.cluster.node."""
@@ -107,14 +107,14 @@ class NodeUp(Value):
 
 
 class NodeDown(Value):
-    """A node of the TIPC cluster cannot be reached any more: no link to it is left."""
+    """A TIPC cluster node became unreachable, because its last link went down."""
 
     node: str
     identity: str
 
 
 class LinkUp(Value):
-    """A link of this machine to another node of the TIPC cluster works."""
+    """A link from this machine to another TIPC cluster node came up."""
 
     node: str
     """The other node's address."""
@@ -143,21 +143,21 @@ class Offence(enum.Enum):
     PERMISSION = "permission"
     """An action that a member's certificate, or this node's own, does not permit."""
     REPLAY = "replay"
-    """An announcement, or a record of a sealed group, that was recorded and sent again."""
+    """A replayed announcement or sealed-group record."""
     TAMPERING = "tampering"
-    """Traffic that was altered on its way or, on a connection, sent again or reordered."""
+    """Traffic that was altered in transit or, on a connection, replayed or reordered."""
     REVOCATIONS = "revocations"
     """A revocation list that the authority did not sign."""
 
 
 class Refused(Value):
-    """Access was refused. Repetitions are reported together, from time to time."""
+    """Access was refused. Repeats are aggregated and reported periodically."""
 
     offence: Offence
     source: str
-    """The numeric address that it came from, with port if known."""
+    """The numeric source address, with the port if known."""
     who: str
-    """The proven name of the sender; empty if there is none."""
+    """The sender's authenticated name; empty if there is none."""
     reason: str
     count: int = 1
     """How often this happened since the last report."""

@@ -7,28 +7,28 @@ from collections.abc import Mapping
 HEADER_MESH = "X-COVEY-MESH"
 """HELLO header: the mesh's name, which plain ZRE does not have."""
 HEADER_TOPICS = "X-COVEY-TOPICS"
-"""HELLO header: endpoint where the sender publishes its topics."""
+"""HELLO header: the endpoint on which the sender publishes its topics."""
 HEADER_KEY = "X-PUBLICKEY"
-"""HELLO header, the same as in Zyre: the sender's CURVE public key, Z85."""
+"""HELLO header, as in Zyre: the sender's CURVE public key in Z85."""
 HEADER_HUB = "X-COVEY-HUB"
-"""Announced header: the TCP port where the sender is a seed or gossip hub."""
+"""Announcement header: the TCP port on which the sender acts as a seed or gossip hub."""
 HEADER_MQTT = "X-COVEY-MQTT"
-"""HELLO header: the TCP port where the sender is an MQTT broker."""
+"""HELLO header: the TCP port of the sender's MQTT broker."""
 
 LARGEST_FRAME = 256 << 20
-"""Octets of one frame of a message. A node closes a connection that sends a larger one."""
+"""Maximum frame size in bytes. A node closes a connection that sends a larger frame."""
 
 MAX_STRING = 255
-"""Octets of a ZRE `string` (length in one octet): names, endpoints, groups in SHOUT, JOIN and LEAVE."""
+"""Maximum bytes in a ZRE `string` (one-byte length): names, endpoints, and groups in SHOUT, JOIN and LEAVE."""
 MAX_HELLO = 1 << 20
-"""Octets of the first frame of a message; HELLO with all its groups and headers is the largest."""
+"""Maximum bytes in a message's first frame; the largest is HELLO with all its groups and headers."""
 MAX_GROUPS = 1024
-"""Groups of one peer; further ones are ignored."""
+"""Maximum groups per peer; any more are ignored."""
 MAX_HEADERS = 256
-"""Headers of one peer; a HELLO with more is malformed."""
+"""Maximum headers per peer; a HELLO with more is malformed."""
 
 SERVICE_WORD = b"\0covey services 1"
-"""First frame of whispers about services between covey nodes; applications do not get these."""
+"""First frame of the whispers that carry the service protocol. Hidden from applications."""
 
 
 def size_of(headers: Mapping[str, str]) -> int:
@@ -37,7 +37,7 @@ def size_of(headers: Mapping[str, str]) -> int:
 
 
 def key_text(key: bytes) -> str:
-    """Return a public key as text for a header."""
+    """Encode a public key for use in a header."""
     from covey.security.z85 import encode_z85
 
     return encode_z85(key)

@@ -1,4 +1,4 @@
-"""The interface between a node and its discovery media."""
+"""The interface between a node and its discovery backends ("media" in the API)."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 
 class MediaCodecs(Protocol):
-    """Creates codecs. Each medium has its own, whose sequence numbers start at the wall clock in microseconds."""
+    """A codec factory. Each backend has its own codecs, whose sequence numbers start at Unix time in microseconds."""
 
     def beacons(self) -> BeaconCodec:
         """Return a codec for datagrams, mDNS, gossip and introductions."""
@@ -34,7 +34,7 @@ class MediaCodecs(Protocol):
         """Return the codec that seals announcements."""
 
     def requests(self) -> RequestSeal:
-        """Return the codec that seals what members ask of a hub."""
+        """Return the codec that seals members' requests to a hub."""
 
     def records(self) -> RecordCodec:
         """Return a codec for records in a store."""
@@ -51,11 +51,11 @@ class ClusterEndpoints(Value):
 
 
 Medium: TypeAlias = Callable[[Announcement, SightingSink], DiscoverySource]
-"""Creates a source of sightings, which the node enters and leaves."""
+"""Creates a discovery source, which the node uses as a context manager."""
 
 
 class ListeningMedium(ABC):
-    """A `Medium` whose nodes also listen there, because they may have no IP connection."""
+    """A `Medium` that also carries connections, because its nodes may have no IP connectivity."""
 
     @abstractmethod
     def __call__(self, announcement: Announcement, sink: SightingSink, /) -> DiscoverySource:
@@ -67,11 +67,11 @@ class ListeningMedium(ABC):
 
     @abstractmethod
     def reached_at(self, uuid: UUID, bound: str) -> ClusterEndpoints:
-        """Return the endpoints at which peers connect to the node, given the endpoint that its mailbox got."""
+        """Return the endpoints that peers connect to, given the endpoint that the node's mailbox was bound to."""
 
 
 class Surroundings(Value):
-    """Facts about the node that media need besides its announcement."""
+    """What discovery backends need from the node, in addition to its announcement."""
 
     interfaces: Sequence[str]
     """Names or addresses; empty for all suitable ones."""
@@ -80,14 +80,14 @@ class Surroundings(Value):
     mesh: str
     name: str = ""
     replayed: Callable[[str], None] | None = None
-    """Called with the source of a recorded announcement that was sent again."""
+    """Called with the source of a replayed announcement."""
     crowd: Callable[[], int] = lambda: 0
-    """Returns the number of present peers."""
+    """Returns the current number of peers."""
     overheard: Callable[[Datagram, Place], None] | None = None
     """Called with every datagram that reaches the beacon's port."""
     relays: Callable[[], RelayClient | None] = lambda: None
-    """Returns what calls peers through hubs; None if relaying is forbidden."""
+    """Returns the client that connects to peers through hubs; None if relaying is disabled."""
     report: Callable[[ClusterEvent], None] = lambda _: None
-    """Called when machines or links of a TIPC cluster come or go."""
+    """Called when TIPC cluster nodes or links go up or down."""
     port: int = PORT
     """UDP port of beacons."""

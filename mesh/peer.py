@@ -1,4 +1,4 @@
-"""The description of a peer, and how long it may be silent (RFC 36)."""
+"""Peer snapshots and liveness timeouts (RFC 36)."""
 
 from __future__ import annotations
 
@@ -14,9 +14,9 @@ from msgspec import field
 from covey.values import Value
 
 EVASIVE_AFTER = 5.0
-"""Seconds of silence after which a peer is evasive."""
+"""Seconds of silence after which a peer is evasive (suspect)."""
 EXPIRED_AFTER = 30.0
-"""Seconds of silence after which a peer is gone."""
+"""Seconds of silence after which a peer is declared dead."""
 
 
 def _no_headers() -> Mapping[str, str]:
@@ -27,18 +27,18 @@ def _read_only(content: dict[object, object]) -> MappingProxyType[object, object
     return MappingProxyType(content)
 
 
-# Python cannot copy or pickle a read-only view of a dict. Without this, it could not copy or pickle a `Peer` either,
-# or any event that contains one.
+# Python cannot copy or pickle a mappingproxy. Without this reducer, the same would be true of `Peer` and of
+# every event that contains one.
 copyreg.pickle(MappingProxyType, lambda view: (_read_only, (dict(view),)))
 
 
 class Liveness(enum.StrEnum):
-    """Whether a peer is there."""
+    """The failure detector's view of a peer."""
 
     ALIVE = "alive"
     """It sent something recently."""
     EVASIVE = "evasive"
-    """It is silent for too long, or its connection broke."""
+    """It is suspect: it has been silent for too long, or its connection broke."""
     GONE = "gone"
     """It said goodbye or expired; only seen in events."""
 
@@ -65,27 +65,27 @@ ExitReason: TypeAlias = Literal[
 
 
 class Peer(Value):
-    """Another node of the mesh, as it was at one moment. Values with the same uuid are equal."""
+    """An immutable snapshot of another node in the mesh. Snapshots with the same UUID compare equal."""
 
     uuid: UUID
     name: str
     """Chosen by the peer; several peers may have the same name."""
     endpoint: str
-    """The endpoint at which this node connects to it, `tcp://10.0.0.1:49152`."""
+    """The endpoint that this node connects to, such as `tcp://10.0.0.1:49152`."""
     headers: Mapping[str, str] = field(default_factory=_no_headers)
     """Sent by the peer when it entered; read only."""
     groups: frozenset[str] = frozenset()
     via: str = "hello"
-    """The medium that found it first, or "hello" if it connected to this node first."""
+    """The discovery backend that found it first, or "hello" if it connected to this node first."""
     last_seen: float = 0.0
-    """When it was last received or sighted. Seconds since the Unix epoch."""
+    """The Unix time at which it was last heard from or discovered."""
     liveness: Liveness = Liveness.ALIVE
     public_key: bytes | None = None
-    """Its proven CURVE key, 32 octets, in a protected mesh; else None."""
+    """Its authenticated 32-byte CURVE key in a protected mesh, otherwise None."""
     services: frozenset[str] = frozenset()
     """The services that it offers."""
     relay: str = ""
-    """The member through which this node reaches it, by name or address; empty if it is reached directly."""
+    """The name or address of the member that relays traffic to it; empty for a direct connection."""
 
     def __eq__(self, other: object) -> bool:
         return self.uuid == other.uuid if isinstance(other, Peer) else NotImplemented
@@ -95,32 +95,32 @@ class Peer(Value):
 
 
 class Timings(Value):
-    """The time limits of a node, in seconds. Users set `evasive` and `expired`; only tests set the others."""
+    """A node's timeouts, in seconds. Users set `evasive` and `expired`; only tests set the others."""
 
     evasive: float = EVASIVE_AFTER
-    """Silence after which a peer is evasive; also the time in which a broken connection must come back."""
+    """Silence after which a peer is evasive; also the time allowed for a broken connection to recover."""
     expired: float = EXPIRED_AFTER
-    """Silence after which a peer is gone."""
+    """Silence after which a peer is declared dead."""
     retry: float = 1.0
-    """Time to connect to an endpoint before the peer's next one is tried."""
+    """Connect timeout for one endpoint, after which the peer's next endpoint is tried."""
     departed: float = 3.0
-    """Time for which sightings of a node that said goodbye are ignored, because they may be older than the goodbye."""
+    """How long sightings of a node are ignored after its goodbye, because they may predate it."""
     foreign: float = 30.0
-    """Time for which sightings of a node in another mesh are ignored."""
+    """How long sightings of a node in another mesh are ignored."""
     leaving: float = 0.9
-    """Longest time that leaving the mesh takes."""
+    """Timeout for leaving the mesh."""
     last_messages: float = 0.25
-    """Time to read the last messages of a peer that left."""
+    """Time allowed for draining the last messages from a departed peer."""
     late: float = 0.25
-    """Time by which a timer may be late in a process that keeps up."""
+    """How late a timer may fire before the process counts as overloaded."""
     secret_check: float = 5.0
-    """Time between checks of the file of the mesh's secret."""
+    """Interval between checks of the mesh's secret file."""
     certificate_check: float = 2.0
-    """Time between checks of certificates against the wall clock, which may be changed at any time."""
+    """Interval between checks of certificates against the wall clock, which may jump at any time."""
     key_check: float = 10.0
-    """Time between checks whether a key is in use on two machines, or this machine's key was removed."""
+    """Interval between checks for a key in use on two machines, or the removal of this machine's key."""
     new_secret: float = 3.0
-    """Time until announcements are sealed with the secret of a new revocation list, so that all members have it."""
+    """Delay before sealing announcements with a new revocation list's secret, so that it reaches all members first."""
 
     def __post_init__(self) -> None:
         """Check the values that users set."""
@@ -129,5 +129,5 @@ class Timings(Value):
 
     @property
     def ping(self) -> float:
-        """Silence after which PING is sent, so that the answer can arrive before the peer is evasive."""
+        """Silence after which PING is sent, early enough for the reply to arrive before the peer becomes evasive."""
         return self.evasive * 0.8

@@ -1,4 +1,4 @@
-"""A sealed multicast group of a node: its members and its keys, which are sent as whispers."""
+"""Membership of a sealed (encrypted) multicast group, with key distribution by whisper."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 _log = logging.getLogger(__name__)
 _FIRST_KEYS = 2.0
-"""Seconds that entering waits at most for the keys of the present members."""
+"""Maximum seconds to wait for the current members' keys when joining."""
 
 
 class Member(Protocol):
@@ -35,7 +35,7 @@ class Member(Protocol):
         """The groups that the node is in."""
 
     def peers(self) -> Sequence[Peer]:
-        """Return the present peers."""
+        """Return the current peers."""
 
     async def join(self, group: str) -> None:
         """Join a group."""
@@ -51,8 +51,9 @@ class NodeGroup:
     """One node's membership in a sealed group. Use it in `async with`.
 
     Attributes:
-        keys: for `Radio` and `Dish`, as `security=`.
-        refused: number of refused key messages: unreadable, or from peers that may not be in the group.
+        keys: pass this as `security=` to `Radio` and `Dish`.
+        refused: the number of key messages refused because they were malformed or came from unauthorized
+            peers.
     """
 
     def __init__(
@@ -81,7 +82,7 @@ class NodeGroup:
         self._is_told = False
 
     async def __aenter__(self) -> Self:
-        """Join the group, and wait briefly for the keys of the present members.
+        """Join the group, and wait briefly for the current members' keys.
 
         Raises:
             StateError: the node is not running.
@@ -107,24 +108,24 @@ class NodeGroup:
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        """Leave the group; the other members then use new keys."""
+        """Leave the group; the remaining members then rotate their keys."""
         if self._task is not None:
             self._task.cancel()
             await asyncio.gather(self._task, return_exceptions=True)
         if self._changed.set in self._hub.at_end:
             self._hub.at_end.remove(self._changed.set)
-        if not self._hub.ended:  # else the node left all its groups
+        if not self._hub.ended:  # a stopped node has already left its groups
             if (authorization := self._authorization()) is not None:
                 authorization.permissions.watchers.discard(self._reconsider)
             await self._node.leave(self._group)
         self._hub.undivert(self._take)
 
     async def wait_members(self, count: int = 1, *, timeout: float | None = None) -> None:
-        """Wait until the group has `count` other members, and their keys if they may send.
+        """Wait until the group has `count` other members, and the keys of those that may send have arrived.
 
         Raises:
-            TimeoutError: it does not after `timeout` seconds.
-            StateError: the node was left.
+            TimeoutError: there are still too few after `timeout` seconds.
+            StateError: the node has stopped.
         """
         async with asyncio.timeout(timeout):
             while len({*self.keys.senders, *self._hearers} & set(self.keys.members)) < count:
@@ -134,7 +135,7 @@ class NodeGroup:
         """Wait until a member joins or leaves, or keys arrive or change.
 
         Raises:
-            StateError: the node was left.
+            StateError: the node has stopped.
         """
         self._changed.clear()
         if not self._hub.ended:
@@ -143,7 +144,7 @@ class NodeGroup:
             raise StateError("the node was left")
 
     def _take(self, event: Event) -> bool:
-        """Handle members that join or leave, and whispers with keys, which the application does not get."""
+        """Track membership changes and consume key whispers, which are hidden from the application."""
         match event:
             case Joined(peer=peer, group=self._group):
                 self._welcome(peer)
@@ -167,14 +168,14 @@ class NodeGroup:
             elif authorization.permissions.permits(Key, self._group, *who):
                 may_speak = partial(authorization.permissions.permits, ShoutMessage, self._group, *who)
                 self._tell(self.keys.take(str(peer.uuid), message, now, may_speak=may_speak))
-            else:  # else messages from a peer that may not be in the group would be accepted
+            else:  # accepting the key would let an unauthorized peer send to the group
                 self.refused += 1
         except CoveyError:
             self.refused += 1
         self._changed.set()
 
     def _records_refused(self, address: str, altered: int, replayed: int) -> None:
-        """Report records at the group's multicast address that were altered or sent again."""
+        """Report altered or replayed records received on the group's multicast address."""
         authorization = self._authorization()
         if authorization is not None:
             authorization.meddled(address, self.keys.name, altered=altered, replayed=replayed)
@@ -226,7 +227,7 @@ class NodeGroup:
             self._due.set()
 
     async def _hand_over(self) -> None:
-        """Send keys to members, in order, and change the node's own keys when it is time."""
+        """Send keys to members in order, and rotate this node's keys when they are due."""
         loop = asyncio.get_running_loop()
         while True:
             at = self.keys.sender.next_timeout()
@@ -238,5 +239,5 @@ class NodeGroup:
             self._changed.set()
             told, self._told = self._told + self.keys.outgoing(), []
             for member, message in told:
-                with contextlib.suppress(NoRoute):  # it is gone; the keys change when its exit is handled
+                with contextlib.suppress(NoRoute):  # the peer is gone; handling its exit rotates the keys
                     await self._node.whisper(UUID(member), message)

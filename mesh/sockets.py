@@ -1,7 +1,8 @@
-"""Sockets that are bound to names in a mesh, such as `mesh://prices`: offers those of a node, finds those of its peers.
+"""Named sockets such as `mesh://prices`: advertises this node's and resolves those of its peers.
 
-A bound socket is a service of its node, named by name, type and port: `mesh://prices PUB 49152`. So peers find it like
-any service, permissions for services apply, and it ends with the node. The node's keys protect the connections.
+A bound socket is registered as a service whose name holds the endpoint, socket type and port, such as
+`mesh://prices PUB 49152`. Peers therefore discover it like any service, service permissions apply, and it
+disappears with its node. The node's keys protect the connections.
 """
 
 from __future__ import annotations
@@ -35,11 +36,11 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 _SERVICE: Final = re.compile(r"mesh://[^ ]+ [A-Z]+ [0-9]{1,5}")
 _EXPELLED: Final = frozenset(get_args(ExitReason)[-5:])
-"""Reasons of an exit after which a peer's connections must be closed."""
+"""Exit reasons that require closing the peer's connections."""
 
 
 async def run_in(loop: asyncio.AbstractEventLoop, coroutine: Coroutine[Any, Any, T]) -> T:
-    """Run a coroutine in an event loop, perhaps of another thread, and return its result."""
+    """Run a coroutine in the given event loop, which may belong to another thread, and return its result."""
     if loop is asyncio.get_running_loop():
         return await coroutine
     return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(coroutine, loop))
@@ -52,9 +53,9 @@ def _post(loop: asyncio.AbstractEventLoop, function: Callable[..., object], *arg
 
 
 class SocketNames:
-    """The socket names that one node offers and finds. Its coroutines run in the node's event loop, `loop`.
+    """Advertises and resolves socket names for one node. Its coroutines run in the node's event loop, `loop`.
 
-    Callbacks are called in the event loop given with them.
+    Each callback runs in the event loop that was passed with it.
 
     Attributes:
         unused: called when no socket uses the names any more.
@@ -67,7 +68,7 @@ class SocketNames:
         self.unused: Callable[[], None] = lambda: None
         self.node = node
         self._own: dict[str, tuple[Serving, Callable[[str], None]]] = {}
-        """Services that are sockets, each with the function that refuses a key there."""
+        """The bound sockets by service name, each with a callback that bans a key from it."""
         self._followers: dict[object, tuple[str, Callable[[Sequence[BoundSocket]], None]]] = {}
         self._known: dict[str, BoundSocket] = {}
         self._is_due = False
@@ -97,7 +98,7 @@ class SocketNames:
 
         Raises:
             PermissionDenied: the node's certificate does not permit it.
-            OptionError: this node already has the highest number of services.
+            OptionError: this node has reached its limit of services.
             ResourceError: no permission, or no free port.
         """
         runtime = self.node._running
@@ -159,7 +160,7 @@ class SocketNames:
         """Call `found` with the sockets that are bound to a name, now and after each change; see `NameService`.
 
         Raises:
-            PermissionDenied: the node's certificate does not permit to connect to this name.
+            PermissionDenied: the node's certificate does not permit connecting to this name.
         """
         trust = self.node._config.trust
         if trust is not None and not (permitted := trust.permissions_of(None).call).overlaps(f"{endpoint} "):
@@ -178,7 +179,7 @@ class SocketNames:
             self.unused()
 
     def _happened(self, event: Event) -> bool:
-        """Handle an event of a peer; return False, so that other readers get it, too."""
+        """Handle a peer event; always return False, so that other readers receive it too."""
         if isinstance(event, Exited) and event.reason in _EXPELLED and event.peer.public_key:
             for _, refuse in self._own.values():
                 refuse(encode_z85(event.peer.public_key))

@@ -33,32 +33,32 @@ class NodeStatistics(Value):
     refused: int
     """Incoming connections that were refused before or during their handshake."""
     undelivered: int = 0
-    """Whispers and shouts that did not reach a peer before it was gone or this node was left. Those that a lost peer
-    had no time to confirm count, too."""
+    """Whispers and shouts that had not reached a peer when it exited or this node stopped, including those
+    that a lost peer had not yet acknowledged."""
     calls: int = 0
-    """Calls of peers' services."""
+    """Calls made to peers' services."""
     calls_failed: int = 0
-    """Calls of peers' services that got no answer."""
+    """Calls to peers' services that got no answer."""
     answers_late: int = 0
     """Answers that arrived after their call had ended."""
     served: int = 0
-    """Calls of this node's services that were answered."""
+    """Calls to this node's services that were answered."""
     served_failed: int = 0
-    """Calls of this node's services whose handler failed, or that ended without an answer."""
+    """Calls to this node's services whose handler failed, or that ended without an answer."""
     served_refused: int = 0
-    """Calls of this node's services that were refused: no such service, not permitted, or too many."""
+    """Calls to this node's services that were refused because of an unknown service, permissions or overload."""
     relayed: int = 0
-    """Octets that this node passed on between peers that cannot connect to each other."""
+    """Bytes relayed between peers that cannot connect to each other."""
     unexpected_errors: int = field(default_factory=count)
-    """Errors inside covey that received data caused, in all nodes of this process. Each kind is logged."""
+    """Internal errors triggered by received data, across all nodes in this process. Each kind is logged."""
     offences: Mapping[str, int] = field(default_factory=dict)
     """Refused access by kind (`Offence`), including what was not reported as an event."""
     refusals: Mapping[tuple[str, str, str], int] = field(default_factory=dict)
     """Refused access by kind, source and reason. The number of sources is limited; further ones count as `others`."""
     members_heard: int = 0
-    """Other members with pinned or certified keys that are heard on the link. If there are some, but no peers, they do
-    not answer this node: its key may be revoked, or not be pinned there."""
+    """Other members with pinned or certified keys whose announcements arrive on the link. If this is nonzero
+    but there are no peers, they are ignoring this node, whose key may be revoked or not pinned by them."""
     certificate_ends: int = 0
     """When this node's certificate expires, in Unix seconds; 0 without an authority."""
     certificate_renewal: int = 0
-    """When the last tenth of its life begins, in which it should be renewed."""
+    """When the certificate enters the last tenth of its lifetime and should be renewed."""

@@ -1,4 +1,4 @@
-"""Queues that give events to several readers. A full queue drops its oldest events and counts them."""
+"""Fans events out to several readers. A full queue drops its oldest events and counts them."""
 
 from __future__ import annotations
 
@@ -15,19 +15,19 @@ from .headers import size_of
 
 T = TypeVar("T")
 EVENTS_LIMIT = 10_000
-"""Events that are queued for one reader; beyond that, a `Missed` with their number replaces the oldest."""
+"""Maximum events queued per reader; beyond that, the oldest are replaced by a `Missed` with their count."""
 _OCTETS_LIMIT = 256 << 20
-"""Octets of queued whispers and shouts for one reader."""
+"""Maximum bytes of whispers and shouts queued per reader."""
 _EARLY_OCTETS = 16 << 20
-"""The same before the first reader, as there may never be one."""
+"""The byte limit until the first reader appears, which may never happen."""
 _LEFT = "the node was left meanwhile"
 
 
 class DropQueue(Generic[T]):
-    """A queue of the newest items: at most `limit`, and no more than are needed for `octets` together.
+    """A queue bounded by item count and total size, which evicts its oldest items when full.
 
     Attributes:
-        dropped: number of items that newer ones replaced.
+        dropped: the number of evicted items.
     """
 
     def __init__(self, limit: int, octets: int) -> None:
@@ -40,15 +40,14 @@ class DropQueue(Generic[T]):
         self._ended = False
 
     def widen(self, octets: int) -> None:
-        """Raise the limit of octets."""
+        """Raise the byte limit."""
         self._octet_limit = octets
 
     def __len__(self) -> int:
-        """Return the number of queued items."""
         return len(self._items)
 
     def put(self, item: T, size: int) -> None:
-        """Queue an item of `size` octets. The oldest is dropped when the newer ones alone reach a limit."""
+        """Queue an item of `size` bytes. The oldest is evicted once the newer items alone reach a limit."""
         self._items.append((item, size))
         self._octets += size
         while len(self._items) > self._limit or self._octets - self._items[0][1] >= self._octet_limit:
@@ -67,7 +66,7 @@ class DropQueue(Generic[T]):
         self._octets = 0
 
     async def wait(self) -> None:
-        """Wait until there is an item. The caller must take it before it awaits again, as several tasks may wait.
+        """Wait for an item. Several tasks may be waiting, so the caller must take it before awaiting again.
 
         Cancel: no item is lost.
 
@@ -90,19 +89,19 @@ class DropQueue(Generic[T]):
         return self
 
     async def __anext__(self) -> T:
-        """Return the next item. Cancel: nothing is lost."""
+        """Return the next item. Cancel: no item is lost."""
         await self.wait()
         return self.get_nowait()
 
 
 class EventStream:
-    """One reader's events: an async iterator that ends when the node is left."""
+    """An async iterator over one reader's events. It ends when the node stops."""
 
     def __init__(self, hub: EventHub, octets: int = _OCTETS_LIMIT) -> None:
         self._hub = hub
         self._queue: DropQueue[Event] = DropQueue(EVENTS_LIMIT, octets)
         self._told = 0
-        """Number of dropped events that the reader was told about."""
+        """The number of dropped events already reported to the reader."""
 
     @property
     def missed(self) -> int:
@@ -110,7 +109,7 @@ class EventStream:
         return self._queue.dropped
 
     def has_reader(self) -> None:
-        """Keep as many events as for every reader from now on."""
+        """Switch to the normal byte limit, now that the stream has a reader."""
         self._queue.widen(_OCTETS_LIMIT)
 
     def put(self, event: Event) -> None:
@@ -131,10 +130,7 @@ class EventStream:
         return self
 
     async def __anext__(self) -> Event:
-        """Return the next event.
-
-        Cancel: no event is lost.
-        """
+        """Return the next event. Cancel: no event is lost."""
         self._hub.awaited.append(self)
         try:
             await self._queue.wait()
@@ -160,11 +156,12 @@ class EventStream:
 
 
 class EventHub:
-    """Gives the events of one node to all its readers. Events before the first reader are kept for it.
+    """Fans one node's events out to all its readers. Early events are buffered for the first reader.
 
     Attributes:
         missed: number of events that were dropped because readers were too slow.
-        awaited: streams that tasks wait for. The list keeps references, as otherwise such a task could be deleted.
+        awaited: strong references to the streams being awaited, which keep the waiting tasks from being
+            garbage collected.
     """
 
     def __init__(self) -> None:
@@ -191,7 +188,8 @@ class EventHub:
         """Return a new reader's stream.
 
         Args:
-            present: first events of a later reader; the first reader gets the real ones since the start.
+            present: synthetic events that describe the current state to a late reader. The first reader gets
+                the real events since startup instead.
         """
         if self._early is not None:
             stream, self._early = self._early, None
@@ -206,7 +204,7 @@ class EventHub:
         return stream
 
     def emit(self, event: Event) -> None:
-        """Give an event to every reader, and wake tasks that wait for a change."""
+        """Deliver an event to every reader, and wake the tasks that are waiting for a change."""
         if self._takers and sum(take(event) for take in self._takers):  # `sum`, so that all are called
             return
         for stream in self._streams:
@@ -216,7 +214,7 @@ class EventHub:
                 waiter.set_result(None)
 
     async def wait_change(self) -> None:
-        """Wait for the next event. Raises StateError if the node was left, so that none will come."""
+        """Wait for the next event. Raises StateError if the node has stopped."""
         if self.ended:
             raise StateError(_LEFT)
         waiter = asyncio.get_running_loop().create_future()
@@ -229,7 +227,7 @@ class EventHub:
     async def wait_until(
         self, is_so: Callable[[], bool], timeout: float | None, complaint: Callable[[], str]
     ) -> None:
-        """Wait until a condition on peers is true. Raises TimeoutError with the `complaint`, and as `wait_change`."""
+        """Wait until a condition holds. Raises TimeoutError with the given message, or StateError if the node stops."""
         try:
             async with asyncio.timeout(timeout):
                 while not is_so():
@@ -238,7 +236,7 @@ class EventHub:
             raise TimeoutError(complaint()) from None
 
     def forget(self, stream: EventStream) -> None:
-        """Stop giving events to a stream."""
+        """Stop delivering events to a stream."""
         self._streams.discard(stream)
 
     def end(self) -> None:

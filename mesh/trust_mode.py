@@ -1,4 +1,4 @@
-"""The interface of the modes of trust: which nodes may join a protected mesh, and with which identity.
+"""The security mode interface: which nodes may join a protected mesh, and under which identity.
 
 A mode creates the security of all connections and the codecs of all announcements, and decides whether a key is
 accepted. Only modes know the mechanism that protects connections.
@@ -31,14 +31,14 @@ Expel: TypeAlias = "Callable[[bytes, ExitReason], None]"
 
 
 class Trust(MediaCodecs, ABC):
-    """The mode of trust of one node. The defaults are those of a mode without certificates and revocation lists."""
+    """One node's security mode. The defaults suit a mode without certificates or revocation lists."""
 
     keys: CurveKeys
     """The keys of this node."""
     has_lasting_keys = False
-    """Whether members keep their keys when they restart: pinned or certified keys."""
+    """Whether members have long-term keys, pinned or certified, that survive a restart."""
     machine = ""
-    """`machine_mark` of this machine and our key; empty if keys do not outlive processes."""
+    """The `machine_mark` of this machine and our key; empty if keys are ephemeral."""
     restricts = False
     """Whether there is an authority, which certifies members and their permissions."""
     shares_list = True
@@ -57,7 +57,7 @@ class Trust(MediaCodecs, ABC):
         """Set by the node: called for every new list that did not come through `take`."""
 
     def check(self) -> None:
-        """Check that this node may take part. Raises OptionError: its certificate is not valid."""
+        """Raise OptionError if this node's certificate is not valid."""
 
     # -- members
 
@@ -74,11 +74,11 @@ class Trust(MediaCodecs, ABC):
         return True
 
     def name_of(self, public_key: bytes) -> str:
-        """Return the proven name of the owner of a key; empty if there is none."""
+        """Return the authenticated name for a key; empty if there is none."""
         return ""
 
     async def follow(self, connect: Callable[[], object], timings: Timings) -> None:
-        """Run from the node's start: watch data that members share. `connect` creates connections to send it."""
+        """Watch the data that members share, from node startup on. `connect` opens the connections to send it over."""
 
     async def watch(self, expel: Expel, timings: Timings) -> None:
         """Watch for changes, and call `expel` for members that are no longer accepted, until cancelled."""
@@ -106,21 +106,22 @@ class Trust(MediaCodecs, ABC):
 
         Args:
             sequence: the wall clock in microseconds.
-            refused: called with source and reason when announcements of a member with a lasting key are ignored.
+            refused: called with source and reason when announcements of a member with a long-term key are
+                ignored.
         """
 
     def members_heard(self) -> int:
-        """Return how many other members this node hears, whether they answer it or not."""
+        """Return the number of other members whose announcements arrive, responsive or not."""
         return 0
 
-    # -- statements that others pass on
+    # -- signatures for forwarded messages
 
     def sign(self, purpose: str, message: bytes) -> bytes:
-        """Return the proof that this node says a message; empty without lasting keys."""
+        """Return proof that this node authored a message; empty without long-term keys."""
         return b""
 
     def signer_of(self, uuid: UUID, proof: bytes, purpose: str, message: bytes) -> bytes | None:
-        """Return the public key of a node if it is a member and made this proof; else None. The node may be gone."""
+        """Return the signer's public key if a member, even a departed one, made this proof; otherwise None."""
         return None
 
     # -- certificates
@@ -145,7 +146,7 @@ class Trust(MediaCodecs, ABC):
         return b""
 
     def refusal_of(self, public_key: bytes, certificate: bytes | None) -> str:
-        """Check the certificate of the owner of a key; return why it is invalid, or an empty text.
+        """Check the certificate of the owner of a key; return why it is invalid, or an empty string.
 
         None means that the certificate has not arrived yet.
         """
@@ -172,20 +173,20 @@ class Trust(MediaCodecs, ABC):
 
     @property
     def rotation(self) -> bytes:
-        """The proof of the authority's new key; empty if it still has its first one, or there is no authority."""
+        """The authority's key rotation proof; empty if it has never rotated its key, or there is no authority."""
         return b""
 
     def take(self, data: bytes, rotation: bytes = b"") -> bool:
-        """Handle a peer's list, and the proof of the authority's new key; return whether the list is new.
+        """Apply a peer's list and the authority's key rotation proof; return whether the list is new.
 
         Raises:
-            ProtocolError: our authority, or a member, did not make it.
+            ProtocolError: the list was not issued by our authority or by a member.
         """
         return False
 
 
 def claimed_ids(request: AuthenticationRequest) -> list[UUID]:
-    """Return the uuids that a connecting node claims, to its peer's mailbox or topics; other programs claim none."""
+    """Return the UUIDs that a node claims when it connects to a mailbox or to topics; other programs claim none."""
     from .topics.wire import NODE_PROPERTY
     from .zre.identity import IDENTITY_LENGTH, IDENTITY_PREFIX
 

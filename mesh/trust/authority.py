@@ -88,8 +88,7 @@ class AuthorityTrust(KeyTrust):
     # -- time
 
     def _now(self) -> float:
-        """Return this machine's Unix time, but no earlier than the latest timestamp signed by the
-        authority."""
+        """Return this machine's Unix time, but no earlier than the latest timestamp signed by the authority."""
         if self._roll.signed_at > self._signed[0]:
             self._learn_time(self._roll.signed_at)
         signed, at = self._signed
@@ -157,8 +156,7 @@ class AuthorityTrust(KeyTrust):
         return found
 
     def refusal_of(self, public_key: bytes, certificate: bytes | None) -> str:
-        """Return why announcements from this key are ignored, or an empty string. Stores a valid
-        certificate."""
+        """Return why announcements from this key are ignored, or an empty string. Stores a valid certificate."""
         if certificate is None:
             self.hear(public_key)
         if certificate is None and not self._roll.revocations.names(public_key):
@@ -171,8 +169,7 @@ class AuthorityTrust(KeyTrust):
 
     @property
     def request_keys(self) -> SealingKeys:
-        """The first epoch's keys, so that members that missed revocations while offline can rejoin through a
-        hub."""
+        """The first epoch's keys, so that members that missed revocations while offline can rejoin through a hub."""
         return self._epochs.of_first()
 
     def introduce(self, certificate: bytes) -> None:
@@ -239,8 +236,7 @@ class AuthorityTrust(KeyTrust):
         return b"" if self._roll.rotation is None else self._roll.rotation.data
 
     def take(self, data: bytes, rotation: bytes = b"") -> bool:
-        """Apply the authority's key rotation proof, then a revocation list; return whether the list is
-        new."""
+        """Apply the authority's key rotation proof, then a revocation list; return whether the list is new."""
         dropped = self._roll.follow(rotation) if rotation else None
         if dropped is not None:
             self.generation += 1
@@ -409,16 +405,15 @@ class AuthorityTrust(KeyTrust):
             if self.certificate.renew_from <= self._now() <= self.certificate.not_after:
                 self._warn_once(
                     self.certificate.signature,
-                    "this node's certificate expires at %s; renew it before then: covey authority renew %s, then covey join "
-                    "accept",
+                    "this node's certificate expires at %s; renew it before then: covey authority renew %s, "
+                    "then covey join accept",
                     _date(self.certificate.not_after),
                     in_shell(self.certificate.name),
                 )
             await asyncio.sleep(self._timings.certificate_check)
 
     def _look_for_missing_list(self) -> None:
-        """Warn if members use a newer revocation list but withhold it, which they do only from revoked
-        nodes."""
+        """Warn if members use a newer revocation list but withhold it, which they do only from revoked nodes."""
         missing = self._epochs.missing()
         if missing:
             self._warn_once(
@@ -488,6 +483,5 @@ def _date(seconds: float) -> str:
 
 
 def _as_given(certificate: Certificate) -> Permissions:
-    """Return a certificate's permissions, normalized to the UNRESTRICTED singleton, which callers test with
-    `is`."""
+    """Return a certificate's permissions, normalized to the UNRESTRICTED singleton, which callers test with `is`."""
     return UNRESTRICTED if certificate.permissions == UNRESTRICTED else certificate.permissions

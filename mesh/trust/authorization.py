@@ -142,8 +142,7 @@ class Authorization:
     # -- revocations
 
     def handles(self, event: Event) -> bool:
-        """Intercept internal and unauthorized whispers; return True to hide the event from the
-        application."""
+        """Intercept internal and unauthorized whispers; return True to hide the event from the application."""
         if not isinstance(event, Whisper):
             return False
         first = event.frames[0] if event.frames else b""
@@ -254,8 +253,7 @@ class Authorization:
             self._handshake_failed(event)
 
     def _turned_away(self, endpoint: str) -> None:
-        """Log once per member that it refuses this node, so that a revoked node learns why it has no
-        peers."""
+        """Log once per member that it refuses this node, so that a revoked node learns why it has no peers."""
         if endpoint not in self.refused_by and len(self.refused_by) < _TOLD_CLOSED:
             self.refused_by.add(endpoint)
             _log.warning(

@@ -83,8 +83,7 @@ class DirectoryWatch:
             self._watch()
 
     async def _follow_links(self, seen: list[tuple[str, int, int, int]]) -> None:
-        """Poll the targets of symbolic links twice a second, because inotify does not report changes to
-        them."""
+        """Poll the targets of symbolic links twice a second, because inotify does not report changes to them."""
         while True:
             if not seen:
                 await self._has_changes.wait()

@@ -58,8 +58,7 @@ class Copies:
 
 
 class Exclusion:
-    """Detects members that announce themselves but do not respond, a sign that this machine's key was
-    removed.
+    """Detects members that announce themselves but do not respond, a sign that this machine's key was removed.
 
     Args:
         heard: returns the number of members whose announcements arrive, responsive or not.

@@ -39,8 +39,7 @@ if TYPE_CHECKING:
     from covey.security.trust.authority import Authority
 
 _LARGEST_ANNOUNCED = 700
-"""Maximum bytes of a certificate in an announcement; a member with a larger one is discovered by
-connecting."""
+"""Maximum bytes of a certificate in an announcement; a member with a larger one is discovered by connecting."""
 _TAG_SIZE = _NAME_SIZE = 16
 _MOST_HEARD = 8192
 _PATIENCE = 0.8
@@ -192,8 +191,7 @@ class KeyTrust(Trust):
         return self.sealing_keys
 
     def introduce(self, certificate: bytes) -> None:
-        """Learn the certificate attached to a message before its signature is verified; empty if there is
-        none."""
+        """Learn the certificate attached to a message before its signature is verified; empty if there is none."""
 
     def records(self) -> RecordCodec:
         from covey.discovery.etcd.records import SignedRecords
@@ -206,8 +204,7 @@ class KeyTrust(Trust):
         return SignedRecords(self._sealer, tag[:_TAG_SIZE], os.urandom(_NAME_SIZE), time.time_ns() // 1000)
 
     def tipc_names(self) -> ServiceNames:
-        """Return service names derived from the shared secret, which non-members cannot guess, or else from
-        the mesh name."""
+        """Return unguessable names derived from the shared secret or, without one, names from the mesh name."""
         from covey.discovery.tipc.core import ServiceNames
 
         return ServiceNames.of(self._mesh, self.common_secret)

@@ -139,8 +139,7 @@ class PermissionChecks:
             self._refuse(_WORDS[action], subject, own.of(action))
 
     def demand_whisper(self, peer: Peer | None, frames: Sequence[bytes]) -> None:
-        """Check that this node may whisper to a peer whose name is known. The receiver's check is
-        authoritative.
+        """Check that this node may whisper to a peer whose name is known. The receiver's check is authoritative.
 
         Raises:
             PermissionDenied: this node's certificate does not permit it.

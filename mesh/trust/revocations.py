@@ -150,8 +150,7 @@ def _number_in(headers: Mapping[str, str]) -> int:
 HEADER_CERTIFICATE = "X-COVEY-CERTIFICATE"
 """Header in announcements and HELLO: a checksum of the certificate, once it was renewed."""
 WORD_CERTIFICATE = b"\0covey certificate 1"
-"""First frame of a whisper that carries the sender's certificate in its second frame. Hidden from
-applications."""
+"""First frame of a whisper that carries the sender's certificate in its second frame. Hidden from applications."""
 
 
 class Renewals:

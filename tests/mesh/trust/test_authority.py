@@ -176,7 +176,7 @@ def test_an_expired_certificate_is_told_with_the_clocks_time(club: Club) -> None
     trust = AuthorityTrust(club.member("robot", seconds=DAY), "lab", lambda: time.time() + 400 * DAY)
     year = time.localtime(time.time() + 400 * DAY).tm_year
     with pytest.raises(
-        OptionError, match=rf"if it really is {year}-.*, renew it: .*; else correct the clock"
+        OptionError, match=rf"if it really is {year}-.*, renew it: .*; otherwise correct the clock"
     ):
         trust.check()
     assert trust.beacons() is not None  # `covey doctor`, which checks clocks, needs them
