@@ -1,1 +1,1 @@
-"""Compares covey with other implementations: each case in new processes, alternating, in several rounds."""
+"""Benchmarks covey against other implementations, in fresh processes and interleaved rounds."""

@@ -1,7 +1,7 @@
-"""The cases: the sockets of both processes, and which of the two measures.
+"""The benchmark cases: which sockets each of the two processes opens, and which one measures.
 
 `home` binds and starts first, `away` connects. Blocking implementations run the same code without `async` and
-`await` (`sockets.without_await`), so measured loops must not use anything else of asyncio.
+`await` (`sockets.without_await`), so measured loops must not use any other asyncio feature.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from .spec import Talk, ThroughputMeter, WorkerSpec, percentile
 
 LOOPBACK = "tcp://127.0.0.1:*"
 Role = Callable[[Any, WorkerSpec, Talk], Any]
-"""The function that one process runs; it gets an adapter that opens sockets."""
+"""The function that one process runs; it receives an adapter that opens sockets."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,21 +34,21 @@ class Case:
     """None if there is only one process."""
     more_is_better: bool = True
     size: int = 32
-    """Default payload, octets."""
+    """Default payload size in bytes."""
     peers: int = 1
     """Default number of sockets, subscriptions or connections."""
     peers_are: str = "sockets"
     is_stream: bool = False
     """Whether messages flow one way by `flood` and `drain`, so that batches and mixed sizes are possible."""
     in_bytes: bool = False
-    """Whether the report also has the rate in bytes."""
+    """Whether the report also shows throughput in bytes."""
     sizes: tuple[int, ...] = ()
-    """Payloads to measure one after the other, in place of `size`, octets."""
+    """Payload sizes in bytes to measure in sequence, instead of `size`."""
     line_up: tuple[str, ...] = ()
     """Variants to measure instead of the usual implementations; the first is compared with the others."""
 
 
-# -- streams that flow one way
+# -- one-way streams
 
 
 def payloads(spec: WorkerSpec) -> list[bytes]:
@@ -65,7 +65,7 @@ def payloads(spec: WorkerSpec) -> list[bytes]:
 
 
 async def flood(socks: list[Any], spec: WorkerSpec) -> None:
-    """Send until killed, to each socket in turn."""
+    """Send to the sockets round-robin until killed."""
     batch = payloads(spec)
     while spec.implementation == "covey-batch":
         for sock in socks:
@@ -147,7 +147,7 @@ GROUP = "bench"
 async def dish(adapter: Any, spec: WorkerSpec, talk: Talk) -> None:
     """Get the sender's keys, receive and measure."""
     keys = sealed_group(spec)
-    # a different port for each process, so that simultaneous runs hardly collide
+    # Use a different port in each process, so that concurrent runs rarely collide.
     where = f"epgm://127.0.0.1;239.192.77.77:{20_000 + os.getpid() % 10_000}"
     sock, mail = adapter.open("dish", security=keys), adapter.open("pull")
     sock.join(GROUP)
@@ -161,7 +161,7 @@ async def dish(adapter: Any, spec: WorkerSpec, talk: Talk) -> None:
 
 
 async def radio(adapter: Any, spec: WorkerSpec, _talk: Talk) -> None:
-    """Pass on the keys, and send."""
+    """Hand the keys to the receiver, then send."""
     keys, mail = sealed_group(spec), adapter.open("push")
     await adapter.connect(mail, spec.meeting["mail"])
     await mail.send(keys.welcome("dish")[0][1] if keys is not None else b"clear")
@@ -181,11 +181,13 @@ def sealed_group(spec: WorkerSpec) -> Any:
 
 # -- PUB and SUB
 #
-# PUB drops messages at its high-water mark, so a publisher that is too fast would only measure the dropping.
-# So SUB reports through a second socket how many it received, at most two bursts are under way, and there is no mark.
-# (With the default mark of 1000, libzmq drops even below 600 under way: its publisher learns only every 500 messages
-# what was read.) Subscriptions take a moment to arrive: the publisher repeats SYNC until the subscriber has received it
-# on all sockets and answers; then it sends GO, and after it the measured messages.
+# PUB drops messages at its high-water mark, so an unthrottled publisher would only measure dropping. We
+# therefore disable the mark and use credit-based flow control: SUB acknowledges over a second socket, and at
+# most two bursts are in flight. (With the default mark of 1000, libzmq drops with fewer than 600 in flight,
+# because its publisher learns of progress only every 500 messages.)
+#
+# Subscriptions take a moment to propagate, so the publisher repeats SYNC until the subscriber has seen it on
+# every socket and replied. It then sends GO, followed by the measured messages.
 
 SYNC, GO = b"sync", b"go"
 SYNC_SECONDS = 0.02
@@ -228,14 +230,14 @@ async def subscribe(adapter: Any, spec: WorkerSpec, talk: Talk) -> None:
     talk.result(meter.rate * len(subs))
 
 
-# -- requests and answers
+# -- requests and replies
 
 UNDER_WAY = 100
-"""Requests of a DEALER that wait for an answer at the same time."""
+"""Requests that a DEALER keeps in flight."""
 
 
 async def reply(adapter: Any, _spec: WorkerSpec, talk: Talk) -> None:
-    """Send each request back until killed."""
+    """Echo each request until killed."""
     sock = adapter.open("rep")
     talk.met(endpoint=await adapter.bind(sock, LOOPBACK))
     while True:
@@ -243,7 +245,7 @@ async def reply(adapter: Any, _spec: WorkerSpec, talk: Talk) -> None:
 
 
 async def route(adapter: Any, _spec: WorkerSpec, talk: Talk) -> None:
-    """Send each message back until killed."""
+    """Echo each message until killed."""
     sock = adapter.open("router")
     talk.met(endpoint=await adapter.bind(sock, LOOPBACK))
     while True:
@@ -269,7 +271,7 @@ async def request(adapter: Any, spec: WorkerSpec, talk: Talk) -> None:
 
 
 async def deal(adapter: Any, spec: WorkerSpec, talk: Talk) -> None:
-    """Keep many requests under way, and count answers."""
+    """Keep many requests in flight, and count the replies."""
     sock = adapter.open("dealer")
     await adapter.connect(sock, spec.meeting["endpoint"])
     payload = bytes(spec.size)
@@ -284,10 +286,10 @@ async def deal(adapter: Any, spec: WorkerSpec, talk: Talk) -> None:
     talk.result(meter.rate)
 
 
-# -- the cost of many subscriptions, as a multiple of that of few
+# -- the cost of many subscriptions, relative to a few
 #
-# The published messages have no subscribers, so that the publisher only compares topics. These differ from the
-# subscribed ones only in the last digit.
+# The published messages match no subscription, so the publisher does nothing but topic matching. Their topics
+# differ from the subscribed ones only in the last digit.
 
 FEW, TOPICS = 10, 1000
 
@@ -331,13 +333,13 @@ async def subscribe_much(adapter: Any, spec: WorkerSpec, _talk: Talk) -> None:
 # -- memory of idle connections
 
 SETTLED = 10
-"""Connections made before memory is measured first, so that one-time costs do not count."""
+"""Connections opened before the baseline is measured, to exclude one-time costs."""
 AT_A_TIME = 100
-"""Connections that are opened before the accepting process has caught up; of too many, it would close some."""
+"""Connections opened per batch; with too many pending, the accepting process would close some."""
 
 
 def resident() -> int:
-    """Return this process's resident memory, octets."""
+    """Return this process's resident memory in bytes."""
     gc.collect()
     return resident_memory()
 
@@ -385,7 +387,7 @@ CASES = {
         more_is_better=False,
     ),
     "dealer-router": Case(
-        f"DEALER to ROUTER and back, {UNDER_WAY} requests under way, two processes over TCP",
+        f"DEALER to ROUTER and back, {UNDER_WAY} requests in flight, two processes over TCP",
         "round trips/s",
         route,
         deal,
@@ -461,7 +463,7 @@ CASES |= {
     ),
 }
 _MESH = Case(
-    "publish() to `async for` between nodes, beside zenoh, two processes",
+    "publish() to `async for` between nodes, compared with zenoh, two processes",
     "msg/s",
     mesh.hear,
     mesh.speak,
@@ -494,7 +496,7 @@ PARTS = {
     "mesh": ("mesh-round-trip", "mesh-10", "mesh-50"),
     "secure": ("secure-multicast",),
 }
-"""Additional cases that are measured with another."""
+"""Additional cases that run as part of another."""
 LINE_UPS = tuple(each for case in CASES.values() for each in case.line_up)
 """The variants of all cases that have their own."""
 ON_REQUEST = frozenset({"tipc", *PARTS, *(part for parts in PARTS.values() for part in parts)})

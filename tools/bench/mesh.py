@@ -1,7 +1,7 @@
-"""Topics between nodes on loopback, beside zenoh.
+"""Benchmarks topics between nodes on loopback, compared with zenoh.
 
-covey's nodes publish by `await publish` and receive by `async for`, zenoh's use their blocking calls. covey's find each
-other by beacons, in a separate mesh; zenoh's get the endpoint to connect to.
+covey nodes use `await publish` and `async for`, and discover each other by beacons in a private mesh. zenoh
+sessions use its blocking calls, and are given the endpoint to connect to.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ def _meeting(spec: WorkerSpec) -> dict[str, str]:
 
 
 def _warm_up(spec: WorkerSpec) -> float:
-    """Return the seconds of a stream that are not measured. A node loads modules in its first second."""
+    """Return the warm-up time in seconds, allowing for the modules that a node loads in its first second."""
     return max(WARM_UP_SECONDS, min(1.0, spec.seconds))
 
 
@@ -58,7 +58,7 @@ class _Count:
 
 
 async def hear(_adapter: Any, spec: WorkerSpec, talk: Talk) -> None:
-    """Start the wanted number of nodes, and measure the deliveries to all of them."""
+    """Start the requested number of nodes, and measure the deliveries to all of them."""
     if spec.implementation == "zenoh":
         await asyncio.to_thread(_hear_zenoh, spec, talk)
         return
@@ -88,7 +88,7 @@ async def speak(_adapter: Any, spec: WorkerSpec, _talk: Talk) -> None:
     if spec.implementation == "zenoh":
         import zenoh
 
-        session = _open_zenoh(spec.meeting["endpoint"])  # keep the reference: without it the session ends
+        session = _open_zenoh(spec.meeting["endpoint"])  # closes when garbage collected
         publisher = session.declare_publisher(_STREAM, congestion_control=zenoh.CongestionControl.BLOCK)
         while True:
             publisher.put(payload)
@@ -119,11 +119,11 @@ def _hear_zenoh(spec: WorkerSpec, talk: Talk) -> None:
     talk.result(count.rate_since(before))
 
 
-# -- requests and answers
+# -- requests and replies
 
 
 async def answer(_adapter: Any, spec: WorkerSpec, talk: Talk) -> None:
-    """Publish each request again, as an answer, until killed."""
+    """Echo each request on the reply topic until killed."""
     if spec.implementation == "zenoh":
         session = _open_zenoh(endpoint := _free_endpoint(), listens=True)
         questions, answers = session.declare_subscriber(_QUESTION), session.declare_publisher(_ANSWER)

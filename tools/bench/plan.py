@@ -1,4 +1,4 @@
-"""What is measured of one case."""
+"""The measurement plan for one case."""
 
 from __future__ import annotations
 
@@ -17,4 +17,4 @@ class Plan:
     implementations: tuple[str, ...]
     rounds: int
     spec: WorkerSpec
-    """The spec of the first worker, without the implementation; its `profile` is a folder, or empty."""
+    """The first worker's spec, without the implementation; its `profile` is a directory, or empty."""

@@ -17,11 +17,11 @@ if TYPE_CHECKING:
     from .plan import Plan
 
 PLAIN_WIDTH = 110
-"""Width of a table that is not shown on a terminal."""
+"""Table width when the output is not a terminal."""
 WIDTH, MARGIN = 860, 20
 BAR_LEFT, BAR_WIDTH, BAR_HEIGHT = 130, 520, 18
 ROW_HEIGHT, TITLE_HEIGHT = 26, 40
-"""Pixels of the plot."""
+"""Plot dimensions in pixels."""
 COLOURS = {"covey": "#2f6f4f", "covey-batch": "#6fae8c", "zmq.asyncio": "#b0703c", "pyzmq": "#7a86a8"}
 
 
@@ -33,7 +33,7 @@ class Row:
     figures: tuple[float, ...]
     """One result for each round, in the case's unit."""
     details: dict[str, float]
-    """Further figures of the last round."""
+    """Additional metrics from the last round."""
 
     @property
     def median(self) -> float:
@@ -42,7 +42,7 @@ class Row:
 
     @property
     def spread(self) -> float:
-        """The distance between the best and the worst round, as a share of the median."""
+        """The range between the best and worst rounds, as a fraction of the median."""
         return (max(self.figures) - min(self.figures)) / self.median if self.median else 0.0
 
 
@@ -56,7 +56,7 @@ class Summary:
     more_is_better: bool
     in_bytes: bool
     size: int
-    """Payload, octets; the average when sizes are mixed."""
+    """Payload size in bytes; the mean if sizes are mixed."""
     mixed: bool
     peers: int
     peers_are: str
@@ -68,7 +68,7 @@ class Summary:
     """The details that the table shows, with their units."""
 
     def ratios(self) -> dict[str, dict[str, float]]:
-        """Return each of our medians divided by each other's median: `{"covey": {"pyzmq": 2.0}}`."""
+        """Return the ratio of each of our medians to each competitor's: `{"covey": {"pyzmq": 2.0}}`."""
         ours = [
             row
             for row in self.rows
@@ -82,7 +82,7 @@ class Summary:
         }
 
     def to_dict(self) -> dict[str, object]:
-        """Return everything as JSON can hold it."""
+        """Return the summary as a JSON-serializable dict."""
         results = {
             row.implementation: {
                 "median": row.median,

@@ -1,4 +1,4 @@
-"""Runs measurements one after the other, alternating between implementations."""
+"""Runs measurements sequentially, interleaving the implementations."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ WORKER = "covey.tools.bench.worker"
 
 
 class BenchFailed(CoveyError):
-    """A worker gave no result."""
+    """A worker produced no result."""
 
     def __init__(self, spec: WorkerSpec, reason: str) -> None:
         super().__init__(f"bench {spec.case} with {spec.implementation}: {reason}")
@@ -34,7 +34,7 @@ class BenchFailed(CoveyError):
 
 
 def available(wanted: tuple[str, ...], known: tuple[str, ...] = IMPLEMENTATIONS) -> tuple[str, ...]:
-    """Return those of the wanted implementations that can run here, in the order of `known`."""
+    """Return the requested implementations that can run here, in the order of `known`."""
     missing = set() if has_pyzmq() else set(PYZMQ)
     if importlib.util.find_spec("zenoh") is None:
         missing.add("zenoh")
@@ -49,7 +49,7 @@ def has_pyzmq() -> bool:
 async def run_case(plan: Plan, report: Callable[[str], None]) -> Summary:
     """Run every round and return the summary; `report` gets a line about each run.
 
-    The order rotates by one each round, so that none always runs on a warm or a cold machine.
+    The order rotates each round, so that no implementation always gets a warm or a cold machine.
 
     Raises:
         BenchFailed: a worker died or hung.
@@ -69,7 +69,7 @@ async def run_case(plan: Plan, report: Callable[[str], None]) -> Summary:
 
 
 async def measure(spec: WorkerSpec, *, has_away: bool, patience: float = 60.0) -> dict[str, Any]:
-    """Start the workers of one run, return the result of one of them, and end them.
+    """Start the workers for one run, return the first result, and terminate them.
 
     The run counts as hung `patience` seconds after the measurement should have ended.
     """
@@ -101,5 +101,5 @@ async def _start(spec: WorkerSpec, stack: AsyncExitStack) -> Process:
 
 
 async def _first_result(workers: list[Process]) -> dict[str, Any]:
-    """Return the first result of a worker; fail if a worker ends before."""
+    """Return the first result from any worker; fail if one exits first."""
     return await run_until_one_ends(*(children.hear(worker, "result") for worker in workers))

@@ -1,8 +1,8 @@
-"""Adapters that open the sockets of each implementation, and hide their differences, so that each case is written once.
+"""Adapters that hide the differences between socket implementations, so that each case is written once.
 
-Cases use the sockets directly, so that measurements include no extra calls: `send`, `recv`,
-`send_multipart` and `recv_multipart` have the same names everywhere. For blocking implementations the module of the
-cases is compiled a second time, without `async` and `await`.
+Cases call the sockets directly, which keeps wrappers out of the measurement: `send`, `recv`, `send_multipart`
+and `recv_multipart` have the same names everywhere. For blocking implementations, the cases module is
+compiled a second time without `async` and `await`.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ _CLASSES = {"xpub": "XPub"}
 
 
 class CoveySockets:
-    """Opens covey's sockets, as in any program."""
+    """Opens covey's asyncio sockets through the public API."""
 
     def new_keys(self) -> tuple[str, str]:
         """Return a new CURVE key pair in Z85, public and secret."""
@@ -32,7 +32,7 @@ class CoveySockets:
         return keys.public, keys.secret
 
     def open(self, kind: str, **options: Any) -> Any:
-        """Open a socket of a kind in lower case, `push` for example."""
+        """Open a socket, given its type in lower case, such as `push`."""
         import covey
 
         return getattr(covey, _CLASSES.get(kind, kind.capitalize()))(linger=0, **options)
@@ -42,7 +42,7 @@ class CoveySockets:
         return self.open(kind, sndhwm=0, rcvhwm=0)
 
     def open_secure(self, kind: str, mechanism: str, keys: tuple[str, str], server_key: str = "") -> Any:
-        """Open a socket with `curve`, `noise` or no security; a server if no server's key is given."""
+        """Open a socket with `curve`, `noise` or no security; it is the server unless `server_key` is given."""
         import covey
 
         if not mechanism:
@@ -58,7 +58,7 @@ class CoveySockets:
         sock.subscribe(prefix)
 
     async def bind(self, sock: Any, endpoint: str) -> str:
-        """Bind and return the endpoint as resolved."""
+        """Bind, and return the resolved endpoint."""
         resolved: str = await sock.bind(endpoint)
         return resolved
 
@@ -76,7 +76,7 @@ class CoveySockets:
         return True
 
     def beside(self, function: Callable[..., Any], *arguments: Any) -> None:
-        """Run a function at the same time: as a task, or in a thread if calls block."""
+        """Run a function concurrently: as a task, or in a thread if calls block."""
         self._task = asyncio.create_task(function(*arguments))
 
 
@@ -114,7 +114,7 @@ class ZmqSockets:
         return public.decode(), secret.decode()
 
     def open(self, kind: str) -> Any:
-        """Open a socket of a kind in lower case, with its default options."""
+        """Open a socket with default options, given its type in lower case."""
         import zmq
 
         sock = self._context.socket(getattr(zmq, kind.upper()))
@@ -127,7 +127,7 @@ class ZmqSockets:
         return sock
 
     def open_secure(self, kind: str, _mechanism: str, keys: tuple[str, str], server_key: str = "") -> Any:
-        """Open a socket that uses CURVE; a server if no server's key is given."""
+        """Open a CURVE socket; it is the server unless `server_key` is given."""
         sock = self.open(kind)
         sock.curve_publickey, sock.curve_secretkey = (key.encode() for key in keys)
         if server_key:

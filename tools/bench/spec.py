@@ -1,4 +1,4 @@
-"""The settings of a worker, its measurement, and the report of its result."""
+"""A worker's settings, its throughput meter, and the reporting of its result."""
 
 from __future__ import annotations
 
@@ -12,13 +12,13 @@ IMPLEMENTATIONS = ("covey", "covey-batch", "zmq.asyncio", "pyzmq")
 """`covey-batch` is covey with `send_many` and `recv_many`; `pyzmq` is its blocking API."""
 PYZMQ = frozenset({"zmq.asyncio", "pyzmq", "pyzmq-curve", "covey.pyzmq"})
 BLOCKING = frozenset({"pyzmq", "pyzmq-curve", "covey.pyzmq", "covey.blocking"})
-"""Those whose calls block the thread."""
+"""The implementations whose calls block the thread."""
 WARM_UP_SECONDS = 0.25
 WARM_UP_SHARE = 10
 """With a fixed count, the warm-up before it is one tenth as long."""
 BURST_MESSAGES = 256
 BURST_BYTES = 1 << 20
-"""Maximum of messages and bytes between two readings of the clock."""
+"""Maximum messages and bytes between two clock readings."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,7 +30,7 @@ class WorkerSpec:
     """`home` binds and starts first; `away` gets its endpoint."""
     implementation: str
     size: int
-    """Payload, octets."""
+    """Payload size in bytes."""
     seconds: float
     """How long to measure after the warm-up; unused when `count` is set."""
     count: int = 0
@@ -40,9 +40,9 @@ class WorkerSpec:
     peers: int = 1
     """Number of sockets, subscriptions or connections, for cases with many."""
     meeting: dict[str, str] = field(default_factory=dict)
-    """Information from home for away: endpoints, public keys."""
+    """Rendezvous data from `home` for `away`: endpoints and public keys."""
     profile: str = ""
-    """Where to write this worker's profile; empty for nowhere."""
+    """Where to write this worker's profile; empty to disable profiling."""
 
     def to_json(self) -> str:
         """Return the spec as one line."""
@@ -55,10 +55,10 @@ class WorkerSpec:
 
 
 class Talk:
-    """Sends a worker's messages to its runner: one JSON object a line."""
+    """Sends a worker's messages to the runner as JSON lines."""
 
     def met(self, **meeting: str) -> None:
-        """Report how to reach this worker; then the other one starts."""
+        """Report how to reach this worker, so that the runner can start the other one."""
         self._say({"meeting": meeting})
 
     def result(self, value: float, **details: float) -> None:
@@ -71,7 +71,7 @@ class Talk:
 
 
 class ThroughputMeter:
-    """Counts received messages, without reading the clock for each; measures after a warm-up.
+    """Measures the receive rate after a warm-up, reading the clock once per burst rather than per message.
 
     ::
 
@@ -108,7 +108,7 @@ class ThroughputMeter:
 
     @property
     def rate(self) -> float:
-        """Measured messages per second; after `next_burst` returned 0."""
+        """Measured messages per second; valid once `next_burst` has returned 0."""
         return self.measured / (self._ended - self._start)
 
 

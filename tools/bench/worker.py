@@ -1,4 +1,4 @@
-"""One process of a measurement: `python -m covey.tools.bench.worker`, its spec on standard input."""
+"""A benchmark worker: `python -m covey.tools.bench.worker`, which reads its spec from standard input."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ from covey.tools.bench.sockets import sockets_for, without_await
 from covey.tools.bench.spec import BLOCKING, Talk, WorkerSpec
 
 LIFETIME = 120
-"""Seconds after which a worker always exits, plus four times the measurement."""
+"""A worker always exits after this many seconds plus four times the measurement time."""
 
 
 def main() -> None:
     """Run the role in the spec; the runner ends the process when it has the result."""
     spec = WorkerSpec.from_json(sys.stdin.readline())
-    # The runner may die before it can end this process, which must not send for ever.
+    # If the runner dies without terminating this process, it must not keep sending forever.
     alarm = threading.Timer(LIFETIME + 4 * spec.seconds, os._exit, [1])
     alarm.daemon = True
     alarm.start()

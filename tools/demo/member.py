@@ -1,11 +1,11 @@
 """One process of the demo: `python -m covey.tools.demo.member`, controlled over standard input and output.
 
-It reads JSON objects, one a line: first its name and mesh, then the orders `publish`, `stop` and `settle`; when its
-input ends, it leaves. It reports that it is `up`, then its `progress` four times a second, the number of messages it
-`sent` after `stop`, and its `account` after `settle`.
+The protocol is JSON lines. The process first reads its name and mesh, then the commands `publish`, `stop` and
+`settle`, and leaves the mesh at end of input. It reports `up`, then `progress` four times a second, the
+number of messages `sent` after `stop`, and its final `account` after `settle`.
 
-Until the order `publish`, all nodes publish probes, so that each can report whose messages reach it. Counted messages
-are published only after all nodes receive the probes of all others.
+Before `publish`, all nodes publish probes and report whose probes they receive. Counted messages start only
+once every node receives from every other.
 """
 
 from __future__ import annotations
@@ -32,15 +32,15 @@ class Received:
     """The messages that one node received. Each sender numbers its messages 0, 1, 2 ...
 
     Attributes:
-        received: the number of different messages.
-        faults: the number of messages that arrived twice, or after one with a higher number.
+        received: the number of distinct messages.
+        faults: the number of duplicate or out-of-order messages.
     """
 
     def __init__(self) -> None:
         self.received = self.faults = 0
         self._next: defaultdict[str, int] = defaultdict(int)
         self._missing: defaultdict[str, set[int]] = defaultdict(set)
-        """By sender: missing numbers below the next expected one."""
+        """For each sender, the missing sequence numbers below the next expected one."""
 
     def note(self, sender: str, number: int) -> None:
         """Count the arrival of one message."""
@@ -64,9 +64,9 @@ PROBE, READING = "demo/probe", "demo/reading"
 PROBE_SECONDS = 0.05
 TICK_SECONDS = 0.25
 SETTLE_SECONDS = 3.0
-"""How long a node waits for messages that are still under way."""
+"""How long a node waits for messages that are still in flight."""
 LATENCIES = 2000
-"""How many of the latest latencies are reported."""
+"""The number of most recent latency samples to report."""
 
 
 def say(what: str, **facts: object) -> None:
@@ -91,7 +91,7 @@ class DemoNode:
         self._publishing: asyncio.Task[None] | None = None
 
     async def run(self, orders: AsyncIterator[bytes]) -> None:
-        """Follow orders until they end."""
+        """Execute commands until the input ends."""
         async with asyncio.TaskGroup() as tasks, self._node.subscribe("demo/") as messages:
             background = [
                 tasks.create_task(self._listen(messages), name="listen"),
@@ -130,14 +130,14 @@ class DemoNode:
             await self._node.publish(PROBE, b"")
 
     async def _publish(self) -> None:
-        """Publish at an even rate: a message that is late does not delay the next."""
+        """Publish on a fixed schedule, so that a late message does not delay the next."""
         begun = time.monotonic()
         while not await self._is_stopped_by(begun + self._sent * self._interval):
             await self._node.publish(READING, b"%d %.6f" % (self._sent, time.monotonic()))
             self._sent += 1
 
     async def _is_stopped_by(self, due: float) -> bool:
-        """Wait until `due` (monotonic seconds) or the order to stop; return whether that order came."""
+        """Wait until `due` (monotonic seconds) or a stop command; return whether the command came."""
         with suppress(TimeoutError):
             async with asyncio.timeout(max(0.0, due - time.monotonic())):
                 await self._stopping.wait()
@@ -158,7 +158,7 @@ class DemoNode:
             await asyncio.sleep(TICK_SECONDS)
 
     async def _settle(self, sent: dict[str, int]) -> None:
-        """Wait for messages that are under way, and report what was received."""
+        """Wait for in-flight messages, and report what was received."""
         sent = {sender: count for sender, count in sent.items() if sender != self._uuid}
         with suppress(TimeoutError):
             async with asyncio.timeout(SETTLE_SECONDS):

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from rich.table import Table
 
 LINE_SECONDS, DRAW_SECONDS = 1.0, 0.1
-"""Seconds between two lines, or two drawings of the table."""
+"""Seconds between progress lines, and between table redraws."""
 HEADINGS = ("knows", "links", "sent/s", "received/s", "sent", "received")
 COUNTS = ("peers", "heard", "send_rate", "receive_rate", "sent", "received")
 
@@ -86,7 +86,7 @@ class DemoSummary:
     received: int
     lost: int
     faults: int
-    """Messages that arrived twice or in the wrong order."""
+    """Duplicate or out-of-order messages."""
     latency_ms: float | None
     """Median time from publishing to receiving, milliseconds; None if nothing arrived."""
 
@@ -115,7 +115,7 @@ class Progress:
         return all(PHASES[phase](member, self.others) for member in self.members)
 
     def sent_by(self) -> dict[str, int]:
-        """Return how many messages each node sent, by uuid."""
+        """Return how many messages each node sent, by UUID."""
         return {member.uuid: member.final_sent or 0 for member in self.members}
 
     def summary(self) -> DemoSummary:
@@ -186,7 +186,7 @@ def live_view() -> Iterator[Callable[[Progress], None]]:
 
 
 def progress_table(progress: Progress) -> Table:
-    """Return one row for each node, and the sum of all."""
+    """Return a table with one row per node, and the totals."""
     from rich import box
     from rich.table import Table
 

@@ -1,4 +1,4 @@
-"""Starts the nodes of a demo, controls its phases, and always ends the nodes."""
+"""Starts the demo's nodes, steps them through its phases, and always shuts them down."""
 
 from __future__ import annotations
 
@@ -31,18 +31,18 @@ class DemoPlan:
     nodes: int
     seconds: float
     rate: float
-    """Messages a second of each node."""
+    """Messages per second from each node."""
     mesh: str
     secret_file: str
     interfaces: tuple[str, ...]
     name: str = "node"
-    """Prefix of the nodes' names, before a number."""
+    """Prefix of the node names, to which a number is appended."""
 
 
 class DemoRunner:
-    """The nodes of one demo, each in a process of its own; `changed` is called when one reports something.
+    """Runs each demo node in its own process, and calls `changed` whenever one reports.
 
-    A phase may take `patience` seconds.
+    Each phase times out after `patience` seconds.
     """
 
     def __init__(self, plan: DemoPlan, changed: Callable[[Progress], None], patience: float = 30.0) -> None:
@@ -110,7 +110,7 @@ class DemoRunner:
 
     @asynccontextmanager
     async def _members(self) -> AsyncIterator[None]:
-        """Start the processes, and end all of them in any case."""
+        """Start the processes, and terminate all of them on exit."""
         self._started = time.monotonic()
         hearing: list[asyncio.Task[None]] = []
         try:
@@ -127,7 +127,7 @@ class DemoRunner:
             await self._dismiss()
 
     async def _dismiss(self) -> None:
-        """Close the input of each process, which asks it to leave; kill those that do not."""
+        """Ask each process to leave by closing its input; kill those that do not."""
         for process in self._processes:
             if process.stdin is not None:
                 process.stdin.close()
@@ -145,7 +145,7 @@ class DemoRunner:
             children.tell(process, json.dumps({"do": what, **facts}))
 
     async def _hear(self, process: Process, member: NodeProgress) -> None:
-        """Handle the reports of a process; one that ends by itself has failed."""
+        """Handle a process's reports; an unprompted exit is a failure."""
         assert process.stdout is not None
         async for line in process.stdout:
             words = json.loads(line)

@@ -1,1 +1,1 @@
-"""Simulates discovery with up to thousands of nodes on one network, with the code of real nodes but no I/O or clock."""
+"""Simulates discovery among thousands of nodes, using the real protocol code with virtual time and no I/O."""

@@ -1,10 +1,13 @@
-"""Simulated nodes: beacon, announcements and peer table of a `SimulatedListener` are those of a real node.
+"""Simulated nodes, at two levels of fidelity.
 
-Only the parts that use asyncio and sockets are replaced. A `Speaker` shares its view of the network with many others,
-which makes ten thousand of them affordable: all nodes of a half receive the same datagrams, so one `Audience` stores
-for all of them which nodes are present, and when each was last heard. A speaker has its own rate, and its own announcer
-for its exchange with listeners. Its exchange with other speakers is not simulated, except for the time that this takes:
-a node asks only a limited number of new nodes a second (`Attention`).
+A `SimulatedListener` runs a real node's beacon, announcer and peer table; only asyncio and sockets are
+replaced.
+
+A `Speaker` is cheap enough to simulate ten thousand. All nodes on one side of a partition receive the same
+datagrams, so they share one `Audience`, which records which nodes are present and when each was last heard. A
+speaker has its own send rate, and its own announcer for exchanges with listeners. Exchanges between speakers
+are modelled only by the time they take: a node queries a limited number of new nodes per second
+(`Attention`).
 """
 
 from __future__ import annotations
@@ -37,15 +40,15 @@ class NetworkTraffic(NamedTuple):
     """Datagrams that a node sends."""
 
     shouted: Sequence[tuple[Mode, bytes]] = ()
-    """To all nodes."""
+    """Broadcast and multicast datagrams."""
     answers: Sequence[tuple[Place, bytes]] = ()
-    """To single nodes."""
+    """Unicast datagrams."""
 
 
 BUFFER = 1300
 """Datagrams that fit into the kernel's receive buffer: 1 MiB with its overhead."""
 _READING = 25_000.0
-"""Datagrams that a node reads in a second."""
+"""Datagrams that a node can read per second."""
 
 _FLAGS = Flag.UP | Flag.BROADCAST | Flag.MULTICAST
 _INTERFACE = Interface("eth0", 2, _FLAGS, Hardware.ETHERNET, 4, "10.0.0.1", 8)
@@ -55,10 +58,10 @@ _TIMINGS = Timings()
 
 
 class SimulatedListener(AnnouncementListener):
-    """One node.
+    """A fully simulated node.
 
     Args:
-        on_probe: called with the node to probe, and how many seconds that may take.
+        on_probe: called with the node to probe and the timeout in seconds.
     """
 
     def __init__(
@@ -149,7 +152,7 @@ class SimulatedListener(AnnouncementListener):
     def vouched(self, witness: UUID, word: Word) -> None:
         self._detector.vouched(word.uuid, self._now - word.age)
 
-    # -- consequences
+    # -- effects
 
     def _take_beacon(self, datagram: bytes, place: Place, now: float, mode: Mode) -> None:
         sighting = self.core.receive_datagram(datagram, place.host, place.interface, now, mode)
@@ -161,7 +164,7 @@ class SimulatedListener(AnnouncementListener):
             self.announcer.beacon_heard(sighting.uuid, place, now)
 
     def _settle(self, now: float) -> NetworkTraffic:
-        """Report events, send questions to other nodes, and return what to send."""
+        """Report events, query other nodes, and return the datagrams to send."""
         table = self.table
         while table.events:
             self._happened(table.events.popleft(), now)
@@ -197,14 +200,14 @@ _SILENT = 1.8
 
 
 class Crowd:
-    """The view that all nodes of one half share."""
+    """The view shared by all speakers on one side of a partition."""
 
     def __init__(self, settings: BeaconSettings) -> None:
         self._settings = settings
         self._audience = Audience(settings.known)
         self._heard: dict[UUID, float] = {}
         self.newcomers = 0
-        """Number of nodes that were heard so far."""
+        """The number of new nodes heard so far."""
 
     @property
     def size(self) -> int:
@@ -214,7 +217,7 @@ class Crowd:
     def hear(self, uuid: UUID, now: float) -> None:
         """Handle a broadcast datagram."""
         self.newcomers += self._audience.heard(uuid, now)
-        # Announcements count at once; beacons alone would have to arrive twice.
+        # An announcement counts immediately, whereas a beacon must arrive twice.
         self._audience.heard(uuid, now)
         self._heard[uuid] = now
 
@@ -224,16 +227,16 @@ class Crowd:
         self._heard.pop(uuid, None)
 
     def last_heard(self, uuid: UUID) -> float | None:
-        """Return when a node was heard last."""
+        """Return when a node was last heard."""
         return self._heard.get(uuid)
 
     def forget_silent(self, now: float, interval: float) -> None:
-        """Drop nodes that have been silent for long."""
+        """Drop nodes that have been silent for too long."""
         self._audience.forget_silent(now, self._settings.forget_after * interval)
 
 
 class Attention:
-    """Limits how many new nodes a node asks at once."""
+    """A token bucket that limits the rate at which a node queries new nodes."""
 
     __slots__ = ("_at", "_left", "_most", "_rate", "_waiting")
 
@@ -243,7 +246,7 @@ class Attention:
         self._waiting = self._at = 0.0
 
     def share(self, newcomers: int, now: float) -> float:
-        """Add new nodes, and return the share of all waiting nodes that is asked now, 0 to 1."""
+        """Add new nodes, and return the fraction of the waiting nodes that can be queried now."""
         self._left = min(self._most, self._left + (now - self._at) * self._rate)
         self._at = now
         self._waiting += newcomers
@@ -255,7 +258,7 @@ class Attention:
 
 
 class Speaker(AnnouncementListener):
-    """The engines of a node with its own timing, which shares the view of a `Crowd`."""
+    """A lightweight node with its own timers, which shares the view of a `Crowd`."""
 
     def __init__(
         self,
@@ -327,12 +330,12 @@ class Speaker(AnnouncementListener):
             self._announcer.update(self._advertisement)
 
     def _attends(self, now: float) -> bool:
-        """Whether there is time for this node among all that appeared with it."""
+        """Whether the rate limit allows querying this node, given all the others that appeared with it."""
         newcomers, self._noted = self._crowd.newcomers - self._noted, self._crowd.newcomers
         return self._chance() < self._attention.share(newcomers, now)
 
     def doubted(self, witness: UUID, word: Word) -> None:
-        """Answer when the crowd last heard a node, unless it has been silent for too long."""
+        """Answer an indirect probe with the time the node was last heard, unless that was too long ago."""
         heard_at = self._crowd.last_heard(word.uuid)
         if heard_at is not None and self._now - heard_at < _SILENT * self.pace.interval:
             self._announcer.vouch(witness, Word(word.uuid, self._now - heard_at), self._now)

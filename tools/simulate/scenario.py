@@ -11,27 +11,28 @@ from uuid import UUID
 from covey.values import Value
 
 _GRANTED = 30.0
-"""Seconds for probes that are still under way."""
+"""Seconds allowed for outstanding probes to finish."""
 
 
 class Scenario(Value):
     """One network and what happens on it. All times are seconds of simulated time.
 
-    All nodes start at once. After `calm`, nodes are killed, leave, freeze and join; in the middle of that time, the
-    network is split into two halves for a while. Then nothing happens until everything should have been noticed.
+    All nodes start at once. After `calm`, churn begins: nodes are killed, leave, freeze and join. Midway
+    through, the network is temporarily partitioned into two halves. A quiet period at the end lets all views
+    converge.
     """
 
     nodes: int
     busy: float = 180.0
-    """How long nodes join and leave."""
+    """Duration of the churn phase."""
     calm: float = 60.0
-    """Time before nodes join and leave."""
+    """Time before churn begins."""
     loss: float = 0.0
-    """Share of datagrams that each receiver loses, 0 to 1."""
+    """Fraction of datagrams that each receiver loses, from 0 to 1."""
     churn: float = 0.1
-    """Share of the nodes that are killed, leave or freeze each minute; they are replaced."""
+    """Fraction of the nodes that are killed, leave or freeze each minute; they are replaced."""
     partition: float = 30.0
-    """How long the network is split; 0 for never."""
+    """Duration of the partition; 0 for none."""
     listeners: int = 0
     """Number of fully simulated nodes, 0 for automatic; the others share one view for each half."""
     seed: int = 1
@@ -44,7 +45,7 @@ class Scenario(Value):
 
     @property
     def partition_at(self) -> float:
-        """When the network is split."""
+        """When the partition begins."""
         return self.calm + (self.busy - self.partition) / 2
 
     @property
@@ -53,7 +54,7 @@ class Scenario(Value):
         return self.calm + self.busy
 
     def ends(self, interval: float) -> float:
-        """Return the end, given the longest interval between beacons."""
+        """Return the end time, given the maximum beacon interval."""
         return self.churn_ends + _GRANTED + 3 * interval
 
 
@@ -62,40 +63,40 @@ class Outcome(Value):
 
     nodes: int
     known_99: float
-    """Until the median listener knew 99 % of all others."""
+    """Time until the median listener knew 99% of the other nodes."""
     known_all: float
-    """Until the slowest listener knew all others."""
+    """Time until the slowest listener knew all other nodes."""
     beacons_peak: int
     """Datagrams in the busiest second, on the whole network."""
     beacons_steady: float
-    """Datagrams a second, before nodes join and leave."""
+    """Datagrams per second before churn begins."""
     octets_steady: float
-    """Octets a second, with all headers."""
+    """Bytes per second, including all headers."""
     answers_start: float
-    """Datagrams to single nodes that each node sends before nodes join and leave."""
+    """Unicast datagrams that each node sends before churn begins."""
     answers_busy: float
-    """The same a second, from then on."""
+    """Unicast datagrams per node per second from then on."""
     detected_median: float
-    """From a kill until a listener detected it."""
+    """Time from a kill until a listener detected it."""
     detected_worst: float
     healed: float
-    """From the end of the split until the slowest listener knew all others again; 0 without a split."""
+    """Time from the end of the partition until the slowest listener knew all nodes again; 0 without one."""
     verdicts: int
-    """Detected nodes that were killed or cut off."""
+    """Correct detections of nodes that were killed or cut off."""
     suspicions: int
     """Suspicions of nodes that were alive and reachable; each costs a probe."""
     false_verdicts: int
-    """Nodes that were declared gone, but were reachable and alive, or only frozen."""
+    """False positives: nodes declared dead although they were reachable and alive, or only frozen."""
     missing: int
-    """Nodes that were missing in the lists of listeners at the end."""
+    """Live nodes missing from listeners' peer tables at the end."""
     ghosts: int
-    """Nodes that were gone, but still in these lists."""
+    """Dead nodes still in listeners' peer tables at the end."""
     overrun: int
-    """Datagrams that found a full buffer."""
+    """Datagrams dropped because a receive buffer was full."""
 
 
 class Waiting:
-    """The nodes that each listener still has to find."""
+    """Tracks convergence: the nodes that each listener has yet to discover."""
 
     def __init__(self, since: float) -> None:
         self._since = since
@@ -119,7 +120,7 @@ class Waiting:
             self._check(listener, now)
 
     def died(self, uuid: UUID, now: float) -> None:
-        """Note that a node is gone, so that it neither has to be found nor finds others."""
+        """Remove a dead node, both as a listener and as a node to be discovered."""
         self._awaited.pop(uuid, None)
         for listener in list(self._awaited):
             self.heard(listener, uuid, now)
@@ -151,15 +152,15 @@ class SimulatedTraffic:
         self.started = Waiting(0.0)
         self.healed = Waiting(0.0)
         self.beacons: Counter[int] = Counter()
-        """Datagrams to all nodes in each second."""
+        """Broadcast and multicast datagrams in each second."""
         self.answers: Counter[int] = Counter()
-        """Datagrams of listeners to single nodes in each second."""
+        """Unicast datagrams from listeners in each second."""
         self.octets: Counter[int] = Counter()
         self.detected: list[float] = []
         self.others: Counter[str] = Counter(
             verdicts=0, suspicions=0, false_verdicts=0, missing=0, ghosts=0, overrun=0
         )
-        """Counts by their names in `Outcome`."""
+        """Counters, keyed by their field names in `Outcome`."""
 
     def outcome(self, nodes: int, watched: int, calm: float, end: float) -> Outcome:
         """Return the results; the steady state is `calm` without its first quarter."""

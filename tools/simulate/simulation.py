@@ -1,4 +1,4 @@
-"""Runs a scenario: simulates the time, the nodes, the network between them, and the events."""
+"""Runs a scenario as a discrete-event simulation of the nodes and the network."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ _UDP_PORT = 40000
 
 
 class Schedule:
-    """Makes planned calls in the order of their times; for equal times, in the order in which they were planned."""
+    """An event queue that runs callbacks in time order, and in FIFO order for equal times."""
 
     def __init__(self) -> None:
         self.now = 0.0
@@ -31,11 +31,11 @@ class Schedule:
         self._planned: list[tuple[float, int, Callable[[], None]]] = []
 
     def at(self, time: float, call: Callable[[], None]) -> None:
-        """Plan a call."""
+        """Schedule a callback."""
         heappush(self._planned, (max(time, self.now), next(self._turns), call))
 
     def run(self, until: float) -> None:
-        """Make all calls up to a time."""
+        """Run all callbacks that are due by `until`."""
         while self._planned and self._planned[0][0] <= until:
             self.now, _, call = heappop(self._planned)
             call()
@@ -43,14 +43,14 @@ class Schedule:
 
 
 class SimulatedNode:
-    """One node.
+    """The simulator's state for one node.
 
     Attributes:
         listener: its engines, if it is fully simulated.
-        side: 0 or 1, its half when the network is split.
-        died_at: when it was killed or left; infinite for a living one.
-        resumes_at: when it continues, if it is frozen.
-        planned: when its next timeout is handled.
+        side: its side of the partition, 0 or 1.
+        died_at: when it was killed or left; infinite while it is alive.
+        resumes_at: when it resumes, if it is frozen.
+        planned: when its next timeout is scheduled.
         waiting: datagrams that arrived while it was frozen.
     """
 
@@ -68,23 +68,23 @@ class SimulatedNode:
 
     @property
     def is_alive(self) -> bool:
-        """Whether it runs: it was not killed and did not leave."""
+        """Whether it has neither been killed nor left."""
         return self.died_at == inf
 
 
 _TOGETHER = 0.1
 """Seconds within which all nodes start."""
 _SHORTEST, _LONGEST = 0.000_05, 0.001
-"""Seconds that a datagram takes."""
+"""Range of datagram latency, in seconds."""
 _HEADERS = 42
-"""Octets of Ethernet, IPv4 and UDP around a beacon."""
+"""Bytes of Ethernet, IPv4 and UDP headers per beacon."""
 _STANDSTILL = 10.0
 _GRACE = 4.0
-"""Seconds after a split in which nodes may still give up others because of it."""
+"""Seconds after a partition heals in which it may still cause nodes to be declared dead."""
 _VERDICTS = frozenset({"expired", "link lost"})
 _BEACON = 22
 _TRIES = 5
-"""Attempts to connect in one probe, spread over its time."""
+"""Connection attempts per probe, spread over its timeout."""
 
 
 def simulate(scenario: Scenario, settings: BeaconSettings | None = None) -> Outcome:
@@ -93,7 +93,7 @@ def simulate(scenario: Scenario, settings: BeaconSettings | None = None) -> Outc
 
 
 class _Simulation:
-    """One run."""
+    """The state of one simulation run."""
 
     def __init__(self, scenario: Scenario, settings: BeaconSettings) -> None:
         self._scenario = scenario
@@ -112,7 +112,6 @@ class _Simulation:
         self._healed_at = -inf
 
     def run(self) -> Outcome:
-        """Run the scenario."""
         scenario, schedule = self._scenario, self._schedule
         for number in range(scenario.nodes):
             member = self._make(number % 2, is_full=number < scenario.watched)
@@ -273,12 +272,12 @@ class _Simulation:
                 self._counters.detected.append(now - target.died_at)
 
     def _were_apart(self, one: SimulatedNode, other: SimulatedNode) -> bool:
-        """Whether the network was split between two nodes since one of them died, or shortly before."""
+        """Whether a partition has separated two nodes since shortly before one of them died."""
         if one.side == other.side or self._schedule.now < self._cut_at:
             return False
         return self._is_cut or other.died_at < self._healed_at + _GRACE
 
-    # -- events of the nodes
+    # -- churn and partitions
 
     def _plan_churn(self, time: float) -> None:
         rate = self._scenario.churn * self._scenario.nodes / 60
