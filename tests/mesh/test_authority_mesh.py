@@ -293,7 +293,7 @@ async def test_subscribers_get_what_they_may_hear(
     cheat = await enter(club.member("cheat", SENSOR))
     await meet(a, cheat)
     monkeypatch.setattr(cheat, "_demand", lambda action, subject: cheat._runtime)
-    monkeypatch.setattr(cheat._runtime.links.open().topics, "may_hear", lambda peer, topic: True)
+    monkeypatch.setattr(cheat._runtime.topics._reader, "access", UNRESTRICTED)
     events = a.events()
     async with cheat.subscribe("") as everything, cheat.subscribe("secret/"):
         await a.wait_subscribed("temp/x", timeout=60)
