@@ -28,6 +28,15 @@ Checkpoint
     publisher reports how many it published since then and cannot replay (SINCE). The subscriber subtracts those that it
     received; the rest were lost.
 
+Duplicates
+    Messages can also arrive by a second route: a repeated catch-up, a keeper, or last words. Each subscription's
+    *ledger* (`ledger.py`) decides whether it already has such a message, or a newer one.
+
+Flow control
+    A subscription that fills up with `wait=True` messages asks the publisher to wait on its topics (PAUSE, RESUME),
+    while the connection stays open for others. The subscriber answers each SYNC with an ACK. `Node.flush` and leaving
+    wait for that, and it clocks the send window within which `latest` subscriptions get only the newest messages.
+
 ::
 
     subscriber                                 publisher
