@@ -45,6 +45,8 @@ _MAX_HUBS = 4
 """Hubs among the peers through which others are called."""
 _REACHED_WITHIN = 1.2
 """Seconds within which a node is usually reached after it was announced."""
+_RELAYED_WITHIN = 2.5
+"""The same with hubs. A command's default wait is shorter, as hubs still announce commands that ended a minute ago."""
 _SHORT_LIVED = 5.0
 """A direct connection that ended sooner may lead to another machine with the same private address."""
 
@@ -121,7 +123,7 @@ class RelayRoutes:
             for one in self._table.records.values()
             if one.state is PeerState.SIGHTED
             and (one.uuid in self.failures or one.link is LinkState.UP)
-            and now > one.met_at + _REACHED_WITHIN
+            and now > one.met_at + (_RELAYED_WITHIN if has_hub else _REACHED_WITHIN)
         }
 
     def network_changed(self) -> None:
