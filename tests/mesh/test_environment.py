@@ -230,6 +230,7 @@ def player(*arguments):
 PLAYBACK_NODES = [player, lambda: command("--mesh", "playback"), lambda: covey.Node(mesh="playback")]
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("create", PLAYBACK_NODES)
 @pytest.mark.parametrize(
     ("joined", "variables", "trust"),

@@ -132,6 +132,7 @@ def test_refuses_to_write_impossible_names(name: str) -> None:
         encode_metadata({name: b""})
 
 
+@pytest.mark.integration
 @settings(max_examples=300)
 @given(st.binary(max_size=80))
 def test_any_bytes_decode_or_raise_protocol_error(data: bytes) -> None:

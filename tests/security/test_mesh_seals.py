@@ -80,6 +80,7 @@ def test_every_flipped_byte_and_truncation_is_refused() -> None:
     assert SEALER.open(datagram + b"\0") is None
 
 
+@pytest.mark.integration
 @settings(max_examples=300)
 @given(st.binary(max_size=120) | st.binary(min_size=104, max_size=104).map(lambda body: b"CVY\x01" + body))
 def test_arbitrary_input_is_refused_quietly(datagram: bytes) -> None:

@@ -206,6 +206,7 @@ async def test_a_kept_value_that_was_held_back_arrives_after_a_reconnect(subscri
         assert numbers(states.take_all()) == expected
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("seed", range(5))
 async def test_latest_and_full_subscriptions_stay_ordered_across_random_disconnects(
     subscribe, publisher, seed

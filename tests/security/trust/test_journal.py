@@ -168,6 +168,7 @@ def test_diverged_copies_are_merged(issuer: Issuer, tmp_path: Path) -> None:
     assert issuer.history()[1] == []
 
 
+@pytest.mark.integration
 def test_a_lost_revocation_list_is_regenerated(issuer: Issuer) -> None:
     issuer.issue(certificate_for(keys_of(1)))
     issuer.revoke([keys_of(1).public_bytes], NOW)

@@ -256,6 +256,7 @@ def test_a_membership_that_others_can_change_is_refused(covey: Covey, lab: Path)
     assert "chmod go-w m/membership" in covey("agent", "--authority", "m", status=2).errors
 
 
+@pytest.mark.integration
 def test_a_membership_of_another_authority_is_refused(covey: Covey, lab: Path) -> None:
     join(covey, "m")
     assert Authority("m").mesh == "lab"

@@ -68,6 +68,7 @@ def test_a_receiver_starved_of_cpu_loses_nothing(seed: int, pause: float) -> Non
     assert listener.lost() == 0
 
 
+@pytest.mark.integration
 def test_one_of_two_receivers_starved_of_cpu_for_a_second_loses_nothing() -> None:
     net = SimNet(1, Impairments(loss=0.01))
     host = net.add_sender("10.0.0.1", SMALL)
