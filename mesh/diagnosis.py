@@ -23,15 +23,15 @@ if TYPE_CHECKING:
 _log = logging.getLogger(__name__)
 _LISTEN_AFTER = 0.5
 """Seconds after startup before datagrams from other meshes are collected; most nodes have peers by then."""
-_LONGEST_PAUSE = 60.0
+_MAX_BACKOFF = 60.0
 """Maximum seconds between diagnosis attempts, which back off exponentially."""
-_LASTING = 75.0
+_REFUSED_GRACE = 75.0
 """Seconds before a node that refuses connections is reported; its announcements outlive it by a minute."""
-_MOST_TOLD = 256
+_MAX_LOGGED = 256
 """Maximum explanations logged and remembered, because members may announce any number of nodes."""
-_LATEST = 256
+_MAX_DATAGRAMS = 256
 """Number of recent datagrams kept for diagnosis."""
-_TOGETHER = 2.5
+_RECENT_WINDOW = 2.5
 """Only nodes heard within this many seconds of the newest datagram count; the others have exited."""
 
 
@@ -71,7 +71,7 @@ class Diagnosis:
         self._start()
 
     def _start(self) -> None:
-        self._pause = self._log_after
+        self._backoff = self._log_after
         loop = asyncio.get_running_loop()
         self._timers = [
             loop.call_later(_LISTEN_AFTER, self._listen),
@@ -104,33 +104,33 @@ class Diagnosis:
             or self._network()
             or self._refusals()
             or "; ".join(f"{place} {why}" for place, why in [*self._unreached().items()][:3])
-            or self._strangers()
+            or self._foreign_meshes()
         )
 
     def _listen(self) -> None:
         if not self._has_peers() and self._foreign_datagrams is None:
-            self._foreign_datagrams = deque(maxlen=_LATEST)
+            self._foreign_datagrams = deque(maxlen=_MAX_DATAGRAMS)
 
     def _report(self) -> None:
         with contained("the search for missing nodes"):
             self._report_unreached()
             if not self._has_peers() and (why := self.explain()):
-                self._tell(why, f"no other node found: {why}")
-        self._pause = min(2 * self._pause, _LONGEST_PAUSE)
-        self._timers[1] = asyncio.get_running_loop().call_later(self._pause, self._report)
+                self._log_once(why, f"no other node found: {why}")
+        self._backoff = min(2 * self._backoff, _MAX_BACKOFF)
+        self._timers[1] = asyncio.get_running_loop().call_later(self._backoff, self._report)
 
     def _report_unreached(self) -> None:
         """Log each persistently unreachable node once."""
         now, unreached = asyncio.get_running_loop().time(), self._unreached()
         self._seen_at = {place: self._seen_at.get(place, now) for place in unreached}
         for place, why in unreached.items():
-            lasting = _LASTING if why == REFUSED else self._log_after
-            if now >= self._seen_at[place] + lasting:
-                self._tell(place, f"{place} was announced, but {why}")
+            grace = _REFUSED_GRACE if why == REFUSED else self._log_after
+            if now >= self._seen_at[place] + grace:
+                self._log_once(place, f"{place} was announced, but {why}")
 
-    def _tell(self, what: str, text: str) -> None:
+    def _log_once(self, what: str, text: str) -> None:
         """Log an explanation once."""
-        if what not in self._told and len(self._told) < _MOST_TOLD:
+        if what not in self._told and len(self._told) < _MAX_LOGGED:
             self._told.add(what)
             _log.warning("%s", text)
 
@@ -156,7 +156,7 @@ class Diagnosis:
             return ""
         return f"{refused[0]} refuses this node: it does not know this node's key, or the key was revoked"
 
-    def _strangers(self) -> str:
+    def _foreign_meshes(self) -> str:
         if not self._foreign_datagrams:
             return ""
         from covey.discovery.strangers import (  # loading this takes as long as starting a node
@@ -168,7 +168,7 @@ class Diagnosis:
         heard = Register(trust.beacons() if trust is not None else None)
         newest = self._foreign_datagrams[-1][0]
         for at, datagram, place in self._foreign_datagrams:
-            if at > newest - _TOGETHER:
+            if at > newest - _RECENT_WINDOW:
                 heard.take(datagram, place)
         has_keys = trust is not None and trust.has_lasting_keys
         found = foreign_nodes(heard.nodes, self._mesh, is_open=trust is None, has_keys=has_keys)

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from .trust.authorization import Authorization
 
 _log = logging.getLogger(__name__)
-_FIRST_KEYS = 2.0
+_INITIAL_KEYS_TIMEOUT = 2.0
 """Maximum seconds to wait for the current members' keys when joining."""
 
 
@@ -72,14 +72,14 @@ class NodeGroup:
         self._authorization = authorization
         self._hub = hub
         self._group = NODE_GROUP + name
-        self._octets = name.encode()
+        self._encoded_name = name.encode()
         self._due = asyncio.Event()
         self._changed = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
-        self._told: list[HandOver] = []
-        self._hearers: set[str] = set()
+        self._outbox: list[HandOver] = []
+        self._receive_only: set[str] = set()
         """Members that may receive but not send."""
-        self._is_told = False
+        self._warned = False
 
     async def __aenter__(self) -> Self:
         """Join the group, and wait briefly for the current members' keys.
@@ -91,18 +91,18 @@ class NodeGroup:
         authorization = self._authorization()
         if authorization is not None:
             self.keys.sender.may_sign |= authorization.trust.restricts
-            authorization.permissions.watchers.add(self._reconsider)
-        self._hub.divert(self._take)
+            authorization.permissions.watchers.add(self._apply_certificate)
+        self._hub.divert(self._handle_event)
         self._hub.at_end.append(self._changed.set)
         self.keys.sender.on_hand_over = self._due.set
-        self._task = asyncio.create_task(self._hand_over(), name=f"keys of {self.keys.name}")
+        self._task = asyncio.create_task(self._distribute_keys(), name=f"keys of {self.keys.name}")
         await self._node.join(self._group)
-        self._reconsider(None)
+        self._apply_certificate(None)
         for peer in present:
             self._welcome(peer)
-        wanted = {str(peer.uuid) for peer in present if self._may_speak(peer.public_key)}
+        wanted = {str(peer.uuid) for peer in present if self._may_send(peer.public_key)}
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(_FIRST_KEYS):
+            async with asyncio.timeout(_INITIAL_KEYS_TIMEOUT):
                 while not wanted <= set(self.keys.senders):
                     await self.wait_change()
         return self
@@ -116,9 +116,9 @@ class NodeGroup:
             self._hub.at_end.remove(self._changed.set)
         if not self._hub.ended:  # a stopped node has already left its groups
             if (authorization := self._authorization()) is not None:
-                authorization.permissions.watchers.discard(self._reconsider)
+                authorization.permissions.watchers.discard(self._apply_certificate)
             await self._node.leave(self._group)
-        self._hub.undivert(self._take)
+        self._hub.undivert(self._handle_event)
 
     async def wait_members(self, count: int = 1, *, timeout: float | None = None) -> None:
         """Wait until the group has `count` other members, and the keys of those that may send have arrived.
@@ -128,7 +128,7 @@ class NodeGroup:
             StateError: the node has stopped.
         """
         async with asyncio.timeout(timeout):
-            while len({*self.keys.senders, *self._hearers} & set(self.keys.members)) < count:
+            while len({*self.keys.senders, *self._receive_only} & set(self.keys.members)) < count:
                 await self.wait_change()
 
     async def wait_change(self) -> None:
@@ -143,31 +143,31 @@ class NodeGroup:
         if self._hub.ended:
             raise StateError("the node was left")
 
-    def _take(self, event: Event) -> bool:
+    def _handle_event(self, event: Event) -> bool:
         """Track membership changes and consume key whispers, which are hidden from the application."""
         match event:
             case Joined(peer=peer, group=self._group):
                 self._welcome(peer)
             case Left(peer=peer, group=self._group) | Exited(peer=peer):
                 now = asyncio.get_running_loop().time()
-                self._tell(self.keys.dismiss(str(peer.uuid), now))
-            case Whisper(peer=peer) if group_of(event.data) == self._octets:
-                self._heard(peer, event.data)
+                self._enqueue(self.keys.dismiss(str(peer.uuid), now))
+            case Whisper(peer=peer) if group_of(event.data) == self._encoded_name:
+                self._handle_key_message(peer, event.data)
                 return True
             case _:
                 return False
         self._changed.set()
         return False
 
-    def _heard(self, peer: Peer, message: bytes) -> None:
+    def _handle_key_message(self, peer: Peer, message: bytes) -> None:
         who, authorization = (peer.endpoint, peer.name, peer.public_key), self._authorization()
         now = asyncio.get_running_loop().time()
         try:
             if authorization is None:
-                self._tell(self.keys.take(str(peer.uuid), message, now))
+                self._enqueue(self.keys.take(str(peer.uuid), message, now))
             elif authorization.permissions.permits(Key, self._group, *who):
                 may_speak = partial(authorization.permissions.permits, ShoutMessage, self._group, *who)
-                self._tell(self.keys.take(str(peer.uuid), message, now, may_speak=may_speak))
+                self._enqueue(self.keys.take(str(peer.uuid), message, now, may_speak=may_speak))
             else:  # accepting the key would let an unauthorized peer send to the group
                 self.refused += 1
         except CoveyError:
@@ -182,22 +182,22 @@ class NodeGroup:
 
     # -- permission to send
 
-    def _may_speak(self, public_key: bytes | None) -> bool:
+    def _may_send(self, public_key: bytes | None) -> bool:
         authorization = self._authorization()
         return authorization is None or authorization.trust.permissions_of(public_key).may_speak_in(
             self._group
         )
 
     def _welcome(self, peer: Peer) -> None:
-        member, may_speak = str(peer.uuid), self._may_speak(peer.public_key)
+        member, may_speak = str(peer.uuid), self._may_send(peer.public_key)
         if may_speak:
-            self._hearers.discard(member)
+            self._receive_only.discard(member)
         else:
-            self._hearers.add(member)
+            self._receive_only.add(member)
             self.keys.receiver.forget(member)
-        self._tell(self.keys.welcome(member, may_speak=may_speak))
+        self._enqueue(self.keys.welcome(member, may_speak=may_speak))
 
-    def _reconsider(self, public_key: bytes | None) -> None:
+    def _apply_certificate(self, public_key: bytes | None) -> None:
         """Apply the new certificate of the member with this key; None means this node."""
         sender, now = self.keys.sender, asyncio.get_running_loop().time()
         if public_key is not None:
@@ -206,27 +206,27 @@ class NodeGroup:
                     self._welcome(peer)
         elif self._group not in self._node.groups:
             for member in sender.members:
-                self._tell(self.keys.dismiss(member, now))
-        elif self._may_speak(None):
+                self._enqueue(self.keys.dismiss(member, now))
+        elif self._may_send(None):
             sender.speak()
         else:
-            sender.silence(self._spoke_in_vain)
+            sender.silence(self._warn_send_denied)
         self._changed.set()
 
-    def _spoke_in_vain(self) -> None:
-        if not self._is_told:
-            self._is_told = True
+    def _warn_send_denied(self) -> None:
+        if not self._warned:
+            self._warned = True
             _log.warning(
                 "this node's certificate does not permit sending to group %r: the members ignore what it sends",
                 self.keys.name,
             )
 
-    def _tell(self, told: list[HandOver]) -> None:
-        self._told += told
-        if self._told:
+    def _enqueue(self, deliveries: list[HandOver]) -> None:
+        self._outbox += deliveries
+        if self._outbox:
             self._due.set()
 
-    async def _hand_over(self) -> None:
+    async def _distribute_keys(self) -> None:
         """Send keys to members in order, and rotate this node's keys when they are due."""
         loop = asyncio.get_running_loop()
         while True:
@@ -237,7 +237,7 @@ class NodeGroup:
             self._due.clear()
             self.keys.sender.handle_timeout(loop.time())
             self._changed.set()
-            told, self._told = self._told + self.keys.outgoing(), []
-            for member, message in told:
+            deliveries, self._outbox = self._outbox + self.keys.outgoing(), []
+            for member, message in deliveries:
                 with contextlib.suppress(NoRoute):  # the peer is gone; handling its exit rotates the keys
                     await self._node.whisper(UUID(member), message)

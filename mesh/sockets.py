@@ -71,9 +71,9 @@ class SocketNames:
         """The bound sockets by service name, each with a callback that bans a key from it."""
         self._followers: dict[object, tuple[str, Callable[[Sequence[BoundSocket]], None]]] = {}
         self._known: dict[str, BoundSocket] = {}
-        self._is_due = False
+        self._refresh_pending = False
         self._tasks: set[asyncio.Task[Any]] = set()
-        node._hub.divert(self._happened)
+        node._hub.divert(self._on_event)
 
     @classmethod
     async def of(cls, node: Node) -> SocketNames:
@@ -113,7 +113,7 @@ class SocketNames:
                 one.close()
             raise
         self._own[service] = serving, partial(_post, loop, refuse)
-        self._look_soon()
+        self._schedule_refresh()
         trust = self.node._config.trust
         return BoundName(
             [ListeningSocket(one, f"tcp://{TcpAddress('127.0.0.1', port)}") for one in listening],
@@ -126,8 +126,8 @@ class SocketNames:
         task = self.loop.create_task(serving.__aexit__(None, None, None))
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
-        self._look_soon()
-        self._look_for_use()
+        self._schedule_refresh()
+        self._notify_if_unused()
 
     def _server_security(self, trust: Trust, service: str) -> Security:
         """Return the node's security, which accepts only members that may call a service."""
@@ -167,34 +167,34 @@ class SocketNames:
             raise PermissionDenied("connect to", endpoint, str(permitted))
         follower = object()
         self._followers[follower] = endpoint, partial(_post, loop, found)
-        self._look_soon()
+        self._schedule_refresh()
         return partial(_post, self.loop, self._unfollow, follower)
 
     def _unfollow(self, follower: object) -> None:
         del self._followers[follower]
-        self._look_for_use()
+        self._notify_if_unused()
 
-    def _look_for_use(self) -> None:
+    def _notify_if_unused(self) -> None:
         if not self.is_used:
             self.unused()
 
-    def _happened(self, event: Event) -> bool:
+    def _on_event(self, event: Event) -> bool:
         """Handle a peer event; always return False, so that other readers receive it too."""
         if isinstance(event, Exited) and event.reason in _EXPELLED and event.peer.public_key:
             for _, refuse in self._own.values():
                 refuse(encode_z85(event.peer.public_key))
         if isinstance(event, (Entered, Exited, Offered, Withdrew)):
-            self._look_soon()
+            self._schedule_refresh()
         return False
 
-    def _look_soon(self) -> None:
-        if self._followers and not self._is_due:
-            self._is_due = True
-            self.loop.call_soon(self._look)
+    def _schedule_refresh(self) -> None:
+        if self._followers and not self._refresh_pending:
+            self._refresh_pending = True
+            self.loop.call_soon(self._refresh)
 
-    def _look(self) -> None:
+    def _refresh(self) -> None:
         """Report the bound sockets to the connected ones."""
-        self._is_due = False
+        self._refresh_pending = False
         if self.node._runtime is None:
             return  # existing connections work without the node
         self._known = {key: self._known.get(key) or make() for key, make in self._present()}

@@ -16,9 +16,9 @@ from .headers import size_of
 T = TypeVar("T")
 EVENTS_LIMIT = 10_000
 """Maximum events queued per reader; beyond that, the oldest are replaced by a `Missed` with their count."""
-_OCTETS_LIMIT = 256 << 20
+_MAX_BYTES = 256 << 20
 """Maximum bytes of whispers and shouts queued per reader."""
-_EARLY_OCTETS = 16 << 20
+_MAX_EARLY_BYTES = 16 << 20
 """The byte limit until the first reader appears, which may never happen."""
 _LEFT = "the node was left meanwhile"
 
@@ -33,15 +33,15 @@ class DropQueue(Generic[T]):
     def __init__(self, limit: int, octets: int) -> None:
         self.dropped = 0
         self._limit = limit
-        self._octet_limit = octets
+        self._max_bytes = octets
         self._items: deque[tuple[T, int]] = deque()
-        self._octets = 0
-        self._news = asyncio.Event()
+        self._bytes = 0
+        self._ready = asyncio.Event()
         self._ended = False
 
     def widen(self, octets: int) -> None:
         """Raise the byte limit."""
-        self._octet_limit = octets
+        self._max_bytes = octets
 
     def __len__(self) -> int:
         return len(self._items)
@@ -49,21 +49,21 @@ class DropQueue(Generic[T]):
     def put(self, item: T, size: int) -> None:
         """Queue an item of `size` bytes. The oldest is evicted once the newer items alone reach a limit."""
         self._items.append((item, size))
-        self._octets += size
-        while len(self._items) > self._limit or self._octets - self._items[0][1] >= self._octet_limit:
-            self._octets -= self._items.popleft()[1]
+        self._bytes += size
+        while len(self._items) > self._limit or self._bytes - self._items[0][1] >= self._max_bytes:
+            self._bytes -= self._items.popleft()[1]
             self.dropped += 1
-        self._news.set()
+        self._ready.set()
 
     def end(self) -> None:
         """End the iteration after the queued items."""
         self._ended = True
-        self._news.set()
+        self._ready.set()
 
     def clear(self) -> None:
         """Delete the queued items."""
         self._items.clear()
-        self._octets = 0
+        self._bytes = 0
 
     async def wait(self) -> None:
         """Wait for an item. Several tasks may be waiting, so the caller must take it before awaiting again.
@@ -76,13 +76,13 @@ class DropQueue(Generic[T]):
         while not self._items:
             if self._ended:
                 raise StopAsyncIteration
-            self._news.clear()
-            await self._news.wait()
+            self._ready.clear()
+            await self._ready.wait()
 
     def get_nowait(self) -> T:
         """Return the next item; there must be one."""
         item, size = self._items.popleft()
-        self._octets -= size
+        self._bytes -= size
         return item
 
     def __aiter__(self) -> Self:
@@ -97,10 +97,10 @@ class DropQueue(Generic[T]):
 class EventStream:
     """An async iterator over one reader's events. It ends when the node stops."""
 
-    def __init__(self, hub: EventHub, octets: int = _OCTETS_LIMIT) -> None:
+    def __init__(self, hub: EventHub, octets: int = _MAX_BYTES) -> None:
         self._hub = hub
         self._queue: DropQueue[Event] = DropQueue(EVENTS_LIMIT, octets)
-        self._told = 0
+        self._reported = 0
         """The number of dropped events already reported to the reader."""
 
     @property
@@ -110,7 +110,7 @@ class EventStream:
 
     def has_reader(self) -> None:
         """Switch to the normal byte limit, now that the stream has a reader."""
-        self._queue.widen(_OCTETS_LIMIT)
+        self._queue.widen(_MAX_BYTES)
 
     def put(self, event: Event) -> None:
         """Queue an event."""
@@ -136,10 +136,10 @@ class EventStream:
             await self._queue.wait()
         finally:
             self._hub.awaited.remove(self)
-        untold = self._queue.dropped - self._told
-        if untold:
-            self._told += untold
-            return Missed(untold)
+        unreported = self._queue.dropped - self._reported
+        if unreported:
+            self._reported += unreported
+            return Missed(unreported)
         return self._queue.get_nowait()
 
     async def aclose(self) -> None:
@@ -170,19 +170,19 @@ class EventHub:
         self.at_end: list[Callable[[], None]] = []
         self.awaited: list[EventStream] = []
         self._streams: weakref.WeakSet[EventStream] = weakref.WeakSet()
-        self._early: EventStream | None = EventStream(self, _EARLY_OCTETS)
+        self._early: EventStream | None = EventStream(self, _MAX_EARLY_BYTES)
         self._streams.add(self._early)
         self._waiters: set[asyncio.Future[None]] = set()
-        self._takers: list[Callable[[Event], bool]] = []
+        self._interceptors: list[Callable[[Event], bool]] = []
 
-    def divert(self, taker: Callable[[Event], bool]) -> None:
-        """Call `taker` with every event first; readers do not get the events for which it returns True."""
-        self._takers.append(taker)
+    def divert(self, interceptor: Callable[[Event], bool]) -> None:
+        """Call `interceptor` with every event first; readers do not get the events for which it returns True."""
+        self._interceptors.append(interceptor)
 
-    def undivert(self, taker: Callable[[Event], bool]) -> None:
-        """Stop calling `taker`."""
-        if taker in self._takers:
-            self._takers.remove(taker)
+    def undivert(self, interceptor: Callable[[Event], bool]) -> None:
+        """Stop calling `interceptor`."""
+        if interceptor in self._interceptors:
+            self._interceptors.remove(interceptor)
 
     def open(self, present: Iterable[Event]) -> EventStream:
         """Return a new reader's stream.
@@ -205,7 +205,9 @@ class EventHub:
 
     def emit(self, event: Event) -> None:
         """Deliver an event to every reader, and wake the tasks that are waiting for a change."""
-        if self._takers and sum(take(event) for take in self._takers):  # `sum`, so that all are called
+        if self._interceptors and sum(
+            intercept(event) for intercept in self._interceptors
+        ):  # `sum`, so that all are called
             return
         for stream in self._streams:
             stream.put(event)
@@ -225,15 +227,15 @@ class EventHub:
             self._waiters.discard(waiter)
 
     async def wait_until(
-        self, is_so: Callable[[], bool], timeout: float | None, complaint: Callable[[], str]
+        self, condition: Callable[[], bool], timeout: float | None, describe_timeout: Callable[[], str]
     ) -> None:
-        """Wait until a condition holds. Raises TimeoutError with the given message, or StateError if the node stops."""
+        """Wait until a condition holds. Raises TimeoutError, or StateError if the node stops."""
         try:
             async with asyncio.timeout(timeout):
-                while not is_so():
+                while not condition():
                     await self.wait_change()
         except TimeoutError:
-            raise TimeoutError(complaint()) from None
+            raise TimeoutError(describe_timeout()) from None
 
     def forget(self, stream: EventStream) -> None:
         """Stop delivering events to a stream."""
@@ -247,5 +249,5 @@ class EventHub:
         for waiter in self._waiters:
             if not waiter.done():
                 waiter.set_exception(StateError(_LEFT))
-        for tell in self.at_end:
-            tell()
+        for callback in self.at_end:
+            callback()

@@ -15,32 +15,34 @@ from covey.discovery.announce.precautions import RateLimits, TokenBucket
 
 from ..events import Offence, Refused
 
-_PAUSE = 10.0
+_REPORT_INTERVAL = 10.0
 """Seconds between two reports of the same refusal."""
-_REMEMBERED = 1024
+_MAX_TRACKED = 1024
 """Maximum distinct refusals tracked; beyond that, the least recently reported one is evicted."""
-_COUNTED = 200
+_MAX_COUNTERS = 200
 """Maximum (source, reason) pairs with their own counter; the rest share one."""
-_REASONS = 20
+_MAX_REASONS_PER_SOURCE = 20
 """Maximum reasons per source with their own counter."""
 _OTHERS = "others"
-_REPORTS = 10.0, 50.0
+_GLOBAL_LIMIT = 10.0, 50.0
 """Global report limit: rate per second, and burst size."""
-_REPORTS_OF_ONE = 1.0, 10.0
+_SOURCE_LIMIT = 1.0, 10.0
 """Report limit per source: rate per second, and burst size."""
 
 
 class Audit:
-    """Counts refusals, and calls `tell` with those to report."""
+    """Counts refusals, and calls `report` with those to report."""
 
-    def __init__(self, tell: Callable[[Refused], None]) -> None:
-        self._tell = tell
+    def __init__(self, report: Callable[[Refused], None]) -> None:
+        self._report = report
         self._counts: Counter[Offence] = Counter()
         self._refusals: Counter[tuple[str, str, str]] = Counter()
         self._reasons: Counter[str] = Counter()
-        self._told: BoundedTable[tuple[Offence, str, str, str], tuple[float, int]] = BoundedTable(_REMEMBERED)
-        self._allowance = TokenBucket(*_REPORTS)
-        self._rations = RateLimits(*_REPORTS_OF_ONE, _REMEMBERED)
+        self._reported: BoundedTable[tuple[Offence, str, str, str], tuple[float, int]] = BoundedTable(
+            _MAX_TRACKED
+        )
+        self._global_limit = TokenBucket(*_GLOBAL_LIMIT)
+        self._source_limits = RateLimits(*_SOURCE_LIMIT, _MAX_TRACKED)
 
     def counts(self) -> Mapping[str, int]:
         """Return the number of refusals of each kind."""
@@ -58,20 +60,24 @@ class Audit:
         host = _host(source)
         self._count(offence.value, host, reason)
         what = (offence, host, who, reason)
-        told_at, untold = self._told.get(what, (-_PAUSE, 0))
-        if now - told_at >= _PAUSE and self._rations.take(host, now) and self._allowance.take(now):
-            self._tell(Refused(offence, source, who, reason, untold + 1, self._counts[offence]))
-            told_at, untold = now, 0
+        reported_at, suppressed = self._reported.get(what, (-_REPORT_INTERVAL, 0))
+        if (
+            now - reported_at >= _REPORT_INTERVAL
+            and self._source_limits.take(host, now)
+            and self._global_limit.take(now)
+        ):
+            self._report(Refused(offence, source, who, reason, suppressed + 1, self._counts[offence]))
+            reported_at, suppressed = now, 0
         else:
-            untold += 1
-        self._told[what] = (told_at, untold)
+            suppressed += 1
+        self._reported[what] = (reported_at, suppressed)
 
     def _count(self, offence: str, host: str, reason: str) -> None:
         tally = (offence, host, reason)
-        if tally not in self._refusals and self._reasons[host] >= _REASONS:
+        if tally not in self._refusals and self._reasons[host] >= _MAX_REASONS_PER_SOURCE:
             tally = (offence, host, _OTHERS)
         if tally not in self._refusals:
-            if len(self._refusals) < _COUNTED:
+            if len(self._refusals) < _MAX_COUNTERS:
                 self._reasons[host] += 1
             else:
                 tally = (offence, _OTHERS, "")

@@ -36,9 +36,9 @@ if TYPE_CHECKING:
 
 _log = logging.getLogger(__name__)
 _NO_PERMISSIONS = Permissions(*[NOTHING] * 6)
-_PATIENCE = 1.5
+_LIST_TIMEOUT = 1.5
 """Seconds allowed for members to send their revocation list to a node that has an older one."""
-_OLD_LIST = 90 * 86_400
+_STALE_LIST_AGE = 90 * 86_400
 """Seconds after which covey warns that a revocation list may be out of date."""
 
 
@@ -70,19 +70,19 @@ class AuthorityTrust(KeyTrust):
         """The latest timestamp signed by the authority, and the monotonic time at which it was received."""
         self._learn_time(papers.membership.certificate.not_before)
         self._roll.examine(self.certificate.encode(), self.keys.public_bytes, self._now())
-        self._trouble = ""
+        self._read_error = ""
         """The last logged error from reading the directory."""
         self._in_force = {papers.revocations.signature}
         """Signatures of every list that has been in force since startup."""
         self._own = -1, _NO_PERMISSIONS
         """The generation of this node's permissions, and the permissions."""
-        self._invite(papers.guests)
+        self._load_guests(papers.guests)
 
     def check(self) -> None:
         own = self._roll.examine(self.certificate.encode(), self.keys.public_bytes, self._now())
         if isinstance(own, Objection):
             directory = self._authority.directory
-            text = f"{directory} contains {self._described(own.refusal)}; {_mending(own, self._now())}"
+            text = f"{directory} contains {self._describe_refusal(own.refusal)}; {_remedy(own, self._now())}"
             raise OptionError("authority", text)
 
     # -- time
@@ -137,7 +137,7 @@ class AuthorityTrust(KeyTrust):
         now = self._now()
         if not data and self._roll.certificate_of(public_key, now) is not None:
             return ""
-        found = self._examined(data, public_key, now)
+        found = self._verify_certificate(data, public_key, now)
         if isinstance(found, Certificate):
             return ""
         if self._roll.revocations.names(public_key):
@@ -145,7 +145,7 @@ class AuthorityTrust(KeyTrust):
             return Objection(Refusal.REVOKED, known.name if known is not None else "")
         return found
 
-    def _examined(self, data: bytes, public_key: bytes, now: float) -> Certificate | Objection:
+    def _verify_certificate(self, data: bytes, public_key: bytes, now: float) -> Certificate | Objection:
         """Check a certificate; if it replaces another one, apply its permissions."""
         before = self._roll.last_known(public_key)
         found = self._roll.examine(data, public_key, now)
@@ -174,7 +174,7 @@ class AuthorityTrust(KeyTrust):
 
     def introduce(self, certificate: bytes) -> None:
         if certificate:
-            self._examined(certificate, _key_in(certificate), self._now())
+            self._verify_certificate(certificate, _key_in(certificate), self._now())
 
     def members_heard(self) -> int:
         return super().members_heard() or int(self._epochs.missing() > 0)
@@ -200,16 +200,19 @@ class AuthorityTrust(KeyTrust):
         """Return the permissions of the newest certificate; none without a valid one."""
         if public_key is None:
             if self._own[0] != self.generation:  # cached, as this is called for every message
-                self._own = self.generation, _NO_PERMISSIONS if self.lapse() else _as_given(self.certificate)
+                self._own = (
+                    self.generation,
+                    _NO_PERMISSIONS if self.lapse() else _permissions_in(self.certificate),
+                )
             return self._own[1]
         certificate = self._roll.certificate_of(public_key, self._now())
-        return _as_given(certificate) if certificate is not None else _NO_PERMISSIONS
+        return _permissions_in(certificate) if certificate is not None else _NO_PERMISSIONS
 
     def lapse(self) -> str:
         refusal = self._roll.refusal(self.certificate, self._now())
-        return self._described(refusal) if refusal is not None else ""
+        return self._describe_refusal(refusal) if refusal is not None else ""
 
-    def _described(self, refusal: Refusal) -> str:
+    def _describe_refusal(self, refusal: Refusal) -> str:
         """Return why this node's certificate is refused, including the expiry date if it has expired."""
         reason: str = refusal.value
         if refusal is not Refusal.EXPIRED:
@@ -291,34 +294,36 @@ class AuthorityTrust(KeyTrust):
                     has_changes.clear()
                     await self._reread()
             finally:
-                if time.monotonic() - started > _PATIENCE:  # short commands exit before the periodic check
-                    self._look_for_missing_list()
+                if (
+                    time.monotonic() - started > _LIST_TIMEOUT
+                ):  # short commands exit before the periodic check
+                    self._warn_if_list_withheld()
 
     async def _reread(self) -> None:
         try:
             papers = await asyncio.to_thread(self._authority.read)
         except (KeyFileError, OptionError) as error:
-            if str(error) != self._trouble:  # read twice a second while the folder is missing
-                self._trouble = str(error)
+            if str(error) != self._read_error:  # read twice a second while the folder is missing
+                self._read_error = str(error)
                 _log.warning("%s; covey continues with the files that it read before", error)
             return
-        self._trouble = ""
+        self._read_error = ""
         self._renew(papers)
         self._learn(papers.secret)
         # Apply the new certificate before the list is sent to others.
         await asyncio.sleep(0)
-        self._invite(papers.guests)
+        self._load_guests(papers.guests)
         found = papers.revocations
         try:
-            is_news = self.take(found.encode(), b"" if papers.rotation is None else papers.rotation.data)
+            is_new = self.take(found.encode(), b"" if papers.rotation is None else papers.rotation.data)
         except ProtocolError:  # signed with a retired key, by a stale copy of the authority
-            is_news = False
-        if is_news:
+            is_new = False
+        if is_new:
             self.list_changed()
         elif found != self._roll.revocations:
-            self._put_back(found)
+            self._restore_list(found)
 
-    def _put_back(self, found: RevocationList) -> None:
+    def _restore_list(self, found: RevocationList) -> None:
         """Restore the current list to this node's directory, from which it is loaded after a restart."""
         if found.signature not in self._in_force:
             _log.warning(
@@ -330,11 +335,11 @@ class AuthorityTrust(KeyTrust):
             )
         self._saving.set()
 
-    def _invite(self, guests: Mapping[str, bytes]) -> None:
+    def _load_guests(self, guests: Mapping[str, bytes]) -> None:
         """Accept the guest certificates in this node's directory; libzmq programs cannot send their own."""
         keys: set[bytes] = set()
         for name, data in guests.items():
-            found = self._examined(data, _key_in(data), self._now())
+            found = self._verify_certificate(data, _key_in(data), self._now())
             if isinstance(found, Certificate):
                 keys.add(found.curve_key)
             else:
@@ -389,19 +394,19 @@ class AuthorityTrust(KeyTrust):
             self._epochs.spoken = newest
 
     async def _expire(self) -> None:
-        expired, lacked = frozenset[bytes](), 0
+        expired, last_missing = frozenset[bytes](), 0
         while True:
-            if lacked == (lacked := self._epochs.missing()):
-                self._look_for_missing_list()
+            if last_missing == (last_missing := self._epochs.missing()):
+                self._warn_if_list_withheld()
             before, expired = expired, self._roll.expired(self._now())
             if before != expired:  # the set also shrinks if the clock is corrected
                 self.generation += 1
             for key in expired - before:
                 if key == self.keys.public_bytes:
-                    self._ran_out()
+                    self._warn_expired()
                 else:
                     self._expel(key, "certificate expired")
-            self._look_at_age()
+            self._warn_if_list_stale()
             if self.certificate.renew_from <= self._now() <= self.certificate.not_after:
                 self._warn_once(
                     self.certificate.signature,
@@ -412,7 +417,7 @@ class AuthorityTrust(KeyTrust):
                 )
             await asyncio.sleep(self._timings.certificate_check)
 
-    def _look_for_missing_list(self) -> None:
+    def _warn_if_list_withheld(self) -> None:
         """Warn if members use a newer revocation list but withhold it, which they do only from revoked nodes."""
         missing = self._epochs.missing()
         if missing:
@@ -423,12 +428,12 @@ class AuthorityTrust(KeyTrust):
                 self._mesh,
             )
 
-    def _look_at_age(self) -> None:
+    def _warn_if_list_stale(self) -> None:
         """Warn once for each old revocation list, as this node may have missed a newer one."""
         revocations = self._roll.revocations
         # The authority sent its newest list with this node's certificate.
         confirmed = max(revocations.issued, self.certificate.not_before)
-        if self._now() - confirmed > _OLD_LIST:
+        if self._now() - confirmed > _STALE_LIST_AGE:
             self._warn_once(
                 revocations.signature,
                 "the revocation list of mesh %r is from %s; members that were revoked later may be accepted here. Sign "
@@ -438,7 +443,7 @@ class AuthorityTrust(KeyTrust):
                 self._authority.directory,
             )
 
-    def _ran_out(self) -> None:
+    def _warn_expired(self) -> None:
         self._warn_once(
             self.certificate.signature,
             "this node's certificate has expired by this machine's clock; if that is right, the members of mesh %r "
@@ -448,14 +453,14 @@ class AuthorityTrust(KeyTrust):
             in_shell(self.certificate.name),
         )
 
-    def _warn_once(self, paper: bytes, text: str, *facts: str) -> None:
+    def _warn_once(self, document: bytes, text: str, *args: str) -> None:
         """Log a warning once per certificate or list."""
-        if (text, paper) not in self._warned:
-            self._warned.add((text, paper))
-            _log.warning(text, *facts)
+        if (text, document) not in self._warned:
+            self._warned.add((text, document))
+            _log.warning(text, *args)
 
 
-def _mending(refused: Objection, now: float) -> str:
+def _remedy(refused: Objection, now: float) -> str:
     """Return the remedy for a refusal of this node's own certificate."""
     if refused.refusal is Refusal.EARLY:
         return "check the clocks of this machine and of the authority"
@@ -482,6 +487,6 @@ def _date(seconds: float) -> str:
         return f"{seconds:.0f} s after 1970"
 
 
-def _as_given(certificate: Certificate) -> Permissions:
+def _permissions_in(certificate: Certificate) -> Permissions:
     """Return a certificate's permissions, normalized to the UNRESTRICTED singleton, which callers test with `is`."""
     return UNRESTRICTED if certificate.permissions == UNRESTRICTED else certificate.permissions

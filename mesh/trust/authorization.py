@@ -47,10 +47,10 @@ if TYPE_CHECKING:
     from ..zre.identity import OwnNode
 
 _log = logging.getLogger(__name__)
-_KEY_TEXT = 40
-_OTHERS_FIRST = 1.0
+_Z85_KEY_LENGTH = 40
+_FORWARD_DELAY = 1.0
 """Seconds to wait before forwarding a whispered revocation list to peers that still lack it."""
-_TOLD_CLOSED = 64
+_MAX_LOGGED_REFUSERS = 64
 """Maximum number of members logged as refusing this node."""
 
 
@@ -62,7 +62,7 @@ class Authorization:
         self._timings = timings
         self._hub = hub
         self._loop = asyncio.get_running_loop()
-        self._audit = Audit(self._tell)
+        self._audit = Audit(self._report)
         self.permissions = PermissionChecks(trust, self.note)
         self._headers: MutableMapping[str, str] = {}
         self._groups: Callable[[], Collection[str]] = tuple
@@ -107,11 +107,11 @@ class Authorization:
         def whisper(uuid: UUID, frames: list[bytes]) -> None:
             links.send(uuid, frames)
 
-        links.outgoing.on_event = self._dialled
+        links.outgoing.on_event = self._on_outgoing_event
         if trust.restricts:
             self._renewals = Renewals(self.permissions, links, dispatcher, say)
         if trust.shares_list:
-            self._exchange = RevocationExchange(trust, links.peers, whisper, say, self._bad_list)
+            self._exchange = RevocationExchange(trust, links.peers, whisper, say, self._report_invalid_list)
             trust.list_changed = self._exchange.changed
 
         def expel(public_key: bytes, reason: ExitReason) -> None:
@@ -127,8 +127,8 @@ class Authorization:
         ]
         if trust.machine:
             say(HEADER_MACHINE, trust.machine)
-            looking = _look_regularly(trust, links.peers, self._timings.key_check)
-            self._workers.append(tasks.create_task(looking, name="keys in use"))
+            checking = _check_keys_periodically(trust, links.peers, self._timings.key_check)
+            self._workers.append(tasks.create_task(checking, name="keys in use"))
         for stream in self._streams:
             self._workers.append(tasks.create_task(self._watch(stream), name="refused handshakes"))
 
@@ -164,7 +164,7 @@ class Authorization:
         is_ours = is_ours or not self.permissions.may_whisper(event.peer)
         if self.trust.number != before:
             # Delay forwarding, because most peers will get the list from the same sender.
-            self._loop.call_later(_OTHERS_FIRST, self._exchange.tell_all)
+            self._loop.call_later(_FORWARD_DELAY, self._exchange.tell_all)
         return is_ours
 
     def told(self, event: Event) -> None:
@@ -206,7 +206,7 @@ class Authorization:
         for _ in range(replayed):
             self.note(Offence.REPLAY, address, "", f"a recorded message in sealed group {group!r}")
 
-    def _bad_list(self, peer: Peer, reason: str) -> None:
+    def _report_invalid_list(self, peer: Peer, reason: str) -> None:
         self.note(Offence.REVOCATIONS, peer.endpoint, peer.name, reason)
 
     # -- reports
@@ -224,7 +224,7 @@ class Authorization:
         """Count refused access, and report it unless an identical refusal was just reported."""
         self._audit.note(offence, source, who, reason, self._loop.time())
 
-    def _tell(self, refused: Refused) -> None:
+    def _report(self, refused: Refused) -> None:
         who = f" ({refused.who})" if refused.who else ""
         times = f", {refused.count} times" if refused.count > 1 else ""
         # For this node's own actions, the caller already gets an exception.
@@ -243,18 +243,18 @@ class Authorization:
                 else:
                     self._disconnected(event)
 
-    def _dialled(self, event: SocketEvent) -> None:
+    def _on_outgoing_event(self, event: SocketEvent) -> None:
         """Handle events of outgoing connections; a non-member may be listening on a member's endpoint."""
         if not isinstance(event, HandshakeFailure):
             self._disconnected(event)
         elif isinstance(event.error, PeerRefused):
-            self._turned_away(event.endpoint)
-        elif not _is_nobodys_fault(event.error):
+            self._log_refused_by(event.endpoint)
+        elif not _is_benign(event.error):
             self._handshake_failed(event)
 
-    def _turned_away(self, endpoint: str) -> None:
+    def _log_refused_by(self, endpoint: str) -> None:
         """Log once per member that it refuses this node, so that a revoked node learns why it has no peers."""
-        if endpoint not in self.refused_by and len(self.refused_by) < _TOLD_CLOSED:
+        if endpoint not in self.refused_by and len(self.refused_by) < _MAX_LOGGED_REFUSERS:
             self.refused_by.add(endpoint)
             _log.warning(
                 "%s refuses this node: it does not know this node's key, or the key was revoked",
@@ -294,15 +294,17 @@ class _CertifiedAccess(AccessPolicy):
         self._permissions.denied(Action.SUBSCRIBE, prefix.decode(errors="replace"), subscriber.address, who)
 
 
-async def _look_regularly(trust: Trust, peers: Callable[[], Sequence[Peer]], every: float) -> None:
+async def _check_keys_periodically(
+    trust: Trust, peers: Callable[[], Sequence[Peer]], interval: float
+) -> None:
     """Periodically check for copied keys and for the removal of this machine's key."""
     own = trust.keys.public_bytes
-    looks = [Copies(own, trust.machine, peers, trust.name_of).look]
+    checks = [Copies(own, trust.machine, peers, trust.name_of).look]
     if not trust.restricts:  # an authority's members learn more from revocation lists
-        looks.append(Exclusion(own, trust.members_heard, peers).look)
+        checks.append(Exclusion(own, trust.members_heard, peers).look)
     while True:
-        await asyncio.sleep(every)
-        for look in looks:
+        await asyncio.sleep(interval)
+        for look in checks:
             look()
 
 
@@ -314,7 +316,7 @@ def _is_offence(error: Exception) -> bool:
     return isinstance(error, RemoteError) and not isinstance(error, PeerRefused | HandshakeTimeout)
 
 
-def _is_nobodys_fault(error: Exception) -> bool:
+def _is_benign(error: Exception) -> bool:
     """Whether a connection failed for a harmless reason: a libzmq server, which needs CURVE."""
     return isinstance(error, MechanismMismatch) and (error.theirs, error.ours) == ("CURVE", "NOISE")
 
@@ -332,4 +334,4 @@ def _offence_in(verdict: str) -> tuple[Offence, str]:
 
 
 def _key_of(subscriber: PeerProperties) -> bytes:
-    return decode_z85(subscriber.user_id) if len(subscriber.user_id) == _KEY_TEXT else b""
+    return decode_z85(subscriber.user_id) if len(subscriber.user_id) == _Z85_KEY_LENGTH else b""

@@ -14,11 +14,11 @@ _EVENTS = 0x2 | 0x4 | 0x8 | 0x40 | 0x80 | 0x100 | 0x200 | 0x400 | 0x800
 """IN_MODIFY, ATTRIB, CLOSE_WRITE, MOVED_FROM, MOVED_TO, CREATE, DELETE, DELETE_SELF, MOVE_SELF."""
 _GONE = 0x400 | 0x800 | 0x8000
 """IN_DELETE_SELF, IN_MOVE_SELF, IN_IGNORED: the directory itself is gone or was replaced."""
-_QUIET = 0.05
+_DEBOUNCE = 0.05
 """Debounce delay in seconds, because writing one file causes several events."""
-_LOOK_EVERY = 0.5
+_POLL_INTERVAL = 0.5
 """Polling interval in seconds, used on systems without inotify and while the directory is missing."""
-_BUFFER = 65_536
+_READ_SIZE = 65_536
 
 
 class DirectoryWatch:
@@ -37,10 +37,10 @@ class DirectoryWatch:
         self._has_changes = asyncio.Event()
         self._links: asyncio.Task[None] | None = None
         self._timer: asyncio.TimerHandle | None = None
-        self._telling: asyncio.TimerHandle | None = None
+        self._debounce_timer: asyncio.TimerHandle | None = None
 
     async def __aenter__(self) -> Self:
-        seen = await asyncio.to_thread(_behind_links, self._path)
+        seen = await asyncio.to_thread(_link_targets, self._path)
         self._watch()
         self._has_changes.set()  # for changes since `seen` was read
         self._links = asyncio.create_task(self._follow_links(seen), name=f"links in {self._path}")
@@ -51,7 +51,7 @@ class DirectoryWatch:
             self._links.cancel()
             await asyncio.gather(self._links, return_exceptions=True)
         self._unwatch()
-        for handle in (self._timer, self._telling):
+        for handle in (self._timer, self._debounce_timer):
             if handle is not None:
                 handle.cancel()
 
@@ -63,7 +63,7 @@ class DirectoryWatch:
         if self._descriptor >= 0:
             self._loop.add_reader(self._descriptor, self._readable)
         else:
-            self._timer = self._loop.call_later(_LOOK_EVERY, self._look)
+            self._timer = self._loop.call_later(_POLL_INTERVAL, self._poll)
 
     def _unwatch(self) -> None:
         if self._descriptor >= 0:
@@ -73,11 +73,11 @@ class DirectoryWatch:
 
     def _readable(self) -> None:
         try:
-            events = os.read(self._descriptor, _BUFFER)
+            events = os.read(self._descriptor, _READ_SIZE)
         except BlockingIOError:
             return
         self._has_changes.set()
-        self._tell_soon()
+        self._schedule_callback()
         if any(mask & _GONE for mask in _masks(events)):
             self._unwatch()
             self._watch()
@@ -88,24 +88,24 @@ class DirectoryWatch:
             if not seen:
                 await self._has_changes.wait()
             self._has_changes.clear()
-            await asyncio.sleep(_LOOK_EVERY)
-            found = await asyncio.to_thread(_behind_links, self._path)
+            await asyncio.sleep(_POLL_INTERVAL)
+            found = await asyncio.to_thread(_link_targets, self._path)
             if found != seen:
                 seen = found
-                self._tell_soon()
+                self._schedule_callback()
                 self._unwatch()
                 self._watch()
 
-    def _look(self) -> None:
-        self._tell_soon()
+    def _poll(self) -> None:
+        self._schedule_callback()
         self._watch()
 
-    def _tell_soon(self) -> None:
-        if self._telling is None:
-            self._telling = self._loop.call_later(_QUIET, self._tell)
+    def _schedule_callback(self) -> None:
+        if self._debounce_timer is None:
+            self._debounce_timer = self._loop.call_later(_DEBOUNCE, self._run_callback)
 
-    def _tell(self) -> None:
-        self._telling = None
+    def _run_callback(self) -> None:
+        self._debounce_timer = None
         self._changed()
 
 
@@ -121,7 +121,7 @@ def _inotify(path: str) -> int:
     return descriptor
 
 
-def _behind_links(path: str) -> list[tuple[str, int, int, int]]:
+def _link_targets(path: str) -> list[tuple[str, int, int, int]]:
     """Return the path, device, inode and mtime behind each symbolic link to or in the directory."""
     linked = [path] if os.path.realpath(path) != os.path.abspath(path) else []
     with contextlib.suppress(OSError), os.scandir(path) as entries:

@@ -10,9 +10,9 @@ from ..peer import Liveness, Peer
 _log = logging.getLogger(__name__)
 HEADER_MACHINE = "X-COVEY-MACHINE"
 """Header in HELLO and announcements: `machine_mark` of the sender."""
-_LOOKS = 3
+_COPY_THRESHOLD = 3
 """Consecutive checks that must find a key on two machines; a restarted node may briefly appear twice."""
-_MISSED = 2
+_EXCLUSION_THRESHOLD = 2
 """Consecutive checks in which members must fail to respond; they may have only just started."""
 
 
@@ -47,7 +47,7 @@ class Copies:
         twice = {key: places for key, places in machines.items() if len(places) > 1}
         self._found = {key: self._found.get(key, 0) + 1 for key in twice}
         for key, places in twice.items():
-            if self._found[key] == _LOOKS:
+            if self._found[key] == _COPY_THRESHOLD:
                 _log.warning(
                     "the key of %s is in use on %d machines at once (%s); if you did not copy it there, "
                     "somebody else did: revoke it, and give the machine new keys",
@@ -76,7 +76,7 @@ class Exclusion:
         """Run the check. The warning is not repeated until a member has responded again."""
         text = exclusion_text(self._own, self._heard(), self._peers())
         self._missed = self._missed + 1 if text else 0
-        if self._missed == _MISSED:
+        if self._missed == _EXCLUSION_THRESHOLD:
             _log.warning("%s", text)
 
 

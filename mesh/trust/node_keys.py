@@ -38,13 +38,13 @@ if TYPE_CHECKING:
     from covey.security.secret import Secret
     from covey.security.trust.authority import Authority
 
-_LARGEST_ANNOUNCED = 700
+_MAX_ANNOUNCED_CERTIFICATE = 700
 """Maximum bytes of a certificate in an announcement; a member with a larger one is discovered by connecting."""
 _TAG_SIZE = _NAME_SIZE = 16
-_MOST_HEARD = 8192
-_PATIENCE = 0.8
+_MAX_HEARD = 8192
+_RESPONSE_TIMEOUT = 0.8
 """Seconds within which an announced member should respond; it is queried three times in that period."""
-_LATELY = 10.0
+_HEARD_TTL = 10.0
 """Seconds of silence after which a member is no longer counted."""
 _UUID_SIZE, _LENGTH_SIZE, _KEY_SIZE = 16, 2, 32
 _REQUEST = b"request"
@@ -66,7 +66,7 @@ class KeyTrust(Trust):
         self.machine = choice.machine
         self.sealing_keys = sealing_keys
         self.guests: frozenset[bytes] = frozenset()
-        self._heard: BoundedTable[bytes, tuple[float, float]] = BoundedTable(_MOST_HEARD)
+        self._heard: BoundedTable[bytes, tuple[float, float]] = BoundedTable(_MAX_HEARD)
         """Monotonic times of each member's first and latest broadcast announcement."""
         self._mesh = mesh
         own = self.keys.public_bytes
@@ -96,7 +96,7 @@ class KeyTrust(Trust):
     @property
     def announces(self) -> bool:
         """Whether this node announces itself: its certificate must fit into an announcement."""
-        return len(self.shown_certificate()) <= _LARGEST_ANNOUNCED
+        return len(self.shown_certificate()) <= _MAX_ANNOUNCED_CERTIFICATE
 
     def shown_certificate(self) -> bytes:
         return self.shown().get(CERTIFICATE_PROPERTY, b"")
@@ -111,14 +111,17 @@ class KeyTrust(Trust):
 
     def members_heard(self) -> int:
         now = time.monotonic()
-        return sum(first < now - _PATIENCE and last > now - _LATELY for first, last in self._heard.values())
+        return sum(
+            first < now - _RESPONSE_TIMEOUT and last > now - _HEARD_TTL
+            for first, last in self._heard.values()
+        )
 
     def hear(self, public_key: bytes) -> None:
         """Record a broadcast announcement from a member."""
         now = time.monotonic()
         first, last = self._heard.get(public_key, (now, now))
         if public_key != self.keys.public_bytes:
-            self._heard[public_key] = (first if last > now - _LATELY else now), now
+            self._heard[public_key] = (first if last > now - _HEARD_TTL else now), now
 
     # -- connections
 
@@ -254,7 +257,7 @@ class PinnedTrust(KeyTrust):
         super().__init__(pinned, mesh, self._pin_keys)
         self._pins: dict[bytes, Pin] = {}
         self._faults: list[str] = []
-        self._trouble = ""
+        self._read_error = ""
         """The last logged error from reading the directory, during which no node is accepted."""
         self._use(pinned.pins, pinned.faults)
 
@@ -287,15 +290,15 @@ class PinnedTrust(KeyTrust):
                 await self._reread(expel)
 
     async def _reread(self, expel: Expel) -> None:
-        trouble = ""
+        read_error = ""
         try:
             pins, faults = await asyncio.to_thread(self._pinned.read)
         except OptionError as error:
             # An unreadable directory pins no key, so no node is accepted.
-            pins, faults, trouble = {}, self._faults, str(error)
-            if trouble != self._trouble:  # read twice a second while it is missing
-                _log.warning("%s; no node is accepted", trouble)
-        self._trouble = trouble
+            pins, faults, read_error = {}, self._faults, str(error)
+            if read_error != self._read_error:  # read twice a second while it is missing
+                _log.warning("%s; no node is accepted", read_error)
+        self._read_error = read_error
         gone = [key for key in self._pins if key not in pins and key != self.keys.public_bytes]
         has_more = not pins.keys() <= self._pins.keys()
         self._use(pins, faults)

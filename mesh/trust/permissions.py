@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
 _SPEAK = "speak in groups"
 _UNKNOWN = "send what covey does not know, about"
-_WORDS = {
+_VERBS = {
     Action.PUBLISH: "publish on",
     Action.SUBSCRIBE: "subscribe to",
     Action.GROUP: "be in groups",
@@ -97,9 +97,9 @@ NEEDS: Final[Mapping[type | Kind, Action | str | None]] = {
     Kind.RESUME: None,
 }
 """What a peer's certificate must permit for each request; None if every member may send it."""
-_SHOWN = 100
+_MAX_REPORTED_LENGTH = 100
 """Maximum characters of a topic in a report. Peers choose the topic, so it is truncated to bound memory."""
-_JUDGED_LIMIT = 4096
+_MAX_CACHED = 4096
 """Maximum (member, topic) pairs in the permission cache."""
 
 
@@ -134,9 +134,9 @@ class PermissionChecks:
                 self._refuse(_SPEAK, subject, own.groups)
         elif action == "keep":  # to store messages and to publish them again
             if not own.of(Action.PUBLISH).overlaps(subject):
-                self._refuse(_WORDS[Action.PUBLISH], subject, own.of(Action.PUBLISH))
+                self._refuse(_VERBS[Action.PUBLISH], subject, own.of(Action.PUBLISH))
         elif not own.allow(action := Action(action), subject):
-            self._refuse(_WORDS[action], subject, own.of(action))
+            self._refuse(_VERBS[action], subject, own.of(action))
 
     def demand_whisper(self, peer: Peer | None, frames: Sequence[bytes]) -> None:
         """Check that this node may whisper to a peer whose name is known. The receiver's check is authoritative.
@@ -187,28 +187,28 @@ class PermissionChecks:
 
     def denied(self, action: Action | str, subject: str, source: str, who: str) -> None:
         """Report that a peer tried something without permission."""
-        words = _WORDS[action] if isinstance(action, Action) else action
-        shown = subject if len(subject) <= _SHOWN else f"{subject[:_SHOWN]}..."
+        words = _VERBS[action] if isinstance(action, Action) else action
+        shown = subject if len(subject) <= _MAX_REPORTED_LENGTH else f"{subject[:_MAX_REPORTED_LENGTH]}..."
         self._note(Offence.PERMISSION, source, who, f"may not {words} {shown!r}")
 
     def may_hear(self, sender: Peer, topic: bytes) -> bool:
         """Whether a peer may publish on a topic, and this node may subscribe to it."""
         if len(topic) > MAX_MATCHED:  # too long for the cache
-            return self._is_for_us(sender, topic)
-        if self._generation != self.trust.generation or len(self._judged) >= _JUDGED_LIMIT:
+            return self._may_receive(sender, topic)
+        if self._generation != self.trust.generation or len(self._judged) >= _MAX_CACHED:
             self._generation = self.trust.generation
             self._judged.clear()
         what = (sender.public_key, topic)
-        is_welcome = self._judged.get(what)
-        if not is_welcome:  # refusals are counted each time
-            is_welcome = self._judged[what] = self._is_for_us(sender, topic)
-        return is_welcome
+        is_allowed = self._judged.get(what)
+        if not is_allowed:  # refusals are counted each time
+            is_allowed = self._judged[what] = self._may_receive(sender, topic)
+        return is_allowed
 
     def may_publish(self, sender: Peer, prefix: bytes) -> bool:
         """Whether a peer may publish on any topic with a prefix; a refusal is not reported."""
         return self.trust.permissions_of(sender.public_key or b"").publish.overlaps(prefix)
 
-    def _is_for_us(self, sender: Peer, topic: bytes) -> bool:
+    def _may_receive(self, sender: Peer, topic: bytes) -> bool:
         if not self.trust.permissions_of(None).subscribe.allows(topic):
             return False
         permissions = self.trust.permissions_of(sender.public_key or b"")

@@ -55,24 +55,24 @@ class RevocationExchange:
         refused: Callable[[Peer, str], None],
     ) -> None:
         self._source = trust
-        self._say = say
+        self._set_header = say
         self._peers = peers
         self._whisper = whisper
         self._refused = refused
         self._known: dict[UUID, int] = {}
-        self._older: set[UUID] = set()
+        self._legacy_peers: set[UUID] = set()
         """Nodes that run a version without support for authority key rotation."""
         self._corrected: set[UUID] = set()
         """Peers that were sent this node's list because theirs was not valid."""
         self._rotation = trust.rotation
-        self._say_number()
+        self._advertise_number()
 
     def entered(self, uuid: UUID, headers: Mapping[str, str]) -> None:
         """Send the list to a new peer if it has an older one."""
         self._known[uuid] = _number_in(headers)
         if HEADER_MACHINE not in headers:
-            self._older.add(uuid)
-        self._tell(uuid)
+            self._legacy_peers.add(uuid)
+        self._send_if_outdated(uuid)
 
     def noticed(self, uuid: UUID, headers: Mapping[str, str]) -> None:
         """Store the number that a peer announces."""
@@ -83,7 +83,7 @@ class RevocationExchange:
     def exited(self, uuid: UUID) -> None:
         """Forget a peer."""
         self._known.pop(uuid, None)
-        self._older.discard(uuid)
+        self._legacy_peers.discard(uuid)
         self._corrected.discard(uuid)
 
     def heard(self, peer: Peer, frames: Sequence[bytes]) -> bool:
@@ -91,16 +91,16 @@ class RevocationExchange:
         if len(frames) < 2 or (len(frames), frames[0]) not in ((2, WORD), (3, WORD_ROTATED)):
             return False
         try:
-            is_news = self._source.take(*frames[1:])
+            is_new = self._source.take(*frames[1:])
         except ProtocolError as error:
             self._refused(peer, str(error))
             self._correct(peer.uuid)
             return True
-        if is_news:
+        if is_new:
             self._forget_numbers()
             # Unordered lists are merged, so the result may be new to the sender.
             self._known[peer.uuid] = self._source.number if self._source.has_ordered_numbers else 0
-            self._say_number()
+            self._advertise_number()
         return True
 
     def _correct(self, uuid: UUID) -> None:
@@ -108,12 +108,12 @@ class RevocationExchange:
         if self._source.rotation and uuid in self._known and uuid not in self._corrected:
             self._corrected.add(uuid)
             self._known[uuid] = 0
-            self._tell(uuid)
+            self._send_if_outdated(uuid)
 
     def changed(self) -> None:
         """Send a locally changed list to all peers."""
         self._forget_numbers()
-        self._say_number()
+        self._advertise_number()
         self.tell_all()
 
     def _forget_numbers(self) -> None:
@@ -125,17 +125,17 @@ class RevocationExchange:
     def tell_all(self) -> None:
         """Send the list to all peers that are not known to have it."""
         for peer in self._peers():
-            self._tell(peer.uuid)
+            self._send_if_outdated(peer.uuid)
 
-    def _say_number(self) -> None:
+    def _advertise_number(self) -> None:
         if self._source.number:
-            self._say(HEADER_REVOCATIONS, str(self._source.number))
+            self._set_header(HEADER_REVOCATIONS, str(self._source.number))
 
-    def _tell(self, uuid: UUID) -> None:
+    def _send_if_outdated(self, uuid: UUID) -> None:
         rotation = self._source.rotation
         theirs, ours = self._known.get(uuid, 0), self._source.number
         is_current = theirs >= ours if self._source.has_ordered_numbers else ours in (0, theirs)
-        if is_current or (rotation and uuid in self._older):
+        if is_current or (rotation and uuid in self._legacy_peers):
             return
         self._known[uuid] = self._source.number
         data = self._source.data
@@ -177,7 +177,7 @@ class Renewals:
         self._permissions = permissions
         self._links = links
         self._dispatcher = dispatcher
-        self._say = say
+        self._set_header = say
         self._loop = asyncio.get_running_loop()
         self._trust.changed = self._changed
 
@@ -196,16 +196,16 @@ class Renewals:
 
     def _apply(self, public_key: bytes | None) -> None:
         if public_key is None:
-            self._ours()
+            self._apply_own()
         else:
-            self._theirs(public_key)
+            self._apply_peer(public_key)
         for watcher in tuple(self._permissions.watchers):
             with contained("a certificate that changed"):
                 watcher(public_key)
 
     # -- this node's certificate
 
-    def _ours(self) -> None:
+    def _apply_own(self) -> None:
         """Enforce our new certificate, send it to all peers, and advertise groups and services again."""
         links, dispatcher = self._links, self._dispatcher()
         for group in sorted(links.membership.groups):
@@ -214,7 +214,7 @@ class Renewals:
         if dispatcher is not None:
             dispatcher.give_up(partial(self._may, Action.OFFER), partial(self._may, Action.CALL))
         certificate = self._trust.shown_certificate()
-        self._say(HEADER_CERTIFICATE, f"{crc32(certificate):08x}")
+        self._set_header(HEADER_CERTIFICATE, f"{crc32(certificate):08x}")
         # A certificate that is too large for announcements is sent to all peers.
         peers = links.core.peers() if self._trust.announces else links.peers()
         for peer in peers:
@@ -234,7 +234,7 @@ class Renewals:
 
     # -- certificates of peers
 
-    def _theirs(self, public_key: bytes) -> None:
+    def _apply_peer(self, public_key: bytes) -> None:
         """Stop what the owner of a key may no longer do."""
         links = self._links
         links.topics.permissions_changed()

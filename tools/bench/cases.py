@@ -153,10 +153,10 @@ async def dish(adapter: Any, spec: WorkerSpec, talk: Talk) -> None:
     sock.join(GROUP)
     await adapter.connect(sock, where)
     talk.met(endpoint=where, mail=await adapter.bind(mail, LOOPBACK))
-    handed_over = await mail.recv()
+    key_message = await mail.recv()
     if keys is not None:
         keys.welcome("radio")
-        keys.take("radio", handed_over)
+        keys.take("radio", key_message)
     talk.result(await drain(sock, spec))
 
 
@@ -232,7 +232,7 @@ async def subscribe(adapter: Any, spec: WorkerSpec, talk: Talk) -> None:
 
 # -- requests and replies
 
-UNDER_WAY = 100
+IN_FLIGHT = 100
 """Requests that a DEALER keeps in flight."""
 
 
@@ -262,10 +262,10 @@ async def request(adapter: Any, spec: WorkerSpec, talk: Talk) -> None:
     meter = ThroughputMeter(spec)
     while burst := meter.next_burst():
         for _ in range(burst):
-            begun = clock()
+            started = clock()
             await sock.send(payload)
             await sock.recv()
-            samples.append(clock() - begun)
+            samples.append(clock() - started)
     median, slow = (percentile(samples[-meter.measured :], percent) * 1e6 for percent in (50, 99))
     talk.result(median, p99_microseconds=slow, per_second=meter.rate)
 
@@ -275,7 +275,7 @@ async def deal(adapter: Any, spec: WorkerSpec, talk: Talk) -> None:
     sock = adapter.open("dealer")
     await adapter.connect(sock, spec.meeting["endpoint"])
     payload = bytes(spec.size)
-    for _ in range(UNDER_WAY):
+    for _ in range(IN_FLIGHT):
         await sock.send(payload)
     await sock.recv()
     meter = ThroughputMeter(spec)
@@ -294,7 +294,7 @@ async def deal(adapter: Any, spec: WorkerSpec, talk: Talk) -> None:
 FEW, TOPICS = 10, 1000
 
 
-async def publish_unwanted(adapter: Any, spec: WorkerSpec, talk: Talk) -> None:
+async def publish_unmatched(adapter: Any, spec: WorkerSpec, talk: Talk) -> None:
     """Measure an XPUB with few subscriptions and one with many."""
     few, many = adapter.open_unlimited("xpub"), adapter.open_unlimited("xpub")
     endpoint = await adapter.bind(few, LOOPBACK)
@@ -312,15 +312,15 @@ async def cost(sock: Any, count: int, spec: WorkerSpec) -> float:
     """Return the seconds that publishing one message takes with `count` subscriptions."""
     numbers = (2 * (count * index // TOPICS) + 1 for index in range(TOPICS))
     messages = [b"sensor/%08d/" % number + bytes(spec.size) for number in numbers]
-    sent, send, begun = 0, sock.send, time.perf_counter()
-    while sent == 0 or time.perf_counter() - begun < spec.seconds / 2:
+    sent, send, started = 0, sock.send, time.perf_counter()
+    while sent == 0 or time.perf_counter() - started < spec.seconds / 2:
         for message in messages:
             await send(message)
         sent += TOPICS
-    return (time.perf_counter() - begun) / sent
+    return (time.perf_counter() - started) / sent
 
 
-async def subscribe_much(adapter: Any, spec: WorkerSpec, _talk: Talk) -> None:
+async def subscribe_many(adapter: Any, spec: WorkerSpec, _talk: Talk) -> None:
     """Subscribe one SUB to few prefixes and one to many: to even numbers, while odd ones are published."""
     few, many = adapter.open_unlimited("sub"), adapter.open_unlimited("sub")
     for name, sock, count in (("few", few, FEW), ("many", many, spec.peers)):
@@ -332,9 +332,9 @@ async def subscribe_much(adapter: Any, spec: WorkerSpec, _talk: Talk) -> None:
 
 # -- memory of idle connections
 
-SETTLED = 10
+WARM_UP_CONNECTIONS = 10
 """Connections opened before the baseline is measured, to exclude one-time costs."""
-AT_A_TIME = 100
+CONNECT_BATCH = 100
 """Connections opened per batch; with too many pending, the accepting process would close some."""
 
 
@@ -350,11 +350,11 @@ async def accept(adapter: Any, spec: WorkerSpec, talk: Talk) -> None:
     sock, signal = adapter.open("pull"), adapter.open("push")
     endpoint = await adapter.bind(sock, LOOPBACK)
     talk.met(endpoint=endpoint, signal=await adapter.bind(signal, LOOPBACK))
-    for _ in range(SETTLED):
+    for _ in range(WARM_UP_CONNECTIONS):
         await sock.recv()
     before = resident()
     for number in range(spec.peers):
-        if number % AT_A_TIME == 0:
+        if number % CONNECT_BATCH == 0:
             await signal.send(b"go on")
         await sock.recv()
     talk.result((resident() - before) / spec.peers / 1024)
@@ -365,9 +365,9 @@ async def connect(adapter: Any, spec: WorkerSpec, _talk: Talk) -> None:
     allow_many_files()
     signal = adapter.open("pull")
     await adapter.connect(signal, spec.meeting["signal"])
-    socks = [adapter.open("push") for _ in range(SETTLED + spec.peers)]
+    socks = [adapter.open("push") for _ in range(WARM_UP_CONNECTIONS + spec.peers)]
     for number, sock in enumerate(socks):
-        if number % AT_A_TIME == SETTLED:
+        if number % CONNECT_BATCH == WARM_UP_CONNECTIONS:
             await signal.recv()
         await adapter.connect(sock, spec.meeting["endpoint"])
         await sock.send(b"here")
@@ -387,7 +387,7 @@ CASES = {
         more_is_better=False,
     ),
     "dealer-router": Case(
-        f"DEALER to ROUTER and back, {UNDER_WAY} requests in flight, two processes over TCP",
+        f"DEALER to ROUTER and back, {IN_FLIGHT} requests in flight, two processes over TCP",
         "round trips/s",
         route,
         deal,
@@ -405,8 +405,8 @@ CASES = {
     "subscriptions": Case(
         f"Publishing without a matching subscription: cost with many subscriptions, relative to {FEW}",
         "times",
-        publish_unwanted,
-        subscribe_much,
+        publish_unmatched,
+        subscribe_many,
         more_is_better=False,
         peers=100_000,
         peers_are="subscriptions",

@@ -20,7 +20,7 @@ from .spec import WARM_UP_SECONDS, Talk, ThroughputMeter, WorkerSpec, percentile
 if TYPE_CHECKING:
     from covey import Node
 
-_STREAM, _QUESTION, _ANSWER = "bench/stream", "bench/question", "bench/answer"
+_STREAM, _REQUEST, _REPLY = "bench/stream", "bench/question", "bench/answer"
 
 
 def _new_node(name: str, mesh: str, secret: str) -> Node:
@@ -126,15 +126,15 @@ async def answer(_adapter: Any, spec: WorkerSpec, talk: Talk) -> None:
     """Echo each request on the reply topic until killed."""
     if spec.implementation == "zenoh":
         session = _open_zenoh(endpoint := _free_endpoint(), listens=True)
-        questions, answers = session.declare_subscriber(_QUESTION), session.declare_publisher(_ANSWER)
+        questions, answers = session.declare_subscriber(_REQUEST), session.declare_publisher(_REPLY)
         talk.met(endpoint=endpoint)
         for sample in questions:
             answers.put(sample.payload.to_bytes())
     meeting = _meeting(spec)
-    async with _new_node("answers", **meeting) as node, node.subscribe(_QUESTION) as asked:
+    async with _new_node("answers", **meeting) as node, node.subscribe(_REQUEST) as asked:
         talk.met(**meeting)
         async for question in asked:
-            await node.publish(_ANSWER, question.data)
+            await node.publish(_REPLY, question.data)
 
 
 async def ask(_adapter: Any, spec: WorkerSpec, talk: Talk) -> None:
@@ -142,35 +142,35 @@ async def ask(_adapter: Any, spec: WorkerSpec, talk: Talk) -> None:
     payload = bytes(max(1, spec.size))
     if spec.implementation == "zenoh":
         session = _open_zenoh(spec.meeting["endpoint"])
-        answered, questions = session.declare_subscriber(_ANSWER), session.declare_publisher(_QUESTION)
+        answered, questions = session.declare_subscriber(_REPLY), session.declare_publisher(_REQUEST)
         _wait_until(lambda: questions.matching_status.matching)
-        _measure_trips(spec, talk, lambda: (questions.put(payload), answered.recv()))
+        _measure_round_trips(spec, talk, lambda: (questions.put(payload), answered.recv()))
         return
-    async with _new_node("asks", **spec.meeting) as node, node.subscribe(_ANSWER) as answers:
-        await node.wait_subscribed(_QUESTION, timeout=60)
-        await node.publish(_QUESTION, payload)
+    async with _new_node("asks", **spec.meeting) as node, node.subscribe(_REPLY) as answers:
+        await node.wait_subscribed(_REQUEST, timeout=60)
+        await node.publish(_REQUEST, payload)
         await anext(answers)
         meter, samples, clock = ThroughputMeter(spec), list[float](), time.perf_counter
         while burst := meter.next_burst():
             for _ in range(burst):
-                begun = clock()
-                await node.publish(_QUESTION, payload)
+                started = clock()
+                await node.publish(_REQUEST, payload)
                 await anext(answers)
-                samples.append(clock() - begun)
-        _tell_trips(talk, samples[-meter.measured :])
+                samples.append(clock() - started)
+        _report_round_trips(talk, samples[-meter.measured :])
 
 
-def _measure_trips(spec: WorkerSpec, talk: Talk, trip: Callable[[], object]) -> None:
+def _measure_round_trips(spec: WorkerSpec, talk: Talk, trip: Callable[[], object]) -> None:
     meter, samples, clock = ThroughputMeter(spec), list[float](), time.perf_counter
     while burst := meter.next_burst():
         for _ in range(burst):
-            begun = clock()
+            started = clock()
             trip()
-            samples.append(clock() - begun)
-    _tell_trips(talk, samples[-meter.measured :])
+            samples.append(clock() - started)
+    _report_round_trips(talk, samples[-meter.measured :])
 
 
-def _tell_trips(talk: Talk, samples: list[float]) -> None:
+def _report_round_trips(talk: Talk, samples: list[float]) -> None:
     talk.result(percentile(samples, 50) * 1e6, p99_microseconds=percentile(samples, 99) * 1e6)
 
 
@@ -192,6 +192,6 @@ def _open_zenoh(endpoint: str, *, listens: bool = False) -> Any:
     return zenoh.open(config)
 
 
-def _wait_until(is_so: Callable[[], bool]) -> None:
-    while not is_so():
+def _wait_until(condition: Callable[[], bool]) -> None:
+    while not condition():
         time.sleep(0.01)

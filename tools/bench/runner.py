@@ -60,22 +60,22 @@ async def run_case(plan: Plan, report: Callable[[str], None]) -> Summary:
         turn = number % len(plan.implementations)
         for implementation in plan.implementations[turn:] + plan.implementations[:turn]:
             report(f"{plan.name}: round {number + 1} of {plan.rounds}, {implementation}")
-            words = await measure(
+            outcome = await measure(
                 replace(plan.spec, implementation=implementation), has_away=plan.case.away is not None
             )
-            figures[implementation].append(words["result"])
-            details[implementation] = words["details"]
+            figures[implementation].append(outcome["result"])
+            details[implementation] = outcome["details"]
     return summarise(plan, figures, details)
 
 
-async def measure(spec: WorkerSpec, *, has_away: bool, patience: float = 60.0) -> dict[str, Any]:
+async def measure(spec: WorkerSpec, *, has_away: bool, timeout_margin: float = 60.0) -> dict[str, Any]:
     """Start the workers for one run, return the first result, and terminate them.
 
-    The run counts as hung `patience` seconds after the measurement should have ended.
+    The run counts as hung `timeout_margin` seconds after the measurement should have ended.
     """
     workers: list[Process] = []
     try:
-        async with asyncio.timeout(patience + 4 * spec.seconds), AsyncExitStack() as stack:
+        async with asyncio.timeout(timeout_margin + 4 * spec.seconds), AsyncExitStack() as stack:
             workers.append(await _start(spec, stack))
             if has_away:
                 meeting = (await children.hear(workers[0], "meeting"))["meeting"]

@@ -59,14 +59,14 @@ class Talk:
 
     def met(self, **meeting: str) -> None:
         """Report how to reach this worker, so that the runner can start the other one."""
-        self._say({"meeting": meeting})
+        self._write({"meeting": meeting})
 
     def result(self, value: float, **details: float) -> None:
         """Report the result, in the case's unit; this ends the run."""
-        self._say({"result": value, "details": details})
+        self._write({"result": value, "details": details})
 
-    def _say(self, words: dict[str, object]) -> None:
-        sys.stdout.write(json.dumps(words) + "\n")
+    def _write(self, message: dict[str, object]) -> None:
+        sys.stdout.write(json.dumps(message) + "\n")
         sys.stdout.flush()
 
 
@@ -85,19 +85,19 @@ class ThroughputMeter:
         self.burst = max(1, min(BURST_MESSAGES, BURST_BYTES // max(1, spec.size)))
         self.measured = 0
         self._seconds = spec.seconds
-        self._left = [spec.count // WARM_UP_SHARE + 1, spec.count] if spec.count else []
+        self._remaining = [spec.count // WARM_UP_SHARE + 1, spec.count] if spec.count else []
         self._begun = self._start = self._ended = 0.0
 
     def next_burst(self) -> int:
         """Return how many messages to receive next; 0 when the measurement is over."""
         now = time.perf_counter()
         self._begun = self._begun or now
-        if self._left:
-            if not self._start and self._left[0] == 0:
-                del self._left[0]
+        if self._remaining:
+            if not self._start and self._remaining[0] == 0:
+                del self._remaining[0]
                 self._start = now
-            burst = min(self.burst, self._left[0])
-            self._left[0] -= burst
+            burst = min(self.burst, self._remaining[0])
+            self._remaining[0] -= burst
         else:
             if not self._start and now - self._begun >= WARM_UP_SECONDS:
                 self._start = now

@@ -24,20 +24,20 @@ def main() -> None:
     alarm.daemon = True
     alarm.start()
     if not spec.profile:
-        _play(spec)
+        _run_role(spec)
     else:
         import cProfile
 
         signal.signal(signal.SIGTERM, lambda _number, _frame: sys.exit(0))
         profile = cProfile.Profile()
         try:
-            profile.runcall(_play, spec)
+            profile.runcall(_run_role, spec)
         finally:
             profile.dump_stats(spec.profile)
     threading.Event().wait()
 
 
-def _play(spec: WorkerSpec) -> None:
+def _run_role(spec: WorkerSpec) -> None:
     blocks = spec.implementation in BLOCKING
     case = (without_await(cases) if blocks else cases).CASES[spec.case]
     part = case.home if spec.role == "home" else case.away

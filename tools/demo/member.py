@@ -44,9 +44,9 @@ class Received:
 
     def note(self, sender: str, number: int) -> None:
         """Count the arrival of one message."""
-        following, missing = self._next[sender], self._missing[sender]
-        if number >= following:
-            missing.update(range(following, number))
+        expected, missing = self._next[sender], self._missing[sender]
+        if number >= expected:
+            missing.update(range(expected, number))
             self._next[sender] = number + 1
             self.received += 1
             return
@@ -56,8 +56,8 @@ class Received:
 
     def missing(self, sent: dict[str, int]) -> dict[str, int]:
         """Return how many messages of each sender are missing, given how many it `sent`."""
-        lacking = {one: count - self._next[one] + len(self._missing[one]) for one, count in sent.items()}
-        return {sender: count for sender, count in lacking.items() if count}
+        gaps = {one: count - self._next[one] + len(self._missing[one]) for one, count in sent.items()}
+        return {sender: count for sender, count in gaps.items() if count}
 
 
 PROBE, READING = "demo/probe", "demo/reading"
@@ -69,9 +69,9 @@ LATENCIES = 2000
 """The number of most recent latency samples to report."""
 
 
-def say(what: str, **facts: object) -> None:
+def say(what: str, **fields: object) -> None:
     """Report something to the runner."""
-    sys.stdout.write(json.dumps({"say": what, **facts}) + "\n")
+    sys.stdout.write(json.dumps({"say": what, **fields}) + "\n")
     sys.stdout.flush()
 
 
@@ -90,7 +90,7 @@ class DemoNode:
         self._stopping = asyncio.Event()
         self._publishing: asyncio.Task[None] | None = None
 
-    async def run(self, orders: AsyncIterator[bytes]) -> None:
+    async def run(self, commands: AsyncIterator[bytes]) -> None:
         """Execute commands until the input ends."""
         async with asyncio.TaskGroup() as tasks, self._node.subscribe("demo/") as messages:
             background = [
@@ -98,16 +98,16 @@ class DemoNode:
                 tasks.create_task(self._tick(), name="tick"),
             ]
             self._publishing = tasks.create_task(self._probe(), name="probe")
-            async for line in orders:
-                order = json.loads(line)
-                if order["do"] == "publish":
+            async for line in commands:
+                command = json.loads(line)
+                if command["do"] == "publish":
                     await self._stop_publishing()
                     self._publishing = tasks.create_task(self._publish(), name="publish")
-                elif order["do"] == "stop":
+                elif command["do"] == "stop":
                     await self._stop_publishing()
                     say("sent", uuid=self._uuid, count=self._sent)
-                elif order["do"] == "settle":
-                    await self._settle(order["sent"])
+                elif command["do"] == "settle":
+                    await self._settle(command["sent"])
             await self._stop_publishing()
             for task in background:
                 task.cancel()
@@ -131,8 +131,8 @@ class DemoNode:
 
     async def _publish(self) -> None:
         """Publish on a fixed schedule, so that a late message does not delay the next."""
-        begun = time.monotonic()
-        while not await self._is_stopped_by(begun + self._sent * self._interval):
+        started = time.monotonic()
+        while not await self._is_stopped_by(started + self._sent * self._interval):
             await self._node.publish(READING, b"%d %.6f" % (self._sent, time.monotonic()))
             self._sent += 1
 
@@ -175,14 +175,14 @@ class DemoNode:
 
 
 async def _main() -> None:
-    orders = lines_from(sys.stdin)
-    role = json.loads(await anext(orders))
+    commands = lines_from(sys.stdin)
+    role = json.loads(await anext(commands))
     options = MeshOptions(
         role["name"], role["mesh"], TrustOptions("secret", role["secret_file"]), tuple(role["interfaces"])
     )
     async with open_node(options) as node:
         say("up", uuid=str(node.uuid))
-        await DemoNode(node, role["rate"]).run(orders)
+        await DemoNode(node, role["rate"]).run(commands)
 
 
 def main() -> int:

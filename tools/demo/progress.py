@@ -38,29 +38,29 @@ class NodeProgress:
     receive_rate: float = 0.0
     final_sent: int | None = None
     account: dict[str, Any] | None = None
-    _told_at: float = 0.0
+    _reported_at: float = 0.0
 
-    def take(self, words: dict[str, Any], now: float) -> None:
+    def take(self, report: dict[str, Any], now: float) -> None:
         """Handle a report; `now` is monotonic seconds."""
-        match words["say"]:
+        match report["say"]:
             case "up":
-                self.uuid = words["uuid"]
+                self.uuid = report["uuid"]
             case "progress":
-                self._take_progress(words, now)
+                self._handle_progress(report, now)
             case "sent":
-                self.final_sent = self.sent = words["count"]
+                self.final_sent = self.sent = report["count"]
             case "account":
-                self.account = words
-                self.received = words["received"]
+                self.account = report
+                self.received = report["received"]
 
-    def _take_progress(self, words: dict[str, Any], now: float) -> None:
-        span = now - self._told_at
-        if self._told_at and span > 0:
-            self.send_rate = (words["sent"] - self.sent) / span
-            self.receive_rate = (words["received"] - self.received) / span
-        self._told_at = now
-        self.peers, self.heard = words["peers"], words["heard"]
-        self.sent, self.received = words["sent"], words["received"]
+    def _handle_progress(self, report: dict[str, Any], now: float) -> None:
+        span = now - self._reported_at
+        if self._reported_at and span > 0:
+            self.send_rate = (report["sent"] - self.sent) / span
+            self.receive_rate = (report["received"] - self.received) / span
+        self._reported_at = now
+        self.peers, self.heard = report["peers"], report["heard"]
+        self.sent, self.received = report["sent"], report["received"]
 
 
 PHASES: dict[str, Callable[[NodeProgress, int], bool]] = {

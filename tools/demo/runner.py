@@ -42,16 +42,18 @@ class DemoPlan:
 class DemoRunner:
     """Runs each demo node in its own process, and calls `changed` whenever one reports.
 
-    Each phase times out after `patience` seconds.
+    Each phase times out after `phase_timeout` seconds.
     """
 
-    def __init__(self, plan: DemoPlan, changed: Callable[[Progress], None], patience: float = 30.0) -> None:
-        self._patience = patience
+    def __init__(
+        self, plan: DemoPlan, changed: Callable[[Progress], None], phase_timeout: float = 30.0
+    ) -> None:
+        self._phase_timeout = phase_timeout
         self._plan = plan
         self._changed = changed
         self._processes: list[Process] = []
         self._failures: list[str] = []
-        self._news = asyncio.Event()
+        self._updated = asyncio.Event()
         self._started = 0.0
         self.progress = Progress([NodeProgress(f"{plan.name}-{number + 1}") for number in range(plan.nodes)])
 
@@ -66,11 +68,11 @@ class DemoRunner:
             await self._phase("starting")
             await self._phase("finding each other")
             await self._phase("subscribing")
-            self._order("publish")
+            self._send_command("publish")
             await self._publish()
-            self._order("stop")
+            self._send_command("stop")
             await self._phase("stopping")
-            self._order("settle", sent=progress.sent_by())
+            self._send_command("settle", sent=progress.sent_by())
             await self._phase("counting")
             return progress.summary()
 
@@ -83,19 +85,19 @@ class DemoRunner:
     async def _phase(self, name: str) -> None:
         """Wait for the end of a phase."""
         try:
-            async with asyncio.timeout(self._patience):
+            async with asyncio.timeout(self._phase_timeout):
                 await self._wait(name, lambda: self.progress.is_over(name))
         except TimeoutError:
             raise DemoFailed(
-                f"{name} took longer than {self._patience:.0f} s: {self._slow_nodes()}"
+                f"{name} took longer than {self._phase_timeout:.0f} s: {self._slow_nodes()}"
             ) from None
 
     async def _wait(self, name: str, is_over: Callable[[], bool]) -> None:
         self.progress.phase = name
         self._changed(self.progress)
         while not is_over():
-            self._news.clear()
-            await self._news.wait()
+            self._updated.clear()
+            await self._updated.wait()
             if self._failures:
                 raise DemoFailed(self._failures[0])
 
@@ -112,21 +114,23 @@ class DemoRunner:
     async def _members(self) -> AsyncIterator[None]:
         """Start the processes, and terminate all of them on exit."""
         self._started = time.monotonic()
-        hearing: list[asyncio.Task[None]] = []
+        readers: list[asyncio.Task[None]] = []
         try:
             for member in self.progress.members:
                 process = await children.start(MEMBER)
                 self._processes.append(process)
                 children.tell(process, json.dumps({**asdict(self._plan), "name": member.name}))
-                hearing.append(asyncio.create_task(self._hear(process, member), name=f"hear {member.name}"))
+                readers.append(
+                    asyncio.create_task(self._read_reports(process, member), name=f"hear {member.name}")
+                )
             yield
         finally:
-            for task in hearing:
+            for task in readers:
                 task.cancel()
-            await asyncio.gather(*hearing, return_exceptions=True)
-            await self._dismiss()
+            await asyncio.gather(*readers, return_exceptions=True)
+            await self._shut_down()
 
-    async def _dismiss(self) -> None:
+    async def _shut_down(self) -> None:
         """Ask each process to leave by closing its input; kill those that do not."""
         for process in self._processes:
             if process.stdin is not None:
@@ -140,22 +144,22 @@ class DemoRunner:
             for process in self._processes:
                 await children.end(process)
 
-    def _order(self, what: str, **facts: object) -> None:
+    def _send_command(self, what: str, **fields: object) -> None:
         for process in self._processes:
-            children.tell(process, json.dumps({"do": what, **facts}))
+            children.tell(process, json.dumps({"do": what, **fields}))
 
-    async def _hear(self, process: Process, member: NodeProgress) -> None:
+    async def _read_reports(self, process: Process, member: NodeProgress) -> None:
         """Handle a process's reports; an unprompted exit is a failure."""
         assert process.stdout is not None
         async for line in process.stdout:
-            words = json.loads(line)
-            if words["say"] == "failed":
-                self._failures.append(f"{member.name}: {words['reason']}")
-            member.take(words, time.monotonic())
+            report = json.loads(line)
+            if report["say"] == "failed":
+                self._failures.append(f"{member.name}: {report['reason']}")
+            member.take(report, time.monotonic())
             if self.progress.full_mesh_after is None and self.progress.is_over("finding each other"):
                 self.progress.full_mesh_after = time.monotonic() - self._started
             self._changed(self.progress)
-            self._news.set()
+            self._updated.set()
         if not self._failures:
             self._failures.append(f"{member.name}: {await children.last_words(process)}")
-        self._news.set()
+        self._updated.set()

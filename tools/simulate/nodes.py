@@ -7,7 +7,7 @@ A `Speaker` is cheap enough to simulate ten thousand. All nodes on one side of a
 datagrams, so they share one `Audience`, which records which nodes are present and when each was last heard. A
 speaker has its own send rate, and its own announcer for exchanges with listeners. Exchanges between speakers
 are modelled only by the time they take: a node queries a limited number of new nodes per second
-(`Attention`).
+(`QueryLimiter`).
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ class NetworkTraffic(NamedTuple):
 
 BUFFER = 1300
 """Datagrams that fit into the kernel's receive buffer: 1 MiB with its overhead."""
-_READING = 25_000.0
+_READ_RATE = 25_000.0
 """Datagrams that a node can read per second."""
 
 _FLAGS = Flag.UP | Flag.BROADCAST | Flag.MULTICAST
@@ -88,7 +88,7 @@ class SimulatedListener(AnnouncementListener):
     def receive(self, datagram: bytes, place: Place, now: float, mode: Mode) -> NetworkTraffic:
         """Handle a datagram, or drop it if the buffer is full; return what to send."""
         self._now = now
-        self._backlog = max(0.0, self._backlog - (now - self._read_at) * _READING) + 1
+        self._backlog = max(0.0, self._backlog - (now - self._read_at) * _READ_RATE) + 1
         self._read_at = now
         if self._backlog > BUFFER:
             self._backlog -= 1
@@ -98,13 +98,13 @@ class SimulatedListener(AnnouncementListener):
         elif self.announcer.has_said(datagram):
             self.core.passed_over()
         else:
-            self._take_beacon(datagram, place, now, mode)
-        return self._settle(now)
+            self._handle_beacon(datagram, place, now, mode)
+        return self._process_actions(now)
 
     def start(self, now: float) -> NetworkTraffic:
         """Start in all modes."""
         self.core.start(_ROUTES, now)
-        return self._settle(now)
+        return self._process_actions(now)
 
     def handle_timeout(self, now: float) -> NetworkTraffic:
         """Handle expired timers."""
@@ -114,7 +114,7 @@ class SimulatedListener(AnnouncementListener):
         self.directory.handle_timeout(now)
         if now >= self._detector.wake_at:
             self._detector.handle_timeout(now)
-        return self._settle(now)
+        return self._process_actions(now)
 
     def leave(self) -> NetworkTraffic:
         """Send goodbyes in all modes, and stop."""
@@ -124,7 +124,7 @@ class SimulatedListener(AnnouncementListener):
     def evidence(self, uuid: UUID, found: Evidence, now: float) -> NetworkTraffic:
         """Handle the result of a probe."""
         self._detector.evidence(uuid, found, now)
-        return self._settle(now)
+        return self._process_actions(now)
 
     def next_timeout(self) -> float:
         """Return when `handle_timeout` is due."""
@@ -154,7 +154,7 @@ class SimulatedListener(AnnouncementListener):
 
     # -- effects
 
-    def _take_beacon(self, datagram: bytes, place: Place, now: float, mode: Mode) -> None:
+    def _handle_beacon(self, datagram: bytes, place: Place, now: float, mode: Mode) -> None:
         sighting = self.core.receive_datagram(datagram, place.host, place.interface, now, mode)
         if sighting is None:
             return
@@ -163,17 +163,17 @@ class SimulatedListener(AnnouncementListener):
         else:
             self.announcer.beacon_heard(sighting.uuid, place, now)
 
-    def _settle(self, now: float) -> NetworkTraffic:
+    def _process_actions(self, now: float) -> NetworkTraffic:
         """Report events, query other nodes, and return the datagrams to send."""
         table = self.table
         while table.events:
-            self._happened(table.events.popleft(), now)
+            self._handle_event(table.events.popleft(), now)
         while table.actions:
-            self._do(table.actions.popleft(), now)
+            self._perform(table.actions.popleft(), now)
         shouted = [(route.mode, datagram) for route, datagram in self.core.datagrams_to_send()]
         return NetworkTraffic(shouted, self.announcer.datagrams_to_send())
 
-    def _happened(self, event: Event, now: float) -> None:
+    def _handle_event(self, event: Event, now: float) -> None:
         if isinstance(event, Entered):
             self.view.add(event.peer.uuid)
             self.directory.node_connected(event.peer.uuid)
@@ -185,7 +185,7 @@ class SimulatedListener(AnnouncementListener):
             self.directory.node_departed(uuid)
         self._on_event(event)
 
-    def _do(self, action: Action, now: float) -> None:
+    def _perform(self, action: Action, now: float) -> None:
         match action:
             case Probe(uuid=uuid, patience=patience):
                 self._on_probe(uuid, patience)
@@ -235,24 +235,24 @@ class Crowd:
         self._audience.forget_silent(now, self._settings.forget_after * interval)
 
 
-class Attention:
+class QueryLimiter:
     """A token bucket that limits the rate at which a node queries new nodes."""
 
-    __slots__ = ("_at", "_left", "_most", "_rate", "_waiting")
+    __slots__ = ("_at", "_burst", "_rate", "_tokens", "_waiting")
 
-    def __init__(self, rate: float, most: float) -> None:
+    def __init__(self, rate: float, burst: float) -> None:
         self._rate = rate
-        self._left = self._most = most
+        self._tokens = self._burst = burst
         self._waiting = self._at = 0.0
 
     def share(self, newcomers: int, now: float) -> float:
         """Add new nodes, and return the fraction of the waiting nodes that can be queried now."""
-        self._left = min(self._most, self._left + (now - self._at) * self._rate)
+        self._tokens = min(self._burst, self._tokens + (now - self._at) * self._rate)
         self._at = now
         self._waiting += newcomers
-        asked = min(self._left, self._waiting)
+        asked = min(self._tokens, self._waiting)
         share = asked / self._waiting if self._waiting else 1.0
-        self._left -= asked
+        self._tokens -= asked
         self._waiting -= asked
         return share
 
@@ -277,7 +277,7 @@ class Speaker(AnnouncementListener):
         self._advertisement = Advertisement("", PORT, 0, "simulated")
         self._announcer = OpenAnnouncer(uuid, OpenSealing(), self, 1, random, is_open=True)
         self._announcer.update(self._advertisement)
-        self._attention = Attention(*QUESTIONS)
+        self._query_limiter = QueryLimiter(*QUESTIONS)
         self._noted = 0
         self._turn = -1
         self._now = 0.0
@@ -306,7 +306,7 @@ class Speaker(AnnouncementListener):
     def receive(self, datagram: bytes, place: Place, now: float, mode: Mode) -> NetworkTraffic:
         """Handle a datagram of a fully simulated node."""
         self._now = now
-        if datagram.startswith(PREFIX) and self._attends(now):
+        if datagram.startswith(PREFIX) and self._may_query(now):
             self._announcer.receive(datagram, place, now)
         return NetworkTraffic((), self._announcer.datagrams_to_send())
 
@@ -329,10 +329,10 @@ class Speaker(AnnouncementListener):
             self._advertisement = replace(self._advertisement, interval=self.pace.interval)
             self._announcer.update(self._advertisement)
 
-    def _attends(self, now: float) -> bool:
+    def _may_query(self, now: float) -> bool:
         """Whether the rate limit allows querying this node, given all the others that appeared with it."""
         newcomers, self._noted = self._crowd.newcomers - self._noted, self._crowd.newcomers
-        return self._chance() < self._attention.share(newcomers, now)
+        return self._chance() < self._query_limiter.share(newcomers, now)
 
     def doubted(self, witness: UUID, word: Word) -> None:
         """Answer an indirect probe with the time the node was last heard, unless that was too long ago."""

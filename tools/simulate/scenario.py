@@ -10,7 +10,7 @@ from uuid import UUID
 
 from covey.values import Value
 
-_GRANTED = 30.0
+_PROBE_GRACE = 30.0
 """Seconds allowed for outstanding probes to finish."""
 
 
@@ -55,7 +55,7 @@ class Scenario(Value):
 
     def ends(self, interval: float) -> float:
         """Return the end time, given the maximum beacon interval."""
-        return self.churn_ends + _GRANTED + 3 * interval
+        return self.churn_ends + _PROBE_GRACE + 3 * interval
 
 
 class Outcome(Value):

@@ -27,12 +27,12 @@ class Schedule:
 
     def __init__(self) -> None:
         self.now = 0.0
-        self._turns = count()
+        self._sequence = count()
         self._planned: list[tuple[float, int, Callable[[], None]]] = []
 
     def at(self, time: float, call: Callable[[], None]) -> None:
         """Schedule a callback."""
-        heappush(self._planned, (max(time, self.now), next(self._turns), call))
+        heappush(self._planned, (max(time, self.now), next(self._sequence), call))
 
     def run(self, until: float) -> None:
         """Run all callbacks that are due by `until`."""
@@ -72,18 +72,18 @@ class SimulatedNode:
         return self.died_at == inf
 
 
-_TOGETHER = 0.1
+_START_WINDOW = 0.1
 """Seconds within which all nodes start."""
-_SHORTEST, _LONGEST = 0.000_05, 0.001
+_MIN_LATENCY, _MAX_LATENCY = 0.000_05, 0.001
 """Range of datagram latency, in seconds."""
-_HEADERS = 42
+_HEADER_SIZE = 42
 """Bytes of Ethernet, IPv4 and UDP headers per beacon."""
-_STANDSTILL = 10.0
+_FREEZE_TIME = 10.0
 _GRACE = 4.0
 """Seconds after a partition heals in which it may still cause nodes to be declared dead."""
 _VERDICTS = frozenset({"expired", "link lost"})
-_BEACON = 22
-_TRIES = 5
+_BEACON_SIZE = 22
+_PROBE_ATTEMPTS = 5
 """Connection attempts per probe, spread over its timeout."""
 
 
@@ -115,7 +115,7 @@ class _Simulation:
         scenario, schedule = self._scenario, self._schedule
         for number in range(scenario.nodes):
             member = self._make(number % 2, is_full=number < scenario.watched)
-            schedule.at(self._random.uniform(0, _TOGETHER), partial(self._start, member))
+            schedule.at(self._random.uniform(0, _START_WINDOW), partial(self._start, member))
         for listener in self._listeners:
             others = (uuid for uuid in self._members if uuid != listener)
             self._counters.started.add(listener, others, 0.0)
@@ -138,7 +138,7 @@ class _Simulation:
         engines: SimulatedListener | Speaker
         if is_full:
             engines = SimulatedListener(
-                uuid, self._settings, draw, partial(self._happened, uuid), partial(self._probe_soon, uuid)
+                uuid, self._settings, draw, partial(self._on_event, uuid), partial(self._probe_soon, uuid)
             )
         else:
             engines = Speaker(uuid, self._settings, self._crowds[side], draw, self._random.random)
@@ -175,32 +175,32 @@ class _Simulation:
         second, counters = int(self._schedule.now), self._counters
         for mode, datagram in traffic.shouted:
             counters.beacons[second] += 1
-            counters.octets[second] += len(datagram) + _HEADERS
+            counters.octets[second] += len(datagram) + _HEADER_SIZE
             self._schedule.at(self._arrival(), partial(self._deliver, member, datagram, mode))
         if member.listener is not None:
             counters.answers[second] += len(traffic.answers)
         for place, datagram in traffic.answers:
             target = self._at[place.host]
             self._schedule.at(
-                self._arrival(), partial(self._hand_over, target, datagram, member, Mode.BROADCAST)
+                self._arrival(), partial(self._deliver_to, target, datagram, member, Mode.BROADCAST)
             )
 
     def _arrival(self) -> float:
-        return self._schedule.now + self._random.uniform(_SHORTEST, _LONGEST)
+        return self._schedule.now + self._random.uniform(_MIN_LATENCY, _MAX_LATENCY)
 
     def _reaches(self, one: SimulatedNode, other: SimulatedNode) -> bool:
         return not self._is_cut or one.side == other.side
 
     def _deliver(self, sender: SimulatedNode, datagram: bytes, mode: Mode) -> None:
-        self._tell_crowds(sender, is_goodbye=len(datagram) == _BEACON and datagram.endswith(b"\0\0"))
-        hearing = self._listeners if sender.listener is None else self._everybody()
-        for member in list(hearing.values()):
-            self._hand_over(member, datagram, sender, mode)
+        self._update_crowds(sender, is_goodbye=len(datagram) == _BEACON_SIZE and datagram.endswith(b"\0\0"))
+        receivers = self._listeners if sender.listener is None else self._everybody()
+        for member in list(receivers.values()):
+            self._deliver_to(member, datagram, sender, mode)
 
     def _everybody(self) -> dict[UUID, SimulatedNode]:
         return {member.uuid: member for member in self._living}
 
-    def _tell_crowds(self, sender: SimulatedNode, *, is_goodbye: bool) -> None:
+    def _update_crowds(self, sender: SimulatedNode, *, is_goodbye: bool) -> None:
         for side, crowd in enumerate(self._crowds):
             if self._is_cut and side != sender.side:
                 continue
@@ -209,7 +209,7 @@ class _Simulation:
             else:
                 crowd.hear(sender.uuid, self._schedule.now)
 
-    def _hand_over(self, member: SimulatedNode, datagram: bytes, sender: SimulatedNode, mode: Mode) -> None:
+    def _deliver_to(self, member: SimulatedNode, datagram: bytes, sender: SimulatedNode, mode: Mode) -> None:
         """Deliver a datagram to one node, unless it is lost."""
         loss, now = self._scenario.loss, self._schedule.now
         if member is sender or not member.is_alive or not self._reaches(sender, member):
@@ -225,33 +225,35 @@ class _Simulation:
 
     # -- what fully simulated nodes detect
 
-    def _probe_soon(self, uuid: UUID, at: UUID, patience: float) -> None:
+    def _probe_soon(self, uuid: UUID, at: UUID, timeout: float) -> None:
         """Probe a node's TCP port."""
-        asking, target = self._members[uuid], self._members[at]
-        found, after = self._probe(asking, target, patience)
-        self._schedule.at(self._schedule.now + after, partial(self._report, asking, at, found))
+        observer, target = self._members[uuid], self._members[at]
+        found, after = self._probe(observer, target, timeout)
+        self._schedule.at(self._schedule.now + after, partial(self._report, observer, at, found))
 
-    def _probe(self, asking: SimulatedNode, target: SimulatedNode, patience: float) -> tuple[Evidence, float]:
+    def _probe(
+        self, observer: SimulatedNode, target: SimulatedNode, timeout: float
+    ) -> tuple[Evidence, float]:
         """Return the result of connecting to a node, and how long it takes."""
-        if not self._reaches(asking, target):
-            return Evidence.SILENT, patience
-        for attempt in range(_TRIES):
-            after = attempt * patience / _TRIES + _LONGEST
+        if not self._reaches(observer, target):
+            return Evidence.SILENT, timeout
+        for attempt in range(_PROBE_ATTEMPTS):
+            after = attempt * timeout / _PROBE_ATTEMPTS + _MAX_LATENCY
             if self._random.random() < (1 - self._scenario.loss) ** 2:
                 if not target.is_alive:
                     return Evidence.REFUSED, after
-                is_well = target.resumes_at <= self._schedule.now
-                return (Evidence.GREETS, after) if is_well else (Evidence.ACCEPTS, patience)
-        return Evidence.SILENT, patience
+                is_healthy = target.resumes_at <= self._schedule.now
+                return (Evidence.GREETS, after) if is_healthy else (Evidence.ACCEPTS, timeout)
+        return Evidence.SILENT, timeout
 
-    def _report(self, asking: SimulatedNode, uuid: UUID, found: Evidence) -> None:
-        if asking.is_alive and asking.listener is not None:
-            self._send(asking, asking.listener.evidence(uuid, found, self._schedule.now))
-            self._plan(asking)
+    def _report(self, observer: SimulatedNode, uuid: UUID, found: Evidence) -> None:
+        if observer.is_alive and observer.listener is not None:
+            self._send(observer, observer.listener.evidence(uuid, found, self._schedule.now))
+            self._plan(observer)
 
-    def _happened(self, uuid: UUID, event: Event) -> None:
+    def _on_event(self, uuid: UUID, event: Event) -> None:
         """Count an event that a node reports."""
-        asking, now = self._members[uuid], self._schedule.now
+        observer, now = self._members[uuid], self._schedule.now
         if isinstance(event, Entered):
             self._counters.started.heard(uuid, event.peer.uuid, now)
             self._counters.healed.heard(uuid, event.peer.uuid, now)
@@ -259,16 +261,16 @@ class _Simulation:
         if not isinstance(event, Evasive | Exited):
             return
         target = self._members[event.peer.uuid]
-        is_well = target.is_alive and target.resumes_at <= now
-        is_near = self._reaches(asking, target) and now > self._healed_at + _GRACE
+        is_healthy = target.is_alive and target.resumes_at <= now
+        is_reachable = self._reaches(observer, target) and now > self._healed_at + _GRACE
         if isinstance(event, Evasive):
-            self._counters.others["suspicions"] += is_well and is_near
+            self._counters.others["suspicions"] += is_healthy and is_reachable
         elif event.reason in _VERDICTS:
-            if target.is_alive and is_near:
+            if target.is_alive and is_reachable:
                 self._counters.others["false_verdicts"] += 1
                 return
             self._counters.others["verdicts"] += 1
-            if not target.is_alive and not self._were_apart(asking, target):
+            if not target.is_alive and not self._were_apart(observer, target):
                 self._counters.detected.append(now - target.died_at)
 
     def _were_apart(self, one: SimulatedNode, other: SimulatedNode) -> bool:
@@ -292,7 +294,7 @@ class _Simulation:
             return
         event = self._random.choice(("kill", "leave", "stop"))
         if event == "stop":
-            member.resumes_at = time + _STANDSTILL
+            member.resumes_at = time + _FREEZE_TIME
             self._schedule.at(member.resumes_at, partial(self._resume, member))
             return
         if event == "leave":

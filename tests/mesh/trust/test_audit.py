@@ -38,7 +38,7 @@ def test_many_different_offences_are_told_at_a_bounded_rate() -> None:
         )
     assert 50 <= len(told) <= 50 + 10 * 10 + 1
     assert audit.counts()["handshake"] == 10_000
-    assert len(audit._told) <= 1024
+    assert len(audit._reported) <= 1024
 
 
 def test_refusals_are_counted_by_source_and_reason_for_a_bounded_number_of_sources() -> None:

@@ -65,7 +65,7 @@ async def test_a_case_that_hangs_is_given_up_with_what_its_workers_said() -> Non
     spec = plan("push-pull", "pyzmq").spec
     nothing_to_do = dataclasses.replace(spec, role="away", meeting={"endpoint": "tcp://127.0.0.1:1"})
     with pytest.raises(BenchFailed, match="no result in time"):
-        await measure(nothing_to_do, has_away=False, patience=0.3)
+        await measure(nothing_to_do, has_away=False, timeout_margin=0.3)
 
 
 def test_without_pyzmq_covey_is_left(monkeypatch: pytest.MonkeyPatch) -> None:
