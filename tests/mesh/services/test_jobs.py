@@ -19,6 +19,9 @@ from tests.waiting import until
 __all__ = ["remote"]
 
 
+pytestmark = pytest.mark.integration
+
+
 async def results(jobs):
     return [one async for one in jobs]
 
@@ -29,7 +32,6 @@ def double(call):
     return {"twice": 2 * call.value}
 
 
-@pytest.mark.integration
 async def test_every_job_has_one_result_with_the_job_it_belongs_to(enter):
     boss, one, other = await enter("boss"), await enter("one"), await enter("other")
     async with one.serve("double", double), other.serve("double", double, limit=3):
@@ -82,7 +84,6 @@ async def test_what_cannot_be_sent_fails_alone(enter):
     assert sorted(type(one.error).__name__ for one in found) == ["NoneType", "NoneType", "TypeError"]
 
 
-@pytest.mark.integration
 @pytest.mark.parametrize("retry", [True, False])
 async def test_jobs_of_a_killed_worker_are_given_again_if_that_was_asked_for(remote, loopback, retry):
     workers = [await remote(f"w{number}", None, "mesh=jobs", f"interface={loopback}") for number in range(3)]
@@ -102,7 +103,6 @@ async def test_jobs_of_a_killed_worker_are_given_again_if_that_was_asked_for(rem
         assert not errors
 
 
-@pytest.mark.integration
 async def test_a_job_that_takes_too_long_fails(enter):
     boss, worker = await enter("boss"), await enter("worker")
 
