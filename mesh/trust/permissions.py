@@ -55,6 +55,7 @@ NEEDS: Final[Mapping[type | Kind, Action | str | None]] = {
     services.Answer: None,
     services.Failure: None,
     services.Forget: None,
+    services.Started: None,
     group_messages.Key: Action.GROUP,
     group_messages.Have: Action.GROUP,
     group_messages.Want: Action.GROUP,
