@@ -14,12 +14,13 @@ from contextlib import suppress
 from math import inf
 from uuid import UUID
 
+from covey.bounded import BoundedTable
 from covey.errors import CoveyError, ProtocolError
 
 from .invitations import Invitations
 from .passing import Passage, WorkShare
 from .sockets import Reception, send_answer, wait_closed
-from .switchboard import MAX_RINGING, RING_TIMEOUT, Switchboard
+from .switchboard import MAX_PAIRS, MAX_RINGING, RING_TIMEOUT, Switchboard
 from .wire import (
     HEAD_SIZE,
     NONCE_SIZE,
@@ -88,6 +89,7 @@ class RelayHub:
         self._ringing: dict[bytes, tuple[CallMember, str, _Partner]] = {}
         """The calls that wait for their callee by ticket, with the caller's address."""
         self._invitations: Invitations[_Partner] = Invitations()
+        self._verified_at: BoundedTable[UUID, float] = BoundedTable(MAX_PAIRS)
 
     @property
     def forwarded(self) -> int:
@@ -194,7 +196,7 @@ class RelayHub:
         if other is None:
             await _refuse(sock, CallAnswer.UNKNOWN)
         else:
-            await self._join((sock, other), proof)
+            await self._join((sock, other), call.uuid, proof)
 
     async def _invite(self, sock: socket.socket, invite: Invite, proof: bytes) -> None:
         partner: _Partner = self._loop.create_future()
@@ -211,10 +213,10 @@ class RelayHub:
             if self._sealing.open(proof) is None:
                 raise ProtocolError("the inviting member was revoked")
             async with asyncio.timeout(_JOINING_TIMEOUT):
-                await self._join((other, sock), proof, _MAX_JOINING_BYTES)
+                await self._join((other, sock), invite.uuid, proof, _MAX_JOINING_BYTES)
 
     async def _join(
-        self, ends: tuple[socket.socket, socket.socket], proof: bytes, max_bytes: float = inf
+        self, ends: tuple[socket.socket, socket.socket], member: UUID, proof: bytes, max_bytes: float = inf
     ) -> None:
         """Forward between two connections until they end, or the member that asked for it is revoked."""
         passage = Passage(ends, self._share, max_bytes)
@@ -223,11 +225,20 @@ class RelayHub:
                 one.send(bytes((CallAnswer.JOINED,)))  # Nothing was forwarded yet, so there is room.
             while True:
                 await asyncio.wait((passage.closed,), timeout=_CHECK_INTERVAL)
-                if passage.closed.done() or self._sealing.open(proof) is None:
+                if passage.closed.done() or not self._is_member(member, proof):
                     return
                 passage.check()
         finally:
             passage.close()
+
+    def _is_member(self, member: UUID, proof: bytes) -> bool:
+        """Whether a request still opens. Signatures are expensive, so one check covers all pairs of a member."""
+        now = self._loop.time()
+        if now >= self._verified_at.get(member, -inf) + _CHECK_INTERVAL:
+            if self._sealing.open(proof) is None:
+                return False
+            self._verified_at[member] = now
+        return True
 
 
 async def _wait_for_partner(sock: socket.socket, partner: _Partner, timeout: float) -> socket.socket | None:
