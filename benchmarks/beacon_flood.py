@@ -2,9 +2,9 @@
 
     python -m benchmarks.beacon_flood [--rate 100000] [--seconds 60] [--addresses 1] [--open] [--json]
 
-Two members run on hosts of the test LAN. A third host broadcasts forged, mutated and recorded beacons. Meanwhile the
-members whisper to each other, and another member joins. The output lists events that should not happen (exits, nodes
-that were never started), memory, and the fate of the datagrams.
+Two members run on hosts of the test LAN. A third host broadcasts forged, mutated and replayed beacons.
+Meanwhile the members whisper to each other, and another member joins. The output lists events that should not
+happen (exits, or nodes that were never started), memory use, and what became of the datagrams.
 """
 
 from __future__ import annotations
@@ -39,7 +39,9 @@ def main(argv: Sequence[str] | None = None) -> None:
     )
     parser.add_argument("--rate", type=float, default=100_000)
     parser.add_argument("--seconds", type=float, default=60)
-    parser.add_argument("--addresses", type=int, default=1, help="number of source addresses, used in turn")
+    parser.add_argument(
+        "--addresses", type=int, default=1, help="number of source addresses, used round-robin"
+    )
     parser.add_argument("--open", action="store_true", help="an open mesh instead of a secret one")
     parser.add_argument("--json", action="store_true")
     arguments = parser.parse_args(argv)

@@ -1,9 +1,10 @@
-"""Measures the cost of a node with a thousand peers beyond its link, and how soon both sides notice changes.
+"""Measures a node with a thousand off-link peers: its resource use, and how fast changes propagate each way.
 
     python -m benchmarks.beyond_link [--nodes 1000] [--idle 40] [--json]
 
-The peers are simulated as far as the measured node can see: each has an address and a UDP port on loopback, a record in
-a real etcd, and covey's engines for announcements and probes. The measured node is real and runs in its own process.
+The measured node is real and runs in its own process. The peers are simulated just enough to convince it:
+each has an address and a UDP port on loopback, a record in a real etcd, and covey's announcement and probe
+engines.
 """
 
 from __future__ import annotations
@@ -73,7 +74,7 @@ asyncio.run(main(sys.argv[1], int(sys.argv[2]), float(sys.argv[3])))
 
 
 class Member(AnnouncementListener):
-    """A simulated peer. Implements `AnnouncementListener`."""
+    """A simulated peer."""
 
     def __init__(self, number: int, crowd: int) -> None:
         self.uuid = new_uuid(os.urandom)
@@ -150,14 +151,14 @@ async def _tick(members: list[Member]) -> None:
 
 
 async def _delete(store: EtcdStore, uuid: UUID) -> None:
-    """Remove a record, as etcd does when its lease ends."""
+    """Remove a record, as etcd does when its lease expires."""
     async with Gateway(store, store.endpoints[0]) as gateway:
         key = base64.b64encode(f"/covey/1/open/covey/{uuid.hex}".encode()).decode()
         await gateway.call(_DELETE, {"key": key})
 
 
 async def measure(nodes: int, idle: float) -> dict[str, float | str]:
-    """Return the results: seconds, MiB and numbers."""
+    """Return the results, in seconds, MiB and counts."""
     members = [Member(number, nodes) for number in range(nodes)]
     ticking = asyncio.create_task(_tick(members))
     with tempfile.TemporaryDirectory() as folder:
@@ -208,7 +209,7 @@ def main(argv: Sequence[str] | None = None) -> None:
         prog="python -m benchmarks.beyond_link", description=__doc__.split("\n")[0]
     )
     parser.add_argument("--nodes", type=int, default=1000)
-    parser.add_argument("--idle", type=float, default=40.0, help="seconds of measurement without changes")
+    parser.add_argument("--idle", type=float, default=40.0, help="seconds to measure while idle")
     parser.add_argument("--json", action="store_true")
     arguments = parser.parse_args(argv)
     isolate()
@@ -222,13 +223,9 @@ def main(argv: Sequence[str] | None = None) -> None:
             )
         )
         return
-    print("{nodes} nodes met in {met:.1f} s, with {meeting_cpu:.2f} s of processor time".format_map(row))
+    print("{nodes} nodes met in {met:.1f} s, with {meeting_cpu:.2f} s of CPU time".format_map(row))
     print("{files:.0f} more file descriptors, {memory_mib:.1f} MiB more memory".format_map(row))
-    print(
-        "idle: {idle_cpu_ms:.1f} ms of processor time and {datagrams:.0f} datagrams per second".format_map(
-            row
-        )
-    )
+    print("idle: {idle_cpu_ms:.1f} ms of CPU time and {datagrams:.0f} datagrams per second".format_map(row))
     print("all peers received a joined group after {told:.2f} s".format_map(row))
     print("a dead peer exited {gone:.2f} s after the removal of its record ({reason})".format_map(row))
 

@@ -1,4 +1,4 @@
-"""Causes random failures and changes on the test LAN, and checks every resulting event.
+"""A chaos test: injects random faults and changes on the test LAN, and checks every resulting event.
 
     python -m benchmarks.churn [MINUTES] [--nodes 12] [--hosts 4] [--seed N] [--open] [--talk] [--only kill stop ...]
 
@@ -32,9 +32,9 @@ from tests.mesh.remote import RemoteNode
 __all__ = ["main"]
 
 _COMPLETE = 60.0
-"""Seconds within which every node must have all peers again."""
+"""Seconds within which every node must have rediscovered all peers."""
 _REASONS = {signal.SIGKILL: {"link lost", "expired", "replaced"}, signal.SIGTERM: {"goodbye"}}
-"""Valid reasons for the exit of a node, by the signal that ended it."""
+"""Valid exit reasons, by the signal that terminated the node."""
 _STOPPED = 10.0
 _MOMENT = 2.0
 _LONG = 45.0
@@ -42,7 +42,7 @@ _LOSSY = 15.0
 
 
 class Watched:
-    """A node, with its reports about the others."""
+    """A node, and the events that it reports about its peers."""
 
     def __init__(self, node: RemoteNode, name: str, host: Host, news: asyncio.Event) -> None:
         self._news = news
@@ -50,14 +50,14 @@ class Watched:
         self.name = name
         self.host = host
         self.present: set[str] = set()
-        """Uuids of the peers that entered and did not exit."""
+        """UUIDs of the peers that have entered and not exited."""
         self.exits: list[tuple[str, str, float]] = []
-        """Uuid, reason, time."""
+        """(UUID, reason, time) for each exit."""
         self.wrong: list[str] = []
         self._task = asyncio.create_task(self._listen(), name=f"listen to {name}")
 
     async def close(self) -> None:
-        """End the process."""
+        """Terminate the process."""
         self._task.cancel()
         await asyncio.gather(self._task, return_exceptions=True)
         await self.node.close()
@@ -80,7 +80,7 @@ class Watched:
 
 
 class Churn:
-    """One run.
+    """The state of one chaos run.
 
     Args:
         lan: the test LAN.
@@ -103,7 +103,7 @@ class Churn:
         """Seconds from a kill to the exit event of each other node."""
 
     async def run(self, count: int, minutes: float, kinds: Sequence[str]) -> None:
-        """Start nodes, and cause failures until the time is over."""
+        """Start the nodes, and inject faults until time is up."""
         await asyncio.gather(
             *(self._start(self._lan.hosts[at % len(self._lan.hosts)]) for at in range(count))
         )
@@ -122,7 +122,7 @@ class Churn:
             print(*line, *self.problems[before:], sep="  ", file=sys.stderr, flush=True)
 
     async def close(self) -> None:
-        """End all nodes."""
+        """Terminate all nodes."""
         for one in self._nodes:
             self.problems += one.wrong
             await one.close()
@@ -169,13 +169,13 @@ class Churn:
         return [(one, *exit) for one in self._nodes for exit in one.exits if exit[2] >= start]
 
     def _judge(self, kind: str, start: float, excused: set[str]) -> None:
-        """Report exits since `start` as problems, except those of excused nodes or reported by them."""
+        """Report exits since `start` as problems, unless an excused node exited or reported the exit."""
         for one, uuid, reason, _ in self._exits_since(start):
             if uuid not in excused and one.node.uuid not in excused:
                 name = next((other.name for other in self._nodes if other.node.uuid == uuid), uuid)
                 self.problems.append(f"{kind}: {one.name} lost {name} ({reason})")
 
-    # -- failures and changes
+    # -- faults and changes
 
     async def _end(
         self, kind: str, number: signal.Signals, within: float, *, again: bool = False, stopped: float = 0.0
@@ -196,7 +196,7 @@ class Churn:
         if late:
             self.problems.append(f"{kind}: {', '.join(late)} did not notice within {within} s")
         self.problems += [
-            f"{kind}: {one.name} told of {reason!r}" for one, _, reason, _ in told if reason not in reasons
+            f"{kind}: {one.name} reported {reason!r}" for one, _, reason, _ in told if reason not in reasons
         ]
         if number == signal.SIGKILL:
             self.noticed += [at - start for _, _, _, at in told]
@@ -286,7 +286,7 @@ class Churn:
         await self._moved_to("move", start)
 
     async def swap(self) -> None:
-        """Replace a host's interface by a new one with another address."""
+        """Replace a host's interface with a new one that has a different address."""
         host, start = self._dice.choice(self._lan.hosts), time.monotonic()
         host.remove_interface("eth0")
         await asyncio.sleep(self._dice.uniform(0.1, _MOMENT))
@@ -343,7 +343,7 @@ async def _run(arguments: argparse.Namespace) -> dict[str, object]:
 
 
 def main(argv: Sequence[str] | None = None) -> int:
-    """Run, print, and return the exit status."""
+    """Run the test, print the results, and return the exit status."""
     parser = argparse.ArgumentParser(prog="python -m benchmarks.churn", description=__doc__.split("\n")[0])
     parser.add_argument("minutes", type=float, nargs="?", default=60)
     parser.add_argument("--nodes", type=int, default=12)

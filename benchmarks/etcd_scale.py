@@ -1,9 +1,9 @@
-"""Measures the cost of following thousands of nodes through a real etcd.
+"""Measures the cost of watching thousands of nodes through a real etcd.
 
     python -m benchmarks.etcd_scale [--records 3000] [--changes 300] [--json]
 
-One process writes the records of imaginary nodes to an etcd on loopback. Then a follower reads all of them, watches
-while some change or disappear, loses the store, which is killed and restarted, and reconnects.
+One process writes the records of fictitious nodes to an etcd on loopback. A follower then reads them all,
+watches while some change or disappear, and reconnects after etcd is killed and restarted.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ _TTL = 600
 
 
 class Follower:
-    """Counts the reports of a source, and their cost for this process."""
+    """Counts the sightings that an etcd source reports."""
 
     def __init__(self, store: EtcdStore) -> None:
         self.reported = 0
@@ -45,7 +45,7 @@ class Follower:
         self.reported += 1
 
     async def until(self, condition: Callable[[EtcdSource], bool]) -> float:
-        """Wait until a condition holds, and return the seconds."""
+        """Wait until a condition holds, and return the elapsed seconds."""
         start = time.monotonic()
         while not condition(self.source):  # noqa: ASYNC110 - counters send no events
             await asyncio.sleep(0.001)
@@ -53,7 +53,7 @@ class Follower:
 
 
 async def write(store: EtcdStore, uuids: Sequence[UUID], port: int, network: str = "10.1") -> None:
-    """Write a record with a different address for each node, under one lease, with many in each transaction."""
+    """Write a record with a distinct address for each node, in batched transactions under one lease."""
     codec = OpenRecords("covey")
     async with Gateway(store, store.endpoints[0]) as gateway:
         lease = decode_lease(await gateway.call(GRANT, {"TTL": str(_TTL)}))
@@ -77,7 +77,7 @@ def _processor() -> float:
 
 
 async def measure(records: int, changes: int) -> dict[str, float]:
-    """Return the results: seconds and MiB."""
+    """Return the results, in seconds and MiB."""
     uuids = [uuid4() for _ in range(records)]
     with tempfile.TemporaryDirectory() as folder:
         async with EtcdServer(Path(folder)) as server:
@@ -119,14 +119,10 @@ def main(argv: Sequence[str] | None = None) -> None:
         print(json.dumps(row))
         return
     print("{records:.0f} records written in {written:.1f} s by one process".format_map(row))
-    print(
-        "taken in after {taken_in:.2f} s, {processor:.2f} s of processor time, {memory_mib:.1f} MiB".format_map(
-            row
-        )
-    )
+    print("loaded in {taken_in:.2f} s, {processor:.2f} s of CPU time, {memory_mib:.1f} MiB".format_map(row))
     print(f"{arguments.changes} changes followed within {row['changes']:.2f} s of the first")
     print(
-        "store killed and started again: followed after {found_again:.2f} s, {records_then:.0f} records".format_map(
+        "etcd killed and restarted: resynchronized after {found_again:.2f} s, {records_then:.0f} records".format_map(
             row
         )
     )

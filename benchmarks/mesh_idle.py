@@ -1,10 +1,10 @@
-"""Measures processor time and packets of each node of an idle mesh, compared to pyre and zenoh.
+"""Measures CPU time and packets per node in an idle mesh, compared with pyre and zenoh.
 
     python -m benchmarks.mesh_idle [--nodes 100] [--seconds 15] [--settle 10] [--hosts 4] [--only KIND...] [--json]
 
-The nodes are processes on the hosts of the test LAN. When every node has all peers, the benchmark waits for `--settle`
-seconds, and then counts the processor time of all threads and the packets that hosts send and receive on the LAN. Nodes
-on one host receive each other's broadcasts without the LAN, so packets on loopback interfaces count as well.
+The nodes are processes on the hosts of the test LAN. Once every node has all its peers, the benchmark waits
+`--settle` seconds, then measures the CPU time of all threads and the packets that the hosts send and receive.
+Nodes on the same host receive each other's broadcasts over loopback, so those packets count as well.
 """
 
 from __future__ import annotations
@@ -103,7 +103,7 @@ def main(argv: Sequence[str] | None = None) -> None:
     if arguments.json:
         print(json.dumps(rows))
         return
-    print("kind    nodes     CPU a node        sent        received, packets a node")
+    print("kind    nodes   CPU per node        sent        received, packets per node")
     for row in rows:
         print(_LINE.format_map(row))
 

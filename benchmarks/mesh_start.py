@@ -1,9 +1,9 @@
-"""Measures how long nodes that start together take to find all others, compared to zeromq-pyre and zenoh.
+"""Measures how long nodes that start together take to discover each other, compared with zeromq-pyre and zenoh.
 
     python -m benchmarks.mesh_start [--nodes 2 10 40] [--rounds 5] [--hosts 4] [--after-imports] [--json]
 
-zenoh takes part if `eclipse-zenoh` is installed. It has no events for new nodes, so the program checks the connections
-of its session two hundred times a second.
+zenoh is included if `eclipse-zenoh` is installed. It has no event for new nodes, so the benchmark polls its
+session's connections 200 times a second.
 
 The nodes are processes, distributed over the hosts of the test LAN. Rounds alternate between the kinds of node, in a
 rotating order. A round lasts from the start of the first process until the last node has found all others; with
@@ -29,7 +29,7 @@ from covey import Secret
 from tests.lan import Lan, Program, isolate
 
 _TIMEOUT = 90.0
-"""Most seconds for one round."""
+"""Timeout for one round, in seconds."""
 
 _LINE = "{nodes:5}  {kind:7}{seconds:7.3f} s {best:7.3f} {worst:7.3f} {processor_ms:9.1f} ms {to_pyre!s:>9}"
 
@@ -114,7 +114,7 @@ KINDS = (
 
 @dataclass(frozen=True)
 class Round:
-    """The result of one round: seconds until all nodes were complete, and their mean processor time until then."""
+    """The result of one round: seconds until full discovery, and the nodes' mean CPU time up to then."""
 
     seconds: float
     processor: float
@@ -135,7 +135,7 @@ class Bench:
         self._after_imports = after_imports
 
     async def run(self, kind: Kind, count: int) -> Round:
-        """Start `count` nodes, wait until they are complete, and kill them."""
+        """Start `count` nodes, wait until they have all found each other, and kill them."""
         programs: list[Program] = []
         start = time.monotonic()
         try:
@@ -179,7 +179,7 @@ async def complete(kind: Kind, program: Program, count: int) -> float:
 
 
 def processor_seconds(pid: int) -> float:
-    """Return the processor time of all threads of a process, to the nanosecond (`/proc/PID/stat` counts ticks)."""
+    """Return the CPU time of all threads of a process, in nanosecond resolution (`/proc/PID/stat` counts ticks)."""
     tasks = Path(f"/proc/{pid}/task").glob("*/schedstat")
     return sum(int(task.read_text().split()[0]) for task in tasks) / 1e9
 
@@ -189,7 +189,7 @@ async def measure(arguments: argparse.Namespace) -> list[dict[str, object]]:
     rows: list[dict[str, object]] = []
     kinds = [kind for kind in KINDS if kind.name in arguments.only]
     if arguments.after_imports:
-        # The other processes import after that moment.
+        # `covey agent` cannot pause between its imports and its start.
         kinds = [kind for kind in kinds if kind.code is not None]
     with tempfile.TemporaryDirectory() as directory:
         secret_file = os.path.join(directory, "secret")
@@ -243,7 +243,7 @@ def main(argv: Sequence[str] | None = None) -> None:
     if arguments.json:
         print(json.dumps(rows))
         return
-    print("nodes  kind     median    best   worst   CPU a node   to pyre")
+    print("nodes  kind     median    best   worst CPU per node   to pyre")
     for row in rows:
         print(_LINE.format_map(row))
 

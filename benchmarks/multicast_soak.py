@@ -1,6 +1,7 @@
-"""Checks that a multicast stream over a bad network loses nothing and needs constant memory.
+"""Checks that a multicast stream over a lossy network delivers everything in constant memory.
 
-    python -m benchmarks.multicast_soak [MINUTES] [--loss PERCENT] [--rate MB/s] [--size OCTETS] [--every SECONDS]
+    python -m benchmarks.multicast_soak [MINUTES] [--loss PERCENT] [--rate MB/s] [--size BYTES] [--every
+    SECONDS]
 
 A PUB on one host sends to a SUB on another over epgm, with random loss of packets in both directions. Every `--every`
 seconds, a line reports both processes' resident memory and the messages so far; the last line is a summary. The exit
@@ -23,9 +24,9 @@ from covey.tools.bench.multicast.segment import Segment
 from covey.tools.bench.multicast.stream import GROUP, PORT
 
 _GROWTH = 20.0
-"""Most MB by which a process may grow after the first quarter; it keeps up to 16 MiB after a burst for the next one."""
+"""Maximum growth in MB after the first quarter; a process keeps up to 16 MiB after a burst for reuse."""
 _FILLING = 0.25
-"""Growth counts after this number of minutes at the earliest, when the sender's window of ten seconds is full."""
+"""Minutes before growth starts to count, by which time the sender's ten-second window is full."""
 
 _SENDER = """
 import asyncio, sys, covey
@@ -145,7 +146,7 @@ def _start(segment: Segment, host: int, program: str, *arguments: str) -> subpro
 
 
 def _memory(process: subprocess.Popen[str]) -> float:
-    """Return a process's resident memory in MB, without pages of files, which the system adds and removes."""
+    """Return a process's resident memory in MB, excluding file-backed pages, which the kernel evicts at will."""
     resident, shared = map(int, Path(f"/proc/{process.pid}/statm").read_text().split()[1:3])
     return (resident - shared) * 4096 / 1e6
 

@@ -1,10 +1,10 @@
-"""Measures what a seed passes on between two members that cannot connect, beside their direct connection.
+"""Measures throughput between two members through a relaying seed, compared with a direct connection.
 
     python -m benchmarks.relay [--seconds 3] [--size 65536] [--rounds 3]
 
-Three hosts of the test LAN: the seed, and two clients that the switch isolates from each other for half of the rounds.
-One whispers to the other as fast as that reads; topics would go through shared memory, as the hosts are one machine.
-Prints the median rates, and the seed's share of a core.
+Uses three hosts of the test LAN: the seed, and two clients that the switch isolates from each other in half
+of the rounds. One client whispers to the other as fast as it can read; topics would use shared memory,
+because the hosts are one machine. Prints the median rates and the seed's CPU load.
 """
 
 from __future__ import annotations
@@ -68,7 +68,7 @@ async def _measure(wanted: argparse.Namespace) -> dict[bool, list[tuple[float, f
             share = await serving.finish(30, "\n")
             await sending.close()
             rate, relay = done.output.split()
-            assert is_relayed == bool(int(relay)), "the other way was taken"
+            assert is_relayed == bool(int(relay)), "the traffic took the wrong route"
             found[is_relayed].append((float(rate), float(share.output)))
     return found
 

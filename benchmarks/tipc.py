@@ -1,4 +1,4 @@
-"""Runs `covey bench tipc` in the user-mode kernel of the tests, for machines without TIPC in their kernel.
+"""Runs `covey bench tipc` in the tests' user-mode kernel, for machines whose own kernel lacks TIPC.
 
     python -m benchmarks.tipc [--size 32 1024] [--rounds 5] [--seconds 1] [--json]
 
@@ -17,9 +17,9 @@ from typing import Any
 from tests.tipc.kernel import PROJECT, run_in_kernel
 
 _PATIENCE = 60.0
-"""Seconds to boot and to start workers."""
+"""Seconds allowed for booting and starting the workers."""
 _FASTEST = "pyzmq"
-"""The faster of libzmq's two ways from Python."""
+"""The faster of libzmq's two Python APIs."""
 _IMPLEMENTATIONS = 4
 
 

@@ -2,14 +2,18 @@
 
     python -m benchmarks.under_attack [--messages 20000] [--rounds 3] [--seconds 600] [--strength 1.0] [--json]
 
-Two members on hosts of the test LAN whisper to each other, alternately without and under attack. The attacker, on a
-third host, records their traffic from the start. It sends forged beacons and announcements, recorded ones with and
-without changes, handshakes with forged, recorded, oversized and incomplete messages, and SYNs from unused addresses.
-The output has the throughput of both, the number of attempts, memory, and the cost of the attack for the busier member
-(`member_processor`, a share of one core, which does not depend on other work on the machine). The exit status is 1 if a
-member accepted anything from the attacker, or if its speed fell below 0.7 of the normal one, for which the machine must
-be otherwise idle. The attacker runs on the same machine and takes processor time from the members, so its rates are
-limited. `--strength` multiplies them, and the attacker's share of a core is printed.
+Two members on hosts of the test LAN whisper to each other, in alternating rounds with and without an attack.
+The attacker, on a third host, records their traffic from the start. It sends forged beacons and
+announcements; replayed ones, both intact and altered; handshakes with forged, replayed, oversized and
+truncated messages; and SYNs from unused addresses.
+
+The output shows both throughputs, the number of attempts, memory use, and the attack's cost to the busier
+member (`member_processor`, a fraction of one core, which is independent of other load). The exit status is 1
+if a member accepted anything from the attacker, or if throughput fell below 0.7 of normal; the latter check
+needs an otherwise idle machine.
+
+The attacker competes with the members for CPU time on the same machine, so its rates are limited.
+`--strength` multiplies them, and the attacker's CPU load is printed.
 """
 
 from __future__ import annotations
@@ -47,9 +51,9 @@ def main(argv: Sequence[str] | None = None) -> int:
     parser = argparse.ArgumentParser(
         prog="python -m benchmarks.under_attack", description=__doc__.split("\n")[0]
     )
-    parser.add_argument("--messages", type=int, default=20_000, help="number in one round")
-    parser.add_argument("--rounds", type=int, default=3, help="number without attack, and again under attack")
-    parser.add_argument("--seconds", type=float, default=0.0, help="least time under attack")
+    parser.add_argument("--messages", type=int, default=20_000, help="messages per round")
+    parser.add_argument("--rounds", type=int, default=3, help="rounds with and without the attack")
+    parser.add_argument("--seconds", type=float, default=0.0, help="minimum time under attack")
     parser.add_argument("--strength", type=float, default=1.0, help="factor for the attacker's rates")
     parser.add_argument("--json", action="store_true")
     wanted = parser.parse_args(argv)
