@@ -1,4 +1,4 @@
-"""Shared by `covey join` and `covey authority`: reads documents, shows certificates, finds the authority's folder."""
+"""Helpers for `covey join` and `covey authority`: document I/O, certificate display and the authority's folder."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ _PERMISSIONS = {
 
 
 def read_text(path: str) -> str:
-    """Return the text of a file or, for `-`, of standard input. Raises KeyFileError: it cannot be read."""
+    """Return the contents of a file or, for `-`, standard input. Raises KeyFileError if it cannot be read."""
     limit = 2 * MAX_REVOCATIONS  # the longest kind of document, encoded as text
     if path != STANDARD_INPUT:
         return read_key_file(path, secret=False, limit=limit)
@@ -52,7 +52,7 @@ def read_text(path: str) -> str:
 
 
 def document_in(title: str, text: str, path: str) -> tuple[bytes, bytes]:
-    """Return the document in a text, and the proof of the authority's new key; the latter is empty if missing.
+    """Extract a document and the authority's key rotation proof, which is empty if absent.
 
     Args:
         path: the source of the text, for errors.
@@ -76,7 +76,7 @@ def read_document(title: str, path: str) -> bytes:
 
 
 def write_document(title: str, data: bytes, path: str, rotation: bytes = b"") -> None:
-    """Write a document to a file, replacing an older one, or, for `-`, to standard output; see `document_text`."""
+    """Write a document to a file, overwriting it, or to standard output for `-`; see `document_text`."""
     text = document_text(title, data, rotation)
     if path == STANDARD_INPUT:
         write_line(text.rstrip("\n"))
@@ -85,10 +85,10 @@ def write_document(title: str, data: bytes, path: str, rotation: bytes = b"") ->
 
 
 def put_list(data: bytes, folder: str, rotation: bytes = b"") -> None:
-    """Write a revocation list to a member's folder, with the proof of the authority's new key.
+    """Write a revocation list and the authority's key rotation proof to a member's folder.
 
     Raises:
-        click.UsageError: the folder has a list of the same or a higher number.
+        click.UsageError: the folder already has a list with the same or a higher number.
         KeyFileError: the folder's authority did not sign the list, or it cannot be written.
     """
     path, text = os.path.join(folder, REVOCATIONS_FILE), document_text(REVOCATIONS_TITLE, data, rotation)
@@ -104,13 +104,13 @@ def put_list(data: bytes, folder: str, rotation: bytes = b"") -> None:
 
 
 def authority_option(command: Command) -> Command:
-    """Add --authority, given to the command as `authority`."""
+    """Add --authority, passed to the command as `authority`."""
     return click.option(
         "--authority",
         metavar="DIR",
         envvar="COVEY_AUTHORITY_DIR",
         show_envvar=True,
-        help=f"The authority's folder. Default: the one folder here whose name ends in {SUFFIX}.",
+        help=f"The authority's folder. Default: the only folder here whose name ends in {SUFFIX}.",
     )(command)
 
 
@@ -135,7 +135,7 @@ def authority_folder(given: str | None) -> str:
 
 @contextlib.contextmanager
 def opened_authority(folder: str, passphrases: Callable[[str], bytes]) -> Iterator[Issuer]:
-    """Open an authority, and lock it until the block ends; print notices for its owner.
+    """Open an authority, lock it for the duration of the block, and print its notices.
 
     Raises:
         KeyFileError: there is none, or its files cannot be read.
@@ -160,10 +160,10 @@ def _copy_record(issuer: Issuer) -> str:
 
 
 def _remember_copy(issuer: Issuer) -> None:
-    """Store which copy of the authority's folder was used here last, and its state."""
+    """Record which copy of the authority's folder was last used on this machine, and its state."""
     record, text = _copy_record(issuer), f"{issuer.last_done().hex()} {os.path.abspath(issuer.folder)}\n"
     with contextlib.suppress(KeyFileError, OSError, UnicodeError):
-        # Optional: it only serves to detect old copies.
+        # Best effort: the record only serves to detect stale copies.
         os.makedirs(os.path.dirname(record), mode=0o700, exist_ok=True)
         write_key_file(record, text, secret=True, overwrite=True)
 
@@ -190,7 +190,7 @@ def _compare_copies(issuer: Issuer) -> None:
 
 
 def permission_options(command: Command) -> Command:
-    """Add --publish, --subscribe, --group, --service, --call and --whisper, given to the command under these names."""
+    """Add --publish, --subscribe, --group, --service, --call and --whisper, passed to the command by name."""
     for name, what in reversed(_PERMISSIONS.items()):
         text = f"Pattern of {what}; repeatable, '' for none. Default: all."
         option = click.option(f"--{name}", metavar="PATTERN", multiple=True, callback=_tell_narrow, help=text)
@@ -201,11 +201,11 @@ def permission_options(command: Command) -> Command:
 def _tell_narrow(
     _context: click.Context, _option: click.Parameter, patterns: tuple[str, ...]
 ) -> tuple[str, ...]:
-    """Warn about a pattern that looks like a prefix for `covey sub`: as a permission, it matches almost nothing."""
+    """Warn about a pattern written like a `covey sub` prefix, which as a permission matches almost nothing."""
     for pattern in patterns:
         if pattern.endswith("/"):
             write_notice(
-                f"{pattern!r} permits only this very name; to permit all that begin with it: {in_shell(pattern + '**')}"
+                f"{pattern!r} permits only this exact name; to permit everything below it: {in_shell(pattern + '**')}"
             )
     return patterns
 
@@ -221,7 +221,7 @@ def permissions_of(given: dict[str, Sequence[str]]) -> Permissions:
 
 
 def certificate_fields(certificate: Certificate) -> dict[str, Any]:
-    """Return a certificate as JSON can hold it."""
+    """Return a certificate as a JSON-serializable dict."""
     permissions = {
         action.value: "everything"
         if (given := certificate.permissions.of(action).given) is None
@@ -251,7 +251,7 @@ def tell_unlimited(certificate: Certificate) -> None:
 
 
 def tell_namesakes(issuer: Issuer, certificate: Certificate) -> None:
-    """Report other members of the same name, which may be the same machine with former keys."""
+    """Report other members with the same name, which may be the same machine with its previous keys."""
     for one in issuer.namesakes(certificate):
         fingerprint = certificate_fields(one)["fingerprint"]
         write_notice(
@@ -261,7 +261,7 @@ def tell_namesakes(issuer: Issuer, certificate: Certificate) -> None:
 
 
 def tell_withdrawn(issuer: Issuer) -> None:
-    """Explain when a certificate that permits less than the former one takes effect."""
+    """Explain when a certificate with narrower permissions than its predecessor takes effect."""
     if issuer.has_withdrawn:
         write_notice(
             "the former certificate permitted more, or longer, or had more roles or another name, and is "
@@ -276,8 +276,8 @@ def fingerprint_fields(fingerprint: Fingerprint) -> dict[str, str]:
 
 
 def date(seconds: float) -> str:
-    """Return a time in UTC."""
+    """Format a Unix time as ISO 8601 in UTC."""
     try:
         return time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(seconds))
-    except (OverflowError, ValueError, OSError):  # differs by system
+    except (OverflowError, ValueError, OSError):  # the supported range depends on the platform
         return f"{seconds} s after 1970"

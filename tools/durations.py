@@ -11,7 +11,7 @@ _UNITS = {"s": 1, "m": 60, "h": 3600, "d": 86_400, "w": 604_800, "y": 31_557_600
 
 if TYPE_CHECKING:
     IntType = click.ParamType[int]
-else:  # generic for type checkers, and in newer releases, only
+else:  # older click releases are not generic at run time
     IntType = click.ParamType
 
 
@@ -21,7 +21,7 @@ class Duration(IntType):
     name = "duration"
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> int:
-        """Return the seconds."""
+        """Return the duration in seconds."""
         if isinstance(value, int):
             return value
         number, unit = str(value)[:-1], str(value)[-1:]

@@ -1,6 +1,6 @@
 """Peers on a terminal: the table of `covey peers`, and the live view of `covey agent`.
 
-Imports the renderer, so only code that draws on a terminal may import this.
+This module imports rich, so import it only when drawing on a terminal.
 """
 
 from __future__ import annotations
@@ -29,14 +29,14 @@ if TYPE_CHECKING:
     from .reports import Machine
 
 _REDRAW = 1.0
-"""Seconds between two drawings without events, to update "last seen"."""
+"""Seconds between redraws when there are no events, to keep "last seen" current."""
 _FASTEST = 0.1
-"""Shortest time between two drawings. Seconds."""
+"""Minimum seconds between redraws."""
 _RECENT = 200
-"""Events that are kept for searching; as many as fit are shown."""
+"""Number of events retained for filtering; as many as fit are shown."""
 _SHOWN_EVENTS = 8
 _GONE_SHOWN = 60.0
-"""Seconds for which a peer that was lost without a goodbye stays in the table."""
+"""Seconds that a peer stays in the table after it is lost without a goodbye."""
 _STYLES = {"alive": "", "silent": "yellow"}
 _COLUMNS = (
     ("name", 0),
@@ -47,7 +47,7 @@ _COLUMNS = (
     ("services", 95),
     ("via", 105),
 )
-"""Headings, each with the minimum width of the terminal to show it."""
+"""Column headings, each with the minimum terminal width at which it is shown."""
 
 
 class _PeerRow:
@@ -122,7 +122,7 @@ class AgentView:
         self._scroller.press(keys)
 
     def render(self, peers: Sequence[Peer], why_alone: str, now: float, size: tuple[int, int]) -> Group:
-        """Return the whole view; `now` is seconds since the Unix epoch, `size` columns and lines."""
+        """Render the whole view; `now` is Unix time, and `size` is (columns, lines)."""
         width, height = size
         self._gone = {name: one for name, one in self._gone.items() if now - one[2] < _GONE_SHOWN}
         lost = [_PeerRow(peer, now, reason) for peer, reason, _ in self._gone.values()]
@@ -155,7 +155,7 @@ class AgentView:
 
 
 async def report_live(node: Node, machine: Machine) -> None:
-    """Draw the view until the node ends."""
+    """Draw the view until the node stops."""
     view = AgentView(f"{node.name} in mesh {node.mesh}")
     for line in machine.lines():
         view.note(line)

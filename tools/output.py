@@ -1,7 +1,7 @@
-"""The output of commands: text without control characters, or JSON.
+"""Command output: text without control characters, or JSON.
 
-Names, values and errors may come from others, and could control the terminal. So every line that a command prints
-passes these functions, and everything that it draws passes `screen`.
+Names, values and errors may come from peers, and could contain terminal escape sequences. Every line that a
+command prints therefore goes through these functions, and everything that it draws goes through `screen`.
 """
 
 from __future__ import annotations
@@ -23,24 +23,24 @@ from covey.system.terminal import is_in_foreground, unbuffered
 from .advice import printable
 
 _WAITING = 1 << 20
-"""Octets that may wait for a slow reader before the command waits, too."""
+"""Bytes buffered for a slow reader before the command blocks."""
 _LAST_LINES = 0.3
-"""Seconds that an interrupted command has to print waiting lines."""
+"""Seconds that an interrupted command may spend flushing its output."""
 _FULL = 0.01
-"""Seconds before another attempt if the output takes nothing now."""
+"""Seconds before retrying a write that would block."""
 _progress = 0
-"""Number of characters that `write_progress` shows now."""
+"""Length of the progress text currently on screen."""
 
 
 def prepare_streams() -> None:
-    """Make printing possible wherever the command runs.
+    """Make the standard streams safe to use in any environment.
 
-    Characters that the terminal cannot show are escaped; a stream that was closed becomes /dev/null, so that no
-    socket takes its number.
+    Characters that the terminal cannot encode are escaped. A closed stream is reopened on /dev/null, so that
+    no socket reuses its file descriptor.
     """
     for name, mode in (("stdin", "r"), ("stdout", "w"), ("stderr", "w")):
         if getattr(sys, name) is None:
-            setattr(sys, name, open(os.devnull, mode))  # noqa: SIM115 - open as long as the process
+            setattr(sys, name, open(os.devnull, mode))  # noqa: SIM115 - stays open until exit
     for stream in (sys.stdout, sys.stderr):
         if isinstance(stream, io.TextIOWrapper):
             stream.reconfigure(errors="backslashreplace")
@@ -56,29 +56,30 @@ def _print_traceback(kind: type[BaseException], error: BaseException, trace: Tra
 
 
 def write_line(text: str) -> None:
-    """Print a line, or several, and flush, so that a reader behind a pipe sees them now.
+    """Print one or more lines and flush, so that a reader on a pipe sees them immediately.
 
-    Control characters are escaped, except line ends and tabs. In texts of others, `printable` escapes these as well.
+    Control characters are escaped, except newlines and tabs. Use `printable` on untrusted text to escape
+    those too.
     """
     _print(sys.stdout, text.split("\n"))
 
 
 def write_notice(text: str) -> None:
-    """Print a message that is not part of the output on standard error."""
+    """Print a diagnostic message to standard error."""
     _print(sys.stderr, [f"covey: {printable(text)}"])
 
 
 def write_progress(text: str) -> None:
-    """Show text in the last line of the terminal, in place of the former one; an empty text removes it.
+    """Replace the progress text on the terminal's last line; an empty string clears it.
 
-    Does nothing if standard error is no terminal, or while the command is in the background. The next line or notice
-    removes the text.
+    Does nothing if standard error is not a terminal, or while the command is in the background. The next line
+    or notice clears the text.
     """
     global _progress
     if not (text or _progress) or not (sys.stderr.isatty() and is_in_foreground(sys.stderr)):
         return
     text = printable(text)[: os.get_terminal_size(sys.stderr.fileno()).columns - 1]
-    # Blanks instead of an escape sequence, which older consoles of Windows would show.
+    # Pad with spaces, because older Windows consoles would print an escape sequence literally.
     sys.stderr.write(f"\r{text}{' ' * (_progress - len(text))}" + "\r" * (not text))
     sys.stderr.flush()
     _progress = len(text)
@@ -91,7 +92,7 @@ def _print(stream: TextIO, lines: Sequence[str]) -> None:
 
 
 def _one_line(text: str) -> str:
-    """Return text without control characters, but with the tabs between columns."""
+    """Escape control characters, but keep the tabs between columns."""
     return text if text.isprintable() else "\t".join(map(printable, text.split("\t")))
 
 
@@ -101,11 +102,11 @@ def write_json(value: Mapping[str, object]) -> None:
 
 
 def json_line(value: Mapping[str, object]) -> str:
-    """Return an object as one line of JSON: in ASCII unless standard output is UTF-8, control characters as escapes."""
+    """Encode an object as one JSON line, escaping control characters, and non-ASCII unless stdout is UTF-8."""
     is_utf8 = (sys.stdout.encoding or "").lower().replace("-", "") == "utf8"
     try:
         line = json.dumps(value, ensure_ascii=not is_utf8, allow_nan=False)
-    except ValueError:  # JSON has neither NaN nor infinity: null stands for them
+    except ValueError:  # JSON has no NaN or infinity, so encode them as null
         import msgspec
 
         return json_line(msgspec.json.decode(msgspec.json.encode(value)))
@@ -115,9 +116,9 @@ def json_line(value: Mapping[str, object]) -> str:
 
 
 class LineWriter:
-    """Prints lines in a thread, so that a reader that pauses (`| less`) does not stop the node.
+    """Prints lines from a thread, so that a stalled reader (`| less`) does not block the node.
 
-    Use it in `async with`, which waits on leaving until everything is printed.
+    Use it in `async with`, which flushes the remaining lines on exit.
 
     Raises:
         OSError: inside the `async with`: the output was closed, or its disk is full.
@@ -160,7 +161,7 @@ class LineWriter:
             raise self._error
 
     async def write(self, line: str) -> None:
-        """Queue a line for printing, like `write_line`; waits while the reader is too slow."""
+        """Queue a line for printing, escaped as in `write_line`. Waits while the buffer is full."""
         data = (_one_line(line) + "\n").encode(self._encoding, "backslashreplace")
         with self._changed:
             self._lines.append(data)
@@ -170,7 +171,7 @@ class LineWriter:
             await self._until(_WAITING)
 
     async def _until(self, size: int) -> None:
-        """Wait until at most `size` octets wait for the reader."""
+        """Wait until at most `size` bytes are buffered."""
         while self._size > size and self._error is None:
             self._printed.clear()
             await self._printed.wait()
@@ -188,7 +189,7 @@ class LineWriter:
                 while data:
                     written = self._output.write(data)
                     if written is None:
-                        # The output is shared with a program that does not want to wait for it.
+                        # Another program that shares the output has made it non-blocking.
                         time.sleep(_FULL)
                         continue
                     data = data[written:]
@@ -226,14 +227,14 @@ def data_fields(data: bytes, key: str = "data") -> dict[str, str]:
 def on_terminal() -> bool:
     """Whether standard output is a terminal on which tables can be redrawn.
 
-    It is not for a program that a script runs in the background: Ctrl-C, which such programs ignore, would not end it.
+    False for a script's background job, which ignores Ctrl-C and so could not be stopped from the live view.
     """
     is_usual = os.environ.get("TERM") != "dumb" and signal.getsignal(signal.SIGINT) is not signal.SIG_IGN
     return is_usual and sys.stdout.isatty()
 
 
 def show_fields(fields: dict[str, Any], *, as_json: bool = False, err: bool = False) -> None:
-    """Print fields as JSON, or as lines, one for each element of lists and tables; `err` means on standard error."""
+    """Print fields as JSON, or one per line, joining lists and dicts; `err` selects standard error."""
     if as_json:
         write_json(fields)
         return

@@ -25,24 +25,24 @@ class Passphrases(Value):
     file: str | None = None
     descriptor: int | None = None
     is_typed: bool = False
-    """Whether the source is on the command line, not in the environment."""
+    """Whether the source was given on the command line rather than in the environment."""
 
     @property
     def is_given(self) -> bool:
-        """Whether there is a passphrase without a prompt."""
+        """Whether the passphrase is available without prompting."""
         return self.file is not None or self.descriptor is not None
 
     def tell_locked(self, path: str) -> None:
-        """Tell that new keys are locked, which who set COVEY_PASSPHRASE_FILE for other commands may not expect."""
+        """Report that new keys are locked, in case COVEY_PASSPHRASE_FILE was meant only for other commands."""
         if self.is_given:
             where = self.file if self.file is not None else f"file descriptor {self.descriptor}"
             write_notice(
-                f"{path} is locked with the passphrase from {where}: whatever uses these keys needs it, by "
+                f"{path} is locked with the passphrase from {where}: anything that uses these keys needs it, via "
                 "--passphrase-file or COVEY_PASSPHRASE_FILE"
             )
 
     def __call__(self, what: str, *, is_new: bool = False) -> bytes:
-        """Return the passphrase of `what`; a prompt for a new one asks twice.
+        """Return the passphrase for `what`; a new one is prompted for twice.
 
         Raises:
             click.UsageError: there is neither a passphrase nor a terminal to ask for it.
@@ -66,7 +66,7 @@ class Passphrases(Value):
 
 
 def passphrase_options(command: Command) -> Command:
-    """Add --passphrase-file and --passphrase-fd, given to the command as `passphrases`."""
+    """Add --passphrase-file and --passphrase-fd, passed to the command as `passphrases`."""
 
     @click.option(
         "--passphrase-file",
@@ -106,7 +106,7 @@ def _ask(prompt: str, *, confirm: bool) -> str:
 
 
 def _has_terminal() -> bool:
-    """Whether this program has a terminal although its standard input is a pipe; passphrases are then read from it."""
+    """Whether there is a controlling terminal to prompt on, even if standard input is a pipe."""
     try:
         os.close(os.open(_TERMINAL, os.O_RDWR | getattr(os, "O_NOCTTY", 0)))
     except OSError:

@@ -1,6 +1,6 @@
-"""A full-screen table that keys scroll and filter.
+"""A full-screen table that can be scrolled and filtered from the keyboard.
 
-Imports the renderer, so only code that draws on a terminal may import this.
+This module imports rich, so import it only when drawing on a terminal.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ class Scroller:
         return self.filter.lower().split()
 
     def press(self, keys: str) -> None:
-        """Handle typed keys: text filters, other keys scroll."""
+        """Handle key presses: printable characters edit the filter, and navigation keys scroll."""
         for key in _KEY.findall(keys):
             if key in _MOVES:
                 self.first += _MOVES[key]
@@ -76,12 +76,12 @@ class Scroller:
 
 
 def text_of(text: str, style: str = "") -> Text:
-    """Return text to draw. Control characters are escaped, as others may have chosen it."""
+    """Return drawable text with control characters escaped, because it may come from a peer."""
     return Text(printable(text), style=style)
 
 
 def line_of(text: str, style: str = "") -> Text:
-    """Return the same, limited to one line."""
+    """Like `text_of`, but truncated to one line."""
     return Text(printable(text), style=style, no_wrap=True, overflow="ellipsis")
 
 
@@ -89,13 +89,13 @@ def line_of(text: str, style: str = "") -> Text:
 def full_screen(press: Callable[[str], None], note: Callable[[str], None]) -> Iterator[Live]:
     """Draw on the whole terminal while the program is in the foreground.
 
-    In the background, nothing is drawn, so that the terminal stays the shell's.
+    Nothing is drawn in the background, where the shell owns the terminal.
 
     Args:
         press: called with typed keys.
         note: called with each logged line.
     """
-    console = Console()  # not the shared console, which a view that did not end properly would block
+    console = Console()  # a view that crashed would leave the shared console blocked
     live = Live(console=console, auto_refresh=False, screen=True)
 
     def use_screen(is_ours: bool) -> None:  # noqa: FBT001
@@ -110,7 +110,7 @@ def full_screen(press: Callable[[str], None], note: Callable[[str], None]) -> It
 
 @contextmanager
 def _logged_to(note: Callable[[str], None]) -> Iterator[None]:
-    """Show log messages in the view, as on standard error they would disturb it."""
+    """Redirect log messages to the view, because writing them to standard error would corrupt it."""
 
     class Handler(logging.Handler):
         def emit(self, record: logging.LogRecord) -> None:

@@ -1,4 +1,4 @@
-"""Runs a coroutine until it is done or a signal stops it, with time for an orderly end."""
+"""Runs a coroutine until it finishes or a signal stops it, allowing for a graceful shutdown."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from typing import Any
 from covey.system.terminal import when_closed
 
 GRACE = 0.8
-"""Seconds for cleaning up after the signal; then the rest is cancelled."""
+"""Seconds allowed for cleanup after a signal, before the cleanup itself is cancelled."""
 _CLOSING = ("SIGHUP", "SIGBREAK")
 """Signals of a closed terminal, and of Ctrl-Break on Windows."""
 
@@ -21,16 +21,18 @@ def run_interruptible(
 ) -> int:
     """Run `main()` and return its status.
 
-    SIGINT, SIGTERM and a closed terminal cancel it, so that every `async with` inside is left in order. The status is
-    then `stopped`, or 128 plus the signal's number when that is None. SIGHUP stays ignored under `nohup`.
+    SIGINT, SIGTERM or a closed terminal cancels it, so that every `async with` inside unwinds cleanly. The
+    status is then `stopped`, or 128 plus the signal number if that is None. SIGHUP stays ignored under
+    `nohup`.
 
-    Cleaning up that takes longer than `grace` seconds, or until another signal, is cancelled, too.
+    Cleanup is cancelled in turn after `grace` seconds, or by a second signal.
     """
     stop = _Stop(grace)
     numbers = [signal.SIGINT, signal.SIGTERM]
     closing = [getattr(signal, name) for name in _CLOSING if hasattr(signal, name)]
     numbers += [number for number in closing if signal.getsignal(number) is not signal.SIG_IGN]
-    # Before the loop exists, and without its add_signal_handler: otherwise each start would import `inspect`.
+    # Install the handlers before the loop exists. Its add_signal_handler would import `inspect` at every
+    # startup.
     former = {
         number: signal.signal(number, stop)
         for number in numbers
@@ -59,7 +61,7 @@ async def _watched(main: Callable[[], Coroutine[Any, Any, int]], stopped: int | 
 
 
 class _Stop:
-    """A signal handler that cancels a task, between two steps of its loop.
+    """A signal handler that cancels a task from within its event loop.
 
     Attributes:
         received: numbers of the received signals.
@@ -72,7 +74,7 @@ class _Stop:
         self._cancel: Callable[[], object] = lambda: None
 
     def attach(self, loop: asyncio.AbstractEventLoop, task: asyncio.Task[int]) -> None:
-        """Cancel this task from now on, and now if a signal came before."""
+        """Cancel this task on a signal, or immediately if one has already arrived."""
         self._loop, self._cancel = loop, task.cancel
         if self.received:
             self._stop()
@@ -82,7 +84,7 @@ class _Stop:
         self._loop = None
 
     def __call__(self, number: int, _frame: FrameType | None, /) -> None:
-        """Handle a signal; may be called at any point of the program."""
+        """Handle a signal. This may run at any point in the program."""
         self.received.append(number)
         if self._loop is not None:
             self._loop.call_soon_threadsafe(self._stop)

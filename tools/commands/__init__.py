@@ -1,1 +1,1 @@
-"""One file for each command; `covey.tools.main` imports the requested one."""
+"""One module per command; `covey.tools.main` imports only the one that is run."""

@@ -1,4 +1,4 @@
-"""`covey bench`: measure covey beside pyzmq on this machine."""
+"""`covey bench`: compare covey with pyzmq on this machine."""
 
 from __future__ import annotations
 
@@ -26,13 +26,13 @@ from covey.tools.signals import run_interruptible
 @click.command(short_help="Compare covey's speed with pyzmq's.")
 @click.argument("cases", nargs=-1, type=click.Choice([*CASES, *MULTICAST]), metavar="[CASE]...")
 @click.option(
-    "--size", type=click.IntRange(min=0), metavar="BYTES", help="Size of a message. Default: the case's own."
+    "--size", type=click.IntRange(min=0), metavar="BYTES", help="Message size. Default: depends on the case."
 )
 @click.option(
     "--seconds", type=click.FloatRange(min=0.01), default=1.0, show_default=True, help="Duration of each run."
 )
 @click.option("--count", type=click.IntRange(min=1), help="Measure this many messages instead of --seconds.")
-@click.option("--rounds", type=click.IntRange(min=1), default=5, show_default=True, help="Runs of each kind.")
+@click.option("--rounds", type=click.IntRange(min=1), default=5, show_default=True, help="Number of rounds.")
 @click.option(
     "--mixed", is_flag=True, help="Use messages from half to one and a half times --size (streams only)."
 )
@@ -52,7 +52,7 @@ from covey.tools.signals import run_interruptible
     "--profile",
     type=click.Path(exists=True, file_okay=False, writable=True),
     metavar="FOLDER",
-    help="Write a profile of each process to this folder (for pstats). It slows them down.",
+    help="Write a profile of each process to this folder (for pstats). Profiling slows them down.",
 )
 @click.option("--svg", type=click.Path(dir_okay=False, writable=True), help="Write a plot to this file.")
 @json_option
@@ -60,21 +60,21 @@ def command(cases: tuple[str, ...], svg: str | None, *, as_json: bool, **setting
     """Compare covey with blocking pyzmq and with zmq.asyncio.
 
     CASE is one or more of push-pull, pub-sub, req-rep, dealer-router, fan-out, fan-in, subscriptions, connections,
-    inproc, curve, blocking, secure, mesh, tipc and multicast. The last five are only measured when they are named.
+    inproc, curve, blocking, secure, mesh, tipc and multicast. The last five run only when named.
 
-    Implementations take turns for several rounds. Each run starts new processes and begins with a warm-up that is
-    not measured. The last columns show covey's figure divided by the other's.
+    Implementations are interleaved over several rounds. Each run starts fresh processes and begins with an
+    unmeasured warm-up. The last columns show covey's result divided by the other implementation's.
 
-    mesh compares topics of covey's nodes with zenoh's, where eclipse-zenoh is installed: a stream, a round trip, and
-    10 and 50 subscribers.
+    mesh compares covey's topics with zenoh's, if eclipse-zenoh is installed: throughput, round-trip time, and
+    fan-out to 10 and 50 subscribers.
 
     blocking compares covey.blocking with pyzmq, on covey and on libzmq.
 
     secure compares NOISE with unencrypted covey and with pyzmq's CURVE, and sealed multicast with unencrypted
     (secure-multicast, which can be measured alone).
 
-    multicast stands for many cases (multicast-32 to multicast-many). They compare covey with libzmq over OpenPGM and
-    with LCM, where these are installed, in a network made for it. This needs root or user namespaces.
+    multicast is a group of cases (multicast-32 to multicast-many). They compare covey with libzmq over
+    OpenPGM and with LCM, if installed, on a private virtual network. This needs root or user namespaces.
     """
     group = [name for name in cases if name in MULTICAST]
     if group:
@@ -82,7 +82,7 @@ def command(cases: tuple[str, ...], svg: str | None, *, as_json: bool, **setting
     ordinary = [name for name in cases or CASES if name in CASES and (cases or name not in ON_REQUEST)]
     plans = _plans(ordinary, settings)
     if svg:
-        Path(svg).touch()  # reports a path that cannot be written now, not after minutes
+        Path(svg).touch()  # fail on an unwritable path now, not minutes later
     summaries: list[Summary] = []
 
     def show(summary: Summary) -> None:
@@ -103,7 +103,7 @@ def command(cases: tuple[str, ...], svg: str | None, *, as_json: bool, **setting
 
 
 async def _measure(plans: list[Plan], show: Callable[[Summary], None]) -> int:
-    """Run one plan after the other and return the exit status."""
+    """Run the plans in sequence and return the exit status."""
     status = 0
     for plan in plans:
         try:
@@ -115,7 +115,7 @@ async def _measure(plans: list[Plan], show: Callable[[Summary], None]) -> int:
 
 
 def _refuse_for_multicast(settings: dict[str, Any]) -> None:
-    """Reject what the multicast cases cannot do; their sizes and numbers are fixed."""
+    """Reject options that the multicast cases do not support; their sizes and counts are fixed."""
     if IS_FROZEN:
         raise click.UsageError("the multicast cases need a covey that Python runs, not a frozen program")
     for option in ("size", "count", "peers", "mixed", "profile"):
@@ -144,7 +144,7 @@ def _with_parts(names: list[str], settings: dict[str, Any]) -> list[str]:
 
 
 def _plan(name: str, case: Case, chosen: tuple[str, ...], size: int, settings: dict[str, Any]) -> Plan:
-    """Return the plan of a case, with its own values for omitted options."""
+    """Return a case's plan, using its defaults for omitted options."""
     spec = WorkerSpec(
         name,
         "home",

@@ -1,4 +1,4 @@
-"""`covey browse`: list the services that mDNS announces on the LAN."""
+"""`covey browse`: list the services advertised over mDNS on the LAN."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def command(
 ) -> int:
     """List the services of TYPE, for example _http._tcp. Without TYPE, list the types that are announced.
 
-    Each line has the name, host, port, addresses and properties between tabs.
+    Each line has the name, host, port, addresses and properties, separated by tabs.
     """
     if service_type is None:
         if follow:
@@ -77,7 +77,7 @@ async def _follow(service_type: str, interfaces: tuple[str, ...], *, as_json: bo
 
 
 def service_fields(service: Service) -> dict[str, object]:
-    """Return a service as JSON can hold it; octets of properties that are not UTF-8 are escaped."""
+    """Return a service as a JSON-serializable dict, escaping property bytes that are not UTF-8."""
     return {
         "name": service.name,
         "type": service.type,
@@ -91,7 +91,7 @@ def service_fields(service: Service) -> dict[str, object]:
 
 
 def service_line(service: Service) -> str:
-    """Return a service as fields between tabs."""
+    """Return a service as tab-separated fields."""
     properties = " ".join(f"{key}={data_text(value)}" for key, value in service.properties.items())
     cells = (service.name, service.host, str(service.port), " ".join(service.addresses), properties)
     return "\t".join(printable(cell) for cell in cells)

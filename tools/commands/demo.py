@@ -34,7 +34,7 @@ from covey.tools.signals import run_interruptible
     type=click.FloatRange(0.1, 5000),
     default=50.0,
     show_default=True,
-    help="Messages a second of each node.",
+    help="Messages per second from each node.",
 )
 @click.option(
     "--interface",
@@ -57,7 +57,7 @@ def command(
 
     The exit status is 0 only if each node received all messages of the others, once and in order.
     """
-    present_interfaces(interfaces)  # reports an invalid one before any process is started
+    present_interfaces(interfaces)  # reject an invalid interface before starting any process
     summaries: list[DemoSummary] = []
     with ExitStack() as stack:
         if secret_file is not None:

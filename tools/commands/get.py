@@ -1,4 +1,4 @@
-"""`covey get`: print the kept values."""
+"""`covey get`: print kept (retained) values."""
 
 from __future__ import annotations
 
@@ -14,13 +14,13 @@ from covey.tools.reports import message_fields, message_line
 from covey.tools.signals import run_interruptible
 
 _SETTLE = 0.2
-"""Seconds without a new node after which all count as found."""
+"""Seconds without a new node after which discovery is considered complete."""
 
 
 @click.command(cls=MeshCommand, short_help="Print the values that nodes keep.")
 @click.argument("topic", default="")
 @click.option(
-    "--since", type=Duration(), help="Print everything that keepers stored in this time, such as 2h or 7d."
+    "--since", type=Duration(), help="Print everything that keepers stored in this period, such as 2h or 7d."
 )
 @mesh_options
 @wait_option("How long to look for nodes and their values.")
@@ -28,8 +28,8 @@ _SETTLE = 0.2
 def command(topic: str, options: MeshOptions, since: int | None, wait: float, *, as_json: bool) -> int:
     """Print the current values of a topic, or of all topics.
 
-    'robot/*/pose' stands for any one level, 'robot/**' for any number of levels, `robot/` for all topics that begin so.
-    The exit status is 1 if no node keeps such a value.
+    In a topic, * matches one level ('robot/*/pose'), ** matches any number of levels ('robot/**'), and a
+    trailing slash matches by prefix (robot/). The exit status is 1 if no node keeps a matching value.
     """
     node = open_node(options, explains_itself=True)
 
@@ -37,7 +37,7 @@ def command(topic: str, options: MeshOptions, since: int | None, wait: float, *,
         async with node:
             await wait_until_found(node, wait, _SETTLE)
             begin = None if since is None else time.time() - since
-            # What is stored may be much, and comes as long as its keeper is there.
+            # History may be large, so there is no timeout: it streams for as long as its keeper is alive.
             messages = await node.get(topic, since=begin, timeout=max(wait, 0.1) if begin is None else None)
             why = alone_text(node)
         for message in messages:

@@ -1,4 +1,4 @@
-"""`covey keys`: manage key pairs in files, which czmq and pyzmq read, too."""
+"""`covey keys`: manage key pair files, in the format that czmq and pyzmq use."""
 
 from __future__ import annotations
 
@@ -31,10 +31,10 @@ _KEY_TEXT = 40
 
 
 class _KeyCommand(click.Command):
-    """Accepts public keys as arguments, although some begin with a dash like options."""
+    """Accepts public keys as arguments, even those that begin with a dash and look like options."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        """Insert a blank before such keys; `_given` removes it."""
+        """Prefix such keys with a space, which `_given` removes."""
         return super().parse_args(
             ctx, [f" {one}" if one.startswith("-") and len(one) == _KEY_TEXT else one for one in args]
         )
@@ -48,16 +48,16 @@ def _given(key: str) -> str:
 def command() -> None:
     """Create, show and replace key pairs, and remove keys from a pinned directory.
 
-    A key pair is two files: FILE is public, and only its owner can read FILE_secret. Nodes use it with --keys.
-    They accept the public keys in the directory of --pinned.
+    A key pair is two files: FILE is public, and FILE_secret is readable only by its owner. Nodes use the pair
+    with --keys, and accept the public keys in the --pinned directory.
     """
 
 
 @command.command()
 @click.argument("file", type=click.Path())
-@click.option("--name", help="Said in the certificate. Default: FILE's own name.")
-@click.option("--passphrase", "locked", is_flag=True, help="Lock the secret half with a passphrase.")
-@click.option("--keyring", is_flag=True, help="Keep the secret half in the system's key store.")
+@click.option("--name", help="Name in the certificate. Default: FILE's base name.")
+@click.option("--passphrase", "locked", is_flag=True, help="Lock the secret key with a passphrase.")
+@click.option("--keyring", is_flag=True, help="Keep the secret key in the system's key store.")
 @passphrase_options
 @json_option
 def new(
@@ -80,7 +80,7 @@ def new(
 
 @command.command()
 @click.argument("file", type=click.Path())
-@click.option("--qr", is_flag=True, help="Show the public key as a QR code, too.")
+@click.option("--qr", is_flag=True, help="Also show the public key as a QR code.")
 @json_option
 def show(file: str, *, qr: bool, as_json: bool) -> None:
     """Show the public key of a key pair or certificate, with its fingerprint for comparison."""
@@ -115,16 +115,17 @@ def list_(directory: str, *, as_json: bool) -> None:
 @passphrase_options
 @json_option
 def rotate(file: str, passphrases: Passphrases, *, as_json: bool) -> None:
-    """Replace a key pair by a new one with the same protection.
+    """Replace a key pair with a new one that has the same protection.
 
-    The old public key stays as FILE.old, so that you can remove it from other machines.
+    The old public key is saved as FILE.old, so that you can remove it from other machines.
     """
     with locked_folder(os.path.dirname(os.path.abspath(file))):
         old = describe(file)
         if old.protection is Protection.NONE:
             raise click.UsageError(f"the secret key of {file} is not here; only its owner can replace it")
         if describe(file, is_public=True).public_key != old.public_key:
-            # Interrupted after the secret key was replaced: FILE.old still is the key that other machines have.
+            # An earlier run was interrupted after replacing the secret key; FILE.old is still the key that
+            # others have.
             write_key_file(file, public_text(old.public_key, old.metadata), secret=False, overwrite=True)
         else:
             _replace(file, old, passphrases)
@@ -159,7 +160,7 @@ def revoke(key: str, directory: str) -> None:
 @command.command(cls=_KeyCommand)
 @click.argument("key", metavar="KEY")
 @click.argument("file", type=click.Path())
-@click.option("--name", help="Said in the certificate. Default: FILE's own name.")
+@click.option("--name", help="Name in the certificate. Default: FILE's base name.")
 def add(key: str, file: str, name: str | None) -> None:
     """Write the certificate FILE for a public KEY, for example from a QR code: 40 characters, in 'single quotes'."""
     if len(key) != _KEY_TEXT and os.path.isfile(key):
@@ -197,7 +198,7 @@ def _metadata(name: str, keys: CurveKeys) -> dict[str, str]:
 def _files(directory: str) -> list[str]:
     names = sorted(name for name in os.listdir(directory) if not name.startswith("."))
     paths = [os.path.join(directory, name) for name in names]
-    # list a pair once, by its public file
+    # List each pair once, by its public file.
     pairs = {path for path in paths if path.endswith("_secret") and path.removesuffix("_secret") in paths}
     return [path for path in paths if path not in pairs and os.path.isfile(path)]
 

@@ -46,7 +46,7 @@ class Receipt(msgspec.Struct):
         return bool(self.fewest or not self.messages) and not self.dropped
 
     def line(self) -> str:
-        """Return it as readable text."""
+        """Return the receipt as a line of text."""
         what = f"{self.messages} message{'s' * (self.messages != 1)} on {printable(self.topic)}"
         receivers = str(self.fewest) if self.fewest == self.most else f"{self.fewest} to {self.most}"
         dropped = f"; {self.dropped} copies dropped because a receiver was too slow" if self.dropped else ""
@@ -56,18 +56,16 @@ class Receipt(msgspec.Struct):
 @click.command(cls=MeshCommand, short_help="Publish messages.")
 @click.argument("topic")
 @click.argument("data", default="")
-@click.option(
-    "--keep", is_flag=True, help="Keep running until Ctrl-C, and send the value to later subscribers."
-)
+@click.option("--keep", is_flag=True, help="Keep running until Ctrl-C, and send the value to late joiners.")
 @mesh_options
 @wait_option("How long to wait for nodes to subscribe.")
 @json_option
 def command(topic: str, data: str, options: MeshOptions, wait: float, *, keep: bool, as_json: bool) -> int:
     """Publish DATA on TOPIC and print how many nodes received it.
 
-    DATA is JSON, such as 21.5 or '{"x": 1}', or any other text; `-` publishes each line of standard input as one
-    message. Without DATA the message is empty. The command first waits until all nodes that subscribe to topics have
-    connected, at most --wait seconds. The exit status is 1 if a message reached no node.
+    DATA is JSON, such as 21.5 or '{"x": 1}', or any other text; `-` publishes each line of standard input as
+    one message. Without DATA the message is empty. The command first waits up to --wait seconds for all
+    subscribing nodes to connect. The exit status is 1 if a message reached no node.
     """
     node = open_node(options, explains_itself=True)
 
@@ -105,14 +103,14 @@ def report(receipt: Receipt, why: str, *, as_json: bool) -> None:
 
 
 async def wait_for_subscribers(node: Node, wait: float, settle: float = 0.05) -> None:
-    """Wait until no peer is new for `settle` seconds and all subscribers have connected, at most `wait` seconds."""
+    """Wait up to `wait` seconds for `settle` seconds without a new peer, and for all subscribers to connect."""
     await wait_until_found(node, wait, settle, node.wait_for_listeners)
 
 
 async def publish_all(
     node: Node, topic: str, messages: AsyncIterator[bytes], *, keep: bool = False
 ) -> Receipt:
-    """Publish the messages one after the other, and return the receipt."""
+    """Publish the messages in order, and return the receipt."""
     from covey.mesh.topics.values import text_encoding
 
     receipt = Receipt(topic)

@@ -32,7 +32,7 @@ _HEADING = (
     help="How long nodes join and leave.",
 )
 @click.option(
-    "--loss", type=click.FloatRange(0, 90), default=0.0, metavar="PERCENT", help="Share of lost datagrams."
+    "--loss", type=click.FloatRange(0, 90), default=0.0, metavar="PERCENT", help="Packet loss rate."
 )
 @click.option(
     "--churn",
@@ -40,7 +40,7 @@ _HEADING = (
     default=10.0,
     show_default=True,
     metavar="PERCENT",
-    help="Share of nodes that are killed, leave or freeze each minute, and are replaced.",
+    help="Percentage of nodes that are killed, leave or freeze each minute, and are replaced.",
 )
 @click.option(
     "--cut",
@@ -50,16 +50,16 @@ _HEADING = (
     metavar="SECONDS",
     help="How long the network is split into two halves.",
 )
-@click.option("--seed", type=int, default=1, show_default=True, help="Seed of the random numbers.")
+@click.option("--seed", type=int, default=1, show_default=True, help="Random seed.")
 @json_option
 def command(
     nodes: tuple[int, ...], busy: float, loss: float, churn: float, cut: float, seed: int, *, as_json: bool
 ) -> None:
-    """Simulate how NODES nodes on one network find each other; several numbers are simulated in turn.
+    """Simulate discovery among NODES nodes on one network; give several numbers for several runs.
 
-    All nodes start at once. After a minute, nodes are killed, leave, freeze and join for a while; in the middle of that
-    time the network is split. Nothing is sent, and the same seed gives the same figures. Default: 10, 100 and 1000
-    nodes.
+    All nodes start at once. After a minute, nodes are killed, leave, freeze and join for a while, and midway
+    through the network is partitioned. No packets are sent, and the same seed gives the same results.
+    Default: 10, 100 and 1000 nodes.
     """
     from covey.tools.simulate.scenario import Scenario
     from covey.tools.simulate.simulation import simulate
@@ -76,7 +76,7 @@ def command(
 
 
 def outcome_fields(outcome: Outcome) -> dict[str, object]:
-    """Return an outcome as JSON can hold it: null for events that did not happen."""
+    """Return an outcome as a JSON-serializable dict, with null for events that never happened."""
     values = asdict(outcome)
     return {
         name: (round(value, 3) if isfinite(value) else None) if isinstance(value, float) else value

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from covey.mesh.node import Node
 
 _NOTICE_SECONDS = 1.0
-"""Seconds between two notices about dropped messages."""
+"""Minimum seconds between notices about dropped messages."""
 
 
 @click.command(cls=MeshCommand, short_help="Print published messages.")
@@ -26,11 +26,12 @@ _NOTICE_SECONDS = 1.0
 @click.option("--count", type=click.IntRange(min=1), help="Exit after this many messages. Default: never.")
 @json_option
 def command(topic: str, options: MeshOptions, count: int | None, *, as_json: bool) -> int:
-    r"""Print the messages of a topic: values that are kept first, then new ones. Default: all topics.
+    r"""Print a topic's messages: kept (retained) values first, then live ones. Default: all topics.
 
-    `temp/` stands for all topics that begin so, 'robot/*/pose' for any one level, 'robot/**' for any number of levels.
-    Each message is one line, `topic value`; bytes that are not text are shown as \xNN. With --json, data that is not
-    UTF-8 is in `data_base64`. If the program that reads the output pauses, the oldest messages are dropped and counted.
+    In a topic, * matches one level ('robot/*/pose'), ** matches any number of levels ('robot/**'), and a
+    trailing slash matches by prefix (temp/). Each message is one line, `topic value`, with non-text bytes
+    shown as \xNN. With --json, data that is not UTF-8 is in `data_base64`. If the reader of the output
+    stalls, the oldest messages are dropped and counted.
     """
     node = open_node(options)
 

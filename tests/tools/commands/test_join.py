@@ -385,7 +385,7 @@ def test_no_keys_are_locked_without_a_word(covey: Covey, lab: Path, monkeypatch:
     monkeypatch.setattr(
         "covey.security.os_key_store._keyring", lambda: SimpleNamespace(set_password=lambda *_: None)
     )
-    told = "is locked with the passphrase from passphrase: whatever uses these keys needs it"
+    told = "is locked with the passphrase from passphrase: anything that uses these keys needs it"
     assert f"m/key {told}" in covey("join", "request", "--dir", "m").errors
     assert told not in covey("join", "request", "--dir", "m").errors  # which has its keys already
     assert f"k {told}" in covey("keys", "new", "k").errors
@@ -457,7 +457,7 @@ def test_a_pattern_that_looks_like_a_beginning_but_permits_one_topic_is_told(cov
     told = covey(
         "join", "approve", "m/request", "--yes", "--publish", "temp/", "--subscribe", "temp/**"
     ).errors
-    assert "'temp/' permits only this very name; to permit all that begin with it: 'temp/**'" in told
+    assert "'temp/' permits only this exact name; to permit everything below it: 'temp/**'" in told
     assert told.count("permits only") == 1
 
 
