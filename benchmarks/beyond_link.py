@@ -78,8 +78,8 @@ class Member(AnnouncementListener):
 
     def __init__(self, number: int, crowd: int) -> None:
         self.uuid = new_uuid(os.urandom)
-        self.moved_datagrams = 0
-        self.told_at = 0.0
+        self.datagram_count = 0
+        self.notified_at = 0.0
         interval = max(1.0, (crowd + 1) / 25)
         self.table = PeerTable("covey", Timings(), lambda: interval)
         self.announcer = Announcer(
@@ -98,7 +98,7 @@ class Member(AnnouncementListener):
     def heard(self, uuid: UUID, advertisement: Advertisement | None, *, partial: bool) -> None:
         self.table.heard(uuid, advertisement, self.loop.time())
         if any(isinstance(event, Joined) for event in self.table.events):
-            self.told_at = time.monotonic()
+            self.notified_at = time.monotonic()
         self.table.events.clear()
 
     def moved(self, uuid: UUID, advertisement: Advertisement, place: Place) -> None:
@@ -117,7 +117,7 @@ class Member(AnnouncementListener):
         with suppress(BlockingIOError):
             while True:
                 datagram, (host, port) = self.socket.recvfrom(2048)
-                self.moved_datagrams += 1
+                self.datagram_count += 1
                 self.announcer.receive(datagram, Place(host, port, "lo", 1), self.loop.time())
         self.transmit()
 
@@ -133,7 +133,7 @@ class Member(AnnouncementListener):
 
     def transmit(self) -> None:
         for place, datagram in self.announcer.datagrams_to_send():
-            self.moved_datagrams += 1
+            self.datagram_count += 1
             with suppress(BlockingIOError):
                 self.socket.sendto(datagram, (place.host, place.port))
 
@@ -176,12 +176,12 @@ async def measure(nodes: int, idle: float) -> dict[str, float | str]:
                 return dict(json.loads(await node.stdout.readline()))
 
             start, met = await row(), await row()
-            before = sum(member.moved_datagrams for member in members)
+            before = sum(member.datagram_count for member in members)
             rested = await row()
-            datagrams = sum(member.moved_datagrams for member in members) - before
-            while not all(member.told_at for member in members):  # noqa: ASYNC110 - counters send no events
+            datagrams = sum(member.datagram_count for member in members) - before
+            while not all(member.notified_at for member in members):  # noqa: ASYNC110 - counters send no events
                 await asyncio.sleep(_TICK)
-            told = max(member.told_at for member in members) - rested["at"]
+            told = max(member.notified_at for member in members) - rested["at"]
             victim = members[-1]
             ticking.cancel()
             victim.die()
@@ -213,8 +213,8 @@ def main(argv: Sequence[str] | None = None) -> None:
     parser.add_argument("--json", action="store_true")
     arguments = parser.parse_args(argv)
     isolate()
-    most = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
-    resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
+    hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
+    resource.setrlimit(resource.RLIMIT_NOFILE, (hard_limit, hard_limit))
     row = asyncio.run(measure(arguments.nodes, arguments.idle))
     if arguments.json:
         print(

@@ -31,7 +31,7 @@ from tests.mesh.remote import RemoteNode
 
 __all__ = ["main"]
 
-_COMPLETE = 60.0
+_CONVERGENCE_TIMEOUT = 60.0
 """Seconds within which every node must have rediscovered all peers."""
 _REASONS = {signal.SIGKILL: {"link lost", "expired", "replaced"}, signal.SIGTERM: {"goodbye"}}
 """Valid exit reasons, by the signal that terminated the node."""
@@ -44,8 +44,8 @@ _LOSSY = 15.0
 class Watched:
     """A node, and the events that it reports about its peers."""
 
-    def __init__(self, node: RemoteNode, name: str, host: Host, news: asyncio.Event) -> None:
-        self._news = news
+    def __init__(self, node: RemoteNode, name: str, host: Host, updated: asyncio.Event) -> None:
+        self._updated = updated
         self.node = node
         self.name = name
         self.host = host
@@ -76,7 +76,7 @@ class Watched:
                 if kind == "Exited":
                     self.present.discard(uuid)
                     self.exits.append((uuid, event["reason"], time.monotonic()))
-            self._news.set()
+            self._updated.set()
 
 
 class Churn:
@@ -89,12 +89,12 @@ class Churn:
         talk: let a few nodes whisper, which connects them.
     """
 
-    def __init__(self, lan: Lan, words: Sequence[str], dice: random.Random, *, talk: bool) -> None:
+    def __init__(self, lan: Lan, words: Sequence[str], rng: random.Random, *, talk: bool) -> None:
         self._lan = lan
         self._words = words
-        self._dice = dice
+        self._random = rng
         self._nodes: list[Watched] = []
-        self._news = asyncio.Event()
+        self._updated = asyncio.Event()
         self._made = self._moved = 0
         self._talk = talk
         self.done: Counter[str] = Counter()
@@ -107,18 +107,18 @@ class Churn:
         await asyncio.gather(
             *(self._start(self._lan.hosts[at % len(self._lan.hosts)]) for at in range(count))
         )
-        await self._complete("start")
+        await self._wait_converged("start")
         end = time.monotonic() + 60 * minutes
         while time.monotonic() < end:
-            kind = self._dice.choice(kinds)
-            before, begun, noticed = len(self.problems), time.monotonic(), len(self.noticed)
+            kind = self._random.choice(kinds)
+            before, started, noticed = len(self.problems), time.monotonic(), len(self.noticed)
             if self._talk:
                 await self._whisper()
-            await STRIKES[kind](self)
-            await self._complete(kind)
+            await FAULTS[kind](self)
+            await self._wait_converged(kind)
             self.done[kind] += 1
             seconds = [round(each, 2) for each in sorted(self.noticed[noticed:])]
-            line = [time.strftime("%H:%M:%S"), kind, f"{time.monotonic() - begun:.1f} s", seconds or ""]
+            line = [time.strftime("%H:%M:%S"), kind, f"{time.monotonic() - started:.1f} s", seconds or ""]
             print(*line, *self.problems[before:], sep="  ", file=sys.stderr, flush=True)
 
     async def close(self) -> None:
@@ -129,20 +129,20 @@ class Churn:
 
     async def _whisper(self) -> None:
         for _ in range(len(self._nodes) // 2):
-            one, other = self._dice.sample(self._nodes, 2)
+            one, other = self._random.sample(self._nodes, 2)
             await one.node.ask("whisper", uuid=other.node.uuid, frames=["there?"])
 
     async def _start(self, host: Host, name: str = "") -> None:
         self._made += 1
         name = name or f"n{self._made}"
-        node = await RemoteNode.launch(name, host, *self._words, patience=_COMPLETE)
-        self._nodes.append(Watched(node, name, host, self._news))
+        node = await RemoteNode.launch(name, host, *self._words, patience=_CONVERGENCE_TIMEOUT)
+        self._nodes.append(Watched(node, name, host, self._updated))
 
-    async def _complete(self, after: str) -> None:
+    async def _wait_converged(self, after: str) -> None:
         """Wait until every node has all peers; report missing ones as problems."""
         wanted = {one.node.uuid for one in self._nodes}
         if await self._until(
-            lambda: all(one.present >= wanted - {one.node.uuid} for one in self._nodes), _COMPLETE
+            lambda: all(one.present >= wanted - {one.node.uuid} for one in self._nodes), _CONVERGENCE_TIMEOUT
         ):
             return
         for one in self._nodes:
@@ -159,8 +159,8 @@ class Churn:
         try:
             async with asyncio.timeout(seconds):
                 while not holds():
-                    self._news.clear()
-                    await self._news.wait()
+                    self._updated.clear()
+                    await self._updated.wait()
         except TimeoutError:
             return False
         return True
@@ -168,7 +168,7 @@ class Churn:
     def _exits_since(self, start: float) -> list[tuple[Watched, str, str, float]]:
         return [(one, *exit) for one in self._nodes for exit in one.exits if exit[2] >= start]
 
-    def _judge(self, kind: str, start: float, excused: set[str]) -> None:
+    def _check_exits(self, kind: str, start: float, excused: set[str]) -> None:
         """Report exits since `start` as problems, unless an excused node exited or reported the exit."""
         for one, uuid, reason, _ in self._exits_since(start):
             if uuid not in excused and one.node.uuid not in excused:
@@ -180,12 +180,12 @@ class Churn:
     async def _end(
         self, kind: str, number: signal.Signals, within: float, *, again: bool = False, stopped: float = 0.0
     ) -> None:
-        victim = self._nodes.pop(self._dice.randrange(len(self._nodes)))
-        uuid, begun = victim.node.uuid, time.monotonic()
+        victim = self._nodes.pop(self._random.randrange(len(self._nodes)))
+        uuid, started = victim.node.uuid, time.monotonic()
         if stopped:
             victim.node.driver.program.send_signal(signal.SIGSTOP)
             await asyncio.sleep(stopped)
-            self._judge(kind, begun, set())
+            self._check_exits(kind, started, set())
         reasons, start = _REASONS[number], time.monotonic()
         victim.node.driver.program.send_signal(number)
         if again:
@@ -200,7 +200,7 @@ class Churn:
         ]
         if number == signal.SIGKILL:
             self.noticed += [at - start for _, _, _, at in told]
-        self._judge(kind, start, {uuid})
+        self._check_exits(kind, start, {uuid})
         self.problems += victim.wrong
         await victim.close()
         if not again:
@@ -212,7 +212,7 @@ class Churn:
 
     async def kill_stopped(self) -> None:
         """Kill a suspended node."""
-        await self._end("kill_stopped", signal.SIGKILL, 15.0, stopped=self._dice.uniform(0.5, 8.0))
+        await self._end("kill_stopped", signal.SIGKILL, 15.0, stopped=self._random.uniform(0.5, 8.0))
 
     async def restart(self) -> None:
         """Kill a node and immediately start another with its name."""
@@ -224,49 +224,49 @@ class Churn:
 
     async def stop(self) -> None:
         """Suspend a node for a while."""
-        one, start = self._dice.choice(self._nodes), time.monotonic()
+        one, start = self._random.choice(self._nodes), time.monotonic()
         one.node.driver.program.send_signal(signal.SIGSTOP)
         await asyncio.sleep(_STOPPED)
         one.node.driver.program.send_signal(signal.SIGCONT)
         await asyncio.sleep(3.0)
-        self._judge("stop", start, set())
+        self._check_exits("stop", start, set())
 
     async def stop_host(self) -> None:
         """Suspend all nodes of a host, as on a sleeping laptop."""
-        host, start = self._dice.choice(self._lan.hosts), time.monotonic()
+        host, start = self._random.choice(self._lan.hosts), time.monotonic()
         sleepers = [one for one in self._nodes if one.host is host]
         for number, seconds in ((signal.SIGSTOP, _STOPPED + _MOMENT), (signal.SIGCONT, _MOMENT)):
             for one in sleepers:
                 one.node.driver.program.send_signal(number)
             await asyncio.sleep(seconds)
-        self._judge("stop_host", start, set())
+        self._check_exits("stop_host", start, set())
 
     async def cut(self) -> None:
         """Disconnect a host for a moment."""
-        host, start = self._dice.choice(self._lan.hosts), time.monotonic()
+        host, start = self._random.choice(self._lan.hosts), time.monotonic()
         host.cut()
         await asyncio.sleep(_MOMENT)
         host.heal()
         await asyncio.sleep(3.0)
-        self._judge("cut", start, set())
+        self._check_exits("cut", start, set())
 
     async def part(self) -> None:
         """Disconnect a host until both sides have removed each other."""
-        host, start = self._dice.choice(self._lan.hosts), time.monotonic()
+        host, start = self._random.choice(self._lan.hosts), time.monotonic()
         host.cut()
         await asyncio.sleep(_LONG)
         host.heal()
-        await self._complete("part")
-        self._judge("part", start, {one.node.uuid for one in self._nodes if one.host is host})
+        await self._wait_converged("part")
+        self._check_exits("part", start, {one.node.uuid for one in self._nodes if one.host is host})
 
     async def lossy(self) -> None:
         """Drop 30 % of a host's packets in both directions."""
-        host, start = self._dice.choice(self._lan.hosts), time.monotonic()
+        host, start = self._random.choice(self._lan.hosts), time.monotonic()
         host.drop(30)
         await asyncio.sleep(_LOSSY)
         host.heal()
         await asyncio.sleep(3.0)
-        self._judge("lossy", start, set())
+        self._check_exits("lossy", start, set())
 
     async def lossy_all(self) -> None:
         """Drop 30 % of the packets to every host."""
@@ -277,19 +277,19 @@ class Churn:
         for host in self._lan.hosts:
             host.heal()
         await asyncio.sleep(3.0)
-        self._judge("lossy_all", start, set())
+        self._check_exits("lossy_all", start, set())
 
     async def move(self) -> None:
         """Give a host another address."""
-        host, start = self._dice.choice(self._lan.hosts), time.monotonic()
+        host, start = self._random.choice(self._lan.hosts), time.monotonic()
         host.change_address(self._free_address())
         await self._moved_to("move", start)
 
     async def swap(self) -> None:
         """Replace a host's interface with a new one that has a different address."""
-        host, start = self._dice.choice(self._lan.hosts), time.monotonic()
+        host, start = self._random.choice(self._lan.hosts), time.monotonic()
         host.remove_interface("eth0")
-        await asyncio.sleep(self._dice.uniform(0.1, _MOMENT))
+        await asyncio.sleep(self._random.uniform(0.1, _MOMENT))
         host.add_interface("eth0", self._free_address())
         await self._moved_to("swap", start)
 
@@ -300,11 +300,11 @@ class Churn:
     async def _moved_to(self, kind: str, start: float) -> None:
         """Wait until the nodes have recovered from a change of address; no node may exit."""
         await asyncio.sleep(8.0)
-        await self._complete(kind)
-        self._judge(kind, start, set())
+        await self._wait_converged(kind)
+        self._check_exits(kind, start, set())
 
 
-STRIKES: dict[str, Callable[[Churn], Awaitable[None]]] = {
+FAULTS: dict[str, Callable[[Churn], Awaitable[None]]] = {
     "kill": Churn.kill,
     "kill_stopped": Churn.kill_stopped,
     "restart": Churn.restart,
@@ -351,7 +351,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     parser.add_argument("--seed", type=int, default=random.randrange(10**6))
     parser.add_argument("--open", action="store_true", help="an open mesh instead of a secret one")
     parser.add_argument("--talk", action="store_true", help="connect some of the nodes by whispering")
-    parser.add_argument("--only", nargs="+", choices=list(STRIKES), default=list(STRIKES))
+    parser.add_argument("--only", nargs="+", choices=list(FAULTS), default=list(FAULTS))
     arguments = parser.parse_args(argv)
     isolate()
     found = asyncio.run(_run(arguments))

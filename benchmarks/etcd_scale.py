@@ -29,7 +29,7 @@ from tests.lan import isolate
 __all__ = ["main", "measure"]
 
 _TRANSACTION = "/v3/kv/txn"
-_TOGETHER = 100
+_BATCH_SIZE = 100
 """Records per transaction; etcd allows 128."""
 _TTL = 600
 
@@ -57,11 +57,11 @@ async def write(store: EtcdStore, uuids: Sequence[UUID], port: int, network: str
     codec = OpenRecords("covey")
     async with Gateway(store, store.endpoints[0]) as gateway:
         lease = decode_lease(await gateway.call(GRANT, {"TTL": str(_TTL)}))
-        for batch in range(0, len(uuids), _TOGETHER):
+        for batch in range(0, len(uuids), _BATCH_SIZE):
             puts = []
-            for number, uuid in enumerate(uuids[batch : batch + _TOGETHER], batch):
-                said, host = Announcement(uuid, port), f"{network}.{number >> 8}.{number & 255}"
-                puts.append(put_request(codec.key_of(said), codec.encode(said, host), lease))
+            for number, uuid in enumerate(uuids[batch : batch + _BATCH_SIZE], batch):
+                announcement, host = Announcement(uuid, port), f"{network}.{number >> 8}.{number & 255}"
+                puts.append(put_request(codec.key_of(announcement), codec.encode(announcement, host), lease))
             await gateway.call(_TRANSACTION, {"success": [{"request_put": each} for each in puts]})
 
 
@@ -71,7 +71,7 @@ def _memory() -> float:
     return pages * resource.getpagesize() / (1 << 20)
 
 
-def _processor() -> float:
+def _cpu_seconds() -> float:
     used = resource.getrusage(resource.RUSAGE_SELF)
     return used.ru_utime + used.ru_stime
 
@@ -86,10 +86,10 @@ async def measure(records: int, changes: int) -> dict[str, float]:
             await write(store, uuids, 4001)
             row = {"records": float(records), "written": time.monotonic() - start}
             follower = Follower(store)
-            memory, processor = _memory(), _processor()
+            memory, processor = _memory(), _cpu_seconds()
             async with follower.source:
                 row["taken_in"] = await follower.until(lambda now: now.following.is_set())
-                row["processor"] = _processor() - processor
+                row["processor"] = _cpu_seconds() - processor
                 row["memory_mib"] = _memory() - memory
                 assert len(follower.source.core.known) == records
                 follower.reported = 0

@@ -17,7 +17,7 @@ import statistics
 import tempfile
 from collections.abc import Sequence
 
-from benchmarks.mesh_start import KINDS, Kind, command, complete, processor_seconds
+from benchmarks.mesh_start import KINDS, Kind, command, complete, cpu_seconds
 
 from covey import Secret
 from tests.lan import Host, Lan, Program, isolate
@@ -47,12 +47,11 @@ async def _measure_one(
             programs.append(await host.start(command(kind, f"n{number}", count, secret_file, waits=False)))
         await asyncio.gather(*(complete(kind, program, count) for program in programs))
         await asyncio.sleep(arguments.settle)
-        processor = [processor_seconds(program.pid) for program in programs]
+        processor = [cpu_seconds(program.pid) for program in programs]
         packets = [_packets(host) for host in lan.hosts]
         await asyncio.sleep(arguments.seconds)
         used = [
-            processor_seconds(program.pid) - before
-            for program, before in zip(programs, processor, strict=True)
+            cpu_seconds(program.pid) - before for program, before in zip(programs, processor, strict=True)
         ]
         moved = [
             (after[0] - before[0], after[1] - before[1])

@@ -152,7 +152,7 @@ class Bench:
                 for program in programs:
                     await program.write("go\n")
             ends = await asyncio.gather(*(complete(kind, program, count) for program in programs))
-            processor = statistics.mean(processor_seconds(program.pid) for program in programs)
+            processor = statistics.mean(cpu_seconds(program.pid) for program in programs)
             return Round(max(ends) - start, processor)
         finally:
             for program in programs:
@@ -178,7 +178,7 @@ async def complete(kind: Kind, program: Program, count: int) -> float:
     return time.monotonic()
 
 
-def processor_seconds(pid: int) -> float:
+def cpu_seconds(pid: int) -> float:
     """Return the CPU time of all threads of a process, in nanosecond resolution (`/proc/PID/stat` counts ticks)."""
     tasks = Path(f"/proc/{pid}/task").glob("*/schedstat")
     return sum(int(task.read_text().split()[0]) for task in tasks) / 1e9

@@ -23,7 +23,7 @@ from typing import Any
 from covey.tools.bench.multicast.segment import Segment
 from covey.tools.bench.multicast.stream import GROUP, PORT
 
-_GROWTH = 20.0
+_MAX_GROWTH = 20.0
 """Maximum growth in MB after the first quarter; a process keeps up to 16 MiB after a burst for reuse."""
 _FILLING = 0.25
 """Minutes before growth starts to count, by which time the sender's ten-second window is full."""
@@ -113,27 +113,27 @@ def soak(segment: Segment, wanted: argparse.Namespace) -> int:
     )
     receiver = _start(segment, 2, _RECEIVER, spec, str(wanted.every))
     sender = _start(segment, 1, _SENDER, spec)
-    begun = time.monotonic()
+    started = time.monotonic()
     seen: list[dict[str, Any]] = []
     try:
         assert receiver.stdout is not None
         for line in receiver.stdout:
-            minutes = (time.monotonic() - begun) / 60
-            told = {
+            minutes = (time.monotonic() - started) / 60
+            sample = {
                 **json.loads(line),
                 "minutes": minutes,
                 "sender": _memory(sender),
                 "receiver": _memory(receiver),
             }
-            seen.append(told)
-            print(_LINE.format(**told), flush=True)
+            seen.append(sample)
+            print(_LINE.format(**sample), flush=True)
             if minutes >= wanted.minutes:
                 break
     finally:
         for process in (sender, receiver):
             process.kill()
             process.wait()
-    return _sum_up(seen, wanted.minutes)
+    return _summarize(seen, wanted.minutes)
 
 
 def _start(segment: Segment, host: int, program: str, *arguments: str) -> subprocess.Popen[str]:
@@ -151,7 +151,7 @@ def _memory(process: subprocess.Popen[str]) -> float:
     return (resident - shared) * 4096 / 1e6
 
 
-def _sum_up(seen: list[dict[str, Any]], minutes: float) -> int:
+def _summarize(seen: list[dict[str, Any]], minutes: float) -> int:
     if not seen:
         print("nothing was received")
         return 1
@@ -168,7 +168,7 @@ def _sum_up(seen: list[dict[str, Any]], minutes: float) -> int:
         print(f"the stream ended after {last['minutes']:.1f} of {minutes:g} minutes")
         return 1
     lost = last["missing"] or last["misplaced"] or last["lost"]
-    return 1 if lost or max(growth.values()) > _GROWTH else 0
+    return 1 if lost or max(growth.values()) > _MAX_GROWTH else 0
 
 
 if __name__ == "__main__":

@@ -24,9 +24,9 @@ __all__ = ["main"]
 
 async def _seed() -> None:
     async with covey.Node("seed", gossip_bind="tcp://*:5670"):
-        before, began = time.process_time(), time.monotonic()
+        before, started = time.process_time(), time.monotonic()
         await asyncio.to_thread(sys.stdin.readline)
-        print((time.process_time() - before) / (time.monotonic() - began))
+        print((time.process_time() - before) / (time.monotonic() - started))
 
 
 async def _send(seed: str, size: int) -> None:
@@ -41,15 +41,15 @@ async def _send(seed: str, size: int) -> None:
 
 async def _receive(seed: str, seconds: float) -> None:
     async with covey.Node("receiver", seeds=seed) as node:
-        octets, began = 0, 0.0
+        received, started = 0, 0.0
         async for event in node.events():
             if isinstance(event, covey.Whisper):
                 now = time.monotonic()
-                began = began or now + 0.5
-                octets += len(event.data) * (now >= began)
-                if now >= began + seconds:
+                started = started or now + 0.5
+                received += len(event.data) * (now >= started)
+                if now >= started + seconds:
                     break
-        print(octets / seconds, int(any(peer.relay for peer in node.peers())))
+        print(received / seconds, int(any(peer.relay for peer in node.peers())))
 
 
 async def _measure(wanted: argparse.Namespace) -> dict[bool, list[tuple[float, float]]]:

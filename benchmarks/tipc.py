@@ -16,7 +16,7 @@ from typing import Any
 
 from tests.tipc.kernel import PROJECT, run_in_kernel
 
-_PATIENCE = 60.0
+_STARTUP_TIMEOUT = 60.0
 """Seconds allowed for booting and starting the workers."""
 _FASTEST = "pyzmq"
 """The faster of libzmq's two Python APIs."""
@@ -33,7 +33,7 @@ def measure(size: int, rounds: int, seconds: float) -> dict[str, Any]:
     bench += ["--size", str(size), "--rounds", str(rounds), "--seconds", str(seconds)]
     done = run_in_kernel(
         bench,
-        timeout=_PATIENCE + rounds * _IMPLEMENTATIONS * (seconds + 5),
+        timeout=_STARTUP_TIMEOUT + rounds * _IMPLEMENTATIONS * (seconds + 5),
         environment={"PYTHONPATH": str(PROJECT / "src")},
     )
     result: dict[str, Any] = json.loads(done.check().stdout)

@@ -36,14 +36,14 @@ __all__ = ["main"]
 _GOAL = 0.7
 
 
-async def _run(wanted: argparse.Namespace) -> dict[str, Any]:
+async def _run(arguments: argparse.Namespace) -> dict[str, Any]:
     with tempfile.TemporaryDirectory() as directory:
         secret = Path(directory) / "secret"
         Secret.generate().save(secret)
-        rates = {kind: rate * wanted.strength for kind, rate in RATES.items()}
+        rates = {kind: rate * arguments.strength for kind, rate in RATES.items()}
         async with Lan(3) as lan:
-            options = {"rounds": wanted.rounds, "seconds": wanted.seconds, "rates": rates}
-            return await attack(lan, secret, wanted.messages, **options)
+            options = {"rounds": arguments.rounds, "seconds": arguments.seconds, "rates": rates}
+            return await attack(lan, secret, arguments.messages, **options)
 
 
 def main(argv: Sequence[str] | None = None) -> int:
@@ -56,10 +56,10 @@ def main(argv: Sequence[str] | None = None) -> int:
     parser.add_argument("--seconds", type=float, default=0.0, help="minimum time under attack")
     parser.add_argument("--strength", type=float, default=1.0, help="factor for the attacker's rates")
     parser.add_argument("--json", action="store_true")
-    wanted = parser.parse_args(argv)
+    arguments = parser.parse_args(argv)
     isolate()
-    found = asyncio.run(_run(wanted))
-    if wanted.json:
+    found = asyncio.run(_run(arguments))
+    if arguments.json:
         print(json.dumps(found))
     else:
         for name, value in found.items():

@@ -193,12 +193,14 @@ def permission_options(command: Command) -> Command:
     """Add --publish, --subscribe, --group, --service, --call and --whisper, passed to the command by name."""
     for name, what in reversed(_PERMISSIONS.items()):
         text = f"Pattern of {what}; repeatable, '' for none. Default: all."
-        option = click.option(f"--{name}", metavar="PATTERN", multiple=True, callback=_tell_narrow, help=text)
+        option = click.option(
+            f"--{name}", metavar="PATTERN", multiple=True, callback=_warn_about_prefix, help=text
+        )
         command = option(command)
     return command
 
 
-def _tell_narrow(
+def _warn_about_prefix(
     _context: click.Context, _option: click.Parameter, patterns: tuple[str, ...]
 ) -> tuple[str, ...]:
     """Warn about a pattern written like a `covey sub` prefix, which as a permission matches almost nothing."""

@@ -28,14 +28,14 @@ if TYPE_CHECKING:
 
     from .reports import Machine
 
-_REDRAW = 1.0
+_REDRAW_INTERVAL = 1.0
 """Seconds between redraws when there are no events, to keep "last seen" current."""
-_FASTEST = 0.1
+_MIN_REDRAW_INTERVAL = 0.1
 """Minimum seconds between redraws."""
-_RECENT = 200
+_MAX_EVENTS = 200
 """Number of events retained for filtering; as many as fit are shown."""
 _SHOWN_EVENTS = 8
-_GONE_SHOWN = 60.0
+_LOST_PEER_TTL = 60.0
 """Seconds that a peer stays in the table after it is lost without a goodbye."""
 _STYLES = {"alive": "", "silent": "yellow"}
 _COLUMNS = (
@@ -75,7 +75,7 @@ def _rows(peers: Iterable[Peer], now: float) -> list[_PeerRow]:
 def peer_table(rows: Iterable[_PeerRow], width: int) -> Table:
     """Return the rows with as many columns as fit."""
     table = Table(box=None, pad_edge=False, header_style="bold")
-    headings = [heading for heading, least in _COLUMNS if width >= least]
+    headings = [heading for heading, min_width in _COLUMNS if width >= min_width]
     for heading in headings:
         table.add_column(heading, no_wrap=True, overflow="ellipsis", max_width=max(12, width // 3))
     for row in rows:
@@ -100,7 +100,7 @@ class AgentView:
 
     def __init__(self, title: str) -> None:
         self._title = title
-        self._events: deque[str] = deque(maxlen=_RECENT)
+        self._events: deque[str] = deque(maxlen=_MAX_EVENTS)
         self._gone: dict[str, tuple[Peer, str, float]] = {}
         """Lost peers by name, with reason and time."""
         self._scroller = Scroller()
@@ -124,7 +124,7 @@ class AgentView:
     def render(self, peers: Sequence[Peer], why_alone: str, now: float, size: tuple[int, int]) -> Group:
         """Render the whole view; `now` is Unix time, and `size` is (columns, lines)."""
         width, height = size
-        self._gone = {name: one for name, one in self._gone.items() if now - one[2] < _GONE_SHOWN}
+        self._gone = {name: one for name, one in self._gone.items() if now - one[2] < _LOST_PEER_TTL}
         lost = [_PeerRow(peer, now, reason) for peer, reason, _ in self._gone.values()]
         rows = sorted([*lost, *_rows(peers, now)], key=lambda row: row.rank)
         words = self._scroller.words
@@ -180,10 +180,10 @@ async def report_live(node: Node, machine: Machine) -> None:
                 live.update(
                     view.render(node.peers(), why, time.time(), (size.width, size.height)), refresh=True
                 )
-                await asyncio.sleep(_FASTEST)
+                await asyncio.sleep(_MIN_REDRAW_INTERVAL)
                 await asyncio.wait(
                     [following, waiting := asyncio.ensure_future(changed.wait())],
-                    timeout=_REDRAW,
+                    timeout=_REDRAW_INTERVAL,
                     return_when=asyncio.FIRST_COMPLETED,
                 )
                 waiting.cancel()

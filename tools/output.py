@@ -22,11 +22,11 @@ from covey.system.terminal import is_in_foreground, unbuffered
 
 from .advice import printable
 
-_WAITING = 1 << 20
+_MAX_BUFFERED = 1 << 20
 """Bytes buffered for a slow reader before the command blocks."""
-_LAST_LINES = 0.3
+_FLUSH_TIMEOUT = 0.3
 """Seconds that an interrupted command may spend flushing its output."""
-_FULL = 0.01
+_RETRY_DELAY = 0.01
 """Seconds before retrying a write that would block."""
 _progress = 0
 """Length of the progress text currently on screen."""
@@ -147,7 +147,7 @@ class LineWriter:
     ) -> None:
         """Wait for the reader, but not long if the command was interrupted."""
         try:
-            async with asyncio.timeout(None if kind is None else _LAST_LINES):
+            async with asyncio.timeout(None if kind is None else _FLUSH_TIMEOUT):
                 await self._until(0)
         except TimeoutError:
             pass
@@ -167,8 +167,8 @@ class LineWriter:
             self._lines.append(data)
             self._size += len(data)
             self._changed.notify()
-        if self._size > _WAITING:
-            await self._until(_WAITING)
+        if self._size > _MAX_BUFFERED:
+            await self._until(_MAX_BUFFERED)
 
     async def _until(self, size: int) -> None:
         """Wait until at most `size` bytes are buffered."""
@@ -190,7 +190,7 @@ class LineWriter:
                     written = self._output.write(data)
                     if written is None:
                         # Another program that shares the output has made it non-blocking.
-                        time.sleep(_FULL)
+                        time.sleep(_RETRY_DELAY)
                         continue
                     data = data[written:]
                     with self._changed:
@@ -229,8 +229,10 @@ def on_terminal() -> bool:
 
     False for a script's background job, which ignores Ctrl-C and so could not be stopped from the live view.
     """
-    is_usual = os.environ.get("TERM") != "dumb" and signal.getsignal(signal.SIGINT) is not signal.SIG_IGN
-    return is_usual and sys.stdout.isatty()
+    is_interactive = (
+        os.environ.get("TERM") != "dumb" and signal.getsignal(signal.SIGINT) is not signal.SIG_IGN
+    )
+    return is_interactive and sys.stdout.isatty()
 
 
 def show_fields(fields: dict[str, Any], *, as_json: bool = False, err: bool = False) -> None:

@@ -15,7 +15,7 @@ from covey.tools.output import write_notice
 from covey.values import Value
 
 Command = Callable[..., Any]
-_LONGEST = 4096
+_MAX_LENGTH = 4096
 _TERMINAL = "/dev/tty"
 
 
@@ -115,10 +115,10 @@ def _has_terminal() -> bool:
 
 
 def _read(descriptor: int) -> bytes:
-    octets = b""
-    while len(octets) < _LONGEST and b"\n" not in octets:
-        piece = os.read(descriptor, _LONGEST)
-        if not piece:
+    data = b""
+    while len(data) < _MAX_LENGTH and b"\n" not in data:
+        chunk = os.read(descriptor, _MAX_LENGTH)
+        if not chunk:
             break
-        octets += piece
-    return octets
+        data += chunk
+    return data

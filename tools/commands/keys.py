@@ -26,7 +26,7 @@ from covey.tools.output import show_fields, write_json, write_line, write_notice
 from covey.tools.passphrases import Passphrases, passphrase_options
 
 _OLD = ".old"
-_KEY_TEXT = 40
+_Z85_KEY_LENGTH = 40
 """Characters of a public key in Z85."""
 
 
@@ -36,7 +36,7 @@ class _KeyCommand(click.Command):
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         """Prefix such keys with a space, which `_given` removes."""
         return super().parse_args(
-            ctx, [f" {one}" if one.startswith("-") and len(one) == _KEY_TEXT else one for one in args]
+            ctx, [f" {one}" if one.startswith("-") and len(one) == _Z85_KEY_LENGTH else one for one in args]
         )
 
 
@@ -84,10 +84,10 @@ def new(
 @json_option
 def show(file: str, *, qr: bool, as_json: bool) -> None:
     """Show the public key of a key pair or certificate, with its fingerprint for comparison."""
-    facts = describe(file)
-    show_fields(_fields(facts), as_json=as_json)
+    info = describe(file)
+    show_fields(_fields(info), as_json=as_json)
     if qr:
-        _show_qr(facts)
+        _show_qr(info)
 
 
 @command.command("list")
@@ -97,16 +97,16 @@ def list_(directory: str, *, as_json: bool) -> None:
     """List the certificates in DIRECTORY, by default the current one."""
     for path in _files(directory):
         try:
-            facts = describe(path)
+            info = describe(path)
         except KeyFileError as error:
             if path.endswith("_secret") or os.path.lexists(path + "_secret"):
                 write_notice(printable(str(error)))
             continue
         if as_json:
-            write_json(_fields(facts))
+            write_json(_fields(info))
         else:
-            name = printable(facts.metadata.get("name", ""))
-            cells = (os.path.basename(facts.path), name, _z85(facts), facts.protection.value)
+            name = printable(info.metadata.get("name", ""))
+            cells = (os.path.basename(info.path), name, _z85(info), info.protection.value)
             write_line("\t".join(cells))
 
 
@@ -144,17 +144,17 @@ def revoke(key: str, directory: str) -> None:
     `covey authority revoke`.
     """
     key = _given(key)
-    found = [facts for facts in _certificates(directory) if _is_meant(facts, key)]
+    found = [info for info in _certificates(directory) if _matches(info, key)]
     if not found:
         raise click.UsageError(
             f"no certificate in {directory} matches {key}; see `covey keys list {directory}`"
         )
-    names = {facts.public_key for facts in found}
+    names = {info.public_key for info in found}
     if len(names) > 1:
         raise click.UsageError(f"{key} matches {len(names)} different keys; give the file or the key itself")
-    for facts in found:
-        os.unlink(facts.path)
-        click.echo(f"{facts.path}: removed")
+    for info in found:
+        os.unlink(info.path)
+        click.echo(f"{info.path}: removed")
 
 
 @command.command(cls=_KeyCommand)
@@ -163,7 +163,7 @@ def revoke(key: str, directory: str) -> None:
 @click.option("--name", help="Name in the certificate. Default: FILE's base name.")
 def add(key: str, file: str, name: str | None) -> None:
     """Write the certificate FILE for a public KEY, for example from a QR code: 40 characters, in 'single quotes'."""
-    if len(key) != _KEY_TEXT and os.path.isfile(key):
+    if len(key) != _Z85_KEY_LENGTH and os.path.isfile(key):
         raise click.UsageError(f"{key} is a file, not a KEY; copy {key.removesuffix('_secret')} to {file}")
     if os.path.isdir(file):
         raise click.UsageError(
@@ -215,36 +215,36 @@ def _certificates(directory: str) -> list[KeyFacts]:
     return found
 
 
-def _is_meant(facts: KeyFacts, key: str) -> bool:
-    if key in (_z85(facts), facts.metadata.get("name"), os.path.basename(facts.path)):
+def _matches(info: KeyFacts, key: str) -> bool:
+    if key in (_z85(info), info.metadata.get("name"), os.path.basename(info.path)):
         return True
     try:
-        return load_public_key(key) == facts.public_key
+        return load_public_key(key) == info.public_key
     except (KeyFileError, OSError):
         return False
 
 
-def _z85(facts: KeyFacts) -> str:
-    return encode_z85(facts.public_key)
+def _z85(info: KeyFacts) -> str:
+    return encode_z85(info.public_key)
 
 
-def _fields(facts: KeyFacts) -> dict[str, Any]:
-    fingerprint = Fingerprint.of(facts.public_key)
+def _fields(info: KeyFacts) -> dict[str, Any]:
+    fingerprint = Fingerprint.of(info.public_key)
     return {
-        "file": facts.path,
-        "name": facts.metadata.get("name", ""),
-        "public_key": _z85(facts),
+        "file": info.path,
+        "name": info.metadata.get("name", ""),
+        "public_key": _z85(info),
         "fingerprint": fingerprint.digits,
         "words": fingerprint.words,
-        "protection": facts.protection.value,
-        "created": facts.metadata.get("created", ""),
+        "protection": info.protection.value,
+        "created": info.metadata.get("created", ""),
     }
 
 
-def _show_qr(facts: KeyFacts) -> None:
+def _show_qr(info: KeyFacts) -> None:
     if find_spec("segno") is None:
         raise click.UsageError("a QR code needs a package: pip install 'covey[qr]'")
 
     import segno
 
-    segno.make(_z85(facts), micro=False).terminal(sys.stdout, compact=True)
+    segno.make(_z85(info), micro=False).terminal(sys.stdout, compact=True)

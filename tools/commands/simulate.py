@@ -14,7 +14,7 @@ from covey.tools.output import write_json, write_line
 if TYPE_CHECKING:
     from covey.tools.simulate.scenario import Outcome
 
-_MOST = 20_000
+_MAX_NODES = 20_000
 _HEADING = (
     " nodes   99 % of all  all nodes   peak/s  steady/s   KiB/s   answers a node   a death is noticed    healed"
     "  suspected  false  wrong"
@@ -22,7 +22,7 @@ _HEADING = (
 
 
 @click.command(short_help="Simulate discovery with up to thousands of nodes.")
-@click.argument("nodes", type=click.IntRange(2, _MOST), nargs=-1)
+@click.argument("nodes", type=click.IntRange(2, _MAX_NODES), nargs=-1)
 @click.option(
     "--busy",
     type=click.FloatRange(90, 86_400),

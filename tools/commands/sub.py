@@ -46,15 +46,15 @@ def command(topic: str, options: MeshOptions, count: int | None, *, as_json: boo
 async def print_messages(node: Node, topic: str, count: int | None, *, as_json: bool) -> None:
     """Print messages as they arrive, at most `count`."""
     printed = dropped = 0
-    told_at = 0.0
+    reported_at = 0.0
     async with node.subscribe(topic) as messages, LineWriter() as output:
         async for message in messages:
             await output.write(json_line(message_fields(message)) if as_json else message_line(message))
-            if messages.dropped > dropped and time.monotonic() > told_at + _NOTICE_SECONDS:
+            if messages.dropped > dropped and time.monotonic() > reported_at + _NOTICE_SECONDS:
                 write_notice(
                     f"{messages.dropped - dropped} messages dropped, because the output is read too slowly"
                 )
-                dropped, told_at = messages.dropped, time.monotonic()
+                dropped, reported_at = messages.dropped, time.monotonic()
             printed += 1
             if printed == count:
                 return
