@@ -96,7 +96,9 @@ async def test_members_of_another_authority_do_not_even_see_each_other(
     assert a.statistics().offences["handshake"] == 0
 
 
-async def test_a_revocation_put_into_one_folder_reaches_all_and_cuts_off(club: Club, enter: Factory) -> None:
+async def test_a_revocation_in_one_folder_spreads_and_disconnects_the_member(
+    club: Club, enter: Factory
+) -> None:
     members = {name: club.member(name) for name in ("a", "b", "c", "bad")}
     a, b, c, bad = [await enter(member) for member in members.values()]
     await meet(a, b, c, bad)
@@ -122,7 +124,7 @@ async def test_a_revocation_put_into_one_folder_reaches_all_and_cuts_off(club: C
             kept.clear()
 
 
-async def test_a_member_that_was_away_learns_whom_to_refuse(club: Club, enter: Factory) -> None:
+async def test_a_returning_member_learns_of_revocations(club: Club, enter: Factory) -> None:
     members = {name: club.member(name) for name in ("a", "away", "bad")}
     a = await enter(members["a"])
     text = enarmor(REVOCATIONS_TITLE, club.revoke(members["bad"]))
@@ -139,7 +141,7 @@ async def test_a_member_that_was_away_learns_whom_to_refuse(club: Club, enter: F
     assert [peer.name for peer in away.peers()] == ["a"]
 
 
-async def test_forged_and_old_lists_change_nothing_and_are_told(
+async def test_forged_and_old_lists_are_ignored_and_reported(
     club: Club, enter: Factory, tmp_path: Path
 ) -> None:
     (tmp_path / "other").mkdir()
@@ -159,7 +161,7 @@ async def test_forged_and_old_lists_change_nothing_and_are_told(
     assert a.statistics().offences["revocations"] == 2
 
 
-async def test_an_older_list_in_the_folder_gives_way_to_the_one_in_force(
+async def test_an_older_list_in_the_folder_is_replaced_by_the_current_one(
     club: Club, enter: Factory, caplog: pytest.LogCaptureFixture
 ) -> None:
     member, lost = club.member("a"), club.member("lost")
@@ -181,7 +183,7 @@ async def test_an_older_list_in_the_folder_gives_way_to_the_one_in_force(
         caplog.clear()
 
 
-async def test_certificates_run_out_while_nodes_are_up(club: Club, enter: Factory) -> None:
+async def test_certificates_expire_while_nodes_are_running(club: Club, enter: Factory) -> None:
     a, b = await enter(club.member("a")), await enter(club.member("b", seconds=600))
     await meet(a, b)
     async with a.sealed_group("weather") as first, b.sealed_group("weather"):
@@ -193,7 +195,7 @@ async def test_certificates_run_out_while_nodes_are_up(club: Club, enter: Factor
         assert not first.keys.sender.is_renewing
 
 
-async def test_a_renewed_certificate_is_taken_from_the_folder(club: Club, enter: Factory) -> None:
+async def test_a_renewed_certificate_is_loaded_from_the_folder(club: Club, enter: Factory) -> None:
     a, b = await enter(club.member("a")), await enter(club.member("b", seconds=600))
     await meet(a, b)
     events = a.events()
@@ -205,7 +207,7 @@ async def test_a_renewed_certificate_is_taken_from_the_folder(club: Club, enter:
     assert (await event_of(events, Entered)).peer.name == "b"
 
 
-async def test_what_a_certificate_does_not_permit_is_refused_at_home(club: Club, enter: Factory) -> None:
+async def test_permissions_are_enforced_locally(club: Club, enter: Factory) -> None:
     sensor = await enter(club.member("sensor", SENSOR))
     with pytest.raises(PermissionDenied, match=r"publish on temp/\*\*, not 'alarm'"):
         await sensor.publish("alarm", b"")
@@ -221,7 +223,9 @@ async def test_what_a_certificate_does_not_permit_is_refused_at_home(club: Club,
     assert sensor.statistics().offences["permission"] == 5
 
 
-async def test_and_by_everybody_else(club: Club, enter: Factory, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_permissions_are_enforced_by_peers(
+    club: Club, enter: Factory, monkeypatch: pytest.MonkeyPatch
+) -> None:
     a = await enter(club.member("a"))
     cheat = await enter(club.member("cheat", SENSOR))
     await meet(a, cheat)
@@ -266,7 +270,7 @@ async def test_last_words_need_permission_too(
         assert [one.topic for one in heard.take_all()] == ["temp/kitchen"]
 
 
-async def test_long_topics_keep_nobody_busy_and_are_not_kept(
+async def test_long_topics_are_cheap_to_check_and_not_cached(
     club: Club, enter: Factory, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     a = await enter(club.member("a"))
@@ -286,7 +290,7 @@ async def test_long_topics_keep_nobody_busy_and_are_not_kept(
     assert max(len(topic) for _, topic in authorization.permissions._judged) < 1000
 
 
-async def test_subscribers_get_what_they_may_hear(
+async def test_subscribers_receive_only_permitted_topics(
     club: Club, enter: Factory, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     a = await enter(club.member("a"))
@@ -305,7 +309,7 @@ async def test_subscribers_get_what_they_may_hear(
         assert [one.topic for one in await take(everything, 2)] == ["alarm", "temp/x"]
 
 
-async def test_a_receiver_holds_itself_back_too(club: Club, enter: Factory) -> None:
+async def test_a_receiver_enforces_its_own_subscribe_permission(club: Club, enter: Factory) -> None:
     quiet = Permissions(subscribe=Patterns(("temp/*",)))
     a, listener = await enter(club.member("a")), await enter(club.member("listener", quiet))
     await meet(a, listener)
@@ -317,7 +321,7 @@ async def test_a_receiver_holds_itself_back_too(club: Club, enter: Factory) -> N
         assert [one.topic for one in await take(everything)] == ["temp/x"]
 
 
-async def test_members_without_any_permission_are_members_still(club: Club, enter: Factory) -> None:
+async def test_members_without_any_permission_remain_members(club: Club, enter: Factory) -> None:
     a = await enter(club.member("a"))
     guest = await enter(club.member("guest", Permissions(NOTHING, NOTHING, NOTHING)))
     await meet(a, guest)
@@ -328,7 +332,7 @@ async def test_members_without_any_permission_are_members_still(club: Club, ente
         await guest.publish("t", b"")
 
 
-def test_folders_that_are_not_ready_are_told(club: Club, tmp_path: Path) -> None:
+def test_incomplete_folders_are_reported(club: Club, tmp_path: Path) -> None:
     member = club.member("a")
     with pytest.raises(OptionError, match="membership of 'lab', not 'home'"):
         Node("a", mesh="home", trust=member)
@@ -367,9 +371,7 @@ async def test_whispers_that_a_certificate_does_not_permit_are_refused_at_both_e
     assert (await event_of(shown, Whisper)).data == b"21.5"
 
 
-async def test_who_may_not_whisper_still_calls_services_and_has_keys_of_sealed_groups(
-    club: Club, enter: Factory
-) -> None:
+async def test_services_and_group_keys_work_without_whisper_permission(club: Club, enter: Factory) -> None:
     robot = await enter(club.member("robot"))
     sensor = await enter(club.member("sensor", Permissions(whisper=NOTHING)))
     await meet(robot, sensor)
@@ -384,7 +386,7 @@ async def test_who_may_not_whisper_still_calls_services_and_has_keys_of_sealed_g
                 await group.wait_change()
 
 
-async def test_who_may_not_be_in_a_sealed_group_is_neither_given_keys_nor_heard(
+async def test_a_member_without_group_permission_gets_no_keys_and_is_ignored(
     club: Club, enter: Factory, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     a, b = await enter(club.member("a")), await enter(club.member("b"))
@@ -409,9 +411,7 @@ async def test_who_may_not_be_in_a_sealed_group_is_neither_given_keys_nor_heard(
 COOK = Permissions(offer=Patterns(("oven/*",)), call=Patterns(("fridge",)))
 
 
-async def test_services_that_a_certificate_does_not_permit_are_refused_at_home(
-    club: Club, enter: Factory
-) -> None:
+async def test_service_permissions_are_enforced_locally(club: Club, enter: Factory) -> None:
     a, cook = await enter(club.member("a")), await enter(club.member("cook", COOK))
     await meet(a, cook)
     with pytest.raises(PermissionDenied, match=r"offer services oven/\*, not 'safe'"):
@@ -428,7 +428,7 @@ async def test_services_that_a_certificate_does_not_permit_are_refused_at_home(
     assert cook.statistics().calls == 1
 
 
-async def test_services_that_a_certificate_does_not_permit_are_refused_by_everybody_else(
+async def test_service_permissions_are_enforced_by_peers(
     club: Club, enter: Factory, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     a, cook = await enter(club.member("a")), await enter(club.member("cook", COOK))
@@ -507,7 +507,7 @@ async def test_members_know_each_other_without_a_connection(club: Club, enter: F
     assert await a.shout("sensors", b"hello") == 1
 
 
-async def test_groups_that_are_announced_count_as_far_as_they_are_permitted(
+async def test_announced_groups_are_filtered_by_permission(
     club: Club, enter: Factory, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     a, cheat = await enter(club.member("a")), await enter(club.member("cheat", SENSOR))
@@ -528,7 +528,7 @@ async def test_groups_that_are_announced_count_as_far_as_they_are_permitted(
     assert await a.shout("admins", b"secret") == 0
 
 
-async def test_who_has_a_certificate_too_large_to_announce_is_met_by_connecting(
+async def test_a_member_with_an_oversized_certificate_is_discovered_by_connecting(
     club: Club, enter: Factory
 ) -> None:
     much = Permissions(Patterns(tuple(f"a/topic/of/many/{number}" for number in range(64))))
@@ -540,7 +540,7 @@ async def test_who_has_a_certificate_too_large_to_announce_is_met_by_connecting(
     assert (await event_of(large.events(), Whisper)).data == b"hello"
 
 
-async def test_a_folder_that_is_missing_is_told_once(club: Club, caplog: pytest.LogCaptureFixture) -> None:
+async def test_a_missing_folder_is_reported_once(club: Club, caplog: pytest.LogCaptureFixture) -> None:
     member = club.member("a")
     trust = AuthorityTrust(member, "lab")
     (club.folder / "a").rename(club.folder / "away")
@@ -549,7 +549,7 @@ async def test_a_folder_that_is_missing_is_told_once(club: Club, caplog: pytest.
     assert caplog.text.count("continues with the files that it read before") == 1
 
 
-async def test_a_new_key_of_the_authority_reaches_all_and_nobody_leaves(club: Club, enter: Factory) -> None:
+async def test_an_authority_key_rotation_spreads_without_exits(club: Club, enter: Factory) -> None:
     """Also who was away, and who joins by the new key."""
     a, b, away = club.member("a"), club.member("b"), club.member("away")
     first, second = await enter(a), await enter(b)
@@ -568,7 +568,7 @@ async def test_a_new_key_of_the_authority_reaches_all_and_nobody_leaves(club: Cl
     await until(lambda: Authority(away.directory).papers.revocations.number == 2)
 
 
-async def test_who_watches_is_told_only_of_topics_that_it_may_hear(club: Club, enter: Factory) -> None:
+async def test_a_traffic_watch_reports_only_permitted_topics(club: Club, enter: Factory) -> None:
     limited, deaf = Permissions(subscribe=Patterns(("temp/*",))), Permissions(subscribe=NOTHING)
     watching, publisher = await enter(club.member("a", permissions=limited)), await enter(club.member("b"))
     outsider = await enter(club.member("c", permissions=deaf))
@@ -584,7 +584,7 @@ async def test_who_watches_is_told_only_of_topics_that_it_may_hear(club: Club, e
         outsider.traffic(nodes=True)
 
 
-async def test_a_new_key_reaches_whom_the_thief_of_the_old_one_gave_a_list_with_a_large_number(
+async def test_a_key_rotation_overrides_a_high_numbered_list_from_a_stolen_key(
     club: Club, enter: Factory
 ) -> None:
     members = [club.member("a"), club.member("b")]
@@ -602,7 +602,7 @@ async def test_a_new_key_reaches_whom_the_thief_of_the_old_one_gave_a_list_with_
     await until(lambda: members[1].read().revocations == newest)
 
 
-async def test_a_revoked_machine_is_told_by_its_log(
+async def test_a_revoked_machine_logs_its_revocation(
     club: Club, enter: Factory, caplog: pytest.LogCaptureFixture, timings: dict[str, float]
 ) -> None:
     """Also if nobody connects to it, and if its programs still see each other."""

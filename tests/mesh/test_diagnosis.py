@@ -39,7 +39,7 @@ async def told_by(first: Node, *others: Node) -> str:
     ],
     ids=["secret", "sealed mesh", "open neighbour", "no secret", "mesh"],
 )
-async def test_a_node_says_who_is_nearby(
+async def test_a_node_reports_nearby_meshes(
     loopback: str, ours: dict[str, Any], theirs: dict[str, Any], words: str
 ) -> None:
     first, second = (Node(name, interface=loopback, **given) for name, given in (("a", ours), ("b", theirs)))
@@ -47,7 +47,7 @@ async def test_a_node_says_who_is_nearby(
 
 
 @pytest.mark.integration
-async def test_it_is_logged_once(loopback: str, caplog: pytest.LogCaptureFixture) -> None:
+async def test_a_diagnosis_is_logged_once(loopback: str, caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.WARNING, "covey.mesh.diagnosis")
     async with Node("a", interface=loopback, secret=OURS), Node("b", interface=loopback, secret=THEIRS):
         await until(lambda: len(caplog.records) == 2)  # one of each node
@@ -67,7 +67,7 @@ async def test_a_member_that_announces_thousands_of_nodes_fills_neither_log_nor_
 
 
 @pytest.mark.integration
-async def test_a_member_that_others_do_not_trust_says_so(
+async def test_an_untrusted_member_reports_its_refusal(
     loopback: str, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level(logging.WARNING, "covey.mesh.diagnosis")

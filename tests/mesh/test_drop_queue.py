@@ -21,14 +21,14 @@ def test_keeps_the_newest_and_counts_the_rest() -> None:
     assert contents(queue) == [7, 8, 9]
 
 
-def test_octets_are_bounded_too() -> None:
+def test_bytes_are_bounded_too() -> None:
     queue: DropQueue[int] = DropQueue(100, 10)
     for number in range(6):
         queue.put(number, 4)
     assert contents(queue) == [3, 4, 5]
 
 
-def test_a_large_item_gives_way_to_as_many_octets_only() -> None:
+def test_a_large_item_is_evicted_only_when_newer_items_fill_the_limit() -> None:
     queue: DropQueue[int] = DropQueue(100, 10)
     queue.put(0, 1_000_000)
     queue.put(1, 4)
@@ -71,7 +71,7 @@ async def test_ending_wakes_the_reader() -> None:
     assert isinstance(result[0], StopAsyncIteration)
 
 
-async def test_several_readers_share_what_comes() -> None:
+async def test_several_readers_share_the_items() -> None:
     queue: DropQueue[int] = DropQueue(3, 1000)
 
     async def read() -> int:

@@ -15,7 +15,7 @@ from covey.mesh.events import Shout, Whisper
 from covey.mesh.peer import Liveness, Peer
 
 
-def test_two_values_of_one_node_are_equal_whatever_else_changed() -> None:
+def test_snapshots_of_one_node_are_always_equal() -> None:
     early = Peer(UUID(int=1), "a", "tcp://10.0.0.1:1")
     late = replace(early, groups=frozenset({"g"}), liveness=Liveness.GONE, last_seen=5.0)
     assert early == late

@@ -72,7 +72,7 @@ async def test_pinned_members_know_each_other_without_a_connection(pins: Pins, e
 
 
 @pytest.mark.integration
-async def test_a_file_lets_a_member_in_and_its_absence_out(
+async def test_adding_and_removing_a_file_admits_and_expels_a_member(
     pins: Pins, enter: Factory, caplog: pytest.LogCaptureFixture
 ) -> None:
     a = await enter("a", pins.member("a"))
@@ -95,7 +95,7 @@ async def test_a_file_lets_a_member_in_and_its_absence_out(
     assert "refuses this node: it does not know this node's key" in caplog.text
 
 
-async def test_other_meshes_and_strangers_keys_are_left_alone(pins: Pins, enter: Factory) -> None:
+async def test_other_meshes_and_unknown_keys_are_ignored(pins: Pins, enter: Factory) -> None:
     a = await enter("a", pins.member("a"))
     await enter("elsewhere", pins.member("elsewhere"), mesh="home")
     friend = await enter("friend", pins.member("friend"))
@@ -105,7 +105,7 @@ async def test_other_meshes_and_strangers_keys_are_left_alone(pins: Pins, enter:
 
 
 @pytest.mark.integration
-async def test_libzmqs_kind_of_client_is_let_in_by_its_key_alone(pins: Pins, enter: Factory) -> None:
+async def test_a_libzmq_client_is_admitted_by_its_key_alone(pins: Pins, enter: Factory) -> None:
     a = await enter("a", pins.member("a"))
     guest = CurveKeys.generate()
     guest.save(pins.keys / "guest")
@@ -119,7 +119,7 @@ async def test_libzmqs_kind_of_client_is_let_in_by_its_key_alone(pins: Pins, ent
         assert await sub.recv_multipart() == [b"t", b"for guests"]
 
 
-async def test_nobody_speaks_as_the_holder_of_another_key(pins: Pins, enter: Factory) -> None:
+async def test_a_member_cannot_impersonate_another_key(pins: Pins, enter: Factory) -> None:
     a, b = await enter("a", pins.member("a")), await enter("b", pins.member("b"))
     await a.wait_for_peers(1, timeout=60)
     events = a.events()
@@ -133,7 +133,7 @@ async def test_nobody_speaks_as_the_holder_of_another_key(pins: Pins, enter: Fac
     assert [peer.name for peer in a.peers()] == ["b"]
 
 
-async def test_files_that_are_no_certificates_are_told_and_passed_over(
+async def test_invalid_certificate_files_are_reported_and_skipped(
     pins: Pins, enter: Factory, caplog: pytest.LogCaptureFixture
 ) -> None:
     (pins.pinned / "README").write_text("hello\n")
@@ -143,7 +143,7 @@ async def test_files_that_are_no_certificates_are_told_and_passed_over(
     assert len(b.peers()) <= 1
 
 
-def test_a_secret_half_that_was_handed_out_is_told(pins: Pins) -> None:
+def test_a_distributed_secret_key_is_reported(pins: Pins) -> None:
     trust = pins.member("a")
     (pins.pinned / "b_secret").write_text("")
     assert ["a secret key" in fault for fault in trust.read()[1]] == [True]
@@ -164,12 +164,12 @@ async def test_a_directory_that_vanishes_pins_nobody(pins: Pins, enter: Factory)
     assert b.mesh == "lab"
 
 
-def test_a_wrong_directory_is_told(tmp_path: Path) -> None:
+def test_an_invalid_directory_is_reported(tmp_path: Path) -> None:
     with pytest.raises(OptionError, match="directory of certificates"):
         Pinned(tmp_path / "missing", CurveKeys.generate())
 
 
-def test_one_mode_of_trust_at_a_time(pins: Pins) -> None:
+def test_security_modes_are_mutually_exclusive(pins: Pins) -> None:
     with pytest.raises(OptionError, match="one of them"):
         Node("a", secret=Secret.generate(), trust=pins.member("a"))
     with pytest.raises(OptionError, match="got int"):
@@ -177,7 +177,7 @@ def test_one_mode_of_trust_at_a_time(pins: Pins) -> None:
 
 
 @pytest.mark.integration
-async def test_watching_tells_of_every_kind_of_change(tmp_path: Path) -> None:
+async def test_the_directory_watch_reports_every_kind_of_change(tmp_path: Path) -> None:
     changed = asyncio.Event()
     folder = tmp_path / "folder"
     folder.mkdir()
@@ -203,7 +203,7 @@ async def test_watching_tells_of_every_kind_of_change(tmp_path: Path) -> None:
         await soon()
 
 
-async def test_a_directory_that_is_missing_is_told_once(pins: Pins, caplog: pytest.LogCaptureFixture) -> None:
+async def test_a_missing_directory_is_reported_once(pins: Pins, caplog: pytest.LogCaptureFixture) -> None:
     trust = PinnedTrust(pins.member("a"), "lab")
     pins.pinned.rename(pins.keys / "away")
     for _ in range(3):
@@ -212,7 +212,7 @@ async def test_a_directory_that_is_missing_is_told_once(pins: Pins, caplog: pyte
 
 
 @pytest.mark.integration
-async def test_who_was_removed_hears_members_that_do_not_answer_it_and_logs_that(
+async def test_a_removed_member_logs_that_members_do_not_respond(
     pins: Pins,
     enter: Factory,
     tmp_path: Path,

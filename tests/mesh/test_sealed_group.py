@@ -17,7 +17,7 @@ from covey.security.secret import Secret
 from tests.waiting import event_of
 
 
-async def test_members_read_each_other_and_whisper_keys_unseen(loopback: str) -> None:
+async def test_members_exchange_keys_in_hidden_whispers_and_read_each_other(loopback: str) -> None:
     options: dict[str, Any] = {"mesh": "lab", "secret": Secret.generate(), "interface": loopback}
     async with asyncio.timeout(60), Node("a", **options) as a, Node("b", **options) as b:
         events = b.events()
@@ -64,7 +64,7 @@ async def test_a_group_ends_with_its_node(loopback: str) -> None:
                 await group.wait_change()
 
 
-async def test_records_played_back_or_altered_are_told(loopback: str) -> None:
+async def test_replayed_and_altered_records_are_reported(loopback: str) -> None:
     options: dict[str, Any] = {"mesh": "lab", "secret": Secret.generate(), "interface": loopback}
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as stranger:
         stranger.bind(("127.0.0.1", 0))

@@ -24,7 +24,7 @@ async def test_the_first_reader_gets_what_happened_before_it_came() -> None:
     assert await anext(first) == await anext(second) == Whisper(PEER, (b"x",))
 
 
-async def test_a_slow_reader_is_told_how_much_it_missed() -> None:
+async def test_a_slow_reader_learns_how_much_it_missed() -> None:
     hub = EventHub()
     stream = hub.open([])
     for number in range(EVENTS_LIMIT + 5):
@@ -43,7 +43,7 @@ async def test_large_whispers_do_not_fill_the_memory() -> None:
     assert await anext(stream) == Missed(44)
 
 
-async def test_fewer_large_whispers_wait_for_a_reader_that_may_never_come() -> None:
+async def test_the_byte_limit_is_lower_before_the_first_reader() -> None:
     hub = EventHub()
     for _ in range(20):
         hub.emit(Whisper(PEER, (bytes(1 << 20),)))
@@ -64,7 +64,7 @@ async def test_a_forgotten_reader_is_not_kept_alive() -> None:
     assert len(hub._streams) == 0
 
 
-async def test_a_task_that_nobody_keeps_goes_on_reading() -> None:
+async def test_an_unreferenced_task_keeps_reading() -> None:
     hub, seen = EventHub(), []
 
     async def read() -> None:
@@ -79,7 +79,7 @@ async def test_a_task_that_nobody_keeps_goes_on_reading() -> None:
     assert seen == [Missed(1)]
 
 
-async def test_the_end_reaches_readers_present_and_to_come() -> None:
+async def test_the_end_reaches_current_and_future_readers() -> None:
     hub = EventHub()
     stream = hub.open([])
     reader = asyncio.create_task(anext(stream, None))
@@ -89,7 +89,7 @@ async def test_the_end_reaches_readers_present_and_to_come() -> None:
     assert [event async for event in hub.open([])] == []
 
 
-async def test_whoever_waits_for_a_change_is_woken_by_any_event() -> None:
+async def test_any_event_wakes_tasks_that_wait_for_a_change() -> None:
     hub = EventHub()
     waiters = [asyncio.create_task(hub.wait_change()) for _ in range(3)]
     await asyncio.sleep(0)
@@ -99,7 +99,7 @@ async def test_whoever_waits_for_a_change_is_woken_by_any_event() -> None:
     assert results[1:] == [None, None]
 
 
-async def test_a_closed_reader_hears_no_more() -> None:
+async def test_a_closed_reader_receives_nothing_more() -> None:
     hub = EventHub()
     async with hub.open([]) as stream:
         hub.emit(Entered(PEER))

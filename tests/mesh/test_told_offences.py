@@ -27,7 +27,7 @@ async def node(loopback: str) -> AsyncIterator[Node]:
         yield one
 
 
-async def test_an_announcement_played_back_is_told(loopback: str) -> None:
+async def test_a_replayed_announcement_is_reported(loopback: str) -> None:
     node = Node("a", secret=Secret.generate(), interface=loopback)
     async with with_timings(node, late=60.0):  # this machine may be busy
         events = node.events()
@@ -39,7 +39,7 @@ async def test_an_announcement_played_back_is_told(loopback: str) -> None:
         assert node.statistics().offences["replay"] == 1
 
 
-async def test_an_old_announcement_that_a_busy_program_reads_late_accuses_nobody(loopback: str) -> None:
+async def test_an_announcement_read_late_is_not_reported_as_a_replay(loopback: str) -> None:
     node = Node("a", secret=Secret.generate(), interface=loopback)
     async with with_timings(node, late=-60.0):  # so that a timer counts as overdue
         links = node._running.links
@@ -50,7 +50,7 @@ async def test_an_old_announcement_that_a_busy_program_reads_late_accuses_nobody
         assert not any(node.statistics().offences.values())
 
 
-async def test_who_poses_as_a_member_where_it_was_announced_is_told(node: Node) -> None:
+async def test_an_impostor_at_a_members_endpoint_is_reported(node: Node) -> None:
     async def pose(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         writer.write(Greeting("NOISE").encode())
         await reader.readexactly(64)
@@ -68,7 +68,7 @@ async def test_who_poses_as_a_member_where_it_was_announced_is_told(node: Node) 
         assert refused.reason.startswith("NOISE: a ")
 
 
-async def test_a_strangers_words_accuse_nobody(node: Node) -> None:
+async def test_input_from_a_non_member_incriminates_no_member(node: Node) -> None:
     events = node.events()
     host, _, port = node.endpoint.removeprefix("tcp://").rpartition(":")
     reader, writer = await asyncio.open_connection(host, int(port))
@@ -82,7 +82,7 @@ async def test_a_strangers_words_accuse_nobody(node: Node) -> None:
     writer.close()
 
 
-async def test_traffic_played_back_on_a_connection_is_told(loopback: str) -> None:
+async def test_traffic_replayed_on_a_connection_is_reported(loopback: str) -> None:
     """Somebody in the middle of two members repeats what the one says to the other."""
     options: dict[str, Any] = {
         "mesh": "lab",

@@ -13,7 +13,7 @@ from covey.messaging.admission import Admission
 from covey.security.secret import Secret
 
 
-async def test_a_node_tells_whom_it_turned_away(loopback: str, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_node_reports_refused_connections(loopback: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(admission, "Admission", lambda: Admission(burst=1, rate=0.0))
     async with (
         asyncio.timeout(60),

@@ -63,7 +63,7 @@ def test_problems_come_first() -> None:
     assert names(shown(view, [*MANY, silent]))[0] == "thermo-zz"
 
 
-def test_who_is_alone_reads_why() -> None:
+def test_a_node_without_peers_shows_why() -> None:
     text = "\n".join(shown(AgentView("me"), (), "the cable is out", (40, 12)))
     assert "no other node found: the cable is out" in text
 

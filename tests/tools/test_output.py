@@ -31,7 +31,7 @@ def test_any_payload_is_one_printable_line(data: bytes) -> None:
 
 
 @given(st.binary(max_size=64))
-def test_json_gives_every_payload_back(data: bytes) -> None:
+def test_every_payload_survives_json(data: bytes) -> None:
     fields = json.loads(json.dumps(data_fields(data)))
     if "data" in fields:
         assert fields["data"].encode() == data
@@ -48,7 +48,7 @@ def test_json_is_one_line(capsys: pytest.CaptureFixture[str]) -> None:
     assert capsys.readouterr().out == '{"event": "whisper", "data": "two\\nlines, Küche"}\n'
 
 
-def test_numbers_that_json_does_not_know_are_null(capsys: pytest.CaptureFixture[str]) -> None:
+def test_nan_and_infinity_become_null(capsys: pytest.CaptureFixture[str]) -> None:
     write_json({"value": [float("nan"), float("-inf"), 1.5]})
     assert capsys.readouterr().out == '{"value": [null, null, 1.5]}\n'
 
@@ -60,7 +60,7 @@ def test_any_text_in_json_is_printable_and_comes_back(text: str) -> None:
     assert json.loads(line) == {text: [text]}
 
 
-def test_progress_is_replaced_and_gives_way_to_lines(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_progress_is_replaced_and_cleared_by_lines(monkeypatch: pytest.MonkeyPatch) -> None:
     terminal, inside = pty.openpty()
     with os.fdopen(terminal, "rb", buffering=0) as shown, os.fdopen(inside, "w") as stream:
         termios.tcsetwinsize(inside, (24, 20))

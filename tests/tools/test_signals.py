@@ -19,7 +19,7 @@ def test_a_coroutine_that_ends_gives_its_status() -> None:
 
 
 @pytest.mark.parametrize(("number", "status"), [(signal.SIGINT, 130), (signal.SIGTERM, 143)])
-def test_a_signal_lets_contexts_take_their_leave(number: signal.Signals, status: int) -> None:
+def test_a_signal_lets_context_managers_exit(number: signal.Signals, status: int) -> None:
     said = []
 
     async def main() -> int:
@@ -35,7 +35,7 @@ def test_a_signal_lets_contexts_take_their_leave(number: signal.Signals, status:
     assert said == ["goodbye"]
 
 
-def test_a_verb_that_ends_by_signal_alone_gives_its_own_status() -> None:
+def test_a_command_that_runs_until_a_signal_has_its_own_status() -> None:
     async def main() -> int:
         os.kill(os.getpid(), signal.SIGTERM)
         await asyncio.Event().wait()
@@ -44,7 +44,7 @@ def test_a_verb_that_ends_by_signal_alone_gives_its_own_status() -> None:
     assert run_interruptible(main, stopped=0) == 0
 
 
-def test_a_goodbye_that_hangs_is_cut_short() -> None:
+def test_a_hanging_cleanup_is_cancelled() -> None:
     async def main() -> int:
         try:
             os.kill(os.getpid(), signal.SIGTERM)
@@ -76,7 +76,7 @@ def test_a_signal_before_anything_runs_is_not_lost() -> None:
     assert run_interruptible(main, stopped=0) == 0
 
 
-def test_handlers_are_those_of_before_afterwards() -> None:
+def test_signal_handlers_are_restored() -> None:
     async def main() -> int:
         return 0
 

@@ -6,7 +6,7 @@ from covey.mesh import Offence, Refused
 from covey.mesh.trust.audit import Audit
 
 
-def test_repetitions_are_told_together() -> None:
+def test_repeats_are_aggregated() -> None:
     told: list[Refused] = []
     audit = Audit(told.append)
     for second in range(25):
@@ -19,7 +19,7 @@ def test_repetitions_are_told_together() -> None:
     assert audit.counts()["handshake"] == 25
 
 
-def test_different_offences_are_told_apart() -> None:
+def test_different_offences_are_reported_separately() -> None:
     told: list[Refused] = []
     audit = Audit(told.append)
     audit.note(Offence.PERMISSION, "a:1", "kitchen", "may not publish on 'x'", 0.0)
@@ -29,7 +29,7 @@ def test_different_offences_are_told_apart() -> None:
     assert [one.total for one in told] == [1, 2, 1]
 
 
-def test_many_different_offences_are_told_at_a_bounded_rate() -> None:
+def test_reports_are_rate_limited() -> None:
     told: list[Refused] = []
     audit = Audit(told.append)
     for number in range(10_000):
@@ -53,7 +53,7 @@ def test_refusals_are_counted_by_source_and_reason_for_a_bounded_number_of_sourc
     assert sum(refusals.values()) == 10_002
 
 
-def test_one_source_has_one_name_however_it_was_met() -> None:
+def test_source_addresses_are_normalized() -> None:
     told: list[Refused] = []
     audit = Audit(told.append)
     for source in ("10.0.0.9:40000", "tcp://10.0.0.9:5000", "10.0.0.9"):
@@ -64,7 +64,7 @@ def test_one_source_has_one_name_however_it_was_met() -> None:
     assert audit.refusals()["permission", "10.0.0.9", "may not publish on 'x'"] == 3
 
 
-def test_who_gives_ever_new_reasons_hides_nobody_else() -> None:
+def test_a_source_that_varies_its_reason_cannot_suppress_other_reports() -> None:
     told: list[Refused] = []
     audit = Audit(told.append)
     for number in range(10_000):

@@ -60,7 +60,7 @@ async def test_a_revocation_is_remembered_though_the_folder_is_read_only(
     assert caplog.text == ""
 
 
-async def test_where_nothing_can_be_written_that_is_told(
+async def test_unwritable_state_is_reported(
     club: Club,
     mount_read_only: Callable[[str], None],
     caplog: pytest.LogCaptureFixture,
@@ -75,7 +75,7 @@ async def test_where_nothing_can_be_written_that_is_told(
     await run_until(trust, lambda _: f"set {STATE_VARIABLE} to a writable folder" in caplog.text)
 
 
-def test_an_older_list_does_not_take_the_place_of_a_newer_one_that_was_just_put_there(club: Club) -> None:
+def test_an_older_list_does_not_overwrite_a_newer_one(club: Club) -> None:
     robot = club.member("robot")
     older, newer = (club.revoke(club.member(name)) for name in ("one", "two"))
     robot.save_revocations(newer)
@@ -83,7 +83,7 @@ def test_an_older_list_does_not_take_the_place_of_a_newer_one_that_was_just_put_
     assert robot.read().revocations.number == 2
 
 
-def test_a_list_of_an_old_key_never_takes_the_place_of_one_of_the_new_key(club: Club) -> None:
+def test_a_list_of_an_old_key_never_replaces_one_of_the_new_key(club: Club) -> None:
     robot = club.member("robot")
     for _ in range(3):
         former = club.issuer.confirm(int(time.time()))
@@ -112,15 +112,13 @@ async def test_setting_the_clock_back_revives_nobody(club: Club) -> None:
     assert "expired" in after_restart.verdict(guest.keys.public_bytes, shown)
 
 
-def test_a_machine_without_a_clock_goes_by_what_was_signed(
-    club: Club, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_a_machine_without_a_clock_uses_the_signed_time(club: Club, caplog: pytest.LogCaptureFixture) -> None:
     trust = AuthorityTrust(club.member("robot"), "lab", lambda: 1000.0)
     assert trust.lapse() == ""
     assert "clock is behind" in caplog.text
 
 
-async def test_a_clock_that_jumps_forward_expels_within_seconds_and_back_lets_in(club: Club) -> None:
+async def test_a_forward_clock_jump_expels_and_a_correction_readmits(club: Club) -> None:
     robot, other = club.member("robot", seconds=10 * DAY), club.member("other", seconds=3600)
     clock = [time.time()]
     trust = AuthorityTrust(robot, "lab", lambda: clock[0])
@@ -132,7 +130,7 @@ async def test_a_clock_that_jumps_forward_expels_within_seconds_and_back_lets_in
     assert trust.verdict(other.keys.public_bytes, shown) == ""
 
 
-async def test_an_old_revocation_list_is_told_once(club: Club, caplog: pytest.LogCaptureFixture) -> None:
+async def test_an_old_revocation_list_is_reported_once(club: Club, caplog: pytest.LogCaptureFixture) -> None:
     robot = club.member("robot", seconds=365 * DAY)
     trust = AuthorityTrust(robot, "lab", lambda: time.time() + 100 * DAY)
     for _ in range(2):
@@ -143,7 +141,7 @@ async def test_an_old_revocation_list_is_told_once(club: Club, caplog: pytest.Lo
     assert caplog.text.count("covey authority confirm") == 1
 
 
-async def test_announcements_are_sealed_for_the_list_in_force_though_a_thief_had_a_later_one(
+async def test_announcements_are_sealed_for_the_current_list_despite_a_later_stolen_one(
     club: Club,
 ) -> None:
     trust = AuthorityTrust(club.member("robot"), "lab")
@@ -157,7 +155,7 @@ async def test_announcements_are_sealed_for_the_list_in_force_though_a_thief_had
     await run_until(trust, lambda _: trust._epochs.spoken == 1, new_secret=0.0)
 
 
-async def test_a_certificate_that_expires_soon_is_told_once(
+async def test_a_certificate_that_expires_soon_is_reported_once(
     club: Club, caplog: pytest.LogCaptureFixture
 ) -> None:
     clock = [time.time()]
@@ -171,7 +169,7 @@ async def test_a_certificate_that_expires_soon_is_told_once(
     assert caplog.text.count("this node's certificate expires at") == 1
 
 
-def test_an_expired_certificate_is_told_with_the_clocks_time(club: Club) -> None:
+def test_an_expired_certificate_is_reported_with_the_current_time(club: Club) -> None:
     """Which may be wrong."""
     trust = AuthorityTrust(club.member("robot", seconds=DAY), "lab", lambda: time.time() + 400 * DAY)
     year = time.localtime(time.time() + 400 * DAY).tm_year
@@ -190,7 +188,7 @@ def test_a_list_that_was_signed_by_a_wrong_clock_counts_until_the_next_one(club:
     assert trust.lapse() == ""
 
 
-async def test_a_certificate_that_begins_later_is_taken_then(
+async def test_a_certificate_is_adopted_when_it_becomes_valid(
     club: Club, caplog: pytest.LogCaptureFixture
 ) -> None:
     clock = [time.time()]

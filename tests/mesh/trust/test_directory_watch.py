@@ -19,7 +19,7 @@ def deploy(folder: Path, name: str) -> None:
 
 
 @pytest.mark.integration
-async def test_where_links_lead_is_followed(tmp_path: Path) -> None:
+async def test_symbolic_link_targets_are_watched(tmp_path: Path) -> None:
     deploy(tmp_path, "first")
     (tmp_path / "target").write_text("1")
     os.symlink("../target", tmp_path / "first" / "linked")

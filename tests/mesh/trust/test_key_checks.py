@@ -18,7 +18,9 @@ def peer(number: int, key: bytes, machine: str | None) -> Peer:
 
 
 @pytest.mark.parametrize("key", [OURS, THEIRS])
-def test_a_key_that_stays_on_two_machines_is_told_once(key: bytes, caplog: pytest.LogCaptureFixture) -> None:
+def test_a_key_that_stays_on_two_machines_is_reported_once(
+    key: bytes, caplog: pytest.LogCaptureFixture
+) -> None:
     there = [peer(1, key, "a"), peer(2, key, "b")]
     copies = Copies(OURS, "c", lambda: there, lambda _: "robot")
     copies.look()
@@ -29,7 +31,7 @@ def test_a_key_that_stays_on_two_machines_is_told_once(key: bytes, caplog: pytes
     assert "tcp://10.0.0.2:1" in caplog.text
 
 
-def test_programs_of_one_machine_and_machines_that_start_anew_are_fine(
+def test_processes_on_one_machine_and_restarts_are_not_copies(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     there: list[Peer] = []

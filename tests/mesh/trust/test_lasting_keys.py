@@ -38,7 +38,7 @@ def test_curve_is_for_guests_alone(tmp_path: Path) -> None:
                 converse(client, server, trust)
 
 
-def test_who_connects_claims_only_uuids_of_its_own_key(tmp_path: Path) -> None:
+def test_a_client_can_claim_only_uuids_of_its_own_key(tmp_path: Path) -> None:
     pins = Pins(tmp_path)
     other, away, home = pins.member("c"), pins.member("b"), pins.member("a")
     trust, own, foreign = (PinnedTrust(one, "lab") for one in (home, away, other))

@@ -32,7 +32,7 @@ def join(request: pytest.FixtureRequest, tmp_path: Path) -> Callable[[str], Trus
     return lambda name: PinnedTrust(type(members[name])(pins.pinned, members[name].keys), "lab")
 
 
-def test_nobody_speaks_to_a_hub_in_the_place_of_another(join: Callable[[str], Trust]) -> None:
+def test_members_cannot_impersonate_each_other_to_a_hub(join: Callable[[str], Trust]) -> None:
     hub, robot, thief = (join(name) for name in ("hub", "robot", "thief"))
     uuid = robot.new_id()
     for sender, is_right in ((thief, False), (robot, True), (thief, False)):
@@ -54,7 +54,7 @@ def test_a_changed_message_is_refused(join: Callable[[str], Trust]) -> None:
 
 
 @pytest.mark.integration
-def test_who_was_revoked_is_refused_by_hubs_and_who_was_away_understands_them(tmp_path: Path) -> None:
+def test_hubs_refuse_revoked_members_and_accept_returning_ones(tmp_path: Path) -> None:
     club = Club(tmp_path)
     was_away, former, other = (club.member(name) for name in ("was away", "former", "other"))
     away, out, hub = (AuthorityTrust(one, "lab") for one in (was_away, former, other))
@@ -66,7 +66,7 @@ def test_who_was_revoked_is_refused_by_hubs_and_who_was_away_understands_them(tm
     assert decode(encode(message, hub.requests()), away.requests()) == message
 
 
-def test_a_certificate_as_large_as_they_may_be_fits_into_a_message(tmp_path: Path) -> None:
+def test_a_certificate_of_maximum_size_fits_into_a_message(tmp_path: Path) -> None:
     from covey.security.trust.patterns import Patterns
     from covey.security.trust.permissions import Permissions
 

@@ -118,7 +118,7 @@ async def test_a_narrower_certificate_ends_what_it_does_not_permit(
         assert (await take(heard_by_a))[0].topic == "temp/y"
 
 
-async def test_a_wider_one_lets_in_what_was_refused(club: Club, enter: Callable[..., Any]) -> None:
+async def test_a_wider_certificate_admits_what_was_refused(club: Club, enter: Callable[..., Any]) -> None:
     a, b = await enter("a"), await enter("b", Permissions(*(NOTHING,) * 5))
     await a.wait_for_peers(1, timeout=60)
     events = a.events()
@@ -134,7 +134,7 @@ async def test_a_wider_one_lets_in_what_was_refused(club: Club, enter: Callable[
         assert (await event_of(events, Withdrew)).service == "safe"
 
 
-async def test_whose_own_certificate_ran_out_is_told_why_it_may_nothing(
+async def test_an_expired_certificate_is_named_as_the_reason_for_denial(
     club: Club, enter: Callable[..., Any]
 ) -> None:
     a = await enter("a")
@@ -151,7 +151,7 @@ async def test_whose_own_certificate_ran_out_is_told_why_it_may_nothing(
     assert a.groups == {"g"}
 
 
-async def test_who_goes_on_with_a_certificate_that_permitted_more_may_nothing(
+async def test_a_superseded_certificate_permits_nothing(
     club: Club, enter: Callable[..., Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     a, cheat = await enter("a"), await enter("cheat")
@@ -174,7 +174,7 @@ async def test_who_goes_on_with_a_certificate_that_permitted_more_may_nothing(
 LISTENER = Permissions(groups=Patterns(("hear:**",)))
 
 
-async def test_who_may_only_hear_in_groups_is_not_heard(
+async def test_a_receive_only_member_cannot_send_to_groups(
     enter: Callable[..., Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     a, listener = await enter("a"), await enter("listener", LISTENER)
@@ -207,7 +207,7 @@ def hear(group: NodeGroup, record: bytes) -> list[list[bytes]] | None:
     return group.keys.receiver.open(record, asyncio.get_running_loop().time())
 
 
-async def test_who_may_only_hear_in_a_sealed_group_has_no_keys_to_speak_by(
+async def test_a_receive_only_member_of_a_sealed_group_has_no_sending_keys(
     club: Club, enter: Callable[..., Any]
 ) -> None:
     a, b, listener = await enter("a"), await enter("b"), await enter("listener", LISTENER)

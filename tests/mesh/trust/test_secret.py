@@ -30,7 +30,7 @@ def request(key: bytes, identity: bytes) -> AuthenticationRequest:
     return AuthenticationRequest("NOISE", (key,), {"Identity": identity})
 
 
-def test_a_member_speaks_only_as_itself() -> None:
+def test_a_member_cannot_impersonate_another() -> None:
     trust = MemberTrust(Secret.generate(), "lab")
     trust.may_claim = lambda uuid, key: (uuid, key) == (UUID(int=5), KEY)
     assert trust(request(KEY, NODE)).status == 200
@@ -54,7 +54,7 @@ def test_connections_without_a_nodes_identity_need_membership_only() -> None:
 
 
 @pytest.mark.parametrize("mechanism", ["CURVE", "NOISE"])
-async def test_a_strangers_hello_costs_no_curve_at_a_nodes_port(
+async def test_a_non_members_hello_costs_no_curve_operation(
     loopback: str, monkeypatch: pytest.MonkeyPatch, mechanism: str
 ) -> None:
     """On the port itself: CURVE, which has no gate, is not offered, and NOISE looks at the gate first."""
@@ -86,9 +86,7 @@ async def change(path: Path, begins: float, ends: float) -> None:
 
 
 @pytest.mark.integration
-async def test_a_new_secret_reaches_all_and_nobody_leaves_when_it_comes_into_force(
-    tmp_path: Path, loopback: str
-) -> None:
+async def test_a_new_secret_spreads_and_takes_effect_without_exits(tmp_path: Path, loopback: str) -> None:
     secret = Secret.generate()
     async with AsyncExitStack() as stack:
 
@@ -131,7 +129,7 @@ def test_the_old_secret_ends() -> None:
         assert list(old.in_use) == used
 
 
-async def test_a_next_secret_that_came_while_the_clock_was_wrong_is_taken_later(
+async def test_a_next_secret_received_under_a_wrong_clock_is_adopted_later(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """As on a board without a clock, until it has asked for the time."""

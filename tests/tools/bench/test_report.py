@@ -36,7 +36,7 @@ def test_medians_spread_and_ratios() -> None:
     assert made.ratios() == {"covey": {"pyzmq": 2.0}}
 
 
-def test_both_faces_of_covey_are_held_against_the_others_only() -> None:
+def test_covey_variants_are_compared_only_with_competitors() -> None:
     made = summary(**{"covey": (200.0,), "covey-batch": (400.0,), "zmq.asyncio": (10.0,), "pyzmq": (100.0,)})
     assert made.ratios() == {
         "covey": {"zmq.asyncio": 20.0, "pyzmq": 2.0},
@@ -62,7 +62,7 @@ def test_json_holds_every_round() -> None:
     assert told["better"] == "more"
 
 
-def test_details_are_told_where_there_are_any() -> None:
+def test_details_are_included_if_present() -> None:
     row = Row("covey", (1.0,), {"p99_microseconds": 4.0})
     made = Summary("req-rep", "", "µs", False, False, 32, False, 1, "sockets", 1, (row,))
     results = made.to_dict()["results"]
@@ -95,7 +95,7 @@ def test_the_headline_says_when_sizes_are_mixed() -> None:
     assert "32 B on average" in headline(dataclasses.replace(summary(covey=(1.0,)), mixed=True))
 
 
-def test_the_headline_says_how_many_there_are_of_what() -> None:
+def test_the_headline_names_the_number_and_kind_of_peers() -> None:
     made = dataclasses.replace(summary(covey=(1.0,)), peers=50, peers_are="connections")
     assert ", 50 connections," in headline(made)
 
@@ -111,7 +111,7 @@ def test_the_table_compares_covey_with_each_other() -> None:
     assert "2.00 x" in lines["pyzmq"]
 
 
-def test_chosen_details_stand_beside_the_figure() -> None:
+def test_selected_details_get_their_own_columns() -> None:
     console = Console(width=110, record=True, file=open("/dev/null", "w"))  # noqa: SIM115
     rows = (Row("covey", (2e6,), {"lost": 0.0, "sender": 3.14159}), Row("other", (1e6,), {"lost": 21.5}))
     shown = (("lost", "%"), ("sender", "µs/msg"))

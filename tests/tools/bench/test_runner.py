@@ -43,32 +43,32 @@ async def test_batches_give_a_figure(name: str) -> None:
 @pytest.mark.parametrize(
     ("name", "implementation"), [(name, each) for name in LINE_UPS for each in CASES[name].line_up]
 )
-async def test_a_line_up_of_its_own_gives_figures(name: str, implementation: str) -> None:
+async def test_a_case_with_its_own_variants_gives_figures(name: str, implementation: str) -> None:
     summary = await run_case(plan(name, implementation), lambda _text: None)
     assert summary.rows[0].median > 0
 
 
-async def test_the_order_turns_from_round_to_round() -> None:
+async def test_the_order_rotates_each_round() -> None:
     told: list[str] = []
     summary = await run_case(plan("push-pull", "pyzmq", "zmq.asyncio", rounds=2), told.append)
     assert [line.rpartition(", ")[2] for line in told] == ["pyzmq", "zmq.asyncio", "zmq.asyncio", "pyzmq"]
     assert [len(row.figures) for row in summary.rows] == [2, 2]
 
 
-async def test_a_worker_that_dies_is_the_reason_told() -> None:
+async def test_a_dead_worker_is_reported_as_the_reason() -> None:
     spec = dataclasses.replace(plan("push-pull", "pyzmq").spec, case="nonsense")
     with pytest.raises(BenchFailed, match=r"nonsense with pyzmq: .*nonsense"):
         await measure(spec, has_away=True)
 
 
-async def test_a_case_that_hangs_is_given_up_with_what_its_workers_said() -> None:
+async def test_a_hung_case_times_out_with_its_workers_errors() -> None:
     spec = plan("push-pull", "pyzmq").spec
     nothing_to_do = dataclasses.replace(spec, role="away", meeting={"endpoint": "tcp://127.0.0.1:1"})
     with pytest.raises(BenchFailed, match="no result in time"):
         await measure(nothing_to_do, has_away=False, timeout_margin=0.3)
 
 
-def test_without_pyzmq_covey_is_left(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_without_pyzmq_only_covey_is_available(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("importlib.util.find_spec", lambda _name: None)
     assert available(("covey", "pyzmq", "zmq.asyncio")) == ("covey",)
 

@@ -77,7 +77,7 @@ def test_without_a_name_every_case_is_measured_with_its_own_settings(figures: li
 
 
 @pytest.mark.usefixtures("figures")
-def test_a_case_that_fails_leaves_the_others_their_figures(capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_failing_case_does_not_stop_the_others(capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["bench", "req-rep", "curve", "--json"]) == bench.FAILED
     written = capsys.readouterr()
     assert written.err == "covey: bench req-rep with covey: a worker died\n"
@@ -89,7 +89,7 @@ def test_batches_are_measured_only_where_they_differ(figures: list[Plan]) -> Non
     assert ["covey-batch" in plan.implementations for plan in figures] == [True, False]
 
 
-def test_secure_holds_noise_against_clear_and_curve_at_three_sizes(
+def test_secure_compares_noise_with_plain_and_curve_at_three_sizes(
     figures: list[Plan], capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert run(["bench", "secure", "--json"]) == 0
@@ -100,7 +100,7 @@ def test_secure_holds_noise_against_clear_and_curve_at_three_sizes(
     assert (figures[-1].spec.size, figures[-1].implementations) == (100, ("plain",))
 
 
-def test_what_a_case_does_not_measure_is_a_mistake(capsys: pytest.CaptureFixture[str]) -> None:
+def test_an_unsupported_implementation_is_a_usage_error(capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["bench", "secure", "--only", "zmq.asyncio"]) == 2
     assert "secure measures noise, plain, pyzmq-curve" in capsys.readouterr().err
 

@@ -14,11 +14,11 @@ from tests.discovery.counterparts import need
 PRINTER = Service("Küche", "_ipp._tcp", 631, "box.local.", ("10.0.0.1",), {"rp": b"q", "raw": b"\xff"})
 
 
-def test_a_service_is_told_between_tabs() -> None:
+def test_a_service_is_printed_as_tab_separated_fields() -> None:
     assert service_line(PRINTER).split("\t")[:4] == ["Küche", "box.local.", "631", "10.0.0.1"]
 
 
-def test_a_service_is_told_as_json_can_hold_it() -> None:
+def test_a_service_is_printed_as_json() -> None:
     assert service_fields(PRINTER)["properties"] == {"rp": "q", "raw": "\\xff"}
     json.dumps(service_fields(PRINTER))
 

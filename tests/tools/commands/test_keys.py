@@ -76,7 +76,7 @@ def test_revoking_takes_every_certificate_of_a_key(tmp_path: Path) -> None:
     assert (again.returncode, again.stderr.count("\n")) == (2, 1)
 
 
-def test_a_secret_half_among_pins_is_in_nobodys_way(tmp_path: Path) -> None:
+def test_a_secret_key_among_pins_is_ignored(tmp_path: Path) -> None:
     pins = tmp_path / "pins"
     pins.mkdir()
     run_covey("keys", "new", str(tmp_path / "a"))
@@ -143,7 +143,7 @@ def test_no_option_takes_a_passphrase_itself() -> None:
         assert "--passphrase TEXT" not in text
 
 
-def test_a_replacement_that_was_interrupted_keeps_the_key_that_was_handed_out(tmp_path: Path) -> None:
+def test_an_interrupted_rotation_keeps_the_distributed_key(tmp_path: Path) -> None:
     """The power fails after the secret half was replaced, and before the public one."""
     file = str(tmp_path / "k")
     run_covey("keys", "new", file)

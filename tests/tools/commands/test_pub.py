@@ -23,7 +23,7 @@ async def test_waits_until_everybody_found_is_subscribed() -> None:
     await waiting
 
 
-async def test_a_peer_that_never_subscribes_holds_it_up_no_longer_than_asked(
+async def test_a_peer_that_never_subscribes_delays_only_until_the_timeout(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     waiting = asyncio.create_task(wait_for_subscribers(FakeNode([peer()]), 1000, settle=0.0))
@@ -38,7 +38,7 @@ async def test_a_peer_that_never_subscribes_holds_it_up_no_longer_than_asked(
     waiting.result()
 
 
-async def test_somebody_who_turns_up_meanwhile_is_waited_for(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_peer_that_appears_meanwhile_is_waited_for(monkeypatch: pytest.MonkeyPatch) -> None:
     node = FakeNode([peer("a", 1)], subscribers=1)
     turned_up: list[str] = []
 

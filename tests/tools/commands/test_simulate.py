@@ -21,7 +21,7 @@ def test_a_row_and_json_are_printed(capsys: pytest.CaptureFixture[str]) -> None:
     assert (told["nodes"], told["false_verdicts"], told["missing"]) == (3, 0, 0)
 
 
-def test_what_never_happened_is_said_so() -> None:
+def test_events_that_never_happened_are_shown_as_never() -> None:
     outcome = SimulatedTraffic().outcome(2, 2, 60.0, 100.0)
     assert outcome.detected_median == inf
     assert outcome_fields(outcome)["detected_median"] is None

@@ -15,7 +15,7 @@ MESSAGES = [
 ]
 
 
-async def test_messages_are_printed_until_enough_came(capfd: pytest.CaptureFixture[str]) -> None:
+async def test_messages_are_printed_until_the_count_is_reached(capfd: pytest.CaptureFixture[str]) -> None:
     node = FakeNode(messages=MESSAGES)
     await print_messages(node, "temp/", 2, as_json=False)
     assert node.patterns == ["temp/"]

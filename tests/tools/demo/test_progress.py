@@ -39,7 +39,7 @@ def test_rates_come_from_two_reports() -> None:
     assert (made.send_rate, made.receive_rate) == (50.0, 200.0)
 
 
-def test_phases_are_over_when_everybody_is_there() -> None:
+def test_a_phase_ends_when_every_node_completes_it() -> None:
     progress = Progress([told("a", 3, 4), NodeProgress("b")])
     assert not any(progress.is_over(phase) for phase in PHASES)
     progress.members[1] = told("b", 4, 3)
@@ -68,17 +68,17 @@ def test_a_repeated_reading_is_a_failure() -> None:
     assert "1 repeated or out of order" in summary_lines(summary)[1]
 
 
-def test_a_demo_in_which_nobody_spoke_is_no_success() -> None:
+def test_a_demo_without_messages_is_a_failure() -> None:
     assert not Progress([told("a", 0, 0), told("b", 0, 0)]).summary().is_success
 
 
-def test_the_table_has_a_row_a_member_and_one_for_all() -> None:
+def test_the_table_has_a_row_per_member_and_a_total() -> None:
     table = progress_table(Progress([told("a", 3, 4), told("b", 4, 3)], phase="publishing"))
     assert table.row_count == 2
     assert [column.footer for column in table.columns][-2:] == ["7", "7"]
 
 
-def test_lines_tell_each_phase_once(capsys: pytest.CaptureFixture[str]) -> None:
+def test_each_phase_is_printed_once(capsys: pytest.CaptureFixture[str]) -> None:
     view, progress = LineView(), Progress([told("a", 3, 4), told("b", 4, 3)])
     view.show(progress)
     view.show(progress)

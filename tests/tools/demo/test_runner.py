@@ -66,7 +66,7 @@ async def test_an_interrupted_demo_leaves_nobody_behind(plan: DemoPlan) -> None:
     assert members() == []
 
 
-async def test_a_mesh_that_does_not_form_is_given_up(plan: DemoPlan) -> None:
+async def test_a_mesh_that_does_not_form_times_out(plan: DemoPlan) -> None:
     with pytest.raises(DemoFailed, match=r"starting took longer than .* node-1 has not started"):
         await DemoRunner(plan, lambda _progress: None, phase_timeout=0.01).run()
     assert members() == []

@@ -10,7 +10,7 @@ from covey.tools.simulate.simulation import simulate
 pytestmark = pytest.mark.integration
 
 
-def test_the_same_seed_gives_the_same_outcome_and_another_one_others() -> None:
+def test_the_outcome_depends_only_on_the_seed() -> None:
     short = Scenario(6, busy=90.0, calm=20.0, churn=1.0)
     first = simulate(short)
     assert simulate(short) == first
@@ -18,7 +18,7 @@ def test_the_same_seed_gives_the_same_outcome_and_another_one_others() -> None:
 
 
 @pytest.mark.parametrize(("loss", "most"), [(0.0, 0.2), (0.3, 5.0)])
-def test_everybody_is_found_soon_whatever_the_luck_of_one_pair(loss: float, most: float) -> None:
+def test_discovery_converges_quickly_for_any_seed(loss: float, most: float) -> None:
     starts = [
         Scenario(12, busy=0.0, calm=20.0, loss=loss, churn=0.0, partition=0.0, seed=s) for s in range(9)
     ]
@@ -26,7 +26,7 @@ def test_everybody_is_found_soon_whatever_the_luck_of_one_pair(loss: float, most
 
 
 @pytest.mark.parametrize("loss", [0.0, 0.3])
-def test_everybody_is_found_and_nobody_wrongly_lost(loss: float) -> None:
+def test_discovery_converges_without_false_positives(loss: float) -> None:
     outcome = simulate(Scenario(12, busy=90.0, calm=20.0, loss=loss, churn=1.0, partition=0.0, seed=3))
     assert (outcome.missing, outcome.ghosts) == (0, 0)
     # Who stands still and whose packets are lost may look dead.
@@ -43,7 +43,7 @@ def test_a_crowd_keeps_the_rate_of_its_segment() -> None:
     assert (outcome.verdicts, outcome.missing, outcome.ghosts, outcome.overrun) == (0, 0, 0, 0)
 
 
-def test_halves_that_were_cut_apart_know_each_other_again() -> None:
+def test_partitioned_halves_rediscover_each_other() -> None:
     outcome = simulate(Scenario(10, busy=40.0, calm=20.0, churn=0.0, partition=20.0))
     assert outcome.verdicts == 2 * 5 * 5
     assert outcome.healed < 2.0

@@ -17,7 +17,7 @@ QUICK = ("--rounds", "1", "--seconds", "0.05", "--json")
 
 
 @pytest.mark.lan
-def test_covey_is_measured_without_loss_and_with(capsys: pytest.CaptureFixture[str]) -> None:
+def test_covey_is_measured_with_and_without_loss(capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["bench", "multicast-1k", "multicast-loss-10", *QUICK, "--only", "covey"]) == 0
     calm, rough = map(json.loads, capsys.readouterr().out.splitlines())
     for told in (calm, rough):
@@ -28,7 +28,7 @@ def test_covey_is_measured_without_loss_and_with(capsys: pytest.CaptureFixture[s
 
 @pytest.mark.lan
 @pytest.mark.interop
-def test_libzmq_is_measured_beside_covey(capsys: pytest.CaptureFixture[str]) -> None:
+def test_libzmq_is_compared_with_covey(capsys: pytest.CaptureFixture[str]) -> None:
     if "libzmq" not in measure.interpreters(("libzmq",)):
         missing("no Python with a pyzmq that has pgm")
     assert run(["bench", "multicast-delay-0", *QUICK]) == 0
@@ -38,7 +38,7 @@ def test_libzmq_is_measured_beside_covey(capsys: pytest.CaptureFixture[str]) -> 
 
 
 @pytest.mark.lan
-def test_hosts_lose_what_they_are_told_to() -> None:
+def test_hosts_drop_packets_as_configured() -> None:
     with Segment(2) as lan:
         ping = lan.command(1, [sys.executable, "-c", PROBE, lan.address(2)])
         for percent, heard in ((0, True), (100, False)):
@@ -60,7 +60,7 @@ except OSError:
 
 
 @pytest.mark.integration
-def test_what_the_machine_lacks_is_said_in_one_line(
+def test_a_missing_prerequisite_is_reported_in_one_line(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr(shutil, "which", lambda name: None if name == "nft" else f"/bin/{name}")
@@ -70,7 +70,7 @@ def test_what_the_machine_lacks_is_said_in_one_line(
     assert error.count("\n") == 1
 
 
-def test_a_step_that_fails_is_said_in_one_line(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_failing_step_is_reported_in_one_line(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(segment, "_may_unshare", lambda: True)
 
     def refuse(_argv: object) -> Shell:

@@ -47,7 +47,7 @@ def numbered(*numbers: int) -> list[bytes]:
 
 
 @pytest.mark.parametrize("size", [32, 1024, 65_536])
-def test_batches_number_on_through_the_cycle(size: int) -> None:
+def test_sequence_numbers_continue_across_batches(size: int) -> None:
     taken = itertools.islice(
         itertools.chain.from_iterable(batches(size)), 2 * CYCLE if size < 65_536 else 100
     )
@@ -77,14 +77,14 @@ def test_what_is_missing_or_misplaced_is_counted(clock: Clock) -> None:
     assert observer.result()["lost"] == pytest.approx(100 * 2 / 7)
 
 
-def test_of_small_messages_a_loss_shows_at_the_end_of_the_burst(clock: Clock) -> None:
+def test_a_loss_of_small_messages_is_detected_at_the_end_of_the_burst(clock: Clock) -> None:
     observer = Observer(dataclasses.replace(SPEC, size=32))
     observer.take([stamped(number, 32) for number in (0, 1, 2)])
     observer.take([stamped(number, 32) for number in (3, 5, 6)])
     assert observer.missing == 1
 
 
-def test_delays_are_taken_of_paced_streams(clock: Clock) -> None:
+def test_latency_is_measured_on_paced_streams(clock: Clock) -> None:
     observer = Observer(dataclasses.replace(SPEC, rate=5e6))
     observer.take(numbered(0))
     clock.now += WARM_UP
@@ -103,7 +103,7 @@ def test_a_stream_that_falls_silent_is_stuck(clock: Clock) -> None:
     assert observer.is_done
 
 
-def test_a_pacer_says_what_is_due(clock: Clock) -> None:
+def test_a_pacer_returns_the_number_of_due_messages(clock: Clock) -> None:
     pacer = Pacer(dataclasses.replace(SPEC, rate=1024.0 * 1000))
     clock.now += 0.0101
     assert pacer.due() == 10
