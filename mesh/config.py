@@ -14,7 +14,7 @@ from uuid import UUID
 from covey.errors import MessageTooLarge, OptionError
 from covey.values import Value
 
-from .headers import HEADER_HUB, LARGEST_FRAME, MAX_GROUPS, MAX_HEADERS, MAX_HELLO, MAX_STRING
+from .headers import HEADER_HUB, LARGEST_FRAME, MAX_HEADERS, MAX_HELLO, MAX_STRING
 from .peer import Timings
 from .topics.pattern import without_mqtt
 
@@ -39,8 +39,6 @@ TrustChoice: TypeAlias = "Secret | Pinned | Authority | Literal['open', 'secret'
 Payload: TypeAlias = "bytes | bytearray | memoryview"
 """Data to send. Mutable data is copied, so it may be changed after the call."""
 
-MOST_GROUPS = MAX_GROUPS
-"""Groups that a node may be in."""
 _MAX_USER_HEADERS = MAX_HEADERS - 16
 """Headers that an application may set; the node adds its own."""
 _MAX_HEADERS_BYTES = MAX_HELLO // 2
@@ -178,7 +176,7 @@ def timings(evasive: float, expired: float) -> Timings:
         raise OptionError("evasive", str(error)) from None
 
 
-def octets(what: str, text: str) -> bytes:
+def encode_text(what: str, text: str) -> bytes:
     """Return a text in UTF-8.
 
     Raises:
@@ -192,7 +190,7 @@ def octets(what: str, text: str) -> bytes:
 def fits(what: str, text: str) -> bool:
     """Whether a name is short enough for ZRE and announcements. Raises TypeError if it is not a str."""
     try:
-        return len(octets(what, text)) <= MAX_STRING
+        return len(encode_text(what, text)) <= MAX_STRING
     except UnicodeEncodeError:
         return False
 
@@ -208,7 +206,7 @@ def checked_name(name: str | None) -> str:
 
 def checked_mesh(mesh: str) -> str:
     """Return a mesh's name. Raises OptionError if it is too long."""
-    if len(octets("mesh", mesh)) > _MAX_MESH_BYTES:
+    if len(encode_text("mesh", mesh)) > _MAX_MESH_BYTES:
         raise OptionError("mesh", f"must have at most {_MAX_MESH_BYTES} bytes; got {mesh[:40]!r}...")
     return mesh
 
@@ -223,7 +221,7 @@ def checked_headers(headers: Mapping[str, str] | None) -> dict[str, str]:
     checked = dict(headers or {})
     size = 0
     for name, value in checked.items():
-        size += len(octets(f"headers, {name!r}", value))
+        size += len(encode_text(f"headers, {name!r}", value))
         if not fits("headers", name):
             raise OptionError(
                 "headers", f"must have names of at most 255 bytes of UTF-8; got {name[:40]!r}..."
@@ -252,7 +250,7 @@ def checked_service(name: str) -> str:
 
 def checked_pattern(pattern: str) -> str:
     """Return a pattern of topics; log a warning if it looks like one of MQTT. Raises TypeError if it is not a str."""
-    octets("pattern", pattern)
+    encode_text("pattern", pattern)
     _warn_of_mqtt(pattern)
     return pattern
 

@@ -10,7 +10,7 @@ import pytest
 import covey
 from covey.discovery.etcd import EtcdStore
 from covey.errors import OptionError
-from covey.mesh.config import fits, octets, store_of
+from covey.mesh.config import encode_text, fits, store_of
 
 WRONG = cast("Any", b"octets")
 
@@ -20,7 +20,7 @@ WRONG = cast("Any", b"octets")
     [
         lambda: covey.Node(WRONG),
         lambda: covey.Node(headers={WRONG: "kitchen"}),
-        lambda: octets("topic", WRONG),
+        lambda: encode_text("topic", WRONG),
         lambda: fits("group", WRONG),
     ],
 )
