@@ -177,7 +177,7 @@ def timings(evasive: float, expired: float) -> Timings:
 
 
 def encode_text(what: str, text: str) -> bytes:
-    """Return a text in UTF-8.
+    """Return `text` encoded as UTF-8.
 
     Raises:
         TypeError: it is not a str.
