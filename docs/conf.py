@@ -30,8 +30,8 @@ _EXTERNAL_PACKAGES = {*sys.stdlib_module_names, "msgspec", "numpy", "UUID"}
 
 # Signatures show these type variables, aliases and interfaces by name; the docstrings say what they accept.
 _UNDOCUMENTED_TYPES = """
-    T J Arguments Payload MediumName TrustChoice Handler Options PassphraseSource
-    Authenticator Medium Security Serving EventStream ChangeStream Pin Papers AdvertisedService
+    T J R Arguments Payload MediumName TrustChoice Handler Options PassphraseSource
+    Authenticator Medium Security EventStream ChangeStream Pin Papers AdvertisedService
 """
 nitpick_ignore_regex = [("py:.*", rf"(.*\.)?{name}") for name in _UNDOCUMENTED_TYPES.split()]
 
