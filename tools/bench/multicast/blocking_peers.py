@@ -1,4 +1,4 @@
-"""Peers with blocking calls: libzmq over OpenPGM, and LCM over UDP multicast. Any Python that has them can run this."""
+"""Blocking peers: libzmq over OpenPGM, and LCM over UDP multicast. Runs under any Python that has them."""
 
 from __future__ import annotations
 
@@ -10,16 +10,16 @@ from typing import Any
 from .stream import GROUP, LARGEST_BATCH, PORT, Observer, Pacer, PeerSpec, batches, say, stamped
 
 ZMQ_BUFFER = 4 << 20
-"""Size of the receive buffer; with the default, most of a burst is lost."""
+"""Receive buffer size; with the default, most of a burst is lost."""
 ZMQ_RATE = 1_000_000
-"""kbit/s; the fastest setting in tests."""
+"""In kbit/s; the setting that was fastest in tests."""
 LCM_ADDRESS = "udpm://239.255.76.67:7667?ttl=1&recv_buf_size=4194304"
 CHANNEL = "bench"
 POLL_MS = 100
 
 
 def receive(spec: PeerSpec) -> None:
-    """Subscribe and observe."""
+    """Subscribe, and measure the stream."""
     take = _zmq_taker(spec) if spec.implementation == "libzmq" else _lcm_taker()
     say(ready=True)
     observer = Observer(spec)
@@ -107,7 +107,7 @@ def _lcm_taker() -> Callable[[], Sequence[bytes]]:
 
 
 def _lcm_emitter() -> Callable[[bytes], object]:
-    """Return a function that publishes by LCM, which does not repair losses."""
+    """Return a function that publishes over LCM, which does not repair losses."""
     import lcm
 
     link = lcm.LCM(LCM_ADDRESS)

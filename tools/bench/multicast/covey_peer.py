@@ -1,4 +1,4 @@
-"""covey's PUB and SUB over epgm, opened as in any program."""
+"""covey's PUB and SUB over epgm, opened through the public API."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ import covey
 from .stream import GROUP, LARGEST_BATCH, PORT, SILENCE, Observer, Pacer, PeerSpec, batches, say, stamped
 
 BURST = 1 << 20
-"""Maximum octets between two readings of the clock."""
+"""Maximum bytes between two clock readings."""
 
 
 def _endpoint(spec: PeerSpec) -> str:
@@ -21,7 +21,7 @@ def _endpoint(spec: PeerSpec) -> str:
 
 
 def receive(spec: PeerSpec) -> None:
-    """Subscribe and observe."""
+    """Subscribe, and measure the stream."""
     asyncio.run(_receive(spec))
 
 
@@ -78,7 +78,7 @@ async def _send(spec: PeerSpec) -> None:
 
 
 def _on_word(pub: Any, go: asyncio.Event) -> None:
-    """Begin at the first line of input, and print the counters at each."""
+    """Start sending at the first line of input, and print the counters at every line."""
     word = sys.stdin.readline()
     if not word:
         asyncio.get_running_loop().remove_reader(sys.stdin.fileno())

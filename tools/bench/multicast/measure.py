@@ -1,6 +1,6 @@
 """Measures reliable multicast between the hosts of a virtual network.
 
-The first host sends one stream to the others; in some cases, a share of the packets is lost.
+The first host sends one stream to the others; some cases add packet loss.
 """
 
 from __future__ import annotations
@@ -32,14 +32,14 @@ from .stream import PeerSpec
 
 KIB = 1024
 _TICKS = 100
-"""Units in which Linux counts a second of processor time."""
+"""Clock ticks per second of CPU time in Linux's /proc."""
 STEADY = 5e6
-"""Octets a second."""
+"""Rate of the paced streams, in bytes per second."""
 MANY = 20
 GENTLE = 1e6
-"""Octets a second that twenty receiving processes can handle on a small machine ..."""
+"""A rate in bytes per second that twenty receiving processes can handle on a small machine."""
 RARE = 0.01
-"""... and the seconds between bursts, so that they are not woken for each packet."""
+"""Seconds between bursts for those receivers, so that they are not woken for every packet."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,13 +49,13 @@ class MulticastRun:
     name: str
     title: str
     size: int
-    """Octets of a message."""
+    """Message size in bytes."""
     loss: float = 0.0
-    """Per cent of the frames to and from each receiver."""
+    """Percentage of the frames to and from each receiver that are dropped."""
     rate: float = 0.0
-    """Octets a second; 0.0 for as fast as possible."""
+    """Bytes per second; 0.0 for as fast as possible."""
     tick: float = 0.001
-    """Seconds between two bursts of a stream with a rate."""
+    """Seconds between bursts of a paced stream."""
     receivers: int = 1
     parity: int = 0
     figure: str = "rate"
@@ -111,17 +111,17 @@ import sys; sys.path.append(sys.argv[1])
 from covey.tools.bench.multicast import {} as peer, stream
 peer.{}(stream.PeerSpec.from_json(sys.stdin.readline()))
 """
-"""covey comes last in the path, so that the interpreter's own zmq is imported, not one installed beside covey."""
+"""covey's directory goes last in the path, so that the interpreter imports its own zmq, not the one next to covey."""
 TESTS = {"libzmq": "import zmq; assert zmq.has('pgm')", "lcm": "import lcm"}
 PYTHONS = (sys.executable, "/usr/bin/python3")
 
 
 class PeerFailed(NoNetworks):
-    """A program of the measurement ended early, or did not answer."""
+    """A benchmark process exited early or did not respond."""
 
 
 def interpreters(wanted: tuple[str, ...]) -> dict[str, str]:
-    """Return a Python that can run each implementation, without those that are not installed."""
+    """Return an interpreter for each implementation, omitting those that are not installed."""
     found: dict[str, str] = {}
     for implementation in wanted:
         test = TESTS.get(implementation, "")
@@ -137,7 +137,7 @@ def _runs(python: str, test: str) -> bool:
 
 
 class MeasuredPeer:
-    """One program on a host; the caller of `start` must end it."""
+    """One process on a host; the caller of `start` must terminate it."""
 
     def __init__(self, process: Process, name: str) -> None:
         self.process = process
@@ -155,7 +155,7 @@ class MeasuredPeer:
         return cls(process, f"{spec.implementation} ({role})")
 
     def processor_time(self) -> float:
-        """Return the processor time used so far, including the system's. Seconds."""
+        """Return the user and system CPU time used so far, in seconds."""
         fields = Path(f"/proc/{self.process.pid}/stat").read_text().rpartition(")")[2].split()
         user, system = fields[11:13]
         return (int(user) + int(system)) / _TICKS
@@ -173,7 +173,7 @@ class MeasuredPeer:
 
 
 SHOWN = (("lost", "%"), ("sender", "µs/msg"), ("receiver", "µs/msg"))
-"""Further columns of the table: lost messages, and processor time for each message at both ends."""
+"""Extra table columns: lost messages, and CPU time per message at each end."""
 PATIENCE = 30.0
 """Seconds beyond the measurement itself after which a run counts as hung."""
 
@@ -249,7 +249,7 @@ class _Run:
     seconds: float
 
     async def _start(self, stack: AsyncExitStack, host: int, role: str) -> MeasuredPeer:
-        """Start a program, which is killed at the end of the stack, and wait until it is ready."""
+        """Start a process, which is killed when the stack exits, and wait until it is ready."""
         scenario = self.scenario
         spec = PeerSpec(
             self.implementation,
@@ -284,7 +284,7 @@ class _Run:
             told = self.implementation in COVEY
             before = await source.hear("cpu") if told else {}
             results = [(await sink.hear("result"))["result"] for sink in sinks]
-            # a receiver may end after it has printed its result
+            # A receiver reports its own CPU time, because it may exit after printing its result.
             ended = await asyncio.to_thread(source.processor_time), results[0].pop("used")
             costs: dict[str, float] = {}
             if told and self.scenario.rate:
@@ -309,7 +309,7 @@ def _worst(results: list[dict[str, float]]) -> dict[str, float]:
 
 
 def _costs(before: dict[str, float], after: dict[str, float]) -> dict[str, float]:
-    """Return the sender's processor time a MB, in milliseconds, and the repairs as per cent of the data."""
+    """Return the sender's CPU time in milliseconds per MB, and the repairs as a percentage of the data."""
     octets = after["octets"] - before["octets"]
     return {
         "cost": (after["cpu"] - before["cpu"]) / octets * 1e9,
@@ -320,7 +320,7 @@ def _costs(before: dict[str, float], after: dict[str, float]) -> dict[str, float
 
 IMPLEMENTATIONS = ("covey", "covey-batch", "libzmq", "lcm")
 NAMES = ("multicast", *(each.name for each in SCENARIOS))
-"""`multicast` stands for all of these."""
+"""`multicast` selects all the others."""
 MISSING = {
     "libzmq": "no Python here has a pyzmq with OpenPGM (`apt install python3-zmq`), so libzmq is left out",
     "lcm": "LCM is not installed, so it is left out (`pip install lcm`)",
@@ -328,7 +328,7 @@ MISSING = {
 FAILED = 2
 """Exit status if a case gave no result."""
 INTERRUPTED = 128
-"""Higher exit statuses stand for signals."""
+"""Exit statuses above this indicate a signal."""
 
 
 def run_multicast(
@@ -369,7 +369,7 @@ def run_multicast(
         return status
 
     status = 0
-    # No more hosts than necessary, as the sender's machine copies all packets for each.
+    # Create no more hosts than necessary, because the bridge copies every packet to each.
     for receivers, scenarios in groupby(chosen, lambda one: one.receivers):
         with Segment(1 + receivers) as segment:
             status = max(status, run_interruptible(partial(measure, segment, scenarios)))

@@ -13,7 +13,7 @@ from covey.errors import CoveyError
 
 PROGRAMS = ("bridge", "ip", "nft", "nsenter", "setpriv", "unshare")
 SYSTEM_PATH = ":/usr/local/sbin:/usr/sbin:/sbin"
-"""Folders of the programs in some distributions; only root has them in its PATH."""
+"""Where some distributions install these programs; often only root has them in its PATH."""
 NEEDS = (
     "it creates a virtual network, which needs root or user namespaces, and iproute2, nftables and util-linux"
 )
@@ -26,7 +26,7 @@ class NoNetworks(CoveyError):
 
 
 class Shell:
-    """A shell in new namespaces, which are removed when it ends, at the latest with this process.
+    """A shell in new namespaces, which disappear when the shell or this process exits.
 
     Args:
         argv: the command that creates the namespaces and runs `sh`.
@@ -40,7 +40,7 @@ class Shell:
         self.pid = self._process.pid
 
     def run(self, script: str) -> str:
-        """Run shell commands, up to the first that fails; return their output.
+        """Run shell commands, stopping at the first failure; return their output.
 
         Raises:
             NoNetworks: a command failed; the message is its output.
@@ -72,7 +72,7 @@ class Shell:
         raise NoNetworks(" ".join("".join(printed).split()) or "the namespace's shell ended")
 
     def close(self) -> None:
-        """End the shell, which removes the namespaces."""
+        """Terminate the shell, which removes the namespaces."""
         self._process.kill()
         self._process.wait()
         for stream in (self._process.stdin, self._process.stdout):
@@ -85,11 +85,10 @@ class Segment:
     """Hosts with addresses 10.79.0.1 and up on `eth0`, MTU 1500, on one bridge in a separate namespace.
 
     Raises:
-        NoNetworks: on entering: this machine does not permit it.
+        NoNetworks: on entering, if this machine does not permit virtual networks.
     """
 
     def __init__(self, hosts: int) -> None:
-        """Prepare a number of hosts."""
         self._count = hosts
         self._enter_user: list[str] = []
         self._middle: Shell | None = None
@@ -148,10 +147,10 @@ class Segment:
         return [*enter, "setpriv", "--pdeathsig=KILL", "--", *argv]
 
     def set_weather(self, percent: float) -> None:
-        """Lose a share of the frames to and from each host except the first, independently.
+        """Drop a percentage of the frames to and from each host except the first, independently.
 
-        While frames are lost, hosts send datagrams separately, as those of one large segment would be lost
-        together.
+        Segmentation offload is disabled while there is loss, because the datagrams of one large segment would
+        otherwise be lost together.
         """
         assert self._middle is not None
         segments = 65535 if percent == 0 else 1

@@ -1,9 +1,9 @@
-"""The settings of one program of a multicast measurement, and the numbered messages that it sends or observes.
+"""The settings of a multicast benchmark process, and the numbered messages that it sends or checks.
 
 Other Python interpreters import this, so it uses the standard library only.
 
-A message begins with its number (modulo `CYCLE`) and the time when it was sent, eight octets each, big-endian. Hosts
-of one machine share the monotonic clock.
+A message begins with its sequence number (modulo `CYCLE`) and its send time, eight bytes each, big-endian.
+The virtual hosts share one monotonic clock.
 """
 
 from __future__ import annotations
@@ -36,17 +36,17 @@ class PeerSpec:
     address: str
     """Address of the host on which it runs."""
     size: int
-    """Octets of a message, at least 16."""
+    """Message size in bytes, at least 16."""
     seconds: float
     """How long to measure after the warm-up."""
     rate: float = 0.0
-    """Octets a second to send; 0.0 for as fast as possible."""
+    """Bytes per second to send; 0.0 for as fast as possible."""
     loses: bool = False
     """Whether the network loses packets: libzmq then needs a longer history for repairs."""
     tick: float = 0.001
     """Seconds between two bursts of a paced sender."""
     parity: int = 0
-    """Packets of a parity group; 0 for none (covey only)."""
+    """Packets per parity group; 0 for none (covey only)."""
 
     def to_json(self) -> str:
         """Return the spec as one line."""
@@ -65,12 +65,12 @@ def say(**words: object) -> None:
 
 
 def stamped(number: int, size: int) -> bytes:
-    """Return message `number` with the present time."""
+    """Return message `number`, stamped with the current time."""
     return HEAD.pack(number % CYCLE, time.monotonic_ns()).ljust(size, b".")
 
 
 def batches(size: int) -> Iterator[list[bytes]]:
-    """Yield the stream endlessly, in bursts and without times; the messages are created only once, to save time."""
+    """Yield bursts of messages forever, without timestamps; the messages are reused where possible, for speed."""
     burst = max(1, min(LARGEST_BATCH, BATCH_OCTETS // size))
     cycle = [HEAD.pack(number, 0).ljust(size, b".") for number in range(min(CYCLE, 64 * burst))]
     if len(cycle) < CYCLE:
@@ -127,7 +127,7 @@ class Observer:
         self.is_done = now >= self._start + self._spec.seconds
 
     def _check(self, messages: Sequence[bytes]) -> None:
-        """Compare numbers with the expected ones; of small messages only the last of each burst reveals losses, too."""
+        """Check the sequence numbers. For small messages, checking the last of each burst is enough to detect loss."""
         unpack = NUMBER.unpack_from
         if self._expected is None:
             self._expected = unpack(messages[0])[0]
@@ -151,9 +151,7 @@ class Observer:
         return self.is_done
 
     def result(self) -> dict[str, float]:
-        """Return rate, loss in per cent, messages out of order, number of messages, percentiles of the delay in
-        milliseconds, and the processor time of this process in seconds.
-        """
+        """Return the rate, loss percentage, message counts, latency percentiles (ms) and CPU time (s)."""
         seconds = max(time.monotonic() - self._start, self._spec.seconds)
         sent = self.total + self.missing
         words = {
