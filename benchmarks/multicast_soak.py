@@ -96,7 +96,7 @@ def main() -> int:
     parser.add_argument("--every", type=float, default=10.0)
     wanted = parser.parse_args()
     with Segment(2) as segment:
-        segment.set_weather(wanted.loss)
+        segment.set_loss(wanted.loss)
         return soak(segment, wanted)
 
 

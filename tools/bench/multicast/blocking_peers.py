@@ -7,7 +7,7 @@ import time
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from .stream import GROUP, LARGEST_BATCH, PORT, Observer, Pacer, PeerSpec, batches, say, stamped
+from .stream import GROUP, MAX_BATCH, PORT, Observer, Pacer, PeerSpec, batches, say, stamped
 
 ZMQ_BUFFER = 4 << 20
 """Receive buffer size; with the default, most of a burst is lost."""
@@ -20,7 +20,7 @@ POLL_MS = 100
 
 def receive(spec: PeerSpec) -> None:
     """Subscribe, and measure the stream."""
-    take = _zmq_taker(spec) if spec.implementation == "libzmq" else _lcm_taker()
+    take = _zmq_receiver(spec) if spec.implementation == "libzmq" else _lcm_receiver()
     say(ready=True)
     observer = Observer(spec)
     while not observer.is_done:
@@ -59,7 +59,7 @@ def _open_zmq(spec: PeerSpec, kind: str) -> Any:
     return sock
 
 
-def _zmq_taker(spec: PeerSpec) -> Callable[[], Sequence[bytes]]:
+def _zmq_receiver(spec: PeerSpec) -> Callable[[], Sequence[bytes]]:
     import zmq
 
     sock = _open_zmq(spec, "SUB")
@@ -72,7 +72,7 @@ def _zmq_taker(spec: PeerSpec) -> Callable[[], Sequence[bytes]]:
         messages: list[bytes] = []
         if sock.poll(POLL_MS):
             try:
-                for _ in range(LARGEST_BATCH):
+                for _ in range(MAX_BATCH):
                     messages.append(receive_now(zmq.DONTWAIT))  # noqa: PERF401 -- keep those before an error
             except zmq.Again:
                 pass
@@ -91,7 +91,7 @@ def _zmq_emitter(spec: PeerSpec) -> Callable[[bytes], object]:
     return emit
 
 
-def _lcm_taker() -> Callable[[], Sequence[bytes]]:
+def _lcm_receiver() -> Callable[[], Sequence[bytes]]:
     import lcm
 
     link, messages = lcm.LCM(LCM_ADDRESS), list[bytes]()

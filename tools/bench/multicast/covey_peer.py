@@ -10,7 +10,7 @@ from typing import Any
 
 import covey
 
-from .stream import GROUP, LARGEST_BATCH, PORT, SILENCE, Observer, Pacer, PeerSpec, batches, say, stamped
+from .stream import GROUP, MAX_BATCH, PORT, SILENCE, Observer, Pacer, PeerSpec, batches, say, stamped
 
 BURST = 1 << 20
 """Maximum bytes between two clock readings."""
@@ -36,7 +36,7 @@ async def _receive(spec: PeerSpec) -> None:
         await sub.connect(_endpoint(spec))
         say(ready=True)
         observer = Observer(spec)
-        take = _take_many if spec.implementation == "covey-batch" else _take_singly
+        take = _receive_many if spec.implementation == "covey-batch" else _receive_singly
         while not observer.is_done:
             try:
                 async with asyncio.timeout(SILENCE):
@@ -46,16 +46,14 @@ async def _receive(spec: PeerSpec) -> None:
         say(result=observer.result())
 
 
-async def _take_many(sub: Any, _spec: PeerSpec) -> Sequence[bytes]:
-    messages: Sequence[bytes] = await sub.recv_many(LARGEST_BATCH)
+async def _receive_many(sub: Any, _spec: PeerSpec) -> Sequence[bytes]:
+    messages: Sequence[bytes] = await sub.recv_many(MAX_BATCH)
     return messages
 
 
-async def _take_singly(sub: Any, spec: PeerSpec) -> Sequence[bytes]:
+async def _receive_singly(sub: Any, spec: PeerSpec) -> Sequence[bytes]:
     receive = sub.recv
-    return [
-        await receive() for _ in range(1 if spec.rate else max(1, min(LARGEST_BATCH, BURST // spec.size)))
-    ]
+    return [await receive() for _ in range(1 if spec.rate else max(1, min(MAX_BATCH, BURST // spec.size)))]
 
 
 async def _send(spec: PeerSpec) -> None:
@@ -65,7 +63,7 @@ async def _send(spec: PeerSpec) -> None:
         say(ready=True)
         loop = asyncio.get_running_loop()
         go = asyncio.Event()
-        loop.add_reader(sys.stdin.fileno(), _on_word, pub, go)
+        loop.add_reader(sys.stdin.fileno(), _on_input, pub, go)
         await go.wait()
         if not spec.rate:
             await _flood(pub, spec)
@@ -77,7 +75,7 @@ async def _send(spec: PeerSpec) -> None:
             await asyncio.sleep(spec.tick)
 
 
-def _on_word(pub: Any, go: asyncio.Event) -> None:
+def _on_input(pub: Any, go: asyncio.Event) -> None:
     """Start sending at the first line of input, and print the counters at every line."""
     word = sys.stdin.readline()
     if not word:

@@ -33,12 +33,12 @@ from .stream import PeerSpec
 KIB = 1024
 _TICKS = 100
 """Clock ticks per second of CPU time in Linux's /proc."""
-STEADY = 5e6
+PACED_RATE = 5e6
 """Rate of the paced streams, in bytes per second."""
 MANY = 20
-GENTLE = 1e6
+MANY_RATE = 1e6
 """A rate in bytes per second that twenty receiving processes can handle on a small machine."""
-RARE = 0.01
+MANY_TICK = 0.01
 """Seconds between bursts for those receivers, so that they are not woken for every packet."""
 
 
@@ -86,7 +86,7 @@ SCENARIOS = (
             f"median delay at a steady 5 MB/s, {percent} % of the packets are lost",
             KIB,
             percent,
-            STEADY,
+            PACED_RATE,
             figure="median",
         )
         for percent in (0, 1, 5, 10)
@@ -96,8 +96,8 @@ SCENARIOS = (
         "repairs as a share of the data, with parity; each receiver loses a different 2 % of the packets",
         KIB,
         2,
-        GENTLE,
-        tick=RARE,
+        MANY_RATE,
+        tick=MANY_TICK,
         receivers=MANY,
         parity=32,
         figure="repairs",
@@ -154,7 +154,7 @@ class MeasuredPeer:
         children.tell(process, spec.to_json())
         return cls(process, f"{spec.implementation} ({role})")
 
-    def processor_time(self) -> float:
+    def cpu_time(self) -> float:
         """Return the user and system CPU time used so far, in seconds."""
         fields = Path(f"/proc/{self.process.pid}/stat").read_text().rpartition(")")[2].split()
         user, system = fields[11:13]
@@ -174,7 +174,7 @@ class MeasuredPeer:
 
 SHOWN = (("lost", "%"), ("sender", "µs/msg"), ("receiver", "µs/msg"))
 """Extra table columns: lost messages, and CPU time per message at each end."""
-PATIENCE = 30.0
+TIMEOUT_MARGIN = 30.0
 """Seconds beyond the measurement itself after which a run counts as hung."""
 
 
@@ -191,15 +191,15 @@ async def measure_scenario(
     Raises:
         PeerFailed: a program died or hung.
     """
-    chosen = [each for each in pythons if _can(each, scenario)]
+    chosen = [each for each in pythons if _supports(each, scenario)]
     runs: dict[str, list[dict[str, float]]] = {each: [] for each in chosen}
-    await asyncio.to_thread(segment.set_weather, scenario.loss)
+    await asyncio.to_thread(segment.set_loss, scenario.loss)
     for number in range(rounds):
         turn = number % len(chosen)
         for implementation in chosen[turn:] + chosen[:turn]:
             report(f"{scenario.name}: round {number + 1} of {rounds}, {implementation}")
             try:
-                async with asyncio.timeout(PATIENCE + 4 * seconds):
+                async with asyncio.timeout(TIMEOUT_MARGIN + 4 * seconds):
                     run = _Run(segment, scenario, implementation, pythons[implementation], seconds)
                     runs[implementation].append(await run.measure())
             except TimeoutError:
@@ -220,7 +220,7 @@ async def measure_scenario(
     )
 
 
-def _can(implementation: str, scenario: MulticastRun) -> bool:
+def _supports(implementation: str, scenario: MulticastRun) -> bool:
     """Whether an implementation can be measured in a scenario: only covey supports parity and many receivers."""
     if scenario.figure == "repairs":
         return implementation == "covey"
@@ -279,23 +279,23 @@ class _Run:
         async with AsyncExitStack() as stack:
             sinks = [await self._start(stack, host, "receive") for host in range(2, 2 + receivers)]
             source = await self._start(stack, 1, "send")
-            begun = [await asyncio.to_thread(each.processor_time) for each in (source, sinks[0])]
+            started = [await asyncio.to_thread(each.cpu_time) for each in (source, sinks[0])]
             children.tell(source.process, "go")
-            told = self.implementation in COVEY
-            before = await source.hear("cpu") if told else {}
+            reports_costs = self.implementation in COVEY
+            before = await source.hear("cpu") if reports_costs else {}
             results = [(await sink.hear("result"))["result"] for sink in sinks]
             # A receiver reports its own CPU time, because it may exit after printing its result.
-            ended = await asyncio.to_thread(source.processor_time), results[0].pop("used")
+            ended = await asyncio.to_thread(source.cpu_time), results[0].pop("used")
             costs: dict[str, float] = {}
-            if told and self.scenario.rate:
+            if reports_costs and self.scenario.rate:
                 children.tell(source.process, "how much")
                 costs = _costs(before, await source.hear("cpu"))
             messages = max(results[0].pop("total"), 1.0)
-            prices = {
+            cpu_per_message = {
                 role: (after - before) / messages * 1e6
-                for role, before, after in zip(("sender", "receiver"), begun, ended, strict=True)
+                for role, before, after in zip(("sender", "receiver"), started, ended, strict=True)
             }
-            return {**_worst(results), **prices}, costs
+            return {**_worst(results), **cpu_per_message}, costs
 
 
 def _worst(results: list[dict[str, float]]) -> dict[str, float]:

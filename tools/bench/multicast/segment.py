@@ -91,7 +91,7 @@ class Segment:
     def __init__(self, hosts: int) -> None:
         self._count = hosts
         self._enter_user: list[str] = []
-        self._middle: Shell | None = None
+        self._switch: Shell | None = None
         self._hosts: list[Shell] = []
 
     def __enter__(self) -> Self:
@@ -113,16 +113,16 @@ class Segment:
 
     def _build(self) -> None:
         user = [] if _may_unshare() else ["--user", "--map-root-user"]
-        middle = self._middle = Shell(["unshare", *user, "--net", "sh"])
-        middle.run("ip link add br0 type bridge mcast_snooping 0\nip link set br0 up")
+        switch = self._switch = Shell(["unshare", *user, "--net", "sh"])
+        switch.run("ip link add br0 type bridge mcast_snooping 0\nip link set br0 up")
         if user:
-            self._enter_user = [f"--target={middle.pid}", "--user", "--preserve-credentials"]
+            self._enter_user = [f"--target={switch.pid}", "--user", "--preserve-credentials"]
         for number in range(1, self._count + 1):
             enter = ["nsenter", *self._enter_user, "--"] if user else []
             host = Shell([*enter, "unshare", "--net", "sh"])
             self._hosts.append(host)
             host.run("ip link set lo up")
-            middle.run(
+            switch.run(
                 f"ip link add p{number} type veth peer name eth0 netns {host.pid}\n"
                 f"ip link set p{number} master br0 up"
             )
@@ -131,7 +131,7 @@ class Segment:
                 "ip route add default dev eth0"
             )
         for number in range(1, self._count + 1):
-            middle.run(
+            switch.run(
                 f"for _ in $(seq 500); do bridge link show dev p{number} | grep -q 'state forwarding' && exit 0\n"
                 "sleep 0.01; done; echo a port of the bridge does not come up; exit 1"
             )
@@ -146,13 +146,13 @@ class Segment:
         enter = ["nsenter", f"--target={self._hosts[number - 1].pid}", *user, "--net", "--"]
         return [*enter, "setpriv", "--pdeathsig=KILL", "--", *argv]
 
-    def set_weather(self, percent: float) -> None:
+    def set_loss(self, percent: float) -> None:
         """Drop a percentage of the frames to and from each host except the first, independently.
 
         Segmentation offload is disabled while there is loss, because the datagrams of one large segment would
         otherwise be lost together.
         """
-        assert self._middle is not None
+        assert self._switch is not None
         segments = 65535 if percent == 0 else 1
         for host in self._hosts:
             host.run(f"ip link set dev eth0 gso_max_segs {segments}")
@@ -166,15 +166,15 @@ class Segment:
                     chain = f'type filter hook {hook} device "p{number}" priority 0; {drop}'
                     script.append(f"chain {hook}{number} {{ {chain}; }}")
             script.append("}")
-        self._middle.run("nft -f - <<'RULES'\n" + "\n".join(script) + "\nRULES")
+        self._switch.run("nft -f - <<'RULES'\n" + "\n".join(script) + "\nRULES")
 
     def close(self) -> None:
         """Remove the network."""
         while self._hosts:
             self._hosts.pop().close()
-        if self._middle is not None:
-            self._middle.close()
-            self._middle = None
+        if self._switch is not None:
+            self._switch.close()
+            self._switch = None
 
 
 def _may_unshare() -> bool:

@@ -20,8 +20,8 @@ PORT = 7709
 CYCLE = 8192
 WARM_UP = 0.3
 """Seconds of warm-up, which are not measured."""
-LARGEST_BATCH = 1024
-BATCH_OCTETS = 1 << 20
+MAX_BATCH = 1024
+MAX_BATCH_BYTES = 1 << 20
 SILENCE = 3.0
 """Seconds without a message after which a stream counts as stuck."""
 HEAD = Struct("!QQ")
@@ -58,9 +58,9 @@ class PeerSpec:
         return cls(**json.loads(text))
 
 
-def say(**words: object) -> None:
+def say(**fields: object) -> None:
     """Print one line of JSON for the process that started this one."""
-    sys.stdout.write(json.dumps(words) + "\n")
+    sys.stdout.write(json.dumps(fields) + "\n")
     sys.stdout.flush()
 
 
@@ -71,7 +71,7 @@ def stamped(number: int, size: int) -> bytes:
 
 def batches(size: int) -> Iterator[list[bytes]]:
     """Yield bursts of messages forever, without timestamps; the messages are reused where possible, for speed."""
-    burst = max(1, min(LARGEST_BATCH, BATCH_OCTETS // size))
+    burst = max(1, min(MAX_BATCH, MAX_BATCH_BYTES // size))
     cycle = [HEAD.pack(number, 0).ljust(size, b".") for number in range(min(CYCLE, 64 * burst))]
     if len(cycle) < CYCLE:
         body = bytes(size - HEAD.size)
@@ -154,7 +154,7 @@ class Observer:
         """Return the rate, loss percentage, message counts, latency percentiles (ms) and CPU time (s)."""
         seconds = max(time.monotonic() - self._start, self._spec.seconds)
         sent = self.total + self.missing
-        words = {
+        fields = {
             "rate": self.messages / seconds,
             "lost": 100 * self.missing / sent if sent else 0.0,
             "misplaced": float(self.misplaced),
@@ -163,6 +163,6 @@ class Observer:
         }
         if self.delays:
             ordered = sorted(self.delays)
-            words["median"] = ordered[len(ordered) // 2]
-            words["p99"] = ordered[len(ordered) * 99 // 100]
-        return words
+            fields["median"] = ordered[len(ordered) // 2]
+            fields["p99"] = ordered[len(ordered) * 99 // 100]
+        return fields

@@ -42,7 +42,7 @@ def test_hosts_drop_packets_as_configured() -> None:
     with Segment(2) as lan:
         ping = lan.command(1, [sys.executable, "-c", PROBE, lan.address(2)])
         for percent, heard in ((0, True), (100, False)):
-            lan.set_weather(percent)
+            lan.set_loss(percent)
             assert (subprocess.run(ping, check=False).returncode == 0) is heard
 
 
