@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import random
 import time
+from itertools import product
 
 import pytest
 
 import covey
 from covey.mqtt import feed
+from covey.mqtt.filters import fits
 from covey.mqtt.packets import field, packet
 from tests.waiting import until
 
@@ -59,6 +61,32 @@ async def test_nothing_is_lost_repeated_or_reordered_while_filters_are_merged(
             await node.get("nothing")  # The publisher now knows all subscriptions, so the overlap can end.
             for one in [one for one in covers._open if one not in covers._active]:
                 covers._close(one)
+
+
+@pytest.mark.parametrize("seed", range(6))
+async def test_each_message_arrives_once_whatever_the_filters_are(serve, connect, program, monkeypatch, seed):
+    monkeypatch.setattr(feed, "MAX_COVERS", (3, 32)[seed % 2])
+    port, node = await serve()
+    client, rng = await connect(port, "c"), random.Random(seed)
+    levels = ["a", "b", "", "*", "$a"]
+    topics = [name for count in (1, 2, 3) for one in product(levels, repeat=count) if (name := "/".join(one))]
+    filters = ["a", "a/b", "end"]  # The mesh's pattern for the first one also brings the second.
+    await client.subscribe(*filters)
+    for _ in range(6):
+        await node.get("nothing")  # The publisher now knows all subscriptions.
+        for topic in (*topics, "end"):
+            await program.publish(topic, b"")
+        got = []
+        while (topic := (await client.message())[0]) != "end":
+            got.append(topic)
+        assert got == [topic for topic in topics if any(fits(one, topic) for one in filters)], filters
+        name = "/".join([*rng.choices([*levels, "+"], k=rng.randint(1, 2)), *rng.choice([[], ["b"], ["#"]])])
+        if name and name not in filters:
+            filters.append(name)
+            await client.subscribe(name)
+        if rng.random() < 0.3:
+            filters.remove(name := rng.choice([one for one in filters if one != "end"]))
+            await unsubscribe(client, name)
 
 
 async def test_a_wide_filter_does_not_outlive_its_client(serve, connect, program, monkeypatch):

@@ -241,7 +241,7 @@ class Feed:
                 # A new node also gets messages from shortly before it subscribed, which MQTT clients must not.
                 began = subscription.began
                 messages = [one for one in messages if not one.kept and one.sent >= began]
-                if cover is not self._open[0]:
+                if len(self._open) > 1:  # A pattern also brings topics that its cover does not include.
                     messages = [one for one in messages if self._owner(one.topic) is cover]
                 if messages:
                     streams.append(messages)
