@@ -55,6 +55,7 @@ class Subscription(Generic[T]):
         rejected: number of messages whose value did not have the expected type.
         skipped: number of messages that `latest` left out.
         number: identifies the subscription to publishers.
+        max_bytes: the size of its queue.
         since: keepers send all messages from this time on, in nanoseconds; 0 for only the newest values.
         wants: the flags of its SUBSCRIBE frame (`wire.py`).
         opened_at: the monotonic time at which it was opened.
@@ -86,6 +87,7 @@ class Subscription(Generic[T]):
         self.asked = TopicPattern(pattern)
         self.own = own
         self.number = next(_numbers)
+        self.max_bytes = _MAX_QUEUED_BYTES
         self.since = since
         self.wants = WANTS_KEPT | WANTS_HISTORY * bool(since)
         self.opened_at = self.began = self.lookback = 0.0
@@ -161,7 +163,7 @@ class Subscription(Generic[T]):
         self._batches.append((messages, size, waits))
         self._waiting = waiting
         self._bytes += size
-        if self._bytes > _MAX_QUEUED_BYTES or waiting > MESSAGES_LIMIT:
+        if self._bytes > self.max_bytes or waiting > MESSAGES_LIMIT:
             self._make_room()
 
     def _wake_later(self, error: Exception) -> None:
@@ -178,7 +180,7 @@ class Subscription(Generic[T]):
         """Drop or reserve the oldest messages until the queue is within its limits."""
         while self._batches:
             messages, size, waits = self._batches[0]
-            excess_bytes = self._bytes - self._reserved_bytes - _MAX_QUEUED_BYTES
+            excess_bytes = self._bytes - self._reserved_bytes - self.max_bytes
             excess = self._waiting - self._reserved_count - MESSAGES_LIMIT
             count = min(len(messages), max(excess, excess_bytes * len(messages) // max(1, size)))
             if count <= 0:
@@ -395,7 +397,7 @@ class Subscription(Generic[T]):
     @property
     def is_crowded(self) -> bool:
         """Whether the queue is above its high-water mark, so that publishers with `wait=True` should pause."""
-        return self._waiting > _HIGH_WATER_MARK or self._bytes > _MAX_QUEUED_BYTES // 4
+        return self._waiting > _HIGH_WATER_MARK or self._bytes > self.max_bytes // 4
 
     @property
     def is_full(self) -> bool:

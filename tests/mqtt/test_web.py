@@ -29,6 +29,10 @@ from tests.waiting import until
 
 DASHBOARD = "https://dash.example.org"
 EXAMPLE = Path(__file__).parents[2] / "examples/live.html"
+UPGRADE = (
+    b"GET /mqtt HTTP/1.1\r\nHost: x\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n"
+    b"Sec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\nSec-WebSocket-Version: 13\r\n\r\n"
+)
 
 
 @pytest.fixture
@@ -43,7 +47,7 @@ async def http(loopback):
             covey.Node("broker", interface=loopback, **options) as node,
             MqttServer(node, access or Everybody(), limits or ClientLimits()) as server,
         ):
-            application = web.Application()
+            start.broker, application = server.broker, web.Application()
             WebApi(node, server.broker, origins, require_tls=require_tls).add_to(application)
             listener = HttpListener(application, tls, server.broker.admission)
             try:
@@ -238,6 +242,35 @@ async def test_a_stream_that_is_not_read_is_disconnected(http, monkeypatch):
 
 
 @pytest.mark.integration
+async def test_a_slow_stream_drops_its_oldest_messages_and_says_so(http, monkeypatch):
+    monkeypatch.setattr(api, "MAX_BACKLOG_BYTES", 0)
+    monkeypatch.setattr(api, "_MIN_BACKLOG_BYTES", 100_000)
+    async with http() as (session, node, _):
+        async with session.get("/topics/u", headers={"Accept": "text/event-stream"}) as events:
+            await node.publish_many("u", ["x" * 10_000] * 100 + ["end"])
+            seen = []
+            while not seen or seen[-1]["value"] != "end":
+                seen.append(json.loads((await events.content.readuntil(b"\n\n")).removeprefix(b"data: ")))
+        assert len(seen) < 20
+        assert len(seen) + sum(one.get("missed", 0) for one in seen) == 101
+
+
+@pytest.mark.integration
+async def test_a_websocket_that_closes_without_waiting_for_connack_is_heard(http, serve):
+    _, other = await serve()
+    async with http() as (_, node, port), other.subscribe("t") as messages:
+        await node.wait_subscribed("t", timeout=60)
+        await until(lambda: serve.brokers[other].cluster.others and http.broker.cluster.others)
+        reader, writer = await asyncio.open_connection("127.0.0.1", port)
+        writer.write(UPGRADE)
+        await reader.readuntil(b"\r\n\r\n")
+        packets = (b"\x10\x0d\0\x04MQTT\x04\0\0\0\0\x01a", b"\x30\x05\0\x01ton", b"\xe0\0")
+        writer.write(b"".join(bytes((0x82, 0x80 | len(one), 0, 0, 0, 0)) + one for one in packets))
+        writer.close()
+        assert (await asyncio.wait_for(anext(messages), 20)).data == b"on"
+
+
+@pytest.mark.integration
 async def test_a_token_reads_but_does_not_write_and_expires(http, monkeypatch):
     options, login = protected()
     async with http(**options) as (session, _, _):
@@ -289,13 +322,9 @@ async def test_a_stranger_has_a_deadline_a_size_limit_and_one_request(http, monk
 
 
 async def test_a_websocket_cannot_send_a_large_frame_before_connect(http):
-    upgrade = (
-        b"GET /mqtt HTTP/1.1\r\nHost: x\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n"
-        b"Sec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\nSec-WebSocket-Version: 13\r\n\r\n"
-    )
     async with http(**protected()[0]) as (_, _, port):
         reader, writer = await asyncio.open_connection("127.0.0.1", port)
-        writer.write(upgrade)
+        writer.write(UPGRADE)
         assert b" 101 " in await reader.readuntil(b"\r\n\r\n")
         writer.write(b"\x82\xff" + (16 << 20).to_bytes(8) + bytes(15 << 20))
         with pytest.raises(ConnectionError):

@@ -29,11 +29,15 @@ from .websocket import serve_websocket
 if TYPE_CHECKING:
     from covey.mesh.node import Node
     from covey.mesh.topics.message import TopicMessage
+    from covey.mesh.topics.subscription import Subscription
 
     from .broker import Broker
 
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 MAX_STREAMS = 100
+MAX_BACKLOG_BYTES = 64 << 20
+"""Bytes of messages that wait for event streams. Each stream has an equal share, and drops its oldest beyond that."""
+_MIN_BACKLOG_BYTES = 2 << 20
 MAX_REQUESTS = 1000
 """Requests in progress, including streams."""
 MAX_BODY_BYTES = 64 << 20
@@ -79,7 +83,8 @@ class WebApi:
         self._require_tls = require_tls
         self._token_key = AeadKey(os.urandom(32))
         self._lookups = asyncio.Semaphore(_MAX_LOOKUPS)
-        self._streams = self._requests = self._body_bytes = 0
+        self._streams: list[Subscription[Any]] = []
+        self._requests = self._body_bytes = 0
 
     def add_to(self, application: web.Application) -> None:
         """Add the routes `/mqtt`, `/topics/TOPIC`, `/services/NAME` and `/token`."""
@@ -284,14 +289,12 @@ class WebApi:
 
     async def _follow(self, request: web.Request, guest: Guest, pattern: str) -> web.StreamResponse:
         """Send messages as server-sent events."""
-        if self._streams >= MAX_STREAMS:
+        if len(self._streams) >= MAX_STREAMS:
             raise _busy(f"There are {MAX_STREAMS} event streams already.")
-        self._streams += 1
+        self._streams.append(messages := self._node.subscribe(pattern, own=True))
+        self._share_backlog()
         try:
-            async with (
-                self._node.subscribe(pattern, own=True) as messages,
-                _Output(request, "text/event-stream") as output,
-            ):
+            async with messages, _Output(request, "text/event-stream") as output:
                 while True:
                     try:
                         async with asyncio.timeout(_HEARTBEAT):
@@ -307,7 +310,12 @@ class WebApi:
                     await output.flush()
             return output.response
         finally:
-            self._streams -= 1
+            self._streams.remove(messages)
+            self._share_backlog()
+
+    def _share_backlog(self) -> None:
+        for one in self._streams:
+            one.max_bytes = max(_MIN_BACKLOG_BYTES, MAX_BACKLOG_BYTES // len(self._streams))
 
 
 class _Output:

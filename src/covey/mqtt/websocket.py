@@ -58,7 +58,7 @@ async def serve_websocket(request: web.Request, broker: Broker) -> web.StreamRes
             connection.data_received(message.data)
             if transport.is_closing():
                 break
-            await transport.wait_readable()
+            transport.keep_paused()
     finally:
         connection.connection_lost(None)
         transport.close()
@@ -79,9 +79,7 @@ class _WebSocketTransport:
         self._connection = connection
         self._queue: asyncio.Queue[bytes] = asyncio.Queue()
         self._queued_bytes = self._high_water = 0
-        self._readable = asyncio.Event()
-        self._readable.set()
-        self._is_closing = self._is_paused = False
+        self._is_closing = self._is_paused = self._is_reading_paused = False
 
     async def send(self) -> None:
         """Send until the transport is closed."""
@@ -93,9 +91,13 @@ class _WebSocketTransport:
                 self._connection.resume_writing()
         await self._socket.close()
 
-    async def wait_readable(self) -> None:
-        """Wait while reading is paused."""
-        await self._readable.wait()
+    def keep_paused(self) -> None:
+        """Pause reading again if aiohttp's own flow control has resumed it.
+
+        Frames that have already arrived are not held back: aiohttp discards them when the connection ends.
+        """
+        if self._is_reading_paused and self._transport is not None:
+            self._transport.pause_reading()
 
     def write(self, data: bytes) -> None:
         if not data or self._is_closing:
@@ -116,10 +118,13 @@ class _WebSocketTransport:
         return (self._address, 0) if name == "peername" else default
 
     def pause_reading(self) -> None:
-        self._readable.clear()
+        self._is_reading_paused = True
+        self.keep_paused()
 
     def resume_reading(self) -> None:
-        self._readable.set()
+        self._is_reading_paused = False
+        if self._transport is not None:
+            self._transport.resume_reading()
 
     def can_write_eof(self) -> bool:
         return False
@@ -130,7 +135,7 @@ class _WebSocketTransport:
     def close(self) -> None:
         if not self._is_closing:
             self._is_closing = True
-            self._readable.set()
+            self.resume_reading()
             self._queue.put_nowait(b"")
             asyncio.get_running_loop().call_later(_CLOSE_TIMEOUT, self.abort)
 
