@@ -121,11 +121,13 @@ class Bridge:
             # Retained messages are cleared if the mesh has no value for them, so all values must be known first.
             for pattern in self._route.outward:
                 for message in await self._node.get(pattern.text):
-                    if self._is_outward(message):
-                        self._keep(state, message)
+                    self._handle_kept(state, message)
             state.update_members()
             await run_until_one_ends(
-                self._stay_connected(state), self._watch_members(state), *(one() for one in forwarders)
+                self._stay_connected(state),
+                self._watch_members(state),
+                state.unflagged.run(partial(self._handle_kept, state)),
+                *(one() for one in forwarders),
             )
         # A spare would offer these values long after the broker's clients have changed them.
         await state.forget_imported(set(state.imported))
@@ -175,20 +177,25 @@ class Bridge:
                     await self._forward_one(state, message)
 
     async def _forward_one(self, state: BridgeState, message: TopicMessage[Any]) -> None:
+        if message.kept:
+            self._handle_kept(state, message)
+            return
         if not self._is_outward(message):
             return
-        if message.kept:
-            self._keep(state, message)
-            state.mark_stale([message.topic])
-            return
         session = await self._writable_session()
-        is_kept = message.keep and self._keep(state, message)
+        is_kept = state.unflagged.is_kept(message) and self._keep(state, message)
         if session is not None:
             session.send(message, retain=is_kept)
             if is_kept:
                 await state.forget_imported([message.topic])
         elif not is_kept:
             self._losses.add("there was no connection", message.topic)
+
+    def _handle_kept(self, state: BridgeState, message: TopicMessage[Any]) -> None:
+        """Note a value that was kept earlier. Unlike a live one, it does not replace what a client retained."""
+        if self._is_outward(message) and state.unflagged.is_kept(message):
+            self._keep(state, message)
+            state.mark_stale([message.topic])
 
     async def _writable_session(self) -> Session | None:
         while True:

@@ -34,6 +34,7 @@ from .client import BrokerClient, Outgoing
 from .kept import KeptValues
 from .marks import RELAYED, Mark, read_marks
 from .route import HEADER
+from .unflagged import UnflaggedValues
 
 if TYPE_CHECKING:
     from paho.mqtt.client import MQTTMessage
@@ -71,6 +72,7 @@ class BridgeState:
     def __init__(self, node: Node, route: Route, site: str, losses: LossLog) -> None:
         self.node, self.route, self.site, self.losses = node, route, site, losses
         self.kept = KeptValues()
+        self.unflagged = UnflaggedValues(node, route)
         self.imported: set[str] = set()
         self.stale: set[str] = set()
         self.has_stale = asyncio.Event()
