@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from uuid import UUID
 
 from covey.discovery.mdns import advertise
-from covey.errors import CoveyError, OptionError
+from covey.errors import CoveyError, KeyFileError, OptionError, ResourceError
 from covey.mesh.peer import Peer
 from covey.mqtt.access import FORMER_PASSWORDS, CertifiedGuests, Everybody, SecretPasswords
 from covey.security.member_files import member_folder
@@ -32,6 +32,7 @@ _log = logging.getLogger(__name__)
 _SERVICE_TYPE = "_mqtt._tcp"
 _NOBODY = UUID(int=0)
 _MAX_WARNED_CLIENTS = 1000
+_WITHOUT_TLS = "clients cannot use TLS: %s"
 PLAIN_HAS_NO_EFFECT = (
     "--plain has no effect: an open mesh has no passwords, and always accepts plain connections"
 )
@@ -43,24 +44,36 @@ class Tls(NamedTuple):
     context: ssl.SSLContext
     description: str
     """Tells the user which certificate clients must trust."""
+    is_optional: bool = False
+    """Whether to go on without TLS if its port is in use."""
 
 
 def load_tls(
-    options: MeshOptions, certificate: str | None, key: str | None, host_names: Sequence[str] = ()
-) -> Tls:
+    options: MeshOptions,
+    certificate: str | None,
+    key: str | None,
+    host_names: Sequence[str] = (),
+    *,
+    is_optional: bool = False,
+) -> Tls | None:
     """Load the given certificate, or this machine's own, which is created if necessary. This blocks.
 
     Raises:
-        KeyFileError: a file cannot be used.
+        KeyFileError: a file cannot be used. If TLS `is_optional`, this is a warning and the result is None.
     """
     from covey.mqtt.tls import fingerprint, own_certificate, server_context
 
-    if certificate is None:
-        certificate, key = own_certificate(member_folder(options.mesh), host_names)
-    context = server_context(certificate, key)
-    return Tls(
-        context, f"the certificate is {certificate}, with SHA-256 fingerprint {fingerprint(certificate)}"
-    )
+    try:
+        if certificate is None:
+            certificate, key = own_certificate(member_folder(options.mesh), host_names)
+        context = server_context(certificate, key)
+    except KeyFileError as error:
+        if not is_optional:
+            raise
+        _log.warning(_WITHOUT_TLS, error)
+        return None
+    description = f"the certificate is {certificate}, with SHA-256 fingerprint {fingerprint(certificate)}"
+    return Tls(context, description, is_optional)
 
 
 def is_protected(options: MeshOptions) -> bool:
@@ -132,13 +145,14 @@ async def mqtt_ports(
         if announce:
             server.run(_announce(options, port), "mDNS announcement of the MQTT broker")
         if tls is not None:
-            context = tls.context
-            tls_port = await stack.enter_async_context(
-                listening(
-                    lambda host, number: server.listen(host, number, context), options.interfaces, tls_port
-                )
-            )
-            where = f"to port {tls_port} by TLS, and {where}; {tls.description}"
+            listen = partial(server.listen, encryption=tls.context)
+            try:
+                tls_port = await stack.enter_async_context(listening(listen, options.interfaces, tls_port))
+                where = f"to port {tls_port} by TLS, and {where}; {tls.description}"
+            except ResourceError as error:
+                if not tls.is_optional:
+                    raise
+                _log.warning(_WITHOUT_TLS, error)
         yield f"MQTT clients can connect {where}"
 
 

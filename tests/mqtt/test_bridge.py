@@ -197,6 +197,25 @@ async def test_kept_values_are_retained_until_they_are_forgotten_or_their_node_i
     await becomes_retained(mosquitto, {})
 
 
+@pytest.mark.parametrize("is_legacy", [False, True])
+async def test_only_what_a_publisher_keeps_is_retained_also_if_it_sends_no_flags(
+    mosquitto, bridges, robot, monkeypatch, is_legacy
+):
+    if is_legacy:  # A publisher omits the flags for a subscriber that does not ask for them.
+        monkeypatch.setattr("covey.mesh.topics.subscribing.source.FLAGS_PROPERTY", "X-Other")
+    await robot.publish("robot/early", 1, keep=True)
+    await bridges(mosquitto)
+    await robot.wait_subscribed("robot/late", timeout=60)
+    if not is_legacy:
+        await robot.publish("robot/early", "not kept")
+    await robot.publish("robot/pose", 1)
+    await robot.publish("robot/late", 1, keep=True)
+    await becomes_retained(mosquitto, {"robot/early": b"1", "robot/late": b"1"})
+    for topic in ("robot/early", "robot/late"):
+        await robot.publish(topic, 2, keep=True)
+    await becomes_retained(mosquitto, {"robot/early": b"2", "robot/late": b"2"})
+
+
 @FILTERS
 async def test_a_restarted_bridge_clears_the_values_of_nodes_that_left_meanwhile(
     mosquitto, bridges, robot, loopback, inward
@@ -418,15 +437,13 @@ def test_addresses_are_parsed():
         "mqtt://",
         "mqtt://box:port",
         "mqtt://[",
-        "mqtt://box/path",
-        "mqtt://:pw@box",
     ):
         with pytest.raises(OptionError) as raised:
             read(wrong, None)
         assert "pw" not in str(raised.value)
 
 
-@pytest.mark.parametrize("name", ["a/#/b", "a+", "", "$SYS/#", "a/**", "a\0"])
+@pytest.mark.parametrize("name", ["a/#/b", "a+", "", "a\0"])
 def test_an_invalid_filter_is_refused_at_the_start(name):
     with pytest.raises(OptionError, match="'in'"):
         Route(BrokerAddress("127.0.0.1", 1883), [name], [""])

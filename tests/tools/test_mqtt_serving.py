@@ -9,6 +9,7 @@ import time
 import pytest
 from click.testing import CliRunner
 
+from covey.mesh.environment import read_options
 from covey.mqtt.access import SecretPasswords, password_of
 from covey.security.secret import Secret, Successor
 from covey.tools.commands import agent, mqtt
@@ -75,22 +76,16 @@ async def test_other_machines_send_passwords_in_clear_text_only_with_plain(lan, 
     [
         (mqtt, "--in a/#", "--in needs --broker"),
         (mqtt, "--ca-file ca.pem", "--ca-file needs --broker"),
-        (mqtt, "--certificate-key key.pem", "needs --certificate"),
         (mqtt, "--former-passwords 1d", "needs a mesh with a secret"),
-        (mqtt, "--trust secret --announce", "needs --plain"),
-        (mqtt, "--mesh lab password thermo", "--mesh cannot precede"),
-        (mqtt, "--broker 192.0.2.1 --store kept.db", "--store is for being a broker"),
         (mqtt, "--broker 192.0.2.1 --ca-file ca.pem", "begins with mqtts://"),
-        (mqtt, "--broker mqtts://192.0.2.1 --plain", "no effect"),
         (mqtt, "--broker mqtt://ada:secret@192.0.2.1", "in clear text"),
         (agent, "--plain", "needs --api or --mqtt"),
         (agent, "--certificate own.pem", "needs --http or --mqtt"),
         (agent, "--allow-host kitchen.lan", "needs --http"),
         (agent, "--http 8670 --allow-host http://kitchen.lan", "without scheme"),
-        (agent, "--http 8670 --api --allow-origin *", "takes one site"),
     ],
 )
-def test_an_option_that_would_be_ignored_or_unsafe_is_refused(command, line, message, monkeypatch):
+def test_an_option_that_is_incomplete_or_unsafe_is_refused(command, line, message, monkeypatch):
     def fail(work, **_):
         getattr(work, "close", lambda: None)()
         pytest.fail("the command started")
@@ -99,6 +94,71 @@ def test_an_option_that_would_be_ignored_or_unsafe_is_refused(command, line, mes
     monkeypatch.setattr(agent, "run_interruptible", fail)
     result = CliRunner().invoke(command.command, line.split())
     assert message in result.output + str(result.exception)
+
+
+@pytest.mark.parametrize(
+    ("command", "line", "message"),
+    [
+        (mqtt, "--certificate-key key.pem", "without --certificate"),
+        (mqtt, "--secret-file secret --announce", "without --plain"),
+        (mqtt, "--plain", "an open mesh has no passwords"),
+        (mqtt, "--broker 127.0.0.1 --store kept.db", "--store is for being a broker"),
+        (mqtt, "--broker 127.0.0.1 --certificate own.pem", "--certificate has no effect"),
+        (mqtt, "--broker 127.0.0.1 --plain", "no password to send"),
+        (mqtt, "--broker mqtts://127.0.0.1 --plain", "no effect with mqtts://"),
+        (mqtt, "--broker mqtt://127.0.0.1/path", "follows the host and port"),
+        (mqtt, "--broker mqtt://:pw@127.0.0.1", "the password is not used"),
+        (mqtt, "--broker 127.0.0.1 --in a/# --in $SYS/#", "do not enter the mesh"),
+        (mqtt, "--broker 127.0.0.1 --in a/**", "only a literal *"),
+        (mqtt, "--broker 127.0.0.1 --out $SYS/", "do not go to the broker"),
+        (agent, "--http 8670 --api --allow-origin *", "takes one site"),
+    ],
+)
+def test_an_option_without_effect_is_reported_and_the_command_starts(
+    command, line, message, monkeypatch, tmp_path, caplog
+):
+    started = []
+
+    def start(work, **_):
+        getattr(work, "close", lambda: None)()
+        started.append(work)
+
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
+    monkeypatch.setattr("covey.run", start)
+    monkeypatch.setattr(agent, "run_interruptible", start)
+    Secret.generate().save("secret")
+    result = CliRunner().invoke(command.command, line.split())
+    assert started, (result.output, result.exception)
+    assert message in result.output + caplog.text
+
+
+def test_the_options_of_the_mesh_may_precede_password(tmp_path):
+    (secret := Secret.generate()).save(tmp_path / "secret")
+    line = ["--mesh", "lab", "password", "thermo", "--secret-file", str(tmp_path / "secret")]
+    assert CliRunner().invoke(mqtt.command, line).output.strip() == password_of(secret, "lab", "thermo")
+
+
+def test_meshes_that_cannot_meet_are_different_sites(tmp_path, monkeypatch):
+    sites = [
+        mqtt._site_of(read_options(one)) for one in ({}, {"seeds": ["127.0.0.1:1"]}, {"discover": ["mdns"]})
+    ]
+    for folder in (tmp_path, tmp_path.parent):
+        monkeypatch.chdir(folder)
+        sites.append(mqtt._site_of(read_options({"secret_file": "secret"})))
+    assert len(set(sites)) == len(sites)
+
+
+@pytest.mark.lan
+async def test_a_broker_with_plain_starts_although_the_tls_port_is_in_use(lan, tmp_path):
+    (kitchen,) = lan(["kitchen"]).hosts
+    await asyncio.to_thread(Secret.generate().save, tmp_path / "secret")
+    line = ["env", f"XDG_CONFIG_HOME={tmp_path}", *COVEY, "mqtt", "--secret-file", str(tmp_path / "secret")]
+    line = ["sh", "-c", 'exec "$@" 2>&1', "sh", *line, "--plain", "--port"]
+    await (await kitchen.start([*line, "1883"])).read_until("port 8883 by TLS")
+    second = await kitchen.start([*line, "1884"])
+    await second.read_until("clients cannot use TLS")
+    await second.read_until("can connect to port 1884")
 
 
 def rotated(days_ago):

@@ -131,7 +131,7 @@ class _ServerOptions(Value):
     former_passwords: int | None
 
     def check(self) -> None:
-        """Raise OptionError for an option that is invalid, or would have no effect."""
+        """Raise OptionError for an option that is invalid, or lacks another one."""
         has_page, has_clients = self.http is not None, self.mqtt or self.api
         for name, is_given, is_usable, need in (
             ("show-values", self.show_values, has_page, "--http, as it is about the web page"),
@@ -146,9 +146,9 @@ class _ServerOptions(Value):
             if is_given and not is_usable:
                 raise OptionError(name, f"needs {need}")
         for origin in self.origins:
-            if not re.fullmatch(r"null|[a-zA-Z][\w+.-]*://[^/*?#\s]+/?", origin):
-                raise OptionError(
-                    "allow-origin", f"takes one site, such as https://dash.example.org; got {origin!r}"
+            if not re.fullmatch(r"null|[a-zA-Z][\w+.-]*://[^/*?#\s]+/*", origin):
+                write_notice(
+                    f"--allow-origin {origin!r} has no effect: it takes one site, such as https://dash.example.org"
                 )
         for name in self.host_names:
             if not re.fullmatch(r"[\w.-]+", name, re.ASCII):
@@ -164,7 +164,10 @@ class _ServerOptions(Value):
             return None
         if self.certificate is None and not self.mqtt and _is_local(self.http or ""):
             return None
-        return load_tls(options, self.certificate, self.certificate_key, self.host_names)
+        is_optional = self.plain and self.certificate is None
+        return load_tls(
+            options, self.certificate, self.certificate_key, self.host_names, is_optional=is_optional
+        )
 
 
 def _is_local(place: str) -> bool:

@@ -143,14 +143,12 @@ def command(context: click.Context, /, options: MeshOptions, **given: Any) -> No
     configuration. In a protected mesh, clients need a password: `covey mqtt password NAME`.
     """
     if context.invoked_subcommand is not None:
-        _refuse(
-            [one.name or "" for one in context.command.params],
-            f"cannot precede `{context.invoked_subcommand}`",
-        )
-    elif given["certificate_key"] and not given["certificate"]:
-        raise click.UsageError("--certificate-key needs --certificate")
-    elif given["broker"] is not None:
-        _refuse(
+        _warn(given, f"has no effect with `{context.invoked_subcommand}`")
+        return
+    if not given["certificate"]:
+        _warn(["certificate_key"], "has no effect without --certificate")
+    if given["broker"] is not None:
+        _warn(
             given.keys() - {*_BRIDGE_OPTIONS, *_SHARED_OPTIONS},
             "is for being a broker; it has no effect with --broker",
         )
@@ -167,16 +165,19 @@ def _run_broker(options: MeshOptions, given: dict[str, Any]) -> None:
     from covey.tools.mqtt_serving import PLAIN_HAS_NO_EFFECT, access_of, is_protected, load_tls, mqtt_ports
 
     if is_protected(options) and given["announce"] and not given["plain"]:
-        raise click.UsageError(
-            "--announce needs --plain in a protected mesh, since it announces the plain port"
+        write_notice(
+            "--announce has no effect without --plain in a protected mesh: it announces the plain port"
         )
+        given["announce"] = False
     if given["plain"] and not is_protected(options):
         write_notice(PLAIN_HAS_NO_EFFECT)
     node = open_node(options, headers={HEADER_MQTT: str(given["port"])})
     access = access_of(node, options, given["former_passwords"])
-    typed = {one.name for one in _typed(click.get_current_context())}
-    uses_tls = is_protected(options) or typed & {"certificate", "tls_port"}
-    tls = load_tls(options, given["certificate"], given["certificate_key"]) if uses_tls else None
+    asks_for_tls = bool(_typed(["certificate", "tls_port"]))
+    tls = None
+    if asks_for_tls or is_protected(options):
+        is_optional = given["plain"] and not asks_for_tls
+        tls = load_tls(options, given["certificate"], given["certificate_key"], is_optional=is_optional)
     limits = ClientLimits(
         largest=given["max_packet"],
         keep_alive=given["keep_alive"],
@@ -209,17 +210,19 @@ def _run_bridge(options: MeshOptions, given: dict[str, Any]) -> None:
     address = BrokerAddress.read(given["broker"], os.environ.get("COVEY_MQTT_PASSWORD"))
     tls = None
     if address.is_encrypted:
-        _refuse(["plain"], "has no effect with mqtts://")
+        _warn(["plain"], "has no effect with mqtts://")
         tls = client_context(given["ca_file"], given["certificate"], given["certificate_key"])
     else:
-        _refuse(["ca_file", "certificate", "certificate_key"], "needs a --broker that begins with mqtts://")
+        _refuse(["ca_file"], "needs a --broker that begins with mqtts://")
+        _warn(["certificate"], "has no effect: only a --broker that begins with mqtts:// is encrypted")
+        if not address.password:
+            _warn(["plain"], "has no effect: there is no password to send")
     route = Route(address, given["inward"] or ("#",), given["outward"] or ("",))
     if address.password and not (address.is_encrypted or route.is_local or given["plain"]):
         raise click.UsageError(
             f"mqtt:// would send the password to {address.host} in clear text; use mqtts://, or allow it with --plain"
         )
-    trust = options.trust
-    site = repr((trust.secret_file, trust.authority, trust.pinned, os.environ.get("XDG_CONFIG_HOME")))
+    site = _site_of(options)
 
     async def run() -> None:
         async with open_node(options, headers=route.headers) as node:
@@ -229,20 +232,57 @@ def _run_bridge(options: MeshOptions, given: dict[str, Any]) -> None:
     covey.run(run())
 
 
-def _typed(context: click.Context) -> list[click.Parameter]:
-    """Return the options that are on the command line."""
-    source = context.get_parameter_source
-    return [one for one in context.command.params if source(one.name or "") is ParameterSource.COMMANDLINE]
+def _site_of(options: MeshOptions) -> str:
+    """Return all that can separate two meshes with one name on this machine.
+
+    A bridge clears the leftovers of earlier bridges of its site, so it must not mistake another mesh for its own.
+    """
+    from covey.security.member_files import member_folder
+
+    trust = options.trust
+    paths = [trust.secret_file, trust.authority, trust.pinned]
+    if trust.mode != "open" and not any(paths):
+        paths = [member_folder(options.mesh)]
+    credentials = [os.path.realpath(os.path.expanduser(one)) for one in paths if one]
+    etcd = options.etcd and options.etcd.endpoints
+    discovery = (options.discover, options.seeds, options.gossip_bind, options.gossip_connect, etcd)
+    return repr((trust.mode, credentials, options.interfaces, discovery))
+
+
+def _typed(names: Collection[str]) -> list[str]:
+    """Return the flags of those options that are on the command line."""
+    context = click.get_current_context()
+    return [
+        one.opts[0] for one in context.command.params if one.name in names and _is_typed(context, one.name)
+    ]
+
+
+def _is_typed(context: click.Context, name: str) -> bool:
+    return context.get_parameter_source(name) is ParameterSource.COMMANDLINE
 
 
 def _refuse(names: Collection[str], reason: str) -> None:
-    """Raise a usage error for options that would otherwise be ignored."""
-    for option in _typed(click.get_current_context()):
-        if option.name in names:
-            raise click.UsageError(f"{option.opts[0]} {reason}")
+    if flags := _typed(names):
+        raise click.UsageError(f"{flags[0]} {reason}")
 
 
-@command.command(cls=MeshCommand)
+def _warn(names: Collection[str], reason: str) -> None:
+    for flag in _typed(names):
+        write_notice(f"{flag} {reason}")
+
+
+class _Subcommand(MeshCommand):
+    """Also takes the mesh's options from before its name, as in `covey mqtt --mesh lab password thermo`."""
+
+    def invoke(self, ctx: click.Context) -> Any:
+        if (parent := ctx.parent) is not None:
+            for name in ctx.params:
+                if _is_typed(parent, name) and not _is_typed(ctx, name):
+                    ctx.params[name] = parent.params[name]
+        return super().invoke(ctx)
+
+
+@command.command(cls=_Subcommand)
 @click.argument("client")
 @mesh_options
 def password(client: str, options: MeshOptions) -> None:

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import logging
 from urllib.parse import unquote, urlsplit
 
 from covey.errors import OptionError
 from covey.values import Value
+
+_log = logging.getLogger(__name__)
 
 
 class BrokerAddress(Value):
@@ -24,15 +27,13 @@ class BrokerAddress(Value):
         """Parse `mqtt://[USER@]HOST[:PORT]` or `mqtts://...`. A password in the URL takes precedence.
 
         Raises:
-            OptionError: the URL is invalid, or there is a password but no user.
+            OptionError: the URL is invalid.
         """
         try:
             parts = urlsplit(url if "://" in url else f"mqtt://{url}")
             port, host = parts.port, parts.hostname or ""
             host.encode("idna")
-            is_valid = (
-                host and parts.scheme in ("mqtt", "mqtts") and parts.path in ("", "/") and not parts.query
-            )
+            is_valid = bool(host) and parts.scheme in ("mqtt", "mqtts")
         except ValueError:
             is_valid = False
         if not is_valid:
@@ -42,7 +43,12 @@ class BrokerAddress(Value):
         user = unquote(parts.username) if parts.username else None
         password = unquote(parts.password) if parts.password else password or None
         if password and not user:
-            raise OptionError("broker", f"needs a user for its password: {parts.scheme}://USER@{host}")
+            _log.warning(
+                "the password is not used, as --broker has no user: %s://USER@%s", parts.scheme, host
+            )
+            password = None
+        if parts.path not in ("", "/") or parts.query or parts.fragment:
+            _log.warning("in --broker, what follows the host and port has no effect")
         return cls(host, port or (8883 if is_encrypted else 1883), is_encrypted, user, password)
 
     def __str__(self) -> str:

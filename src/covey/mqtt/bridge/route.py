@@ -7,6 +7,7 @@ those that also have the same filters only one is active.
 from __future__ import annotations
 
 import hashlib
+import logging
 import os
 import socket
 from collections.abc import Iterable
@@ -24,13 +25,14 @@ from covey.system.interfaces import interface_addresses
 from covey.values import Value
 
 from ..filters import check_filter, fits
-from ..packets import PacketRefused
+from ..packets import FORBIDDEN_CHARACTERS, PacketRefused
 
 if TYPE_CHECKING:
     from covey.mesh.peer import Peer
 
     from .address import BrokerAddress
 
+_log = logging.getLogger(__name__)
 HEADER = "X-COVEY-BRIDGE"
 """The broker of a bridge, as `HOST:PORT`."""
 _ROUTE_HEADER = "X-COVEY-BRIDGE-ROUTE"
@@ -68,7 +70,7 @@ class Route:
 
     def __init__(self, address: BrokerAddress, inward: Iterable[str], outward: Iterable[str]) -> None:
         self.address = address
-        self.inward = _without_covered(map(_checked_filter, inward))
+        self.inward = _without_covered(filter(_is_usable_filter, inward))
         self.outward = tuple(map(_checked_pattern, dict.fromkeys(outward)))
         filters = digest(sorted(self.inward), sorted(one.text for one in self.outward))
         self._identity = _Identity(address.port, *_locate(address.host), filters)
@@ -148,23 +150,27 @@ def _parse_identity(text: str) -> _Identity | None:
         return None
 
 
-def _checked_filter(name: str) -> str:
+def _is_usable_filter(name: str) -> bool:
+    """Check a filter of --in, and warn if it does not do what it seems to."""
     try:
         check_filter(name)
     except PacketRefused:
         raise OptionError(
             "in", f"must be an MQTT filter, with + for a whole level and # for the last; got {name!r}"
         ) from None
+    if FORBIDDEN_CHARACTERS.search(name):
+        raise OptionError("in", f"must not have control characters; got {name!r}")
     if name.startswith("$"):
-        raise OptionError("in", f"cannot bring topics that begin with $ into the mesh; got {name!r}")
-    if not name.isprintable() or "*" in name.split("/") or "**" in name.split("/"):
-        raise OptionError("in", f"takes MQTT's wildcards + and #, and no control characters; got {name!r}")
-    return name
+        _log.warning("--in %r has no effect: topics that begin with $ do not enter the mesh", name)
+        return False
+    if {"*", "**"} & set(name.split("/")):
+        _log.warning("--in %r matches only a literal *; MQTT's wildcards are + and #", name)
+    return True
 
 
 def _checked_pattern(text: str) -> TopicPattern:
     if text.startswith("$"):
-        raise OptionError("out", f"cannot send topics that begin with $ to the broker; got {text!r}")
+        _log.warning("--out %r has no effect: topics that begin with $ do not go to the broker", text)
     return TopicPattern(without_mqtt(text))
 
 
