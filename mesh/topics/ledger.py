@@ -29,6 +29,7 @@ class _State(msgspec.Struct, gc=False):
         sent: its time by our clock, in seconds.
         is_kept: whether it came from a publisher that keeps it, as opposed to a keeper or last words.
         predecessors: publishers whose values on this topic it has replaced, such as earlier runs of the same program.
+        is_gap_known: whether the publisher has said how many messages were lost after this one from a keeper.
     """
 
     publisher: UUID
@@ -36,6 +37,7 @@ class _State(msgspec.Struct, gc=False):
     sent: float
     is_kept: bool
     predecessors: tuple[UUID, ...] = ()
+    is_gap_known: bool = False
 
 
 class Replay(NamedTuple):
@@ -44,7 +46,7 @@ class Replay(NamedTuple):
     Attributes:
         fresh: those to deliver.
         superseded: how many the subscription never got, but must not get now because it has a newer one.
-        was_overtaken: whether it already has one of them, or a newer one, from another route.
+        was_overtaken: whether it got one of them, or a newer one, by another route, and nothing was lost after that.
     """
 
     fresh: list[TopicMessage[Any]]
@@ -82,9 +84,12 @@ class Ledger:
         after = max(has_until, -1 if ignore_position or not position else position)
         fresh = [one for one in messages if one.published > after]
         superseded = sum(position < one.published < has_until and not one.kept for one in messages)
+        was_overtaken = position < has_until and messages[0].published <= has_until
+        if was_overtaken and (state := self._states.get(hash(messages[0].topic))) is not None:
+            was_overtaken = not state.is_gap_known
         if fresh and fresh[-1].keep:
             self.note_kept(fresh[-1])
-        return Replay(fresh, superseded, messages[0].published <= has_until)
+        return Replay(fresh, superseded, was_overtaken)
 
     def admit_stored(self, message: TopicMessage[Any], position: float = -1) -> bool:
         """Return whether to deliver the newest value that a keeper has for a topic, and record it if so.
@@ -129,6 +134,14 @@ class Ledger:
         self._note_stand_in(message, state)
         return True
 
+    def stand_ins(self, publisher: UUID, position: int) -> list[int]:
+        """Return the timestamps of a publisher's current values that came from keepers and are after a position."""
+        return [
+            state.published
+            for state in self._states.values()
+            if not state.is_kept and state.published > position and state.publisher == publisher
+        ]
+
     def _is_taken_over(self, state: _State, message: TopicMessage[Any]) -> bool:
         """Return whether the topic's value is kept by a present node other than a message's publisher."""
         return (
@@ -148,6 +161,12 @@ class Ledger:
             state.predecessors = _with(state.predecessors, publisher)
         else:
             self._states[key] = _replacing(state, message, is_kept=True)
+
+    def note_gap_known(self, topic: str, publisher: UUID) -> None:
+        """Record that a publisher has counted the losses after its message from a keeper."""
+        state = self._states.get(hash(topic))
+        if state is not None and state.publisher == publisher:
+            state.is_gap_known = True
 
     def note_conflated(self, message: TopicMessage[Any]) -> None:
         """Record a message of a `latest` subscription, for which publishers may reorder topics."""

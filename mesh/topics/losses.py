@@ -32,6 +32,11 @@ class Losses(dict[tuple[str, UUID | None], int]):
         for one in messages:
             self.add(1 + one.missed, one.topic, one.sender.uuid)
 
+    def limit(self, count: int, topic: str, publisher: UUID) -> None:
+        """Report at most `count` of the losses of a topic and publisher."""
+        if count := min(count, self.pop((topic, publisher), 0)):
+            self[topic, publisher] = count
+
     def report(self, messages: Messages) -> Messages:
         """Return the messages with pending losses added to the first one of each topic and publisher."""
         if isinstance(messages, MessageBlock):

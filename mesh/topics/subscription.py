@@ -213,9 +213,14 @@ class Subscription(Generic[T]):
         self.missed += replay.superseded
         if replay.was_overtaken:
             # The gap precedes a message that the application already has, so the next one must not report it.
-            self._lost_before_new.pop((messages[0].topic, messages[0].sender.uuid), None)
+            self._lost_before_new.limit(0, messages[0].topic, messages[0].sender.uuid)
         if replay.fresh:
             self.put_many(replay.fresh, waits=waits)
+
+    def narrow_gap(self, count: int, topic: str, publisher: UUID) -> None:
+        """Let the next message report only the `count` lost messages that follow the one from a keeper."""
+        self.ledger.note_gap_known(topic, publisher)
+        self._lost_before_new.limit(count, topic, publisher)
 
     def put_stored(self, message: TopicMessage[Any], position: float = -1) -> None:
         """Queue a keeper's message if the ledger admits it; see `Ledger.admit_stored`."""
@@ -304,6 +309,9 @@ class Subscription(Generic[T]):
 
     async def _dispatch(self, callback: Callable[[TopicMessage[T]], object]) -> None:
         async for message in self:
+            if time.monotonic() >= self._turn_at:  # Thousands of messages may have arrived together.
+                await asyncio.sleep(0)
+                self._turn_at = time.monotonic() + _TURN
             try:
                 if inspect.isawaitable(result := callback(message)):
                     await result

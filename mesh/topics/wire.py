@@ -32,6 +32,7 @@ prefixes and get each message as two frames, topic and data. Frames marked * req
     SYNC*     28  token(8)                                      requests an ACK
     HELD*     34  topic                                         a newer message of the topic is being held back
     SKIPPED*  35  subscription(4) count(8) topic                messages left out for `latest`; 0 means all that match
+    GAP*      38  subscription(4) count(8) topic                answers OVERTAKEN: messages lost after that one
     END*      36                                                everything was sent or reported
 
     from the subscriber
@@ -40,6 +41,7 @@ prefixes and get each message as two frames, topic and data. Frames marked * req
     ENTERING    22  microseconds(4)                             the next SUBSCRIBE looks back this far
     FORGOTTEN   26  since(8)                                    the next SUBSCRIBE also wants deletions since then
     LATEST*     33                                              the next SUBSCRIBE wants only the newest messages
+    OVERTAKEN*  37  times(8 each)                               the next SUBSCRIBE got these messages from keepers
     UNSUBSCRIBE 18  subscription(4)
     ASK_CLOCK   19  clock(8)
     MARK        24  time(8)                                     states the newest checkpoint; after HELLO, also
@@ -129,6 +131,8 @@ class Kind(enum.IntEnum):
     HELD = 34
     SKIPPED = 35
     END = 36
+    OVERTAKEN = 37
+    GAP = 38
 
 
 HEAD = Struct("!BH")

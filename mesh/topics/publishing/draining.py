@@ -49,10 +49,12 @@ class Barrier:
     def _is_behind(self, pipe: Pipe, subscriber: TopicSubscriber) -> bool:
         if not subscriber.patterns or (self._only_reliable and not subscriber.got_reliable):
             return False
+        if subscriber.has_acks and subscriber.is_resuming:
+            return True
+        if not subscriber.had_topics:
+            return False
         if not subscriber.has_acks:
             return subscriber.backlog.is_behind or _has_unsent(pipe)
-        if subscriber.is_resuming:
-            return True
         if subscriber not in self._tokens:
             subscriber.release_held()
             subscriber.report_losses()

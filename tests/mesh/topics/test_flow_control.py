@@ -114,6 +114,25 @@ async def test_flush_returns_when_the_subscription_has_everything(subscribe, rea
     assert numbers(heard.take_all()) == [*range(100)]
 
 
+async def test_flush_does_not_wait_for_a_stalled_subscriber_of_other_topics(subscribe, reader, publisher):
+    await subscribe("other")
+    link_of(reader).pause_reading()
+    publisher.publish("t", b"")
+    await publisher.flush(bool)
+    publisher.publish("other", b"")
+    (await is_blocked(publisher.flush(bool))).cancel()
+
+
+async def test_large_messages_with_wait_queue_up_only_a_few_megabytes(subscribe, reader, publisher):
+    await subscribe("t")
+    link_of(reader).pause_reading()
+    data, count = bytes(4 << 20), 0
+    while not publisher._is_congested(publisher.table.topic("t")):
+        publisher.publish("t", data, WAITED)
+        count += 1
+    assert 4 < count < 16
+
+
 async def test_flush_works_with_a_subscriber_that_does_not_acknowledge(subscribe, publisher, monkeypatch):
     monkeypatch.setattr(source, "ACKS_PROPERTY", "X-Unknown")
     heard, found = await subscribe("t"), []

@@ -130,6 +130,41 @@ async def test_a_publisher_does_not_replay_what_a_keeper_has_overtaken(reader, p
         assert (following.data, following.missed, heard.missed) == (b"4", 0, 2)
 
 
+@pytest.mark.parametrize("keep_every", [0, 1, 5], ids=["plain", "kept", "mixed"])
+@pytest.mark.parametrize("replayable", [0, 1, 6, 100])
+async def test_the_message_after_a_keepers_reports_only_the_gap_since_then(
+    reader, publisher, keep_every, replayable
+):
+    def publish(numbers):
+        for number in numbers:
+            publisher.table.publish("t", bytes([number]), keep=int(keep_every and number % keep_every == 0))
+        publisher.table.flush()
+
+    keeping = Subscription("t", reader.open, reader.remove)
+    keeping.forgotten = lambda *_: None
+    async with TopicPublisher(linger=0) as keeper, Subscription("t", reader.open, reader.remove) as heard:
+        endpoint = await connect(reader, ROBOT, publisher)
+        await connect(reader, KEEPER, keeper)
+        async with keeping:
+            await reader.wait_complete(keeping)
+        publish([0])
+        await publisher.flush(bool)
+        reader.peer_exited(ROBOT.uuid, at_once=True, has_died=True)
+        publish(range(1, 6))
+        keeper.stored.broadcast([stored(publisher, ROBOT, "t")])
+        got = [await anext(heard), await anext(heard)]
+        publish(range(6, 10))
+        while len(publisher.table.recent.frames) > replayable:
+            publisher.table.recent.frames.popleft()
+        reader.peer_entered(ROBOT, endpoint)
+        await reader.wait_complete(heard)
+        publish([10])
+        await publisher.flush(bool)
+        got += heard.take_all()
+    assert [one.data[0] for one in (*got[:2], got[-1])] == [0, 5, 10]
+    assert all(one.missed == one.data[0] - before.data[0] - 1 for before, one in pairwise(got[1:]))
+
+
 async def test_a_keeper_takes_a_value_from_its_publisher_although_another_keeper_has_it(reader, publisher):
     publisher.publish("t", b"value", keep=1)
     async with Ingest(Subscription("t", reader.open, reader.remove)).subscription as heard:

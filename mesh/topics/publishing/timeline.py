@@ -1,0 +1,67 @@
+"""Remembers when the latest messages on stored topics were published, for longer than their data is held.
+
+A keeper may give a subscription a message while the publisher is away. Of the messages that the subscription has lost
+when the publisher is back, the next one must report only those after the keeper's. Only the publisher can count them.
+"""
+
+from __future__ import annotations
+
+from array import array
+from collections.abc import Collection, Iterable
+from itertools import repeat
+
+from covey.bounded import BoundedTable
+
+from ..pattern import TopicPattern
+from .topic import Topic
+
+_MIN_MESSAGES = 100_000
+"""The timeline holds between this many messages and twice as many, at 16 bytes each."""
+_MAX_PATTERNS = 100
+
+
+class Timeline:
+    """The timestamps of recent messages on the topics to which keepers have subscribed."""
+
+    def __init__(self) -> None:
+        self._patterns: BoundedTable[str, TopicPattern] = BoundedTable(_MAX_PATTERNS)
+        self._times, self._topics = array("q"), array("q")
+        """For each message, its timestamp and the hash of its topic."""
+
+    def watch(self, pattern: TopicPattern, topics: Iterable[Topic]) -> None:
+        """Record the messages that match a keeper's pattern from now on. `topics` are the existing candidates."""
+        self._patterns[pattern.text] = pattern
+        for topic in topics:
+            topic.is_stored = topic.is_stored or pattern.fits(topic.encoded)
+
+    def covers(self, topic: bytes) -> bool:
+        """Return whether a keeper has subscribed to a topic."""
+        return any(pattern.fits(topic) for pattern in self._patterns.values())
+
+    def add(self, topic: Topic, times: Collection[int]) -> None:
+        """Record messages of a topic."""
+        self._times.extend(times)
+        self._topics.extend(repeat(hash(topic.name), len(times)))
+        if len(self._times) > 2 * _MIN_MESSAGES:
+            del self._times[:-_MIN_MESSAGES], self._topics[:-_MIN_MESSAGES]
+
+    def following(
+        self, times: Collection[int], end: int, topics: Iterable[Topic]
+    ) -> dict[Topic, tuple[int, int]]:
+        """Count the messages that followed certain others on their topics.
+
+        Args:
+            times: the timestamps of those others. Unknown ones are ignored.
+            end: later messages are not counted.
+            topics: the topics to consider.
+
+        Returns:
+            By topic, the timestamp and the number of messages after it.
+        """
+        found: dict[int, tuple[int, int]] = {}
+        for at, key in zip(self._times, self._topics, strict=True):
+            if at in times:
+                found[key] = at, 0
+            elif key in found and at <= end:
+                found[key] = found[key][0], found[key][1] + 1
+        return {topic: found[hash(topic.name)] for topic in topics if hash(topic.name) in found}
