@@ -7,7 +7,7 @@ from contextlib import AsyncExitStack
 import pytest
 
 import covey
-from covey.mqtt import handover
+from covey.mqtt import feed, handover
 from covey.mqtt.access import Everybody
 from covey.mqtt.broker import ClientLimits
 from covey.mqtt.server import MqttServer
@@ -19,6 +19,7 @@ from .helpers import Client
 async def serve(loopback, monkeypatch):
     """Return a function that starts a broker and returns its port and node; see `stops[node]()`, `brokers[node]`."""
     monkeypatch.setattr(handover, "_ANSWER_TIMEOUT", 30.0)  # A busy machine must not look like a dead broker.
+    monkeypatch.setattr(feed, "_SYNC_TIMEOUT", 10.0)
     async with AsyncExitStack() as stack:
 
         async def start(name="broker", *, access=None, limits=None, store="", **options):

@@ -10,8 +10,9 @@ import pytest
 from msgspec.msgpack import decode, encode
 
 import covey
+from covey.mesh.topics.publishing.request_handler import RequestHandler
 from covey.mqtt import wire
-from covey.mqtt.packets import field, packet
+from covey.mqtt.packets import RESPONSE_TOPIC, field, packet
 from tests.waiting import until
 
 from .helpers import meet
@@ -175,6 +176,49 @@ async def test_a_client_that_moves_misses_nothing_and_gets_qos_2_once(brokers, s
     assert list(dict.fromkeys(got)) == list(range(count))
     assert qos == 1 or len(got) == count
     assert [serve.brokers[node].accounts.dropped for node in (one, other)] == [0, 0]
+
+
+async def test_a_session_moves_with_the_messages_of_a_publisher_that_hears_of_it_late(
+    brokers, serve, connect, loopback, monkeypatch
+):
+    first, second, *nodes = brokers
+    mover = await connect(first, "mover", clean=False)
+    await mover.subscribe("orders", qos=1)
+    async with covey.Node("program", interface=loopback) as program:
+        await program.wait_subscribed("orders")
+        await until(lambda: all(len(one.peers()) == 2 for one in nodes))
+        await nodes[1].get("nothing")
+        answer, unread = RequestHandler.answer, []
+
+        def stalled(*arguments):
+            if arguments[0] in vars(program._running.topics.publisher).values():
+                unread.append(arguments)
+            else:
+                answer(*arguments)
+
+        monkeypatch.setattr(RequestHandler, "answer", stalled)
+        moving = asyncio.create_task(connect(second, "mover", clean=False))
+        await mover.ended()
+        await asyncio.wait([moving], timeout=0.3)
+        await program.publish("orders", b"1")
+        await until(lambda: unread)
+        monkeypatch.setattr(RequestHandler, "answer", answer)
+        for arguments in unread:
+            answer(*arguments)
+        assert await (await moving).message() == ("orders", b"1", False)
+
+
+async def test_the_answer_to_a_call_does_not_move_with_a_session(brokers, connect):
+    first, second, one, other = brokers
+    caller = await connect(first, "c", version=5, clean=False, expiry=60)
+    await caller.subscribe("replies", qos=1)
+    async with other.serve("secret", lambda _call: b"answer"):
+        await one.wait_for_service("secret")
+        await caller.ack("$call/secret/1", b"", properties={RESPONSE_TOPIC: "replies"})
+        assert (await caller.read())[1].endswith(b"answer")
+    caller = await connect(second, "c", version=5, clean=False, expiry=60)
+    assert caller.connack[0] == 1
+    await caller.sync()
 
 
 async def test_qos_and_order_across_topics_survive_the_way_to_another_broker(brokers, connect):

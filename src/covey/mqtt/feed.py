@@ -28,7 +28,7 @@ from covey.security.trust.patterns import EVERYTHING
 from covey.unexpected import contained, note
 
 from .accounting import Accounts
-from .filters import RESERVED, Levels, check_topic, generalize, includes, pattern_of
+from .filters import INTERNAL, RESERVED, Levels, check_topic, generalize, includes, pattern_of
 from .packets import PacketRefused
 from .properties import batch_from_mesh
 from .retained import RetainedMessages
@@ -55,6 +55,9 @@ _LOOKUP_TIMEOUT = 2.0
 """Seconds to wait for the kept values of other members."""
 _LOOKUP_PAUSE = 0.02
 """Seconds between two lookups, so that clients that subscribe at about the same time share one."""
+_SYNC_TIMEOUT = 0.8
+"""Seconds for which a session that moves waits for a publisher that may be dead."""
+_NO_TOPIC = f"{INTERNAL}mqtt/none"
 
 _Message = TopicMessage[Any]
 
@@ -250,6 +253,14 @@ class Feed:
             if streams:
                 self._route(streams[0] if len(streams) == 1 else _merge(streams))
         self._write()
+
+    async def synchronize(self) -> None:
+        """Wait until all publishers know the present covers, and route what they had published before."""
+        # A lookup makes a round trip on each connection that carries messages.
+        with suppress(PermissionDenied, TimeoutError):
+            async with asyncio.timeout(_SYNC_TIMEOUT):
+                await self._node.get(_NO_TOPIC, timeout=None)
+        self._drain()
 
     def _owner(self, topic: str) -> _Cover | None:
         if topic in self._owners:

@@ -1,8 +1,8 @@
 """Moves a session to the broker to which its client connects, without a moment in which neither one subscribes.
 
 1. HOLD: the former broker ends the client's connection, returns its subscriptions, and goes on queueing messages.
-2. The new broker subscribes, and queues messages too.
-3. CLAIM: the former broker returns its messages, and deletes the session.
+2. The new broker subscribes, queues messages too, and waits until all publishers know of its subscriptions.
+3. CLAIM: the former broker waits for the messages that are on their way, returns all, and deletes the session.
 
 Messages that are published during step 2 are in both queues. Those with QoS 2 are recognized by their uid; those with
 QoS 1 may arrive twice, as MQTT permits.
@@ -40,8 +40,6 @@ _ANSWER_TIMEOUT = 1.0
 """Seconds for which a client that connects waits for a broker that may be dead."""
 _TRANSFER_TIMEOUT = 10.0
 """Seconds for the messages of a session, from a broker that has just answered."""
-_IN_TRANSIT = 0.05
-"""Seconds for messages that were published before step 2 to reach the former broker."""
 _MAX_CONCURRENT = 200
 """Clients for which other brokers are asked at a time; a service queues only so many calls."""
 
@@ -68,7 +66,7 @@ class Handover:
         """Work with the other brokers, until cancelled."""
         async with (
             self._node.serve(wire.HOLD, self._handle_hold),
-            self._node.serve(wire.CLAIM, self._handle_claim),
+            self._node.serve(wire.CLAIM, self._handle_claim, limit=_MAX_CONCURRENT),
         ):
             await self._cluster.run()
 
@@ -103,7 +101,7 @@ class Handover:
         session.connected_at = found[newest].connected_at + newest.shift
         try:
             self._subscribe(session, found[newest])
-            await asyncio.sleep(_IN_TRANSIT)
+            await self._exchange.feed.synchronize()
             for other in holding & found.keys():
                 found[other] = (
                     await self._ask(other, wire.CLAIM, session.key, _TRANSFER_TIMEOUT) or found[other]
@@ -163,7 +161,9 @@ class Handover:
         session = self._suspend(call)
         return encode(session and SessionState.of(session, with_messages=False))
 
-    def _handle_claim(self, call: Call) -> bytes:
+    async def _handle_claim(self, call: Call) -> bytes:
+        if self._suspend(call) is not None:
+            await self._exchange.feed.synchronize()
         session = self._suspend(call)
         if session is None:
             return encode(None)

@@ -13,6 +13,8 @@ IDENTIFIERS: Final = [U16.pack(number) for number in range(65536)]
 RETAIN: Final = 1
 DUPLICATE: Final = 8
 """Flags of PUBLISH (3.3.1)."""
+SERVICE: Final = "\0"
+"""The `Batch.sender` of an answer to a call. No session has this key."""
 _BATCH_OVERHEAD, _MESSAGE_OVERHEAD = 600, 200
 """Bytes of memory for the objects of a batch, and of each message with its entry among the unacknowledged ones."""
 
@@ -29,7 +31,7 @@ class Batch:
         retain: whether the publisher wants the last one retained.
         properties: encoded MQTT 5 properties, which subscribers get unchanged.
         expires: monotonic time after which they are no longer delivered; 0 for never.
-        sender: the key of the session that published them; None for other sources.
+        sender: the key of the session that published them, or `SERVICE`; None for other sources.
         origin: for a message from the mesh, the uuid of its node and the time of publication.
         uid: identifies a QoS 2 message at all brokers; 0 for none.
         will_of: for a will, the tag of its client's session.

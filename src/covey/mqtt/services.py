@@ -20,7 +20,7 @@ from covey.unexpected import contained
 
 from .filters import ANSWER, CALL, ERROR, SERVE
 from .gate import called_service
-from .messages import Batch
+from .messages import SERVICE, Batch
 from .packets import CORRELATION, NOT_AUTHORIZED, QUOTA, RESPONSE_TOPIC, USER, PacketRefused, encode_property
 from .properties import decode_properties
 from .router import Router
@@ -110,7 +110,8 @@ class Services:
                 answer, properties = value_payload(str(error)), properties + _ERROR_MARK
                 topics = [ERROR + label, *([asked[RESPONSE_TOPIC]] if RESPONSE_TOPIC in asked else [])]
             for topic in topics:
-                self._router.route_to(session, Batch(topic, [answer], request.qos, properties=properties))
+                batch = Batch(topic, [answer], request.qos, properties=properties, sender=SERVICE)
+                self._router.route_to(session, batch)
             self._write()
 
     def cancel_calls(self, session: ClientSession) -> None:

@@ -13,7 +13,7 @@ from msgspec.msgpack import Decoder
 from covey.values import Value
 
 from .filters import RESERVED
-from .messages import Batch, deadline
+from .messages import SERVICE, Batch, deadline
 from .packets import NEVER, PUBLISH
 from .properties import is_well_formed
 from .requests import MAX_SUBSCRIPTION_ID, Options
@@ -198,7 +198,9 @@ class SessionState(Value):
 
 
 def _moves(pending: Pending) -> bool:
-    return bool(pending.first & 6) and not pending.batch.topic.startswith(RESERVED)
+    # The other broker may use all topics, but not necessarily all services.
+    batch = pending.batch
+    return bool(pending.first & 6) and batch.sender != SERVICE and not batch.topic.startswith(RESERVED)
 
 
 decode_statements = Decoder(list[Statement]).decode
