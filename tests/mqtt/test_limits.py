@@ -14,13 +14,14 @@ import pytest
 
 import covey
 from covey.messaging.admission import BURST
-from covey.mqtt import accounting, admission, retained, router, session, sessions
+from covey.mqtt import accounting, admission, buffers, connection, retained, router, session, sessions
 from covey.mqtt import broker as broker_module
 from covey.mqtt.access import Guest, SecretPasswords, password_of
 from covey.mqtt.accounting import Accounts
+from covey.mqtt.broker import ClientLimits
 from covey.mqtt.connection import CONNECT_TIMEOUT
 from covey.mqtt.messages import Batch
-from covey.mqtt.packets import PUBACK, PUBCOMP, PUBREC, USER, PacketRefused, field, packet, varint
+from covey.mqtt.packets import ALIAS, PUBACK, PUBCOMP, PUBREC, USER, PacketRefused, field, packet, varint
 from covey.mqtt.requests import Options
 from covey.mqtt.session import ClientSession, Route, Subscription
 from tests.waiting import until
@@ -87,6 +88,9 @@ class Wire:
 
     def __init__(self, max_packet):
         self.max_packet = max_packet
+
+    def has_room(self, _size):
+        return not self.is_congested
 
     def send(self, _data):
         pass
@@ -262,3 +266,100 @@ async def test_a_packet_with_huge_properties_ends_the_connection(serve, connect)
     properties = (b"\x26" + field("") + field("")) * 60_000
     client.send(packet(0x30, field("t") + varint(len(properties)) + properties))
     assert await client.ended() == b"\xe0\x01\x95"
+
+
+@pytest.fixture
+def small_buffers(monkeypatch):
+    monkeypatch.setattr(buffers, "MAX_BUFFER_BYTES", 4 << 20)
+    monkeypatch.setattr(buffers, "MAX_BUFFER_BYTES_HARD", 0)
+    monkeypatch.setattr(broker_module, "_CHECK_INTERVAL", 0.02)
+    return ClientLimits(largest=9 << 20)  # The hard limit is 40 MiB.
+
+
+def buffered(broker):
+    return sum(one.buffered() for one in broker.connections)
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize("qos", [0, 1])
+async def test_a_large_message_waits_for_room_and_reaches_every_subscriber(
+    serve, connect, small_buffers, qos
+):
+    port, node = await serve(limits=small_buffers)
+    devices, boss = [await connect(port, f"d{number}") for number in range(10)], await connect(port, "boss")
+    for one in devices:
+        await one.subscribe("firmware", qos=qos)
+    await boss.subscribe("progress")
+    await boss.ack("firmware", bytes(8 << 20))
+    assert buffered(serve.brokers[node]) < 17 << 20
+    boss.publish("progress", b"small messages do not wait")
+    await boss.message()
+    for _, payload, _ in await asyncio.gather(*(one.message() for one in devices)):
+        assert len(payload) == 8 << 20
+
+
+@pytest.mark.integration
+async def test_clients_that_do_not_read_make_room_for_others(
+    serve, connect, small_buffers, monkeypatch, caplog
+):
+    port, node = await serve(limits=small_buffers)
+    deaf, boss = [await connect(port, f"d{number}") for number in range(3)], await connect(port, "boss")
+    for one in deaf:
+        await one.subscribe("frames")
+    for _ in range(2):
+        await boss.ack("frames", bytes(8 << 20))
+    assert serve.brokers[node].buffers._waiting
+    monkeypatch.setattr(buffers, "_STALL", 0.0)
+    await until(lambda: not serve.brokers[node].buffers._waiting)
+    assert "the buffers of all clients are full" in caplog.text
+    await boss.sync()
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize("filler", ["incomplete packet", "aliases"])
+async def test_what_all_clients_have_sent_takes_bounded_memory(serve, connect, small_buffers, filler):
+    port, node = await serve(limits=small_buffers)
+    broker, sensor = serve.brokers[node], await connect(port, "sensor")
+    for number in range(8):
+        client = await connect(port, f"c{number}", version=5)
+        if filler == "aliases":
+            for alias in range(1, 33):
+                client.publish("\U0001f4a1".ljust(60_000, "x"), b"", properties={ALIAS: alias})
+        else:
+            client.send(b"\x30" + varint(9 << 20) + bytes(8 << 20))
+    await until(lambda: broker.buffers.measure() or len(broker.sessions) < 9)
+    await until(lambda: broker.buffers.measure() or buffered(broker) <= 40 << 20)
+    await sensor.sync()
+
+
+async def test_the_packet_identifiers_of_an_absent_client_are_counted(serve, connect):
+    port, node = await serve()
+    client, accounts = await connect(port, "c", clean=False), serve.brokers[node].accounts
+    before = accounts.state_bytes
+    for number in range(1, 101):
+        client.publish("t", b"", qos=2, identifier=number)
+    await client.leave()
+    assert accounts.state_bytes >= before + 100 * 60
+    await connect(port, "c")
+    assert accounts.state_bytes == before
+
+
+async def test_the_names_of_shared_subscriptions_are_bounded(serve, connect, monkeypatch):
+    monkeypatch.setattr(router, "MAX_GROUP_BYTES", 1000)
+    port, _ = await serve()
+    names = [f"$share/g{number}/t" for number in range(5)]
+    for _ in range(2):  # The second connection ends the first session.
+        client = await connect(port, "c", version=5)
+        assert list(await client.subscribe(*names, "t")) == [0, 0, 0, 0, 0x97, 0]
+
+
+async def test_a_client_with_expensive_requests_does_not_hold_up_others(serve, connect, monkeypatch):
+    monkeypatch.setattr(connection, "_MAX_TURN", -1.0)
+    port, node = await serve()
+    greedy, other = await connect(port, "greedy"), await connect(port, "other")
+    await other.ack("t", b"x", retain=True)
+    greedy.send(packet(0x82, b"\0\1" + (field("#") + b"\0") * 3) * 500 + b"\xc0\0")
+    assert (await greedy.read())[0] == 0x90
+    await other.sync()
+    assert serve.brokers[node].accounts.sent < 500
+    assert [(await greedy.read())[0] for _ in range(1000)] == [0x31, 0x90] * 499 + [0x31, 0xD0]

@@ -17,6 +17,7 @@ from covey.values import Value
 from .access import Access, Guest
 from .accounting import MAX_QUEUE_BYTES, Accounts
 from .admission import ClientAdmission, Report
+from .buffers import BufferBudget, Buffered
 from .cluster import Cluster
 from .exchange import Exchange
 from .filters import CALL, RESERVED, STATUS
@@ -56,7 +57,7 @@ class ClientLimits(Value):
     """Seconds after which retained messages are deleted."""
 
 
-class Connection(Protocol):
+class Connection(Buffered, Protocol):
     """What a broker needs of a `ClientConnection`."""
 
     def write_now(self) -> None:
@@ -103,6 +104,7 @@ class Broker:
         self.handover = Handover(node, self.cluster, self.exchange, self.sessions)
         self.status = StatusTopics(self.exchange, self.sessions)
         self.connections: set[Connection] = set()
+        self.buffers = BufferBudget(self.connections, limits.largest)
         self.throttled: set[Connection] = set()
         self._node = node
         self._has_certificate = node.certificate_of() is not None
@@ -237,6 +239,7 @@ class Broker:
             if now >= grace_until:
                 for one in list(self.connections):
                     one.check_timeout(now)
+            self.buffers.check()
             self.exchange.expire_retained()
             self.write()
 

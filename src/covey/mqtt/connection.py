@@ -7,7 +7,7 @@ import logging
 import os
 import time
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Coroutine, Iterator
 from contextlib import suppress
 from typing import Any
 
@@ -68,7 +68,7 @@ from .requests import (
     read_unsubscribe,
     read_version,
 )
-from .session import ClientSession
+from .session import ClientSession, Subscription
 
 _log = logging.getLogger(__name__)
 CONNECT_TIMEOUT = 10.0
@@ -79,6 +79,8 @@ _MAX_UNREAD_REPLIES = 1 << 20
 """Bytes of acknowledgements on top of a full buffer; beyond that, the client is not read."""
 _CHUNK = 256 << 10
 """Bytes that are parsed, or collected for writing, at a time."""
+_MAX_TURN = 0.05
+"""Seconds for which one client's packets are handled before the others get their turn."""
 _LINGER = 1.0
 """Seconds for which a closed connection is still read. Closing at once would reset it, and the client would never see
 the reason."""
@@ -118,6 +120,7 @@ class ClientConnection(asyncio.Protocol):
         self.aliases: TopicAliases | None = None
         self.address = ""
         self._broker = broker
+        self._buffers = broker.buffers
         self._transport: Any = None
         self._opened_at = self._heard_at = time.monotonic()
         self._max_silence = 0.0
@@ -128,11 +131,13 @@ class ClientConnection(asyncio.Protocol):
         self._reader = PacketReader()
         self._input: deque[bytes] = deque()
         self._packets: Iterator[Published | Acknowledged | OtherPacket] = iter(())
-        self._fetching: asyncio.Task[None] | None = None
-        """Asks other brokers for the session; what the client sends meanwhile waits."""
+        self._task: asyncio.Task[None] | None = None
+        """Fetches the session from other brokers, or awaits the next turn; the client's packets wait meanwhile."""
+        self._replays: deque[Subscription] = deque()
+        """New subscriptions that have not got their retained messages yet."""
         self._output: list[bytes] = []
         self._output_size = self._unread_replies = 0
-        self._is_paused = self._is_throttled = self._input_ended = self._is_closed = False
+        self._is_paused = self._is_throttled = self._input_ended = self._is_lost = self._is_closed = False
         self._abort_timer: asyncio.TimerHandle | None = None
 
     # -- the transport
@@ -153,16 +158,16 @@ class ClientConnection(asyncio.Protocol):
         self._input_ended = True
         if self._is_closed:
             self._transport.close()
-        elif self._fetching is None:
+        elif self._task is None:
             self.close()
         return True
 
     def connection_lost(self, exc: Exception | None) -> None:
         """End the session's connection once the packets that have arrived are handled."""
-        self._input_ended = True
+        self._input_ended = self._is_lost = True
         if self._abort_timer is not None:
             self._abort_timer.cancel()
-        if self._fetching is None:
+        if self._task is None:
             self._detach()
             self._broker.connections.discard(self)
 
@@ -171,9 +176,13 @@ class ClientConnection(asyncio.Protocol):
         self.is_congested = True
 
     def resume_writing(self) -> None:
-        """Send what waits in the session."""
+        """Read and send again."""
         self.is_congested, self._unread_replies = False, 0
         self._update_reading()
+        self.resume_sending()
+
+    def resume_sending(self) -> None:
+        """Send what waits in the session."""
         if self.session is not None and self.session.outlet is self:
             self.session.flush()
             self._broker.write()
@@ -185,7 +194,7 @@ class ClientConnection(asyncio.Protocol):
 
     def _update_reading(self) -> None:
         is_blocked = (
-            self._fetching is not None or self._is_throttled or self._unread_replies > _MAX_UNREAD_REPLIES
+            self._task is not None or self._is_throttled or self._unread_replies > _MAX_UNREAD_REPLIES
         )
         should_pause = is_blocked and not self._is_closed
         if should_pause != self._is_paused and not self._input_ended:
@@ -204,6 +213,32 @@ class ClientConnection(asyncio.Protocol):
         elif self._max_silence and now > self._heard_at + self._max_silence and not self._is_throttled:
             self.close(KEEP_ALIVE)
 
+    # -- buffers
+
+    def buffered(self) -> int:
+        """Return the bytes that the connection holds."""
+        size = self.unwritten() + self._reader.memory + sum(map(len, self._input))
+        return size + (self.session.identifier_memory if self.session else 0)
+
+    def unwritten(self) -> int:
+        """Return the bytes that wait until the client reads."""
+        size: int = self._transport.get_write_buffer_size()
+        return size + self._output_size
+
+    def has_room(self, size: int) -> bool:
+        """Whether it takes messages with so many bytes of payload. If not, it flushes the session later."""
+        if self._buffers.is_full and not self._buffers.admits(self, size):
+            return False
+        return not self.is_congested
+
+    def evict(self) -> None:
+        """End the connection, because its buffers take the room that others need."""
+        client = self.session.client[:80] if self.session else ""
+        self._broker.admission.warn(
+            self.address, f"the MQTT client {client!r} was disconnected: the buffers of all clients are full"
+        )
+        self.abort()
+
     # -- sending
 
     def send(self, data: bytes) -> None:
@@ -216,6 +251,9 @@ class ClientConnection(asyncio.Protocol):
         self._output_size += len(data)
         if self._output_size > _CHUNK:  # Only the transport notices congestion.
             self.write_now()
+        self._buffers.headroom -= len(data)
+        if self._buffers.headroom < 0:
+            self._buffers.measure()
 
     def _reply(self, data: bytes) -> None:
         """Send the answer to a packet. Unlike a message, it cannot wait in the session."""
@@ -266,11 +304,14 @@ class ClientConnection(asyncio.Protocol):
         self._is_closed = True
         self.fail_handshake()
         self._input.clear()
+        self._replays.clear()
         self._reader, self._packets = PacketReader(), iter(())
         self._broker.throttled.discard(self)
-        if self._fetching is not None:
-            self._fetching.cancel()
-            self._fetching = None
+        if self._task is not None:
+            self._task.cancel()
+            self._task = None
+            if self._is_lost:
+                self._broker.connections.discard(self)
         session = self.session
         if session is not None and session.outlet is self:
             _log.info("the MQTT client %r at %s is gone", session.client[:80], self.address)
@@ -309,6 +350,9 @@ class ClientConnection(asyncio.Protocol):
         else:
             self._input += (data[start : start + _CHUNK] for start in range(0, len(data), _CHUNK))
         self._process()
+        self._buffers.headroom -= len(data)
+        if self._buffers.headroom < 0:
+            self._buffers.measure()
         if not (self.is_authenticated or self.charge(len(data))):
             self.abort()
 
@@ -321,21 +365,24 @@ class ClientConnection(asyncio.Protocol):
 
     def _process(self) -> None:
         try:
-            while self._fetching is None and not self._is_closed:
-                for one in self._packets:
+            while self._task is None and not self._is_closed:
+                if self._replays:
+                    self._broker.replay(self._replays.popleft())
+                elif (one := next(self._packets, None)) is not None:
                     self._handle(one)
-                    if self._fetching is not None or self._is_closed:
-                        break
-                else:
-                    if not self._input:
-                        break
+                elif self._input:
                     self._packets = self._reader.read(self._input.popleft())
+                    continue
+                else:
+                    break
+                if time.monotonic() > self._heard_at + _MAX_TURN and not (self._task or self._is_closed):
+                    self._wait_for(self._next_turn())
         except PacketRefused as error:
             self._refuse(error)
         except Exception as error:
             note("a packet of an MQTT client", error)
             self.close(MALFORMED)
-        if self._input_ended and self._fetching is None:
+        if self._input_ended and self._task is None:
             self.close()
         elif (
             self._broker.exchange.mesh.outbox.is_congested
@@ -346,6 +393,20 @@ class ClientConnection(asyncio.Protocol):
             self._broker.throttled.add(self)
             self._update_reading()
         self._broker.write()
+
+    def _wait_for(self, work: Coroutine[Any, Any, None]) -> None:
+        """Stop handling packets until `work` calls `_continue`."""
+        self._task = asyncio.create_task(work, name="MQTT client")
+        self._update_reading()
+
+    def _continue(self) -> None:
+        self._task, self._heard_at = None, time.monotonic()
+        self._process()
+        self._update_reading()
+
+    async def _next_turn(self) -> None:
+        await asyncio.sleep(0)
+        self._continue()
 
     def _handle(self, one: Published | Acknowledged | OtherPacket) -> None:
         session = self.session
@@ -408,8 +469,7 @@ class ClientConnection(asyncio.Protocol):
         if request.will is not None:
             broker.gate.check_publication(guest, request.will.message)
         if broker.cluster.others and request.client:
-            self._fetching = asyncio.create_task(self._fetch_session(request, guest), name="MQTT client")
-            self._update_reading()
+            self._wait_for(self._fetch_session(request, guest))
         else:
             self._accept(request, guest, None)
 
@@ -418,16 +478,14 @@ class ClientConnection(asyncio.Protocol):
             try:
                 moved = await self._broker.handover.fetch(request.client, guest, is_clean=request.is_clean)
             finally:
-                self._fetching = None
+                self._task = None
             self._accept(request, guest, moved)
         except PacketRefused as error:
             self._refuse(error)
         except Exception as error:
             note("an MQTT client that connects", error)
             self._refuse(PacketRefused(UNAVAILABLE, "an unexpected error"))
-        self._heard_at = time.monotonic()
-        self._update_reading()
-        self._process()
+        self._continue()
 
     def _accept(self, request: ConnectRequest, guest: Guest, moved: ClientSession | None) -> None:
         """Open the session, and send CONNACK."""
@@ -500,7 +558,8 @@ class ClientConnection(asyncio.Protocol):
 
     def _handle_subscribe(self, session: ClientSession, content: bytes) -> None:
         identifier, requests = read_subscribe(content, session.version)
-        codes, to_replay = bytearray(), []
+        codes = bytearray()
+        to_replay: dict[str, Subscription] = {}
         for request in requests:
             if isinstance(request, int):
                 codes.append(request)
@@ -509,7 +568,8 @@ class ClientConnection(asyncio.Protocol):
                 options = replace(request.options, no_local=not request.options.group, as_published=True)
                 request = request._replace(options=options)
             try:
-                to_replay.append(self._broker.exchange.subscribe(session, request))
+                if (subscription := self._broker.exchange.subscribe(session, request)) is not None:
+                    to_replay[request.name] = subscription
                 codes.append(request.options.qos)
             except PacketRefused as error:
                 codes.append(error.reason if session.version == 5 else _V3_SUBSCRIPTION_FAILED)
@@ -519,5 +579,4 @@ class ClientConnection(asyncio.Protocol):
                         self.address, f"the MQTT client {client!r} cannot subscribe: {error}"
                     )
         self._reply(packet(SUBACK << 4, identifier + (b"\0" if session.version == 5 else b"") + codes))
-        for subscription in filter(None, to_replay):
-            self._broker.replay(subscription)
+        self._replays += to_replay.values()

@@ -12,7 +12,7 @@ from functools import lru_cache
 from typing import Final, NamedTuple
 
 from .filters import check_topic
-from .messages import DUPLICATE, RETAIN, Batch
+from .messages import DUPLICATE, RETAIN, Batch, text_size
 from .packets import (
     ALIAS,
     BAD_ALIAS,
@@ -76,6 +76,11 @@ class PacketReader:
         self._partial = bytearray()
         """The start of a packet that is incomplete."""
         self._missing = 0
+
+    @property
+    def memory(self) -> int:
+        """Bytes of the incomplete packet, and of the topics that have an alias."""
+        return len(self._partial) + sum(map(text_size, self._aliases.values()))
 
     def read(self, data: bytes) -> Iterator[Published | Acknowledged | OtherPacket]:
         """Yield the packets that are complete now.

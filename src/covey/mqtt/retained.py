@@ -18,8 +18,8 @@ MAX_RETAINED_BYTES = 256 << 20
 """Memory for all retained messages, with their topics, levels and properties."""
 _MAX_CLEARED_BYTES = 32 << 20
 _MESSAGE_OVERHEAD, _CLEARED_OVERHEAD = 1000, 200
-_TOPIC_COPIES = 6
-"""The broker and its node hold a topic's name several times."""
+_TOPIC_COPIES, _CONTENT_COPIES = 6, 2
+"""How often the broker and its node hold a topic's name, and payload and properties."""
 HALF_TICK = 5e-7
 """Half of the shortest time between two changes of a topic. Seconds."""
 CLEARED_FOR = 86400.0
@@ -166,5 +166,5 @@ class RetainedMessages:
 
 
 def _memory(batch: Batch) -> int:
-    content = len(batch.payloads[-1]) + len(batch.properties)
+    content = _CONTENT_COPIES * (len(batch.payloads[-1]) + len(batch.properties))
     return _MESSAGE_OVERHEAD + _TOPIC_COPIES * text_size(batch.topic) + content

@@ -17,7 +17,9 @@ from .session import ClientSession, Route, Subscription
 
 MAX_SESSION_BYTES = 192 << 20
 """Memory for the subscriptions of one client: more than 100,000 of the usual kind."""
-_SUBSCRIPTION_OVERHEAD = 700
+MAX_GROUP_BYTES = 16 << 20
+"""Memory for the names of all shared subscriptions, which every other broker gets as one list."""
+_SUBSCRIPTION_OVERHEAD, _GROUP_OVERHEAD = 700, 200
 _CACHE_BYTES = 32 << 20
 """Memory for the routes of recent topics."""
 _MAX_CACHED_TOPIC = 1024
@@ -68,6 +70,7 @@ class Router:
         self._accounts = accounts
         self._tree: LevelTree[_Subscribers] = LevelTree()
         self._groups: dict[tuple[str, str], _Group] = {}
+        self._group_bytes = 0
         self._cache: dict[str, _Routes] = {}
         self._cache_bytes = 0
         self._offers: BoundedTable[int, _Offer] = BoundedTable(_MAX_OFFERS)
@@ -91,9 +94,15 @@ class Router:
             levels = 0 if subscribers else self._tree.growth(subscription.filter)
             if session.memory + subscription.memory + levels > MAX_SESSION_BYTES:
                 raise PacketRefused(QUOTA, f"its subscriptions already take {MAX_SESSION_BYTES >> 20} MiB")
+            group_memory = (
+                0 if not group or (group, subscription.filter) in self._groups else _group_size(name)
+            )
+            if self._group_bytes + group_memory > MAX_GROUP_BYTES:
+                raise PacketRefused(QUOTA, f"shared subscriptions already take {MAX_GROUP_BYTES >> 20} MiB")
             self._accounts.reserve(subscription.memory + levels)
             session.memory += subscription.memory + levels
             if group:
+                self._group_bytes += group_memory
                 self._groups.setdefault((group, subscription.filter), _Group()).members += 1
         is_new = subscribers is None
         if subscribers is None:
@@ -118,6 +127,7 @@ class Router:
             shared.members -= 1
             if not shared.members:
                 del self._groups[group, subscription.filter]
+                self._group_bytes -= _group_size(name)
         self._clear_cache()
         return not subscribers
 
@@ -230,3 +240,7 @@ class Router:
     def mark_replaced(self, topic: str) -> None:
         """Record that subscribers have received a value from a client of this broker since the last offer."""
         self._offers.pop(hash(topic), None)
+
+
+def _group_size(name: str) -> int:
+    return _GROUP_OVERHEAD + text_size(name)

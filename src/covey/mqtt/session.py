@@ -36,7 +36,7 @@ MAX_QUEUED_BYTES = 64 << 20
 _MAX_UNACKNOWLEDGED_BYTES = MAX_QUEUED_BYTES // 2
 _MAX_REPLAY_BYTES = 256 << 20
 """Memory of the retained messages that wait for one client. All that a broker can retain fits."""
-_DELIVERY_OVERHEAD = 100
+_DELIVERY_OVERHEAD = _IDENTIFIER_OVERHEAD = 100
 _MAX_SUBSCRIPTION_IDS = 100
 _WRONG_ACKNOWLEDGEMENT = "an acknowledgement does not match the QoS of its message"
 
@@ -49,8 +49,9 @@ class Outlet(Protocol):
     """Bytes of a packet that the client accepts; 0 for any."""
     aliases: TopicAliases | None
     """None unless the client accepts topic aliases."""
-    is_congested: bool
-    """Whether the write buffer is full. The connection calls `ClientSession.flush` when it has drained."""
+
+    def has_room(self, size: int) -> bool:
+        """Whether it takes messages with so many bytes of payload. If not, it calls `ClientSession.flush` later."""
 
     def send(self, data: bytes) -> None:
         """Send packets."""
@@ -219,6 +220,11 @@ class ClientSession:
         """Bytes that these take."""
         return self._replay.memory + self._live.memory + self._sent_memory
 
+    @property
+    def identifier_memory(self) -> int:
+        """Bytes for the packet identifiers that are in use, which stay even if all messages are discarded."""
+        return _IDENTIFIER_OVERHEAD * (len(self.received) + len(self._sent) + len(self._inherited))
+
     # -- the gate
 
     def deliver(self, batch: Batch, route: Route, *, is_replay: bool = False) -> None:
@@ -240,7 +246,8 @@ class ClientSession:
         if (
             not qos
             and outlet is not None
-            and not (outlet.is_congested or self._queued_qos0 or self._replay.count)
+            and not (self._queued_qos0 or self._replay.count)
+            and outlet.has_room(batch.payload_size)
         ):
             self._send_qos0(outlet, batch, first, route.ids)
             return
@@ -332,12 +339,14 @@ class ClientSession:
     def flush(self) -> None:
         """Send queued messages as far as the client takes them."""
         outlet = self.outlet
-        while outlet is not None and not outlet.is_congested:
+        while outlet is not None:
             queue = self._replay if self._replay.count else self._live
             if not queue.count:
                 return
             delivery = queue.deliveries[0]
             batch, count = delivery.batch, delivery.remaining
+            if not outlet.has_room(batch.payload_size):
+                return
             if batch.has_expired():
                 self._accounts.dropped += count
             elif not delivery.qos:

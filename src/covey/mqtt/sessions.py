@@ -45,6 +45,8 @@ class Sessions:
         self._by_key: dict[str, ClientSession] = {}
         self._expiry_timers: dict[ClientSession, asyncio.TimerHandle] = {}
         self._will_timers: dict[ClientSession, asyncio.TimerHandle] = {}
+        self._parked: dict[ClientSession, int] = {}
+        """Memory for the packet identifiers of absent clients. Those of others count among their buffers."""
         self._takeovers: BoundedTable[int, tuple[float, int]] = BoundedTable(1000)
         """By the hash of the key: when the count began, and the count."""
 
@@ -115,6 +117,7 @@ class Sessions:
     def attach(self, session: ClientSession, outlet: Outlet) -> None:
         """Give a session its connection, after CONNACK was sent."""
         session.outlet = outlet
+        self._unpark(session)
         session.resume()
 
     def _take_over(self, session: ClientSession, *, publishes_will: bool) -> None:
@@ -158,7 +161,7 @@ class Sessions:
         """Handle the end of a session's connection."""
         session.outlet = None
         self._exchange.services.client_left(session)
-        if not session.lasts:
+        if not (session.lasts and self._park(session)):
             self.end(session)
             return
         if not session.never_ends:
@@ -168,6 +171,22 @@ class Sessions:
             self._will_timers[session] = loop.call_later(session.will.delay, self.finish_will, session)
         else:
             self.finish_will(session)
+
+    def _park(self, session: ClientSession) -> bool:
+        """Count the memory that an absent client leaves behind; return False if there is no room for it."""
+        self._unpark(session)
+        if memory := session.identifier_memory:
+            try:
+                self._accounts.reserve(memory)
+            except PacketRefused as error:
+                text = f"the session of the MQTT client {session.client[:80]!r} ends: {error}"
+                self._admission.warn(session.guest.address, text)
+                return False
+            self._parked[session] = memory
+        return True
+
+    def _unpark(self, session: ClientSession) -> None:
+        self._accounts.state_bytes -= self._parked.pop(session, 0)
 
     def end_later(self, session: ClientSession, delay: float) -> None:
         """End a session after some seconds, unless its client connects before."""
@@ -182,6 +201,7 @@ class Sessions:
     def end(self, session: ClientSession) -> None:
         """Delete a session that has no connection. Its messages count as dropped, and its will is published."""
         self._cancel_expiry(session)
+        self._unpark(session)
         if self._by_key.get(session.key) is session:
             del self._by_key[session.key]
             self._accounts.state_bytes -= _memory(session.client, session.guest)

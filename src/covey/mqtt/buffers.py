@@ -1,0 +1,118 @@
+"""Bounds the memory that the read and write buffers of all connections take together.
+
+Buffers drain without notice, so they are measured, and again whenever enough traffic has passed to fill them. While
+they are full, messages wait in the sessions, where one copy serves all subscribers. Clients are disconnected only if
+they hold others up by not reading, or if the buffers grow nevertheless.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Collection
+from typing import Protocol
+
+MAX_BUFFER_BYTES = 128 << 20
+"""Above this in write buffers, only idle connections take messages; above twice as much, only small ones."""
+MAX_BUFFER_BYTES_HARD = 384 << 20
+"""Above this, the connections with the largest buffers end."""
+_SMALL = 64 << 10
+"""Bytes in the write buffer of a connection that counts as idle, and of a small message."""
+_MEASUREMENTS = 16
+"""Full buffers are measured again after this fraction of the limit, which bounds the cost of measuring."""
+_STALL = 10.0
+"""Seconds for which a buffer may stay unchanged while messages wait for room."""
+
+
+class Buffered(Protocol):
+    """A connection."""
+
+    def buffered(self) -> int:
+        """Return the bytes that it holds."""
+
+    def unwritten(self) -> int:
+        """Return the part of these that waits until the client reads."""
+
+    def resume_sending(self) -> None:
+        """Send what waits in the session."""
+
+    def evict(self) -> None:
+        """End the connection at once, and report it."""
+
+
+class BufferBudget:
+    """The buffers of all connections of a broker.
+
+    Args:
+        connections: the open ones, kept up to date by the caller.
+        max_packet: bytes of the largest packet, of which several must fit.
+
+    Attributes:
+        headroom: connections subtract their traffic, and call `measure` when it is negative.
+        is_full: whether connections must ask `admits` before they take messages.
+    """
+
+    def __init__(self, connections: Collection[Buffered], max_packet: int) -> None:
+        self.headroom = MAX_BUFFER_BYTES
+        self.is_full = False
+        self._unwritten = 0
+        self._waiting: dict[Buffered, None] = {}
+        """The connections that have left messages in their session, the oldest first."""
+        self._connections = connections
+        self._hard_limit = max(MAX_BUFFER_BYTES_HARD, MAX_BUFFER_BYTES + 4 * max_packet)
+        self._is_shedding = False
+        self._unchanged: dict[Buffered, tuple[int, float]] = {}
+        """While messages wait: the size of each large buffer, and since when it has had that size."""
+
+    def measure(self) -> None:
+        """Add up all buffers. Connections end only after this step, as the caller may be routing to them."""
+        total = sum(one.buffered() for one in self._connections)
+        self._unwritten = sum(one.unwritten() for one in self._connections)
+        self.is_full = self._unwritten > MAX_BUFFER_BYTES
+        self.headroom = max(MAX_BUFFER_BYTES - total, MAX_BUFFER_BYTES // _MEASUREMENTS)
+        if total > self._hard_limit and not self._is_shedding:
+            self._is_shedding = True
+            asyncio.get_running_loop().call_soon(self._shed)
+
+    def admits(self, connection: Buffered, size: int) -> bool:
+        """Whether a connection may take messages although the buffers are full. If not, it is resumed later."""
+        if connection.unwritten() <= _SMALL and (size <= _SMALL or self._unwritten <= 2 * MAX_BUFFER_BYTES):
+            return True
+        self._waiting[connection] = None
+        return False
+
+    def _shed(self) -> None:
+        self._is_shedding = False
+        sizes = {one: one.buffered() for one in self._connections}
+        total = sum(sizes.values())
+        for one in sorted(sizes, key=sizes.__getitem__, reverse=True):
+            if total < 0.9 * self._hard_limit:
+                break
+            total -= sizes[one]
+            one.evict()
+
+    def check(self) -> None:
+        """Make room for the messages that wait, and send them; call this regularly."""
+        if self._waiting and self.is_full:
+            self._evict_stalled()
+        else:
+            self._unchanged.clear()
+        if self.is_full:
+            self.measure()
+        waiting, self._waiting = self._waiting, {}
+        for one in waiting:
+            one.resume_sending()
+
+    def _evict_stalled(self) -> None:
+        now, before, self._unchanged = time.monotonic(), self._unchanged, {}
+        for one in list(self._connections):
+            size = one.unwritten()
+            former, since = before.get(one, (0, now))
+            if size <= _SMALL:
+                continue
+            if size != former:
+                self._unchanged[one] = size, now
+            elif now < since + _STALL:
+                self._unchanged[one] = size, since
+            else:
+                one.evict()
