@@ -50,6 +50,10 @@ _POLL = 0.1
 """Seconds between two checks of workers that are silent or refused a job; no event reports their recovery."""
 _OFFERS_TIMEOUT = 3.0
 """Seconds after which a worker that has not reported its capacity gets one job anyway."""
+_RAMP_UP = 1.0
+"""Seconds for which the first workers get only one job each while others have not reported their capacity yet."""
+_LONG_SILENCE = 60.0
+"""Seconds after which a silent worker that holds jobs is logged."""
 _WARN_AFTER = 5.0
 """Seconds without any worker until that is logged."""
 
@@ -115,6 +119,7 @@ class _Worker:
         capacity: the latest one that it reported, in its offers or in an answer.
         running: the attempts that occupy its slots.
         paused_until: loop time before which it gets no jobs.
+        alive_at: the last loop time at which it was taken to be alive.
     """
 
     def __init__(self, peer: Peer, now: float) -> None:
@@ -123,6 +128,8 @@ class _Worker:
         self.capacity = 1
         self.running: set[_Attempt] = set()
         self.paused_until = 0.0
+        self.alive_at = now
+        self.has_warned = False
         self._offers_due = now + _OFFERS_TIMEOUT
 
     def update(self, peer: Peer, capacities: dict[str, int] | None, service: str) -> None:
@@ -133,6 +140,10 @@ class _Worker:
             offered = capacities.get(service)
             if offered != self.offered:
                 self.offered, self.capacity = offered, offered or 1
+
+    @property
+    def has_reported(self) -> bool:
+        return not self._offers_due
 
     def is_available(self, now: float) -> bool:
         return self.peer.liveness is Liveness.ALIVE and now >= max(self.paused_until, self._offers_due)
@@ -184,6 +195,7 @@ class Jobs(Generic[J, R]):
         self._soon: asyncio.Handle | None = None
         self._poll: asyncio.TimerHandle | None = None
         self._warn_at = self._loop.time() + _WARN_AFTER
+        self._ramp_up_until = inf
         self._is_started = self._is_paused = self._is_closed = False
 
     # -- for the application
@@ -336,12 +348,20 @@ class Jobs(Generic[J, R]):
             return
         self._wanted = _free_slots(available) + 1  # The extra one finds the end of the source early.
         self._read_ahead()
-        while free := [one for one in available if len(one.running) < one.capacity and one.is_available(now)]:
+        share = 1 if self._is_ramping_up(now) else inf
+        while free := [
+            one for one in available if len(one.running) < min(one.capacity, share) and one.is_available(now)
+        ]:
             if not sum(self._assign(one) for one in sorted(free, key=lambda one: len(one.running))):
                 break
         self._wanted = min(self._wanted, _free_slots(available) + 1)
 
+    def _is_ramping_up(self, now: float) -> bool:
+        """Whether jobs are held back, as the worker that connects first would otherwise get all of a short list."""
+        return now < self._ramp_up_until and not all(one.has_reported for one in self._workers.values())
+
     def _update_workers(self, now: float) -> None:
+        had_workers = bool(self._workers)
         present = {peer.uuid: peer for peer in self._caller.candidates(self._service)}
         for uuid in self._workers.keys() - present.keys():
             del self._workers[uuid]  # Its calls fail by themselves.
@@ -349,22 +369,42 @@ class Jobs(Generic[J, R]):
             if uuid not in self._workers:
                 self._workers[uuid] = _Worker(peer, now)
                 self._caller.connect(peer)
-            self._workers[uuid].update(peer, self._caller.providers.capacities.get(uuid), self._service)
-            if peer.liveness is not Liveness.ALIVE and self._max_attempts > 1:
-                self._recall_unstarted(self._workers[uuid])
+            worker = self._workers[uuid]
+            was_alive = worker.peer.liveness is Liveness.ALIVE
+            worker.update(peer, self._caller.providers.capacities.get(uuid), self._service)
+            if was_alive:
+                worker.alive_at = now
+            if peer.liveness is not Liveness.ALIVE:
+                self._handle_silence(worker, now - worker.alive_at)
         if self._workers:
             self._warn_at = inf
+            self._ramp_up_until = min(self._ramp_up_until, now + _RAMP_UP)
+        elif had_workers:
+            self._warn_at = now + _WARN_AFTER
         elif now >= self._warn_at:
             self._warn_at = inf
             _log.warning("no node offers the service %r; its jobs wait for one", self._service)
 
-    def _recall_unstarted(self, worker: _Worker) -> None:
-        """Requeue the jobs that a silent worker has not started; their timeouts would never expire there."""
+    def _handle_silence(self, worker: _Worker, seconds: float) -> None:
+        """Requeue or fail the jobs that a silent worker has not started; their timeouts would never expire there."""
+        name = worker.peer.name
         for attempt in [one for one in worker.running if one.is_tracked and one.timer is None]:
-            attempt.is_replaced = True
-            worker.running.remove(attempt)
-            self._caller.cancel(attempt.number)
-            self._requeue(attempt.job)
+            if self._max_attempts > 1:
+                attempt.is_replaced = True
+                worker.running.remove(attempt)
+                self._caller.cancel(attempt.number)
+                self._requeue(attempt.job)
+            elif seconds > max(_LONG_SILENCE, self._timeout or 0):
+                reason = f"its provider was silent for {seconds:.0f} s and did not start the job"
+                self._finish(attempt, error=CallTimeout(reason, self._service, name))
+        if seconds > _LONG_SILENCE and worker.running and not worker.has_warned:
+            worker.has_warned = True
+            _log.warning(
+                "worker %r of service %r has been silent for %.0f s; it is busy or stopped, and keeps its jobs",
+                name,
+                self._service,
+                seconds,
+            )
 
     def _assign(self, worker: _Worker) -> bool:
         """Send the next job to a worker; return whether there was one for it."""

@@ -197,6 +197,27 @@ async def test_a_worker_that_blocks_its_node_keeps_its_job(mesh, caplog):
     assert caplog.text.count("thread=True") == 1
 
 
+async def test_the_timeout_ends_a_job_whose_async_handler_blocks_its_node(mesh):
+    boss, may_finish, is_over = await mesh.node("boss"), threading.Event(), threading.Event()
+
+    async def compute(_call):
+        while not may_finish.is_set():
+            select.select([], [], [], 0.01)
+
+    async def work():
+        async with covey.Node("worker", **mesh.options()) as worker, worker.serve("compute", compute):
+            await until(is_over.is_set)
+
+    working = run_in_thread(lambda: asyncio.run(work()), "worker")
+    try:
+        result = await mesh.api.next(boss.map("compute", ["frame"], retry=True, timeout=0.05), 60)
+        assert isinstance(result.error, covey.CallTimeout)
+    finally:
+        may_finish.set()
+        is_over.set()
+        await working
+
+
 async def test_jobs_end_with_an_error_when_their_node_is_left(mesh):
     async with mesh.new_node("boss") as boss:
         jobs = boss.map("nobody", [1])

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 import covey
 from covey.errors import ProviderGone, ServiceError
 from covey.mesh.peer import Liveness
+from covey.mesh.services import jobs as jobs_module
 from covey.mesh.services import server
 from covey.mesh.services.messages import Answer, Offers, encode
 from tests.mesh.conftest import remote
@@ -30,6 +31,19 @@ def double(call):
     if call.value == 13:
         raise ServiceError("unlucky")
     return {"twice": 2 * call.value}
+
+
+def silence(boss, worker, monkeypatch):
+    """Make a worker look silent to the jobs of a node."""
+    caller = boss._running.start_services().caller
+    peer_of = caller._peer_of
+
+    def evasive(uuid):
+        return replace(peer_of(uuid), liveness=Liveness.EVASIVE) if uuid == worker.uuid else peer_of(uuid)
+
+    monkeypatch.setattr(caller, "_peer_of", evasive)
+    for callback in caller.observers:
+        callback()
 
 
 async def test_every_job_has_one_result_with_the_job_it_belongs_to(enter):
@@ -249,16 +263,74 @@ async def test_a_job_with_a_timeout_does_not_wait_at_a_silent_worker(enter, monk
         await until(lambda: serving.tasks)
         working = asyncio.create_task(results(boss.map("work", [1], retry=True, timeout=60)))
         await until(lambda: len(serving.tasks) == 2)
-        caller = boss._running.start_services().caller
-        peer_of = caller._peer_of
-        monkeypatch.setattr(
-            caller,
-            "_peer_of",
-            lambda uuid: (
-                replace(peer_of(uuid), liveness=Liveness.EVASIVE) if uuid == silent.uuid else peer_of(uuid)
-            ),
-        )
+        silence(boss, silent, monkeypatch)
         async with other.serve("work", double), asyncio.timeout(60):
             assert [(one.worker, one.error) for one in await working] == [("other", None)]
         await until(lambda: len(serving.tasks) == 1)
         occupying.cancel()
+
+
+async def test_without_retry_a_job_that_a_silent_worker_never_starts_fails(enter, monkeypatch, caplog):
+    monkeypatch.setattr(jobs_module, "_LONG_SILENCE", 0.0)
+    boss, silent = await enter("boss"), await enter("silent")
+    async with silent.serve("work", lambda _: asyncio.Event().wait(), limit=1) as serving:
+        occupying = asyncio.create_task(results(boss.map("work", [0])))
+        await until(lambda: serving.tasks)
+        working = asyncio.create_task(results(boss.map("work", [1], timeout=0.05)))
+        await until(lambda: len(serving.tasks) == 2)
+        silence(boss, silent, monkeypatch)
+        (result,) = await working
+        assert isinstance(result.error, covey.CallTimeout)
+        assert "did not start" in str(result.error)
+        await until(lambda: len(serving.tasks) == 1 and "keeps its jobs" in caplog.text)
+        assert not occupying.done()
+    await occupying
+
+
+async def test_losing_the_last_worker_is_logged(enter, monkeypatch, caplog):
+    boss, worker = await enter("boss"), await enter("worker")
+    async with boss.map("work", [1], retry=True) as jobs:
+        async with worker.serve("work", lambda _: asyncio.Event().wait()) as serving:
+            working = asyncio.create_task(results(jobs))
+            await until(lambda: serving.tasks)
+            monkeypatch.setattr(jobs_module, "_WARN_AFTER", 0.01)
+            caplog.clear()
+        await until(lambda: "no node offers the service 'work'" in caplog.text)
+    assert await working == []
+
+
+async def test_only_a_long_run_of_short_calls_lets_jobs_queue_at_a_worker(enter, monkeypatch):
+    monkeypatch.setattr(server, "_SHORT", 60)
+    boss, worker = await enter("boss"), await enter("worker")
+    async with worker.serve("double", double) as serving:
+        await results(boss.map("double", range(3)))
+        assert serving.capacity(allow_queue=True) == 1
+        await results(boss.map("double", range(150)))
+        assert (serving.capacity(allow_queue=True), serving.capacity()) == (16, 1)
+        monkeypatch.setattr(server, "_SHORT", 0)
+        await boss.call("double", 1)
+        assert serving.capacity(allow_queue=True) == 1
+
+
+async def test_the_first_worker_to_report_does_not_get_all_jobs(enter, monkeypatch):
+    monkeypatch.setattr(jobs_module, "_RAMP_UP", 60)
+    monkeypatch.setattr(jobs_module, "_OFFERS_TIMEOUT", 60)
+    boss, early, late = await enter("boss"), await enter("early"), await enter("late")
+    capacities = boss._running.start_services().caller.providers.capacities
+
+    async def handler(_call):
+        await asyncio.Event().wait()
+
+    async with early.serve("work", handler) as first, late.serve("work", handler) as second:
+        await boss.wait_for_service("work", 2, timeout=60)
+        for name in ("early", "late"):
+            await boss.whisper(name, b"connect")
+        await until(lambda: len(capacities) == 2)
+        report = capacities.pop(late.uuid)
+        async with boss.map("work", range(6)) as jobs:
+            working = asyncio.create_task(results(jobs))
+            await until(lambda: first.tasks)
+            capacities[late.uuid] = report
+            await until(lambda: len(first.tasks) + len(second.tasks) == 6)
+            assert len(first.tasks) == 3
+        await working
