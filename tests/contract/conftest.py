@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import socket
 import weakref
 from contextlib import AsyncExitStack, suppress
@@ -26,6 +27,8 @@ class Mesh:
     def __init__(self, api, firewall, stack, options):
         self.api = api
         self.connections = weakref.WeakSet()
+        self.ports = set()
+        """The TCP ports that the firewall let nodes connect to."""
         self._firewall = firewall
         self._stack = stack
         self._options = options
@@ -75,8 +78,11 @@ async def mesh(api, firewall, loopback, monkeypatch):
         mesh, connect = Mesh(api, firewall, stack, options), socket.socket.connect
 
         def recorded(sock, address):
-            if sock.type == socket.SOCK_STREAM:
+            if sock.type == socket.SOCK_STREAM and firewall.allows(address):
+                if not isinstance(address, tuple):  # Members of one machine would otherwise bypass TCP.
+                    raise ConnectionRefusedError(errno.ECONNREFUSED, "the peer is on another machine")
                 mesh.connections.add(sock)
+                mesh.ports.add(address[1])
             connect(sock, address)
 
         monkeypatch.setattr(socket.socket, "connect", recorded)
