@@ -502,6 +502,10 @@ def _next(self: Blocking, *, timeout: float | None = None) -> Any:
         StopIteration: there are no more items.
     """
     reader: Reader = self._reader  # type: ignore[assignment]
+    try:
+        return reader.buffer.popleft()  # This saves a call for nearly every message of a stream.
+    except IndexError:
+        pass
     return reader.read(timeout)
 
 
