@@ -1,1 +1,1 @@
-"""ZRE, the protocol between mesh nodes (RFC 36), without sockets and clock."""
+"""A sans-I/O implementation of ZRE, the protocol between mesh nodes (RFC 36)."""

@@ -1,4 +1,4 @@
-"""The ZRE protocol (RFC 36) without sockets and clock. Takes reports, messages and times; returns actions and events.
+"""The sans-I/O ZRE state machine (RFC 36): sightings, messages and times go in; actions and events come out.
 
 How two nodes become peers over connections::
 
@@ -6,17 +6,17 @@ How two nodes become peers over connections::
     HELLO from the peer ◄────────────────────────── peer: Connect, Send HELLO
     Entered                                          Entered, as its connection is established
 
-Either side may begin, or both at the same time. A node that cannot be connected to does not enter: its messages wait in
-`PeerRecord.early` until it can, or until it is given up.
+Either side may initiate, or both at once. A node does not enter until we can connect to it. Meanwhile its
+messages wait in `PeerRecord.early`, until the connection succeeds or times out.
 
-A second HELLO from a peer means that it restarted: it exits, and enters again with a new record. A peer also exits when
-messages are missing (RFC 36); its next report brings it back. A peer that announces itself is connected when there is
-something to send (`connect`), or when it sends HELLO; it stays the same peer.
+A second HELLO means that the peer restarted: it exits, and re-enters with a new record. A peer also exits on
+a sequence gap (RFC 36); its next sighting brings it back. A peer that announces itself is connected lazily,
+when there is something to send (`connect`) or when it sends HELLO, and keeps its record.
 
-Protection against forgery: a report adds new nodes and keeps old ones from expiring, but never changes the endpoint of
-a live connection. An unproven goodbye counts only if the peer does not answer. In a protected mesh, every report has a
-key that the medium's seal proves, every routing id was checked against the key of its connection before its messages
-arrive here (`may_claim`), and a HELLO with another key is ignored.
+Forgery protection: a sighting can add a node or keep one from expiring, but never changes the endpoint of a
+live connection. An unauthenticated goodbye counts only if the peer then fails to respond. In a protected
+mesh, every sighting carries a key that its backend has authenticated, every routing ID is checked against its
+connection's key before any message arrives here (`may_claim`), and a HELLO with a different key is ignored.
 """
 
 from __future__ import annotations
@@ -72,20 +72,20 @@ from .messages import (
 from .outbound import Outbound
 
 _UNKNOWN_NODES = (25.0, 150.0, 256, (25.0, 300.0))
-"""Limits of connections because of forgeable beacons: per second and in a burst for one address, number of addresses,
-and the same for all addresses together."""
+"""Limits on connections triggered by forgeable beacons: rate and burst per address, the number of addresses
+tracked, and the global (rate, burst)."""
 _MAX_EARLY, _MAX_EARLY_BYTES = 10_000, 16 << 20
-"""Messages of a node that is not reached yet, and their bytes, that are held. With more, it enters all the same."""
+"""Maximum messages and bytes buffered from a node that we have not reached yet. Beyond that, it enters anyway."""
 _ONE_MEETING = 3.0
-"""Seconds after the first contact in which a peer may send a second HELLO, as it may not have received ours before."""
+"""Seconds after first contact in which a second HELLO is not a restart; the peer may have missed ours."""
 
 
 class ZreCore:
     """The protocol for connected peers. The caller handles `next_action` and the table's `events` after each call.
 
     Args:
-        table: the peers; a new one unless given.
-        wall_offset: for a new table: Unix time minus the clock of `now`. Seconds.
+        table: the peer table; by default a new one.
+        wall_offset: for a new table, Unix time minus the clock of `now`, in seconds.
     """
 
     def __init__(
@@ -98,7 +98,7 @@ class ZreCore:
         membership: OwnGroups | None = None,
     ) -> None:
         self.post: Callable[[UUID, list[bytes]], None] | None = None
-        """Sends a message at once; None if the caller takes all messages as actions."""
+        """Fast path that sends a message immediately; if None, all messages are returned as actions."""
         self.malformed = 0
         """Received messages that were invalid or out of order."""
         self.table = table or PeerTable(own.mesh, timings, wall_offset=wall_offset)
@@ -114,7 +114,7 @@ class ZreCore:
     # -- outputs
 
     def next_action(self) -> Action | None:
-        """Return the next action, or None. Converts questions to connected peers into messages."""
+        """Return the next action, or None. Liveness queries to connected peers are converted into messages."""
         actions, records = self.table.actions, self.table.records
         while actions:
             action = actions.popleft()
@@ -138,7 +138,7 @@ class ZreCore:
     def next_timeout(self) -> float | None:
         """Return when `handle_timeout` is due, monotonic seconds; None without peers.
 
-        It may be earlier than necessary, as signs of life extend deadlines.
+        The result may be early, because any sign of life extends a deadline.
         """
         wake_at = min(self._wake_at, self.table.detector.wake_at)
         return None if wake_at == inf else wake_at
@@ -149,10 +149,10 @@ class ZreCore:
         """Return the connected peers."""
         return tuple(self.table.value(record) for record in self._outbound.connected())
 
-    # -- reports of nodes
+    # -- sightings
 
     def may_claim(self, uuid: UUID, public_key: bytes) -> bool:
-        """Whether the owner of a proven key may use `uuid`, which belongs to the first key that claims it."""
+        """Whether an authenticated key may use `uuid`, which belongs to the first key that claims it."""
         record = self.table.records.get(uuid)
         if record is not None and record.public_key is not None:
             return record.public_key == public_key
@@ -168,7 +168,7 @@ class ZreCore:
         return True
 
     def sighting(self, sighting: Sighting, now: float) -> None:
-        """Handle a medium's report of a node that is connected, or must be."""
+        """Handle a sighting of a node that is connected, or needs a connection."""
         uuid, endpoint = sighting.uuid, sighting.endpoint
         if uuid == self._own.uuid:
             return
@@ -204,7 +204,8 @@ class ZreCore:
         if record is not None and record.link is not LinkState.LOST:
             if sighting.via in RUN_OUT and record.link is LinkState.UP:
                 return
-            # In an open mesh it may be forged. A covey node's GOODBYE may still follow its last messages.
+            # In an open mesh the goodbye may be forged, and a covey node's last messages may still be in
+            # flight.
             is_early = record.speaks_covey or not self._own.secret
             if record.is_ready and sighting.via == "beacon" and is_early:
                 self._checks.left(record, now)
@@ -215,14 +216,14 @@ class ZreCore:
             self.table.exit(record, "withdrawn" if sighting.via == "tipc" else "goodbye")
 
     def moved(self, uuid: UUID, endpoint: str, now: float) -> None:
-        """Handle the proof that a node is at another address than that of its connection; both may work."""
+        """Handle proof that a node has an address other than its connection's; both may work."""
         record = self.table.records.get(uuid)
         if record is not None and record.is_ready and record.is_connected:
             self._checks.moved(record, endpoint, now)
             self._wake_for(record)
 
     def relocated(self, now: float) -> None:
-        """Handle the loss of an address of this node: check connections that may use it and be dead."""
+        """Handle the loss of a local address by checking the connections that may have used it."""
         for record in list(self._outbound.connected()):
             self._checks.relocated(record, now)
             self._wake_for(record)
@@ -252,7 +253,7 @@ class ZreCore:
             self.malformed += 1
 
     def receive_failed(self, frames: Sequence[bytes]) -> None:
-        """Handle an unexpected error in `receive`: its sender exits, as the next message would not follow in order."""
+        """Handle an unexpected error in `receive` by dropping the sender, whose sequence now has a gap."""
         if frames and len(frames[0]) == IDENTITY_LENGTH:
             self.abandon(UUID(bytes=bytes(frames[0][1:])))
 
@@ -262,13 +263,13 @@ class ZreCore:
             return
         if not record.is_connected:
             if not isinstance(message, Goodbye):
-                self.connect(uuid, now)  # for the peer, this node is still connected
+                self.connect(uuid, now)  # the peer thinks that we are still connected
             return
         if not (record.is_ready or record.told):
             self._missed_hello(record, now)
             return
         if record.awaits_hello or record.session.is_past(first):
-            return  # from a former session; our HELLO tells the peer that it was not received
+            return  # from an earlier session; our HELLO shows the peer that it was not received
         try:
             self._take(record, message, sequence, now)
         except ProtocolError:
@@ -276,9 +277,10 @@ class ZreCore:
             raise
 
     def _missed_hello(self, record: PeerRecord, now: float) -> None:
-        """Greet a node again that sends messages without HELLO, because that was lost.
+        """Resend HELLO to a node whose messages arrive without one, which means that it was lost.
 
-        Waits first, as the last messages of a former connection may arrive while the new one is being made.
+        Waits first, because the previous connection's last messages may arrive while the new one is being set
+        up.
         """
         if now >= record.met_at + self._timings.evasive:
             self.table.drop(record)
@@ -293,12 +295,12 @@ class ZreCore:
             self._wake_for(record)
 
     def link_lost(self, uuid: UUID, now: float) -> None:
-        """Handle a broken connection, which is being made again."""
+        """Handle a broken connection, which is being re-established."""
         record = self.table.records.get(uuid)
         if record is None or record.link is not LinkState.UP:
             return
         if not record.is_ready:
-            # Our HELLO may be lost with the connection, and other messages need it.
+            # Our HELLO may have been lost with the connection, and later messages depend on it.
             self.table.drop(record)
             return
         record.link_changed(LinkState.LOST, now)
@@ -318,13 +320,13 @@ class ZreCore:
         self.table.detector.evidence(uuid, found, now)
 
     def abandon(self, uuid: UUID) -> None:
-        """Remove a peer that reads no messages."""
+        """Remove a peer that has stopped reading."""
         record = self.table.records.get(uuid)
         if record is not None:
             self.table.exit(record, "not responding")
 
     def handle_timeout(self, now: float) -> None:
-        """Do what is due: ask silent peers, report evasive ones, remove those that are gone, and check connections."""
+        """Run due timers: ping silent peers, report evasive ones, remove dead ones, and check connections."""
         self.table.detector.handle_timeout(now)
         self._wake_at = inf
         for record in [one for one in self.table.records.values() if one.is_connected]:
@@ -358,7 +360,7 @@ class ZreCore:
         """Handle a HELLO of `size` bytes.
 
         Raises:
-            ProtocolError: its endpoint cannot be connected to, or it has another node's key.
+            ProtocolError: its endpoint is unusable, or it carries another node's key.
         """
         key, out = self._proven_key(uuid, hello), self._outbound
         if is_of_one_link(hello.endpoint):
@@ -416,9 +418,9 @@ class ZreCore:
             self.table.enter(record, now)
 
     def _go_on(self, record: PeerRecord, hello: Hello, now: float, size: int) -> None:
-        """Handle a HELLO from a present peer, and send ours if it has none.
+        """Handle a HELLO from an existing peer, and send ours if the peer has not received it.
 
-        A peer that has received our HELLO gets no second one: both sides would answer each other for ever.
+        Otherwise we send no second HELLO, because the two sides would answer each other forever.
         """
         is_first, before = record.awaits_hello, record.groups
         record.add_endpoint(hello.endpoint)
@@ -432,13 +434,13 @@ class ZreCore:
         self._wake_for(record)
 
     def _introduce(self, record: PeerRecord, hello: Hello, size: int) -> None:
-        """Store the facts in HELLO, without the groups that the peer is not permitted."""
+        """Store the contents of a HELLO, omitting groups that the peer is not permitted to join."""
         record.awaits_hello = False
         record.name = hello.name
         record.headers = MappingProxyType(dict(hello.headers))
         record.status = hello.status
         record.told = size
-        if record.interval is None:  # Announcements state it, too, and older nodes only there.
+        if record.interval is None:  # Otherwise announcements carry the flag; older nodes send it only there.
             record.has_no_subscriptions = hello.has_no_subscriptions
         record.groups = {group for group in hello.groups if self._permits(record, Join, group)}
 
@@ -494,7 +496,7 @@ class ZreCore:
     def _tell(self, record: PeerRecord, event: Event | None) -> None:
         if record.is_ready and event is not None:
             self.table.events.append(event)
-        elif isinstance(event, Whisper | Shout):  # `Entered` will tell the rest
+        elif isinstance(event, Whisper | Shout):  # other changes will be part of `Entered`
             record.early.append(event)
             record.early_bytes += sum(map(len, event.frames))
             if len(record.early) >= _MAX_EARLY or record.early_bytes >= _MAX_EARLY_BYTES:
@@ -510,7 +512,7 @@ class ZreCore:
         """Whether the peer may send this message."""
         if self._permits(record, type(message), getattr(message, "group", "")):
             return True
-        if isinstance(message, Join):  # count it, so that later numbers fit
+        if isinstance(message, Join):  # track the status anyway, so that later ones match
             record.join(message.group, message.status)
             record.groups.discard(message.group)
         return False
@@ -557,7 +559,7 @@ class ZreCore:
             self._outbound.tell_all(Join, group)
 
     def whisper(self, uuid: UUID, content: Sequence[bytes]) -> bool:
-        """Send a message to one peer; return False if it is not there."""
+        """Send a message to one peer; return False if it is not a connected peer."""
         record = self.table.records.get(uuid)
         if record is None or not record.is_ready or not record.is_connected:
             return False
@@ -577,8 +579,8 @@ class ZreCore:
     def say_goodbye(self) -> None:
         """Send GOODBYE to peers that support it. Plain ZRE nodes that were found by beacons get a beacon instead.
 
-        Nodes whose HELLO is still missing get it, too, as they may have ours already. So do Zyre nodes in gossip mode,
-        as they receive no beacons, and gossip cannot report that a node left.
+        Nodes whose HELLO has not arrived get it too, because they may already have ours. So do Zyre nodes in
+        gossip mode, which receive no beacons; gossip cannot report a departure.
         """
         for record in self.table.records.values():
             if record.is_connected and (record.speaks_covey or not record.is_ready or record.via != "beacon"):
@@ -588,9 +590,9 @@ class ZreCore:
 def _may_go_on(record: PeerRecord, hello: Hello, now: float) -> bool:
     """Whether a present peer can start a new session without losing anything.
 
-    The peer lost this node, but is still present here. It is not a restarted process, as that would have a new uuid,
-    except with plain ZRE. Our services, which are sent as whispers, are only still known to peers that receive our
-    announcements.
+    This applies when the peer has dropped this node, but is still in our table. It has not restarted, because
+    a restarted covey node has a new UUID. Our services are sent as whispers, so only a peer that receives our
+    announcements still knows them.
     """
     if not record.speaks_covey:
         return False

@@ -1,7 +1,7 @@
-"""The identity of this node, checks of other nodes' identities, and checks of endpoints.
+"""This node's identity, and validation of other nodes' identities and endpoints.
 
-Every process has a new uuid and, in a mesh with a secret, a new key. The first proven pair is accepted; a member that
-shows the same uuid with another key is an impostor.
+Every process has a new UUID and, in a secret mesh, a new key. The first authenticated pair is accepted; a
+member that presents the same UUID with a different key is an impostor.
 """
 
 from __future__ import annotations
@@ -20,29 +20,29 @@ from ..headers import HEADER_MESH, HEADER_TOPICS, MAX_STRING
 from ..medium import ClusterEndpoints
 
 IDENTITY_PREFIX = b"\x01"
-"""Stands before the 16 bytes of the uuid in a DEALER's routing id, as libzmq reserves ids that start with zero."""
+"""Precedes the 16-byte UUID in a DEALER's routing ID, because libzmq reserves IDs that start with zero."""
 IDENTITY_LENGTH = 17
-"""Bytes of a routing id."""
+"""Length of a routing ID in bytes."""
 
 SMALL_HELLO, MAX_TOLD = 4096, 64 << 20
-"""Bytes. HELLOs up to the first size are always accepted, larger ones up to the second size for all peers together."""
+"""HELLOs up to the first size in bytes are always accepted; larger ones share a budget of the second size."""
 
 MAX_PEERS = 4096
 MAX_CANDIDATES = 256
-"""Nodes that were only sighted; beyond that, the oldest is removed."""
+"""Maximum nodes that are sighted but not yet peers; beyond that, the oldest is evicted."""
 MAX_REMEMBERED = 1024
-"""Nodes that are ignored for a while: departed, or members of another mesh."""
+"""Maximum nodes that are temporarily ignored because they departed or belong to another mesh."""
 
 RUN_OUT = frozenset({"mdns", "etcd"})
-"""Media whose goodbye may only mean that a record was not renewed in time; ignored while a connection works."""
+"""Backends whose goodbye may only mean that a record expired; it is ignored while the connection works."""
 
 
 TIPC = "tipc://"
-"""The start of endpoints in a TIPC cluster."""
+"""The prefix of TIPC endpoints."""
 
 
 class OwnNode(Value):
-    """This node, as it describes itself to others, and its checks of them."""
+    """This node as it presents itself to peers, and the callbacks that validate them."""
 
     uuid: UUID
     name: str
@@ -59,14 +59,14 @@ class OwnNode(Value):
     """The endpoints for peers in the same TIPC cluster; None outside of one."""
 
     admits: Callable[[bytes], bool] = lambda _key: True
-    """Whether the owner of a proven key is accepted now."""
+    """Whether an authenticated key is currently accepted."""
     permits: Callable[[type, str, str, str, bytes | None], bool] | None = None
-    """Returns whether a message of a class about a group is accepted from a peer, given by endpoint, name and key; None
-    if all are."""
+    """Returns whether to accept a message, given its type and group and the peer's endpoint, name and key.
+    None accepts everything."""
     whereabouts: Callable[[UUID], str | None] = lambda _uuid: None
-    """Returns a node's endpoint from another source than its HELLO."""
+    """Returns a node's endpoint from a source other than its HELLO."""
     rank: Callable[[Sequence[str]], list[str]] = list
-    """Sorts a peer's endpoints, those first that this node can most likely reach."""
+    """Sorts a peer's endpoints, most likely to be reachable first."""
 
     def __post_init__(self) -> None:
         """Check the limits of ZRE. Raises ValueError if the name or a header name has more than 255 bytes."""
@@ -104,7 +104,7 @@ class OwnNode(Value):
 
 
 class Claims(BoundedTable[UUID, bytes]):
-    """The pairs of uuid and key that were seen recently."""
+    """Recently seen (UUID, key) pairs."""
 
     def claim(self, uuid: UUID, key: bytes) -> bool:
         """Return whether `uuid` belongs to `key`; the first key that claims it gets it."""
@@ -113,7 +113,7 @@ class Claims(BoundedTable[UUID, bytes]):
 
 
 class Quarantine(BoundedTable[UUID, float]):
-    """Uuids that are ignored, each with the end of that time in monotonic seconds."""
+    """Temporarily ignored UUIDs, each with its expiry in monotonic seconds."""
 
     def holds(self, uuid: UUID, now: float) -> bool:
         """Whether `uuid` is still ignored."""
@@ -129,7 +129,7 @@ def is_of_one_link(endpoint: str) -> bool:
 
 
 def is_reachable(endpoint: str) -> bool:
-    """Whether `endpoint` is a TIPC one, or `tcp://host:port` without a source address chosen by an unknown node."""
+    """Whether `endpoint` is TIPC, or `tcp://host:port` without a source address, which a peer must not choose."""
     if not endpoint.startswith(("tcp://", "tipc://")):
         return False
     try:

@@ -16,17 +16,17 @@ Every message is a first frame and, for WHISPER and SHOUT, content frames::
      8   ELECT     group string, challenger string       (Zyre only)
      9   LEADER    group string, leader string           (Zyre only)
     10   GOODBYE   -                                     (Zyre only)
-    11   DOUBT     uuid 16 bytes                        (covey only: do you receive that node?)
-    12   VOUCH     uuid 16 bytes, age u32 ms            (covey only: yes, last received so long ago)
+    11   DOUBT     uuid 16 bytes                        (covey only: indirect probe of that node)
+    12   VOUCH     uuid 16 bytes, age u32 ms            (covey only: when it was last heard)
 
     string      length u8,  bytes (UTF-8)
     longstr     length u32, bytes (UTF-8)
     strings     count u32,  longstr ...
     dictionary  count u32,  (string, longstr) ...
 
-Numbers are in network order. Bytes after the last field are ignored, as in Zyre. So covey can add two numbers to
-HELLO, session u32 and heard u32, and the session to other messages between covey nodes. Source: RFC 36, "TCP Protocol
-Grammar"; Zyre's zre_msg for 8 to 10.
+Integers are in network byte order. Trailing bytes are ignored, as in Zyre, which lets covey append two
+numbers to HELLO (session u32 and heard u32) and the session to other messages between covey nodes. Sources:
+RFC 36, "TCP Protocol Grammar"; Zyre's zre_msg for 8 to 10.
 
 HELLO, after its two numbers, and PING, before the session, may have one more byte: 1 if the sender subscribes to no
 topic, else 0. Peers that receive no announcements learn it in this way.
@@ -69,7 +69,7 @@ class Hello(Value):
     name: str = ""
     headers: Mapping[str, str] = field(default_factory=dict)
     session: int = 0
-    """Number of the session that starts with this HELLO, different for each; 0 from a plain ZRE node."""
+    """A unique number for the session that this HELLO starts; 0 from a plain ZRE node."""
     heard: int = 0
     """Number of the receiver's session, from its HELLO; 0 if the sender has not received that."""
     has_no_subscriptions: bool = False
@@ -109,7 +109,7 @@ class Leave(Value):
 
 
 class Ping(Value):
-    """Asks for a sign of life."""
+    """A liveness probe."""
 
     id: ClassVar[int] = 6
     has_no_subscriptions: bool | None = None
@@ -117,7 +117,7 @@ class Ping(Value):
 
 
 class PingOk(Value):
-    """Answers PING."""
+    """The reply to PING."""
 
     id: ClassVar[int] = 7
 
@@ -145,19 +145,19 @@ class Goodbye(Value):
 
 
 class Doubt(Value):
-    """Asks whether the receiver still gets messages of a node; it only answers if it does."""
+    """An indirect probe: asks whether the receiver still hears a node. It replies only if it does."""
 
     id: ClassVar[int] = 11
     uuid: UUID
 
 
 class Vouch(Value):
-    """Answers `Doubt`: the sender received something from that node."""
+    """The reply to `Doubt`: the sender has recently heard that node."""
 
     id: ClassVar[int] = 12
     uuid: UUID
     age: float
-    """Time since then. Seconds, on the wire milliseconds."""
+    """Seconds since then; milliseconds on the wire."""
 
 
 Message: TypeAlias = (

@@ -1,4 +1,4 @@
-"""Sends HELLO and numbered messages to peers, and requests new connections."""
+"""Sends HELLO and sequenced messages to peers, and requests new connections."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ _CONTENT = (WhisperMessage, ShoutMessage)
 
 
 class Outbound:
-    """Numbers messages and requests that they are sent."""
+    """Assigns sequence numbers to messages, and queues the actions that send them."""
 
     def __init__(self, own: OwnNode, table: PeerTable, timings: Timings, membership: OwnGroups) -> None:
         self.own = own
@@ -50,7 +50,7 @@ class Outbound:
         message: Message,
         post: Callable[[UUID, list[bytes]], None] | None = None,
     ) -> None:
-        """Number a message and request that it is sent, or send it by `post` if nothing else is to be done before."""
+        """Sequence a message and queue a `Send`, or pass it straight to `post` if no action is pending."""
         content = message.content if isinstance(message, _CONTENT) else None
         sequence = record.session.next_sequence(
             is_content=content is not None, is_own=content is not None and not is_of_application(content)
@@ -66,7 +66,7 @@ class Outbound:
             self._doubt(record.session, record, message, sequence)
 
     def _doubt(self, session: PeerSession, record: PeerRecord, message: Message, sequence: int) -> None:
-        """Keep messages that a plain ZRE peer may skip: pyre has no number 65535, and drops this node when it comes."""
+        """Retain messages that a plain ZRE peer may skip: pyre drops this node when it sees sequence 65535."""
         if sequence == LAST_SEQUENCE:
             session.doubt()
         if session.doubtful is not None and isinstance(message, _CONTENT):
@@ -75,7 +75,7 @@ class Outbound:
             session.doubtful_until = self.ping(record)
 
     def say_again(self, record: PeerRecord, former: PeerSession) -> None:
-        """Repeat the messages that a plain ZRE peer skipped if it started a new session because it counts like pyre."""
+        """Retransmit the messages that a plain ZRE peer skipped, if it restarted its session over pyre's wraparound."""
         if former.doubtful is not None:
             record.session.count_as_pyre()
             for message in former.doubtful:
@@ -115,7 +115,7 @@ class Outbound:
         self.say_hello(record)
 
     def say_hello(self, record: PeerRecord) -> None:
-        """Start a session with HELLO, from which messages are counted."""
+        """Start a new session by sending HELLO, which resets the sequence."""
         self._sessions += 1
         record.session.begin(self._sessions)
         record.answer_by = inf
@@ -155,7 +155,7 @@ class Outbound:
         self.table.actions.append(Connect(record.uuid, record.endpoint, record.public_key))
 
     def departed(self, uuid: UUID, now: float) -> None:
-        """Ignore late reports of a node that left."""
+        """Ignore stale sightings of a departed node."""
         self.left[uuid] = now + self.timings.departed
 
     # -- limits
@@ -172,7 +172,7 @@ class Outbound:
         return sum(1 for _ in self.connected()) >= MAX_PEERS
 
     def has_room_for(self, uuid: UUID, size: int) -> bool:
-        """Whether there is memory for a node's HELLO of `size` bytes besides those of all others."""
+        """Whether a HELLO of `size` bytes fits into the memory budget that all peers share."""
         if size <= SMALL_HELLO:
             return True
         records = self.table.records.values()
@@ -182,7 +182,7 @@ class Outbound:
     # -- sessions
 
     def is_past(self, uuid: UUID, number: int) -> bool:
-        """Whether a HELLO is older than another one of the node; an abandoned connection may deliver it late."""
+        """Whether a HELLO predates the node's latest one; an abandoned connection may deliver it late."""
         record, former = self.table.records.get(uuid), self.table.former_sessions.get(uuid)
         is_connected = record is not None and record.is_connected
         heard = (record.session.heard if record and is_connected else 0, former.heard if former else 0)
