@@ -1,1 +1,1 @@
-"""Peers: their table and directory, and the failure detector."""
+"""The peer table, the node directory and the failure detector."""

@@ -1,4 +1,4 @@
-"""Actions that the table of peers and the protocol request, to be done in order by the code that has sockets."""
+"""Actions that the peer table and the protocol request from the I/O layer, which performs them in order."""
 
 from __future__ import annotations
 
@@ -10,13 +10,13 @@ from covey.values import Value
 
 
 class Ask(Value):
-    """Ask a peer for a sign of life by a datagram."""
+    """Send a peer a liveness query by datagram."""
 
     uuid: UUID
 
 
 class AskWitness(Value):
-    """Ask another peer whether it still receives a silent one."""
+    """An indirect probe: ask another peer whether it still hears a silent one."""
 
     witness: UUID
     uuid: UUID
@@ -28,20 +28,20 @@ class Probe(Value):
     uuid: UUID
     endpoint: str
     patience: float = 1.5
-    """Time limit for the connection. Seconds."""
+    """Connect timeout in seconds."""
 
 
 class Evidence(enum.Enum):
     """The result of a probe."""
 
     REFUSED = "refused"
-    """Its machine refuses connections at the port: the process is dead."""
+    """The host refused the connection: the process is dead."""
     ACCEPTS = "accepts"
-    """Its machine accepts connections for it: the process is stopped or busy, not dead."""
+    """The kernel accepted the connection: the process is stopped or busy, not dead."""
     GREETS = "greets"
-    """It sends a greeting: the process is well, but its announcements do not arrive."""
+    """The peer sent a greeting: the process is healthy, but its announcements are not arriving."""
     SILENT = "silent"
-    """No answer at all: the machine or the network to it is down."""
+    """No response: the host or the network is down."""
 
 
 class Connect(Value):
@@ -53,13 +53,14 @@ class Connect(Value):
     uuid: UUID
     endpoint: str
     public_key: bytes | None
-    """The key that the other end must prove; None in an open mesh."""
+    """The key that the other end must authenticate with; None in an open mesh."""
 
 
 class Redial(Value):
-    """Replace a connection, and send the messages again that may not have arrived.
+    """Replace a connection, and retransmit the messages that may not have arrived.
 
-    If the connection works after all, and the peer is only slow, it is kept and reported as established.
+    If the old connection turns out to work and the peer is merely slow, it is kept and reported as
+    established.
     """
 
     uuid: UUID
@@ -71,11 +72,11 @@ class Disconnect(Value):
 
     uuid: UUID
     unconfirmed: int = 0
-    """Number of whispers and shouts that the peer may not have received before it was gone."""
+    """The number of whispers and shouts that the peer had not acknowledged."""
 
 
 class Send(Value):
-    """Send a message to a peer, in this order and without loss."""
+    """Send a message to a peer, reliably and in order."""
 
     uuid: UUID
     frames: list[bytes]

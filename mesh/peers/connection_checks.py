@@ -1,4 +1,4 @@
-"""Finds dead connections of living peers, and peers that left or moved.
+"""Detects dead connections to live peers, and peers that have left or moved.
 
 ::
 
@@ -22,21 +22,22 @@ from .record import LinkState, PeerRecord
 _GOODBYE: Final = "goodbye"
 _MOVED: Final = "moved"
 _LINK_LOST: Final = "link lost"
-"""Suspicions to check. For a plain ZRE peer, they are also the reason of its exit."""
+"""The suspicions that a check can test. For a plain ZRE peer, each is also an exit reason."""
 _ANSWER_TO_GOODBYE = 1.0
-"""Seconds for the answer of a connected peer after an unproven goodbye; `evasive` if that is less."""
+"""PING timeout in seconds after an unauthenticated goodbye, capped at `evasive`."""
 _ANSWER = 2.0
-"""Seconds for the answer over a connection that a known event may have broken."""
+"""PING timeout in seconds after an event that may have broken the connection."""
 _SLOW_ANSWER = 5.0
-"""Seconds for the answer without such an event, as TCP may be slow on a bad link."""
+"""PING timeout in seconds for a routine check, which allows for slow TCP on a lossy link."""
 _NOT_BACK = 10.0
-"""Seconds after which a connection that is not established, though its peer is there, is begun again."""
+"""Seconds after which a stalled connection attempt to a live peer is restarted."""
 _QUIET, _UNCONFIRMED = 15.0, 0.1
-"""Seconds without a message after which a connection is tested, as it may be dead although its peer is alive. The
-second value applies while messages of the application are unconfirmed; if the peer is lost, these are undelivered."""
+"""Idle seconds after which a connection is checked, because it may be dead although its peer is alive. The
+second value applies while application messages are unacknowledged; they count as undelivered if the peer is
+lost."""
 _REMOTE_CHECK = 2.0
-"""Intervals between checks of a connection to a remote peer. Its messages come on another connection, so they do not
-show that ours still works after a NAT has forgotten it, or has a new address."""
+"""Announcement intervals between checks of a connection to a remote peer. Its messages arrive on a separate
+connection, so they do not prove that ours has survived a NAT timeout or address change."""
 
 
 class CheckedLinks(Protocol):
@@ -49,14 +50,15 @@ class CheckedLinks(Protocol):
         """Replace the connection, and continue the session."""
 
     def departed(self, uuid: UUID, now: float) -> None:
-        """Ignore late reports of a node that left."""
+        """Ignore stale sightings of a departed node."""
 
 
 class ConnectionChecks:
     """Checks whether a connection is dead, or its peer left, after an event that suggests it.
 
-    Each check is a PING. A peer has one at a time, and an urgent one replaces another. If a covey peer sends signs of
-    life but no answer, its connection is dead: it is replaced, and no message is lost.
+    Each check is a PING. A peer has at most one outstanding, and a more urgent one replaces it. If a covey
+    peer shows other signs of life but does not reply, its connection is dead, and is replaced without losing
+    messages.
     """
 
     def __init__(self, peers: Peers, links: CheckedLinks, timings: Timings) -> None:
@@ -65,15 +67,15 @@ class ConnectionChecks:
         self._timings = timings
 
     def left(self, record: PeerRecord, now: float) -> None:
-        """Check a peer after an unproven goodbye."""
+        """Check a peer after an unauthenticated goodbye."""
         self._ask(record, now, min(_ANSWER_TO_GOODBYE, self._timings.evasive), _GOODBYE)
 
     def moved(self, record: PeerRecord, endpoint: str, now: float) -> None:
-        """Check a peer that proved to be at another address than that of its connection."""
+        """Check a peer that has proved an address other than its connection's."""
         record.elsewhere = endpoint
         if record.link is LinkState.UP:
             self._ask(record, now, _ANSWER, _MOVED)
-            if record.doubt == _LINK_LOST:  # a check that began before
+            if record.doubt == _LINK_LOST:  # an earlier check is still pending
                 record.doubt = _MOVED
         else:
             record.doubt = _MOVED
@@ -85,7 +87,7 @@ class ConnectionChecks:
             self._ask(record, now, _ANSWER, _LINK_LOST)
 
     def greeted(self, record: PeerRecord, now: float) -> None:
-        """Handle that a silent peer greets on a new connection: the old one may be dead."""
+        """Handle a greeting from a silent peer on a probe connection, which suggests that the old one is dead."""
         if record.speaks_covey and record.link is LinkState.UP and record.is_evasive:
             self._reconnect(record, now)
 
@@ -115,7 +117,7 @@ class ConnectionChecks:
         return min(due, checked_at + _REMOTE_CHECK * max(1.0, record.interval or 0.0))
 
     def look(self, record: PeerRecord, now: float) -> None:
-        """Act on a missing answer, and test a connection that has been quiet for long."""
+        """Act on a PING timeout, and check a connection that has been idle for too long."""
         if now >= record.answer_by:
             self._conclude(record, now)
         elif record.link is not LinkState.UP and now >= self.due(record):

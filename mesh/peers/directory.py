@@ -1,7 +1,8 @@
-"""The directory of all nodes that were ever found, and new attempts to reach lost peers.
+"""The directory of all discovered nodes, and reconnection to lost peers.
 
-Beacons are repeated, so they find a lost peer again. Gossip, seeds and etcd report a node only once. If such a node is
-lost without a goodbye, covey tries to connect again, at growing intervals, as long as the directory contains it.
+Beacons repeat, so they rediscover a lost peer by themselves. Gossip, seeds and etcd report a node only once.
+If such a node is lost without a goodbye, covey retries with exponential backoff for as long as it stays in
+the directory.
 """
 
 from __future__ import annotations
@@ -24,27 +25,27 @@ from ..streams import DropQueue
 
 _log = logging.getLogger(__name__)
 _REPEATING = frozenset({"beacon", "tipc"})
-"""Media that report a node repeatedly."""
+"""Backends that report a node repeatedly."""
 _BESIDE = frozenset({"hello", "mdns"})
-"""Sources that only report nodes which a repeating medium reports, too: the node itself, and mDNS on the same link."""
+"""Sources that add nothing to a repeating backend: the node's own HELLO, and mDNS on the same link."""
 _FOR_GOOD = frozenset(
     {"goodbye", "withdrawn", "replaced", "removed", "unpinned", "revoked", "certificate expired"}
 )
-"""Reasons of an exit after which covey does not try to reach a peer again."""
+"""Exit reasons after which covey does not try to reconnect."""
 _CHANGES = 10_000
-"""Changes that are queued for one reader; beyond that, the oldest are dropped."""
+"""Maximum changes queued per reader; beyond that, the oldest are dropped."""
 _MAX_RETRY = 60.0
-"""Most seconds between two attempts to reach a lost node."""
+"""Maximum seconds between attempts to reach a lost node."""
 _BACKOFF = 1.25
-"""Factor between pauses, so that a peer that returns is found after at most a fifth of its absence."""
+"""Backoff factor, chosen so that a returning peer is found within a fifth of its absence."""
 _RETRIES = 1024
-"""Number of lost nodes that are tried again."""
+"""Maximum number of lost nodes that are retried."""
 _MIN_SWEEP = 1.0
-"""Least seconds between searches for nodes that have been silent for long."""
+"""Minimum seconds between sweeps for long-silent nodes."""
 
 
 class ChangeStream(DropQueue[Change]):
-    """The changes for one reader: an async iterator that ends when the node is left."""
+    """An async iterator over one reader's changes. It ends when the node stops."""
 
     def __init__(self) -> None:
         super().__init__(_CHANGES, _CHANGES)
@@ -67,25 +68,26 @@ class Known(Value):
     """Its possible endpoints, the best first."""
     headers: Mapping[str, str]
     via: tuple[str, ...]
-    """The media that reported it, in order; "hello" if it connected to this node."""
+    """The discovery backends that reported it, in order; "hello" if it connected to this node."""
     first_seen: float
     last_seen: float
-    """Seconds since the Unix epoch."""
+    """Unix time."""
     liveness: Liveness | None
     """None if it is not a peer now."""
     public_key: bytes | None
-    """Its proven CURVE key in a protected mesh."""
+    """Its authenticated CURVE key in a protected mesh."""
 
 
 class PeerDirectory:
-    """Updates the directory of one node by reports of media and events of peers.
+    """Maintains a node's directory from sightings and peer events.
 
     Args:
         meet: called with a sighting of a lost node, to try to reach it again.
-        first_retry: seconds until the first such attempt.
-        retry_all: seconds within which all lost nodes are tried after one came back, as the network may work again.
-        namesake_after: seconds until two nodes with one name are reported. A restarted node shares its name with its
-            former process until that is found dead.
+        first_retry: seconds until the first retry.
+        retry_all: seconds within which all lost nodes are retried once one returns, because the network may
+            have recovered.
+        namesake_after: seconds before a duplicate name is reported. A restarted node shares its name with its
+            previous process until that is declared dead.
     """
 
     def __init__(
@@ -117,9 +119,9 @@ class PeerDirectory:
             reader.put(change, 1)
 
     def sighted(self, sighting: Sighting, now: float) -> None:
-        """Handle a report of a medium."""
+        """Handle a sighting from a discovery backend."""
         changes = self.directory.receive_sighting(sighting, now)
-        # whether a connected peer is gone is decided by its events, not by media
+        # For a connected peer, the failure detector decides when it is gone, not the backends.
         self._tell(
             [one for one in changes if one.kind is not ChangeKind.DEPARTED or not one.record.is_connected]
         )
@@ -224,7 +226,7 @@ class PeerDirectory:
 
 
 def _repeats(record: NodeRecord) -> bool:
-    """Whether media will report a node again when it is back."""
+    """Whether a backend will report this node again when it returns."""
     via = _REPEATING.intersection(record.via)
     return bool(via) and via.union(_BESIDE).issuperset(record.via)
 
@@ -243,7 +245,7 @@ def known(
     rank: Callable[[Sequence[str]], list[str]],
     wall_offset: float,
 ) -> Known:
-    """Return a directory record for applications, with the facts of the peer if it is one."""
+    """Return the public form of a directory record, with the peer's current data if it is a peer."""
     headers = peer.headers if peer is not None else record.headers
     return Known(
         uuid=record.uuid,

@@ -1,4 +1,4 @@
-"""Decides when a peer is gone.
+"""The failure detector: decides when a peer is dead.
 
 ::
 
@@ -6,21 +6,25 @@
       ▲                                                                          │
       └───────────────────────────────── heard ──────────────────────────────────┘
 
-A silent peer is asked for a sign of life: by datagrams if it announces itself, by PING if it is connected. If it stays
-silent, it is evasive. Then covey probes its TCP port and asks other members whether they received anything from it
-later than this node. The peer is gone when its machine refuses connections at the port, or when its machine does not
-answer: three probes, of several connections each, and two dozen questions without an answer, which takes 3.55 intervals
-of silence. A stopped process gets more time, as its kernel still accepts connections, and unlimited time while calls
-of services are open: it may be computing. A peer is never gone by time alone, only after unanswered questions, so a
-pause of this process does no harm.
+A silent peer is queried: by datagram if it announces itself, and by PING if it is connected. If it stays
+silent, it becomes evasive (suspect). covey then probes its TCP port, and probes it indirectly by asking other
+members whether they have heard it more recently.
 
-Plain ZRE nodes answer no questions by datagram and announce nothing. They have the fixed time limits of RFC 36
+The peer is declared dead when its host refuses connections to the port, or when the host does not respond at
+all: three probes of several connection attempts each and two dozen unanswered queries, which takes 3.55
+intervals. A stopped process gets longer, because its kernel still accepts connections, and unlimited time
+while service calls are pending, because it may be computing. Only unanswered queries remove a peer, never
+elapsed time alone, so a pause in this process causes no false positives.
+
+Plain ZRE nodes neither announce themselves nor answer datagrams, so RFC 36's fixed timeouts apply to them
 (`fixed_times`).
 
-A peer also exits when it says GOODBYE, when another node uses its endpoint, when it restarts, when its key is no longer
-accepted, and when it loses messages or reads none. `connection_checks.py` finds dead connections of living peers.
+A peer also exits when it says GOODBYE, when another node takes over its endpoint, when it restarts, when its
+key is no longer accepted, and when it loses messages or stops reading. `connection_checks.py` detects dead
+connections to live peers.
 
-`_look` has every step from the last sign of life to the exit. Probes and other members only change when it ends.
+`_look` holds every step from the last sign of life to the exit. Direct and indirect probes only move the
+deadline.
 """
 
 from __future__ import annotations
@@ -43,40 +47,40 @@ from .record import LinkState, PeerRecord, PeerState
 # fmt: off
 #                          unit         reason
 # Heard: the peer is ALIVE.
-_ASK_FROM = 1.15         # intervals    of silence until a peer is asked, as its next announcement may come late
-_ASK_BEYOND_FROM = 0.7   # intervals    the same on another link, where only answers are signs of life. Each pair of
-#                                       nodes has its own time between the two, so that one node of it asks for both
-_ASK_EVERY = 0.05        # intervals    between questions, as datagrams get lost
-_MAX_QUESTIONS = 100    # questions    after which a peer is asked only once per interval, to save work
-# Silent though asked: the peer is EVASIVE.
+_ASK_FROM = 1.15         # intervals    of silence before a peer is queried; its next announcement may be late
+_ASK_BEYOND_FROM = 0.7   # intervals    the same off-link, where only replies are signs of life. Each pair of
+#                                       nodes picks a time between the two values, so one query serves both
+_ASK_EVERY = 0.05        # intervals    between queries, because datagrams get lost
+_MAX_QUESTIONS = 100     # queries      after which a peer is queried only once per interval, to save work
+# Silent despite queries: the peer is EVASIVE.
 _SILENT = 1.75           # intervals    of silence until a peer is evasive
-_QUESTIONS = 10          # questions    without an answer before that, so that a pause of this process does no harm
-# Then its port is probed, and others are asked.
-_PROBE = 0.6             # intervals    that a probe may take; an unanswered one is repeated
+_QUESTIONS = 10          # queries      unanswered before that, so that a pause in this process does no harm
+# Then its port is probed, and other members are asked.
+_PROBE = 0.6             # intervals    until a probe times out and is retried
 _WITNESSES = 3           # members      that are asked whether they heard the peer
 _NEWER = 0.1             # intervals    by which their last sign of life must be newer than ours to count
-_AFTER_GREETING = 2.0    # intervals    until a peer that greeted is probed again, if it sent no sign of life
-_BUSY_PROBE = 30.0       # seconds      at most between two probes of a busy peer with open calls
-# Gone: its port is closed, or its machine does not answer.
-_PROBES = 3              # probes       without an answer, as a bad link loses packets of probes, too
-_ENOUGH = 24             # questions    without an answer before a silent machine counts as gone
-_UNPROVEN = 4.5          # seconds      at least, if the connection broke and no probe finds anything
+_AFTER_GREETING = 2.0    # intervals    until a peer that greeted is probed again, if it stays silent
+_BUSY_PROBE = 30.0       # seconds      at most between two probes of a busy peer with pending calls
+# Dead: its port is closed, or its host does not respond.
+_PROBES = 3              # probes       unanswered, because a lossy link drops probes too
+_ENOUGH = 24             # queries      unanswered before a silent host is declared dead
+_UNPROVEN = 4.5          # seconds      at least, if the connection broke and probes are inconclusive
 _MOVES = 0.3             # intervals    in which a connected peer that moved must announce its new address
 # A goodbye that may be forged.
-_FAREWELL = 0.3          # intervals    for which the peer is asked whether it is there
+_FAREWELL = 0.3          # intervals    in which the peer can refute the goodbye
 _RAN_OUT = 4.0           # seconds      at least, if there was no goodbye, but its record in etcd expired
 _NO_FAREWELL = 1.0       # intervals    after which the goodbye is ignored if the peer's port is still open
-_CLOSING = 0.1           # intervals    until a port that greeted all the same is probed again, as it may be closing
+_CLOSING = 0.1           # intervals    until a port that still greeted is probed again; it may be closing
 _EARLY_GOODBYES = 64     # nodes        whose goodbye came before they entered
-# Peers that do not announce themselves: their pauses are learned.
-_MIN_PAUSE = 0.2       # evasive      is the shortest learned pause: one second by default
-_LEARNED = 0.1           # share        of the newest pause in the average
-_OUTLIER = 1.6           # averages     that a pause counts at most, so that one outage does not delay for minutes
+# Peers that do not announce themselves: their interval is estimated.
+_MIN_PAUSE = 0.2         # evasive      is the minimum estimate: one second by default
+_LEARNED = 0.1           # weight       of the newest sample in the moving average
+_OUTLIER = 1.6           # averages     at which a sample is capped, so that one outage cannot add minutes
 # Others.
 _USUAL = 1.0             # seconds      of the normal interval, to which the option `evasive` refers
-_LATE = 0.5              # seconds      by which a timer may be late before this process counts as having stood still
-_TOGETHER = 25           # peers        on other links that are informed together of a change of this node ...
-_TURN = 0.05             # seconds      ... until the next ones are
+_LATE = 0.5              # seconds      of timer lateness after which this process counts as having been paused
+_TOGETHER = 25           # peers        off-link that are notified of a local change in one batch
+_TURN = 0.05             # seconds      between those batches
 # fmt: on
 _TIPC = "tipc://"
 
@@ -98,12 +102,12 @@ class FailureDetector:
     """Watches all records of a table. All times are monotonic seconds.
 
     Args:
-        interval: returns the interval of our own announcements. Seconds.
-        promptness: measures how long answers take; if they are slow, all peers get more time.
+        interval: returns our own announcement interval in seconds.
+        promptness: estimates the round-trip time; when replies are slow, all peers get longer.
 
     Attributes:
         wake_at: when `handle_timeout` is due.
-        has_calls: returns whether calls of services from or to a peer are open.
+        has_calls: returns whether service calls to or from a peer are pending.
     """
 
     def __init__(
@@ -118,12 +122,12 @@ class FailureDetector:
         self._delay = 0.0
         self._turn = 0
         self._early_goodbyes: deque[UUID] = deque(maxlen=_EARLY_GOODBYES)
-        """Nodes whose goodbye came before they entered; the answer that proved their presence may be older."""
+        """Nodes whose goodbye arrived before they entered; the reply that proved their presence may predate it."""
 
     # -- signs of life
 
     def watch(self, record: PeerRecord, now: float) -> None:
-        """Start to watch a node."""
+        """Start watching a node."""
         record.heard_at = record.counted_from = record.beat_at = record.asked_at = now
         record.pause = self._timings.evasive / _SILENT
         self.plan(record, self._ask_at(record))
@@ -131,7 +135,7 @@ class FailureDetector:
             self.said_goodbye(record.uuid, now)
 
     def heard(self, record: PeerRecord, now: float) -> None:
-        """Handle a proven sign of life."""
+        """Handle a verified sign of life."""
         if record.asked and not record.is_evasive and not record.is_connected:
             self._promptness.answered(record.asked_at, now)
         record.heard_at = record.counted_from = now
@@ -144,11 +148,11 @@ class FailureDetector:
             record.silent = 0
 
     def sighted(self, record: PeerRecord, endpoint: str, now: float, interval: float | None) -> None:
-        """Handle a medium's report of a connected peer; it never changes the endpoint of the connection.
+        """Handle a sighting of a connected peer. This never changes the connection's endpoint.
 
-        A report with the interval of the peer's announcements is always a sign of life. Others may be recordings. If
-        they name another endpoint, the peer may have moved, and its connection may be dead. If the connection broke,
-        they extend the time for its return, up to a limit.
+        A sighting with the peer's announcement interval is always a sign of life. Any other may be a replay.
+        If it names a different endpoint, the peer may have moved and its connection may be dead. If the
+        connection is broken, it extends the time allowed for reconnecting, up to a limit.
         """
         record.add_endpoint(endpoint)
         is_proven = interval is not None and record.speaks_covey
@@ -164,28 +168,29 @@ class FailureDetector:
         self.heard(record, now)
 
     def _learn(self, record: PeerRecord, now: float) -> None:
-        """Update the average pause between signs of life of a peer that does not announce its interval."""
+        """Update the estimated interval of a peer that does not announce its own."""
         pause, record.beat_at = now - record.beat_at, now
         if pause >= _LEARNED * record.pause:
             record.pause += _LEARNED * (min(pause, _OUTLIER * record.pause) - record.pause)
             record.pause = max(record.pause, _MIN_PAUSE * self._timings.evasive)
 
     def inform(self, now: float) -> None:
-        """Inform peers on other links of a change of this node, by questions that are repeated until an answer."""
+        """Notify off-link peers of a local change, through queries that are retried until answered."""
         beyond = [one for one in self._peers.records.values() if one.is_beyond and not one.is_connected]
         for number, record in enumerate(beyond):
             record.has_news = True
             self.plan(record, min(record.due, now + _TURN * (number // _TOGETHER)))
 
     def plan(self, record: PeerRecord, at: float) -> None:
-        """Check a peer at a given time."""
+        """Schedule a check of a peer."""
         record.due = at
         self.wake_at = min(self.wake_at, at)
 
     # -- intervals
 
     def unit(self, record: PeerRecord) -> float:
-        """Return the expected interval of a peer: at least our own, as nodes on a link slow down one after another."""
+        """Return a peer's expected interval, but at least our own, because nodes on a link slow down at
+        different times."""
         if record.interval is None:
             return record.pause
         return self._shortened(max(record.interval, self._own_interval()))
@@ -194,7 +199,7 @@ class FailureDetector:
         return min(interval, self._timings.evasive * interval / (_USUAL * _SILENT))
 
     def _ask_at(self, record: PeerRecord) -> float:
-        """Return when a peer is asked if there is no sign of life before."""
+        """Return when to query a peer if it stays silent."""
         if _has_fixed_times(record):
             return min(fixed_times(record, self._timings))
         if record.is_connected or not record.is_beyond:
@@ -234,7 +239,7 @@ class FailureDetector:
             record.deadline = max(record.deadline, record.suspected_at + 2 * self._timings.expired)
 
     def _refused(self, record: PeerRecord, now: float) -> None:
-        """Report an exit. A connected peer that was heard just now gets a moment to announce a new address."""
+        """Report an exit. A connected peer that was just heard gets a moment to announce a new address."""
         if record.leaving_since < inf:
             self._peers.exit(record, "goodbye" if record.said_goodbye else "link lost")
         elif record.is_connected and now - record.heard_at < (record.interval or 0.0):
@@ -244,7 +249,7 @@ class FailureDetector:
             self._peers.exit(record, "link lost")
 
     def _unanswered(self, record: PeerRecord) -> None:
-        """Handle a probe without any answer: probe again, or report an exit if there were enough."""
+        """Handle an unanswered probe: retry, or report an exit if enough have failed."""
         record.silent += 1
         if record.silent >= _PROBES and self._was_asked(record, _ENOUGH):
             self._peers.exit(record, "link lost" if record.link is LinkState.LOST else "expired")
@@ -252,7 +257,7 @@ class FailureDetector:
             self._investigate(record)
 
     def vouched(self, uuid: UUID, heard_at: float) -> None:
-        """Give an evasive peer more time if another member received a sign of life later than this node."""
+        """Extend an evasive peer's deadline if another member has heard it more recently than we have."""
         record = self._peers.records.get(uuid)
         if record is None or not record.is_evasive or _has_fixed_times(record):
             return
@@ -274,10 +279,10 @@ class FailureDetector:
         else:
             self._suspect(record, now)
 
-    # -- goodbyes without proof
+    # -- unauthenticated goodbyes
 
     def said_goodbye(self, uuid: UUID, now: float, *, ran_out: bool = False) -> None:
-        """Check an unproven goodbye: if it is forged, the peer still answers, or its port is open.
+        """Verify an unauthenticated goodbye: if it is forged, the peer still replies, or its port is open.
 
         `ran_out`: the peer's record in etcd expired instead, because it died or lost its connection to etcd.
         """
@@ -293,7 +298,7 @@ class FailureDetector:
         self._peers.actions.append(Probe(uuid, record.endpoint, _FAREWELL * self.unit(record)))
 
     def _check_goodbye(self, record: PeerRecord, now: float, unit: float) -> None:
-        """Ask a peer that said goodbye, and report its exit if it does not answer."""
+        """Query a peer that said goodbye, and report its exit if it does not reply."""
         patience = _FAREWELL * unit if record.said_goodbye else max(_FAREWELL * unit, _RAN_OUT)
         if now >= record.leaving_since + patience and not record.is_open:
             self._peers.exit(record, "goodbye" if record.said_goodbye else "expired")
@@ -323,12 +328,12 @@ class FailureDetector:
                 except Exception as error:  # an error with one peer must not stop the checks of others
                     note("the timer of a peer", error)
                     self._peers.exit(record, "not responding")
-            # Peers without an open question that are due soon are checked together.
+            # Batch the checks of peers that are due soon and have no outstanding query.
             wake_at = min(wake_at, max(record.due, soon) if record.is_calm else record.due)
         self.wake_at = wake_at
 
     def _look(self, record: PeerRecord, now: float) -> None:
-        """Decide what becomes of a silent peer that is due: from its last sign of life to its exit."""
+        """Advance a silent peer by one step, from its last sign of life towards its exit."""
         if _has_fixed_times(record):
             self._look_at_fixed_times(record, now)
             return
@@ -336,37 +341,38 @@ class FailureDetector:
         is_quiet_for_long = now >= record.counted_from + _SILENT * unit
         if record.leaving_since < inf:
             self._check_goodbye(record, now, unit)
-        # Busy, not dead: its machine accepted the last probe, and calls are open.
+        # Busy, not dead: its host accepted the last probe, and calls are pending.
         elif record.is_evasive and now >= record.deadline and record.is_open and self.has_calls(record.uuid):
             record.is_open = False
             record.deadline = now + min(self._timings.expired, _BUSY_PROBE)
             self._investigate(record)
-        # Gone: no probe, answer or member gave it more time.
+        # Dead: no probe, reply or other member extended the deadline.
         elif record.is_evasive and now >= record.deadline:
             self._peers.exit(record, "link lost" if record.link is LinkState.LOST else "expired")
         # Heard a moment ago.
         elif not record.asked and now < ask_at and not record.has_news:
             record.due = ask_at
-        # Silent though asked.
+        # Silent despite queries.
         elif not record.is_evasive and is_quiet_for_long and self._was_asked(record, _QUESTIONS):
             self._suspect(record, now)
-        # Silent: ask, and go on asking.
+        # Silent: keep querying.
         else:
             if now >= record.probe_at:
                 self._investigate(record)
             is_first = record.is_calm
             self._ask(record, now, unit)
             if is_first:
-                # A peer that is asked early still has the usual time, as answers from other links may be slow.
+                # A peer that is queried early still gets the usual time, because off-link replies may be
+                # slow.
                 record.due = max(record.due, record.counted_from + _ASK_FROM * unit)
 
     def _was_asked(self, record: PeerRecord, times: int) -> bool:
-        """Whether a peer was asked often enough; once is enough over a connection, as it loses nothing."""
+        """Whether a peer has been queried often enough; once suffices over a connection, which is reliable."""
         return record.asked >= (times if record.interval is not None else 1)
 
     def _ask(self, record: PeerRecord, now: float, unit: float) -> None:
         if not record.asked:
-            # Even if it was silent for long while this process did not run, it gets ten questions first.
+            # Silence while this process was paused does not count, so the peer still gets ten queries first.
             record.counted_from = max(record.counted_from, now - _ASK_FROM * unit)
         record.asked += 1
         record.asked_at = now
@@ -387,7 +393,7 @@ class FailureDetector:
         self._investigate(record)
 
     def _investigate(self, record: PeerRecord) -> None:
-        """Request a probe of a peer's port, and questions to a few members."""
+        """Request a probe of a peer's port, and indirect probes through a few members."""
         record.probe_at = inf
         if record.endpoint.startswith(_TIPC):
             # In a TIPC cluster, the kernel reports when a peer is gone.
@@ -405,7 +411,7 @@ class FailureDetector:
         for witness in islice(others[start:] + others[:start], _WITNESSES):
             self._peers.actions.append(AskWitness(witness, record.uuid))
 
-    # -- nodes with the fixed time limits of RFC 36
+    # -- nodes with RFC 36's fixed timeouts
 
     def _look_at_fixed_times(self, record: PeerRecord, now: float) -> None:
         ping_at, evasive_at, expires_at = fixed_times(record, self._timings)
@@ -422,16 +428,17 @@ class FailureDetector:
 
 
 def _has_fixed_times(record: PeerRecord) -> bool:
-    """Whether only fixed time limits apply to a node: it is a plain ZRE peer, or not a peer yet."""
+    """Whether only the fixed timeouts apply to a node: it is a plain ZRE peer, or not a peer yet."""
     return not record.is_ready or not record.speaks_covey
 
 
 def fixed_times(record: PeerRecord, timings: Timings) -> tuple[float, float, float]:
-    """Return when to send PING, when silence makes a peer evasive, and when it is gone; infinite for never.
+    """Return when to send PING, when the peer becomes evasive, and when it is dead; infinite for never.
 
-    A peer without its connection is gone `evasive` seconds after the last sign of life, and `expired` seconds after the
-    break at the latest, as beacons may be recordings. A peer that cannot be reached any more has twice `evasive`
-    seconds; so has a node that sent HELLO, but was never reached, until its messages are reported all the same.
+    A peer with a broken connection is dead `evasive` seconds after its last sign of life, and at most
+    `expired` seconds after the break, because beacons may be replayed. A peer that has become unreachable
+    gets twice `evasive` seconds. So does a node that sent HELLO but was never reached, after which its
+    messages are delivered anyway.
     """
     heard_at, unreached = record.heard_at, min(2 * timings.evasive, timings.expired)
     if not record.is_ready:

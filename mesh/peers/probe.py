@@ -1,7 +1,7 @@
 """Probes the TCP ports of silent peers to find out whether their processes and machines are alive.
 
-The kernel of a peer's machine answers even if the process does not: it refuses connections if the process is dead, and
-accepts them if it is stopped. Without any answer, the machine is gone. So::
+A peer's kernel responds even when the process does not: it refuses connections if the process is dead, and
+accepts them if it is stopped. No response at all means that the host is down::
 
     connect, several times while there is no answer ──► refused: REFUSED      nothing: SILENT
       │
@@ -9,10 +9,10 @@ accepts them if it is stopped. Without any answer, the machine is gone. So::
     ACCEPTS, and wait for the greeting ──► it comes: GREETS    the machine answers no keepalive: SILENT
       │
       ▼
-    closed without a greeting: connect again ──► refused: REFUSED    accepted time and again: ACCEPTS
+    closed without a greeting: connect again ──► refused: REFUSED    accepted repeatedly: ACCEPTS
 
-The connection is kept while nothing arrives on it. When a stopped process is killed or continues, the kernel reports it
-at once, without another probe.
+A silent connection is kept open. When the stopped process is killed or resumes, the kernel then reports it
+immediately, without another probe.
 """
 
 from __future__ import annotations
@@ -38,19 +38,19 @@ from .actions import Evidence
 
 _AT_ONCE = 256
 _WAITING = 4096
-"""Probes that wait for their turn; beyond that, the oldest is dropped."""
+"""Maximum queued probes; beyond that, the oldest is dropped."""
 _TRIES = 5
-"""Connections within the time limit of one probe, as the kernel repeats a lost SYN only after a second."""
+"""Connection attempts per probe, because the kernel takes a second to retransmit a lost SYN."""
 _HELD = 60.0
 """Seconds to wait for a greeting on an accepted connection before the next probe."""
 _RECHECKS = (0.01, 0.05, 0.2, 0.5)
-"""Seconds before further attempts at a port that closes connections: a dying process may release its port last."""
+"""Retry delays in seconds for a port that closes connections; a dying process may release its port last."""
 _NO_DESCRIPTORS = 1.0
-"""Seconds until the next attempt if this process has no free descriptors, which says nothing about the peer."""
+"""Seconds before retrying when this process is out of file descriptors, which says nothing about the peer."""
 _GREETING_START = b"\xff"
-"""The first byte of ZMTP. A port that also takes relay messages waits for it before it greets."""
+"""The first byte of ZMTP. A port that also accepts relay messages waits for it before greeting."""
 _KEEPALIVE = {"idle": 1, "interval": 1, "count": 4}
-"""Seconds, seconds, number: how long a machine may be silent after it accepted a connection."""
+"""TCP keepalive settings (seconds, seconds, count) that detect a host failing after it accepted the connection."""
 
 
 async def probe(
@@ -62,7 +62,7 @@ async def probe(
     """Connect to an endpoint and return the final result: REFUSED, SILENT, GREETS or ACCEPTS.
 
     Args:
-        patience: time limit for the connection. Seconds.
+        patience: the connect timeout in seconds.
         accepted: called when there is a connection, before the result is known.
         is_renewed: returns whether to keep a silent connection for another period. New connections would fill the
             listen backlog of a process that is busy for hours.
@@ -101,7 +101,7 @@ async def _listen(line: socket.socket) -> Evidence | None:
         async with asyncio.timeout(_HELD):
             said = await asyncio.get_running_loop().sock_recv(line, 1)
     except TimeoutError as error:
-        # the kernel's error for unanswered keepalives has a number, that of our timeout has none
+        # The kernel's keepalive timeout has an errno; asyncio's timeout has none.
         return Evidence.ACCEPTS if error.errno is None else Evidence.SILENT
     except ConnectionResetError:
         return None
@@ -111,7 +111,7 @@ async def _listen(line: socket.socket) -> Evidence | None:
 
 
 class _Attempts:
-    """Several attempts to connect to one address; the first connection is used. On exit, all are closed."""
+    """Staggered connection attempts to one address; the first to succeed wins. All are closed on exit."""
 
     def __init__(self, family: int, where: tuple[object, ...]) -> None:
         self._family = family
@@ -134,7 +134,7 @@ class _Attempts:
             with suppress(TimeoutError):
                 async with asyncio.timeout(patience / _TRIES):
                     await self._told.wait()
-            # The loop handles sockets before timers, so a delay of this process loses no result.
+            # The loop polls sockets before it runs timers, so a stall in this process loses no result.
             if self._found is not None:
                 return self._found
         return Evidence.SILENT
@@ -159,7 +159,7 @@ class _Attempts:
             self._succeeded(line)
 
     def _failed(self, line: socket.socket, error: int | None) -> None:
-        """Drop an attempt. Other errors than a refusal are ignored, as the next attempt may succeed."""
+        """Drop a failed attempt. Errors other than a refusal are ignored, because the next attempt may succeed."""
         self._close(line)
         if error == errno.ECONNREFUSED and self._found is None:
             self._found = Evidence.REFUSED
@@ -183,7 +183,7 @@ ProbeRoute = Callable[
 
 
 class Prober:
-    """Probes a limited number of peers at the same time; further ones wait for their turn.
+    """Probes a limited number of peers concurrently, and queues the rest.
 
     Args:
         report: called with each result; a probe may report ACCEPTS first and its final result later.
@@ -203,14 +203,14 @@ class Prober:
         self._accepted: set[UUID] = set()
         """Peers with an open connection on which nothing has arrived yet."""
         self._renewed: set[UUID] = set()
-        """Those of them for which another probe was requested in this period."""
+        """The subset for which another probe was requested in the current period."""
         self._waiting: OrderedDict[UUID, tuple[str, float]] = OrderedDict()
 
     def probe(self, uuid: UUID, endpoint: str, patience: float) -> None:
-        """Start a probe of a peer. If one is running, its present result is reported again. TIPC endpoints are ignored.
+        """Start probing a peer, or repeat the interim result of a running probe. TIPC endpoints are ignored.
 
         Args:
-            patience: time limit for the connection. Seconds.
+            patience: the connect timeout in seconds.
         """
         if not endpoint.startswith("tcp://"):
             return
@@ -244,7 +244,7 @@ class Prober:
         return is_renewed
 
     def _done(self, uuid: UUID, task: asyncio.Task[None]) -> None:
-        if self._running.get(uuid) is task:  # else the report started another probe
+        if self._running.get(uuid) is task:  # otherwise the report started another probe
             self._forget(uuid)
         if self._waiting:
             following, (endpoint, patience) = self._waiting.popitem(last=False)

@@ -1,7 +1,8 @@
-"""Checks that nodes which were found by datagrams also accept connections, before they are reported as peers.
+"""Checks that nodes discovered by datagram also accept connections, before they are reported as peers.
 
-Firewalls and NATs often let datagrams pass, but no connections. The check is a TCP connection that is closed at once,
-so nodes that say nothing stay unconnected. The other end accepts it without creating anything (`links/ports.py`).
+Firewalls and NATs often pass datagrams but block connections. The check is a TCP connection that is closed
+immediately, so idle nodes stay unconnected. The other end accepts it without allocating any state
+(`links/ports.py`).
 """
 
 from __future__ import annotations
@@ -19,16 +20,16 @@ from covey.system.sockets import open_socket
 from covey.unexpected import contained
 
 _AT_ONCE = 64
-"""Checks at the same time, each of which needs a file descriptor; further ones wait."""
+"""Maximum concurrent checks, each of which needs a file descriptor; the rest are queued."""
 _PATIENCE = 0.4
-"""Seconds for the connection. After that, a lasting connection is tried, also through a hub."""
+"""Connect timeout in seconds. After that, a persistent connection is attempted, possibly through a hub."""
 
 
 class ReachChecks:
     """Runs the checks of one node.
 
     Args:
-        report: called with the result of each check: the node, and why it does not accept connections; None if it does.
+        report: called after each check with the node and the connection error, or None on success.
     """
 
     def __init__(self, report: Callable[[UUID, OSError | None], None]) -> None:
@@ -45,7 +46,7 @@ class ReachChecks:
         is_ipv6 = ":" in place.host
         try:
             sock = open_socket(socket.AF_INET6 if is_ipv6 else socket.AF_INET, socket.SOCK_STREAM)
-        except OSError as error:  # no free descriptors; a lasting connection is tried again and again
+        except OSError as error:  # out of descriptors; the persistent connection keeps retrying
             self._loop.call_soon(self._report, uuid, error)
             return
         self._open[sock] = self._loop.call_later(_PATIENCE, self._done, uuid, sock)

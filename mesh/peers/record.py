@@ -6,9 +6,9 @@
        │                               └─── silence ──►───┘ │
        └────────────► GONE ◄───────────┴────────────────────┘
 
-A SIGHTED node was reported by a medium, or spoke to this node. It becomes a peer when it has introduced itself, by
-HELLO or a proven announcement, and accepts connections from this node. `failure_detector.py` decides who is EVASIVE or
-GONE.
+A SIGHTED node has been reported by a discovery backend, or has contacted this node. It becomes a peer once it
+has introduced itself, by HELLO or a verified announcement, and accepts connections from this node.
+`failure_detector.py` decides when it is EVASIVE or GONE.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from .session import PeerSession
 
 MAX_ENDPOINTS = 4
-"""Endpoints that are kept for one peer."""
+"""Maximum endpoints kept per peer."""
 
 
 class PeerState(enum.Enum):
@@ -50,7 +50,7 @@ class LinkState(enum.Enum):
     """Not yet established at the current endpoint."""
     UP = "up"
     LOST = "lost"
-    """Broken; covey is connecting again."""
+    """Broken, and being re-established."""
 
 
 class PeerRecord:
@@ -71,9 +71,9 @@ class PeerRecord:
         self.services: frozenset[str] = frozenset()
         self.status = 0
         self.told = 0
-        """Bytes of its HELLO; 0 before it."""
+        """The size of its HELLO in bytes; 0 until that arrives."""
         self.early: list[Event] = []
-        """Messages from it since HELLO, while this node does not reach it yet."""
+        """Messages received since its HELLO, buffered until this node can reach it."""
         self.early_bytes = 0
         self.state = PeerState.SIGHTED
         self.met_at = self.heard_at = now
@@ -90,7 +90,7 @@ class PeerRecord:
         self.link = LinkState.NONE
         self.link_since = now
         self.is_remote = False
-        """Whether a router or firewall is in between, which may drop the connection without a word."""
+        """Whether a router or firewall is in between, which may drop the connection silently."""
         self.tried: set[str] = set()
         self.awaits_hello = False
         """Whether it was a peer before it was connected, and its HELLO has not arrived yet."""
@@ -99,7 +99,7 @@ class PeerRecord:
         self.message_at = now
         """When its connection last delivered something or was checked."""
         self.answer_by = inf
-        """Deadline for the answer to PING; after it, the suspicion in `doubt` counts as true."""
+        """Deadline for the reply to PING, after which the suspicion in `doubt` is confirmed."""
         self.checked_at = inf
         self.question = 0
         self.doubt: ExitReason | None = None
@@ -111,11 +111,11 @@ class PeerRecord:
         self.beat_at = self.counted_from = self.asked_at = now
         """The last regular sign of life; the start of its silence, which is later if this process could not listen."""
         self.asked = 0
-        """Questions since its last sign of life."""
+        """Queries sent since its last sign of life."""
         self.has_news = False
-        """Whether it must be asked anyway, because the question tells it of a change in our advertisement."""
+        """Whether to query it even if it is not silent, because the query carries our changed advertisement."""
         self.silent = 0
-        """Probes in a row without any answer."""
+        """Consecutive unanswered probes."""
         self.is_open = False
         """Whether its port was open at the last probe."""
         self.said_goodbye = False
@@ -144,17 +144,17 @@ class PeerRecord:
 
     @property
     def speaks_covey(self) -> bool:
-        """Whether it is a covey node, which supports GOODBYE and answers questions."""
+        """Whether it is a covey node, which supports GOODBYE and answers queries."""
         return HEADER_MESH in self.headers
 
     @property
     def is_beyond(self) -> bool:
-        """Whether it announces itself on another link, so that neither node receives the other's announcements."""
+        """Whether it is off-link, so that neither node receives the other's broadcasts."""
         return self.interval is not None and self.via != "beacon"
 
     @property
     def is_calm(self) -> bool:
-        """Whether there is no open question about it."""
+        """Whether it has no outstanding query, suspicion or goodbye."""
         return not (self.asked or self.has_news or self.is_evasive or self.leaving_since < inf)
 
     # -- groups
@@ -192,7 +192,7 @@ class PeerRecord:
         self.endpoints = [endpoint, *(one for one in self.endpoints[1:] if one != endpoint)]
 
     def turn_endpoints(self, now: float, rank: Callable[[Sequence[str]], list[str]] = list) -> None:
-        """Use the best endpoint that was not tried yet; when all were tried, start again."""
+        """Switch to the best untried endpoint; start over once all have been tried."""
         self.tried.add(self.endpoint)
         if self.tried.issuperset(self.endpoints):
             self.tried = {self.endpoint}

@@ -1,11 +1,11 @@
-"""The message counters of one session with a peer: the next number, old messages, and unconfirmed ones.
+"""The state of one session with a peer: sequence numbers, duplicate detection and acknowledgements.
 
-A session begins with HELLO on each side and outlives its connections. When a connection broke, or is dead because an
-address changed, the sender repeats its latest messages on the next one, and the receiver skips those that it has. Covey
-sends the number of its session in HELLO. Plain ZRE has no such number: every HELLO starts a new session.
+A session begins with a HELLO from each side and outlives its connections. When a connection breaks, or dies
+because an address changed, the sender retransmits its latest messages on the next one, and the receiver skips
+duplicates. covey sends a session number in HELLO. Plain ZRE has none, so every HELLO starts a new session.
 
-The first frame of other messages ends with the number as well, because an abandoned connection may deliver old messages
-seconds after the next session began.
+The first frame of every other message also ends with the session number, because an abandoned connection may
+deliver old messages seconds after the next session has begun.
 """
 
 from __future__ import annotations
@@ -16,24 +16,24 @@ from typing import Any
 from covey.errors import ProtocolError
 
 FIRST_SEQUENCE = 1
-"""The number of HELLO; each further message has the next one, modulo 65536."""
+"""The sequence number of HELLO; later messages count up from it, modulo 65536."""
 LAST_SEQUENCE = 65535
-"""Then 0 follows."""
+"""The sequence wraps to 0 after this."""
 _MODULUS = LAST_SEQUENCE + 1
 _MODULUS_OF_PYRE = _MODULUS - 1
 """pyre counts modulo 65535: after 65534 it sends and expects 0."""
 _MAX_DOUBTFUL = 64 << 20
-"""Bytes of messages that are kept until it is known whether a peer counts like pyre."""
+"""Maximum bytes of messages retained until it is known whether a peer wraps like pyre."""
 _NUMBER = struct.Struct("!I")
 _SAID_AGAIN = 1 << 14
-"""How many messages back a repeated one may be; more than are kept for repetition."""
+"""How far back a duplicate's sequence may be; larger than the retransmission buffer."""
 
 
 class PeerSession:
     """The counters of both directions.
 
     Attributes:
-        number: of our session, sent in HELLO.
+        number: our session number, sent in HELLO.
         heard: number of the peer's session, from its HELLO; 0 for none.
         mark: the end of the first frame of our messages.
         doubtful: messages sent since `LAST_SEQUENCE`, until the peer confirms that it counts that far; else None.
@@ -50,7 +50,7 @@ class PeerSession:
         self.begin(0)
 
     def begin(self, number: int) -> None:
-        """Start to count our messages, from HELLO on."""
+        """Reset the outgoing sequence for a new HELLO."""
         self.number = number
         self.mark = _NUMBER.pack(number)
         self._sent = FIRST_SEQUENCE - 1
@@ -58,17 +58,17 @@ class PeerSession:
         self._questions = self._answers = 0
         self._asked = (0, 0, 0)
         self._told = self._heard_of = 0
-        """Messages of the application, and how many of them the peer has confirmed."""
+        """Application messages sent, and how many of them the peer has acknowledged."""
 
     def hear(self, number: int) -> None:
-        """Start to count the peer's messages, from HELLO on."""
+        """Reset the incoming sequence for a new HELLO."""
         if number != self.heard:
             self._leave(self.heard)
         self.heard = number
         self._received = FIRST_SEQUENCE - 1
 
     def recall(self, former: PeerSession) -> None:
-        """Continue the peer's session from before it was lost, in which it may repeat messages."""
+        """Resume the session that the peer had before it was lost, in which it may retransmit messages."""
         if self.heard and self.heard == former.heard:
             self._received = former._received
         else:
@@ -100,10 +100,10 @@ class PeerSession:
         """Check the number of a received message; return whether the message is new.
 
         Args:
-            may_repeat: whether the peer repeats messages that may have been lost with a connection.
+            may_repeat: whether the peer retransmits messages that may have been lost with a connection.
 
         Raises:
-            ProtocolError: messages are missing, or were repeated without permission.
+            ProtocolError: there is a sequence gap, or an unexpected duplicate.
         """
         expected = (self._received + 1) % self._modulus
         if sequence == 0 and expected == _MODULUS_OF_PYRE:
@@ -116,7 +116,7 @@ class PeerSession:
             return False
         raise ProtocolError(f"ZRE sequence {sequence} where {expected} is due")
 
-    # -- how the peer counts
+    # -- pyre's wraparound
 
     def doubt(self) -> None:
         """Keep the messages sent from now on until PING number `doubtful_until` is answered."""
@@ -132,17 +132,17 @@ class PeerSession:
         """Count modulo 65535 from now on."""
         self._modulus = _MODULUS_OF_PYRE
 
-    # -- messages that the peer may not have received
+    # -- acknowledgements
 
     def asked(self) -> int:
-        """Count a sent PING and return its number. Its answer confirms all messages sent before it."""
+        """Count a sent PING and return its number. Its reply acknowledges all earlier messages."""
         self._questions += 1
         if self._asked[0] <= self._answers:
             self._asked = (self._questions, self._count, self._told)
         return self._questions
 
     def answered(self) -> int:
-        """Count an answer and return the number of its PING; answers arrive in order."""
+        """Count a reply and return the number of its PING; replies arrive in order."""
         self._answers += 1
         if self._answers == self.doubtful_until:
             self.doubtful = None
@@ -155,12 +155,12 @@ class PeerSession:
 
     @property
     def unconfirmed(self) -> int:
-        """Number of the application's messages that the peer has not confirmed."""
+        """The number of unacknowledged application messages."""
         return self._told - self._heard_of
 
     @property
     def in_flight(self) -> int:
-        """Number of messages of any kind that the peer has not confirmed."""
+        """The number of unacknowledged messages of any kind."""
         return self._count - self._confirmed
 
     @property

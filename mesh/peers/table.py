@@ -1,4 +1,4 @@
-"""The table of peers and of nodes that covey tries to reach: one record for each, connected or not.
+"""The peer table: one record for each peer and each node that covey is trying to reach, connected or not.
 
 A peer that announces itself is only connected when there is something to send; its record stays the same. `enter`
 makes a record a peer and queues `Entered`; `exit` removes it and queues `Exited`. `Links.settle` reports these events.
@@ -29,9 +29,9 @@ if TYPE_CHECKING:
     from .session import PeerSession
 
 _MAX_FORMER = 1024
-"""Sessions that are remembered of peers that are gone."""
+"""Maximum sessions of departed peers that are remembered."""
 _IN_ORDER = frozenset({"goodbye", "withdrawn"})
-"""Reasons of the exit of a node that left by itself."""
+"""The exit reasons of a graceful departure."""
 _NOBODY = UUID(int=0)
 _LIVENESS = {
     PeerState.SIGHTED: Liveness.ALIVE,
@@ -45,8 +45,8 @@ class PeerTable:
     """The records of peers. Changes add to `events` and `actions`, which the caller handles after each call.
 
     Args:
-        interval: returns the interval of our own announcements. Seconds.
-        wall_offset: Unix time minus the clock of `now`, to convert times for users. Seconds.
+        interval: returns our own announcement interval in seconds.
+        wall_offset: Unix time minus the clock of `now` in seconds, for converting times for users.
 
     Attributes:
         former_sessions: sessions of peers that are gone.
@@ -107,7 +107,7 @@ class PeerTable:
         return found[0] if len(found) == 1 else None
 
     def subscribers(self) -> list[UUID]:
-        """Return the peers that subscribe to topics, without evasive ones; peers that do not announce it count."""
+        """Return the non-evasive peers that subscribe to topics, including those that do not say whether they do."""
         return [
             record.uuid
             for record in self.ready()
@@ -115,11 +115,11 @@ class PeerTable:
         ]
 
     def is_alive(self, uuid: UUID) -> bool:
-        """Whether a peer is there, and has not been silent for long."""
+        """Whether a node is a peer and not evasive."""
         return self.last_heard(uuid) is not None
 
     def last_heard(self, uuid: UUID) -> float | None:
-        """Return when a peer was last heard; None if it is evasive or not a peer. Monotonic seconds."""
+        """Return the monotonic time at which a peer was last heard; None if it is evasive or not a peer."""
         record = self.records.get(uuid)
         return record.heard_at if record is not None and record.state is PeerState.ALIVE else None
 
@@ -131,8 +131,8 @@ class PeerTable:
         self._at[record.endpoint] = record.uuid
 
     def enter(self, record: PeerRecord, now: float) -> None:
-        """Report a node as a peer, and start to watch it."""
-        self.records[record.uuid] = self.records.pop(record.uuid)  # the order is that of entering
+        """Report a node as a peer, and start watching it."""
+        self.records[record.uuid] = self.records.pop(record.uuid)  # keep the records in order of entry
         record.state = PeerState.ALIVE
         record.heard_at = now
         self.count += 1
@@ -166,12 +166,13 @@ class PeerTable:
     def exit(self, record: PeerRecord, reason: ExitReason) -> None:
         """Remove a record; if the node was a peer, report its exit.
 
-        Messages of a node that was never reached are reported before it.
+        Buffered messages from a node that was never reached are delivered first.
         """
         if record.early:
             self.enter(record, record.heard_at)
         was_ready = record.is_ready
-        # A node that leaves in order reads its messages first; one that sends no numbers of sessions may confirm late.
+        # A node that leaves gracefully reads its messages first; one without session numbers may acknowledge
+        # late.
         is_lost = record.is_connected and record.speaks_covey and reason not in _IN_ORDER
         self.drop(record, record.session.unconfirmed if is_lost else 0)
         if record.is_connected and reason != "restarted":
@@ -180,7 +181,7 @@ class PeerTable:
             self.events.append(Exited(self.value(record), reason))
 
     def replace_at(self, endpoint: str, *, unless_up: bool) -> None:
-        """Remove the former node of an endpoint that a new node uses; `unless_up` keeps it if it is connected."""
+        """Remove the previous owner of an endpoint that a new node now uses; `unless_up` spares a connected one."""
         record = self.records.get(self._at.get(endpoint, _NOBODY))
         if record is None or record.endpoint != endpoint or (unless_up and record.link is LinkState.UP):
             return
@@ -218,7 +219,7 @@ class PeerTable:
         """Add a node that proved its presence by an announcement, and return its record.
 
         Args:
-            via: medium that found it; if not beacons, it does not receive ours.
+            via: the backend that found it. Unless that is "beacon", it does not receive our broadcasts.
             is_reached: whether it accepts connections. If that is unknown, call `enter` later.
         """
         endpoint = place.endpoint(advertisement.port)
@@ -246,14 +247,14 @@ class PeerTable:
         return record
 
     def heard(self, uuid: UUID, advertisement: Advertisement | None, now: float) -> None:
-        """Handle a proven announcement or answer of a peer, with its advertisement if that changed."""
+        """Handle a verified announcement or reply from a peer, with its advertisement if that changed."""
         record = self.records.get(uuid)
         if record is None:
             return
         self.detector.heard(record, now)
         if advertisement is not None:
             record.interval = advertisement.interval
-            if not record.is_connected:  # else it reports changes over the connection
+            if not record.is_connected:  # otherwise it reports changes over the connection
                 record.status = advertisement.status
                 self.restate(record, advertisement.groups, advertisement.services)
 
