@@ -1,4 +1,4 @@
-"""The announcer without sockets and clocks: finds nodes that prove their presence by echoing tokens.
+"""The sans-I/O announcer: discovers nodes, which prove their presence by echoing a token.
 
 ::
 
@@ -8,12 +8,12 @@
       │   the echo is ours: the member is there           │
       │ advert, token, echo M ──────────────────────────► │   the echo is ours: the newcomer is there
 
-A node counts as present only after it echoed a token that was sent a moment ago. No datagram is accepted twice:
-sequences rise, and those of nodes that left are remembered. So a replayed announcement has no effect. Work for
-unknown nodes is bounded: questions have a rate limit, and the number of nodes being asked has a maximum.
+A node counts as present only after it has echoed a recent token. No datagram is accepted twice: sequence
+numbers increase, and those of departed nodes are remembered, so a replayed announcement has no effect. The
+work spent on unknown nodes is bounded: queries are rate-limited, and so is the number outstanding.
 
-`receive` reads a datagram, and `_take` decides about it: `_challenge` asks an unknown node, `_meet` reports a proven
-one to the `AnnouncementListener`, and `_hear` handles a known one.
+`receive` decodes a datagram and `_handle_notice` dispatches it: `_challenge` queries an unknown node, `_meet`
+reports a verified one to the `AnnouncementListener`, and `_handle_known` handles a known one.
 """
 
 from __future__ import annotations
@@ -57,7 +57,7 @@ from .wire import (
 )
 
 _MIN_PAUSE = 0.02
-"""Seconds between checks which nodes to ask again, however many were asked."""
+"""Minimum seconds between scans for queries to retry, however many are outstanding."""
 _MAX_ASKED = 1024
 _MAX_KNOWN = 20_000
 _MOVED = 1.0
@@ -67,12 +67,12 @@ _FOREIGN = 30.0
 
 
 class AnnouncementListener:
-    """Receives events about other nodes; called in the loop's thread, must not block and must not raise."""
+    """Receives events about other nodes. Methods run in the event loop's thread, and must not block or raise."""
 
     def met(self, uuid: UUID, advertisement: Advertisement, place: Place, *, partial: bool) -> bool:
         """Handle a node that proved its presence; return False to reject it.
 
-        `partial` says that its headers and groups did not fit.
+        `partial` means that its headers and groups did not fit.
         """
         return True
 
@@ -86,19 +86,19 @@ class AnnouncementListener:
         """Handle a sign of life of a known node, and its advertisement if that changed."""
 
     def doubted(self, witness: UUID, word: Word) -> None:
-        """Handle the question of a known node whether we receive another one."""
+        """Handle a known node's indirect probe: have we heard another node?"""
 
     def vouched(self, witness: UUID, word: Word) -> None:
-        """Handle the answer of a known node: when it last received another one."""
+        """Handle the reply to an indirect probe: when a known node last heard another one."""
 
     def called(self, caller: UUID, ticket: bytes, target: int) -> None:
-        """Handle the call of a known node that cannot connect to this one, to connect to it instead."""
+        """Handle a request for a reverse connection from a known node that cannot connect to this one."""
 
 
 class Announcer:
-    """One node's announcements.
+    """Sends one node's announcements, and verifies those of others.
 
-    After each call send what `datagrams_to_send` gives, and call `handle_timeout` when `next_timeout` has come.
+    After each call, send the result of `datagrams_to_send`, and call `handle_timeout` at `next_timeout`.
 
     Args:
         first_sequence: the wall clock in microseconds.
@@ -106,7 +106,7 @@ class Announcer:
     Attributes:
         is_open: whether the mesh has no secret, and plain beacons are sent too.
         discarded: the number of datagrams that were damaged, foreign, old or unexpected.
-        replayed: called with the source of a replayed datagram, or None.
+        replayed: an optional callback that receives the source of each replayed datagram.
     """
 
     def __init__(
@@ -177,7 +177,7 @@ class Announcer:
         return uuid in self._known or self._formers.rests(uuid, now)
 
     def has_met(self, uuid: UUID) -> bool:
-        """Whether this node was present earlier and is gone now."""
+        """Whether a node was present earlier and has since departed."""
         return self._formers.sequence(uuid) >= 0
 
     @property
@@ -194,7 +194,7 @@ class Announcer:
         return [known.place for known in self._known.values() if known.is_beyond]
 
     def update(self, advertisement: Advertisement) -> None:
-        """Announce this from now on; parts that do not fit are left out, and a flag tells the receivers."""
+        """Set the advertisement. Parts that do not fit are omitted, and flagged as such."""
         if advertisement == self.advertisement:
             return
         self.advertisement = advertisement
@@ -211,17 +211,17 @@ class Announcer:
         return self._sealing.seal(self._body(KIND_ADVERTISEMENT, self._flags, NO_TOKEN, self._content, now))
 
     def ask(self, uuid: UUID, now: float) -> None:
-        """Ask a known node for a sign of life."""
+        """Send a liveness query to a known node."""
         known = self._known.get(uuid)
         if known is not None:
             self._say(uuid, known.place, ASKS | self._flags, NO_TOKEN, now)
 
     def doubt(self, witness: UUID, word: Word, now: float) -> None:
-        """Ask a known node whether it receives another one."""
+        """Send an indirect probe: ask a known node whether it has heard another one."""
         self._tell(witness, KIND_DOUBT, encode_word(word), now)
 
     def vouch(self, witness: UUID, word: Word, now: float) -> None:
-        """Tell a known node when another one was last received."""
+        """Reply to an indirect probe with the time that a node was last heard."""
         self._tell(witness, KIND_VOUCH, encode_word(word), now)
 
     def call(self, callee: UUID, ticket: bytes, target: int, now: float) -> bool:
@@ -238,7 +238,7 @@ class Announcer:
         return self._due
 
     def handle_timeout(self, now: float) -> None:
-        """Repeat questions."""
+        """Retry unanswered queries."""
         for uuid, asked in list(self._asked.items()):
             if now >= asked.due:
                 self._ask_again(uuid, asked, now)
@@ -254,11 +254,11 @@ class Announcer:
     # -- receiving
 
     def has_said(self, beacon: bytes) -> bool:
-        """Whether a datagram is the plain beacon of a known node and not a goodbye, so that it has nothing new."""
+        """Whether a datagram is a known node's plain beacon and not a goodbye, and therefore redundant."""
         return present_in(beacon) in self._raw_known
 
     def beacon_heard(self, uuid: UUID, place: Place, now: float, key: bytes | None = None) -> bool:
-        """Handle a plain beacon, or another report; return False if we must connect to its sender.
+        """Handle a plain beacon or another sighting; return False if we must connect to its sender.
 
         `key` is the public key that it names, in a protected mesh.
         """
@@ -289,7 +289,7 @@ class Announcer:
             self.discarded += 1
 
     def _is_repetition(self, body: bytes, place: Place, now: float) -> bool:
-        """Handle the unchanged announcement of a known node, the most frequent case; return False for anything else."""
+        """Fast path for a known node's unchanged announcement; return False for anything else."""
         known = self._raw_known.get(body[UUID_AT])
         sequence = repetition(body, known.content) if known is not None else 0
         if known is None or sequence <= known.highest or place.host != known.place.host:
@@ -305,7 +305,7 @@ class Announcer:
         known = self._known.get(uuid)
         if notice.sequence <= (known.highest if known else self._formers.sequence(uuid)):
             self.discarded += 1
-            # An older datagram was replayed, or overtaken on its way.
+            # This older datagram was either replayed or reordered in transit.
             is_past = known.is_past(notice.sequence) if known else not self._formers.rests(uuid, now)
             if is_past and self.replayed is not None:
                 self.replayed(place)
@@ -324,7 +324,7 @@ class Announcer:
             self._challenge(notice, place, now)
 
     def _challenge(self, notice: Notice, place: Place, now: float) -> None:
-        """Ask an unknown node, unless it was asked a moment ago."""
+        """Query an unknown node, unless it was just queried."""
         asked = self._asked.get(notice.uuid)
         if asked is not None and asked.was_just_asked(now, asks=bool(notice.flags & ASKS)):
             return
@@ -362,7 +362,7 @@ class Announcer:
     def _follow(
         self, known: ProvenNode, notice: Notice, place: Place, now: float, *, is_proven: bool
     ) -> None:
-        """Switch to a node's new address, if it proved that address and was silent at its former one."""
+        """Switch to a node's new address, if it has proved that address and gone silent at the old one."""
         if place.host == known.place.host:
             known.seen_at = now
             if is_proven:
@@ -395,7 +395,7 @@ class Announcer:
         elif notice.kind == KIND_VOUCH:
             listener.vouched(uuid, word)
 
-    # -- questions
+    # -- queries
 
     def _ask(self, uuid: UUID, place: Place, echo: bytes, now: float, *, is_beyond: bool = False) -> None:
         if not self._allowance.take(now):
@@ -431,15 +431,15 @@ class Announcer:
 
 
 _OVERTAKEN = 256
-"""At most this many datagrams of one node may still be on their way when a newer one arrives."""
+"""The reordering window: how many of a node's datagrams may still be in flight when a newer one arrives."""
 
 
 class OpenAnnouncer(Announcer):
     """The announcer of a mesh without a secret, where any node can forge datagrams of any other.
 
-    An attacker that can read the datagrams sent to a node cannot be distinguished from it. Any other cannot change the
-    record of a known node: a datagram from another address counts only if it echoes one of our tokens, and until then
-    at most as a sign of life.
+    An attacker that can read the datagrams sent to a node is indistinguishable from it. Any other attacker
+    cannot change a known node's record: a datagram from a different address is trusted only if it echoes one
+    of our tokens, and otherwise counts at most as a sign of life.
     """
 
     def _take(self, notice: Notice, place: Place, now: float) -> None:
@@ -447,7 +447,7 @@ class OpenAnnouncer(Announcer):
         if known is not None:
             is_proven = notice.echo != NO_TOKEN and self._tokens.holds(notice.echo, now)
             if known.highest - notice.sequence > _OVERTAKEN:
-                # Another node may have forged its future sequences.
+                # Someone may have forged a datagram with a sequence far in the future.
                 if is_proven:
                     known.highest = notice.sequence - 1
                 else:
@@ -458,12 +458,12 @@ class OpenAnnouncer(Announcer):
         super()._take(notice, place, now)
 
     def _answer(self, known: ProvenNode, notice: Notice, place: Place, now: float) -> None:
-        """Answer a question that looks old: its sender needs the answer to prove that it is not."""
+        """Answer a query that looks stale, because its sender needs the reply to prove that it is not."""
         if notice.flags & ASKS and place.host == known.place.host and self._answers.take(now):
             self._say(notice.uuid, known.place, self._flags, notice.token, now)
 
     def _overhear(self, known: ProvenNode, notice: Notice, place: Place, now: float) -> None:
-        """Handle a datagram that a node may have sent from another address, and ask its known one about news."""
+        """Handle an unverified datagram from a different address, and query the known address about any change."""
         if notice.kind == KIND_ADVERTISEMENT and notice.content != known.content:
             if self._answers.take(now):
                 self.ask(notice.uuid, now)

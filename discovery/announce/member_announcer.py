@@ -1,4 +1,4 @@
-"""The announcer of members with permanent keys, which reveal their identity to members alone.
+"""The announcer for members with long-term keys, which reveal their identity only to other members.
 
 ::
 
@@ -10,8 +10,9 @@
       │ ◄───────────────── to it: whole advert, echo N    │
       │   the member is there                             │
 
-A brief advertisement has key, ports and a checksum of the whole one; a member that sees the checksum change asks for
-the whole one. With pinned keys there are no certificates to wait for, so the first answer has the whole one already.
+A brief advertisement holds the key, the ports and a checksum of the full one; a member that sees the checksum
+change requests the full one. With pinned keys there is no certificate to wait for, so the first reply is
+already full.
 """
 
 from __future__ import annotations
@@ -45,13 +46,13 @@ if TYPE_CHECKING:
     from covey.security.trust.signed_seal import MemberAnnouncements
 
 _INTERVAL_AT = slice(4, 8)
-"""Position of the interval in an advertisement: it changes by itself and is not worth asking for."""
+"""Position of the interval in an advertisement. It changes on its own, which is not worth a query."""
 _KEYS = 8192
-"""Nodes whose keys are kept; the one that has been silent longest is dropped first."""
+"""Maximum nodes whose keys are kept; the least recently heard is evicted first."""
 
 
 class MemberAnnouncer(Announcer):
-    """One member's announcements; our `uuid` belongs to our key. Arguments as of `Announcer`.
+    """One member's announcer, whose `uuid` is bound to its key. Other arguments are as for `Announcer`.
 
     Args:
         refused: called with source and reason when a member is no longer trusted, or a certificate is invalid.
@@ -76,7 +77,7 @@ class MemberAnnouncer(Announcer):
     # -- sending
 
     def update(self, advertisement: Advertisement) -> None:
-        """Announce this from now on: the whole to members, a brief form to all others."""
+        """Set the advertisement: the full form for members, and a brief one for everyone else."""
         if advertisement == self.advertisement:
             return
         self._room = self._members.room
@@ -168,7 +169,7 @@ class MemberAnnouncer(Announcer):
             self._challenge(notice, place, now)
 
     def _challenge(self, notice: Notice, place: Place, now: float) -> None:
-        """Ask an unknown node; connect to one that could not read the question, so that it learns the reason."""
+        """Query an unknown node, or connect if it could not decrypt the query, so that it learns why."""
         if not notice.flags & BEHIND:
             super()._challenge(notice, place, now)
         elif self._allowance.take(now):
@@ -178,7 +179,7 @@ class MemberAnnouncer(Announcer):
         uuid = notice.uuid
         asked = self._asked.get(uuid)
         if notice.flags & BRIEF:
-            # It is present, and did not know yet that we are a member.
+            # It is present, but did not yet know that we are a member.
             is_beyond = asked is not None and asked.is_beyond
             self._ask(uuid, place, notice.token, now, is_beyond=is_beyond)
             return
@@ -204,6 +205,6 @@ class MemberAnnouncer(Announcer):
 
 
 def _digest(content: bytes) -> int:
-    """Return the checksum of a whole advertisement for the brief one, computed with zeros for the interval."""
+    """Return the checksum of a full advertisement, computed with the interval zeroed."""
     start, stop = _INTERVAL_AT.start, _INTERVAL_AT.stop
     return crc32(content[:start] + bytes(stop - start) + content[stop:])

@@ -1,6 +1,7 @@
-"""Records of other nodes, and protection against floods and replayed datagrams.
+"""Per-node announcer state, and protection against floods and replays.
 
-Echoed tokens and rising sequences prove that a node is present now. Unknown nodes have rate limits.
+Echoed tokens and increasing sequence numbers prove that a node is present now. Unknown nodes are
+rate-limited.
 """
 
 from __future__ import annotations
@@ -15,25 +16,25 @@ from ..sighting import Place
 from .wire import NO_TOKEN, TOKEN_SIZE
 
 RETRIES = (0.25, 0.5, 0.75, 1.0, 1.25)
-"""Seconds after each question until it is repeated; after the last one, covey connects to the node."""
+"""Timeout in seconds for each successive query; after the last one, covey connects to the node."""
 _REFERRED = 3
-"""Questions before covey connects to a node beyond the link that never answered."""
+"""Queries sent to an off-link node that has never replied, before covey connects to it."""
 _UNANSWERED = 10.0
-"""Seconds for which a node that did not answer is asked again only if it announces itself."""
+"""Seconds during which an unresponsive node is queried again only if it announces itself."""
 _ON_ITS_WAY = 0.04
-"""Seconds within which a question from the asked node may have crossed ours, so that ours need not be lost."""
+"""Seconds within which a node's query may have crossed ours in transit, and so does not imply a loss."""
 _OVERTAKEN = 5.0
-"""Seconds by which a newer datagram may overtake an older one, through another interface or in our buffer."""
+"""Seconds by which datagrams may be reordered, across interfaces or in our receive buffer."""
 _PLENTY = (1e9, 1e9)
-"""An allowance without a limit."""
+"""A (rate, burst) that is effectively unlimited."""
 _RENEWED = 5.0
 """Seconds after which a new token is generated."""
 _KEPT = 6
-"""Valid tokens: an echo may take 25 to 30 seconds, and does if hundreds of nodes start on one processor."""
+"""Number of valid tokens. An echo can take 25 to 30 seconds when hundreds of nodes start on one core."""
 
 
 class Tokens:
-    """Our random tokens, renewed all the time, so that an echo proves a recent answer."""
+    """Our random tokens, which rotate continually so that an echo proves that a reply is recent."""
 
     __slots__ = ("_born", "_random", "_valid")
 
@@ -61,7 +62,7 @@ class Tokens:
 
 
 class DepartedNodes:
-    """Nodes that are gone, each with its last sequence and the time until which it is ignored."""
+    """The last sequence number of each departed node, and the time until which it is ignored."""
 
     __slots__ = ("_nodes",)
 
@@ -73,7 +74,7 @@ class DepartedNodes:
         self._nodes[uuid] = (max(sequence, self.sequence(uuid)), until)
 
     def sequence(self, uuid: UUID) -> int:
-        """Return the last sequence of a node that is gone, -1 if it is unknown."""
+        """Return a departed node's last sequence number, or -1 if it is unknown."""
         return self._nodes.get(uuid, (-1, 0.0))[0]
 
     def rests(self, uuid: UUID, now: float) -> bool:
@@ -82,11 +83,11 @@ class DepartedNodes:
 
 
 class TokenBucket:
-    """A token bucket. Time in monotonic seconds.
+    """A token bucket. Times are monotonic seconds.
 
     Args:
         rate: tokens per second.
-        most: size of the bucket: tokens that may be taken at once after a pause.
+        most: the burst size.
     """
 
     __slots__ = ("_at", "_left", "_most", "_rate")
@@ -138,16 +139,16 @@ class ProvenNode:
         self.highest = sequence
 
     def is_past(self, sequence: int) -> bool:
-        """Whether a datagram is too old to have merely been overtaken by a newer one."""
+        """Whether a datagram is too old to be explained by reordering."""
         return sequence <= self._past
 
 
 class Asked:
-    """A node that was asked to prove its presence.
+    """An outstanding challenge to a node to prove its presence.
 
     Attributes:
-        is_beyond: whether a third node reported it to us, or us to it, so that it does not receive our broadcasts.
-        asked_at: when it was asked last; monotonic seconds.
+        is_beyond: whether it is off-link: a third node introduced us, so it does not receive our broadcasts.
+        asked_at: the monotonic time of the last query.
     """
 
     __slots__ = (
@@ -172,11 +173,11 @@ class Asked:
 
     @property
     def is_at_end(self) -> bool:
-        """Whether it was asked the maximum number of times."""
+        """Whether all retries have been used."""
         return self.tries >= (_REFERRED if self.is_beyond and self.echo == NO_TOKEN else len(RETRIES))
 
     def again(self, now: float, delay: float) -> bool:
-        """Whether to ask again now, if answers take `delay` seconds at present."""
+        """Count a timeout and return whether to retry; `delay` is the current extra wait for slow replies."""
         self.tries += 1
         if self.is_at_end:
             self.has_failed = True
@@ -187,18 +188,18 @@ class Asked:
         return True
 
     def was_just_asked(self, now: float, *, asks: bool) -> bool:
-        """Whether it is too early to ask again; a node that `asks` itself did not receive an earlier question."""
+        """Whether it is too early to retry. If the node `asks` us itself, it has missed our earlier query."""
         return self.echo != NO_TOKEN and now < (self.asked_at + _ON_ITS_WAY if asks else self._quiet_until)
 
 
 class RateLimits:
-    """A token bucket for each address; the least recently used one is dropped. Time in monotonic seconds.
+    """A token bucket per address, with LRU eviction. Times are monotonic seconds.
 
     Args:
         rate: tokens per second for each address.
-        most: tokens that an address may take at once after a pause.
-        places: the number of addresses that are stored.
-        together: `rate` and `most` for all addresses together.
+        most: the burst size for each address.
+        places: the number of addresses tracked.
+        together: the global (rate, burst) for all addresses.
     """
 
     def __init__(
@@ -214,7 +215,7 @@ class RateLimits:
         return len(self._allowances)
 
     def take(self, source: str, now: float) -> bool:
-        """Take one token of this address; return whether there was one."""
+        """Take a token for this address; return whether one was available."""
         allowance = self._allowances.get(source)
         if allowance is None:
             allowance = self._allowances[source] = TokenBucket(self._rate, self._most)
@@ -224,25 +225,25 @@ class RateLimits:
 
 
 _SAMPLES = 16
-"""Answers that are stored; with fewer, no delay is estimated."""
+"""Number of round-trip samples kept; with fewer, no delay is estimated."""
 _USUAL = 12
-"""Index of the answer time that counts, among the sorted ones."""
+"""Index of the percentile that is used, within the sorted samples."""
 _FRESH = 15.0
-"""Seconds for which an answer is taken into account."""
+"""Seconds after which a sample expires."""
 _PROMPT = 0.02
-"""Shorter delays are ignored. Seconds."""
+"""Round trips below this many seconds are ignored."""
 _MARGIN = 2.0
-"""Factor between answer time and pause. An answer to the last question but one makes short pauses grow."""
+"""Ratio of retry delay to round-trip time. A reply to the previous query then makes a short delay grow."""
 _LONGEST = 5.0
-"""Longest pause. Seconds."""
+"""Maximum delay in seconds."""
 
 
 class RttEstimator:
-    """Measures how long answers take at present. Time in monotonic seconds.
+    """Estimates the current round-trip time. Times are monotonic seconds.
 
-    On an overloaded machine or link, an answer takes seconds. Asking again meanwhile adds load, until no answer comes
-    in time. So the pauses between questions grow with the answer times. These are counted from the last question, as
-    an earlier one, or its answer, may have been lost.
+    On an overloaded machine or link, a reply can take seconds. Retrying meanwhile adds load, until no reply
+    arrives in time. The retry delay therefore grows with the round-trip time. That is measured from the most
+    recent query, because an earlier query or its reply may have been lost.
     """
 
     __slots__ = ("_answers",)
@@ -251,11 +252,11 @@ class RttEstimator:
         self._answers: deque[tuple[float, float]] = deque(maxlen=_SAMPLES)
 
     def answered(self, asked_at: float, now: float) -> None:
-        """Note the answer of a node that was last asked at `asked_at`."""
+        """Record a reply from a node that was last queried at `asked_at`."""
         self._answers.append((now, now - asked_at))
 
     def delay(self, now: float) -> float:
-        """Return how many seconds to wait beyond the usual pause before asking again."""
+        """Return how many seconds to add to the usual retry timeout."""
         times = sorted(took for at, took in self._answers if now - at < _FRESH)
         if len(times) < _SAMPLES or times[_USUAL] < _PROMPT:
             return 0.0

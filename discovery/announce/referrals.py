@@ -1,7 +1,7 @@
-"""Nodes that others reported, also beyond the link: covey asks them by datagram, and connects if they do not answer.
+"""Contacts nodes that a third party reported, on or off the link: by datagram first, then by connecting.
 
-Registries and hubs report the TCP port of a node's mailbox. The node also listens on the UDP port of the same number,
-unless another program of its machine uses that port. If a firewall blocks it, only a connection works, too.
+Registries and hubs report the TCP port of a node's mailbox. The node also listens on the UDP port with the
+same number, unless that is in use. If it is, or if a firewall blocks it, only a connection works.
 """
 
 from __future__ import annotations
@@ -20,22 +20,22 @@ from .announcer import Announcer
 from .precautions import TokenBucket
 
 _QUESTIONS = (200.0, 100.0)
-"""Questions a second, and at once: thousands of nodes may be reported together, and the announcer has other work."""
+"""Query rate and burst. Thousands of nodes may be reported at once, and the announcer has other work."""
 _AT_ONCE = 100
-"""A node with at most this many peers asks at once. In larger meshes each waits for its turn, or else all would ask a
-newcomer at the same time; mostly the newcomer asks first."""
+"""A node with at most this many peers queries immediately. In larger meshes the queries are staggered, so
+that a newcomer is not flooded; usually the newcomer queries first."""
 _PATIENCE = 1.6
-"""Seconds after the first question until covey connects to a silent node; the announcer repeats it meanwhile."""
+"""Seconds from the first query until covey connects to a silent node; the announcer retries meanwhile."""
 _PROMPT = 0.1
-"""Seconds after the first question until a silent node's TCP port is checked, to learn early that it is behind NAT."""
+"""Seconds from the first query until a silent node's TCP port is checked, to detect NAT early."""
 _NAP = 0.05
 """Seconds between checks of the waiting nodes."""
 _MOST = 20_000
-"""Waiting nodes at most; further ones are ignored until they are reported again."""
+"""Maximum waiting nodes; any more are ignored until they are reported again."""
 
 
 class _Referral:
-    """A node that is to be asked, or was."""
+    """A reported node that is waiting for its query, or for the reply."""
 
     __slots__ = ("accepts_connections", "due", "place", "sighting", "was_asked")
 
@@ -44,14 +44,14 @@ class _Referral:
         self.place = place
         self.accepts_connections = self.was_asked = False
         self.due = due
-        """When to ask, or to check for the answer."""
+        """When to send the query, or to check for the reply."""
 
 
 class Referrals:
-    """Asks reported nodes through an announcer; send its datagrams after each call. Time in monotonic seconds.
+    """Queries reported nodes through an announcer; send its datagrams after each call. Times are monotonic.
 
     Args:
-        phase: our position within a shared pause, 0 to below 1.
+        phase: this node's offset within the staggering period, in [0, 1).
     """
 
     def __init__(self, announcer: Announcer, phase: float) -> None:
@@ -81,7 +81,7 @@ class Referrals:
         return True
 
     def told_by(self, uuid: UUID) -> str | None:
-        """Return the medium that reported a node which waits to be asked, or was asked a moment ago."""
+        """Return the backend that reported a node that is waiting or was recently queried."""
         referral = self._asked.get(uuid) or self._waiting.get(uuid)
         return referral.sighting.via if referral is not None else None
 
@@ -103,15 +103,15 @@ class Referrals:
             self._unchecked[sighting.uuid] = _Referral(sighting, place, due)
 
     def handle_timeout(self, now: float) -> list[Sighting]:
-        """Ask the nodes that are due; return the reports of those that we must connect to."""
+        """Query the nodes that are due; return the sightings of those that we must connect to."""
         due, silent = [], []
         for referral in list(self._due(self._asked, now)):
             uuid = referral.sighting.uuid
             if not self._announcer.has_met(uuid):
                 due.append(referral)
                 continue
-            # After a network failure, all nodes that answered before are silent. Only an open port shows that this
-            # one is there, and that it is UDP which no longer passes.
+            # After a network failure, every node that replied before is silent. Only an open TCP port shows
+            # that this one is alive and that UDP alone is blocked.
             del self._asked[uuid]
             if referral.accepts_connections and not self._announcer.knows(uuid, now):
                 silent.append(referral.sighting)
@@ -139,7 +139,7 @@ class Referrals:
         return takewhile(lambda referral: referral.due <= now, nodes.values())
 
     def _ask(self, referral: _Referral, now: float) -> bool:
-        """Ask, or keep asking; return False if the node did not answer."""
+        """Start or continue querying a node; return False if it has failed to reply."""
         sighting = referral.sighting
         if not self._announcer.beacon_heard(sighting.uuid, referral.place, now, sighting.public_key):
             return False
@@ -151,7 +151,7 @@ class Referrals:
 
 
 def _place(endpoint: str | None) -> Place | None:
-    """Return where to ask the node with this mailbox; None if the endpoint has no address, but a name for example."""
+    """Return the UDP address for a mailbox endpoint; None unless the endpoint has a numeric address."""
     if endpoint is None or not endpoint.startswith("tcp://"):
         return None
     try:

@@ -9,7 +9,8 @@
     0      2        4          8        12              44
     | port | topics | interval | status | public key    | name | mesh | headers | groups | services
 
-Texts are UTF-8 after their length: one byte for names and groups, two for the values of headers.
+Strings are length-prefixed UTF-8, with a one-byte length for names and groups and two bytes for header
+values.
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ PREFIX = b"CVA"
 MAGIC = PREFIX + b"\x01"
 """First bytes of an open announcement. Zyre, czmq and pyre read only datagrams that begin with `ZRE`."""
 MAX_BODY = 1278
-"""Bytes before sealing: the whole datagram fits into one Ethernet frame, also in a tunnel."""
+"""Maximum body size in bytes, so that the sealed datagram fits into one Ethernet frame even in a tunnel."""
 TOKEN_SIZE = 8
 NO_TOKEN = bytes(TOKEN_SIZE)
 
@@ -49,7 +50,7 @@ PARTIAL = 2
 """Flag: headers, groups and services did not fit; connect to learn them."""
 
 BRIEF = 4
-"""Flag: the advertisement has only public parts; members get the whole one (pinned, authority)."""
+"""Flag: the advertisement has only its public parts; members get the full one (pinned keys, authority)."""
 
 BEHIND = 1 << 8
 """Not on the wire: the sender is a member without the newest revocation list, so it cannot read our datagrams."""
@@ -60,7 +61,7 @@ UUID_AT, SEQUENCE_AT, ECHO_AT, CONTENT_AT = slice(2, 18), slice(18, 26), slice(3
 """Offsets in the body (see the top of this file)."""
 
 QUESTIONS = (500.0, 600.0)
-"""Datagrams to unknown nodes, and answers to known ones: a second, and at once."""
+"""Rate per second and burst, for queries to unknown nodes and for replies to known ones."""
 MAX_GROUPS = 1024
 MAX_HEADERS = 256
 MAX_SERVICES = 256
@@ -82,7 +83,7 @@ _LONGEST = len(MAGIC) + MAX_BODY + _CHECKSUM
 
 
 class Advertisement(Value):
-    """What a node announces of itself to nodes that are not connected to it."""
+    """What a node announces about itself to nodes that are not connected to it."""
 
     name: str
     port: int
@@ -102,16 +103,16 @@ class Advertisement(Value):
     services: tuple[str, ...] = ()
     """Services that it offers."""
     is_silent: bool = False
-    """Whether it published nothing so far, so that no subscriber needs to connect yet."""
+    """Whether it has not published anything yet, so that subscribers need not connect."""
     has_no_subscriptions: bool = False
     """Whether it subscribes to no topic, so that no publisher waits for it."""
 
 
 class Notice:
-    """The head of one datagram, and its content still encoded. Hot: made for each datagram.
+    """A datagram's header and still encoded content. One is created per datagram, so it is kept cheap.
 
     Attributes:
-        sequence: rises with each datagram of a sender, 64 bits.
+        sequence: a 64-bit number that increases with each datagram from a sender.
         token: what the receiver echoes.
         echo: a token of the receiver, or zeros.
     """
@@ -125,21 +126,21 @@ class Notice:
 
     @property
     def is_for_all(self) -> bool:
-        """Whether it is a broadcast announcement, not a question or an answer."""
+        """Whether it is a broadcast announcement rather than a query or reply."""
         return self.kind == KIND_ADVERTISEMENT and not self.flags & ASKS and self.echo == NO_TOKEN
 
     @property
     def asks_unheard(self) -> bool:
-        """Whether its sender never received us, but got our address from another node."""
+        """Whether its sender has never heard us, and got our address from another node."""
         return bool(self.flags & ASKS) and self.echo == NO_TOKEN
 
 
 class Word(Value):
-    """A question about another member, or the answer to it."""
+    """An indirect probe of another member, or the reply to one."""
 
     uuid: UUID
     age: float = 0.0
-    """Seconds since it was last received (in answers)."""
+    """In replies, the seconds since that member was last heard."""
 
 
 def encode_notice(
@@ -151,7 +152,7 @@ def encode_notice(
 
 
 def decode_notice(body: bytes) -> Notice:
-    """Return the head of a body, with the content still encoded. Raises ProtocolError: the body is too short."""
+    """Decode a body's header, leaving the content encoded. Raises ProtocolError if the body is too short."""
     if len(body) < _HEAD.size:
         raise ProtocolError(f"an announcement has at least {_HEAD.size} bytes, got {len(body)}")
     return Notice(_HEAD.unpack_from(body), body[_HEAD.size :])
@@ -233,7 +234,7 @@ def decode_advertisement(content: bytes) -> Advertisement:
 
 
 def _checked_key(key: bytes) -> bytes:
-    from covey.security.z85 import is_canonical_key  # open meshes have no keys, and load nothing of security
+    from covey.security.z85 import is_canonical_key  # open meshes have no keys, so they avoid this import
 
     if not is_canonical_key(key):
         raise ProtocolError("the advertisement has an invalid public key")
@@ -241,12 +242,12 @@ def _checked_key(key: bytes) -> bytes:
 
 
 def encode_word(word: Word) -> bytes:
-    """Return the content of a question or answer; an age is sent as 49 days at most."""
+    """Encode an indirect probe or its reply; the age is capped at 49 days."""
     return _WORD.pack(word.uuid.bytes, min(round(1000 * word.age), 0xFFFFFFFF))
 
 
 def decode_word(content: bytes) -> Word:
-    """Return the question or answer in the content of a notice. Raises ProtocolError: it is too short."""
+    """Decode an indirect probe or its reply. Raises ProtocolError if it is too short."""
     if len(content) < _WORD.size:
         raise ProtocolError(f"a question about a member has {_WORD.size} bytes, got {len(content)}")
     uuid, age = _WORD.unpack_from(content)
@@ -254,12 +255,12 @@ def decode_word(content: bytes) -> Word:
 
 
 def encode_call(ticket: bytes, target: int) -> bytes:
-    """Return the content of a call: a ticket of 16 bytes, and what the receiver shall connect to this node."""
+    """Encode a call: a 16-byte ticket, and the target that the receiver should connect to this node."""
     return _WORD.pack(ticket, target)
 
 
 def decode_call(content: bytes) -> tuple[bytes, int]:
-    """Return ticket and target of a call. Raises ProtocolError: it is too short, or names an unknown target."""
+    """Return a call's ticket and target. Raises ProtocolError if it is too short or its target is unknown."""
     if len(content) < _WORD.size or (call := _WORD.unpack_from(content))[1] > 1:
         raise ProtocolError("a call without a ticket, or to an unknown target")
     return call
