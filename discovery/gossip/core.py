@@ -1,10 +1,10 @@
-"""The gossip engine without sockets and clocks: a hub for its clients and a client of its hubs.
+"""The sans-I/O gossip engine: a hub for its clients, and a client of its hubs.
 
 Every node is both, as with zgossip. A new tuple is reported, and forwarded to all clients and hubs except the sender.
 
-In zgossip, tuples never expire. Ours may: their owner publishes them periodically with their full time to live, and
-hubs forward them with the remaining time. This only decreases on the way, and a hub forwards a tuple again only if
-that extends its time, so tuples do not circulate endlessly in a ring of hubs.
+In zgossip, tuples never expire. Ours can: the owner republishes them periodically with the full TTL, and hubs
+forward them with the remaining TTL. That only decreases in transit, and a hub forwards a known tuple only if
+its TTL was extended, so tuples cannot circulate forever in a ring of hubs.
 """
 
 from __future__ import annotations
@@ -23,12 +23,12 @@ from covey.values import Value
 from .wire import ControlMessage, Message, Publish, decode, encode
 
 MAX_BYTES = 8 << 20
-"""Maximum bytes of all keys and values together: any program can publish, and all clients get everything."""
+"""Maximum total bytes of keys and values. Any program can publish, and every client receives everything."""
 
 _SAME = 2.5
 """Seconds for which the encoded frame of an expiring tuple is reused."""
 _MIN_GAIN = 1 / 6
-"""A repeated tuple must extend the time to live by at least this share to be forwarded."""
+"""A repeated tuple is forwarded only if it extends the TTL by at least this fraction."""
 
 
 class TupleChange(enum.Enum):
@@ -37,9 +37,9 @@ class TupleChange(enum.Enum):
     NEW = "new"
     """A new key or another value: report and forward it."""
     REFRESHED = "refreshed"
-    """The same value for a longer time: forward it."""
+    """The same value with a later expiry: forward it."""
     KNOWN = "known"
-    """Nothing."""
+    """No change: ignore it."""
 
 
 @dataclass(slots=True)
@@ -53,7 +53,7 @@ class _Tuple:
 
 
 class TupleStore:
-    """Stores at most `limit` tuples and 8 MiB; the ones that were accepted longest ago are dropped first."""
+    """Stores at most `limit` tuples and 8 MiB, evicting the least recently accepted first."""
 
     __slots__ = ("_bytes", "_entries", "_limit", "displaced")
 
@@ -120,7 +120,7 @@ _SWEEP = 5.0
 _AGAIN = 10.0
 """Seconds after which a client that repeats HELLO gets all tuples again."""
 _REFRESH = 1 / 3
-"""Share of the time to live after which our own tuples are published again."""
+"""Fraction of the TTL after which our own tuples are republished."""
 _FIRST_PING = 1.0
 _SHORTEST_PING = 0.4
 _MAX_PING = 10.0
@@ -130,9 +130,10 @@ _HELLO_PAUSE = 0.3
 
 
 class Remote:
-    """Schedules PINGs to a hub. Hubs forget silent clients, czmq's after a second, and do not announce their timeout.
+    """Schedules PINGs to a hub. Hubs drop silent clients (czmq after a second) without announcing their timeout.
 
-    So each answer makes the next pause longer, until the first INVALID shows that it was too long. Times in seconds.
+    Each PONG therefore lengthens the interval, until an INVALID shows that it was too long. Times are in
+    seconds.
     """
 
     __slots__ = ("_ceiling", "_said_hello", "interval", "is_connected", "ping_at")
@@ -156,7 +157,7 @@ class Remote:
         self.ping_at = inf
 
     def pong(self) -> None:
-        """Note that the hub still knew us after this pause."""
+        """Record that the hub still knew us after this interval."""
         self.interval = min(self.interval * _SLOWER, self._ceiling)
 
     def invalid(self, now: float) -> bool:
@@ -188,11 +189,11 @@ class GossipCore:
     """One node of a gossip network.
 
     Args:
-        clients: maximum of clients; the one whose HELLO is the oldest is dropped first.
+        clients: the maximum number of clients; the one with the oldest HELLO is evicted first.
 
     Attributes:
         store: the known tuples.
-        clients: the present clients, by routing id.
+        clients: the current clients, by routing ID.
         malformed: the number of frames that could not be decoded.
     """
 
@@ -200,7 +201,7 @@ class GossipCore:
         self.store = TupleStore(tuples)
         self.clients: BoundedTable[bytes, None] = BoundedTable(clients)
         self._informed: BoundedTable[bytes, float] = BoundedTable(clients)
-        """When each client, also a former one, last got all tuples."""
+        """When each current or former client last received all tuples."""
         self._remotes: dict[int, Remote] = {}
         self._own: dict[str, tuple[Publish, float]] = {}
         self._outgoing: list[Outgoing] = []
@@ -215,7 +216,7 @@ class GossipCore:
         Args:
             key: at most 255 bytes.
             value: at most 4096 bytes.
-            ttl: seconds; 0 for ever, as in zgossip.
+            ttl: in seconds; 0 means forever, as in zgossip.
 
         Raises:
             ValueError: key or value is too long.

@@ -1,7 +1,7 @@
-"""The hubs that a node is a client of: selects addresses for their names, and keeps the connections.
+"""Connections to a node's hubs: resolves their names, selects addresses, and stays connected.
 
-A name may have the addresses of many machines, including this one, like a headless Kubernetes service with those of all
-pods. All nodes prefer the lowest addresses that answer, so they use the same few hubs even if each gets a different
+A name may resolve to many machines, including this one, as a headless Kubernetes service does. All nodes
+prefer the lowest addresses that respond, so they converge on the same few hubs even if each sees a different
 part of the list.
 """
 
@@ -45,9 +45,9 @@ CONNECTION_OPTIONS: dict[str, Any] = {
 PROCESS = "X-covey-hub"
 """Connection property that identifies a hub's process, so that a client detects duplicates and itself."""
 RELAY = "X-covey-relay"
-"""Connection property of hubs that join members which cannot reach each other. Its value is the hub's nonce."""
+"""Connection property of hubs that relay between mutually unreachable members. Its value is the hub's nonce."""
 ECHO, MAX_ECHO = b"CVE\x01", 8192
-"""A hub sends a frame with this prefix back, once for each connection, so that a client can test full-size packets."""
+"""A hub echoes one frame with this prefix per connection, so that a client can test full-size packets."""
 _PING, _PONG = encode(ControlMessage.PING), encode(ControlMessage.PONG)
 _CONNECTING: dict[str, Any] = {
     "immediate": True,
@@ -56,40 +56,40 @@ _CONNECTING: dict[str, Any] = {
     "heartbeat_ivl": 2000,  # This starts `tcp_maxrt` soon after the path has died.
     "heartbeat_timeout": 18_000,
 }
-"""Further options of clients. Only they send heartbeats: a busy member stays registered, and a stopped hub is left."""
+"""Extra client options. Only clients send heartbeats, so a busy member stays registered but leaves a stopped hub."""
 _LAST_VISIT, _VISIT = 600.0, 5.0
-"""Most seconds between two visits to other addresses of a name, and the duration of a visit."""
+"""Maximum seconds between visits to a name's other addresses, and the duration of a visit."""
 _REMEMBERED = 300.0
-"""Seconds for which an address stays valid after name servers omit it: some return a part of the list each time."""
+"""Seconds that an address stays valid after DNS omits it, because some servers return only part of the list."""
 _ENOUGH = 2
 """Hubs to stay connected to, as one may fail."""
 _FIRST_TRIES, _MAX_TRIES = 2, 1024
-"""Addresses tried at the same time, doubled each time up to a maximum, until enough hubs answer."""
+"""Addresses tried concurrently; the number doubles up to the maximum until enough hubs respond."""
 _FIRST_PAUSE, _MAX_PAUSE = 1.0, 60.0
-"""Seconds for which an address is skipped, doubled each time up to a maximum. Later, a load balancer may route it to
+"""Seconds that an address is skipped, doubling up to the maximum. A load balancer may later route it to
 another machine."""
 
 _logger = logging.getLogger(__name__)
 
 
 class HubTimings(Value):
-    """How often a client looks for further hubs of a name. Seconds."""
+    """How often a client looks for more hubs behind a name, in seconds."""
 
     refresh: float = 30.0
-    """Time after which the name is looked up again; while no hub answers, half a second to ten."""
+    """Interval between DNS lookups; while no hub responds, it is 0.5 to 10 seconds instead."""
     first_visit: float = 5.0
     """Time until a short visit to another address of the name; it doubles with each visit."""
 
 
 class HubChoice:
-    """Selects among the addresses of one name. Time in monotonic seconds."""
+    """Selects among the addresses of one name. Times are monotonic seconds."""
 
     def __init__(self) -> None:
         self.found: dict[SocketAddress, float] = {}
         """The addresses of the name, and when a name server last returned each."""
         self.connected: set[SocketAddress] = set()
         self._passed_over: dict[SocketAddress, tuple[float, float]] = {}
-        """By skipped address: until when, and for how long."""
+        """For each skipped address, when the skip ends and how long it is."""
         self._tries = _FIRST_TRIES
 
     def answer(self, addresses: Iterable[SocketAddress], now: float) -> None:
@@ -120,7 +120,7 @@ class HubChoice:
         return min((until for until, _ in self._passed_over.values() if until > now), default=inf)
 
     def _rank(self, address: SocketAddress) -> tuple[bool, int, str]:
-        """Return a sort key that gives all nodes the same order: present addresses first, then IPv4."""
+        """Return a sort key that is the same on all nodes: current addresses first, then IPv4."""
         return address not in self.found, address[0], str(address[1])
 
 
@@ -163,7 +163,7 @@ class HubConnections:
         process: the process id that this node's own hub announces.
         announce: called before tuples are sent to a new hub, which may reach this node at another address.
         settle: called when the core has something to send or to report.
-        relays: can be called through these hubs; None to take no part in relaying.
+        relays: makes this node reachable through these hubs; None to opt out of relaying.
         synced: called when a hub has sent all its tuples, or the first attempt at every name has failed.
     """
 
@@ -199,7 +199,7 @@ class HubConnections:
         return [link.address for link in self._links.values() if link.process is not None]
 
     def send(self, number: int, frame: bytes) -> None:
-        """Send a frame to a hub. Raises CoveyError: it cannot be sent now."""
+        """Send a frame to a hub. Raises CoveyError if it cannot be sent now."""
         if (link := self._links.get(number)) is not None:
             link.dealer.send_nowait(frame)
 

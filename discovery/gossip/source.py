@@ -39,14 +39,14 @@ if TYPE_CHECKING:
     from ..relay.hub import RelayHub
 
 _TTL = 60.0
-"""Seconds for which covey's hubs keep our tuple after we are gone; czmq's keep it for ever."""
+"""Seconds that covey's hubs keep our tuple after we are gone; czmq's keep it forever."""
 _TUPLES = 20_000
 _SHARED = 4096
-"""Maximum of other nodes that this one publishes."""
+"""Maximum number of other nodes that this one publishes."""
 _BIND_AGAIN = 10.0
 """Seconds between attempts to bind the hub's port while another program uses it."""
 _CALLERS = 64
-"""Maximum of stored client addresses, by which we choose the address to announce."""
+"""Maximum number of client addresses stored; they determine which of our addresses to announce."""
 _logger = logging.getLogger(__name__)
 
 
@@ -58,7 +58,7 @@ class GossipNetwork(Value):
     bind: str = ""
     """The endpoint to bind as a hub, such as `tcp://*:5670`; empty for none."""
     must_bind: bool = True
-    """Whether it is an error if another program uses that port. If not, the hub listens on `interfaces` alone."""
+    """Whether a port that is in use is an error. If not, the hub listens only on `interfaces`."""
     host: str = ""
     """The address at which others reach this node; empty to determine it."""
     interfaces: tuple[str, ...] = ()
@@ -66,19 +66,20 @@ class GossipNetwork(Value):
 
 
 class GossipSource:
-    """A `DiscoverySource` by gossip: a client of hubs, a hub, or both.
+    """A gossip-based `DiscoverySource`: a client of hubs, a hub, or both.
 
-    Entering returns at once: names are looked up and hubs connected in the background, and again when they change.
+    Entering returns immediately. Names are resolved and hubs connected in the background, and again after
+    changes.
 
     Args:
         codec: format of the tuples; default: Zyre's.
-        via: the name of the medium in sightings.
-        relays: lets members call each other through hubs; None to take no part.
+        via: the backend's name in sightings.
+        relays: lets members reach each other through hubs; None to opt out.
 
     Raises:
-        EndpointError: on entering: an endpoint is invalid.
-        OptionError: on entering: `host` is not the address of one host.
-        ResourceError: on entering: an endpoint cannot be bound.
+        EndpointError: on entering, if an endpoint is invalid.
+        OptionError: on entering, if `host` is not the address of a single host.
+        ResourceError: on entering, if an endpoint cannot be bound.
     """
 
     def __init__(
@@ -113,7 +114,7 @@ class GossipSource:
         self._process = os.urandom(16)
         self._relays = relays
         self._relay: RelayHub | None = None
-        """Joins members, if this node is a hub."""
+        """Relays between members, if this node is a hub."""
         self._hubs = HubConnections(
             self._core, self._process, self._announce, self._settle, relays, timings, self._handle_synced
         )
@@ -210,7 +211,7 @@ class GossipSource:
             self._announced = host
 
     async def _follow_interfaces(self) -> None:
-        """Watch for changes of our addresses; connections from a former one are dead."""
+        """Watch for changes to our addresses; connections from a lost address are dead."""
         changed = asyncio.Event()
         async with InterfaceWatch(changed.set):
             while True:
@@ -224,7 +225,7 @@ class GossipSource:
     # -- our clients
 
     async def _bind(self) -> None:
-        """Bind the hub's endpoint; if another program uses the port and that is not an error, do without."""
+        """Bind the hub's endpoint. Unless `must_bind` is set, carry on without a hub if the port is in use."""
 
         def send(client: bytes, data: bytes) -> None:
             router.send_multipart_nowait([client, data])

@@ -6,7 +6,7 @@
     | AA A0     | id | version |                         id: 1 HELLO 2 PUBLISH 3 PING 4 PONG 5 INVALID
     PUBLISH:    | key length (1) key | value length (4) value | ttl in ms (4) |
 
-Numbers are in network order, text is UTF-8. Source: czmq, zgossip_msg.bnf.
+Integers are in network byte order, and text is UTF-8. Source: czmq, zgossip_msg.bnf.
 """
 
 from __future__ import annotations
@@ -32,11 +32,11 @@ SIGNATURE = 0xAAA0
 VERSION = 1
 PUBLISH = 2
 MAX_KEY = 255
-"""Bytes, as the length field has one."""
+"""In bytes; the length field is a single byte."""
 MAX_VALUE = 4096
-"""Bytes that a hub accepts; the length field permits more, but the tuple of a node is much shorter."""
+"""Maximum bytes that a hub accepts. The length field allows more, but a node's tuple is much shorter."""
 MAX_TTL = 0xFFFFFFFF
-"""Milliseconds; czmq sends zero, which means for ever."""
+"""In milliseconds; czmq sends zero, which means forever."""
 
 _HEADER = struct.Struct("!HBB")
 _LENGTH = struct.Struct("!I")
@@ -64,7 +64,7 @@ class Publish(Value):
     value: str
     """At most `MAX_VALUE` bytes."""
     ttl: int = 0
-    """Remaining time to live in milliseconds; 0 for ever."""
+    """Remaining time to live in milliseconds; 0 means forever."""
 
 
 Message = ControlMessage | Publish
@@ -84,7 +84,7 @@ def encode(message: Message) -> bytes:
 
 
 def decode(frame: bytes) -> Message:
-    """Return the message. Raises ProtocolError: wrong signature, version, id, length or text."""
+    """Decode a frame. Raises ProtocolError if its signature, version, ID, length or text is invalid."""
     if len(frame) < _HEADER.size:
         raise ProtocolError(f"gossip: a message of only {len(frame)} bytes")
     signature, kind, version = _HEADER.unpack_from(frame)
@@ -103,13 +103,13 @@ def decode(frame: bytes) -> Message:
 
 _PREFIX = "covey-"
 _UUID = re.compile("[0-9A-Fa-f]{32}")
-"""The only accepted form: `UUID` also accepts hyphens, braces and more, so that one node could have many keys."""
+"""The only accepted form. `UUID` also accepts hyphens and braces, which would give one node many keys."""
 
 
 class OpenTuples:
     """Tuples as in Zyre's gossip mode.
 
-    The key is the uuid in capital hexadecimal digits, the value `tcp://10.0.0.1:49152`, followed by `|` and the Z85
+    The key is the UUID in upper-case hex. The value is `tcp://10.0.0.1:49152`, followed by `|` and the Z85
     public key in keyed meshes.
     """
 
@@ -132,7 +132,7 @@ class OpenTuples:
         return Record(uuid, endpoint, public_key)
 
     def forget(self, uuid: UUID) -> None:
-        """Do nothing: keys are made of uuids."""
+        """Do nothing, because keys are derived from UUIDs."""
 
 
 class SealedTuples:

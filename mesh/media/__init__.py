@@ -1,1 +1,1 @@
-"""The discovery media of a node."""
+"""A node's discovery backends ("media" in the API)."""

@@ -1,4 +1,4 @@
-"""The medium that finds nodes through etcd, also beyond a LAN."""
+"""The backend that discovers nodes through etcd, including nodes beyond the LAN."""
 
 from __future__ import annotations
 
@@ -23,10 +23,10 @@ def etcd(
     host: str = "",
     replayed: Callable[[str], None] | None = None,
 ) -> Medium:
-    """Return the medium; its records in etcd are sealed in a protected mesh.
+    """Return the etcd backend. In a protected mesh, its records are sealed.
 
     Args:
-        interfaces: names or addresses, of which the first is announced; empty for the one towards etcd.
+        interfaces: names or addresses, the first of which is announced; empty for the one that leads to etcd.
         host: name or address at which others reach this node; empty to choose one.
         replayed: called with the etcd endpoint when an old record replaced a newer one there.
 

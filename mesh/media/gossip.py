@@ -1,4 +1,4 @@
-"""The media that find nodes through gossip hubs and seeds, and the exchange of peers through them."""
+"""The backends that discover nodes through gossip hubs and seeds, and peer exchange over them."""
 
 from __future__ import annotations
 
@@ -22,25 +22,25 @@ from ..peer import Peer
 
 _log = logging.getLogger(__name__)
 _TAG = 8
-"""Random bytes in place of the uuid in sealed tuples."""
+"""Number of random bytes that replace the UUID in sealed tuples."""
 _PATIENCE = 1.0
-"""Seconds that a peer has to register at a hub itself before this node does it."""
+"""Seconds that a peer has to register with a hub itself, before this node does so for it."""
 _ASKED = 2
-"""Peers that are asked as hubs at the same time; two, as one may leave."""
+"""Number of peers used as hubs at a time; two, because one may leave."""
 
 
 def gossip(around: Surroundings, bind: str, connect: Sequence[str]) -> Medium:
-    """Return the medium of gossip, as in czmq and Zyre: a hub, a client of hubs, or both."""
+    """Return the gossip backend, as in czmq and Zyre: a hub, a client of hubs, or both."""
     return _medium(around, GossipNetwork(tuple(connect), bind), "gossip")
 
 
 def seeds(around: Surroundings, places: Sequence[str]) -> Medium:
-    """Return the medium of seeds; the node is a seed itself if the port is free."""
+    """Return the seed backend. The node becomes a seed itself if the port is free."""
     return _medium(around, GossipNetwork(tuple(places), f"tcp://*:{SEED_PORT}", must_bind=False), "seed")
 
 
 def asked(around: Surroundings, place: str) -> Medium:
-    """Return the medium of one seed or hub. Raises EndpointError if `place` is invalid."""
+    """Return a backend for a single seed or hub. Raises EndpointError if `place` is invalid."""
     return _medium(around, GossipNetwork((seed_endpoint(place),)), "manual")
 
 
@@ -58,7 +58,7 @@ def _medium(around: Surroundings, network: GossipNetwork, via: str) -> Medium:
 class PeerExchange:
     """Publishes the peers of this node through gossip, and asks peers that are hubs for other nodes.
 
-    So a single node with a seed connects the nodes of two LANs. Peers that register at a hub themselves are not
+    A single node with a seed thus joins two LANs. Peers that register with a hub themselves are not
     published, because every tuple is sent to all nodes.
     """
 
@@ -142,7 +142,7 @@ class PeerExchange:
                 task.add_done_callback(self._running.discard)
 
     async def _ask(self, place: str, *, is_near: bool) -> None:
-        """Ask a hub until cancelled. One on the same link finds its neighbours itself, so none are published there."""
+        """Query a hub until cancelled. An on-link hub finds its neighbours itself, so we publish none to it."""
         try:
             async with asked(self._around, place)(self._announcement, self._sighted) as source:
                 if is_near or not isinstance(source, GossipSource):

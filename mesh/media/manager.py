@@ -1,4 +1,4 @@
-"""Creates and runs the discovery media of a node."""
+"""Creates and runs a node's discovery backends."""
 
 from __future__ import annotations
 
@@ -27,16 +27,16 @@ if TYPE_CHECKING:
 _log = logging.getLogger(__name__)
 _PROTOCOLS = "/proc/net/protocols"
 _MDNS_AFTER = 5.0
-"""Seconds from the start until mDNS is imported and started; other media come first."""
+"""Seconds after startup before mDNS is imported and started; the other backends go first."""
 _MDNS_FAREWELL = 0.3
 """Seconds that mDNS takes for its goodbye."""
 _SPREAD, _MAX_SPREAD = 0.05, 1800.0
-"""Nodes start mDNS at random times within this many seconds times the square of the number of peers, as every node
-answers every other one; and the upper limit of that time."""
+"""mDNS starts after a random delay of up to `_SPREAD` seconds times the number of peers squared, because
+every node answers every other. `_MAX_SPREAD` caps the delay."""
 
 
 class Sources:
-    """The running media of one node."""
+    """The running discovery backends of one node."""
 
     def __init__(self, config: NodeConfig, around: Surroundings, sighted: SightingSink) -> None:
         self._config = config
@@ -48,14 +48,14 @@ class Sources:
         self._in_use: list[Any] = []
 
     async def choose(self) -> tuple[Medium, ...]:
-        """Return the media to use."""
+        """Return the backends to use."""
         config = self._config
         return config.media if config.media is not None else await usual_media(config.discover, self._around)
 
     async def announce(
         self, stack: AsyncExitStack, announcement: Announcement, media: Sequence[Medium]
     ) -> None:
-        """Enter all media; they are left with `stack`. Raises InterfaceError if none of them works."""
+        """Start all backends, which stop when `stack` exits. Raises InterfaceError if none of them works."""
         self._announcement = announcement
         failure: InterfaceError | None = None
         working = 0
@@ -72,7 +72,7 @@ class Sources:
             _log.warning("%s; only the other media find nodes", failure)
 
     async def ask(self, stack: AsyncExitStack, announcement: Announcement, place: str) -> None:
-        """Start to ask a hub or seed for other nodes. A second call for the same one does nothing.
+        """Start querying a hub or seed for other nodes. Calling this again for the same one does nothing.
 
         Raises:
             EndpointError: its address is invalid.
@@ -85,7 +85,7 @@ class Sources:
             self._asked.add(place)
 
     def _use(self, source: Any) -> None:
-        """Publish the node's peers through a medium that supports it."""
+        """Register a source, and publish the node's peers through it if it supports that."""
         self._in_use.append(source)
         if hasattr(source, "unshare"):
             self._exchange_peers().use(source)
@@ -100,7 +100,7 @@ class Sources:
         return self._exchange
 
     def entered(self, peer: Peer) -> None:
-        """Publish a peer if a medium supports it; ask it for others if it is a hub and none is configured."""
+        """Publish a peer if a backend supports that, and use it as a hub if it is one and none is configured."""
         if self._exchange is not None or (HEADER_HUB in peer.headers and self._wants_hubs):
             self._exchange_peers().entered(peer)
 
@@ -115,13 +115,13 @@ class Sources:
             await self._exchange.close()
 
     def unanswered_seeds(self) -> list[asyncio.Future[None]]:
-        """Return a future for each medium that still waits for the first nodes from its seeds or hubs."""
+        """Return a future for each backend that is still waiting for the first nodes from its seeds or hubs."""
         futures = (getattr(source, "synced", None) for source in self._in_use)
         return [one for one in futures if one is not None and not one.done()]
 
     @property
     def farewell(self) -> float:
-        """Seconds that saying goodbye takes now."""
+        """Seconds that a goodbye would currently take."""
         return float(sum(getattr(source, "farewell", 0.0) for source in self._in_use))
 
     @property
@@ -130,7 +130,7 @@ class Sources:
 
 
 async def usual_media(discover: Discover, around: Surroundings) -> tuple[Medium, ...]:
-    """Return the chosen media that this machine supports.
+    """Return the selected backends that this machine supports.
 
     Raises:
         ResourceError: only TIPC was chosen, and the kernel does not support it.
@@ -158,10 +158,10 @@ async def usual_media(discover: Discover, around: Surroundings) -> tuple[Medium,
 
 
 async def _cluster(discover: Discover, around: Surroundings) -> list[Medium]:
-    """Return TIPC if this machine is in a cluster or, if the application chose it by name, if it works at all.
+    """Return the TIPC backend if this machine is in a cluster, or if it was explicitly selected and works.
 
     Raises:
-        ResourceError: it is the only medium, and the kernel does not support it.
+        ResourceError: it is the only backend, and the kernel does not support it.
     """
     if discover.insists:
         from covey.transports.tipc.availability import probe
@@ -181,10 +181,10 @@ async def _cluster(discover: Discover, around: Surroundings) -> list[Medium]:
 
 
 class DelayedMdns:
-    """A `DiscoverySource` that starts mDNS later than the other media.
+    """A `DiscoverySource` that starts mDNS later than the other backends.
 
-    Every node that starts mDNS causes traffic from all others on the link, which beacons have usually found by then. So
-    a node waits for some seconds, and longer with many peers.
+    Every node that starts mDNS triggers traffic from all others on the link, which beacons have usually
+    discovered already. A node therefore waits a few seconds, and longer if it has many peers.
     """
 
     def __init__(self, announcement: Announcement, sink: SightingSink, around: Surroundings) -> None:
@@ -203,7 +203,7 @@ class DelayedMdns:
 
     @property
     def farewell(self) -> float:
-        """Seconds that saying goodbye takes now."""
+        """Seconds that a goodbye would currently take."""
         return _MDNS_FAREWELL if self.has_started else 0.0
 
     async def _run(self) -> None:
@@ -219,7 +219,7 @@ class DelayedMdns:
             await asyncio.Event().wait()
 
     async def _wait_for_turn(self) -> None:
-        """Wait for a random part of the start time, which grows with the number of peers."""
+        """Wait for a random delay whose range grows with the number of peers."""
         import random
 
         share, loop = random.random(), asyncio.get_running_loop()
@@ -258,10 +258,10 @@ def is_in_cluster() -> bool:
 
 
 def beacons(around: Surroundings, *, is_only_medium: bool = True) -> Medium:
-    """Return the medium of UDP beacons: ZRE's own, or sealed ones in a protected mesh.
+    """Return the UDP beacon backend: ZRE's own beacons, or sealed ones in a protected mesh.
 
     Args:
-        is_only_medium: whether there are no seeds, hubs or etcd to find nodes, too.
+        is_only_medium: whether no seeds, hubs or etcd are configured as well.
     """
 
     def make(announcement: Announcement, sink: SightingSink) -> DiscoverySource:

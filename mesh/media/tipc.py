@@ -1,4 +1,4 @@
-"""The medium that finds nodes in a TIPC cluster, without IP."""
+"""The backend that discovers nodes in a TIPC cluster, without IP."""
 
 from __future__ import annotations
 
@@ -17,10 +17,10 @@ from ..medium import ClusterEndpoints, ListeningMedium, MediaCodecs
 
 
 class TipcCluster(ListeningMedium):
-    """The medium of a TIPC cluster. A node with it also listens there, at services named after the mesh.
+    """The TIPC backend. A node that uses it also listens on TIPC, at services named after the mesh.
 
     Args:
-        report: called when machines or links come or go.
+        report: called when cluster nodes or links go up or down.
     """
 
     def __init__(
