@@ -1,1 +1,1 @@
-"""Finds out why two machines do not see each other: probes collect facts, judges turn facts into findings."""
+"""Diagnoses why two machines cannot see each other: probes collect facts, and judges turn them into findings."""

@@ -1,4 +1,4 @@
-"""`covey doctor --answer`: answers the questions of a doctor on another host."""
+"""`covey doctor --answer`: the responder for a doctor on another host."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ async def answer(listener: BeaconListener, key: bytes | None, on_ready: Callable
         key: the mesh's key for the purpose `doctor`; None without a secret.
 
     Raises:
-        ResourceError: a port is taken.
+        ResourceError: a port is in use.
     """
     try:
         udp = any_address(socket.SOCK_DGRAM, PORT)
@@ -59,7 +59,7 @@ async def answer(listener: BeaconListener, key: bytes | None, on_ready: Callable
 
 
 class Answering:
-    """Answers the questions of another doctor."""
+    """Handles requests from another doctor."""
 
     def __init__(self, listener: BeaconListener, key: bytes | None, echoes: Echoes, free_port: int) -> None:
         self._listener = listener
@@ -68,7 +68,7 @@ class Answering:
         self._free_port = free_port
 
     async def reply(self, frames: list[bytes]) -> dict[str, Any]:
-        """Return the answer to a question."""
+        """Return the reply to a request."""
         try:
             question = decode(frames[0])
             match question.get("do"):

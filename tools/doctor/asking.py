@@ -39,24 +39,24 @@ from .protocol import (
 from .routes import drops, leaves_by, way_to
 
 _PATIENCE = 3.0
-"""Seconds for each step."""
+"""Timeout for each step, in seconds."""
 _SLOWEST = 2.0
-"""Seconds for an echo."""
+"""Timeout for an echo, in seconds."""
 _QUEUED = 0.1
-"""Seconds; a small packet that takes so long waited for large ones."""
+"""A small packet that takes more seconds than this was queued behind large ones."""
 _SMALL = 64
 _SERIES = 20
 _LARGE_SERIES = 5
 _BEACONS = 5
 _HEADERS = {4: 28, 6: 48}
-"""Bytes of the headers of IP and UDP."""
+"""IP and UDP header size in bytes, by IP version."""
 _SMALLEST_MTU = 576
 _MAX_PROBED = 9000
-"""Bytes; only loopback interfaces accept more, and such packets are not used."""
+"""Largest packet probed, in bytes; only loopback accepts more, and such packets are not used."""
 _NONSENSE = (CoveyError, TimeoutError, ValueError, TypeError, KeyError, OverflowError)
-"""Errors of invalid or missing answers."""
+"""The errors that an invalid or missing reply causes."""
 _SETTLE = 0.3
-"""Seconds to wait for beacons that are under way."""
+"""Seconds to wait for beacons that are still in flight."""
 
 
 async def examine_path(
@@ -113,7 +113,7 @@ async def examine_path(
 
 
 def _zoned(address: str, interfaces: Sequence[Interface]) -> str:
-    """Return the address with its link, if it is link-local."""
+    """Return the address with its zone, if it is link-local."""
     if ":" not in address or "%" in address or not ip_address(address).is_link_local:
         return address
     return f"{address}%{zone_of(interfaces[0].index)}"
@@ -131,7 +131,7 @@ def _is_on_link(address: str, interface: Interface) -> bool:
 
 
 async def _echoes(facts: PathFacts, mtu: int) -> PathFacts:
-    """Test small datagrams, then the largest ones, then find the largest size that passes."""
+    """Test small datagrams, then full-size ones, and search for the largest size that passes."""
     where = (facts.target, PORT)
     small = await ask_for_echoes(where, _SMALL, _SERIES, _SLOWEST)
     size = min(mtu, _MAX_PROBED)
@@ -141,7 +141,7 @@ async def _echoes(facts: PathFacts, mtu: int) -> PathFacts:
     large = await ask_for_echoes(where, size - headers, _LARGE_SERIES, 1.0)
     if not large.arrived:
         again = await ask_for_echoes(where, _SMALL, _SERIES, _SLOWEST)
-        # On an overloaded link, small ones are lost or slow, too; then the large ones do not reveal its MTU.
+        # On an overloaded link small packets suffer too, so losing large ones says nothing about the MTU.
         if again.arrived < small.arrived or max(again.trips) > _QUEUED:
             return replace(facts, udp=again)
     told = 0 if large.arrived else path_mtu(*where)
@@ -189,7 +189,7 @@ async def _ask(facts: PathFacts, endpoint: str, listener: BeaconListener, key: b
 
 
 async def _compare(facts: PathFacts, req: Req, listener: BeaconListener, free_port: int) -> PathFacts:
-    """Add the results that need both ends."""
+    """Add the results of the tests that need both ends."""
     out, back = await connect_both_ways(facts.target, free_port)
     facts = replace(
         facts,
@@ -202,7 +202,7 @@ async def _compare(facts: PathFacts, req: Req, listener: BeaconListener, free_po
 
 
 def _own_network(near: Sequence[Interface], way: str | None, interfaces: Sequence[Interface]) -> str:
-    """Return our address and prefix length on the peer's link, else on the interface to it."""
+    """Return our address and prefix length on the peer's link, or else on the interface that leads to it."""
     row = next(iter(near), None) or next((one for one in interfaces if one.name == way), None)
     return f"{row.address}/{row.prefix_length}" if row else ""
 
@@ -248,13 +248,13 @@ async def _question(req: Req, question: dict[str, Any]) -> dict[str, Any]:
 
 
 _VISITED = 8
-"""Maximum of tested neighbours; a few are enough to detect faults of a host or LAN."""
+"""Maximum neighbours tested; a few are enough to detect a faulty host or LAN."""
 _LARGE_COUNT = 3
 _USUAL_MTU = 1500
 _TAG = 4
 """Bytes that network cards accept beyond their MTU, for a VLAN tag."""
 _STEP = 32
-"""Bytes between the sizes that are tried first."""
+"""Step size in bytes for the coarse MTU search."""
 
 
 async def visit(
@@ -279,7 +279,7 @@ async def visit(
 
 
 async def _connect_to(node: Stranger, zones: Mapping[str, str]) -> PathFacts:
-    """Connect to a node's port, or to an unused one if we cannot read its port; `zones` belong to our interfaces."""
+    """Connect to a node's port, or to an unused one if its port is unknown; `zones` maps our interfaces."""
     zone = zones.get(node.interface, node.interface)
     target = f"{node.address}%{zone}" if node.address.startswith("fe80") else node.address
     outcome, agreed = await try_connect(target, node.port or PORT)
@@ -301,7 +301,7 @@ async def _connect_to(node: Stranger, zones: Mapping[str, str]) -> PathFacts:
 def _measure(
     found: Sequence[PathFacts], interfaces: Sequence[Interface], mtus: Mapping[str, int]
 ) -> list[PathFacts]:
-    """Add ICMP echoes, and ARP answers for silent hosts. Blocks briefly."""
+    """Add ping results, and ARP replies for silent hosts. Blocks briefly."""
     near = [each.target for each in found if ":" not in each.target]
     small = ping(near, [_SMALL] * _SERIES, _SLOWEST)
     measured = []
@@ -317,9 +317,9 @@ def _measure(
 
 
 def _with_large(facts: PathFacts, own: int) -> PathFacts:
-    """Add packets of full size, and the largest size that passes if they do not.
+    """Test full-size packets and, if they are lost, find the largest size that passes.
 
-    If the MTU of our interface is unusually small, requests are fragmented, and the answers are tested.
+    If our interface has an unusually small MTU, the requests are fragmented, so only the replies are tested.
     """
     target, size = facts.target, max(own, _USUAL_MTU)
     large = ping([target], [size] * _LARGE_COUNT, 0.5)[target]
@@ -339,7 +339,7 @@ def _with_large(facts: PathFacts, own: int) -> PathFacts:
 
 
 def with_usual_size(facts: PathFacts, own: int) -> PathFacts:
-    """Add packets of usual size, if the MTU of our interface is smaller. Blocks briefly."""
+    """Test packets of the standard Ethernet size if our interface has a smaller MTU. Blocks briefly."""
     if own >= _USUAL_MTU or not facts.near or ":" in facts.target:
         return facts
     back = ping([facts.target], [_SMALL] + [_USUAL_MTU] * _LARGE_COUNT, 0.5).get(facts.target, {})

@@ -27,17 +27,17 @@ _RETRY = 0.3
 _PAUSE = 0.05
 """Seconds between beacons of a series."""
 _BEACONS_AGAIN = 50
-"""Pauses after which a node with the usual interval must have sent again."""
+"""Number of pauses within which a node at the default interval must have sent another beacon."""
 
 
 class BeaconListener:
-    """Listens for beacons and sends some.
+    """Listens for beacons, and sends test beacons.
 
     Args:
         codec: codec of our protected mesh, to recognize members; None in an open mesh.
 
     Raises:
-        ResourceError: on entering: the port cannot be shared.
+        ResourceError: on entering, if the port cannot be shared.
     """
 
     def __init__(self, interfaces: Sequence[Interface], codec: BeaconCodec | None = None) -> None:
@@ -57,7 +57,7 @@ class BeaconListener:
         self._sockets.close()
 
     def await_uuid(self, uuid: UUID) -> None:
-        """Count beacons with this uuid from now on; for at most a thousand uuids."""
+        """Start counting beacons with this UUID. At most 1024 UUIDs are tracked."""
         if len(self._awaited) < _WANTED:
             self._awaited.add(uuid)
 

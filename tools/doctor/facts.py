@@ -33,7 +33,7 @@ class Finding(Value):
     """The result of one check."""
 
     check: str
-    """Stable name, for programs."""
+    """A stable identifier for scripts."""
     verdict: Verdict
     text: str
     remedy: str = ""
@@ -83,15 +83,15 @@ class FirewallFacts(Value):
 
     is_readable: bool = False
     obstacles: tuple[Obstacle, ...] = ()
-    """Rules that concern all other hosts."""
+    """Rules that affect all other hosts."""
     barred: Mapping[str, tuple[Obstacle, ...]] = field(default_factory=dict)
-    """Rules that concern single neighbours, by their address."""
+    """Rules that affect individual neighbours, by address."""
     connections: tuple[int, int] = (0, 0)
-    """Entries of its connection table, and how many fit; 0 for unknown."""
+    """Size and capacity of the conntrack table; 0 if unknown."""
 
 
 class Detour(Value):
-    """Hosts on the link of an interface to which packets are not sent directly, and where they go instead."""
+    """On-link hosts that the routing table does not reach directly, and where their packets go instead."""
 
     interface: str
     address: str
@@ -99,37 +99,37 @@ class Detour(Value):
     network: str
     """The network of those hosts, or a part of it."""
     way: str = ""
-    """The interface by which packets to them leave; empty for none."""
+    """The outgoing interface for their packets; empty for none."""
     gateway: str = ""
     """The gateway that they are sent to."""
     refusal: str = ""
     """`blackhole`, `prohibit` or `unreachable`, if a route or rule refuses them."""
     is_rule: bool = False
-    """Whether it is a rule that refuses them."""
+    """Whether a policy rule, rather than a route, rejects them."""
 
 
 class Queue(Value):
-    """Something that delays, limits or drops packets on an interface."""
+    """A qdisc or filter that delays, limits or drops packets on an interface."""
 
     interface: str
     kind: str
     """`netem`, `tbf`, or `filter` for a filter that drops packets."""
     loss: float = 0.0
-    """Share of packets that are lost, 0 to 1."""
+    """Fraction of packets lost, from 0 to 1."""
     delay: float = 0.0
     """Seconds."""
     rate: float = 0.0
-    """Bytes a second; 0 for no limit."""
+    """Bytes per second; 0 for no limit."""
 
 
 class HostFacts(Value):
-    """What can be seen of this host without sending."""
+    """What can be learned about this host without sending packets."""
 
     candidates: tuple[Candidate, ...]
     pin_error: str = ""
     """Why the interfaces that the user chose cannot be used."""
     mtus: Mapping[str, int] = field(default_factory=dict)
-    """By name of the interface, bytes."""
+    """In bytes, by interface name."""
     without_carrier: tuple[str, ...] = ()
     """Interfaces that are up but have no link."""
     join_errors: Mapping[str, str] = field(default_factory=dict)
@@ -144,9 +144,9 @@ class HostFacts(Value):
     """Queues and filters on interfaces in use."""
     has_multicast_route: bool = True
     multicast_way: str = ""
-    """The interface by which multicast leaves if a program chooses none; empty for unknown."""
+    """The default outgoing interface for multicast; empty if unknown."""
     arp_ignore: Mapping[str, int] = field(default_factory=dict)
-    """Interfaces that do not answer all ARP questions, and the setting."""
+    """The `arp_ignore` value of each interface that ignores some ARP requests."""
     broadcasts: Mapping[str, str] = field(default_factory=dict)
     """The broadcast address that was configured with each address of this host."""
     host_name: str = ""
@@ -173,7 +173,7 @@ class HostFacts(Value):
 
 
 class LanFacts(Value):
-    """The observations on the LAN."""
+    """Observations from the LAN."""
 
     sent: Mapping[tuple[str, str], int] = field(default_factory=dict)
     """Own beacons that the kernel accepted, by interface and mode."""
@@ -187,13 +187,13 @@ class LanFacts(Value):
     modes: Mapping[str, int] = field(default_factory=dict)
     """Datagrams of covey's nodes, by mode."""
     strays: Mapping[str, tuple[str, str]] = field(default_factory=dict)
-    """Addresses whose packets arrive on one interface, while those to them leave by another: both names."""
+    """Asymmetric routes: the incoming and outgoing interface of each address for which they differ."""
     listened: float = 0.0
     """Seconds."""
     duplicate_addresses: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
     """Own addresses that other hosts have too, and their MACs."""
     queries_seen: int | None = None
-    """IGMP queries heard; None if we may not listen for them."""
+    """Number of IGMP queries heard; None if we lack permission to listen."""
     own_mac_frames: Collection[tuple[str, str]] = ()
     """Interfaces that received a frame with their own MAC, and its IPv4 source address."""
     known_answers: Mapping[str, bool] = field(default_factory=dict)
@@ -222,9 +222,9 @@ class PathFacts(Value):
     near: tuple[str, ...] = ()
     """Our interfaces on whose link it is."""
     leaves_by: str | None = None
-    """The interface by which packets to it leave; empty for none, None for unknown."""
+    """The outgoing interface towards it; empty for none, None if unknown."""
     gateway: str = ""
-    """The gateway that they are sent to; empty if they go straight there."""
+    """The next hop towards it; empty if it is reached directly."""
     known_link_address: str | None = None
     """The MAC that our kernel sends them to; empty if no host answered ARP, None for unknown."""
     is_dropped_here: bool = False
@@ -259,7 +259,7 @@ class PathFacts(Value):
     own_mtu: int = 0
     """MTU of our interface, if it is less than `large_size`; else 0."""
     path_mtu: int = 0
-    """Largest packet that routers on the way accept, as they report it; 0 for unknown."""
+    """The path MTU that routers report; 0 if unknown."""
     fitting_size: int = 0
     """Largest packet that came back, if those of `large_size` did not; 0 for unknown."""
     handshake: bool = False
@@ -268,6 +268,6 @@ class PathFacts(Value):
     """None if this end has no secret."""
     peer_has_secret: bool = False
     clock_offset: float = 0.0
-    """The peer's clock minus ours. Seconds."""
+    """The peer's clock minus ours, in seconds."""
     beacons: Mapping[str, tuple[Series, Series]] | None = None
     """Beacons to the peer and from it, by mode; None if they were not tested."""

@@ -25,10 +25,10 @@ _MDNS = {4: "224.0.0.251", 6: "ff02::fb"}
 """Groups of mDNS (RFC 6762, section 3)."""
 _KERNEL = Path("/proc/sys/net")
 _ADDRESS = re.compile(r'"([0-9a-f:.]*[:.][0-9a-f:.]+)"')
-"""Matches addresses in nft's JSON, and possibly other texts with dots."""
+"""Matches addresses in nft's JSON, and possibly other strings with dots."""
 _MAC = re.compile(r'"[0-9a-f]{2}(:[0-9a-f]{2}){5}"')
 _NAMED = 64
-"""Maximum of neighbours in rules that are checked."""
+"""Maximum number of neighbours named in rules that are checked."""
 
 
 def look_at_firewall(interfaces: Sequence[Interface], port: int) -> FirewallFacts:
@@ -80,7 +80,7 @@ def _named_neighbours(
 
 
 def _link_addresses(hosts: Mapping[str, Interface]) -> dict[str, str]:
-    """Ask all hosts for their MACs at the same time."""
+    """Resolve the MACs of all hosts concurrently."""
     with ThreadPoolExecutor(len(hosts) or 1) as threads:
         answers = threads.map(link_addresses, hosts.values(), hosts)
     return {host: macs[0] for host, macs in zip(hosts, answers, strict=True) if macs}
@@ -99,7 +99,7 @@ def _packets(one: Interface, port: int, other: str) -> list[CheckedPacket]:
         packets.append(make("udp", MDNS_PORT, target=_MDNS[one.family], kind="multicast"))
         if one.family == 4 and one.hardware == Hardware.ETHERNET:
             packets.append(make("arp", 0, target=ends[1]))
-        # nodes use ports that the kernel chooses from this range
+        # Nodes use ephemeral ports from this range.
         first, last = _numbers("ipv4/ip_local_port_range", 32768, 60999)
         free = (first, (first + last) // 2, last)
         packets += [make("tcp", each, target=ends[1]) for each in free]
@@ -108,7 +108,7 @@ def _packets(one: Interface, port: int, other: str) -> list[CheckedPacket]:
 
 
 def _numbers(name: str, *usual: int) -> tuple[int, ...]:
-    """Return the numbers in a setting of the kernel."""
+    """Return the numbers in a sysctl setting."""
     try:
         return tuple(map(int, (_KERNEL / name).read_text().split()))
     except (OSError, ValueError):
@@ -160,7 +160,7 @@ def _chains(obstacles: Sequence[Obstacle], beacons: int) -> Iterator[Finding]:
 
 
 def _barred(facts: FirewallFacts) -> Iterator[Finding]:
-    """Report chains that drop packets of single neighbours."""
+    """Report chains that drop packets of individual neighbours."""
     for host, found_there in facts.barred.items():
         chains: dict[str, list[Obstacle]] = {}
         for each in found_there:

@@ -15,13 +15,13 @@ from .firewall import judge_firewall
 _SMALLEST_MTU = 1280
 """The minimum that IPv6 requires (RFC 8200, section 5)."""
 _OLDEST_NOW = 1_735_689_600.0
-"""Start of 2025; a clock before it was never set."""
+"""The start of 2025; an earlier clock was never set."""
 _SIBLINGS = ("macvlan", "ipvlan")
 """Kinds of interfaces through which a host reaches containers on its LAN."""
 _DEAF = (3, 8)
-"""Values of arp_ignore with which some or all requests stay unanswered (Linux, ip-sysctl)."""
+"""Values of arp_ignore that leave some or all requests unanswered (Linux, ip-sysctl)."""
 _BAD_LOSS, _BAD_DELAY, _BAD_RATE = 0.1, 0.1, 125_000
-"""Loss (share of packets), delay (seconds) and rate (bytes a second) at which nodes lose each other."""
+"""Loss (fraction), delay (seconds) and rate (bytes per second) at which nodes start losing each other."""
 _UNSET = ("0.0.0.0", "255.255.255.255")
 """Values, besides the address itself, that mean that no broadcast address was configured."""
 
@@ -133,7 +133,7 @@ def _loopback(facts: HostFacts) -> Iterator[Finding]:
 
 
 def _shared_networks(used: list[Interface]) -> Iterator[Finding]:
-    """Report two interfaces in one network: on different wires, one of them would not work."""
+    """Report two interfaces in one subnet: if they are on different segments, one of them cannot work."""
     names: dict[IPv4Network, list[str]] = {}
     for row in used:
         if row.family == 4:
@@ -155,7 +155,7 @@ def _bridges(facts: HostFacts) -> Iterator[Finding]:
             yield warning("igmp", text, f"echo 1 > /sys/class/net/{name}/bridge/multicast_querier")
 
 
-# -- where packets leave
+# -- routes
 
 
 def _detour(facts: HostFacts) -> Callable[[Detour], Finding]:
@@ -219,7 +219,7 @@ def _multicast_route(facts: HostFacts, names: list[str]) -> Finding:
     return ok(check, "there is a route for multicast")
 
 
-# -- how interfaces are set
+# -- interface settings
 
 
 def _settings(facts: HostFacts, used: list[Interface]) -> Iterator[Finding]:

@@ -11,11 +11,11 @@ from .facts import Finding, HostFacts, LanFacts, Verdict, fault, note, ok, warni
 from .judge_host import around_vpn
 
 _SKEW = 5.0
-"""Tolerated difference of clocks. Seconds."""
+"""Tolerated clock skew, in seconds."""
 _ENOUGH = 2
-"""Datagrams in one mode that are enough to report that the other one is missing."""
+"""Datagrams that must arrive in one mode before the other is reported as missing."""
 _TURNS = 2.2
-"""Seconds in which each of a few nodes has used both modes."""
+"""Seconds within which every node of a small mesh has used both modes."""
 _PERIOD_OF_QUERIES = 125.0
 """Seconds between a querier's general queries (RFC 2236, section 8.2)."""
 

@@ -10,13 +10,13 @@ from .judge_host import around_vpn
 from .protocol import PORT
 
 _SKEW = 5.0
-"""Tolerated difference of clocks. Seconds."""
+"""Tolerated clock skew, in seconds."""
 _HOW = {"refused": "rejected", "silent": "dropped", "unreachable": "rejected", "barred": "rejected"}
 _BAD_LOSS, _SOME_LOSS = 0.2, 0.02
 _SLOW, _TOO_SLOW = 0.1, 0.5
-"""Round trip that is too slow for one link, where a few milliseconds are usual. Seconds."""
+"""Round-trip times in seconds that are too slow for a single link, where a few milliseconds are normal."""
 _CAUSES = ("address", "arp", "firewall", "route")
-"""Checks of this host whose faults explain missing neighbours, so that these are not reported again."""
+"""Host checks whose faults already explain unreachable neighbours, which are then not reported again."""
 _MODES = {"broadcast": "broadcast", "multicast4": "multicast", "multicast6": "IPv6 multicast"}
 
 
@@ -36,7 +36,7 @@ def judge_path(facts: PathFacts) -> list[Finding]:
 
 
 def judge_visits(visits: Sequence[PathFacts], findings: Sequence[Finding] = ()) -> list[Finding]:
-    """Return the faults of the paths to neighbours; the same fault of several paths is reported once."""
+    """Return the faults on the paths to neighbours; a fault that several paths share is reported once."""
     if any(each.verdict is Verdict.FAULT and each.check in _CAUSES for each in findings):
         return []
     peers: dict[tuple[str, Verdict, str, str], list[str]] = {}
@@ -101,7 +101,7 @@ def _way(facts: PathFacts) -> Iterator[Finding]:
 
 
 def _duplicates(facts: PathFacts) -> Iterator[Finding]:
-    """Report an address that several hosts have; all cards of one host answer for each of its addresses."""
+    """Report an address that several hosts use, allowing for one host answering ARP from each of its NICs."""
     others = [mac for mac in facts.link_addresses if mac not in facts.own_links]
     if len(others) > (not facts.own_links):
         hosts = len(others) + bool(facts.own_links)
@@ -285,14 +285,14 @@ def _loss(facts: PathFacts) -> Finding:
 
 
 def _size(facts: PathFacts) -> Iterator[Finding]:
-    """Yield the finding about packets of full size, if any were sent."""
+    """Yield the finding about full-size packets, if any were sent."""
     series, size, peer, name = facts.large, facts.large_size, facts.peer, facts.leaves_by
     if not series.sent:
         return
     if series.arrived:
         yield ok("mtu", f"packets of {size} bytes pass both ways")
     elif facts.udp.sent and _loss(facts).verdict is Verdict.FAULT:
-        return  # the cause of the other losses also explains lost large packets
+        return  # the general packet loss already explains it
     elif 0 < facts.path_mtu < size:
         yield ok(
             "mtu",
