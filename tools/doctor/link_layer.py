@@ -38,7 +38,7 @@ _EVERYBODY = b"\xff" * 6
 _NOBODY = bytes(6)
 _ARP_TRIES = 2
 _ARP_PATIENCE = 0.15
-"""Seconds to wait for answers to each attempt."""
+"""Seconds to wait for replies to each request."""
 _ARP_ANSWERS = 64
 
 
@@ -54,9 +54,9 @@ def packet_socket(protocol: int = 0) -> socket.socket:
 
 
 def others_with(interfaces: Iterable[Interface]) -> dict[str, tuple[str, ...]]:
-    """Return addresses of this host that other hosts have, too, with their MACs. Blocks briefly.
+    """Return this host's addresses that other hosts also use, with their MACs. Blocks briefly.
 
-    Interfaces without Ethernet or permission are skipped, and so are answers of this host's other cards.
+    Non-Ethernet interfaces, those that we may not open, and replies from this host's other NICs are skipped.
     """
     found = {}
     own = own_link_addresses()
@@ -69,7 +69,7 @@ def others_with(interfaces: Iterable[Interface]) -> dict[str, tuple[str, ...]]:
 
 
 def own_link_addresses() -> frozenset[str]:
-    """Return the MACs of this host's interfaces, as far as we have permission."""
+    """Return the MACs of those of this host's interfaces that we may open."""
     found = set()
     for name in {one.name for one in list_interfaces()}:
         try:
@@ -103,7 +103,7 @@ def link_addresses(
 
     Args:
         is_own: ask with a probe (RFC 5227), which does not change the ARP tables of other hosts.
-        patience: seconds to wait for answers to each of two questions.
+        patience: seconds to wait for replies to each of two requests.
     """
     try:
         link = packet_socket(_ARP)
@@ -138,7 +138,7 @@ def _ask_arp(
 
 
 def _arp_answer(frame: bytes, target: bytes) -> bytes | None:
-    """Return the MAC in an answer for an address; None for other frames."""
+    """Return the MAC in an ARP reply for an address; None for other frames."""
     if len(frame) < _ARP_LAYOUT.size:
         return None
     _, protocol, _, _, kind, mac, address, _, _ = _ARP_LAYOUT.unpack_from(frame)
@@ -146,7 +146,7 @@ def _arp_answer(frame: bytes, target: bytes) -> bytes | None:
 
 
 HEADERS = 28
-"""Bytes of the headers of IP and ICMP."""
+"""IP and ICMP header size in bytes."""
 _ECHO_LAYOUT = struct.Struct("!BBHHH8sH")
 _ECHO_REQUEST, _ECHO_REPLY = 8, 0
 _ECHO_GAP = 0.01
@@ -156,7 +156,7 @@ _ECHO_GAP = 0.01
 def ping(
     targets: Collection[str], sizes: Sequence[int], patience: float = 1.0
 ) -> dict[str, dict[int, float]]:
-    """Send ICMP echoes to hosts; return the round-trip time of those that came back, by host and position.
+    """Ping hosts; return the round-trip time of each reply, by host and position.
 
     Args:
         sizes: bytes of each packet with its headers; the result names positions in this list.
@@ -214,7 +214,7 @@ def _collect_echoes(
     found: dict[str, dict[int, float]],
     deadline: float,
 ) -> None:
-    """Receive echoes until all have arrived, or the time is over."""
+    """Receive echo replies until all have arrived or the deadline passes."""
     while sum(map(len, found.values())) < len(sent) and (left := deadline - time.monotonic()) > 0:
         if not select.select([icmp], [], [], left)[0]:
             return
@@ -222,7 +222,7 @@ def _collect_echoes(
             packet, (source, _) = icmp.recvfrom(65535)
         except OSError:
             continue
-        if packet and packet[0] >> 4 == 4:  # the header of IP, which depends on the socket and the system
+        if packet and packet[0] >> 4 == 4:  # some sockets and systems include the IP header
             packet = packet[(packet[0] & 0x0F) * 4 :]
         if len(packet) < _ECHO_LAYOUT.size:
             continue
@@ -237,7 +237,7 @@ _SOURCE = slice(12, 16)
 _ATTACH_FILTER = 26
 _INSTRUCTION = struct.Struct("=HBBI")
 _LINK_HEADER = 0xFFE00000
-"""Offset of the link's header (SKF_LL_OFF, linux/filter.h)."""
+"""Offset of the link-layer header (SKF_LL_OFF, linux/filter.h)."""
 _LOAD, _LOAD_HALF, _JUMP_EQUAL, _RETURN = 0x20, 0x28, 0x15, 0x06
 _MAX_MIRRORED = 64
 
@@ -276,7 +276,7 @@ def _take_own(link: socket.socket, name: str, seen: set[tuple[str, str]]) -> Non
 
 
 def _filter_by_mac(link: socket.socket, mac: bytes) -> None:
-    """Let the kernel drop all frames except those from one MAC, so that a busy link costs nothing."""
+    """Attach a BPF filter that passes only frames from one MAC, so that a busy link costs nothing."""
     program = [
         (_LOAD, 0, 0, _LINK_HEADER + 6),
         (_JUMP_EQUAL, 0, 3, int.from_bytes(mac[:4], "big")),

@@ -12,7 +12,7 @@ from .facts import Finding, fault, ok, warning
 
 
 def judge_membership(trust: Trust, now: float) -> list[Finding]:
-    """Return whether this machine's certificate is valid; nothing in meshes without certificates. `now`: Unix time."""
+    """Check this machine's certificate at Unix time `now`; meshes without certificates have no findings."""
     certificate = trust.certificate
     if certificate is None:
         return []

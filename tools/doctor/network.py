@@ -31,9 +31,9 @@ class OwnMesh(Value):
     key: bytes | None = None
     """The mesh's key for the purpose `doctor`; None without a common secret."""
     has_keys: bool = False
-    """Whether its members have lasting keys, which can be removed."""
+    """Whether its members have long-term keys, which can be revoked or unpinned."""
     membership: Sequence[Finding] = ()
-    """What is to be said of this machine's certificate."""
+    """The findings about this machine's certificate."""
 
 
 def own_mesh(options: MeshOptions) -> OwnMesh:
@@ -41,7 +41,7 @@ def own_mesh(options: MeshOptions) -> OwnMesh:
 
     Raises:
         KeyFileError: the secret, keys or membership cannot be read, or other users can read them.
-        click.UsageError: options that do not go together.
+        click.UsageError: the options conflict.
         OptionError: a membership of another mesh.
     """
     choice = options.trust.choice(options.mesh)

@@ -32,7 +32,7 @@ _OWNERS = 8
 
 
 def look_at_host(pins: Sequence[str]) -> HostFacts:
-    """Collect all facts that need no network traffic, so not the addresses of names. Blocks briefly."""
+    """Collect all facts that need no network traffic, which excludes name resolution. Blocks briefly."""
     rows = list_interfaces()
     pin_error = ""
     try:
@@ -119,7 +119,7 @@ def _join_errors(interfaces: Sequence[Interface]) -> dict[str, str]:
 
 
 def _arp_ignore(interfaces: Sequence[Interface]) -> dict[str, int]:
-    """Return the setting of each interface if it is not 0; the global one applies if it is larger."""
+    """Return each interface's effective `arp_ignore`, the larger of its own and the global one, if it is nonzero."""
     found = {}
     for name in {one.name for one in interfaces if one.family == 4}:
         value = max(_number(_IPV4 / each / "arp_ignore") or 0 for each in ("all", name))
@@ -210,7 +210,7 @@ def _drops(entry: object) -> bool:
 
 
 _LOOK_UP_TIME = 3.0
-"""Seconds."""
+"""DNS timeout in seconds."""
 
 
 async def look_up(name: str, patience: float = _LOOK_UP_TIME) -> tuple[str, ...] | None:

@@ -1,4 +1,4 @@
-"""The protocol between two doctors: JSON questions and answers over REQ and REP, echoed UDP datagrams, and connections.
+"""The protocol between two doctors: JSON requests over REQ and REP, UDP echoes, and test connections.
 
 ::
 
@@ -9,10 +9,11 @@
     {"do": "send", "uuids": {MODE: HEX, ...}, "count": N}  -> {"sent": {MODE: N, ...}}    after they were sent
     {"do": "echoed", "series": HEX}        -> {"arrived": N}
 
-The proof is HMAC-SHA256 of role and nonce, with the mesh's key for the purpose `doctor`; it is empty without a secret.
-Datagrams that are echoed begin with `MAGIC` and eight bytes that identify their series. They come back unchanged, so
-nothing is amplified. `door` is a free TCP port, like those of nodes. A host that connects there and sends the number of
-a port of its own in two bytes is connected back at its source address, and learns the result.
+The proof is an HMAC-SHA256 of the role and nonce, under the mesh's key for the purpose `doctor`; it is empty
+without a secret. Echo datagrams begin with `MAGIC` and eight bytes that identify their series. They are
+returned unchanged, so there is no amplification. `door` is an ephemeral TCP port, like those that nodes use.
+A client that connects to it and sends a two-byte port number gets a connection back to that port at its
+source address, and is sent the result.
 """
 
 from __future__ import annotations
@@ -48,12 +49,12 @@ MAX_COUNT: Final = 20
 
 
 def encode(message: dict[str, Any]) -> bytes:
-    """Return an encoded question or answer."""
+    """Encode a request or reply."""
     return json.dumps(message).encode()
 
 
 def decode(text: bytes) -> dict[str, Any]:
-    """Return a decoded question or answer. Raises ProtocolError: it is not a JSON object."""
+    """Decode a request or reply. Raises ProtocolError if it is not a JSON object."""
     try:
         message = json.loads(text)
     except (ValueError, RecursionError):
@@ -86,11 +87,11 @@ def proof(key: bytes | None, role: bytes, nonce: str) -> str:
 
 
 PATIENCE = 3.0
-"""Seconds for connecting, and for each message."""
+"""Timeout in seconds for connecting, and for each message."""
 _HEADERS, _STAMP = 40, 12
-"""Bytes of the headers of IPv4 and TCP, and of a timestamp in the latter."""
+"""Bytes of IPv4 and TCP headers, and of the TCP timestamp option."""
 _LONGEST = 32
-"""Maximum bytes of the result of a connection."""
+"""Maximum length of a reported connection result."""
 _Visitor = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
 
 
@@ -98,7 +99,7 @@ def any_address(kind: socket.SocketKind, port: int = 0) -> socket.socket:
     """Return a socket bound to a port on all addresses, IPv4 and IPv6 if the machine has both.
 
     Raises:
-        OSError: the port is taken.
+        OSError: the port is in use.
     """
     both = socket.has_dualstack_ipv6()
     bound = open_socket(socket.AF_INET6 if both else socket.AF_INET, kind)
@@ -118,7 +119,7 @@ async def try_tcp(host: str, port: int) -> str:
 
 
 async def try_connect(host: str, port: int) -> tuple[str, int]:
-    """Return the same, and the largest packet that both ends agreed on; 0 for unknown."""
+    """Like `try_tcp`, but also return the packet size that follows from the negotiated MSS; 0 if unknown."""
     try:
         async with asyncio.timeout(PATIENCE):
             _, writer = await asyncio.open_connection(host, port)
@@ -145,7 +146,7 @@ def _agreed_size(connection: socket.socket) -> int:
 
 @asynccontextmanager
 async def open_free_port(greet: _Visitor | None = None) -> AsyncIterator[int]:
-    """Listen on a free port, which is yielded; by default, connect back to each host that connects."""
+    """Listen on an ephemeral port and yield it. By default, each client gets a connection back."""
     server = await asyncio.start_server(greet or _connect_back, sock=any_address(socket.SOCK_STREAM))
     async with server:
         yield server.sockets[0].getsockname()[1]
@@ -207,13 +208,13 @@ class Echoes:
     """Echoes datagrams that begin with `MAGIC`, and counts those of each series.
 
     Args:
-        udp: bound and not blocking; its owner closes it.
+        udp: a bound, non-blocking socket, which the caller closes.
     """
 
     def __init__(self, udp: socket.socket) -> None:
         self._udp = udp
         self.arrived: Counter[bytes] = Counter()
-        """By name of the series; the last few hundred."""
+        """Datagram counts for the most recent series, by name."""
 
     async def answer(self) -> None:
         """Echo until cancelled."""
@@ -266,7 +267,7 @@ async def ask_for_echoes(target: tuple[str, int], size: int, count: int, patienc
 
 
 def path_mtu(host: str, port: int) -> int:
-    """Return the largest packet that routers on the way accept, as they reported; 0 for unknown."""
+    """Return the path MTU that routers have reported; 0 if unknown."""
     with open_socket(socket.AF_INET6 if ":" in host else socket.AF_INET, socket.SOCK_DGRAM) as udp:
         try:
             udp.connect(socket_address(host, port))

@@ -1,4 +1,4 @@
-"""Reads from the kernel how packets to other hosts are routed (RTM_GETROUTE of rtnetlink(7)), and its known neighbours.
+"""Queries the kernel's routes to other hosts (RTM_GETROUTE in rtnetlink(7)) and its neighbour table.
 
 ::
 
@@ -44,7 +44,7 @@ from .link_layer import link_addresses, packet_socket, words_of
 _QUESTION = Struct("=IHHIIBBBBBBBBI")
 _ATTRIBUTE = Struct("=HH")
 _ROUTE_SIZE = 12
-"""Bytes of the header of a route."""
+"""Size of a route message header in bytes."""
 _NUMBER = Struct("=I")
 _ERROR = Struct("=i")
 _REFUSALS = {errno.EINVAL: "blackhole", errno.EACCES: "prohibit", errno.EHOSTUNREACH: "unreachable"}
@@ -52,14 +52,14 @@ _REFUSALS = {errno.EINVAL: "blackhole", errno.EACCES: "prohibit", errno.EHOSTUNR
 _ANY_PORT = 9
 """Only for looking up routes; nothing is sent to it."""
 _STRAYS_ASKED = 64
-"""Maximum of neighbours whose routes are looked up."""
+"""Maximum number of neighbours whose routes are looked up."""
 
 
 class Way(Value):
     """The route of packets to an address."""
 
     interface: str = ""
-    """The interface by which they leave; empty for none."""
+    """The outgoing interface; empty for none."""
     gateway: str = ""
     """The gateway; empty if they are sent directly, and for IPv6."""
     refusal: str = ""
@@ -67,7 +67,7 @@ class Way(Value):
 
 
 def leaves_by(address: str) -> str | None:
-    """Return the interface by which packets to an address leave: `lo` for this host's own.
+    """Return the outgoing interface for an address; `lo` for this host's own.
 
     Empty if there is no route, None if the kernel does not answer.
     """
@@ -126,7 +126,7 @@ def _way_by_source(address: str) -> Way:
 
 
 def strays(places: Iterable[tuple[str, str]]) -> dict[str, tuple[str, str]]:
-    """Return nodes whose packets arrive on one interface, while those to them leave by another: both names.
+    """Find asymmetric routes: return the incoming and outgoing interface of each node for which they differ.
 
     Args:
         places: IPv4 addresses, and the interfaces on which their packets arrived.
@@ -144,7 +144,7 @@ def strays(places: Iterable[tuple[str, str]]) -> dict[str, tuple[str, str]]:
 
 
 def _way(answer: bytes) -> Way:
-    """Decode an answer."""
+    """Decode a netlink reply."""
     for kind, body in messages(answer):
         if kind == NLMSG_ERROR and len(body) >= _ERROR.size:
             return Way(refusal=_REFUSALS.get(-_ERROR.unpack_from(body)[0], ""))
@@ -160,7 +160,7 @@ def _way(answer: bytes) -> Way:
 
 _MAX_KNOWN = 8
 _ANSWER_TIME = 0.5
-"""Seconds to wait for answers; sleeping phones answer late."""
+"""Seconds to wait for ARP replies; sleeping phones respond late."""
 _GATEWAY, _COMPLETE = 0x2, 0x2
 """Flags of a route through a gateway, and of a neighbour whose MAC is known."""
 
@@ -178,7 +178,7 @@ def known_hosts(interfaces: Iterable[Interface]) -> dict[str, Interface]:
 
 
 async def known_answers(interfaces: Sequence[Interface]) -> dict[str, bool]:
-    """Return whether the known hosts answer ARP; an empty dict if asking is not permitted."""
+    """Return whether each known host answers ARP; an empty dict without permission to send requests."""
     asked = known_hosts(one for one in interfaces if one.hardware == Hardware.ETHERNET)
     if not asked or not _may_ask():
         return {}
@@ -228,14 +228,14 @@ def _named() -> Iterator[str]:
 
 
 _NOWHERE = "*"
-"""In place of an interface, for routes that refuse packets."""
+"""The interface name of routes that reject packets."""
 _MOST = 16
 _HOST = 32
 """Prefix length of a single host."""
 
 
 def neighbour(interface: Interface, but: Collection[str] = (), *, is_last: bool = False) -> str:
-    """Return any address in our network except some; our own if there is no other.
+    """Return an address in our subnet that is not in `but`; our own if there is no other.
 
     Args:
         is_last: start at the end of the network.
@@ -267,7 +267,7 @@ def detours(interfaces: Sequence[Interface]) -> tuple[Detour, ...]:
         if lost[0] and lost[1]:
             found.append(lost[0])
             continue
-        # rules are not in that table, so test them with known hosts
+        # Policy rules are not in that table, so test them with known hosts.
         single = (IPv4Network(host) for host, link in hosts.items() if link == one)
         inner += [each for each in single if not any(each.subnet_of(part) for part in inner)]
         for part in inner[:_MOST]:

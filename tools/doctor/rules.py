@@ -1,7 +1,7 @@
 """Decides what a firewall's rules do to a packet of ours. Does no I/O.
 
 The rules are those of `nft --json list ruleset`. Each chain that the kernel applies is followed, with its jumps. If a
-match cannot be decided, both outcomes are followed; a chain is reported only if the packet is lost in all of them.
+match cannot be decided, both outcomes are followed; a chain is reported only if all of them drop the packet.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ _COMPARISONS: Final[dict[str, Callable[[Any, Any], bool]]] = {
     ">=": lambda value, bound: value >= bound,
 }
 STATELY: Final = ("conntrack", "state")
-"""Matches of iptables on the state of a connection; nft's JSON has only their names."""
+"""The iptables matches on connection state; nft's JSON has only their names."""
 _HEADERS: Final = frozenset({"arp", "ip", "ip6", "udp", "tcp", "icmp", "icmpv6", "sctp", "dccp"})
 _TO_EVERYBODY: Final = "ff:ff:ff:ff:ff:ff"
 
@@ -84,7 +84,7 @@ def holds(statement: Mapping[str, Any], packet: CheckedPacket, sets: Mapping[str
 
 
 def _is_foreign(left: object, packet: CheckedPacket) -> bool:
-    """Whether an expression needs a header that the packet does not have, so that not even `!=` matches."""
+    """Whether an expression needs a header that the packet lacks, so that not even `!=` matches."""
     if not isinstance(left, dict):
         return False
     if isinstance(parts := left.get("concat") or left.get("&"), list):
@@ -198,7 +198,7 @@ def _is_within(value: _Value, right: Mapping[str, Any], sets: Mapping[str, Any])
 
 
 def _any(answers: Iterable[bool | None]) -> bool | None:
-    """Return True if one is true, None if one may be."""
+    """Three-valued OR: True if any is true, otherwise None if any is unknown."""
     found = set(answers)
     return True if True in found else None if None in found else False
 
@@ -316,7 +316,7 @@ def _follow(table: _Table, name: str, packet: CheckedPacket, depth: int = 0) -> 
 
 
 def _is_for_old_connections(statements: _Rule) -> bool:
-    """Whether a rule of iptables checks only the state of a connection; with a port, it concerns new ones."""
+    """Whether an iptables rule checks only connection state; one with a port is about new connections."""
     names = {each["xt"].get("name") for each in statements if isinstance(each.get("xt"), dict)}
     return not names.isdisjoint(STATELY) and not any("dport" in str(each) for each in statements)
 

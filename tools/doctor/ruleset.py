@@ -1,7 +1,7 @@
 """Reads the rules of this host's firewall as nft's JSON, whichever program created them. Blocks briefly.
 
-The output of `iptables-save` is converted: nft does not show the rules of its legacy variant, and for the other one
-only the names of some matches.
+The output of `iptables-save` is converted, because nft does not show iptables-legacy rules at all, and shows
+only the names of some iptables-nft matches.
 """
 
 from __future__ import annotations
@@ -139,7 +139,7 @@ _OPTIONS: dict[str, tuple[_Statement, Callable[[str], Any]]] = {
 
 
 _PATIENCE = 5.0
-"""Seconds that another program may take."""
+"""Timeout for an external program, in seconds."""
 _PROGRAMS = "/usr/local/sbin:/usr/sbin:/sbin:/usr/local/bin:/usr/bin:/bin"
 _OLD = {
     "ip": ("iptables", Path("/proc/net/ip_tables_names")),
@@ -176,7 +176,7 @@ def _is_vague(rows: list[_Row], family: str) -> bool:
 
 
 def _replaced(rows: list[_Row], better: list[_Row]) -> list[_Row]:
-    """Return the rows, with the tables in `better` replaced by these."""
+    """Return the rows, with each table that also appears in `better` replaced by that version."""
     places = {_place(row) for row in better}
     return [row for row in rows if _place(row) not in places] + better
 
