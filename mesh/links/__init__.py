@@ -1,1 +1,1 @@
-"""The sockets of a node, and its connections to peers."""
+"""A node's sockets, and its connections to peers."""

@@ -8,11 +8,11 @@ from collections.abc import Sequence
 from covey.system.interfaces import zone_number, zone_of
 
 _ANY_PORT = 9
-"""Connecting a UDP socket only asks the routing table; nothing is sent to the port."""
+"""Connecting a UDP socket only consults the routing table; nothing is sent to this port."""
 
 
 class OwnAddresses:
-    """Chooses among the addresses that this node listens on, by the routing table.
+    """Uses the routing table to choose among the addresses that this node listens on.
 
     Args:
         bound: numeric addresses; empty if the node listens on all. May change.
@@ -25,7 +25,7 @@ class OwnAddresses:
     def towards(self, host: str) -> str:
         """Return our address for the peer at `host`.
 
-        Names are not resolved, as that could take seconds: for them, the first address is returned.
+        Host names are not resolved, because that could take seconds; they get the first address.
         """
         source = route_source(host)
         if self._bound:
@@ -34,7 +34,7 @@ class OwnAddresses:
         return self._last
 
     def _first_address(self) -> str:
-        """Return the preferred address; the last one that was returned while the process has no free descriptors."""
+        """Return the preferred address, or the previous result if the process is out of file descriptors."""
         from covey.discovery.reach import own_address  # rarely needed
 
         try:
@@ -49,7 +49,7 @@ def is_here(host: str) -> bool:
 
 
 def route_source(host: str) -> str | None:
-    """Return our address on the way to a numeric one; None if there is no route, or no free descriptor."""
+    """Return our source address towards a numeric one; None if there is no route or no free descriptor."""
     address, _, zone = host.partition("%")
     family = socket.AF_INET6 if ":" in address else socket.AF_INET
     try:

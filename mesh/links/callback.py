@@ -1,11 +1,12 @@
-"""Lets a peer connect to this node if this node cannot connect to it, for instance because of a firewall there.
+"""Reverse connections: a peer connects to this node when a firewall blocks the other direction.
 
 ::
 
     caller ── datagram: ticket, mailbox or topics ──► callee
     caller ◄── new connection: ticket ──────────────── callee      from here on as if the caller had connected
 
-It needs only that datagrams pass, and a mailbox that the callee reaches. If neither can connect, a hub must help.
+This needs only working datagrams, and a caller whose mailbox the callee can reach. If neither side can
+connect, a hub must relay.
 """
 
 from __future__ import annotations
@@ -24,18 +25,18 @@ from covey.transports.lookup import lookup
 from covey.unexpected import contained
 
 _TIMEOUT = 2.0
-"""Seconds to wait for the connection, and to make it."""
+"""Timeout in seconds, both for waiting for the connection and for making it."""
 _MAX_ANSWERS = 64
-"""Calls that are answered at the same time."""
+"""Maximum number of calls answered concurrently."""
 
 
 class Callbacks:
-    """The calls by datagram of one node.
+    """Requests reverse connections by datagram, and answers such requests.
 
     Args:
-        ask: sends the datagram, and returns False if the peer gets none.
-        adopt: takes connections to callers.
-        answers: gets the connections of callees.
+        ask: sends the datagram; returns False if the peer cannot be reached by datagram.
+        adopt: takes ownership of the connections made to callers.
+        answers: matches the connections that callees make.
     """
 
     def __init__(
@@ -58,7 +59,7 @@ class Callbacks:
                 return await answered
 
     def answer(self, caller: str, ticket: bytes, target: int) -> None:
-        """Connect to the mailbox of a peer that called, given its endpoint."""
+        """Connect to the mailbox of a caller, given its endpoint."""
         if len(self._answering) < _MAX_ANSWERS:
             task = asyncio.create_task(self._answer(caller, ticket, target), name=f"answer to {caller}")
             self._answering.add(task)
@@ -78,6 +79,6 @@ class Callbacks:
             self._adopt(sock, target, str(address))
 
     def close(self) -> None:
-        """Answer no more calls."""
+        """Stop answering calls."""
         for task in self._answering:
             task.cancel()

@@ -1,4 +1,4 @@
-"""Decides about the nodes that media report: asks them, checks that they can be reached, and connects if necessary.
+"""Handles discovered nodes: queries them, checks that they are reachable, and connects if necessary.
 
 ::
 
@@ -9,8 +9,9 @@
                (without waiting for the answer if its TCP port is out of reach, too, and a hub can relay)
                a beacon of a plain ZRE node ──► a connection
 
-The announcer calls `met` and the methods after it; all other reports come to `sighted`, through `Runtime`. A node on
-this machine needs no check. A node that is connected instead enters when its HELLO arrives (`zre/core.py`).
+The announcer calls `met` and the methods after it; all other sightings arrive at `sighted`, through
+`Runtime`. A node on this machine needs no check. A node that gets a connection instead enters when its HELLO
+arrives (`zre/core.py`).
 """
 
 from __future__ import annotations
@@ -43,19 +44,19 @@ if TYPE_CHECKING:
 
 _log = logging.getLogger(__name__)
 _GREETED = 256
-"""Most peers that are greeted from a new address; others notice it within a minute."""
+"""Maximum peers notified of a new address; the rest notice it within a minute."""
 _MAX_HUB_QUERIES = 32
-"""Lost nodes that hubs are asked about at the same time; others wait for their next retry."""
+"""Maximum concurrent hub queries about lost nodes; the rest wait for their next retry."""
 _FORGEABLE = frozenset({"beacon", "etcd"})
-"""Media whose goodbyes are checked in an open mesh, because they may be forged."""
+"""Backends whose goodbyes are verified in an open mesh, because they may be forged."""
 
 
 class FoundNodes(AnnouncementListener):
-    """Adds nodes to the table of peers, and updates them.
+    """Adds discovered nodes to the peer table, and keeps them up to date.
 
     Args:
         config: the node's options.
-        directory: gets the addresses that announcements prove.
+        directory: receives the addresses that announcements have verified.
         permitted: returns an advertisement without the groups and services that its node is not permitted.
 
     Attributes:
@@ -83,17 +84,17 @@ class FoundNodes(AnnouncementListener):
         self._timer = EarliestTimer(self._due)
 
     def close(self) -> None:
-        """Ask and check no more nodes."""
+        """Stop all queries and checks."""
         self._reach_checks.close()
         self._port_checks.close()
         self._timer.cancel()
         for task in self._hub_queries.values():
             task.cancel()
 
-    # -- reports of media
+    # -- sightings
 
     def sighted(self, sighting: Sighting) -> None:
-        """Handle a report of another node: ask it, or connect to it, if necessary."""
+        """Handle a sighting by querying the node or connecting to it, if necessary."""
         links = self.links
         if sighting.endpoint is None:
             if not self._departed(sighting) and links.is_open:
@@ -104,13 +105,13 @@ class FoundNodes(AnnouncementListener):
             links.sighted(sighting)
 
     def _departed(self, sighting: Sighting) -> bool:
-        """Handle a report that a node left; return whether nothing else is to be done."""
+        """Handle a reported departure; return whether it needs no further handling."""
         uuid, links, now = sighting.uuid, self.links, self._loop.time()
         is_connected = links.is_connected(uuid)
         is_known = uuid in links.table and not is_connected
         has_run_out = sighting.out_of_reach and sighting.via == "etcd"
         if has_run_out or (self._config.trust is None and sighting.via in _FORGEABLE):
-            if not is_connected:  # else it is checked over the connection
+            if not is_connected:  # otherwise it is checked over the connection
                 links.table.detector.said_goodbye(uuid, now, ran_out=has_run_out)
                 links.settle()
             return is_known
@@ -124,7 +125,7 @@ class FoundNodes(AnnouncementListener):
         return False
 
     def _asks(self, sighting: Sighting) -> bool:
-        """Ask a node that others reported by datagram; return False if it must be connected instead, or is."""
+        """Query a reported node by datagram; return False if it needs a connection instead, or already has one."""
         uuid, links, now = sighting.uuid, self.links, self._loop.time()
         announcer = links.announcer
         if uuid in links.table or uuid in links.unanswering or not announcer.is_served or not announces(uuid):
@@ -158,7 +159,7 @@ class FoundNodes(AnnouncementListener):
         self._timer.set(referrals.next_timeout(now))
 
     def _port_checked(self, uuid: UUID, failure: OSError | None) -> None:
-        """Handle whether a silent node accepts connections. If not, it needs a hub, whatever becomes of datagrams."""
+        """Handle the port check of a silent node. If it failed, the node needs a hub even if datagrams pass."""
         links, sighting = self.links, self._silent.pop(uuid, None)
         if sighting is None or uuid in links.table.records or self._referrals is None:
             return
@@ -175,7 +176,7 @@ class FoundNodes(AnnouncementListener):
             task.add_done_callback(lambda _: self._hub_queries.pop(uuid))
 
     async def _call_if_at_hub(self, sighting: Sighting, failure: OSError) -> None:
-        """Connect to a lost node only if a hub knows it, as most lost nodes have ended."""
+        """Connect to a lost node only if a hub knows it, because most lost nodes have exited."""
         with contained("a lost node"):
             if await self.links.open().ways.is_at_hub(sighting.uuid):
                 self._call(sighting, failure)
@@ -211,7 +212,7 @@ class FoundNodes(AnnouncementListener):
         return True
 
     def _admits(self, uuid: UUID, public_key: bytes | None) -> bool:
-        """Return whether to accept a node that proved its presence: its key must fit its uuid."""
+        """Return whether to accept a node that has proved its presence: its key must match its UUID."""
         trust, links = self._config.trust, self.links
         if trust is None:
             return True
@@ -220,13 +221,13 @@ class FoundNodes(AnnouncementListener):
         return trust.sighted(uuid, public_key)
 
     def _found_by(self, uuid: UUID) -> str:
-        """Return the medium that found a node, or "hello" if it came by itself."""
+        """Return the backend that found a node, or "hello" if it contacted us first."""
         if not self.links.announcer.is_beyond(uuid):
             return "beacon"
         return (self._referrals.told_by(uuid) if self._referrals is not None else None) or "hello"
 
     def _checked(self, uuid: UUID, failure: OSError | None) -> None:
-        """Handle whether a node that was met accepts connections. If not, a hub may still reach it, or it connects."""
+        """Handle the port check of a new node. If it failed, try a hub or a reverse connection."""
         record = self.links.table.records.get(uuid)
         if record is None or record.is_ready or record.is_connected:
             return
@@ -253,7 +254,7 @@ class FoundNodes(AnnouncementListener):
             links.publishers.connect(replace(peer, endpoint=endpoint))
 
     def relocated(self) -> None:
-        """Handle the loss of an address of this node: greet peers, whose ARP tables may be wrong for the new one."""
+        """Handle the loss of a local address by contacting peers, whose ARP entries for the new one may be stale."""
         links, now = self.links, self._loop.time()
         for record in islice(links.table.ready(), _GREETED):
             links.announcer.ask(record.uuid, now)
@@ -294,7 +295,7 @@ class FoundNodes(AnnouncementListener):
             self.links.open().callbacks.answer(record.endpoint, ticket, target)
 
     def doubted(self, witness: UUID, word: Word) -> None:
-        """Answer a member that asks when this node last heard a silent peer."""
+        """Answer an indirect probe with the time at which this node last heard the peer."""
         heard_at = self.links.table.last_heard(word.uuid)
         if heard_at is not None:
             now = self._loop.time()
@@ -302,7 +303,7 @@ class FoundNodes(AnnouncementListener):
             self.links.announcer.transmit()
 
     def vouched(self, witness: UUID, word: Word) -> None:
-        """Handle a member's answer on when it last heard a silent peer."""
+        """Handle the reply to an indirect probe."""
         _log.debug("%s heard %s %.2f s ago", witness, word.uuid, word.age)
         self.links.table.detector.vouched(word.uuid, self._loop.time() - word.age)
 

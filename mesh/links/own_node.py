@@ -34,7 +34,7 @@ def own_node(
         ports: its ports.
         cluster: its endpoints in a TIPC cluster.
         rank: sorts a peer's endpoints.
-        known: returns a present peer.
+        known: looks up a current peer.
     """
 
     def whereabouts(uuid: UUID) -> str | None:

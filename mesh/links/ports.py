@@ -1,4 +1,4 @@
-"""The ports of a node: bound at once, so that they can be announced, and served from the first connection on."""
+"""A node's listening ports: bound at startup so that they can be announced, and served from the first connection."""
 
 from __future__ import annotations
 
@@ -19,18 +19,18 @@ _TRIES = 16
 _BACKLOG = 512
 """Connections that the kernel queues until they are accepted."""
 _SILENCE = 0.05
-"""Seconds until a connection that sends nothing is passed on, as its client may wait for our greeting."""
+"""Seconds before a silent connection is handed over, because its client may be waiting for our greeting."""
 
 
 class Ports:
     """Listening TCP sockets for mailbox and topics, on the same addresses. Close it unless `PeerListener` took them.
 
     Attributes:
-        addresses: the present ones; empty for all.
-        port: of the mailbox.
-        topics_port: of the topics.
-        mailbox: the sockets of the mailbox.
-        topics: the sockets of the topics.
+        addresses: the current addresses; empty for all.
+        port: the mailbox's port.
+        topics_port: the topics' port.
+        mailbox: the mailbox's sockets.
+        topics: the topics' sockets.
     """
 
     def __init__(self, addresses: Sequence[str]) -> None:
@@ -41,11 +41,11 @@ class Ports:
         """
         self.addresses = list(addresses)
         self._served = set(addresses)
-        """Addresses with sockets, also former ones, which may come back."""
+        """Addresses that have sockets, including lost addresses, which may come back."""
         self.mailbox: list[socket.socket] = []
         self.topics: list[socket.socket] = []
         self._first: dict[socket.socket, asyncio.TimerHandle] = {}
-        """Accepted connections that have sent nothing yet, and until when they may stay so."""
+        """Accepted connections that have sent nothing yet, each with its timer."""
         try:
             self.mailbox = listen(addresses)
             self.topics = listen(addresses)
@@ -72,14 +72,14 @@ class Ports:
     def attend(self, take: Callable[[socket.socket, bool, str], None]) -> None:
         """Accept connections until `leave`: call `take` with each, whether it came for topics, and its address.
 
-        Those that are closed at once are left out, as other nodes check in this way whether they reach this one.
+        Connections that are closed immediately are skipped; they are other nodes' reachability checks.
         """
         watcher = socket_watcher(asyncio.get_running_loop())
         for one in self.sockets:
             watcher.add_reader(one.fileno(), self._accept, one, take)
 
     def _accept(self, listening: socket.socket, take: Callable[[socket.socket, bool, str], None]) -> None:
-        """Accept a connection, and pass it on when it sends something, or is silent for a moment."""
+        """Accept a connection, and hand it over once it sends something or has been silent for a moment."""
         loop, is_for_topics = asyncio.get_running_loop(), listening in self.topics
         try:
             sock, where = listening.accept()
@@ -101,13 +101,13 @@ class Ports:
         socket_watcher(loop).add_reader(sock.fileno(), decide)
 
     def leave(self) -> None:
-        """Accept no more connections."""
+        """Stop accepting connections."""
         watcher = socket_watcher(asyncio.get_running_loop())
         for one in self.sockets:
             watcher.remove_reader(one.fileno())
 
     def drop_first(self) -> None:
-        """Close the connections that were accepted, but not passed on."""
+        """Close the connections that were accepted but not handed over."""
         watcher = socket_watcher(asyncio.get_running_loop())
         for sock, timer in self._first.items():
             timer.cancel()
@@ -116,7 +116,7 @@ class Ports:
         self._first.clear()
 
     def follow(self, interfaces: Sequence[str]) -> bool:
-        """Listen on the same ports at the present addresses of these interfaces; return whether any is new."""
+        """Listen on the same ports at the interfaces' current addresses; return whether any is new."""
         try:
             found = addresses_of(interfaces)
         except InterfaceError:
@@ -162,7 +162,7 @@ def addresses_of(interfaces: Sequence[str]) -> list[str]:
 
 
 def first_addresses(interfaces: Sequence[str]) -> list[str]:
-    """Return the same for the start of a node, or the loopback address while the interfaces are missing."""
+    """Like `addresses_of`, but fall back to loopback if the interfaces are missing at startup."""
     from covey.discovery.interfaces import InterfaceAway
 
     try:

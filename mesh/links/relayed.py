@@ -39,14 +39,14 @@ if TYPE_CHECKING:
 _HEAD_START = 0.3
 """Seconds that a direct connection gets before the peer is called, too."""
 _FIRST_RETRY, _LAST_RETRY = 10.0, 600.0
-"""Seconds until the direct path is tried again, doubled each time up to a maximum."""
+"""Seconds until the direct path is retried, doubling up to the maximum."""
 _MAX_FAILURES = 1000
 _MAX_HUBS = 4
 """Hubs among the peers through which others are called."""
 _REACHED_WITHIN = 1.2
 """Seconds within which a node is usually reached after it was announced."""
 _RELAYED_WITHIN = 2.5
-"""The same with hubs. A command's default wait is shorter, as hubs still announce commands that ended a minute ago."""
+"""The same through hubs. Commands wait less by default, because hubs list exited commands for a minute."""
 _SHORT_LIVED = 5.0
 """A direct connection that ended sooner may lead to another machine with the same private address."""
 
@@ -56,12 +56,12 @@ _Connection: TypeAlias = tuple[socket.socket, Hub | None]
 
 
 class RelayRoutes:
-    """The paths of a node's connections.
+    """Selects and tracks the path of each of a node's connections.
 
     Args:
-        client: returns what calls through hubs; None if relaying is forbidden, or no hub was used yet.
+        client: returns the relay client; None if relaying is disabled, or no hub has been used yet.
         connect_again: called with a peer that can be reached directly now, and which connection to replace.
-        callbacks: lets peers connect; None if that is forbidden.
+        callbacks: requests reverse connections; None if they are disabled.
 
     Attributes:
         failures: why the last attempt to connect to a node failed; a TimeoutError if nothing answered.
@@ -90,7 +90,7 @@ class RelayRoutes:
         """Return a transport that connects to a peer by `direct`, or by calling it."""
         return _PeerTransport(self, uuid, target, direct)
 
-    # -- the present paths
+    # -- current paths
 
     def relay_of(self, uuid: UUID, target: Target) -> Hub | None:
         """Return the hub that forwards a connection; None if there is none, or it is the peer itself."""
@@ -107,7 +107,7 @@ class RelayRoutes:
         return ""
 
     def is_remote(self, uuid: UUID) -> bool:
-        """Whether a router or firewall may be in between, which can drop connections without a word."""
+        """Whether a router or firewall may be in between, which can drop connections silently."""
         record = self._table.records.get(uuid)
         if record is None or record.endpoint.startswith("tipc://"):
             return False
