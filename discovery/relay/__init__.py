@@ -1,1 +1,1 @@
-"""Relaying: a hub joins two connections of members that cannot reach each other."""
+"""Relaying: a hub splices the connections of two members that cannot reach each other."""

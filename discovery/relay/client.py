@@ -1,4 +1,4 @@
-"""A member's use of relays: it can be called through its hubs, and calls others through theirs."""
+"""The relay client: makes this member reachable through its hubs, and calls other members through theirs."""
 
 from __future__ import annotations
 
@@ -24,14 +24,14 @@ _log = logging.getLogger(__name__)
 _CALL_BACK_TIMEOUT = 0.3
 """Seconds that a callee tries to connect to its caller directly before it uses the relay."""
 _NEXT_HUB_DELAY = 0.25
-"""Seconds until a call goes through the next hub, too, unless the previous one fails earlier."""
+"""Seconds before the next hub is tried as well, unless the previous one fails sooner."""
 _CONNECT_TIMEOUT = 3.0
 _CALL_TIMEOUT = RING_TIMEOUT + 1.0
 """Longer than the hub waits, so that its verdict arrives."""
 _MAX_ANSWERS = 64
-"""Calls that are answered at the same time."""
+"""Maximum number of calls answered concurrently."""
 _OUT_OF_REACH, _MAX_OUT_OF_REACH = 10.0, 1024
-"""Seconds for which a member counts as out of direct reach after a failed attempt, and how many members do."""
+"""Seconds for which a failed direct connection is remembered, and the maximum number remembered."""
 _MAX_HUBS = 1024
 
 
@@ -40,8 +40,8 @@ class Hub:
     """A hub through which members can be called.
 
     Attributes:
-        nonce: what it expects in requests.
-        uuid: of its node, if known.
+        nonce: the value that it expects in requests.
+        uuid: its node's UUID, if known.
         sees: the `host:port` at which it sees this node; empty until it has confirmed the registration.
     """
 
@@ -60,11 +60,11 @@ class RelayClient:
     """Calls other members through hubs, and answers their calls.
 
     Args:
-        uuid: of this node.
+        uuid: this node's UUID.
         sealing: seals requests.
         port: returns the port of this node's mailbox.
-        adopt: takes connections from callers.
-        answers: gets the connections of callees that call back.
+        adopt: takes ownership of the connections to callers.
+        answers: matches the connections of callees that call back.
 
     Attributes:
         hubs: an entry for each gossip connection to a hub, and for each hub that this node runs.
@@ -104,7 +104,7 @@ class RelayClient:
         return hub
 
     def registration(self, hub: Hub) -> bytes:
-        """Return the message after which a hub passes on calls for this node."""
+        """Return the message that registers this node with a hub, so that it can be called there."""
         return encode(Wait(self._uuid, self._sequence(), hub.nonce), self._sealing)
 
     def handle_message(self, hub: Hub, data: bytes) -> None:
@@ -131,7 +131,7 @@ class RelayClient:
         self.hubs.append(Hub(address, relay.nonce, self._uuid))
 
     def close(self) -> None:
-        """Answer no more calls."""
+        """Stop answering calls."""
         for task in self._answering.values():
             task.cancel()
 
@@ -157,7 +157,7 @@ class RelayClient:
     # -- answering
 
     async def _answer(self, hub: Hub, ring: Ring) -> None:
-        """Connect to a caller, directly if that works and else through the hub."""
+        """Connect to a caller, directly if possible and otherwise through the hub."""
         try:
             if not await self._call_back(hub, ring):
                 async with asyncio.timeout(RING_TIMEOUT):
@@ -236,7 +236,7 @@ class RelayClient:
 async def _call_through(
     hubs: Sequence[Hub], request: Callable[[bytes], bytes], ringing: Callable[[], None]
 ) -> tuple[socket.socket, Hub]:
-    """Send a call to one hub after the other, and return the first connection that is joined."""
+    """Try the hubs with staggered starts, and return the first connection that is joined."""
     turns = [asyncio.Event() for _ in range(len(hubs) + 1)]
     turns[0].set()
     errors: list[OSError] = []

@@ -45,13 +45,13 @@ _JOINING_TIMEOUT, _MAX_JOINING_BYTES = 60.0, 5 << 20
 _CHECK_INTERVAL = 1.0
 """Seconds between checks that both ends of a pair are alive, and that its member still belongs to the mesh."""
 Adopt = Callable[[socket.socket, Target, str], None]
-"""Takes a connection from a member as if it had come to this node's own port; the text is the member's address."""
+"""Adopts a member's connection as if it had arrived at this node's own port; the string is the member's address."""
 _Partner = asyncio.Future[socket.socket | None]
 """The second connection of a pair; None if the callee has left the hub."""
 
 
 class RelayHub:
-    """Joins members that cannot reach each other.
+    """Relays between members that cannot reach each other.
 
     Args:
         own: the uuid of this node, which can be called at the hub's port, too.
@@ -123,7 +123,7 @@ class RelayHub:
         return self._board.admit(request, time.time() - (self._loop.time() - self._started))
 
     def _ring_again(self, member: UUID) -> None:
-        """Repeat the rings for a member whose connections have changed, as they may have gone to a dead one."""
+        """Ring a member again after its connections have changed, because the last ring may have gone to a dead one."""
         for call, address, partner in self._ringing.values():
             if call.callee == member and not partner.done():
                 self._ring(call, address, partner)

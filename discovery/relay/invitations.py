@@ -1,4 +1,4 @@
-"""Decides which new machines a hub joins with members that invite them. No I/O and no clock."""
+"""Sans-I/O matching of new machines with the members that invite them through a hub."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from typing import Generic, TypeVar
 
 MAX_INVITATIONS = 32
 MAX_GUESSES = 10
-"""New machines that are joined with one number in a minute."""
+"""Maximum join attempts per invitation number per minute."""
 _MINUTE = 60.0
 C = TypeVar("C")
 

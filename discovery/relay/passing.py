@@ -21,16 +21,16 @@ _BUSY = 0.9
 _WINDOW = 0.05
 """Seconds over which both are measured."""
 _MAX_UNHEARD = 5
-"""Consecutive calls of `Passage.check` at which an end may acknowledge nothing."""
+"""Consecutive `Passage.check` calls without an acknowledgement after which an end counts as dead."""
 
 
 class WorkShare:
-    """Keeps forwarding below a quarter of the CPU time of its program, if that is busy.
+    """Limits forwarding to a quarter of the CPU time when the program is busy.
 
     All connections of a hub share one, as they run in one thread.
 
     Attributes:
-        buffer: for receiving.
+        buffer: the shared receive buffer.
         forwarded: bytes that all passages have forwarded.
     """
 
@@ -60,7 +60,7 @@ class Passage:
 
     Args:
         ends: two connected, non-blocking sockets, which it owns.
-        max_bytes: it closes after forwarding that many.
+        max_bytes: the number of forwarded bytes after which it closes.
 
     Attributes:
         closed: done when both sockets are closed.
@@ -134,7 +134,7 @@ class Passage:
             self.close()
 
     def _flush(self, target: socket.socket) -> None:
-        """Write what an end had no room for; then read from the other one again."""
+        """Write the buffered data to one end, then resume reading from the other."""
         self._unsent[target] = self._unsent[target][_write(target, self._unsent[target]) :]
         if not self._unsent[target]:
             del self._unsent[target]
@@ -159,7 +159,7 @@ class Passage:
 
 
 def _write(target: socket.socket, data: memoryview | bytes) -> int:
-    """Return how many bytes are done with. Data for a broken end is discarded; reading from it reports the break."""
+    """Return the number of bytes consumed. Data for a broken end is discarded; reading from it reports the break."""
     try:
         return target.send(data)
     except (BlockingIOError, InterruptedError):

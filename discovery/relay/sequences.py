@@ -14,7 +14,7 @@ _WINDOW_SIZE = 64
 
 
 class SequenceNumbers:
-    """Issues the wall clock in microseconds, strictly increasing."""
+    """Issues strictly increasing sequence numbers, based on Unix time in microseconds."""
 
     def __init__(self) -> None:
         self._last = 0
@@ -28,7 +28,8 @@ class SequenceNumbers:
 class ReplayWindow:
     """Accepts each sequence number of a sender once.
 
-    A member's requests travel on separate connections and overtake each other, so the order cannot be strict.
+    A member's requests travel on separate connections and can be reordered, so strict ordering is not
+    required.
     """
 
     def __init__(self, max_senders: int) -> None:

@@ -1,4 +1,4 @@
-"""Decides which requests a hub accepts, and where it rings a member. No I/O and no clock."""
+"""Sans-I/O hub state: which requests to accept, and where to ring each member."""
 
 from __future__ import annotations
 

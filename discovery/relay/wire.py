@@ -1,4 +1,4 @@
-"""The messages by which members that cannot connect talk through a hub that both reach (`docs/wire/relay.md`).
+"""The relay protocol, by which members that cannot connect talk through a common hub (`docs/wire/relay.md`).
 
 ::
 
@@ -114,7 +114,7 @@ class Invite(Sealed):
 
 
 class Ring(Sealed):
-    """A hub says that another member wants to connect to this one."""
+    """A hub's notification that another member wants to connect to this one."""
 
     ticket: bytes
     target: Target
@@ -125,7 +125,7 @@ class Ring(Sealed):
 
 
 class Seen(Sealed):
-    """How the hub sees this member."""
+    """The address at which the hub sees this member."""
 
     place: str
     """`host:port`."""

@@ -189,8 +189,7 @@ class FailureDetector:
     # -- intervals
 
     def unit(self, record: PeerRecord) -> float:
-        """Return a peer's expected interval, but at least our own, because nodes on a link slow down at
-        different times."""
+        """Return a peer's expected interval, at least our own: nodes on a link slow down at different times."""
         if record.interval is None:
             return record.pause
         return self._shortened(max(record.interval, self._own_interval()))
