@@ -78,7 +78,8 @@ def write_progress(text: str) -> None:
     global _progress
     if not (text or _progress) or not (sys.stderr.isatty() and is_in_foreground(sys.stderr)):
         return
-    text = printable(text)[: os.get_terminal_size(sys.stderr.fileno()).columns - 1]
+    columns = os.get_terminal_size(sys.stderr.fileno()).columns or 80  # Serial consoles report no size.
+    text = printable(text)[: columns - 1]
     # Pad with spaces, because older Windows consoles would print an escape sequence literally.
     sys.stderr.write(f"\r{text}{' ' * (_progress - len(text))}" + "\r" * (not text))
     sys.stderr.flush()

@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import gc
+import signal
+import subprocess
+import sys
 import threading
 import traceback
 
@@ -39,6 +42,29 @@ def test_the_source_of_jobs_may_wait_for_their_results(pair):
     assert values == [2, 4, 8]
     (reader,) = threads
     blocking_until(lambda: not reader.is_alive())
+
+
+_MAP_OF_STDIN = """
+import sys
+import covey.blocking as covey
+
+options = {"secret": covey.Secret.generate(), "interface": sys.argv[1]}
+with covey.Node("a", **options) as boss, covey.Node("b", **options) as worker:
+    with worker.serve("echo", lambda call: call.data):
+        for result in boss.map("echo", sys.stdin.buffer):
+            print(result.value, flush=True)
+"""
+
+
+@pytest.mark.integration
+def test_ctrl_c_ends_a_map_that_waits_for_standard_input(loopback):
+    pipes = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
+    with subprocess.Popen([sys.executable, "-c", _MAP_OF_STDIN, loopback], text=True, **pipes) as program:
+        print("job", file=program.stdin, flush=True)
+        assert program.stdout.readline() == "b'job\\n'\n"
+        program.send_signal(signal.SIGINT)
+        assert program.stderr.read().endswith("\nKeyboardInterrupt\n")
+        assert program.wait() == -signal.SIGINT
 
 
 def test_a_callback_may_use_the_node_and_lasts_without_a_reference(pair):

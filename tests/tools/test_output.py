@@ -60,16 +60,19 @@ def test_any_text_in_json_is_printable_and_comes_back(text: str) -> None:
     assert json.loads(line) == {text: [text]}
 
 
-def test_progress_is_replaced_and_cleared_by_lines(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize(("columns", "width"), [(20, 19), (0, 79)])
+def test_progress_is_replaced_and_cleared_by_lines(
+    monkeypatch: pytest.MonkeyPatch, columns: int, width: int
+) -> None:
     terminal, inside = pty.openpty()
     with os.fdopen(terminal, "rb", buffering=0) as shown, os.fdopen(inside, "w") as stream:
-        termios.tcsetwinsize(inside, (24, 20))
+        termios.tcsetwinsize(inside, (24, columns))
         monkeypatch.setattr(sys, "stderr", stream)
         for text in ("recording 9", "\x1b[2Jdone", "x" * 99):
             write_progress(text)
         write_notice("it is over")
         write_progress("")
-        lines = ["recording 9", r"\x1b[2Jdone", "x" * 19, " " * 19, "covey: it is over", "\n"]
+        lines = ["recording 9", r"\x1b[2Jdone", "x" * width, " " * width, "covey: it is over", "\n"]
         output = b""
         while not output.endswith(b"\n"):  # the system passes it on in pieces
             output += shown.read(1000)

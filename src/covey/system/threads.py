@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import contextvars
+import sys
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import suppress
@@ -55,6 +56,8 @@ class ThreadedIterator(Generic[T]):
 
 
 def _serve(requests: SimpleQueue[asyncio.Future[T] | None], items: Iterator[T]) -> None:
+    # The iterator may read `sys.stdin.buffer`. Python aborts at exit if it finalizes that stream during a read.
+    _stdin = sys.stdin
     while (future := requests.get()) is not None:
         _complete(future, lambda: next(items, _END))
 
