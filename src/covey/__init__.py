@@ -15,11 +15,16 @@
 
 from __future__ import annotations
 
+import os.path as _path
 from typing import TYPE_CHECKING
 
 from covey.lazy_names import lazy_names
 
 __version__ = "0.1.0"
+
+# Git for Windows writes text files in place of the links to the subpackages, which are in the repository's root.
+if _path.isfile(_path.join(__path__[0], "mesh")):
+    __path__.append(_path.dirname(_path.dirname(__path__[0])))
 
 if TYPE_CHECKING:
     from covey import errors as errors, mesh as mesh, mesh_names as mesh_names

@@ -62,7 +62,9 @@ def test_the_source_distribution_holds_no_links(built: Path) -> None:
     assert any(member.name.endswith("/discovery/sighting.py") for member in members)
 
 
-def test_a_checkout_with_text_files_for_links_gives_the_same_wheel(built: Path, tmp_path: Path) -> None:
+def test_a_checkout_with_text_files_for_links_works_and_gives_the_same_wheel(
+    built: Path, tmp_path: Path
+) -> None:
     """As git makes it on Windows, where users may not create links."""
     checkout = tmp_path / "checkout"
     parts = [entry for entry in SOURCE.iterdir() if entry.is_symlink()]
@@ -75,6 +77,9 @@ def test_a_checkout_with_text_files_for_links_gives_the_same_wheel(built: Path, 
         (checkout / "src/covey" / part.name).write_text(str(part.readlink()))
     for name in ("pyproject.toml", "README.md", "LICENSE"):
         shutil.copy(ROOT / name, checkout)
+    code = "import covey.testing; print(covey.mesh.__file__)"
+    found = subprocess.check_output([sys.executable, "-Ec", code], cwd=checkout / "src", text=True)
+    assert Path(found.strip()).parent == checkout / "mesh"
     wheel = _wheel(build(checkout, tmp_path / "dist", "--wheel"))
     assert set(zipfile.ZipFile(wheel).namelist()) == set(zipfile.ZipFile(_wheel(built)).namelist())
 

@@ -4,22 +4,27 @@ from __future__ import annotations
 
 from pathlib import Path
 
-__all__ = ["ROOT", "SOURCE", "module_names", "modules"]
+__all__ = ["ROOT", "SOURCE", "module_names", "modules", "subpackages"]
 
 ROOT = Path(__file__).parents[2]
 SOURCE = ROOT / "src" / "covey"
 
 
+def subpackages() -> list[Path]:
+    """Return the folders of the subpackages. A checkout on Windows has text files in place of the links to them."""
+    folders = (entry if entry.is_dir() else ROOT / entry.name for entry in SOURCE.iterdir())
+    return [folder for folder in folders if folder.is_dir() and folder.name != "__pycache__"]
+
+
 def modules() -> dict[str, Path]:
     """Return every module of the package, by its dotted name."""
-    found = {}
-    for folder in [SOURCE, *(entry for entry in SOURCE.iterdir() if entry.is_dir())]:
-        # the parts are links, which a recursive glob does not enter
-        for path in folder.glob("*.py") if folder == SOURCE else folder.rglob("*.py"):
-            parts = ("covey", *path.relative_to(SOURCE).with_suffix("").parts)
-            if "-" not in path.name:  # PyInstaller's hooks, which only it reads
-                found[".".join(parts).removesuffix(".__init__")] = path
-    return found
+    files = [(SOURCE, path) for path in SOURCE.glob("*.py")]
+    files += [(folder.parent, path) for folder in subpackages() for path in folder.rglob("*.py")]
+    return {
+        ".".join(("covey", *path.relative_to(base).with_suffix("").parts)).removesuffix(".__init__"): path
+        for base, path in files
+        if "-" not in path.name  # PyInstaller's hooks cannot be imported.
+    }
 
 
 def module_names() -> list[str]:
