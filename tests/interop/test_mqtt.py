@@ -19,8 +19,6 @@ from tests.interop.driver import PEERS, Driver
 from tests.lan import Program
 from tests.lan.host import environment
 
-pytestmark = pytest.mark.interop
-
 
 class Peers:
     """Programs that talk through covey or through mosquitto."""
@@ -79,6 +77,7 @@ async def heard(peer: Driver, last: str) -> list[tuple[str, str, bool]]:
     return messages
 
 
+@pytest.mark.interop
 async def test_newcomers_get_the_latest_kept_value_first(peers: Peers) -> None:
     robot, early = await peers.start("robot"), await peers.start("early")
     await early.ask("subscribe", pattern="robot/**")
@@ -95,6 +94,7 @@ async def test_newcomers_get_the_latest_kept_value_first(peers: Peers) -> None:
     assert await heard(late, "3") == [("robot/pose", "3", True)]
 
 
+@pytest.mark.interop
 async def test_what_was_forgotten_is_gone(peers: Peers) -> None:
     robot, late = await peers.start("robot"), await peers.start("late")
     for topic in ("robot/a", "robot/b"):
@@ -120,6 +120,7 @@ def test_patterns_mean_the_same() -> None:
             assert fits == topic_matches_sub(theirs, topic), (pattern, topic)
 
 
+@pytest.mark.interop
 async def test_last_words_come_after_a_death_and_not_after_a_goodbye(peers: Peers) -> None:
     watch = await peers.start("watch")
     await watch.ask("subscribe", pattern="robot/**")

@@ -12,7 +12,7 @@ from tests.interop.conftest import LibzmqFactory
 from tests.interop.peers.payloads import digest, pattern
 from tests.lan import Host
 
-pytestmark = [pytest.mark.interop, pytest.mark.lan]
+pytestmark = pytest.mark.lan
 
 FAST = {"rate": 1_000_000, "recovery_ivl": 10_000}
 SHAPES = [(10, 5, 1), (700, 200, 1), (300, 100, 3), (1 << 20, 2, 1)]
@@ -24,6 +24,7 @@ def pgm(host: Host, scheme: str = "epgm") -> str:
 
 @pytest.mark.parametrize("scheme", ["epgm", "pgm"])
 @pytest.mark.parametrize("percent", [0, 5])
+@pytest.mark.interop
 async def test_libzmq_publishes_to_our_sub(
     lan: LanFactory, debian_libzmq: LibzmqFactory, scheme: str, percent: int
 ) -> None:
@@ -50,6 +51,7 @@ async def test_libzmq_publishes_to_our_sub(
 
 @pytest.mark.parametrize("scheme", ["epgm", "pgm"])
 @pytest.mark.parametrize("percent", [0, 5])
+@pytest.mark.interop
 async def test_our_pub_publishes_to_libzmq(
     lan: LanFactory, debian_libzmq: LibzmqFactory, scheme: str, percent: int
 ) -> None:
@@ -76,6 +78,7 @@ async def test_our_pub_publishes_to_libzmq(
         assert pub.statistics().dropped == 0
 
 
+@pytest.mark.interop
 async def test_libzmqs_radio_reaches_our_dish(lan: LanFactory, libzmq: LibzmqFactory) -> None:
     there, here = lan(hosts=2).hosts
     peer = await libzmq(there)
@@ -93,6 +96,7 @@ async def test_libzmqs_radio_reaches_our_dish(lan: LanFactory, libzmq: LibzmqFac
             assert await dish.recv_with_group() == ("", b"hello")
 
 
+@pytest.mark.interop
 async def test_our_radio_reaches_libzmqs_dish(lan: LanFactory, zeromq_js: LibzmqFactory) -> None:
     here, there = lan(hosts=2).hosts
     peer = await zeromq_js(there)
@@ -116,6 +120,7 @@ async def test_our_radio_reaches_libzmqs_dish(lan: LanFactory, zeromq_js: Libzmq
                         assert await dish.recv() == [pattern(size, size)]
 
 
+@pytest.mark.interop
 async def test_our_dgram_and_libzmqs_talk(lan: LanFactory, libzmq: LibzmqFactory) -> None:
     there, here = lan(hosts=2).hosts
     peer = await libzmq(there)

@@ -13,7 +13,7 @@ from tests.interop.peers.payloads import digest, pattern
 from tests.interop.pgm import PgmProcess
 from tests.lan import Host
 
-pytestmark = [pytest.mark.interop, pytest.mark.lan]
+pytestmark = pytest.mark.lan
 
 GROUP = "239.192.1.1"
 FAST = {"rate": 1_000_000, "recovery_ivl": 1000}
@@ -70,6 +70,7 @@ SHAPES = [(10, 5, 1), (700, 200, 1), (0, 3, 2), (300, 100, 3), (1 << 20, 3, 1)]
 
 
 @pytest.mark.parametrize("scheme", ["epgm", "pgm"])
+@pytest.mark.interop
 async def test_libzmq_publishes_to_us(
     lan: LanFactory, debian_libzmq: LibzmqFactory, pgm: PgmFactory, scheme: str
 ) -> None:
@@ -85,6 +86,7 @@ async def test_libzmq_publishes_to_us(
 
 
 @pytest.mark.parametrize("scheme", ["epgm", "pgm"])
+@pytest.mark.interop
 async def test_we_publish_to_libzmq(
     lan: LanFactory, debian_libzmq: LibzmqFactory, pgm: PgmFactory, scheme: str
 ) -> None:
@@ -99,6 +101,7 @@ async def test_we_publish_to_libzmq(
 
 
 @pytest.mark.parametrize("percent", [1, 5, 10])
+@pytest.mark.interop
 async def test_libzmqs_losses_are_repaired_for_us(
     lan: LanFactory, debian_libzmq: LibzmqFactory, pgm: PgmFactory, percent: float
 ) -> None:
@@ -115,6 +118,7 @@ async def test_libzmqs_losses_are_repaired_for_us(
 
 
 @pytest.mark.parametrize("percent", [1, 5, 10])
+@pytest.mark.interop
 async def test_our_losses_are_repaired_for_libzmq(
     lan: LanFactory, debian_libzmq: LibzmqFactory, pgm: PgmFactory, percent: float
 ) -> None:
@@ -133,6 +137,7 @@ KINDS = pytest.mark.parametrize("kind", ["0x08", "0x0a", "0x05"], ids=["NAK", "N
 
 
 @KINDS
+@pytest.mark.interop
 async def test_losing_requests_or_their_confirmations_only_delays(
     lan: LanFactory, debian_libzmq: LibzmqFactory, pgm: PgmFactory, kind: str
 ) -> None:
@@ -149,6 +154,7 @@ async def test_losing_requests_or_their_confirmations_only_delays(
 
 
 @KINDS
+@pytest.mark.interop
 async def test_libzmq_loses_our_repairs_or_what_leads_to_them_and_is_only_delayed(
     lan: LanFactory, debian_libzmq: LibzmqFactory, pgm: PgmFactory, kind: str
 ) -> None:
@@ -193,6 +199,7 @@ async def test_parity_repairs_four_receivers_at_once(lan: LanFactory, pgm: PgmFa
     assert counters["repairs"] < 0.15 * counters["packets"]
 
 
+@pytest.mark.interop
 async def test_several_libzmq_publishers_share_a_group(
     lan: LanFactory, debian_libzmq: LibzmqFactory, pgm: PgmFactory
 ) -> None:
@@ -209,6 +216,7 @@ async def test_several_libzmq_publishers_share_a_group(
         assert [each for each in got if each in wanted] == wanted
 
 
+@pytest.mark.interop
 async def test_two_senders_on_one_host_both_hear_their_naks(
     lan: LanFactory, debian_libzmq: LibzmqFactory, pgm: PgmFactory
 ) -> None:
@@ -226,6 +234,7 @@ async def test_two_senders_on_one_host_both_hear_their_naks(
         assert [each for each in got if each in wanted] == wanted
 
 
+@pytest.mark.interop
 async def test_a_libzmq_publisher_beside_a_sender_of_ours_hears_its_naks(
     lan: LanFactory, debian_libzmq: LibzmqFactory, pgm: PgmFactory
 ) -> None:
@@ -240,6 +249,7 @@ async def test_a_libzmq_publisher_beside_a_sender_of_ours_hears_its_naks(
     assert await process.digest(link, 300) == expected(900, 300)
 
 
+@pytest.mark.interop
 async def test_a_libzmq_subscriber_gets_only_its_prefix(
     lan: LanFactory, debian_libzmq: LibzmqFactory, pgm: PgmFactory
 ) -> None:
@@ -254,6 +264,7 @@ async def test_a_libzmq_subscriber_gets_only_its_prefix(
     assert not await socket.poll(0.2)
 
 
+@pytest.mark.interop
 async def test_a_late_subscriber_starts_at_a_message(
     lan: LanFactory, debian_libzmq: LibzmqFactory, pgm: PgmFactory
 ) -> None:
@@ -269,6 +280,7 @@ async def test_a_late_subscriber_starts_at_a_message(
     assert got == everything[everything.index(got[0]) :][:20]
 
 
+@pytest.mark.interop
 async def test_a_late_receiver_of_ours_starts_at_a_message(
     lan: LanFactory, debian_libzmq: LibzmqFactory, pgm: PgmFactory
 ) -> None:
@@ -281,6 +293,7 @@ async def test_a_late_receiver_of_ours_starts_at_a_message(
     assert await process.digest(link, 20) == expected(300, 20, seed=100)
 
 
+@pytest.mark.interop
 async def test_a_restarted_publisher_is_heard_again(
     lan: LanFactory, debian_libzmq: LibzmqFactory, pgm: PgmFactory
 ) -> None:
@@ -297,6 +310,7 @@ async def test_a_restarted_publisher_is_heard_again(
         await peer.close()
 
 
+@pytest.mark.interop
 async def test_a_sender_of_ours_that_restarts_is_heard_again(
     lan: LanFactory, debian_libzmq: LibzmqFactory, pgm: PgmFactory
 ) -> None:
@@ -311,6 +325,7 @@ async def test_a_sender_of_ours_that_restarts_is_heard_again(
         await process.finish(link)
 
 
+@pytest.mark.interop
 async def test_ipv6_works_both_ways(lan: LanFactory, debian_libzmq: LibzmqFactory, pgm: PgmFactory) -> None:
     here, there = lan(hosts=2).hosts
     where = "epgm://eth0;[ff08::1]:5555"

@@ -20,7 +20,7 @@ from tests.waiting import until
 
 __all__ = ["remote"]
 
-pytestmark = [pytest.mark.lan, pytest.mark.interop]
+pytestmark = pytest.mark.lan
 
 RIGHT = "10.78.0.2"
 
@@ -54,6 +54,7 @@ async def lans(lan: LanFactory, tmp_path: Path) -> AsyncIterator[tuple[Host, Hos
         yield left, router, right, f"etcd={server.url}"
 
 
+@pytest.mark.interop
 async def test_two_lans_with_an_etcd_are_a_mesh_without_connections(
     remote: RemoteFactory, lans: tuple[Host, Host, Host, str], trust: dict[str, list[str]]
 ) -> None:
@@ -80,6 +81,7 @@ async def test_two_lans_with_an_etcd_are_a_mesh_without_connections(
         assert (gone["name"], gone["reason"]) == ("b", "goodbye")
 
 
+@pytest.mark.interop
 async def test_a_cut_between_the_lans_is_noticed_and_healed(
     remote: RemoteFactory, lans: tuple[Host, Host, Host, str]
 ) -> None:
@@ -96,6 +98,7 @@ async def test_a_cut_between_the_lans_is_noticed_and_healed(
     assert connections_to(RIGHT, left) == 0
 
 
+@pytest.mark.interop
 async def test_a_member_that_moves_to_another_address_is_followed(
     remote: RemoteFactory, lans: tuple[Host, Host, Host, str]
 ) -> None:
@@ -125,6 +128,7 @@ async def liveness(*nodes: RemoteNode) -> set[str]:
     return {peer["liveness"] for node in nodes for peer in await node.ask("peers")}
 
 
+@pytest.mark.interop
 async def test_where_a_firewall_drops_datagrams_members_connect_and_stay_connected(
     remote: RemoteFactory, lans: tuple[Host, Host, Host, str]
 ) -> None:

@@ -29,7 +29,7 @@ from tests.discovery.ear import Ear
 from tests.discovery.etcd_server import EtcdServer, make_certificates
 from tests.waiting import until
 
-pytestmark = pytest.mark.interop
+pytestmark = pytest.mark.integration
 
 KEY = bytes(range(32))
 TTL = 10
@@ -56,6 +56,7 @@ def sealed(mesh: str, name: bytes) -> SealedRecords:
     return SealedRecords(RecordSealer(secret, mesh, "etcd"), secret.derive("etcd tag", mesh)[:16], name, 1)
 
 
+@pytest.mark.interop
 async def test_two_nodes_find_each_other_and_leave(server: EtcdServer) -> None:
     first, second = Ear(), Ear()
     one, two = uuid4(), uuid4()
@@ -73,6 +74,7 @@ async def test_two_nodes_find_each_other_and_leave(server: EtcdServer) -> None:
     assert await server.keys() == []
 
 
+@pytest.mark.interop
 async def test_a_mesh_does_not_see_another_one(server: EtcdServer) -> None:
     ears = [Ear() for _ in range(4)]
     one, two = uuid4(), uuid4()
@@ -97,6 +99,7 @@ async def test_a_mesh_does_not_see_another_one(server: EtcdServer) -> None:
 
 
 @pytest.mark.unexpected_errors
+@pytest.mark.interop
 async def test_an_error_about_one_record_affects_no_other(server: EtcdServer) -> None:
     ear, bad, good = Ear(), uuid4(), uuid4()
 
@@ -115,6 +118,7 @@ async def test_an_error_about_one_record_affects_no_other(server: EtcdServer) ->
         assert watching.sessions == 1
 
 
+@pytest.mark.interop
 async def test_a_record_moved_to_another_key_is_rejected(server: EtcdServer) -> None:
     codec = sealed("lab", b"a")
     announcement = Announcement(uuid4(), 4001, KEY)
@@ -123,6 +127,7 @@ async def test_a_record_moved_to_another_key_is_rejected(server: EtcdServer) -> 
     assert sealed("lab", b"b").decode(codec.prefix + b"62", value).name == "FOREIGN"  # type: ignore[union-attr]
 
 
+@pytest.mark.interop
 async def test_survives_an_outage_of_the_store(server: EtcdServer, caplog: pytest.LogCaptureFixture) -> None:
     first, second = Ear(), Ear()
     one, two, late = uuid4(), uuid4(), uuid4()
@@ -141,6 +146,7 @@ async def test_survives_an_outage_of_the_store(server: EtcdServer, caplog: pytes
     assert len(warnings) <= 2
 
 
+@pytest.mark.interop
 async def test_a_store_that_lost_everything_is_filled_again(server: EtcdServer, tmp_path: Path) -> None:
     one, ear = uuid4(), Ear()
     async with node(server.url, Ear(), one) as here:
@@ -153,6 +159,7 @@ async def test_a_store_that_lost_everything_is_filled_again(server: EtcdServer, 
             await ear.meets(one)
 
 
+@pytest.mark.interop
 async def test_the_record_of_a_dead_node_expires_and_is_not_a_goodbye(server: EtcdServer) -> None:
     ear, dead = Ear(), uuid4()
     async with node(server.url, ear, uuid4()) as here:
@@ -165,6 +172,7 @@ async def test_the_record_of_a_dead_node_expires_and_is_not_a_goodbye(server: Et
         assert [(one.uuid, one.out_of_reach) for one in departures] == [(dead, True)]
 
 
+@pytest.mark.interop
 async def test_recovers_from_compacted_history(server: EtcdServer) -> None:
     ear, two = Ear(), uuid4()
     source = node(server.url, ear, uuid4())
@@ -182,6 +190,7 @@ async def test_recovers_from_compacted_history(server: EtcdServer) -> None:
     await ear.meets(two)
 
 
+@pytest.mark.interop
 async def test_many_records_come_in_pages(server: EtcdServer, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("covey.discovery.etcd.source.PAGE", 3)
     nodes = [uuid4() for _ in range(8)]
@@ -205,6 +214,7 @@ def records(nodes: list[UUID], port: int = 1) -> dict[bytes, bytes]:
     return {codec.key_of(one): codec.encode(one, f"10.9.{number}.1") for number, one in enumerate(said)}
 
 
+@pytest.mark.interop
 async def test_thousands_of_nodes_are_found_and_followed(server: EtcdServer) -> None:
     ear, nodes = Ear(), [uuid4() for _ in range(3000)]
     async with Gateway(EtcdStore((server.url,)), server.url) as gateway:
@@ -223,6 +233,7 @@ async def test_thousands_of_nodes_are_found_and_followed(server: EtcdServer) -> 
             await until(lambda: here.core.counts["lost"] == sum(each.hex[0] == "0" for each in nodes))
 
 
+@pytest.mark.interop
 async def test_an_oversized_answer_is_requested_in_parts(
     server: EtcdServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -239,6 +250,7 @@ async def test_an_oversized_answer_is_requested_in_parts(
         assert here.sessions == 1
 
 
+@pytest.mark.interop
 async def test_recovers_from_compaction_between_two_pages(
     server: EtcdServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -266,6 +278,7 @@ async def test_recovers_from_compaction_between_two_pages(
         assert here.sessions == 1
 
 
+@pytest.mark.interop
 async def test_a_goodbye_is_sent_even_if_the_token_expired(server: EtcdServer) -> None:
     await server.require_users()
     store = EtcdStore((server.url,), user="node", password="nodepw", ttl=3600)
@@ -281,6 +294,7 @@ async def test_a_goodbye_is_sent_even_if_the_token_expired(server: EtcdServer) -
         assert len(await server.keys(user="root:rootpw")) == 1
 
 
+@pytest.mark.interop
 async def test_leaving_while_the_store_is_down_needs_no_goodbye(server: EtcdServer) -> None:
     source = node(server.url, Ear(), uuid4())
     async with source as here:
@@ -289,6 +303,7 @@ async def test_leaving_while_the_store_is_down_needs_no_goodbye(server: EtcdServ
         await until(lambda: not here.following.is_set() and source._gateway is None)
 
 
+@pytest.mark.interop
 async def test_users_authenticate_by_password(server: EtcdServer, caplog: pytest.LogCaptureFixture) -> None:
     await server.require_users()
     ear, one, two = Ear(), uuid4(), uuid4()
@@ -314,6 +329,7 @@ async def test_users_authenticate_by_password(server: EtcdServer, caplog: pytest
             pass
 
 
+@pytest.mark.interop
 async def test_tls_authenticates_the_store(tmp_path: Path) -> None:
     files = make_certificates(tmp_path, "127.0.0.1")
     async with EtcdServer(tmp_path, tls=files) as server:
@@ -333,6 +349,7 @@ async def test_tls_authenticates_the_store(tmp_path: Path) -> None:
                 await gateway.call(VERSION, {})
 
 
+@pytest.mark.interop
 async def test_an_authority_that_etcd_accepts_is_accepted(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -351,6 +368,7 @@ async def test_an_authority_that_etcd_accepts_is_accepted(
             assert "header" in await gateway.call(RANGE, {"key": "YQ=="})
 
 
+@pytest.mark.interop
 async def test_a_node_that_may_not_register_finds_others_and_backs_off(
     server: EtcdServer, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -403,6 +421,7 @@ async def test_a_name_that_a_sealed_record_cannot_hold_is_refused() -> None:
             pass
 
 
+@pytest.mark.interop
 async def test_fails_over_to_the_next_cluster_member(server: EtcdServer) -> None:
     store = EtcdStore(("http://127.0.0.1:1", server.url), ttl=TTL)
     async with node(server.url, Ear(), uuid4(), store=store) as here:
@@ -410,6 +429,7 @@ async def test_fails_over_to_the_next_cluster_member(server: EtcdServer) -> None
             await here.wait_started()
 
 
+@pytest.mark.interop
 async def test_each_refusing_cluster_member_is_logged_once(
     server: EtcdServer, caplog: pytest.LogCaptureFixture
 ) -> None:
