@@ -12,7 +12,7 @@ import pytest
 
 import covey
 from covey.pyinstaller import modules_in
-from tests.architecture.tree import module_names
+from tests.architecture.tree import SOURCE, module_names
 from tests.conftest import missing
 
 PROGRAM = Path(__file__).with_name("frozen_program.py")
@@ -32,6 +32,7 @@ UNUSED = (
 """What this machine has for other tests, and would only be copied."""
 
 
+@pytest.mark.skipif((SOURCE / "mesh").is_file(), reason="freezing from a checkout needs its symbolic links")
 def test_each_module_is_named_once() -> None:
     found = modules_in("covey", without=("covey.pyinstaller",))
     hooks = [name for name in module_names() if name.startswith("covey.pyinstaller")]
