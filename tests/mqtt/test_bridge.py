@@ -320,6 +320,8 @@ async def test_a_value_beyond_the_brokers_limits_affects_nothing_else(
     async with client(address, "robot/pose") as listener:
         await robot.wait_subscribed("robot/pose", timeout=60)
         await robot.publish("robot/\x1b", 0)
+        await robot.publish("robot/\U0001ffff", 0)
+        await robot.publish("robot/note", 0, properties={"a": "\U0010fffe"})
         await robot.publish_many("robot/pose", range(50))
         await until(lambda: len(listener.heard) == 50)
     assert "no connection" not in caplog.text

@@ -3,7 +3,7 @@
 import asyncio
 import os
 import ssl
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 
 import pytest
@@ -56,14 +56,24 @@ async def test_devices_connect_by_name_or_address_and_with_rsa(files, host, ciph
     assert failures == []
 
 
-async def test_a_failed_handshake_is_reported_with_its_cause(files):
+@pytest.mark.parametrize(
+    ("data", "cause"),
+    [
+        (b"\x10\x0c\0\x04MQTT\x04\x02\0\0\0\0", "failed: the client does not use TLS"),
+        (b"\x16\x03\x01\0\x04\x01\x02\0\0", "is too large"),
+        (b"\x16\x03\x01\0\x04\x01\0\x40\0" + b"\x16\x03\x01\0\x01\0" * 6000, "is too large"),
+    ],
+    ids=["plain", "announced", "sent"],
+)
+async def test_a_failed_handshake_is_reported_with_its_cause(files, data, cause):
     async with echo_server(files) as (port, failures):
         reader, writer = await asyncio.open_connection("127.0.0.1", port)
-        writer.write(b"\x10\x0c\0\x04MQTT\x04\x02\0\0\0\0")
-        await reader.read()
+        writer.write(data)
+        with suppress(ConnectionError):
+            await reader.read()
         writer.close()
         await until(lambda: failures)
-    assert failures == ["the TLS handshake failed: the client does not use TLS"]
+    assert failures == [f"the TLS handshake {cause}"]
 
 
 async def test_a_handshake_beyond_its_budget_is_aborted(files):

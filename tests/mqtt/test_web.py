@@ -186,7 +186,9 @@ async def test_every_value_is_one_event_and_one_entry(http):
         ({"Content-Type": "application/json"}, b"{warm", 400),
         ({"Content-Type": "text/plain"}, b"\xff", 400),
         ({"Content-Type": "text/plain; charset=latin-1"}, b"\xff", 200),
-        ({"Content-Type": "text/plain; charset=none"}, b"a", 400),
+        ({"Content-Type": "text/plain; charset=none"}, b"\xff", 400),
+        ({"Content-Type": "text/plain; charset=punycode"}, "ä".encode(), 200),
+        ({"Content-Type": "text/plain; charset=ISO-8859-15"}, b"\xff", 200),
         ({}, bytes(2 << 20), 200),
         ({}, bytes((2 << 20) + 1), 413),
         ({"Content-Encoding": "gzip"}, gzip.compress(b"a"), 200),
@@ -195,7 +197,7 @@ async def test_every_value_is_one_event_and_one_entry(http):
         ({"Content-Encoding": "gzip"}, b"plain", 400),
         ({"Content-Encoding": "br"}, b"a", 415),
     ],
-    ids=range(11),
+    ids=range(13),
 )
 async def test_a_body_is_checked(http, headers, body, status):
     async with http(limits=ClientLimits(largest=2 << 20)) as (session, node, _):

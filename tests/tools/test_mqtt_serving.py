@@ -85,7 +85,7 @@ async def test_other_machines_send_passwords_in_clear_text_only_with_plain(lan, 
         (agent, "--http 8670 --allow-host http://kitchen.lan", "without scheme"),
     ],
 )
-def test_an_option_that_is_incomplete_or_unsafe_is_refused(command, line, message, monkeypatch):
+def test_an_option_that_would_be_ignored_or_unsafe_is_refused(command, line, message, monkeypatch):
     def fail(work, **_):
         getattr(work, "close", lambda: None)()
         pytest.fail("the command started")

@@ -18,7 +18,7 @@ from aiohttp.http import HttpProcessingError
 from covey.errors import ResourceError
 from covey.messaging.admission import HalfOpen
 
-from .tls_layer import TlsLayer
+from .tls_layer import HANDSHAKE_RECORD, TlsLayer
 
 if TYPE_CHECKING:
     from .admission import ClientAdmission
@@ -30,8 +30,6 @@ _IDLE_TIMEOUT = 75.0
 """Seconds for which an authenticated connection waits for its next request."""
 _SHUTDOWN_TIMEOUT = 0.2
 MAX_HEADER_SIZE = 32 << 10
-_TLS_HANDSHAKE = 0x16
-"""The first byte of a TLS connection, with which no HTTP request begins."""
 
 _log = logging.getLogger(__name__)
 # aiohttp logs a traceback for each malformed request, which would let anybody fill the log.
@@ -143,7 +141,7 @@ class HttpConnection(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         """Pass data on to aiohttp, within the limits."""
         if self._handler is None:
-            if data[0] == _TLS_HANDSHAKE and not isinstance(self._transport, TlsLayer):
+            if data[0] == HANDSHAKE_RECORD and not isinstance(self._transport, TlsLayer):
                 self._start_tls(data)
                 return
             self._handler = self._make_handler()
@@ -200,7 +198,7 @@ class HttpConnection(asyncio.Protocol):
         return True
 
     def _expire(self) -> None:
-        if self._head:
+        if self._head or (isinstance(self._transport, TlsLayer) and not self._transport.is_established):
             self._refuse(f"it did not finish its request within {HEADER_TIMEOUT:g} s")
         else:  # Browsers open spare connections, which is not worth a report.
             self._refuse("")

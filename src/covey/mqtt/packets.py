@@ -114,7 +114,9 @@ DISCONNECT_CODES: Final = frozenset(
     (0, 4, 0x80, 0x81, 0x82, 0x83, 0x90, 0x93, 0x94, 0x95, 0x96, 0x97, 0x98, 0x99)
 )
 """The reasons that a client may give."""
-FORBIDDEN_CHARACTERS: Final = re.compile("[\0-\x1f\x7f-\x9f\ud800-\udfff\ufdd0-\ufdef\ufffe\uffff]")
+_ENDS_OF_PLANES = "".join(f"{chr(end - 1)}-{chr(end)}" for end in range(0xFFFF, 0x110000, 0x10000))
+"""Unicode's noncharacters, on which mosquitto and its clients disconnect."""
+FORBIDDEN_CHARACTERS: Final = re.compile(f"[\0-\x1f\x7f-\x9f\ud800-\udfff\ufdd0-\ufdef{_ENDS_OF_PLANES}]")
 """NUL must not be in texts of MQTT, the others should not (1.5.4)."""
 _MAX_PROPERTIES: Final = 256 << 10
 """Bytes of the properties of a packet, which bounds the memory for decoding them."""

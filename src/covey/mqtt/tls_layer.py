@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import ssl
+import struct
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
@@ -15,6 +16,12 @@ from typing import Any
 _RECORD_SIZE = 16 << 10
 _WRITE_SIZE = 4 * _RECORD_SIZE
 """OpenSSL never shrinks the memory buffer of a connection, so data passes it in small pieces."""
+_MAX_HANDSHAKE = 2 * _RECORD_SIZE
+"""Bytes that a client may send until the handshake is done. OpenSSL alone would buffer 128 KiB."""
+_HELLO_HEADERS = struct.Struct("!B2xHI")
+"""The type and length of the first record, and the type and length of its message."""
+HANDSHAKE_RECORD = 0x16
+"""The first byte of a TLS connection."""
 
 
 class TlsLayer(asyncio.Protocol):
@@ -43,7 +50,8 @@ class TlsLayer(asyncio.Protocol):
         self._charge = charge
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
         self._tls: ssl.SSLObject | None = None
-        self._is_established = False
+        self.is_established = False
+        self._head, self._handshake_size = b"", 0
         self._transport: Any = None
 
     # -- as a protocol
@@ -72,7 +80,7 @@ class TlsLayer(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         """Decrypt data for the inner protocol."""
-        if not self._is_established and not self._charge(min(len(data), _RECORD_SIZE)):
+        if not self.is_established and not self._charge(min(len(data), _RECORD_SIZE)):
             self.abort()
             return
         if self._tls is None:
@@ -91,11 +99,14 @@ class TlsLayer(asyncio.Protocol):
 
     def _decrypt(self, tls: ssl.SSLObject, data: bytes, parts: list[bytes]) -> bool:
         """Append the plain text of complete records; return whether the connection stays open."""
+        if not self.is_established and not self._fits_handshake(data):
+            self._on_failure("the TLS handshake is too large")
+            return False
         self._incoming.write(data)
         try:
-            if not self._is_established:
+            if not self.is_established:
                 tls.do_handshake()
-                self._is_established = True
+                self.is_established = True
             while part := tls.read(_RECORD_SIZE):
                 parts.append(part)
                 if not self._incoming.pending:
@@ -103,9 +114,19 @@ class TlsLayer(asyncio.Protocol):
         except ssl.SSLWantReadError:
             return True
         except ssl.SSLError as error:
-            if not self._is_established:
+            if not self.is_established:
                 self._on_failure(f"the TLS handshake failed: {_explain(error)}")
         return False
+
+    def _fits_handshake(self, data: bytes) -> bool:
+        """Check the size so far, and the one that ClientHello announces, since OpenSSL allocates that at once."""
+        self._head += data[: _HELLO_HEADERS.size - len(self._head)]
+        self._handshake_size += len(data)
+        if len(self._head) == _HELLO_HEADERS.size:
+            kind, record_size, message = _HELLO_HEADERS.unpack(self._head)
+            if kind == HANDSHAKE_RECORD and (record_size < 4 or message & 0xFFFFFF > _RECORD_SIZE):
+                return False
+        return self._handshake_size <= _MAX_HANDSHAKE
 
     # -- as a transport
 
@@ -133,7 +154,7 @@ class TlsLayer(asyncio.Protocol):
 
     def close(self) -> None:
         """Send what is buffered and close, without waiting for the client's close_notify."""
-        if self._tls is not None and self._is_established and not self._transport.is_closing():
+        if self._tls is not None and self.is_established and not self._transport.is_closing():
             with suppress(ssl.SSLError):
                 self._tls.unwrap()
             self._flush()

@@ -9,6 +9,8 @@ import zlib
 from base64 import b64decode, urlsafe_b64decode, urlsafe_b64encode
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager, suppress
+from encodings import normalize_encoding
+from encodings.aliases import aliases
 from ipaddress import ip_address
 from typing import TYPE_CHECKING, Any
 from urllib.parse import urlsplit
@@ -420,12 +422,18 @@ def _decode_body(request: web.Request, body: bytes) -> tuple[EncodingName, bytes
         return "json", body
     if content_type.startswith("text/"):
         try:
-            return "text", body.decode(request.charset or "utf-8").encode()
+            return "text", body.decode(_charset_of(request)).encode()
         except (ValueError, LookupError):
             raise web.HTTPBadRequest(
                 text="The body is not text in its charset, by default UTF-8.\n"
             ) from None
     return _detect_kind(body) if content_type == _FORM or "json" in content_type else "bytes", body
+
+
+def _charset_of(request: web.Request) -> str:
+    """Return the codec of a text, by default UTF-8. Python has further codecs, of which some take quadratic time."""
+    name = normalize_encoding((request.charset or "").lower())
+    return name if name in aliases or name in aliases.values() else "utf-8"
 
 
 def _detect_kind(data: bytes) -> EncodingName:
