@@ -11,6 +11,7 @@ import pytest
 from covey.mesh.links.outgoing import QUEUE_LIMIT, OutgoingConnection, OutgoingConnections
 from covey.mesh.peers.actions import Connect, Disconnect, Send
 from covey.messaging import Router
+from tests.waiting import until
 
 PEER = UUID(int=1)
 
@@ -162,11 +163,30 @@ async def test_it_is_told_that_messages_wait_for_somebody_who_takes_no_connectio
         running = asyncio.create_task(connection.run())
         connection.post([b"hello", b"content"])
         await asyncio.sleep(0.3)
+        await until(lambda: len(caplog.records) >= told)  # noqa: B023 - used at once
         connection.close()
         await running
         assert [record.getMessage().split(",")[0] for record in caplog.records] == told * [
             f"{endpoint} accepts no connections"
         ]
+
+
+@pytest.mark.integration
+async def test_a_node_whose_loop_was_blocked_does_not_blame_its_peer(
+    caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    connection = connection_to("tcp://127.0.0.1:1", Link(), warn_after=1000)
+    running = asyncio.create_task(connection.run())
+    connection.post([b"hello", b"content"])
+    alarm = await until(lambda: connection._alarm)
+    monkeypatch.setattr(asyncio.get_running_loop(), "time", lambda: alarm.when() + 5)
+    await asyncio.sleep(0)
+    await asyncio.sleep(0)
+    assert connection._alarm is not alarm
+    monkeypatch.undo()
+    connection.close()
+    await running
+    assert not caplog.records
 
 
 def board(tasks: asyncio.TaskGroup, changes: asyncio.Queue[bool], stuck: list[UUID]) -> OutgoingConnections:
