@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
 from uuid import UUID
@@ -34,6 +35,8 @@ _LOOKBACK = 2.0
 entered. Programs that start together thus get each other's first messages, even on a busy machine."""
 _FIRST_MESSAGE_GRACE = 1.0
 """Seconds after its first message during which a leaving node waits for subscribers to connect."""
+_CONNECT_TIMEOUT = 5.0
+"""Seconds for which the first `wait=True` messages that exceed the replay buffer wait for subscribers to connect."""
 _MAX_REQUEST_BYTES = 1 << 17
 """Largest frame that a subscriber may send. A pattern is at most half as long."""
 _SUBSCRIBER_QUEUE_LENGTH = 10_000
@@ -81,6 +84,7 @@ class Topics:
         self._host = host
         self._settle = settle
         self._is_publishing = False
+        self._awaits_first_subscribers = True
         # Keepers must connect to a node that holds another node's tombstone, even if it publishes nothing.
         tombstones = TombstoneLog(host.uuid, signatures, on_foreign=self.start_publishing)
         self.publisher = TopicPublisher(
@@ -107,8 +111,15 @@ class Topics:
                 self.publisher.table.expect_newcomers(max(self._settle, _FIRST_MESSAGE_GRACE))
         return self.publisher.table
 
-    async def wait_for_room(self, topic: str) -> None:
-        """Wait until every subscriber of a topic can take another message."""
+    async def wait_for_room(self, topic: str, size: int) -> None:
+        """Wait until every subscriber of a topic can take another message, of `size` bytes."""
+        if self._awaits_first_subscribers and self.publisher.table.recent.is_filling(size):
+            # The replay buffer is about to evict messages that connecting subscribers have not got.
+            await self._host.wait_for_discovery()
+            with suppress(TimeoutError):
+                async with asyncio.timeout(_CONNECT_TIMEOUT):
+                    await self.publisher.wait_while(self.lacks_subscribers)
+            self._awaits_first_subscribers = False
         await self.publisher.wait_for_room(topic)
 
     async def flush(self, timeout: float | None) -> None:

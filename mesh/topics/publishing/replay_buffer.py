@@ -48,6 +48,10 @@ class ReplayBuffer:
         if self._release is None:
             self._release = self._loop.call_later(_MAX_AGE, self._release_old)
 
+    def is_filling(self, size: int) -> bool:
+        """Return whether `size` more bytes would fill over half of the buffer, or frames already do."""
+        return 2 * (self._bytes + size) > self._max_bytes or 2 * len(self.frames) > _MAX_FRAMES
+
     def expand(self) -> None:
         """Raise the size limit for a while, because a subscriber is connecting or not responding."""
         self._max_bytes = _MAX_EXPANDED_BYTES

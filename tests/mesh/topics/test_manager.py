@@ -32,6 +32,16 @@ async def test_flush_waits_for_a_subscriber_that_is_still_connecting(pair):
 
 
 @pytest.mark.integration
+async def test_the_first_messages_with_wait_may_exceed_the_replay_buffer(pair):
+    publisher, reader = await pair()
+    async with reader.subscribe("t") as heard:
+        await until(publisher._runtime.links.table.subscribers)
+        await publisher.publish_many("t", [bytes(1 << 20)] * 40, wait=True)
+        await publisher.flush(timeout=60)
+        assert len(heard.take_all()) == 40
+
+
+@pytest.mark.integration
 async def test_leaving_waits_for_messages_that_were_published_with_wait(enter):
     reader, publisher = await enter("reader"), await enter("publisher")
     async with reader.subscribe("t") as heard:
