@@ -46,6 +46,15 @@ class Barrier:
             pipe for pipe in self._plain.pipes if self._plain.is_behind(pipe) or _has_unsent(pipe)
         ]
 
+    def warn_of_cut_off(self) -> None:
+        """Log subscribers that were given up before they passed. What they got of the data in transit is unknown."""
+        connected = {one.node for one in self._table.subscribers.values()}
+        for one, token in self._tokens.items():
+            if one.was_cut_off and one.acknowledged < token and one.node not in connected:
+                _log.warning(
+                    "subscriber %s stopped answering, and may lack the last messages", one.node.hex()
+                )
+
     def _is_behind(self, pipe: Pipe, subscriber: TopicSubscriber) -> bool:
         if not subscriber.patterns or (self._only_reliable and not subscriber.got_reliable):
             return False

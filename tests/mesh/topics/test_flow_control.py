@@ -123,6 +123,19 @@ async def test_flush_does_not_wait_for_a_stalled_subscriber_of_other_topics(subs
     (await is_blocked(publisher.flush(bool))).cancel()
 
 
+@pytest.mark.parametrize("wait", [TopicPublisher.flush, TopicPublisher.drain])
+async def test_a_subscriber_that_is_lost_before_it_confirms_is_logged(
+    subscribe, reader, publisher, caplog, wait
+):
+    await subscribe("t")
+    link_of(reader).pause_reading()
+    publisher.publish("t", b"", WAITED)
+    waiting = await is_blocked(wait(publisher, bool))
+    publisher.peer_lost(reader.host.uuid.bytes)
+    await waiting
+    assert "may lack the last messages" in caplog.text
+
+
 async def test_large_messages_with_wait_queue_up_only_a_few_megabytes(subscribe, reader, publisher):
     await subscribe("t")
     link_of(reader).pause_reading()

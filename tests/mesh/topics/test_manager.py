@@ -4,12 +4,17 @@ from __future__ import annotations
 
 import asyncio
 import importlib
+import time
+from uuid import UUID
 
 import pytest
 
 import covey
 import covey.mesh.topics.subscribing.reader as reader_module
 from covey.errors import OptionError, StateError
+from covey.mesh.peer import Peer
+from covey.mesh.topics.message import TopicMessage
+from covey.mesh.topics.subscription import Subscription
 from tests.mesh.paths import firewall, pair, path
 from tests.waiting import until
 
@@ -39,6 +44,20 @@ async def test_the_first_messages_with_wait_may_exceed_the_replay_buffer(pair):
         await publisher.publish_many("t", [bytes(1 << 20)] * 40, wait=True)
         await publisher.flush(timeout=60)
         assert len(heard.take_all()) == 40
+
+
+async def test_a_slow_callback_lets_other_tasks_run_within_a_burst():
+    calls = []
+
+    def callback(message):
+        calls.append(message.data)
+        asyncio.get_running_loop().call_soon(calls.append, "other")
+        time.sleep(0.02)
+
+    async with Subscription("t", bool, bool).on_message(callback) as heard:
+        heard.put_many([TopicMessage("t", data, Peer(UUID(int=1), "a", "")) for data in (b"1", b"2")])
+        await until(lambda: b"2" in calls)
+    assert calls[:3] == [b"1", "other", b"2"]
 
 
 @pytest.mark.integration
