@@ -210,6 +210,31 @@ async def test_last_words_of_a_former_run_do_not_replace_the_restarted_programs_
         assert values(heard) == [b"online", b"online"]
 
 
+@pytest.mark.parametrize("kind", [Subscription, LatestSubscription])
+@pytest.mark.parametrize("from_keeper", [False, True], ids=["direct", "stored"])
+@pytest.mark.parametrize("will_first", [False, True], ids=["value first", "will first"])
+async def test_a_returning_publisher_undoes_its_last_words(reader, publisher, kind, from_keeper, will_first):
+    steps = [
+        lambda: publisher.publish("t", b"online", keep=1),
+        lambda: publisher.notices.set_will("t", 0, b"offline"),
+    ]
+    for step in steps[::-1] if will_first else steps:
+        step()
+    async with kind("t", reader.open, reader.remove) as heard:
+        if from_keeper:
+            at = publisher.table.topic("t").last_time_in(publisher.notices.wills["t"])
+            will = StoredMessage("t", ROBOT.uuid, ROBOT.name, at, at + 5 * SECOND, 0, b"offline")
+            heard.put_stored(as_message(will))
+        else:
+            await connect(reader, ROBOT, publisher)
+            await reader.wait_complete(heard)
+            reader.peer_exited(ROBOT.uuid, at_once=True, has_died=True)
+        assert values(heard)[-1] == b"offline"
+        await connect(reader, ROBOT, publisher)
+        await reader.wait_complete(heard)
+        assert values(heard) == [b"online"]
+
+
 async def test_a_kept_value_that_comes_again_after_an_exit_is_marked_as_kept(reader, publisher):
     async with Subscription("", reader.open, reader.remove) as heard:
         publisher.publish("t", b"value", keep=1)
