@@ -66,7 +66,7 @@ class Diagnosis:
         self._seen_at: dict[str, float] = {}
         """When each endpoint was first found unreachable."""
         self._foreign_datagrams: deque[tuple[float, Datagram, Place]] | None = None
-        self._told: set[str] = set()
+        self._logged: set[str] = set()
         self._timers: list[asyncio.TimerHandle] = []
         self._start()
 
@@ -81,7 +81,7 @@ class Diagnosis:
     def peer_exited(self) -> None:
         """Restart the diagnosis if the last peer has just exited."""
         if not self._has_peers():
-            self._told.add(self._network())  # the discovery backends already log network changes
+            self._logged.add(self._network())  # the discovery backends already log network changes
             self.stop()
             self._start()
 
@@ -130,8 +130,8 @@ class Diagnosis:
 
     def _log_once(self, what: str, text: str) -> None:
         """Log an explanation once."""
-        if what not in self._told and len(self._told) < _MAX_LOGGED:
-            self._told.add(what)
+        if what not in self._logged and len(self._logged) < _MAX_LOGGED:
+            self._logged.add(what)
             _log.warning("%s", text)
 
     def _own_certificate(self) -> str:

@@ -70,7 +70,7 @@ class ListeningMedium(ABC):
         """Return the endpoints that peers connect to, given the endpoint that the node's mailbox was bound to."""
 
 
-class Surroundings(Value):
+class DiscoveryContext(Value):
     """What discovery backends need from the node, in addition to its announcement."""
 
     interfaces: Sequence[str]

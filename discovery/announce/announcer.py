@@ -56,7 +56,7 @@ from .wire import (
     repetition,
 )
 
-_MIN_PAUSE = 0.02
+_MIN_SCAN_INTERVAL = 0.02
 """Minimum seconds between scans for queries to retry, however many are outstanding."""
 _MAX_ASKED = 1024
 _MAX_KNOWN = 20_000
@@ -130,11 +130,11 @@ class Announcer:
         self._listener = listener
         self._sequence = first_sequence
         self._tokens = Tokens(random)
-        self._allowance, self._answers = TokenBucket(*QUESTIONS), TokenBucket(*QUESTIONS)
+        self._query_limit, self._reply_limit = TokenBucket(*QUESTIONS), TokenBucket(*QUESTIONS)
         self._known: dict[UUID, ProvenNode] = {}
         self._raw_known: dict[bytes, ProvenNode] = {}
         self._asked: BoundedTable[UUID, Asked] = BoundedTable(_MAX_ASKED)
-        self._formers = DepartedNodes(_MAX_KNOWN)
+        self._departed = DepartedNodes(_MAX_KNOWN)
         self._outgoing: list[tuple[Place, bytes]] = []
         self._content = b""
         self._flags = 0
@@ -174,11 +174,11 @@ class Announcer:
 
     def knows(self, uuid: UUID, now: float) -> bool:
         """Whether a node is present, or to be ignored for now."""
-        return uuid in self._known or self._formers.rests(uuid, now)
+        return uuid in self._known or self._departed.rests(uuid, now)
 
     def has_met(self, uuid: UUID) -> bool:
         """Whether a node was present earlier and has since departed."""
-        return self._formers.sequence(uuid) >= 0
+        return self._departed.sequence(uuid) >= 0
 
     @property
     def is_served(self) -> bool:
@@ -214,19 +214,19 @@ class Announcer:
         """Send a liveness query to a known node."""
         known = self._known.get(uuid)
         if known is not None:
-            self._say(uuid, known.place, ASKS | self._flags, NO_TOKEN, now)
+            self._send_advertisement(uuid, known.place, ASKS | self._flags, NO_TOKEN, now)
 
     def doubt(self, witness: UUID, word: Word, now: float) -> None:
         """Send an indirect probe: ask a known node whether it has heard another one."""
-        self._tell(witness, KIND_DOUBT, encode_word(word), now)
+        self._send_to_known(witness, KIND_DOUBT, encode_word(word), now)
 
     def vouch(self, witness: UUID, word: Word, now: float) -> None:
         """Reply to an indirect probe with the time that a node was last heard."""
-        self._tell(witness, KIND_VOUCH, encode_word(word), now)
+        self._send_to_known(witness, KIND_VOUCH, encode_word(word), now)
 
     def call(self, callee: UUID, ticket: bytes, target: int, now: float) -> bool:
         """Ask a known node to connect to this one; return False if it is unknown."""
-        return self._tell(callee, KIND_CALL, encode_call(ticket, target), now)
+        return self._send_to_known(callee, KIND_CALL, encode_call(ticket, target), now)
 
     def datagrams_to_send(self) -> list[tuple[Place, bytes]]:
         """Return the queued datagrams with their destinations, and clear the queue."""
@@ -242,18 +242,20 @@ class Announcer:
         for uuid, asked in list(self._asked.items()):
             if now >= asked.due:
                 self._ask_again(uuid, asked, now)
-        self._due = max(min((asked.due for asked in self._asked.values()), default=inf), now + _MIN_PAUSE)
+        self._due = max(
+            min((asked.due for asked in self._asked.values()), default=inf), now + _MIN_SCAN_INTERVAL
+        )
 
     def forget(self, uuid: UUID, until: float) -> None:
         """Treat a node as gone, and ignore it until `until` (monotonic seconds); then it must prove itself again."""
         known = self._known.pop(uuid, None)
         self._raw_known.pop(uuid.bytes, None)
         self._asked.pop(uuid, None)
-        self._formers.add(uuid, known.highest if known is not None else -1, until)
+        self._departed.add(uuid, known.highest if known is not None else -1, until)
 
     # -- receiving
 
-    def has_said(self, beacon: bytes) -> bool:
+    def is_redundant_beacon(self, beacon: bytes) -> bool:
         """Whether a datagram is a known node's plain beacon and not a goodbye, and therefore redundant."""
         return present_in(beacon) in self._raw_known
 
@@ -284,7 +286,7 @@ class Announcer:
         try:
             notice = decode_notice(body)
             if notice.uuid != self._uuid:
-                self._take(notice, place, now)
+                self._handle_notice(notice, place, now)
         except ProtocolError:
             self.discarded += 1
 
@@ -300,13 +302,13 @@ class Announcer:
         self._listener.heard(known.uuid, None, partial=False)
         return True
 
-    def _take(self, notice: Notice, place: Place, now: float) -> None:
+    def _handle_notice(self, notice: Notice, place: Place, now: float) -> None:
         uuid = notice.uuid
         known = self._known.get(uuid)
-        if notice.sequence <= (known.highest if known else self._formers.sequence(uuid)):
+        if notice.sequence <= (known.highest if known else self._departed.sequence(uuid)):
             self.discarded += 1
             # This older datagram was either replayed or reordered in transit.
-            is_past = known.is_past(notice.sequence) if known else not self._formers.rests(uuid, now)
+            is_past = known.is_past(notice.sequence) if known else not self._departed.rests(uuid, now)
             if is_past and self.replayed is not None:
                 self.replayed(place)
             return
@@ -315,8 +317,8 @@ class Announcer:
             known.said(notice.sequence, now)
             known.is_beyond = known.is_beyond and not notice.is_for_all
             self._follow(known, notice, place, now, is_proven=is_proven)
-            self._hear(known, notice, now)
-        elif self._formers.rests(uuid, now) or notice.kind != KIND_ADVERTISEMENT:
+            self._handle_known(known, notice, now)
+        elif self._departed.rests(uuid, now) or notice.kind != KIND_ADVERTISEMENT:
             self.discarded += 1
         elif is_proven:
             self._meet(notice, place, now)
@@ -339,7 +341,7 @@ class Announcer:
         """Whether a node belongs to another mesh; if so, it is ignored for a while."""
         if self.advertisement is None or advertisement.mesh == self.advertisement.mesh:
             return False
-        self._formers.add(uuid, -1, now + _FOREIGN)
+        self._departed.add(uuid, -1, now + _FOREIGN)
         self.discarded += 1
         return True
 
@@ -357,7 +359,7 @@ class Announcer:
             self.forget(uuid, now)
             return
         if notice.flags & ASKS and (asked is None or asked.echo == NO_TOKEN):
-            self._say(uuid, place, self._flags, notice.token, now)
+            self._send_advertisement(uuid, place, self._flags, notice.token, now)
 
     def _follow(
         self, known: ProvenNode, notice: Notice, place: Place, now: float, *, is_proven: bool
@@ -371,10 +373,10 @@ class Announcer:
             if is_proven:
                 known.place, known.seen_at = place, now
                 self._listener.moved(notice.uuid, decode_advertisement(notice.content), place)
-            elif self._allowance.take(now):
-                self._say(notice.uuid, place, ASKS | self._flags, notice.token, now)
+            elif self._query_limit.take(now):
+                self._send_advertisement(notice.uuid, place, ASKS | self._flags, notice.token, now)
 
-    def _hear(self, known: ProvenNode, notice: Notice, now: float) -> None:
+    def _handle_known(self, known: ProvenNode, notice: Notice, now: float) -> None:
         listener, uuid = self._listener, notice.uuid
         if notice.kind == KIND_ADVERTISEMENT:
             advertisement = None
@@ -382,8 +384,8 @@ class Announcer:
                 advertisement = decode_advertisement(notice.content)
                 known.content = notice.content
             listener.heard(uuid, advertisement, partial=bool(notice.flags & PARTIAL))
-            if notice.flags & ASKS and self._answers.take(now):
-                self._say(uuid, known.place, self._flags, notice.token, now)
+            if notice.flags & ASKS and self._reply_limit.take(now):
+                self._send_advertisement(uuid, known.place, self._flags, notice.token, now)
             return
         if notice.kind == KIND_CALL:
             listener.called(uuid, *decode_call(notice.content))
@@ -398,26 +400,26 @@ class Announcer:
     # -- queries
 
     def _ask(self, uuid: UUID, place: Place, echo: bytes, now: float, *, is_beyond: bool = False) -> None:
-        if not self._allowance.take(now):
+        if not self._query_limit.take(now):
             return
         is_beyond = is_beyond or not place.interface
         self._asked[uuid] = asked = Asked(place, echo, now, self.promptness.delay(now), is_beyond=is_beyond)
         self._due = min(self._due, asked.due)
-        self._say(uuid, place, ASKS | self._flags, echo, now)
+        self._send_advertisement(uuid, place, ASKS | self._flags, echo, now)
 
     def _ask_again(self, uuid: UUID, asked: Asked, now: float) -> None:
         if asked.is_at_end:
             del self._asked[uuid]
-        elif asked.again(now, self.promptness.delay(now)) and self._allowance.take(now):
-            self._say(uuid, asked.place, ASKS | self._flags, asked.echo, now)
+        elif asked.again(now, self.promptness.delay(now)) and self._query_limit.take(now):
+            self._send_advertisement(uuid, asked.place, ASKS | self._flags, asked.echo, now)
 
-    def _tell(self, uuid: UUID, kind: int, content: bytes, now: float) -> bool:
+    def _send_to_known(self, uuid: UUID, kind: int, content: bytes, now: float) -> bool:
         known = self._known.get(uuid)
         if known is not None:
             self._post(uuid, known.place, self._body(kind, 0, NO_TOKEN, content, now))
         return known is not None
 
-    def _say(self, uuid: UUID, place: Place, flags: int, echo: bytes, now: float) -> None:
+    def _send_advertisement(self, uuid: UUID, place: Place, flags: int, echo: bytes, now: float) -> None:
         self._post(uuid, place, self._body(KIND_ADVERTISEMENT, flags, echo, self._content, now))
 
     def _post(self, _uuid: UUID, place: Place, body: bytes) -> None:
@@ -430,7 +432,7 @@ class Announcer:
         return encode_notice((kind, flags), self._raw, self._sequence, tokens, content)
 
 
-_OVERTAKEN = 256
+_REORDER_WINDOW = 256
 """The reordering window: how many of a node's datagrams may still be in flight when a newer one arrives."""
 
 
@@ -442,31 +444,31 @@ class OpenAnnouncer(Announcer):
     of our tokens, and otherwise counts at most as a sign of life.
     """
 
-    def _take(self, notice: Notice, place: Place, now: float) -> None:
+    def _handle_notice(self, notice: Notice, place: Place, now: float) -> None:
         known = self._known.get(notice.uuid)
         if known is not None:
             is_proven = notice.echo != NO_TOKEN and self._tokens.holds(notice.echo, now)
-            if known.highest - notice.sequence > _OVERTAKEN:
+            if known.highest - notice.sequence > _REORDER_WINDOW:
                 # Someone may have forged a datagram with a sequence far in the future.
                 if is_proven:
                     known.highest = notice.sequence - 1
                 else:
                     self._answer(known, notice, place, now)
             elif notice.sequence > known.highest and place.host != known.place.host and not is_proven:
-                self._overhear(known, notice, place, now)
+                self._handle_unverified(known, notice, place, now)
                 return
-        super()._take(notice, place, now)
+        super()._handle_notice(notice, place, now)
 
     def _answer(self, known: ProvenNode, notice: Notice, place: Place, now: float) -> None:
         """Answer a query that looks stale, because its sender needs the reply to prove that it is not."""
-        if notice.flags & ASKS and place.host == known.place.host and self._answers.take(now):
-            self._say(notice.uuid, known.place, self._flags, notice.token, now)
+        if notice.flags & ASKS and place.host == known.place.host and self._reply_limit.take(now):
+            self._send_advertisement(notice.uuid, known.place, self._flags, notice.token, now)
 
-    def _overhear(self, known: ProvenNode, notice: Notice, place: Place, now: float) -> None:
+    def _handle_unverified(self, known: ProvenNode, notice: Notice, place: Place, now: float) -> None:
         """Handle an unverified datagram from a different address, and query the known address about any change."""
         if notice.kind == KIND_ADVERTISEMENT and notice.content != known.content:
-            if self._answers.take(now):
+            if self._reply_limit.take(now):
                 self.ask(notice.uuid, now)
         else:
-            self._hear(known, notice, now)
+            self._handle_known(known, notice, now)
         self._follow(known, notice, place, now, is_proven=False)

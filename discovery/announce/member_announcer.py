@@ -47,7 +47,7 @@ if TYPE_CHECKING:
 
 _INTERVAL_AT = slice(4, 8)
 """Position of the interval in an advertisement. It changes on its own, which is not worth a query."""
-_KEYS = 8192
+_MAX_KEYS = 8192
 """Maximum nodes whose keys are kept; the least recently heard is evicted first."""
 
 
@@ -71,7 +71,7 @@ class MemberAnnouncer(Announcer):
         super().__init__(uuid, sealing, listener, first_sequence, random, is_open=False)
         self._members = sealing
         self._refused = refused
-        self._keys: BoundedTable[UUID, bytes] = BoundedTable(_KEYS)
+        self._keys: BoundedTable[UUID, bytes] = BoundedTable(_MAX_KEYS)
         self._brief = b""
 
     # -- sending
@@ -96,10 +96,10 @@ class MemberAnnouncer(Announcer):
         """Return the next datagram to broadcast."""
         return self._members.seal(self._body(KIND_ADVERTISEMENT, BRIEF, NO_TOKEN, self._brief, now))
 
-    def _say(self, uuid: UUID, place: Place, flags: int, echo: bytes, now: float) -> None:
+    def _send_advertisement(self, uuid: UUID, place: Place, flags: int, echo: bytes, now: float) -> None:
         key = self._keys.get(uuid)
         if key is not None and self._members.is_member(key):
-            super()._say(uuid, place, flags, echo, now)
+            super()._send_advertisement(uuid, place, flags, echo, now)
         else:
             self._post(uuid, place, self._body(KIND_ADVERTISEMENT, flags | BRIEF, echo, self._brief, now))
 
@@ -163,8 +163,8 @@ class MemberAnnouncer(Announcer):
             return
         self._keys[notice.uuid] = key
         if sender is not None:
-            self._take(notice, place, now)
-        elif notice.uuid not in self._known and not self._formers.rests(notice.uuid, now):
+            self._handle_notice(notice, place, now)
+        elif notice.uuid not in self._known and not self._departed.rests(notice.uuid, now):
             # Its signature cannot be checked, so its sequence does not count.
             self._challenge(notice, place, now)
 
@@ -172,7 +172,7 @@ class MemberAnnouncer(Announcer):
         """Query an unknown node, or connect if it could not decrypt the query, so that it learns why."""
         if not notice.flags & BEHIND:
             super()._challenge(notice, place, now)
-        elif self._allowance.take(now):
+        elif self._query_limit.take(now):
             self._listener.met(notice.uuid, decode_advertisement(notice.content), place, partial=True)
 
     def _meet(self, notice: Notice, place: Place, now: float) -> None:
@@ -185,23 +185,25 @@ class MemberAnnouncer(Announcer):
             return
         super()._meet(notice, place, now)
         if notice.flags & ASKS and asked is not None and asked.echo != NO_TOKEN and uuid in self._known:
-            self._say(uuid, place, self._flags, notice.token, now)
+            self._send_advertisement(uuid, place, self._flags, notice.token, now)
 
     def _follow(
         self, known: ProvenNode, notice: Notice, place: Place, now: float, *, is_proven: bool
     ) -> None:
         super()._follow(known, notice, place, now, is_proven=is_proven and not notice.flags & BRIEF)
 
-    def _hear(self, known: ProvenNode, notice: Notice, now: float) -> None:
+    def _handle_known(self, known: ProvenNode, notice: Notice, now: float) -> None:
         if not notice.flags & BRIEF:
-            super()._hear(known, notice, now)
+            super()._handle_known(known, notice, now)
             return
         uuid = notice.uuid
         self._listener.heard(uuid, None, partial=False)
-        is_news = decode_advertisement(notice.content).status != _digest(known.content)
-        if (is_news or notice.flags & ASKS) and self._allowance.take(now):
-            flags = self._flags | (ASKS if is_news else 0)
-            self._say(uuid, known.place, flags, notice.token if notice.flags & ASKS else NO_TOKEN, now)
+        has_changed = decode_advertisement(notice.content).status != _digest(known.content)
+        if (has_changed or notice.flags & ASKS) and self._query_limit.take(now):
+            flags = self._flags | (ASKS if has_changed else 0)
+            self._send_advertisement(
+                uuid, known.place, flags, notice.token if notice.flags & ASKS else NO_TOKEN, now
+            )
 
 
 def _digest(content: bytes) -> int:

@@ -21,40 +21,40 @@ _REFERRED = 3
 """Queries sent to an off-link node that has never replied, before covey connects to it."""
 _UNANSWERED = 10.0
 """Seconds during which an unresponsive node is queried again only if it announces itself."""
-_ON_ITS_WAY = 0.04
+_CROSSING_TIME = 0.04
 """Seconds within which a node's query may have crossed ours in transit, and so does not imply a loss."""
-_OVERTAKEN = 5.0
+_REORDER_TIME = 5.0
 """Seconds by which datagrams may be reordered, across interfaces or in our receive buffer."""
-_PLENTY = (1e9, 1e9)
+_UNLIMITED = (1e9, 1e9)
 """A (rate, burst) that is effectively unlimited."""
-_RENEWED = 5.0
+_TOKEN_INTERVAL = 5.0
 """Seconds after which a new token is generated."""
-_KEPT = 6
+_VALID_TOKENS = 6
 """Number of valid tokens. An echo can take 25 to 30 seconds when hundreds of nodes start on one core."""
 
 
 class Tokens:
     """Our random tokens, which rotate continually so that an echo proves that a reply is recent."""
 
-    __slots__ = ("_born", "_random", "_valid")
+    __slots__ = ("_issued_at", "_random", "_valid")
 
     def __init__(self, random: Callable[[int], bytes]) -> None:
         self._random = random
         self._valid: list[bytes] = []
-        self._born = 0.0
+        self._issued_at = 0.0
 
     def current(self, now: float) -> bytes:
         """Return the token to send now."""
-        if not self._valid or now - self._born >= _RENEWED:
-            if now - self._born >= _KEPT * _RENEWED:
+        if not self._valid or now - self._issued_at >= _TOKEN_INTERVAL:
+            if now - self._issued_at >= _VALID_TOKENS * _TOKEN_INTERVAL:
                 self._valid.clear()
-            self._valid = [self._fresh(), *self._valid[: _KEPT - 1]]
-            self._born = now
+            self._valid = [self._fresh(), *self._valid[: _VALID_TOKENS - 1]]
+            self._issued_at = now
         return self._valid[0]
 
     def holds(self, echo: bytes, now: float) -> bool:
         """Whether an echo matches a recent token."""
-        return echo in self._valid and now - self._born < _KEPT * _RENEWED
+        return echo in self._valid and now - self._issued_at < _VALID_TOKENS * _TOKEN_INTERVAL
 
     def _fresh(self) -> bytes:
         token = self._random(TOKEN_SIZE)
@@ -90,20 +90,22 @@ class TokenBucket:
         most: the burst size.
     """
 
-    __slots__ = ("_at", "_left", "_most", "_rate")
+    __slots__ = ("_at", "_burst", "_rate", "_tokens")
 
     def __init__(self, rate: float, most: float) -> None:
         self._rate = rate
-        self._most = self._left = most
+        self._burst = self._tokens = most
         self._at = 0.0
 
     def take(self, now: float, count: int = 1) -> bool:
         """Take `count` tokens and return True, or none if fewer are left."""
-        self._left = min(self._most, self._left + (now - self._at) * self._rate) if self._at else self._most
+        self._tokens = (
+            min(self._burst, self._tokens + (now - self._at) * self._rate) if self._at else self._burst
+        )
         self._at = now
-        if self._left < count:
+        if self._tokens < count:
             return False
-        self._left -= count
+        self._tokens -= count
         return True
 
 
@@ -134,7 +136,7 @@ class ProvenNode:
 
     def said(self, sequence: int, now: float) -> None:
         """Store the sequence and time of its newest datagram."""
-        if now - self._marked_at > _OVERTAKEN:
+        if now - self._marked_at > _REORDER_TIME:
             self._past, self._recent, self._marked_at = self._recent, self.highest, now
         self.highest = sequence
 
@@ -189,7 +191,7 @@ class Asked:
 
     def was_just_asked(self, now: float, *, asks: bool) -> bool:
         """Whether it is too early to retry. If the node `asks` us itself, it has missed our earlier query."""
-        return self.echo != NO_TOKEN and now < (self.asked_at + _ON_ITS_WAY if asks else self._quiet_until)
+        return self.echo != NO_TOKEN and now < (self.asked_at + _CROSSING_TIME if asks else self._quiet_until)
 
 
 class RateLimits:
@@ -203,38 +205,38 @@ class RateLimits:
     """
 
     def __init__(
-        self, rate: float, most: float, places: int, together: tuple[float, float] = _PLENTY
+        self, rate: float, most: float, places: int, together: tuple[float, float] = _UNLIMITED
     ) -> None:
         self._rate = rate
-        self._most = most
-        self._together = TokenBucket(*together)
-        self._allowances: BoundedTable[str, TokenBucket] = BoundedTable(places)
+        self._burst = most
+        self._global_bucket = TokenBucket(*together)
+        self._buckets: BoundedTable[str, TokenBucket] = BoundedTable(places)
 
     def __len__(self) -> int:
         """Return the number of stored addresses."""
-        return len(self._allowances)
+        return len(self._buckets)
 
     def take(self, source: str, now: float) -> bool:
         """Take a token for this address; return whether one was available."""
-        allowance = self._allowances.get(source)
-        if allowance is None:
-            allowance = self._allowances[source] = TokenBucket(self._rate, self._most)
+        bucket = self._buckets.get(source)
+        if bucket is None:
+            bucket = self._buckets[source] = TokenBucket(self._rate, self._burst)
         else:
-            self._allowances.move_to_end(source)
-        return allowance.take(now) and self._together.take(now)
+            self._buckets.move_to_end(source)
+        return bucket.take(now) and self._global_bucket.take(now)
 
 
 _SAMPLES = 16
 """Number of round-trip samples kept; with fewer, no delay is estimated."""
-_USUAL = 12
+_PERCENTILE_INDEX = 12
 """Index of the percentile that is used, within the sorted samples."""
-_FRESH = 15.0
+_SAMPLE_TTL = 15.0
 """Seconds after which a sample expires."""
-_PROMPT = 0.02
+_MIN_RTT = 0.02
 """Round trips below this many seconds are ignored."""
 _MARGIN = 2.0
 """Ratio of retry delay to round-trip time. A reply to the previous query then makes a short delay grow."""
-_LONGEST = 5.0
+_MAX_DELAY = 5.0
 """Maximum delay in seconds."""
 
 
@@ -246,18 +248,18 @@ class RttEstimator:
     recent query, because an earlier query or its reply may have been lost.
     """
 
-    __slots__ = ("_answers",)
+    __slots__ = ("_samples",)
 
     def __init__(self) -> None:
-        self._answers: deque[tuple[float, float]] = deque(maxlen=_SAMPLES)
+        self._samples: deque[tuple[float, float]] = deque(maxlen=_SAMPLES)
 
     def answered(self, asked_at: float, now: float) -> None:
         """Record a reply from a node that was last queried at `asked_at`."""
-        self._answers.append((now, now - asked_at))
+        self._samples.append((now, now - asked_at))
 
     def delay(self, now: float) -> float:
         """Return how many seconds to add to the usual retry timeout."""
-        times = sorted(took for at, took in self._answers if now - at < _FRESH)
-        if len(times) < _SAMPLES or times[_USUAL] < _PROMPT:
+        times = sorted(took for at, took in self._samples if now - at < _SAMPLE_TTL)
+        if len(times) < _SAMPLES or times[_PERCENTILE_INDEX] < _MIN_RTT:
             return 0.0
-        return min(_MARGIN * times[_USUAL], _LONGEST)
+        return min(_MARGIN * times[_PERCENTILE_INDEX], _MAX_DELAY)

@@ -19,18 +19,18 @@ from ..sighting import Place, Sighting, announces
 from .announcer import Announcer
 from .precautions import TokenBucket
 
-_QUESTIONS = (200.0, 100.0)
+_QUERY_LIMIT = (200.0, 100.0)
 """Query rate and burst. Thousands of nodes may be reported at once, and the announcer has other work."""
-_AT_ONCE = 100
+_STAGGER_ABOVE = 100
 """A node with at most this many peers queries immediately. In larger meshes the queries are staggered, so
 that a newcomer is not flooded; usually the newcomer queries first."""
-_PATIENCE = 1.6
+_REPLY_TIMEOUT = 1.6
 """Seconds from the first query until covey connects to a silent node; the announcer retries meanwhile."""
-_PROMPT = 0.1
+_PORT_CHECK_DELAY = 0.1
 """Seconds from the first query until a silent node's TCP port is checked, to detect NAT early."""
-_NAP = 0.05
+_MIN_SCAN_INTERVAL = 0.05
 """Seconds between checks of the waiting nodes."""
-_MOST = 20_000
+_MAX_WAITING = 20_000
 """Maximum waiting nodes; any more are ignored until they are reported again."""
 
 
@@ -57,7 +57,7 @@ class Referrals:
     def __init__(self, announcer: Announcer, phase: float) -> None:
         self._announcer = announcer
         self._phase = phase
-        self._allowance = TokenBucket(*_QUESTIONS)
+        self._query_limit = TokenBucket(*_QUERY_LIMIT)
         self._waiting: OrderedDict[UUID, _Referral] = OrderedDict()
         self._asked: OrderedDict[UUID, _Referral] = OrderedDict()
         self._unchecked: OrderedDict[UUID, _Referral] = OrderedDict()
@@ -72,11 +72,11 @@ class Referrals:
         if uuid in self._asked:  # It may have a new address, or a hub may know it by now.
             self._plan_check(sighting, place, now)
             return True
-        turn = self._phase * max(0, self._announcer.met - _AT_ONCE) / _QUESTIONS[0]
+        turn = self._phase * max(0, self._announcer.met - _STAGGER_ABOVE) / _QUERY_LIMIT[0]
         referral = _Referral(sighting, place, now + turn)
-        if not turn and not self._waiting and self._allowance.take(now):
+        if not turn and not self._waiting and self._query_limit.take(now):
             return self._ask(referral, now)
-        if len(self._waiting) < _MOST:
+        if len(self._waiting) < _MAX_WAITING:
             self._waiting[uuid] = referral
         return True
 
@@ -99,7 +99,7 @@ class Referrals:
 
     def _plan_check(self, sighting: Sighting, place: Place, now: float) -> None:
         if sighting.uuid not in self._unchecked:
-            due = now + _PROMPT + self._announcer.promptness.delay(now)
+            due = now + _PORT_CHECK_DELAY + self._announcer.promptness.delay(now)
             self._unchecked[sighting.uuid] = _Referral(sighting, place, due)
 
     def handle_timeout(self, now: float) -> list[Sighting]:
@@ -116,7 +116,7 @@ class Referrals:
             if referral.accepts_connections and not self._announcer.knows(uuid, now):
                 silent.append(referral.sighting)
         for referral in self._due(self._waiting, now):
-            if not self._allowance.take(now):
+            if not self._query_limit.take(now):
                 break
             due.append(referral)
         for referral in due:
@@ -132,7 +132,7 @@ class Referrals:
         firsts = [
             next(iter(nodes.values())).due for nodes in (self._asked, self._waiting, self._unchecked) if nodes
         ]
-        return max(min(firsts), now + _NAP) if firsts else inf
+        return max(min(firsts), now + _MIN_SCAN_INTERVAL) if firsts else inf
 
     def _due(self, nodes: OrderedDict[UUID, _Referral], now: float) -> Iterator[_Referral]:
         """Yield the nodes that are due; `nodes` is sorted by time."""
@@ -145,7 +145,7 @@ class Referrals:
             return False
         if not referral.was_asked:
             self._plan_check(sighting, referral.place, now)
-        referral.due, referral.was_asked = now + _PATIENCE, True
+        referral.due, referral.was_asked = now + _REPLY_TIMEOUT, True
         self._asked[sighting.uuid] = referral
         return True
 

@@ -76,10 +76,10 @@ _NO_HEADERS: Mapping[str, str] = MappingProxyType({})
 _BEACON, _GOODBYE = 22, bytes(2)
 """Bytes of a plain ZRE beacon, and the port that means goodbye."""
 _MAX_INTERVAL = 3600.0
-_SILENT, _DEAF = 1, 2
+_SILENT, _NO_SUBSCRIPTIONS = 1, 2
 """Bits of the last byte of an advertisement."""
 _CHECKSUM = 4
-_LONGEST = len(MAGIC) + MAX_BODY + _CHECKSUM
+_MAX_DATAGRAM = len(MAGIC) + MAX_BODY + _CHECKSUM
 
 
 class Advertisement(Value):
@@ -181,7 +181,7 @@ def encode_advertisement(advertisement: Advertisement, room: int = MAX_BODY) -> 
     parts += map(_text, advertisement.groups)
     parts.append(_SHORT.pack(min(len(advertisement.services), 0xFFFF)))
     parts += map(_text, advertisement.services)
-    if flags := _SILENT * advertisement.is_silent | _DEAF * advertisement.has_no_subscriptions:
+    if flags := _SILENT * advertisement.is_silent | _NO_SUBSCRIPTIONS * advertisement.has_no_subscriptions:
         parts.append(bytes((flags,)))
     whole = b"".join(parts)
     return whole if len(whole) <= room - _HEAD.size else None
@@ -229,7 +229,7 @@ def decode_advertisement(content: bytes) -> Advertisement:
         None if key == _NO_KEY else _checked_key(key),
         services,
         bool(flags & _SILENT),
-        bool(flags & _DEAF),
+        bool(flags & _NO_SUBSCRIPTIONS),
     )
 
 
@@ -286,7 +286,7 @@ class OpenSealing:
 
     def open(self, datagram: bytes) -> bytes | None:
         """Return the body, or None if the datagram is damaged or not an announcement."""
-        if not datagram.startswith(MAGIC) or len(datagram) > _LONGEST:
+        if not datagram.startswith(MAGIC) or len(datagram) > _MAX_DATAGRAM:
             return None
         said = datagram[:-_CHECKSUM]
         if crc32(said).to_bytes(_CHECKSUM, "big") != datagram[-_CHECKSUM:]:

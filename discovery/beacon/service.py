@@ -285,7 +285,7 @@ class BeaconService:
             if announcer is not None:
                 announcer.receive(datagram.data, place, now)
             return
-        if announcer is not None and announcer.has_said(datagram.data):
+        if announcer is not None and announcer.is_redundant_beacon(datagram.data):
             self._core.passed_over()
             return
         stale = self._core.stale

@@ -25,7 +25,7 @@ from .wire import ControlMessage, Message, Publish, decode, encode
 MAX_BYTES = 8 << 20
 """Maximum total bytes of keys and values. Any program can publish, and every client receives everything."""
 
-_SAME = 2.5
+_FRAME_CACHE_TIME = 2.5
 """Seconds for which the encoded frame of an expiring tuple is reused."""
 _MIN_GAIN = 1 / 6
 """A repeated tuple is forwarded only if it extends the TTL by at least this fraction."""
@@ -103,28 +103,28 @@ class TupleStore:
 
     def frames(self, now: float) -> Iterator[bytes]:
         """Yield a frame for each tuple, with its remaining time to live or slightly less."""
-        soon = ceil(now / _SAME) * _SAME
+        soon = ceil(now / _FRAME_CACHE_TIME) * _FRAME_CACHE_TIME
         for key, entry in self._entries.items():
-            is_lasting = entry.expires == inf
-            moment = 0.0 if is_lasting else soon
+            is_permanent = entry.expires == inf
+            moment = 0.0 if is_permanent else soon
             if entry.framed_for != moment:
                 entry.framed_for = moment
-                left = 0 if is_lasting else int((entry.expires - moment) * 1000)
-                entry.frame = encode(Publish(key, entry.value, left)) if left > 0 or is_lasting else b""
+                left = 0 if is_permanent else int((entry.expires - moment) * 1000)
+                entry.frame = encode(Publish(key, entry.value, left)) if left > 0 or is_permanent else b""
             if entry.frame:
                 yield entry.frame
 
 
 _SWEEP = 5.0
 """Seconds between checks for expired tuples."""
-_AGAIN = 10.0
+_RESYNC_INTERVAL = 10.0
 """Seconds after which a client that repeats HELLO gets all tuples again."""
 _REFRESH = 1 / 3
 """Fraction of the TTL after which our own tuples are republished."""
 _FIRST_PING = 1.0
-_SHORTEST_PING = 0.4
+_MIN_PING = 0.4
 _MAX_PING = 10.0
-_SLOWER = 1.5
+_PING_BACKOFF = 1.5
 _SAFE = 0.6
 _HELLO_PAUSE = 0.3
 
@@ -136,19 +136,19 @@ class Remote:
     seconds.
     """
 
-    __slots__ = ("_ceiling", "_said_hello", "interval", "is_connected", "ping_at")
+    __slots__ = ("_ceiling", "_hello_at", "interval", "is_connected", "ping_at")
 
     def __init__(self) -> None:
         self.is_connected = False
         self.interval = _FIRST_PING
         self._ceiling = _MAX_PING
         self.ping_at = inf
-        self._said_hello = -inf
+        self._hello_at = -inf
 
     def connected(self, now: float) -> None:
         """Note that the hub is connected."""
         self.is_connected = True
-        self._said_hello = now
+        self._hello_at = now
         self.ping_at = now + self.interval
 
     def disconnected(self) -> None:
@@ -158,13 +158,13 @@ class Remote:
 
     def pong(self) -> None:
         """Record that the hub still knew us after this interval."""
-        self.interval = min(self.interval * _SLOWER, self._ceiling)
+        self.interval = min(self.interval * _PING_BACKOFF, self._ceiling)
 
     def invalid(self, now: float) -> bool:
         """Note that the hub had forgotten us; return whether to send HELLO now."""
-        if now - self._said_hello < _HELLO_PAUSE:
+        if now - self._hello_at < _HELLO_PAUSE:
             return False
-        self._ceiling = max(_SHORTEST_PING, self.interval * _SAFE)
+        self._ceiling = max(_MIN_PING, self.interval * _SAFE)
         self.interval = min(self.interval, self._ceiling)
         self.connected(now)
         return True
@@ -226,7 +226,7 @@ class GossipCore:
         self._own[key] = (message, now + ttl * _REFRESH if ttl else inf)
         self._sweep_at = min(self._sweep_at, now + _SWEEP)
         if self.store.accept(message, now) is not TupleChange.KNOWN:
-            self._pass_on(message, origin=None)
+            self._forward(message, origin=None)
 
     def withdraw(self, key: str) -> None:
         """Stop repeating a tuple of ours, so that it expires everywhere."""
@@ -280,7 +280,7 @@ class GossipCore:
         for number, remote in self._remotes.items():
             if remote.is_ping_due(now):
                 # czmq answers every PING, but refuses a tuple from a client that it has forgotten.
-                self._tell(number, islice(self.store.frames(now), 1))
+                self._enqueue(number, islice(self.store.frames(now), 1))
                 self._outgoing.append(Outgoing(number, encode(ControlMessage.PING)))
         if now >= self._sweep_at:
             self._sweep_at = now + _SWEEP
@@ -314,17 +314,17 @@ class GossipCore:
     def _welcome(self, client: bytes, now: float) -> None:
         """Send all tuples to a client, unless it got them a moment ago."""
         self.clients[client] = None
-        if now - self._informed.get(client, -_AGAIN) < _AGAIN:
+        if now - self._informed.get(client, -_RESYNC_INTERVAL) < _RESYNC_INTERVAL:
             return
         self._informed[client] = now
-        self._tell(client, self.store.frames(now))
+        self._enqueue(client, self.store.frames(now))
 
     def _introduce(self, number: int, now: float) -> None:
         """Send HELLO and all tuples to a hub."""
         self._outgoing.append(Outgoing(number, encode(ControlMessage.HELLO)))
-        self._tell(number, self.store.frames(now))
+        self._enqueue(number, self.store.frames(now))
 
-    def _tell(self, to: bytes | int, frames: Iterable[bytes]) -> None:
+    def _enqueue(self, to: bytes | int, frames: Iterable[bytes]) -> None:
         self._outgoing.extend(Outgoing(to, frame) for frame in frames)
 
     def _accept(self, message: Publish, origin: bytes | int, now: float) -> None:
@@ -339,13 +339,13 @@ class GossipCore:
         elif news is TupleChange.REFRESHED:
             self._refreshed.append(message.key)
         if news is not TupleChange.KNOWN:
-            self._pass_on(message, origin)
+            self._forward(message, origin)
 
-    def _pass_on(self, message: Publish, origin: bytes | int | None) -> None:
+    def _forward(self, message: Publish, origin: bytes | int | None) -> None:
         frame = encode(message)
-        everybody: list[bytes | int] = list(self.clients)
-        everybody.extend(number for number, remote in self._remotes.items() if remote.is_connected)
-        self._outgoing.extend(Outgoing(to, frame) for to in everybody if to != origin)
+        recipients: list[bytes | int] = list(self.clients)
+        recipients.extend(number for number, remote in self._remotes.items() if remote.is_connected)
+        self._outgoing.extend(Outgoing(to, frame) for to in recipients if to != origin)
 
     def _refresh(self, now: float) -> None:
         """Publish our own tuples again when due."""

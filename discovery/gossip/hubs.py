@@ -57,11 +57,11 @@ _CONNECTING: dict[str, Any] = {
     "heartbeat_timeout": 18_000,
 }
 """Extra client options. Only clients send heartbeats, so a busy member stays registered but leaves a stopped hub."""
-_LAST_VISIT, _VISIT = 600.0, 5.0
+_MAX_VISIT_INTERVAL, _VISIT = 600.0, 5.0
 """Maximum seconds between visits to a name's other addresses, and the duration of a visit."""
-_REMEMBERED = 300.0
+_ADDRESS_TTL = 300.0
 """Seconds that an address stays valid after DNS omits it, because some servers return only part of the list."""
-_ENOUGH = 2
+_TARGET_HUBS = 2
 """Hubs to stay connected to, as one may fail."""
 _FIRST_TRIES, _MAX_TRIES = 2, 1024
 """Addresses tried concurrently; the number doubles up to the maximum until enough hubs respond."""
@@ -88,28 +88,28 @@ class HubChoice:
         self.found: dict[SocketAddress, float] = {}
         """The addresses of the name, and when a name server last returned each."""
         self.connected: set[SocketAddress] = set()
-        self._passed_over: dict[SocketAddress, tuple[float, float]] = {}
+        self._skipped: dict[SocketAddress, tuple[float, float]] = {}
         """For each skipped address, when the skip ends and how long it is."""
         self._tries = _FIRST_TRIES
 
     def answer(self, addresses: Iterable[SocketAddress], now: float) -> None:
         """Store the answer of a name server, which may be only a part of the list."""
         self.found |= dict.fromkeys(addresses, now)
-        self.found = {address: seen for address, seen in self.found.items() if now - seen < _REMEMBERED}
+        self.found = {address: seen for address, seen in self.found.items() if now - seen < _ADDRESS_TTL}
 
     def pass_over(self, address: SocketAddress, now: float) -> None:
         """Skip an address for a while, as it leads to this node itself, or to a hub that is connected already."""
-        _, pause = self._passed_over.get(address, (now, _FIRST_PAUSE / 2))
+        _, pause = self._skipped.get(address, (now, _FIRST_PAUSE / 2))
         pause = min(2 * pause, _MAX_PAUSE)
-        self._passed_over[address] = (now + pause, pause)
+        self._skipped[address] = (now + pause, pause)
         self.connected.discard(address)
 
     def wanted(self, now: float) -> list[SocketAddress]:
         """Return the addresses to connect to."""
-        left_out = {address for address, (until, _) in self._passed_over.items() if until > now}
-        kept = sorted(self.connected, key=self._rank)[:_ENOUGH]
-        others = sorted(self.found.keys() - self.connected - left_out, key=self._rank)
-        if len(kept) == _ENOUGH:
+        skipped = {address for address, (until, _) in self._skipped.items() if until > now}
+        kept = sorted(self.connected, key=self._rank)[:_TARGET_HUBS]
+        others = sorted(self.found.keys() - self.connected - skipped, key=self._rank)
+        if len(kept) == _TARGET_HUBS:
             last = self._rank(kept[-1])
             return kept + [address for address in others if self._rank(address) < last][:_FIRST_TRIES]
         tries, self._tries = self._tries, min(2 * self._tries, _MAX_TRIES)
@@ -117,7 +117,7 @@ class HubChoice:
 
     def next_timeout(self, now: float) -> float:
         """Return when the next skipped address may be tried again; infinite for never."""
-        return min((until for until, _ in self._passed_over.values() if until > now), default=inf)
+        return min((until for until, _ in self._skipped.values() if until > now), default=inf)
 
     def _rank(self, address: SocketAddress) -> tuple[bool, int, str]:
         """Return a sort key that is the same on all nodes: current addresses first, then IPv4."""
@@ -208,7 +208,7 @@ class HubConnections:
         for link in self._links.values():
             if source_towards(link.address) != link.source:
                 link.task.cancel()
-        self._stir()
+        self._wake_waiters()
 
     async def run(self, places: Sequence[TcpAddress]) -> None:
         """Stay connected to hubs for each of these names until cancelled."""
@@ -250,7 +250,7 @@ class HubConnections:
             visit_at = min(visit_at, now + visit_pause) if choice.connected else inf
             if now >= visit_at:
                 self._connect(random.choice(tuple(choice.found)), choice, is_visit=True)
-                visit_at, visit_pause = inf, min(2 * visit_pause, _LAST_VISIT)
+                visit_at, visit_pause = inf, min(2 * visit_pause, _MAX_VISIT_INTERVAL)
             pause = self._timings.refresh if choice.connected else backoff.next_delay()
             pause = min(pause, max(min(choice.next_timeout(now), visit_at) - now, 0.1))
             with suppress(TimeoutError):
@@ -261,12 +261,14 @@ class HubConnections:
         """Start a connection to one address."""
         self._made += 1
         link = _Link(self._made, address, is_visit=is_visit)
-        link.task = self._tasks.create_task(self._talk(link, choice), name=f"gossip with {address[1][0]}")
+        link.task = self._tasks.create_task(
+            self._run_client(link, choice), name=f"gossip with {address[1][0]}"
+        )
         # The address is connected again only after this task is done.
-        link.task.add_done_callback(lambda task: self._stir() if task.cancelled() else None)
+        link.task.add_done_callback(lambda task: self._wake_waiters() if task.cancelled() else None)
         return link
 
-    async def _talk(self, link: _Link, choice: HubChoice) -> None:
+    async def _run_client(self, link: _Link, choice: HubChoice) -> None:
         """Be a client of one hub until cancelled, or until the connection proves useless.
 
         A visit ends after a short time. It merges groups of nodes that have not found each other, for example behind a
@@ -319,7 +321,7 @@ class HubConnections:
                     if not link.is_visit:
                         choice.pass_over(link.address, now)
                         self._attempt_failed(choice)
-                        self._stir()
+                        self._wake_waiters()
                     return
                 link.process = process
                 if self._relays is not None and RELAY in event.peer.metadata:
@@ -334,13 +336,13 @@ class HubConnections:
                     await asyncio.sleep(_VISIT)
                     return
                 choice.connected.add(link.address)
-                self._stir()
+                self._wake_waiters()
             elif isinstance(event, Disconnected):
                 link.process = None
                 self._forget_relay(link)
                 self._core.remote_disconnected(link.number)
                 choice.connected.discard(link.address)
-                self._stir()
+                self._wake_waiters()
             elif isinstance(event, Retried):
                 self._attempt_failed(choice)
 
@@ -381,7 +383,7 @@ class HubConnections:
         }  # A visit is about to end.
         return process == self._process or process in known
 
-    def _stir(self) -> None:
+    def _wake_waiters(self) -> None:
         """Wake all tasks that wait for a change."""
         self._changed.set()
         self._changed.clear()

@@ -43,7 +43,7 @@ if TYPE_CHECKING:
     from ..peers.directory import PeerDirectory
 
 _log = logging.getLogger(__name__)
-_GREETED = 256
+_MAX_NOTIFIED = 256
 """Maximum peers notified of a new address; the rest notice it within a minute."""
 _MAX_HUB_QUERIES = 32
 """Maximum concurrent hub queries about lost nodes; the rest wait for their next retry."""
@@ -109,10 +109,10 @@ class FoundNodes(AnnouncementListener):
         uuid, links, now = sighting.uuid, self.links, self._loop.time()
         is_connected = links.is_connected(uuid)
         is_known = uuid in links.table and not is_connected
-        has_run_out = sighting.out_of_reach and sighting.via == "etcd"
-        if has_run_out or (self._config.trust is None and sighting.via in _FORGEABLE):
+        has_expired = sighting.out_of_reach and sighting.via == "etcd"
+        if has_expired or (self._config.trust is None and sighting.via in _FORGEABLE):
             if not is_connected:  # otherwise it is checked over the connection
-                links.table.detector.said_goodbye(uuid, now, ran_out=has_run_out)
+                links.table.detector.said_goodbye(uuid, now, ran_out=has_expired)
                 links.settle()
             return is_known
         # A record that was not renewed in time proves nothing.
@@ -256,7 +256,7 @@ class FoundNodes(AnnouncementListener):
     def relocated(self) -> None:
         """Handle the loss of a local address by contacting peers, whose ARP entries for the new one may be stale."""
         links, now = self.links, self._loop.time()
-        for record in islice(links.table.ready(), _GREETED):
+        for record in islice(links.table.ready(), _MAX_NOTIFIED):
             links.announcer.ask(record.uuid, now)
         links.announcer.transmit()
         if links.is_open:

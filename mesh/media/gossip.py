@@ -17,40 +17,40 @@ from covey.discovery.seeds import SEED_PORT, seed_endpoint
 from covey.errors import CoveyError, EndpointError
 
 from ..headers import HEADER_HUB
-from ..medium import Medium, Surroundings
+from ..medium import DiscoveryContext, Medium
 from ..peer import Peer
 
 _log = logging.getLogger(__name__)
 _TAG = 8
 """Number of random bytes that replace the UUID in sealed tuples."""
-_PATIENCE = 1.0
+_REGISTRATION_GRACE = 1.0
 """Seconds that a peer has to register with a hub itself, before this node does so for it."""
-_ASKED = 2
+_MAX_PEER_HUBS = 2
 """Number of peers used as hubs at a time; two, because one may leave."""
 
 
-def gossip(around: Surroundings, bind: str, connect: Sequence[str]) -> Medium:
+def gossip(context: DiscoveryContext, bind: str, connect: Sequence[str]) -> Medium:
     """Return the gossip backend, as in czmq and Zyre: a hub, a client of hubs, or both."""
-    return _medium(around, GossipNetwork(tuple(connect), bind), "gossip")
+    return _medium(context, GossipNetwork(tuple(connect), bind), "gossip")
 
 
-def seeds(around: Surroundings, places: Sequence[str]) -> Medium:
+def seeds(context: DiscoveryContext, places: Sequence[str]) -> Medium:
     """Return the seed backend. The node becomes a seed itself if the port is free."""
-    return _medium(around, GossipNetwork(tuple(places), f"tcp://*:{SEED_PORT}", must_bind=False), "seed")
+    return _medium(context, GossipNetwork(tuple(places), f"tcp://*:{SEED_PORT}", must_bind=False), "seed")
 
 
-def asked(around: Surroundings, place: str) -> Medium:
+def asked(context: DiscoveryContext, place: str) -> Medium:
     """Return a backend for a single seed or hub. Raises EndpointError if `place` is invalid."""
-    return _medium(around, GossipNetwork((seed_endpoint(place),)), "manual")
+    return _medium(context, GossipNetwork((seed_endpoint(place),)), "manual")
 
 
-def _medium(around: Surroundings, network: GossipNetwork, via: str) -> Medium:
-    network = replace(network, interfaces=tuple(around.interfaces))
+def _medium(context: DiscoveryContext, network: GossipNetwork, via: str) -> Medium:
+    network = replace(network, interfaces=tuple(context.interfaces))
 
     def make(announcement: Announcement, sink: SightingSink) -> DiscoverySource:
-        sealing = around.sealing
+        sealing = context.sealing
         codec = SealedTuples(sealing.beacons(), os.urandom(_TAG).hex()) if sealing else OpenTuples()
-        return GossipSource(announcement, sink, network, codec=codec, via=via, relays=around.relays())
+        return GossipSource(announcement, sink, network, codec=codec, via=via, relays=context.relays())
 
     return make
 
@@ -63,9 +63,9 @@ class PeerExchange:
     """
 
     def __init__(
-        self, around: Surroundings, announcement: Announcement, sighted: SightingSink, *, asks_hubs: bool
+        self, context: DiscoveryContext, announcement: Announcement, sighted: SightingSink, *, asks_hubs: bool
     ) -> None:
-        self._around = around
+        self._around = context
         self._announcement = replace(announcement, announcer=None)
         self._sighted = sighted
         self._asks_hubs = asks_hubs
@@ -92,7 +92,9 @@ class PeerExchange:
             self._ask_hubs()
         if self._sources and _is_portable(peer.endpoint):
             self._cancel(peer.uuid)
-            self._planned[peer.uuid] = asyncio.get_running_loop().call_later(_PATIENCE, self._share, peer)
+            self._planned[peer.uuid] = asyncio.get_running_loop().call_later(
+                _REGISTRATION_GRACE, self._share, peer
+            )
 
     def exited(self, uuid: UUID) -> None:
         """Stop publishing a peer, and ask another hub in its place."""
@@ -132,7 +134,7 @@ class PeerExchange:
 
     def _ask_hubs(self) -> None:
         for uuid, place in (self._near or self._far).items():
-            if len(self._asked) >= _ASKED:
+            if len(self._asked) >= _MAX_PEER_HUBS:
                 break
             if uuid not in self._asked:
                 work = self._ask(place, is_near=uuid in self._near)

@@ -17,7 +17,7 @@ from covey.errors import InterfaceError, ResourceError
 from covey.unexpected import stop_task
 
 from ..headers import HEADER_HUB
-from ..medium import Medium, Surroundings
+from ..medium import DiscoveryContext, Medium
 
 if TYPE_CHECKING:
     from ..config import Discover, NodeConfig
@@ -38,9 +38,9 @@ every node answers every other. `_MAX_SPREAD` caps the delay."""
 class Sources:
     """The running discovery backends of one node."""
 
-    def __init__(self, config: NodeConfig, around: Surroundings, sighted: SightingSink) -> None:
+    def __init__(self, config: NodeConfig, context: DiscoveryContext, sighted: SightingSink) -> None:
         self._config = config
-        self._around = around
+        self._around = context
         self._sighted = sighted
         self._asked: set[str] = set()
         self._announcement: Announcement | None = None
@@ -129,7 +129,7 @@ class Sources:
         return self._config.media is None and self._config.discover.wants_hubs
 
 
-async def usual_media(discover: Discover, around: Surroundings) -> tuple[Medium, ...]:
+async def usual_media(discover: Discover, context: DiscoveryContext) -> tuple[Medium, ...]:
     """Return the selected backends that this machine supports.
 
     Raises:
@@ -137,27 +137,27 @@ async def usual_media(discover: Discover, around: Surroundings) -> tuple[Medium,
     """
     media: list[Medium] = []
     if "beacon" in discover.media:
-        media.append(beacons(around, is_only_medium=not discover.asks_others))
+        media.append(beacons(context, is_only_medium=not discover.asks_others))
     if "tipc" in discover.media:
-        media += await _cluster(discover, around)
+        media += await _cluster(discover, context)
     if discover.seeds or discover.gossip_bind or discover.gossip_connect:
         from .gossip import gossip, seeds
 
         if discover.gossip_bind or discover.gossip_connect:
-            media.append(gossip(around, discover.gossip_bind, discover.gossip_connect))
+            media.append(gossip(context, discover.gossip_bind, discover.gossip_connect))
         if discover.seeds:
-            media.append(seeds(around, discover.seeds))
+            media.append(seeds(context, discover.seeds))
     if discover.etcd is not None:
         from .etcd import etcd
 
-        given = (around.interfaces, around.sealing, around.mesh)
-        media.append(etcd(discover.etcd, *given, replayed=around.replayed))
+        given = (context.interfaces, context.sealing, context.mesh)
+        media.append(etcd(discover.etcd, *given, replayed=context.replayed))
     if "mdns" in discover.media:
-        media.append(lambda announcement, sink: DelayedMdns(announcement, sink, around))
+        media.append(lambda announcement, sink: DelayedMdns(announcement, sink, context))
     return tuple(media)
 
 
-async def _cluster(discover: Discover, around: Surroundings) -> list[Medium]:
+async def _cluster(discover: Discover, context: DiscoveryContext) -> list[Medium]:
     """Return the TIPC backend if this machine is in a cluster, or if it was explicitly selected and works.
 
     Raises:
@@ -177,7 +177,7 @@ async def _cluster(discover: Discover, around: Surroundings) -> list[Medium]:
         return []
     from .tipc import TipcCluster
 
-    return [TipcCluster(around.sealing, around.mesh, around.report)]
+    return [TipcCluster(context.sealing, context.mesh, context.report)]
 
 
 class DelayedMdns:
@@ -187,10 +187,10 @@ class DelayedMdns:
     discovered already. A node therefore waits a few seconds, and longer if it has many peers.
     """
 
-    def __init__(self, announcement: Announcement, sink: SightingSink, around: Surroundings) -> None:
+    def __init__(self, announcement: Announcement, sink: SightingSink, context: DiscoveryContext) -> None:
         self._announcement = announcement
         self._sink = sink
-        self._around = around
+        self._around = context
         self.has_started = False
 
     async def __aenter__(self) -> Self:
@@ -211,11 +211,11 @@ class DelayedMdns:
         await self._wait_for_turn()
         from covey.discovery.mdns import MdnsSource, OpenText, SealedText
 
-        around = self._around
-        codec = SealedText(around.sealing.beacons()) if around.sealing else OpenText(around.mesh)
-        ours, names = self._announcement, around.interfaces
+        context = self._around
+        codec = SealedText(context.sealing.beacons()) if context.sealing else OpenText(context.mesh)
+        ours, names = self._announcement, context.interfaces
         self.has_started = True
-        async with MdnsSource(ours, self._sink, codec=codec, name=around.name, interfaces=names):
+        async with MdnsSource(ours, self._sink, codec=codec, name=context.name, interfaces=names):
             await asyncio.Event().wait()
 
     async def _wait_for_turn(self) -> None:
@@ -257,7 +257,7 @@ def is_in_cluster() -> bool:
     return bool(probe().bearers)
 
 
-def beacons(around: Surroundings, *, is_only_medium: bool = True) -> Medium:
+def beacons(context: DiscoveryContext, *, is_only_medium: bool = True) -> Medium:
     """Return the UDP beacon backend: ZRE's own beacons, or sealed ones in a protected mesh.
 
     Args:
@@ -265,12 +265,12 @@ def beacons(around: Surroundings, *, is_only_medium: bool = True) -> Medium:
     """
 
     def make(announcement: Announcement, sink: SightingSink) -> DiscoverySource:
-        codec = around.sealing.beacons() if around.sealing is not None else None
+        codec = context.sealing.beacons() if context.sealing is not None else None
         service = BeaconService(
-            announcement, sink, codec=codec, interfaces=around.interfaces, port=around.port
+            announcement, sink, codec=codec, interfaces=context.interfaces, port=context.port
         )
-        service.replayed = around.replayed
-        service.overheard = around.overheard
+        service.replayed = context.replayed
+        service.overheard = context.overheard
         service.is_only_medium = is_only_medium
         return service
 

@@ -33,7 +33,7 @@ class TipcCluster(ListeningMedium):
     def __call__(self, announcement: Announcement, sink: SightingSink, /) -> DiscoverySource:
         """Return the source; its introductions are open or sealed, like the beacons of the mesh."""
         codec = self._sealing.beacons() if self._sealing is not None else None
-        return TipcSource(announcement, sink, names=self._names, codec=codec, watch=self._happened)
+        return TipcSource(announcement, sink, names=self._names, codec=codec, watch=self._on_event)
 
     def places(self, uuid: UUID) -> ClusterEndpoints:
         """Return the TIPC services that a node binds."""
@@ -45,7 +45,7 @@ class TipcCluster(ListeningMedium):
         node = address.node if isinstance(address, SocketAddress) else 0
         return ClusterEndpoints(self._names.mailbox(uuid, node), self._names.topics(uuid, node))
 
-    def _happened(self, event: TopologyEvent) -> None:
+    def _on_event(self, event: TopologyEvent) -> None:
         match event:
             case NodeUp(node=node):
                 self._report(events.NodeUp(format_node(node), node_identity(node)))

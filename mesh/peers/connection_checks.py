@@ -23,15 +23,15 @@ _GOODBYE: Final = "goodbye"
 _MOVED: Final = "moved"
 _LINK_LOST: Final = "link lost"
 """The suspicions that a check can test. For a plain ZRE peer, each is also an exit reason."""
-_ANSWER_TO_GOODBYE = 1.0
+_GOODBYE_TIMEOUT = 1.0
 """PING timeout in seconds after an unauthenticated goodbye, capped at `evasive`."""
-_ANSWER = 2.0
+_PING_TIMEOUT = 2.0
 """PING timeout in seconds after an event that may have broken the connection."""
-_SLOW_ANSWER = 5.0
+_IDLE_PING_TIMEOUT = 5.0
 """PING timeout in seconds for a routine check, which allows for slow TCP on a lossy link."""
-_NOT_BACK = 10.0
+_RECONNECT_TIMEOUT = 10.0
 """Seconds after which a stalled connection attempt to a live peer is restarted."""
-_QUIET, _UNCONFIRMED = 15.0, 0.1
+_IDLE_CHECK, _UNACKED_CHECK = 15.0, 0.1
 """Idle seconds after which a connection is checked, because it may be dead although its peer is alive. The
 second value applies while application messages are unacknowledged; they count as undelivered if the peer is
 lost."""
@@ -68,13 +68,13 @@ class ConnectionChecks:
 
     def left(self, record: PeerRecord, now: float) -> None:
         """Check a peer after an unauthenticated goodbye."""
-        self._ask(record, now, min(_ANSWER_TO_GOODBYE, self._timings.evasive), _GOODBYE)
+        self._start_check(record, now, min(_GOODBYE_TIMEOUT, self._timings.evasive), _GOODBYE)
 
     def moved(self, record: PeerRecord, endpoint: str, now: float) -> None:
         """Check a peer that has proved an address other than its connection's."""
         record.elsewhere = endpoint
         if record.link is LinkState.UP:
-            self._ask(record, now, _ANSWER, _MOVED)
+            self._start_check(record, now, _PING_TIMEOUT, _MOVED)
             if record.doubt == _LINK_LOST:  # an earlier check is still pending
                 record.doubt = _MOVED
         else:
@@ -84,7 +84,7 @@ class ConnectionChecks:
     def relocated(self, record: PeerRecord, now: float) -> None:
         """Check a peer whose connection may use an address that this node no longer has."""
         if record.link is LinkState.UP:
-            self._ask(record, now, _ANSWER, _LINK_LOST)
+            self._start_check(record, now, _PING_TIMEOUT, _LINK_LOST)
 
     def greeted(self, record: PeerRecord, now: float) -> None:
         """Handle a greeting from a silent peer on a probe connection, which suggests that the old one is dead."""
@@ -105,10 +105,10 @@ class ConnectionChecks:
     def due(self, record: PeerRecord) -> float:
         """Return when `look` must be called."""
         if record.speaks_covey and record.link in (LinkState.LOST, LinkState.CONNECTING):
-            return min(record.answer_by, record.link_since + _NOT_BACK)
+            return min(record.answer_by, record.link_since + _RECONNECT_TIMEOUT)
         if record.answer_by < inf or not record.speaks_covey or record.link is not LinkState.UP:
             return record.answer_by
-        due = record.message_at + (_QUIET if record.session.is_confirmed else _UNCONFIRMED)
+        due = record.message_at + (_IDLE_CHECK if record.session.is_confirmed else _UNACKED_CHECK)
         if not record.is_remote:
             return due
         checked_at = (
@@ -123,7 +123,7 @@ class ConnectionChecks:
         elif record.link is not LinkState.UP and now >= self.due(record):
             self._reconnect(record, now)
         elif now >= self.due(record):
-            self._ask(record, now, _SLOW_ANSWER, _LINK_LOST)
+            self._start_check(record, now, _IDLE_PING_TIMEOUT, _LINK_LOST)
 
     def _conclude(self, record: PeerRecord, now: float) -> None:
         record.answer_by = inf
@@ -145,8 +145,8 @@ class ConnectionChecks:
         record.link_changed(LinkState.CONNECTING, now)
         self._links.redial(record)
 
-    def _ask(self, record: PeerRecord, now: float, seconds: float, doubt: ExitReason) -> None:
-        is_pressing = record.doubt == _LINK_LOST and now + seconds < record.answer_by
-        if record.answer_by == inf or is_pressing:
+    def _start_check(self, record: PeerRecord, now: float, seconds: float, doubt: ExitReason) -> None:
+        is_more_urgent = record.doubt == _LINK_LOST and now + seconds < record.answer_by
+        if record.answer_by == inf or is_more_urgent:
             record.checked_at, record.answer_by, record.doubt = now, now + seconds, doubt
             record.question = self._links.ping(record)

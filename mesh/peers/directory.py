@@ -26,19 +26,19 @@ from ..streams import DropQueue
 _log = logging.getLogger(__name__)
 _REPEATING = frozenset({"beacon", "tipc"})
 """Backends that report a node repeatedly."""
-_BESIDE = frozenset({"hello", "mdns"})
+_REDUNDANT = frozenset({"hello", "mdns"})
 """Sources that add nothing to a repeating backend: the node's own HELLO, and mDNS on the same link."""
-_FOR_GOOD = frozenset(
+_FINAL_REASONS = frozenset(
     {"goodbye", "withdrawn", "replaced", "removed", "unpinned", "revoked", "certificate expired"}
 )
 """Exit reasons after which covey does not try to reconnect."""
-_CHANGES = 10_000
+_MAX_CHANGES = 10_000
 """Maximum changes queued per reader; beyond that, the oldest are dropped."""
 _MAX_RETRY = 60.0
 """Maximum seconds between attempts to reach a lost node."""
 _BACKOFF = 1.25
 """Backoff factor, chosen so that a returning peer is found within a fifth of its absence."""
-_RETRIES = 1024
+_MAX_RETRIED = 1024
 """Maximum number of lost nodes that are retried."""
 _MIN_SWEEP = 1.0
 """Minimum seconds between sweeps for long-silent nodes."""
@@ -48,7 +48,7 @@ class ChangeStream(DropQueue[Change]):
     """An async iterator over one reader's changes. It ends when the node stops."""
 
     def __init__(self) -> None:
-        super().__init__(_CHANGES, _CHANGES)
+        super().__init__(_MAX_CHANGES, _MAX_CHANGES)
 
     @property
     def missed(self) -> int:
@@ -122,21 +122,21 @@ class PeerDirectory:
         """Handle a sighting from a discovery backend."""
         changes = self.directory.receive_sighting(sighting, now)
         # For a connected peer, the failure detector decides when it is gone, not the backends.
-        self._tell(
+        self._report(
             [one for one in changes if one.kind is not ChangeKind.DEPARTED or not one.record.is_connected]
         )
         if self._sweep is None:
-            self._plan_sweep(now)
+            self._schedule_sweep(now)
 
     def happened(self, event: Event, now: float) -> None:
         """Handle an event of a peer."""
         if isinstance(event, Entered):
             peer = event.peer
-            if self._forget_retry(peer.uuid):
-                self._hasten()
+            if self._cancel_retry(peer.uuid):
+                self._retry_all_soon()
             hello = Sighting(peer.uuid, "hello", peer.endpoint, peer.public_key, headers=peer.headers)
             self.sighted(hello, now)
-            self._tell(self.directory.node_connected(peer.uuid, peer.name))
+            self._report(self.directory.node_connected(peer.uuid, peer.name))
         elif isinstance(event, Exited):
             self._exited(event.peer, event.reason, now)
 
@@ -152,45 +152,45 @@ class PeerDirectory:
             self._sweep.cancel()
 
     def _exited(self, peer: Peer, reason: ExitReason, now: float) -> None:
-        if reason in _FOR_GOOD:
-            self._tell(self.directory.node_departed(peer.uuid))
+        if reason in _FINAL_REASONS:
+            self._report(self.directory.node_departed(peer.uuid))
             return
         self.directory.node_disconnected(peer.uuid, now)
         if reason != "restarted":
-            self._plan_retry(peer.uuid, self._first_retry)
+            self._schedule_retry(peer.uuid, self._first_retry)
 
-    def _plan_retry(self, uuid: UUID, pause: float) -> None:
+    def _schedule_retry(self, uuid: UUID, delay: float) -> None:
         record = self.directory.get(uuid)
-        if record is None or _repeats(record) or len(self._retries) >= _RETRIES:
+        if record is None or _repeats(record) or len(self._retries) >= _MAX_RETRIED:
             return
-        self._retries[uuid] = (self._loop.call_later(pause, self._retry, uuid, pause), pause)
+        self._retries[uuid] = (self._loop.call_later(delay, self._retry, uuid, delay), delay)
 
-    def _retry(self, uuid: UUID, pause: float) -> None:
+    def _retry(self, uuid: UUID, delay: float) -> None:
         del self._retries[uuid]
         record = self.directory.get(uuid)
         if record is None or record.is_connected:
             return
         _log.debug("trying %s again", uuid)
-        self._plan_retry(uuid, min(_BACKOFF * pause, _MAX_RETRY))
+        self._schedule_retry(uuid, min(_BACKOFF * delay, _MAX_RETRY))
         for sighting in _sightings(record):
             self._meet(sighting)
 
-    def _forget_retry(self, uuid: UUID) -> bool:
+    def _cancel_retry(self, uuid: UUID) -> bool:
         """Cancel further attempts to reach a node; return whether there were any."""
         retry = self._retries.pop(uuid, None)
         if retry is not None:
             retry[0].cancel()
         return retry is not None
 
-    def _hasten(self) -> None:
+    def _retry_all_soon(self) -> None:
         soon = self._loop.time() + self._retry_all
         late = [(uuid, retry) for uuid, retry in self._retries.items() if due_at(retry[0]) > soon]
-        for number, (uuid, (handle, pause)) in enumerate(late):
+        for number, (uuid, (handle, delay)) in enumerate(late):
             handle.cancel()
             turn = self._retry_all * number / len(late)
-            self._retries[uuid] = (self._loop.call_later(turn, self._retry, uuid, pause), pause)
+            self._retries[uuid] = (self._loop.call_later(turn, self._retry, uuid, delay), delay)
 
-    def _plan_sweep(self, now: float) -> None:
+    def _schedule_sweep(self, now: float) -> None:
         due = self.directory.next_timeout()
         self._sweep = (
             None if due is None else self._loop.call_at(max(due, now + _MIN_SWEEP), self._sweep_silent)
@@ -199,25 +199,25 @@ class PeerDirectory:
     def _sweep_silent(self) -> None:
         now = self._loop.time()
         with contained("nodes that have been silent for long"):
-            self._tell(self.directory.handle_timeout(now))
-        self._plan_sweep(now)
+            self._report(self.directory.handle_timeout(now))
+        self._schedule_sweep(now)
 
-    def _tell(self, changes: list[Change]) -> None:
+    def _report(self, changes: list[Change]) -> None:
         for change in changes:
             if change.kind is ChangeKind.DEPARTED:
-                self._forget_retry(change.record.uuid)
+                self._cancel_retry(change.record.uuid)
             elif change.kind is ChangeKind.CONFLICT:
                 _log.warning("two nodes claim the uuid %s; the second one is ignored", change.record.uuid)
             elif change.kind is ChangeKind.NAMESAKE:
-                self._plan_namesake(change.record.uuid)
+                self._schedule_namesake(change.record.uuid)
                 continue
             self._emit(change)
 
-    def _plan_namesake(self, uuid: UUID) -> None:
+    def _schedule_namesake(self, uuid: UUID) -> None:
         if uuid not in self._namesakes:
-            self._namesakes[uuid] = self._loop.call_later(self._namesake_after, self._tell_namesake, uuid)
+            self._namesakes[uuid] = self._loop.call_later(self._namesake_after, self._report_namesake, uuid)
 
-    def _tell_namesake(self, uuid: UUID) -> None:
+    def _report_namesake(self, uuid: UUID) -> None:
         del self._namesakes[uuid]
         record = self.directory.get(uuid)
         if record is not None and self.directory.has_namesake(uuid):
@@ -228,7 +228,7 @@ class PeerDirectory:
 def _repeats(record: NodeRecord) -> bool:
     """Whether a backend will report this node again when it returns."""
     via = _REPEATING.intersection(record.via)
-    return bool(via) and via.union(_BESIDE).issuperset(record.via)
+    return bool(via) and via.union(_REDUNDANT).issuperset(record.via)
 
 
 def _sightings(record: NodeRecord) -> list[Sighting]:

@@ -23,7 +23,7 @@ A peer also exits when it says GOODBYE, when another node takes over its endpoin
 key is no longer accepted, and when it loses messages or stops reading. `connection_checks.py` detects dead
 connections to live peers.
 
-`_look` holds every step from the last sign of life to the exit. Direct and indirect probes only move the
+`_advance` holds every step from the last sign of life to the exit. Direct and indirect probes only move the
 deadline.
 """
 
@@ -130,7 +130,7 @@ class FailureDetector:
         """Start watching a node."""
         record.heard_at = record.counted_from = record.beat_at = record.asked_at = now
         record.pause = self._timings.evasive / _SILENT
-        self.plan(record, self._ask_at(record))
+        self.plan(record, self._query_at(record))
         if record.uuid in self._early_goodbyes:
             self.said_goodbye(record.uuid, now)
 
@@ -164,10 +164,10 @@ class FailureDetector:
         if is_proven:
             record.interval = interval
         else:
-            self._learn(record, now)
+            self._update_interval(record, now)
         self.heard(record, now)
 
-    def _learn(self, record: PeerRecord, now: float) -> None:
+    def _update_interval(self, record: PeerRecord, now: float) -> None:
         """Update the estimated interval of a peer that does not announce its own."""
         pause, record.beat_at = now - record.beat_at, now
         if pause >= _LEARNED * record.pause:
@@ -197,7 +197,7 @@ class FailureDetector:
     def _shortened(self, interval: float) -> float:
         return min(interval, self._timings.evasive * interval / (_USUAL * _SILENT))
 
-    def _ask_at(self, record: PeerRecord) -> float:
+    def _query_at(self, record: PeerRecord) -> float:
         """Return when to query a peer if it stays silent."""
         if _has_fixed_times(record):
             return min(fixed_times(record, self._timings))
@@ -250,10 +250,10 @@ class FailureDetector:
     def _unanswered(self, record: PeerRecord) -> None:
         """Handle an unanswered probe: retry, or report an exit if enough have failed."""
         record.silent += 1
-        if record.silent >= _PROBES and self._was_asked(record, _ENOUGH):
+        if record.silent >= _PROBES and self._was_queried(record, _ENOUGH):
             self._peers.exit(record, "link lost" if record.link is LinkState.LOST else "expired")
         else:
-            self._investigate(record)
+            self._start_probes(record)
 
     def vouched(self, uuid: UUID, heard_at: float) -> None:
         """Extend an evasive peer's deadline if another member has heard it more recently than we have."""
@@ -274,7 +274,7 @@ class FailureDetector:
             self._peers.actions.append(Probe(record.uuid, record.endpoint))
             self.plan(record, min(fixed_times(record, self._timings)))
         elif record.is_evasive:
-            self._investigate(record)
+            self._start_probes(record)
         else:
             self._suspect(record, now)
 
@@ -298,8 +298,8 @@ class FailureDetector:
 
     def _check_goodbye(self, record: PeerRecord, now: float, unit: float) -> None:
         """Query a peer that said goodbye, and report its exit if it does not reply."""
-        patience = _FAREWELL * unit if record.said_goodbye else max(_FAREWELL * unit, _RAN_OUT)
-        if now >= record.leaving_since + patience and not record.is_open:
+        timeout = _FAREWELL * unit if record.said_goodbye else max(_FAREWELL * unit, _RAN_OUT)
+        if now >= record.leaving_since + timeout and not record.is_open:
             self._peers.exit(record, "goodbye" if record.said_goodbye else "expired")
             return
         if now >= record.leaving_since + _NO_FAREWELL * unit:
@@ -307,7 +307,7 @@ class FailureDetector:
         elif now >= record.probe_at:
             record.probe_at = inf
             self._peers.actions.append(Probe(record.uuid, record.endpoint, _FAREWELL * unit))
-        self._ask(record, now, unit)
+        self._query(record, now, unit)
 
     # -- time
 
@@ -323,7 +323,7 @@ class FailureDetector:
         for record in list(self._peers.records.values()):
             if now >= record.due:
                 try:
-                    self._look(record, now)
+                    self._advance(record, now)
                 except Exception as error:  # an error with one peer must not stop the checks of others
                     note("the timer of a peer", error)
                     self._peers.exit(record, "not responding")
@@ -331,45 +331,45 @@ class FailureDetector:
             wake_at = min(wake_at, max(record.due, soon) if record.is_calm else record.due)
         self.wake_at = wake_at
 
-    def _look(self, record: PeerRecord, now: float) -> None:
+    def _advance(self, record: PeerRecord, now: float) -> None:
         """Advance a silent peer by one step, from its last sign of life towards its exit."""
         if _has_fixed_times(record):
-            self._look_at_fixed_times(record, now)
+            self._advance_fixed(record, now)
             return
-        unit, ask_at = self.unit(record), self._ask_at(record)
-        is_quiet_for_long = now >= record.counted_from + _SILENT * unit
+        unit, query_at = self.unit(record), self._query_at(record)
+        is_overdue = now >= record.counted_from + _SILENT * unit
         if record.leaving_since < inf:
             self._check_goodbye(record, now, unit)
         # Busy, not dead: its host accepted the last probe, and calls are pending.
         elif record.is_evasive and now >= record.deadline and record.is_open and self.has_calls(record.uuid):
             record.is_open = False
             record.deadline = now + min(self._timings.expired, _BUSY_PROBE)
-            self._investigate(record)
+            self._start_probes(record)
         # Dead: no probe, reply or other member extended the deadline.
         elif record.is_evasive and now >= record.deadline:
             self._peers.exit(record, "link lost" if record.link is LinkState.LOST else "expired")
         # Heard a moment ago.
-        elif not record.asked and now < ask_at and not record.has_news:
-            record.due = ask_at
+        elif not record.asked and now < query_at and not record.has_news:
+            record.due = query_at
         # Silent despite queries.
-        elif not record.is_evasive and is_quiet_for_long and self._was_asked(record, _QUESTIONS):
+        elif not record.is_evasive and is_overdue and self._was_queried(record, _QUESTIONS):
             self._suspect(record, now)
         # Silent: keep querying.
         else:
             if now >= record.probe_at:
-                self._investigate(record)
+                self._start_probes(record)
             is_first = record.is_calm
-            self._ask(record, now, unit)
+            self._query(record, now, unit)
             if is_first:
                 # A peer that is queried early still gets the usual time, because off-link replies may be
                 # slow.
                 record.due = max(record.due, record.counted_from + _ASK_FROM * unit)
 
-    def _was_asked(self, record: PeerRecord, times: int) -> bool:
+    def _was_queried(self, record: PeerRecord, times: int) -> bool:
         """Whether a peer has been queried often enough; once suffices over a connection, which is reliable."""
         return record.asked >= (times if record.interval is not None else 1)
 
-    def _ask(self, record: PeerRecord, now: float, unit: float) -> None:
+    def _query(self, record: PeerRecord, now: float, unit: float) -> None:
         if not record.asked:
             # Silence while this process was paused does not count, so the peer still gets ten queries first.
             record.counted_from = max(record.counted_from, now - _ASK_FROM * unit)
@@ -382,16 +382,16 @@ class FailureDetector:
 
     def _suspect(self, record: PeerRecord, now: float) -> None:
         unit = self.unit(record)
-        patience = max(self._timings.expired, _PROBES * _PROBE * unit)
-        record.deadline = now + (max(_UNPROVEN, unit) if record.link is LinkState.LOST else patience)
+        timeout = max(self._timings.expired, _PROBES * _PROBE * unit)
+        record.deadline = now + (max(_UNPROVEN, unit) if record.link is LinkState.LOST else timeout)
         record.suspected_at = now
         record.silent = 0
         record.vouched_at = -inf
         self.plan(record, now + _ASK_EVERY * unit)
         self._peers.suspect(record)
-        self._investigate(record)
+        self._start_probes(record)
 
-    def _investigate(self, record: PeerRecord) -> None:
+    def _start_probes(self, record: PeerRecord) -> None:
         """Request a probe of a peer's port, and indirect probes through a few members."""
         record.probe_at = inf
         if record.endpoint.startswith(_TIPC):
@@ -412,7 +412,7 @@ class FailureDetector:
 
     # -- nodes with RFC 36's fixed timeouts
 
-    def _look_at_fixed_times(self, record: PeerRecord, now: float) -> None:
+    def _advance_fixed(self, record: PeerRecord, now: float) -> None:
         ping_at, evasive_at, expires_at = fixed_times(record, self._timings)
         if now >= expires_at:
             self._peers.exit(record, "link lost" if record.link is LinkState.LOST else "expired")

@@ -36,10 +36,10 @@ from covey.unexpected import contained
 
 from .actions import Evidence
 
-_AT_ONCE = 256
-_WAITING = 4096
+_MAX_CONCURRENT = 256
+_MAX_QUEUED = 4096
 """Maximum queued probes; beyond that, the oldest is dropped."""
-_TRIES = 5
+_ATTEMPTS = 5
 """Connection attempts per probe, because the kernel takes a second to retransmit a lost SYN."""
 _HELD = 60.0
 """Seconds to wait for a greeting on an accepted connection before the next probe."""
@@ -81,25 +81,25 @@ async def probe(
             if isinstance(found, Evidence):
                 return found
             accepted()
-            said = await _listen(found)
-            while said is Evidence.ACCEPTS and is_renewed():
-                said = await _listen(found)
-        if said is not None:
-            return said
+            result = await _wait_for_greeting(found)
+            while result is Evidence.ACCEPTS and is_renewed():
+                result = await _wait_for_greeting(found)
+        if result is not None:
+            return result
     return Evidence.ACCEPTS
 
 
-async def _listen(line: socket.socket) -> Evidence | None:
+async def _wait_for_greeting(sock: socket.socket) -> Evidence | None:
     """Wait for a greeting on a connection and return the result, or None if it is closed without one."""
     try:
-        line.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-        keep_alive(line, **_KEEPALIVE)
-        line.send(_GREETING_START)
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+        keep_alive(sock, **_KEEPALIVE)
+        sock.send(_GREETING_START)
     except OSError:
         return None  # The peer has reset the connection.
     try:
         async with asyncio.timeout(_HELD):
-            said = await asyncio.get_running_loop().sock_recv(line, 1)
+            result = await asyncio.get_running_loop().sock_recv(sock, 1)
     except TimeoutError as error:
         # The kernel's keepalive timeout has an errno; asyncio's timeout has none.
         return Evidence.ACCEPTS if error.errno is None else Evidence.SILENT
@@ -107,7 +107,7 @@ async def _listen(line: socket.socket) -> Evidence | None:
         return None
     except OSError:
         return Evidence.SILENT
-    return Evidence.GREETS if said else None
+    return Evidence.GREETS if result else None
 
 
 class _Attempts:
@@ -118,7 +118,7 @@ class _Attempts:
         self._where = where
         self._open: list[socket.socket] = []
         self._found: Evidence | socket.socket | None = None
-        self._told = asyncio.Event()
+        self._finished = asyncio.Event()
 
     def __enter__(self) -> Self:
         return self
@@ -129,51 +129,51 @@ class _Attempts:
 
     async def make(self, patience: float) -> Evidence | socket.socket:
         """Return a connection, or REFUSED or SILENT, within `patience` seconds."""
-        for _ in range(_TRIES):
+        for _ in range(_ATTEMPTS):
             self._try()
             with suppress(TimeoutError):
-                async with asyncio.timeout(patience / _TRIES):
-                    await self._told.wait()
+                async with asyncio.timeout(patience / _ATTEMPTS):
+                    await self._finished.wait()
             # The loop polls sockets before it runs timers, so a stall in this process loses no result.
             if self._found is not None:
                 return self._found
         return Evidence.SILENT
 
     def _try(self) -> None:
-        line = open_socket(self._family, socket.SOCK_STREAM)
-        self._open.append(line)
+        sock = open_socket(self._family, socket.SOCK_STREAM)
+        self._open.append(sock)
         try:
-            line.connect(self._where)
+            sock.connect(self._where)
         except BlockingIOError:
-            socket_watcher(asyncio.get_running_loop()).add_writer(line.fileno(), self._ready, line)
+            socket_watcher(asyncio.get_running_loop()).add_writer(sock.fileno(), self._ready, sock)
         except OSError as error:
-            self._failed(line, error.errno)
+            self._failed(sock, error.errno)
         else:
-            self._succeeded(line)
+            self._succeeded(sock)
 
-    def _ready(self, line: socket.socket) -> None:
-        socket_watcher(asyncio.get_running_loop()).remove_writer(line.fileno())
-        if error := line.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR):
-            self._failed(line, error)
+    def _ready(self, sock: socket.socket) -> None:
+        socket_watcher(asyncio.get_running_loop()).remove_writer(sock.fileno())
+        if error := sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR):
+            self._failed(sock, error)
         else:
-            self._succeeded(line)
+            self._succeeded(sock)
 
-    def _failed(self, line: socket.socket, error: int | None) -> None:
+    def _failed(self, sock: socket.socket, error: int | None) -> None:
         """Drop a failed attempt. Errors other than a refusal are ignored, because the next attempt may succeed."""
-        self._close(line)
+        self._close(sock)
         if error == errno.ECONNREFUSED and self._found is None:
             self._found = Evidence.REFUSED
-            self._told.set()
+            self._finished.set()
 
-    def _succeeded(self, line: socket.socket) -> None:
+    def _succeeded(self, sock: socket.socket) -> None:
         if self._found is None:
-            self._found = line
-            self._told.set()
+            self._found = sock
+            self._finished.set()
 
-    def _close(self, line: socket.socket) -> None:
-        self._open.remove(line)
-        socket_watcher(asyncio.get_running_loop()).remove_writer(line.fileno())
-        line.close()
+    def _close(self, sock: socket.socket) -> None:
+        self._open.remove(sock)
+        socket_watcher(asyncio.get_running_loop()).remove_writer(sock.fileno())
+        sock.close()
 
 
 ProbeRoute = Callable[
@@ -219,9 +219,9 @@ class Prober:
                 self._renewed.add(uuid)
                 asyncio.get_running_loop().call_soon(self._report, uuid, Evidence.ACCEPTS)
             return
-        if len(self._running) >= _AT_ONCE:
+        if len(self._running) >= _MAX_CONCURRENT:
             self._waiting[uuid] = (endpoint, patience)
-            if len(self._waiting) > _WAITING:
+            if len(self._waiting) > _MAX_QUEUED:
                 self._waiting.popitem(last=False)
             return
         task = self._tasks.create_task(self._probe(uuid, endpoint, patience), name=f"probe {endpoint}")
@@ -234,7 +234,7 @@ class Prober:
         for task in self._running.values():
             task.cancel()
 
-    def _take_accepted(self, uuid: UUID) -> None:
+    def _handle_accepted(self, uuid: UUID) -> None:
         self._accepted.add(uuid)
         self._report(uuid, Evidence.ACCEPTS)
 
@@ -251,7 +251,7 @@ class Prober:
             self.probe(following, endpoint, patience)
 
     async def _probe(self, uuid: UUID, endpoint: str, patience: float) -> None:
-        found, accepted = Evidence.SILENT, partial(self._take_accepted, uuid)
+        found, accepted = Evidence.SILENT, partial(self._handle_accepted, uuid)
         probe_port = partial(probe, endpoint, patience, accepted, partial(self._is_renewed, uuid))
         with contained("a probe of a peer"):
             while True:

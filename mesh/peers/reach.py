@@ -19,9 +19,9 @@ from covey.system.readers import socket_watcher
 from covey.system.sockets import open_socket
 from covey.unexpected import contained
 
-_AT_ONCE = 64
+_MAX_CONCURRENT = 64
 """Maximum concurrent checks, each of which needs a file descriptor; the rest are queued."""
-_PATIENCE = 0.4
+_CONNECT_TIMEOUT = 0.4
 """Connect timeout in seconds. After that, a persistent connection is attempted, possibly through a hub."""
 
 
@@ -40,7 +40,7 @@ class ReachChecks:
 
     def check(self, uuid: UUID, place: Place, port: int) -> None:
         """Connect to a port of the host that sent a datagram."""
-        if len(self._open) >= _AT_ONCE:
+        if len(self._open) >= _MAX_CONCURRENT:
             self._waiting.append((uuid, place, port))
             return
         is_ipv6 = ":" in place.host
@@ -49,7 +49,7 @@ class ReachChecks:
         except OSError as error:  # out of descriptors; the persistent connection keeps retrying
             self._loop.call_soon(self._report, uuid, error)
             return
-        self._open[sock] = self._loop.call_later(_PATIENCE, self._done, uuid, sock)
+        self._open[sock] = self._loop.call_later(_CONNECT_TIMEOUT, self._done, uuid, sock)
         try:
             sock.connect((place.host, port, 0, place.index) if is_ipv6 else (place.host, port))
         except BlockingIOError:

@@ -20,12 +20,12 @@ FIRST_SEQUENCE = 1
 LAST_SEQUENCE = 65535
 """The sequence wraps to 0 after this."""
 _MODULUS = LAST_SEQUENCE + 1
-_MODULUS_OF_PYRE = _MODULUS - 1
+_PYRE_MODULUS = _MODULUS - 1
 """pyre counts modulo 65535: after 65534 it sends and expects 0."""
 _MAX_DOUBTFUL = 64 << 20
 """Maximum bytes of messages retained until it is known whether a peer wraps like pyre."""
 _NUMBER = struct.Struct("!I")
-_SAID_AGAIN = 1 << 14
+_DUPLICATE_WINDOW = 1 << 14
 """How far back a duplicate's sequence may be; larger than the retransmission buffer."""
 
 
@@ -55,9 +55,9 @@ class PeerSession:
         self.mark = _NUMBER.pack(number)
         self._sent = FIRST_SEQUENCE - 1
         self._count = self._confirmed = self._last_content = 0
-        self._questions = self._answers = 0
+        self._pings = self._replies = 0
         self._asked = (0, 0, 0)
-        self._told = self._heard_of = 0
+        self._app_sent = self._app_acked = 0
         """Application messages sent, and how many of them the peer has acknowledged."""
 
     def hear(self, number: int) -> None:
@@ -93,7 +93,7 @@ class PeerSession:
         self._count += 1
         if is_content:
             self._last_content = self._count
-            self._told += not is_own
+            self._app_sent += not is_own
         return self._sent
 
     def accept(self, sequence: int, *, may_repeat: bool = False) -> bool:
@@ -106,13 +106,13 @@ class PeerSession:
             ProtocolError: there is a sequence gap, or an unexpected duplicate.
         """
         expected = (self._received + 1) % self._modulus
-        if sequence == 0 and expected == _MODULUS_OF_PYRE:
-            self._modulus = _MODULUS_OF_PYRE
+        if sequence == 0 and expected == _PYRE_MODULUS:
+            self._modulus = _PYRE_MODULUS
             expected = 0
         if sequence == expected:
             self._received = sequence
             return True
-        if may_repeat and (expected - sequence) % self._modulus <= _SAID_AGAIN:
+        if may_repeat and (expected - sequence) % self._modulus <= _DUPLICATE_WINDOW:
             return False
         raise ProtocolError(f"ZRE sequence {sequence} where {expected} is due")
 
@@ -130,33 +130,33 @@ class PeerSession:
 
     def count_as_pyre(self) -> None:
         """Count modulo 65535 from now on."""
-        self._modulus = _MODULUS_OF_PYRE
+        self._modulus = _PYRE_MODULUS
 
     # -- acknowledgements
 
     def asked(self) -> int:
         """Count a sent PING and return its number. Its reply acknowledges all earlier messages."""
-        self._questions += 1
-        if self._asked[0] <= self._answers:
-            self._asked = (self._questions, self._count, self._told)
-        return self._questions
+        self._pings += 1
+        if self._asked[0] <= self._replies:
+            self._asked = (self._pings, self._count, self._app_sent)
+        return self._pings
 
     def answered(self) -> int:
         """Count a reply and return the number of its PING; replies arrive in order."""
-        self._answers += 1
-        if self._answers == self.doubtful_until:
+        self._replies += 1
+        if self._replies == self.doubtful_until:
             self.doubtful = None
-        question, count, told = self._asked
-        if self._answers == question:
-            self._heard_of, self._confirmed = told, count
+        ping, count, app_sent = self._asked
+        if self._replies == ping:
+            self._app_acked, self._confirmed = app_sent, count
             if count >= self._last_content:
                 self._last_content = 0
-        return self._answers
+        return self._replies
 
     @property
     def unconfirmed(self) -> int:
         """The number of unacknowledged application messages."""
-        return self._told - self._heard_of
+        return self._app_sent - self._app_acked
 
     @property
     def in_flight(self) -> int:

@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
 _MAX_FORMER = 1024
 """Maximum sessions of departed peers that are remembered."""
-_IN_ORDER = frozenset({"goodbye", "withdrawn"})
+_GRACEFUL = frozenset({"goodbye", "withdrawn"})
 """The exit reasons of a graceful departure."""
 _NOBODY = UUID(int=0)
 _LIVENESS = {
@@ -173,7 +173,7 @@ class PeerTable:
         was_ready = record.is_ready
         # A node that leaves gracefully reads its messages first; one without session numbers may acknowledge
         # late.
-        is_lost = record.is_connected and record.speaks_covey and reason not in _IN_ORDER
+        is_lost = record.is_connected and record.speaks_covey and reason not in _GRACEFUL
         self.drop(record, record.session.unconfirmed if is_lost else 0)
         if record.is_connected and reason != "restarted":
             record.session.doubtful = None  # only a restarted peer may get these messages again

@@ -43,12 +43,12 @@ from ..peers.record import LinkState, OwnGroups, PeerRecord, PeerState
 from ..peers.session import FIRST_SEQUENCE, PeerSession
 from ..peers.table import PeerTable
 from .identity import (
+    EXPIRING_BACKENDS,
     IDENTITY_LENGTH,
     IDENTITY_PREFIX,
     MAX_CANDIDATES,
     MAX_PEERS,
     MAX_REMEMBERED,
-    RUN_OUT,
     TIPC,
     Claims,
     OwnNode,
@@ -71,12 +71,12 @@ from .messages import (
 )
 from .outbound import Outbound
 
-_UNKNOWN_NODES = (25.0, 150.0, 256, (25.0, 300.0))
+_UNKNOWN_NODE_LIMITS = (25.0, 150.0, 256, (25.0, 300.0))
 """Limits on connections triggered by forgeable beacons: rate and burst per address, the number of addresses
 tracked, and the global (rate, burst)."""
 _MAX_EARLY, _MAX_EARLY_BYTES = 10_000, 16 << 20
 """Maximum messages and bytes buffered from a node that we have not reached yet. Beyond that, it enters anyway."""
-_ONE_MEETING = 3.0
+_HELLO_GRACE = 3.0
 """Seconds after first contact in which a second HELLO is not a restart; the peer may have missed ours."""
 
 
@@ -107,7 +107,7 @@ class ZreCore:
         self._wake_at = inf
         self._claims = Claims(MAX_PEERS + MAX_CANDIDATES)
         self._foreign = Quarantine(MAX_REMEMBERED)
-        self._unknown_nodes = RateLimits(*_UNKNOWN_NODES)
+        self._unknown_nodes = RateLimits(*_UNKNOWN_NODE_LIMITS)
         self._outbound = Outbound(own, self.table, timings, membership or OwnGroups())
         self._checks = ConnectionChecks(self.table, self._outbound, timings)
 
@@ -174,16 +174,16 @@ class ZreCore:
             return
         record = self.table.records.get(uuid)
         if endpoint is None:
-            self._departure(sighting, record, now)
+            self._handle_departure(sighting, record, now)
         elif not self._own.can_connect_to(endpoint):
             self.malformed += 1
         elif record is None:
-            self._newcomer(sighting, endpoint, now)
+            self._handle_new_node(sighting, endpoint, now)
         elif record.is_connected and (not self._own.secret or sighting.public_key == record.public_key):
             self.table.detector.sighted(record, endpoint, now, sighting.interval)
             self._wake_for(record)
 
-    def _newcomer(self, sighting: Sighting, endpoint: str, now: float) -> None:
+    def _handle_new_node(self, sighting: Sighting, endpoint: str, now: float) -> None:
         uuid, key = sighting.uuid, sighting.public_key
         if self._outbound.left.holds(uuid, now) or self._foreign.holds(uuid, now):
             return
@@ -196,13 +196,13 @@ class ZreCore:
         proven = key if self._own.secret else None
         self._wake_for(self._outbound.greet(uuid, endpoint, now, via=sighting.via, key=proven))
 
-    def _departure(self, sighting: Sighting, record: PeerRecord | None, now: float) -> None:
+    def _handle_departure(self, sighting: Sighting, record: PeerRecord | None, now: float) -> None:
         if sighting.out_of_reach:
             if record is not None and record.endpoint.startswith(TIPC):
                 self.table.exit(record, "out of reach")
             return
         if record is not None and record.link is not LinkState.LOST:
-            if sighting.via in RUN_OUT and record.link is LinkState.UP:
+            if sighting.via in EXPIRING_BACKENDS and record.link is LinkState.UP:
                 return
             # In an open mesh the goodbye may be forged, and a covey node's last messages may still be in
             # flight.
@@ -246,9 +246,9 @@ class ZreCore:
                     raise ProtocolError("ZRE HELLO that exceeds the memory for large ones")
                 if sequence != FIRST_SEQUENCE:
                     raise ProtocolError(f"ZRE HELLO with sequence {sequence}")
-                self._hello(uuid, message, now, len(frames[1]))
+                self._handle_hello(uuid, message, now, len(frames[1]))
             else:
-                self._traffic(uuid, message, sequence, frames[1], now)
+                self._handle_traffic(uuid, message, sequence, frames[1], now)
         except ProtocolError:
             self.malformed += 1
 
@@ -257,7 +257,7 @@ class ZreCore:
         if frames and len(frames[0]) == IDENTITY_LENGTH:
             self.abandon(UUID(bytes=bytes(frames[0][1:])))
 
-    def _traffic(self, uuid: UUID, message: Message, sequence: int, first: bytes, now: float) -> None:
+    def _handle_traffic(self, uuid: UUID, message: Message, sequence: int, first: bytes, now: float) -> None:
         record = self.table.records.get(uuid)
         if record is None:
             return
@@ -271,7 +271,7 @@ class ZreCore:
         if record.awaits_hello or record.session.is_past(first):
             return  # from an earlier session; our HELLO shows the peer that it was not received
         try:
-            self._take(record, message, sequence, now)
+            self._handle_message(record, message, sequence, now)
         except ProtocolError:
             self.table.exit(record, "messages lost")
             raise
@@ -331,32 +331,32 @@ class ZreCore:
         self._wake_at = inf
         for record in [one for one in self.table.records.values() if one.is_connected]:
             try:
-                self._look(record, now)
+                self._check_connection(record, now)
             except Exception as error:  # an error with one peer must not stop the checks of others
                 note("the timer of a connection", error)
                 self.table.exit(record, "not responding")
 
-    def _look(self, record: PeerRecord, now: float) -> None:
-        if self._can_turn(record) and now >= record.link_since + self._timings.retry:
+    def _check_connection(self, record: PeerRecord, now: float) -> None:
+        if self._has_other_endpoint(record) and now >= record.link_since + self._timings.retry:
             self._outbound.redirect(record, now)
         if record.is_ready:
             self._checks.look(record, now)
         if record.state is not PeerState.GONE:
             self._wake_for(record)
 
-    def _can_turn(self, record: PeerRecord) -> bool:
+    def _has_other_endpoint(self, record: PeerRecord) -> bool:
         """Whether there is another endpoint to try for a connection that is not established yet."""
         return record.link is LinkState.CONNECTING and len(record.endpoints) > 1
 
     def _wake_for(self, record: PeerRecord) -> None:
         due = self._checks.due(record) if record.is_ready else inf
-        if self._can_turn(record):
+        if self._has_other_endpoint(record):
             due = min(due, record.link_since + self._timings.retry)
         self._wake_at = min(self._wake_at, due)
 
     # -- HELLO
 
-    def _hello(self, uuid: UUID, hello: Hello, now: float, size: int) -> None:
+    def _handle_hello(self, uuid: UUID, hello: Hello, now: float, size: int) -> None:
         """Handle a HELLO of `size` bytes.
 
         Raises:
@@ -374,26 +374,26 @@ class ZreCore:
         if record is not None and not record.is_connected:
             out.connect(record, now, hello.session)
         if record is None or not (record.is_ready or record.told):
-            self._greeted(uuid, hello, key, now, size)
+            self._handle_first_hello(uuid, hello, key, now, size)
             return
         if hello.session and hello.session == record.session.heard and not record.awaits_hello:
             return  # repeated on a new connection
-        if record.awaits_hello or _may_go_on(record, hello, now):
-            self._go_on(record, hello, now, size)
+        if record.awaits_hello or _can_resume(record, hello, now):
+            self._resume_session(record, hello, now, size)
         else:
             self.table.exit(record, "restarted")
-            self._greeted(uuid, hello, key, now, size, former=record.session)
+            self._handle_first_hello(uuid, hello, key, now, size, previous=record.session)
 
-    def _greeted(
+    def _handle_first_hello(
         self,
         uuid: UUID,
         hello: Hello,
         key: bytes | None,
         now: float,
         size: int,
-        former: PeerSession | None = None,
+        previous: PeerSession | None = None,
     ) -> None:
-        """Handle the first HELLO of a node; `former` is its session before it restarted."""
+        """Handle the first HELLO of a node; `previous` is its session before it restarted."""
         out, record = self._outbound, self.table.records.get(uuid)
         if record is None:
             if out.is_full:
@@ -401,15 +401,15 @@ class ZreCore:
             self.table.replace_at(hello.endpoint, unless_up=self._own.secret)
             record = out.greet(uuid, hello.endpoint, now, via="hello", key=key, session=hello.session)
         record.add_endpoint(hello.endpoint)
-        out.take_session(record, hello.session)
-        self._introduce(record, hello, size)
+        out.adopt_session(record, hello.session)
+        self._store_hello(record, hello, size)
         record.met_at = now
-        if former is None:
+        if previous is None:
             self.table.detector.watch(record, now)
             self._enter_if_reached(record, now)
         else:  # it was reached a moment ago
             self.table.enter(record, now)
-            out.say_again(record, former)
+            out.retransmit(record, previous)
         self._wake_for(record)
 
     def _enter_if_reached(self, record: PeerRecord, now: float) -> None:
@@ -417,23 +417,23 @@ class ZreCore:
         if record.told and record.link is LinkState.UP and not record.is_ready:
             self.table.enter(record, now)
 
-    def _go_on(self, record: PeerRecord, hello: Hello, now: float, size: int) -> None:
+    def _resume_session(self, record: PeerRecord, hello: Hello, now: float, size: int) -> None:
         """Handle a HELLO from an existing peer, and send ours if the peer has not received it.
 
         Otherwise we send no second HELLO, because the two sides would answer each other forever.
         """
         is_first, before = record.awaits_hello, record.groups
         record.add_endpoint(hello.endpoint)
-        self._outbound.take_session(record, hello.session)
+        self._outbound.adopt_session(record, hello.session)
         if not is_first and not hello.heard:
             self._outbound.say_hello(record)
-        self._introduce(record, hello, size)
+        self._store_hello(record, hello, size)
         self.table.detector.heard(record, now)
         groups, record.groups = record.groups, before
         self.table.restate(record, groups, record.services)
         self._wake_for(record)
 
-    def _introduce(self, record: PeerRecord, hello: Hello, size: int) -> None:
+    def _store_hello(self, record: PeerRecord, hello: Hello, size: int) -> None:
         """Store the contents of a HELLO, omitting groups that the peer is not permitted to join."""
         record.awaits_hello = False
         record.name = hello.name
@@ -467,7 +467,7 @@ class ZreCore:
 
     # -- everything else
 
-    def _take(self, record: PeerRecord, message: Message, sequence: int, now: float) -> None:
+    def _handle_message(self, record: PeerRecord, message: Message, sequence: int, now: float) -> None:
         """Handle a message from a peer that sent HELLO. Raises ProtocolError if messages are missing before it."""
         is_new = record.session.accept(sequence, may_repeat=record.session.heard > 0)
         record.message_at = now
@@ -491,9 +491,9 @@ class ZreCore:
                 self._outbound.departed(record.uuid, now)
                 self.table.exit(record, "goodbye")
             case _:
-                self._tell(record, self._event_of(record, message))
+                self._emit(record, self._event_of(record, message))
 
-    def _tell(self, record: PeerRecord, event: Event | None) -> None:
+    def _emit(self, record: PeerRecord, event: Event | None) -> None:
         if record.is_ready and event is not None:
             self.table.events.append(event)
         elif isinstance(event, Whisper | Shout):  # other changes will be part of `Entered`
@@ -587,7 +587,7 @@ class ZreCore:
                 self._outbound.send(record, Goodbye())
 
 
-def _may_go_on(record: PeerRecord, hello: Hello, now: float) -> bool:
+def _can_resume(record: PeerRecord, hello: Hello, now: float) -> bool:
     """Whether a present peer can start a new session without losing anything.
 
     This applies when the peer has dropped this node, but is still in our table. It has not restarted, because
@@ -597,4 +597,4 @@ def _may_go_on(record: PeerRecord, hello: Hello, now: float) -> bool:
     if not record.speaks_covey:
         return False
     has_all = record.session.is_confirmed and record.via == "beacon"
-    return hello.heard > 0 or has_all or now < record.met_at + _ONE_MEETING
+    return hello.heard > 0 or has_all or now < record.met_at + _HELLO_GRACE

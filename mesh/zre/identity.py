@@ -24,7 +24,7 @@ IDENTITY_PREFIX = b"\x01"
 IDENTITY_LENGTH = 17
 """Length of a routing ID in bytes."""
 
-SMALL_HELLO, MAX_TOLD = 4096, 64 << 20
+SMALL_HELLO, HELLO_BUDGET = 4096, 64 << 20
 """HELLOs up to the first size in bytes are always accepted; larger ones share a budget of the second size."""
 
 MAX_PEERS = 4096
@@ -33,7 +33,7 @@ MAX_CANDIDATES = 256
 MAX_REMEMBERED = 1024
 """Maximum nodes that are temporarily ignored because they departed or belong to another mesh."""
 
-RUN_OUT = frozenset({"mdns", "etcd"})
+EXPIRING_BACKENDS = frozenset({"mdns", "etcd"})
 """Backends whose goodbye may only mean that a record expired; it is ignored while the connection works."""
 
 

@@ -12,7 +12,15 @@ from ..peers.actions import Connect, Introduce, Redial, Send
 from ..peers.record import LinkState, OwnGroups, PeerRecord, PeerState
 from ..peers.session import FIRST_SEQUENCE, LAST_SEQUENCE, PeerSession
 from ..peers.table import PeerTable
-from .identity import MAX_CANDIDATES, MAX_PEERS, MAX_REMEMBERED, MAX_TOLD, SMALL_HELLO, OwnNode, Quarantine
+from .identity import (
+    HELLO_BUDGET,
+    MAX_CANDIDATES,
+    MAX_PEERS,
+    MAX_REMEMBERED,
+    SMALL_HELLO,
+    OwnNode,
+    Quarantine,
+)
 from .messages import (
     Hello,
     Join,
@@ -63,9 +71,11 @@ class Outbound:
         else:
             post(record.uuid, frames)
         if not record.speaks_covey:
-            self._doubt(record.session, record, message, sequence)
+            self._retain_across_wrap(record.session, record, message, sequence)
 
-    def _doubt(self, session: PeerSession, record: PeerRecord, message: Message, sequence: int) -> None:
+    def _retain_across_wrap(
+        self, session: PeerSession, record: PeerRecord, message: Message, sequence: int
+    ) -> None:
         """Retain messages that a plain ZRE peer may skip: pyre drops this node when it sees sequence 65535."""
         if sequence == LAST_SEQUENCE:
             session.doubt()
@@ -74,7 +84,7 @@ class Outbound:
         if sequence == LAST_SEQUENCE:
             session.doubtful_until = self.ping(record)
 
-    def say_again(self, record: PeerRecord, former: PeerSession) -> None:
+    def retransmit(self, record: PeerRecord, former: PeerSession) -> None:
         """Retransmit the messages that a plain ZRE peer skipped, if it restarted its session over pyre's wraparound."""
         if former.doubtful is not None:
             record.session.count_as_pyre()
@@ -177,7 +187,7 @@ class Outbound:
             return True
         records = self.table.records.values()
         others = sum(one.told for one in records if one.told > SMALL_HELLO and one.uuid != uuid)
-        return others + size <= MAX_TOLD
+        return others + size <= HELLO_BUDGET
 
     # -- sessions
 
@@ -188,7 +198,7 @@ class Outbound:
         heard = (record.session.heard if record and is_connected else 0, former.heard if former else 0)
         return 0 < number < max(heard)
 
-    def take_session(self, record: PeerRecord, number: int) -> None:
+    def adopt_session(self, record: PeerRecord, number: int) -> None:
         """Start or continue the session in a peer's HELLO."""
         record.session.hear(number)
         record.session.accept(FIRST_SEQUENCE)

@@ -63,7 +63,7 @@ async def test_a_member_that_announces_thousands_of_nodes_fills_neither_log_nor_
     one = diagnosis.Diagnosis("lab", (), None, lambda: True, tuple, lambda: places, log_after=0.0)
     one._report()
     one.stop()
-    assert len(caplog.records) == len(one._told) == 256
+    assert len(caplog.records) == len(one._logged) == 256
 
 
 @pytest.mark.integration

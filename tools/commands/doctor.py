@@ -66,9 +66,9 @@ async def _examine(options: MeshOptions, ours: OwnMesh, peer: str | None, wait: 
     from covey.tools.doctor.facts import Verdict, portable, worst
     from covey.tools.doctor.judge_host import judge_host
     from covey.tools.doctor.network import examine_network
-    from covey.tools.doctor.probe_host import look_at_host, look_up
+    from covey.tools.doctor.probe_host import inspect_host, look_up
 
-    host = await asyncio.to_thread(look_at_host, options.interfaces)
+    host = await asyncio.to_thread(inspect_host, options.interfaces)
     names = (host.host_name, "localhost")
     own, localhost = await asyncio.gather(*map(look_up, names))
     host = replace(host, host_addresses=own, localhost_addresses=localhost)

@@ -38,9 +38,9 @@ from .protocol import (
 )
 from .routes import drops, leaves_by, way_to
 
-_PATIENCE = 3.0
+_STEP_TIMEOUT = 3.0
 """Timeout for each step, in seconds."""
-_SLOWEST = 2.0
+_ECHO_TIMEOUT = 2.0
 """Timeout for an echo, in seconds."""
 _QUEUED = 0.1
 """A small packet that takes more seconds than this was queued behind large ones."""
@@ -50,10 +50,10 @@ _LARGE_SERIES = 5
 _BEACONS = 5
 _HEADERS = {4: 28, 6: 48}
 """IP and UDP header size in bytes, by IP version."""
-_SMALLEST_MTU = 576
+_MIN_MTU = 576
 _MAX_PROBED = 9000
 """Largest packet probed, in bytes; only loopback accepts more, and such packets are not used."""
-_NONSENSE = (CoveyError, TimeoutError, ValueError, TypeError, KeyError, OverflowError)
+_BAD_REPLY = (CoveyError, TimeoutError, ValueError, TypeError, KeyError, OverflowError)
 """The errors that an invalid or missing reply causes."""
 _SETTLE = 0.3
 """Seconds to wait for beacons that are still in flight."""
@@ -108,7 +108,7 @@ async def examine_path(
         return replace(facts, is_dropped_here=drops(target))
     try:
         return await _ask(facts, f"tcp://{TcpAddress(target, PORT)}", listener, key)
-    except _NONSENSE:
+    except _BAD_REPLY:
         return facts  # no doctor answered: `handshake` stays false
 
 
@@ -133,20 +133,20 @@ def _is_on_link(address: str, interface: Interface) -> bool:
 async def _echoes(facts: PathFacts, mtu: int) -> PathFacts:
     """Test small datagrams, then full-size ones, and search for the largest size that passes."""
     where = (facts.target, PORT)
-    small = await ask_for_echoes(where, _SMALL, _SERIES, _SLOWEST)
+    small = await ask_for_echoes(where, _SMALL, _SERIES, _ECHO_TIMEOUT)
     size = min(mtu, _MAX_PROBED)
-    if not small.arrived or size <= _SMALLEST_MTU:
+    if not small.arrived or size <= _MIN_MTU:
         return replace(facts, udp=small)
     headers = _HEADERS[6 if ":" in facts.target else 4]
     large = await ask_for_echoes(where, size - headers, _LARGE_SERIES, 1.0)
     if not large.arrived:
-        again = await ask_for_echoes(where, _SMALL, _SERIES, _SLOWEST)
+        again = await ask_for_echoes(where, _SMALL, _SERIES, _ECHO_TIMEOUT)
         # On an overloaded link small packets suffer too, so losing large ones says nothing about the MTU.
         if again.arrived < small.arrived or max(again.trips) > _QUEUED:
             return replace(facts, udp=again)
-    told = 0 if large.arrived else path_mtu(*where)
-    fits, fails = _SMALLEST_MTU, size
-    while not large.arrived and told >= size and fails - fits > 1:
+    reported_mtu = 0 if large.arrived else path_mtu(*where)
+    fits, fails = _MIN_MTU, size
+    while not large.arrived and reported_mtu >= size and fails - fits > 1:
         middle = (fits + fails) // 2
         if (await ask_for_echoes(where, middle - headers, 2, 0.2)).arrived:
             fits = middle
@@ -157,8 +157,8 @@ async def _echoes(facts: PathFacts, mtu: int) -> PathFacts:
         udp=small,
         large=large,
         large_size=size,
-        path_mtu=told,
-        fitting_size=fits if fits > _SMALLEST_MTU else 0,
+        path_mtu=reported_mtu,
+        fitting_size=fits if fits > _MIN_MTU else 0,
     )
 
 
@@ -167,7 +167,7 @@ async def _ask(facts: PathFacts, endpoint: str, listener: BeaconListener, key: b
         await req.connect(endpoint)
         nonce = os.urandom(16).hex()
         asked = time.time()
-        hello = await _question(req, {"do": "hello", "nonce": nonce})
+        hello = await _request(req, {"do": "hello", "nonce": nonce})
         middle = (asked + time.time()) / 2
         shown = str(hello["proof"])
         theirs = next(
@@ -184,7 +184,7 @@ async def _ask(facts: PathFacts, endpoint: str, listener: BeaconListener, key: b
         )
         try:
             return await _compare(facts, req, listener, int(hello["door"]))
-        except _NONSENSE:
+        except _BAD_REPLY:
             return facts
 
 
@@ -208,20 +208,24 @@ def _own_network(near: Sequence[Interface], way: str | None, interfaces: Sequenc
 
 
 async def _arrived(req: Req, series: Series) -> int:
-    return int((await _question(req, {"do": "echoed", "series": series.name}))["arrived"])
+    return int((await _request(req, {"do": "echoed", "series": series.name}))["arrived"])
 
 
 async def _beacons(req: Req, listener: BeaconListener) -> dict[str, tuple[Series, Series]]:
     """Test beacons in both directions, in the modes that both ends have."""
     out, back = ({mode: uuid4() for mode in Mode} for _ in range(2))
-    await _question(req, {"do": "listen", "uuids": [uuid.hex for uuid in out.values()]})
+    await _request(req, {"do": "listen", "uuids": [uuid.hex for uuid in out.values()]})
     for uuid in back.values():
         listener.await_uuid(uuid)
     sent = await listener.send(out, _BEACONS)
-    wish = {"do": "send", "uuids": {mode.value: uuid.hex for mode, uuid in back.items()}, "count": _BEACONS}
-    sent_there = (await _question(req, wish))["sent"]
+    request = {
+        "do": "send",
+        "uuids": {mode.value: uuid.hex for mode, uuid in back.items()},
+        "count": _BEACONS,
+    }
+    sent_there = (await _request(req, request))["sent"]
     await asyncio.sleep(_SETTLE)
-    answer = await _question(req, {"do": "heard", "uuids": [uuid.hex for uuid in out.values()]})
+    answer = await _request(req, {"do": "heard", "uuids": [uuid.hex for uuid in out.values()]})
     heard = dict(zip(Mode, map(int, answer["heard"]), strict=True))
     return {
         mode.value: (
@@ -238,8 +242,8 @@ def _series(sent: int, heard: int) -> Series:
     return Series(int(sent), min(heard, int(sent)))
 
 
-async def _question(req: Req, question: dict[str, Any]) -> dict[str, Any]:
-    async with asyncio.timeout(_PATIENCE):
+async def _request(req: Req, question: dict[str, Any]) -> dict[str, Any]:
+    async with asyncio.timeout(_STEP_TIMEOUT):
         await req.send(encode(question))
         answer = decode(await req.recv())
     if "error" in answer:
@@ -247,7 +251,7 @@ async def _question(req: Req, question: dict[str, Any]) -> dict[str, Any]:
     return answer
 
 
-_VISITED = 8
+_MAX_NEIGHBOURS = 8
 """Maximum neighbours tested; a few are enough to detect a faulty host or LAN."""
 _LARGE_COUNT = 3
 _USUAL_MTU = 1500
@@ -271,7 +275,7 @@ async def visit(
             continue
         if each.address not in hosts or not hosts[each.address].port:
             hosts[each.address] = each
-    chosen = [each for _, each in sorted(hosts.items())][:_VISITED]
+    chosen = [each for _, each in sorted(hosts.items())][:_MAX_NEIGHBOURS]
     zones = {one.name: zone_of(one.index) for one in interfaces}
     found = await asyncio.gather(*(_connect_to(each, zones) for each in chosen))
     staying = [each for each in found if each.node_tcp != "refused" or await listener.hears_again(each.peer)]
@@ -303,7 +307,7 @@ def _measure(
 ) -> list[PathFacts]:
     """Add ping results, and ARP replies for silent hosts. Blocks briefly."""
     near = [each.target for each in found if ":" not in each.target]
-    small = ping(near, [_SMALL] * _SERIES, _SLOWEST)
+    small = ping(near, [_SMALL] * _SERIES, _ECHO_TIMEOUT)
     measured = []
     for each in found:
         trips = small.get(each.target, {})
@@ -326,12 +330,12 @@ def _with_large(facts: PathFacts, own: int) -> PathFacts:
     facts = replace(facts, large=Series(_LARGE_COUNT, len(large)), large_size=size)
     if large or own < size:
         return replace(facts, own_mtu=own)
-    again = ping([target], [_SMALL] * _SERIES, _SLOWEST)[target]
+    again = ping([target], [_SMALL] * _SERIES, _ECHO_TIMEOUT)[target]
     if len(again) < _SERIES or max(again.values()) > _QUEUED:  # the link is overloaded
         return replace(facts, large=Series(), udp=Series(_SERIES, len(again), trips=tuple(again.values())))
     if 0 < facts.fitting_size < size:
         return facts
-    coarse = range(_SMALLEST_MTU, size, _STEP)
+    coarse = range(_MIN_MTU, size, _STEP)
     fits = max(map(coarse.__getitem__, ping([target], coarse, 0.3)[target]), default=0)
     fine = range(fits, min(fits + _STEP, size))
     fits = max(map(fine.__getitem__, ping([target], fine, 0.3)[target]), default=fits) if fits else 0

@@ -21,7 +21,7 @@ from covey.system.interface import Interface
 
 from .facts import LanFacts
 
-_WANTED = 1024
+_MAX_AWAITED = 1024
 _RETRY = 0.3
 """Seconds until beacons that the kernel refused are sent again."""
 _PAUSE = 0.05
@@ -47,7 +47,7 @@ class BeaconListener:
         """Number of received beacons with each awaited uuid."""
         self._register = Register(codec)
         self._awaited: set[UUID] = set()
-        self._sockets = BeaconSockets(PORT, self._take, lambda: None)
+        self._sockets = BeaconSockets(PORT, self._handle_datagram, lambda: None)
 
     async def __aenter__(self) -> Self:
         self._sockets.use(self.routes)
@@ -58,7 +58,7 @@ class BeaconListener:
 
     def await_uuid(self, uuid: UUID) -> None:
         """Start counting beacons with this UUID. At most 1024 UUIDs are tracked."""
-        if len(self._awaited) < _WANTED:
+        if len(self._awaited) < _MAX_AWAITED:
             self._awaited.add(uuid)
 
     async def hears_again(self, address: str) -> bool:
@@ -113,7 +113,7 @@ class BeaconListener:
             listened=seconds,
         )
 
-    def _take(self, datagram: Datagram, place: Place) -> None:
+    def _handle_datagram(self, datagram: Datagram, place: Place) -> None:
         found = open_beacon(datagram.data)
         if found is not None and found.uuid in self._awaited:
             self.heard[found.uuid] += 1

@@ -31,10 +31,10 @@ _NAMED = 64
 """Maximum number of neighbours named in rules that are checked."""
 
 
-def look_at_firewall(interfaces: Sequence[Interface], port: int) -> FirewallFacts:
+def inspect_firewall(interfaces: Sequence[Interface], port: int) -> FirewallFacts:
     """Return what the rules do to beacons and to messages between nodes."""
-    count, most = (_numbers(f"netfilter/nf_conntrack_{name}", 0)[0] for name in ("count", "max"))
-    connections = (count, most)
+    count, capacity = (_numbers(f"netfilter/nf_conntrack_{name}", 0)[0] for name in ("count", "max"))
+    connections = (count, capacity)
     ruleset, is_partial = read_ruleset()
     if ruleset is None:
         return FirewallFacts(connections=connections)
@@ -125,10 +125,10 @@ def judge_firewall(facts: FirewallFacts, port: int) -> list[Finding]:
         findings.append(note("firewall", "firewall: not all rules can be read", remedy))
     elif not findings:
         findings.append(ok("firewall", "firewall: no rule of this host drops covey's packets"))
-    count, most = facts.connections
-    if most and count >= most:
+    count, capacity = facts.connections
+    if capacity and count >= capacity:
         text = f"the firewall's connection table is full ({count}), so new connections are dropped"
-        remedy = f"sysctl -w net.netfilter.nf_conntrack_max={4 * most}"
+        remedy = f"sysctl -w net.netfilter.nf_conntrack_max={4 * capacity}"
         findings.append(fault("firewall", text, remedy))
     return findings
 

@@ -12,13 +12,13 @@ from covey.system.interface import Flag, Hardware, Interface
 from .facts import Detour, Finding, HostFacts, Queue, Verdict, fault, note, ok, warning
 from .firewall import judge_firewall
 
-_SMALLEST_MTU = 1280
+_MIN_MTU = 1280
 """The minimum that IPv6 requires (RFC 8200, section 5)."""
-_OLDEST_NOW = 1_735_689_600.0
+_MIN_PLAUSIBLE_TIME = 1_735_689_600.0
 """The start of 2025; an earlier clock was never set."""
 _SIBLINGS = ("macvlan", "ipvlan")
 """Kinds of interfaces through which a host reaches containers on its LAN."""
-_DEAF = (3, 8)
+_ARP_IGNORING = (3, 8)
 """Values of arp_ignore that leave some or all requests unanswered (Linux, ip-sysctl)."""
 _BAD_LOSS, _BAD_DELAY, _BAD_RATE = 0.1, 0.1, 125_000
 """Loss (fraction), delay (seconds) and rate (bytes per second) at which nodes start losing each other."""
@@ -232,8 +232,8 @@ def _settings(facts: HostFacts, used: list[Interface]) -> Iterator[Finding]:
     if rows:
         yield _multicast_route(facts, [row.name for row in rows])
     for row in used:
-        mtu = facts.mtus.get(row.name, _SMALLEST_MTU)
-        if row.family == 4 and mtu < _SMALLEST_MTU:
+        mtu = facts.mtus.get(row.name, _MIN_MTU)
+        if row.family == 4 and mtu < _MIN_MTU:
             remedy = f"large datagrams are fragmented; if the link can: ip link set {row.name} mtu 1500"
             yield warning("mtu", f"{row.name} only takes packets of up to {mtu} bytes", remedy)
 
@@ -243,7 +243,7 @@ def _arp(row: Interface, facts: HostFacts) -> Iterator[Finding]:
         text = f"ARP is switched off on {row.name}, so this host and its neighbours cannot find each other"
         yield fault("arp", text, f"ip link set {row.name} arp on")
     value = facts.arp_ignore.get(row.name, 0)
-    if value in _DEAF:
+    if value in _ARP_IGNORING:
         text = f"{row.name} does not answer ARP (arp_ignore is {value}), so neighbours cannot find this host"
         remedy = f"sysctl -w net.ipv4.conf.all.arp_ignore=0 net.ipv4.conf.{row.name}.arp_ignore=0"
         yield fault("arp", text, remedy)
@@ -332,6 +332,6 @@ def _is_loopback(address: str) -> bool:
 
 
 def _clock(facts: HostFacts) -> Iterator[Finding]:
-    if facts.now and facts.now < _OLDEST_NOW:
+    if facts.now and facts.now < _MIN_PLAUSIBLE_TIME:
         text = "the clock was never set, so other nodes ignore this host's sealed announcements as outdated"
         yield fault("clock", text, "set it, or let NTP set it: timedatectl set-ntp true")

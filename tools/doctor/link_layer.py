@@ -34,10 +34,10 @@ _ARP = 0x0806
 _ARP_LAYOUT = struct.Struct("!HHBBH6s4s6s4s")
 _ETHERNET, _IPV4 = 1, 0x0800
 _ARP_REQUEST, _ARP_REPLY = 1, 2
-_EVERYBODY = b"\xff" * 6
-_NOBODY = bytes(6)
+_BROADCAST_MAC = b"\xff" * 6
+_ZERO_MAC = bytes(6)
 _ARP_TRIES = 2
-_ARP_PATIENCE = 0.15
+_ARP_TIMEOUT = 0.15
 """Seconds to wait for replies to each request."""
 _ARP_ANSWERS = 64
 
@@ -78,7 +78,7 @@ def own_link_addresses() -> frozenset[str]:
                 found.add(link.getsockname()[4])
         except OSError:
             continue
-    return frozenset(mac.hex(":") for mac in found - {_NOBODY})
+    return frozenset(mac.hex(":") for mac in found - {_ZERO_MAC})
 
 
 def words_of(path: str) -> list[list[str]]:
@@ -97,7 +97,7 @@ def known_link_address(address: str) -> str | None:
 
 
 def link_addresses(
-    interface: Interface, address: str, *, is_own: bool = False, patience: float = _ARP_PATIENCE
+    interface: Interface, address: str, *, is_own: bool = False, patience: float = _ARP_TIMEOUT
 ) -> tuple[str, ...]:
     """Return the MACs of all hosts on a link that claim an IPv4 address. Blocks briefly.
 
@@ -123,10 +123,10 @@ def _ask_arp(
     own = link.getsockname()[4]
     target = socket.inet_aton(address)
     sender = bytes(4) if is_own else socket.inet_aton(interface.address)
-    question = _ARP_LAYOUT.pack(_ETHERNET, _IPV4, 6, 4, _ARP_REQUEST, own, sender, _NOBODY, target)
+    request = _ARP_LAYOUT.pack(_ETHERNET, _IPV4, 6, 4, _ARP_REQUEST, own, sender, _ZERO_MAC, target)
     found: dict[str, None] = {}
     for _ in range(_ARP_TRIES):
-        link.sendto(question, (interface.name, _ARP, 0, 0, _EVERYBODY))
+        link.sendto(request, (interface.name, _ARP, 0, 0, _BROADCAST_MAC))
         deadline = time.monotonic() + patience
         while len(found) < _ARP_ANSWERS and (left := deadline - time.monotonic()) > 0:
             if not select.select([link], [], [], left)[0]:
@@ -259,12 +259,12 @@ def own_mac_frames(interfaces: Iterable[Interface]) -> Iterator[set[tuple[str, s
                 link.bind((name, _IPV4))
             except OSError:
                 continue
-            watcher.add_reader(link, _take_own, link, name, seen)
+            watcher.add_reader(link, _handle_own_frame, link, name, seen)
             stack.callback(watcher.remove_reader, link)
         yield seen
 
 
-def _take_own(link: socket.socket, name: str, seen: set[tuple[str, str]]) -> None:
+def _handle_own_frame(link: socket.socket, name: str, seen: set[tuple[str, str]]) -> None:
     try:
         packet = link.recv(64)
     except OSError:

@@ -22,7 +22,7 @@ from covey.transports.lookup import lookup
 from covey.transports.tipc.availability import probe as probe_tipc
 
 from .facts import HostFacts, Queue
-from .firewall import look_at_firewall
+from .firewall import inspect_firewall
 from .routes import detours, leaves_by
 from .ruleset import run
 
@@ -31,7 +31,7 @@ _IPV4 = Path("/proc/sys/net/ipv4/conf")
 _OWNERS = 8
 
 
-def look_at_host(pins: Sequence[str]) -> HostFacts:
+def inspect_host(pins: Sequence[str]) -> HostFacts:
     """Collect all facts that need no network traffic, which excludes name resolution. Blocks briefly."""
     rows = list_interfaces()
     pin_error = ""
@@ -52,7 +52,7 @@ def look_at_host(pins: Sequence[str]) -> HostFacts:
         port=PORT,
         port_error=_port_error(PORT, {row.family for row in used}),
         port_owners=_owners(PORT),
-        firewall=look_at_firewall(used, PORT),
+        firewall=inspect_firewall(used, PORT),
         queues=queues(row.name for row in used),
         has_multicast_route=bool(source_towards((socket.AF_INET, (MULTICAST_V4, PORT)))),
         multicast_way=leaves_by(MULTICAST_V4) or "",

@@ -86,11 +86,11 @@ def proof(key: bytes | None, role: bytes, nonce: str) -> str:
     return hmac.digest(key, role + nonce.encode(), "sha256").hex() if key else ""
 
 
-PATIENCE = 3.0
+TIMEOUT = 3.0
 """Timeout in seconds for connecting, and for each message."""
 _HEADERS, _STAMP = 40, 12
 """Bytes of IPv4 and TCP headers, and of the TCP timestamp option."""
-_LONGEST = 32
+_MAX_RESULT = 32
 """Maximum length of a reported connection result."""
 _Visitor = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
 
@@ -121,7 +121,7 @@ async def try_tcp(host: str, port: int) -> str:
 async def try_connect(host: str, port: int) -> tuple[str, int]:
     """Like `try_tcp`, but also return the packet size that follows from the negotiated MSS; 0 if unknown."""
     try:
-        async with asyncio.timeout(PATIENCE):
+        async with asyncio.timeout(TIMEOUT):
             _, writer = await asyncio.open_connection(host, port)
     except TimeoutError:
         return "silent", 0
@@ -160,7 +160,7 @@ async def connect_both_ways(host: str, port: int) -> tuple[str, str]:
 
     async with open_free_port(greet) as own:
         try:
-            async with asyncio.timeout(PATIENCE):
+            async with asyncio.timeout(TIMEOUT):
                 reader, writer = await asyncio.open_connection(host, port)
         except TimeoutError:
             return "silent", ""
@@ -168,8 +168,8 @@ async def connect_both_ways(host: str, port: int) -> tuple[str, str]:
             return _outcome(error), ""
         try:
             writer.write(own.to_bytes(2, "big"))
-            async with asyncio.timeout(2 * PATIENCE):
-                return "connected", (await reader.read(_LONGEST)).decode("ascii", "replace")
+            async with asyncio.timeout(2 * TIMEOUT):
+                return "connected", (await reader.read(_MAX_RESULT)).decode("ascii", "replace")
         except (OSError, TimeoutError):
             return "connected", ""
         finally:
@@ -179,7 +179,7 @@ async def connect_both_ways(host: str, port: int) -> tuple[str, str]:
 async def _connect_back(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
     """Connect back to the port that the other end names, and report the result."""
     try:
-        async with asyncio.timeout(PATIENCE):
+        async with asyncio.timeout(TIMEOUT):
             port = int.from_bytes(await reader.readexactly(2), "big")
         host, _, *rest = writer.get_extra_info("peername")
         zone = f"%{rest[1]}" if rest and rest[1] else ""
@@ -197,7 +197,7 @@ def _outcome(error: OSError) -> str:
     return "refused" if isinstance(error, ConnectionRefusedError) else "unreachable"
 
 
-_LARGEST = 65535
+_MAX_DATAGRAM = 65535
 _GAP = 0.02
 """Seconds between datagrams of a series."""
 _SERIES_KEPT = 256
@@ -222,7 +222,7 @@ class Echoes:
         forbid_fragments(self._udp)
         while True:
             try:
-                data, sender = await loop.sock_recvfrom(self._udp, _LARGEST)
+                data, sender = await loop.sock_recvfrom(self._udp, _MAX_DATAGRAM)
                 if data.startswith(MAGIC):
                     self._count(data[len(MAGIC) : _NUMBER_AT])
                     await loop.sock_sendto(self._udp, data, sender)
@@ -287,7 +287,7 @@ async def _send(udp: socket.socket, datagram: bytes) -> None:
 async def _collect(udp: socket.socket, name: bytes, trips: dict[int, float], count: int) -> None:
     while len(trips) < count:
         try:
-            data = await asyncio.get_running_loop().sock_recv(udp, _LARGEST)
+            data = await asyncio.get_running_loop().sock_recv(udp, _MAX_DATAGRAM)
         except OSError:
             await asyncio.sleep(_GAP)
             continue

@@ -41,7 +41,7 @@ from covey.values import Value
 from .facts import Detour
 from .link_layer import link_addresses, packet_socket, words_of
 
-_QUESTION = Struct("=IHHIIBBBBBBBBI")
+_REQUEST = Struct("=IHHIIBBBBBBBBI")
 _ATTRIBUTE = Struct("=HH")
 _ROUTE_SIZE = 12
 """Size of a route message header in bytes."""
@@ -92,13 +92,13 @@ def way_to(address: str, source: str = "") -> Way | None:
         (RTA_DST, ip_address(address).packed),
         *([(RTA_SRC, ip_address(source).packed)] if source else ()),
     ]
-    wishes = b"".join(_ATTRIBUTE.pack(_ATTRIBUTE.size + len(end), kind) + end for kind, end in ends)
-    length, bits = _QUESTION.size + len(wishes), 8 * len(ends[0][1])
+    payload = b"".join(_ATTRIBUTE.pack(_ATTRIBUTE.size + len(end), kind) + end for kind, end in ends)
+    length, bits = _REQUEST.size + len(payload), 8 * len(ends[0][1])
     head = (length, RTM_GETROUTE, NLM_F_REQUEST, 1, 0, family, bits, 8 * len(ends[-1][1]) * bool(source))
-    question = _QUESTION.pack(*head, *(0,) * 6) + wishes
+    request = _REQUEST.pack(*head, *(0,) * 6) + payload
     try:
         with open_socket(socket.AF_NETLINK, socket.SOCK_RAW) as kernel:
-            kernel.sendto(question, (0, 0))  # the answer is ready when this returns
+            kernel.sendto(request, (0, 0))  # the answer is ready when this returns
             return _way(kernel.recv(8192))
     except (OSError, ProtocolError):
         return None
@@ -149,8 +149,8 @@ def _way(answer: bytes) -> Way:
         if kind == NLMSG_ERROR and len(body) >= _ERROR.size:
             return Way(refusal=_REFUSALS.get(-_ERROR.unpack_from(body)[0], ""))
         if kind == RTM_NEWROUTE:
-            said = attributes(body[_ROUTE_SIZE:])
-            link, gateway = said.get(RTA_OIF, b""), said.get(RTA_GATEWAY, b"")
+            attrs = attributes(body[_ROUTE_SIZE:])
+            link, gateway = attrs.get(RTA_OIF, b""), attrs.get(RTA_GATEWAY, b"")
             return Way(
                 socket.if_indextoname(_NUMBER.unpack(link)[0]) if len(link) == _NUMBER.size else "",
                 socket.inet_ntoa(gateway) if len(gateway) == _NUMBER.size else "",
@@ -229,7 +229,7 @@ def _named() -> Iterator[str]:
 
 _NOWHERE = "*"
 """The interface name of routes that reject packets."""
-_MOST = 16
+_MAX_SUBNETS = 16
 _HOST = 32
 """Prefix length of a single host."""
 
@@ -270,7 +270,7 @@ def detours(interfaces: Sequence[Interface]) -> tuple[Detour, ...]:
         # Policy rules are not in that table, so test them with known hosts.
         single = (IPv4Network(host) for host, link in hosts.items() if link == one)
         inner += [each for each in single if not any(each.subnet_of(part) for part in inner)]
-        for part in inner[:_MOST]:
+        for part in inner[:_MAX_SUBNETS]:
             host = next((str(each) for each in part.hosts() if str(each) not in own), "")
             if host and (bad := _judge(host, part, one, near)):
                 found.append(bad)

@@ -22,10 +22,10 @@ _COMPARISONS: Final[dict[str, Callable[[Any, Any], bool]]] = {
     "<=": lambda value, bound: value <= bound,
     ">=": lambda value, bound: value >= bound,
 }
-STATELY: Final = ("conntrack", "state")
+STATE_MATCHES: Final = ("conntrack", "state")
 """The iptables matches on connection state; nft's JSON has only their names."""
 _HEADERS: Final = frozenset({"arp", "ip", "ip6", "udp", "tcp", "icmp", "icmpv6", "sctp", "dccp"})
-_TO_EVERYBODY: Final = "ff:ff:ff:ff:ff:ff"
+_BROADCAST_MAC: Final = "ff:ff:ff:ff:ff:ff"
 
 
 class CheckedPacket(Value):
@@ -60,7 +60,7 @@ def holds(statement: Mapping[str, Any], packet: CheckedPacket, sets: Mapping[str
         sets: elements of the table's named sets.
     """
     if isinstance(old := statement.get("xt"), dict):
-        return None if old.get("type") == "match" and old.get("name") not in STATELY else True
+        return None if old.get("type") == "match" and old.get("name") not in STATE_MATCHES else True
     if isinstance(chosen := statement.get("vmap"), dict):
         if _is_foreign(chosen.get("key"), packet):
             return False
@@ -151,7 +151,7 @@ def _payload(payload: Mapping[str, Any], packet: CheckedPacket) -> str | int | N
     if protocol == "ether" and name == "type":
         return packet.family
     if protocol == "ether" and name == "daddr":
-        return _TO_EVERYBODY if packet.kind == "broadcast" and packet.is_incoming else None
+        return _BROADCAST_MAC if packet.kind == "broadcast" and packet.is_incoming else None
     if protocol == packet.family:
         addresses = {"saddr": packet.source, "daddr": packet.target}
         if protocol == "arp":
@@ -203,13 +203,13 @@ def _any(answers: Iterable[bool | None]) -> bool | None:
     return True if True in found else None if None in found else False
 
 
-_WAY_IN: Final = ("ingress", "prerouting", "input")
-_WAY_OUT: Final = ("output", "postrouting", "egress")
+_INPUT_HOOKS: Final = ("ingress", "prerouting", "input")
+_OUTPUT_HOOKS: Final = ("output", "postrouting", "egress")
 _LOST: Final = frozenset({"drop", "reject"})
 _FINAL: Final = ("drop", "reject", "accept")
 _END: Final = "end"
 """Outcome of a packet that reaches the end of a chain without a verdict."""
-_DEEPEST: Final = 16
+_MAX_DEPTH: Final = 16
 """Maximum depth of jumps, as in the kernel."""
 _Rule = list[dict[str, Any]]
 
@@ -284,7 +284,10 @@ def _read(ruleset: str) -> dict[tuple[str, str], _Table]:
 
 def _concerns(chain: Mapping[str, Any], family: str, packet: CheckedPacket) -> bool:
     """Whether the kernel applies a chain to a packet."""
-    if chain.get("hook") not in (_WAY_IN if packet.is_incoming else _WAY_OUT) or chain.get("type") == "nat":
+    if (
+        chain.get("hook") not in (_INPUT_HOOKS if packet.is_incoming else _OUTPUT_HOOKS)
+        or chain.get("type") == "nat"
+    ):
         return False
     devices = chain.get("dev", packet.interface)  # older versions do not report the device
     is_there = packet.interface in (devices if isinstance(devices, list) else [devices])
@@ -295,22 +298,22 @@ def _concerns(chain: Mapping[str, Any], family: str, packet: CheckedPacket) -> b
 def _follow(table: _Table, name: str, packet: CheckedPacket, depth: int = 0) -> set[str]:
     """Return all possible outcomes of a packet in a chain: a final verdict, or the end of the chain."""
     outcomes: set[str] = set()
-    for statements in table.rules.get(name, ()) if depth < _DEEPEST else ():
+    for statements in table.rules.get(name, ()) if depth < _MAX_DEPTH else ():
         if _is_for_old_connections(statements):
             continue
         answers = [holds(each, packet, table.sets) for each in statements]
         if False in answers:
             continue
-        goes_on = True
+        continues = True
         for verdict, target in _verdicts(statements, packet, table.sets):
             found = {verdict}
             if verdict in ("jump", "goto"):
                 found = _follow(table, target, packet, depth + 1)
             elif verdict == "return":
                 found = {_END}
-            goes_on = verdict == "jump" and _END in found
+            continues = verdict == "jump" and _END in found
             outcomes |= found - {_END} if verdict == "jump" else found
-        if not goes_on and None not in answers:
+        if not continues and None not in answers:
             return outcomes
     return outcomes | {_END}
 
@@ -318,7 +321,7 @@ def _follow(table: _Table, name: str, packet: CheckedPacket, depth: int = 0) -> 
 def _is_for_old_connections(statements: _Rule) -> bool:
     """Whether an iptables rule checks only connection state; one with a port is about new connections."""
     names = {each["xt"].get("name") for each in statements if isinstance(each.get("xt"), dict)}
-    return not names.isdisjoint(STATELY) and not any("dport" in str(each) for each in statements)
+    return not names.isdisjoint(STATE_MATCHES) and not any("dport" in str(each) for each in statements)
 
 
 def _verdicts(statements: _Rule, packet: CheckedPacket, sets: Mapping[str, Any]) -> Iterator[tuple[str, str]]:

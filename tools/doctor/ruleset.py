@@ -138,7 +138,7 @@ _OPTIONS: dict[str, tuple[_Statement, Callable[[str], Any]]] = {
 """The expression that each option compares, and the function that parses its value."""
 
 
-_PATIENCE = 5.0
+_TIMEOUT = 5.0
 """Timeout for an external program, in seconds."""
 _PROGRAMS = "/usr/local/sbin:/usr/sbin:/sbin:/usr/local/bin:/usr/bin:/bin"
 _OLD = {
@@ -154,8 +154,8 @@ def read_ruleset() -> tuple[str | None, bool]:
 
     The rules are None if reading them is not permitted, or no program for it is installed.
     """
-    told = run("nft", "--json", "list", "ruleset")
-    rows: list[_Row] = json.loads(told)["nftables"] if told else []
+    output = run("nft", "--json", "list", "ruleset")
+    rows: list[_Row] = json.loads(output)["nftables"] if output else []
     is_partial = False
     for family, (program, names) in _OLD.items():
         if _is_vague(rows, family) and (saved := run(f"{program}-nft-save") or run(f"{program}-save")):
@@ -164,7 +164,7 @@ def read_ruleset() -> tuple[str | None, bool]:
             old = run(f"{program}-legacy-save") or run(f"{program}-save")
             is_partial |= old is None
             rows += as_nft(old or "", family, LEGACY)
-    return (json.dumps({"nftables": rows}) if told or rows else None), is_partial
+    return (json.dumps({"nftables": rows}) if output or rows else None), is_partial
 
 
 def _is_vague(rows: list[_Row], family: str) -> bool:
@@ -200,7 +200,7 @@ def run(program: str, *words: str) -> str | None:
     if path is None:
         return None
     try:
-        done = subprocess.run([path, *words], capture_output=True, text=True, timeout=_PATIENCE)
+        done = subprocess.run([path, *words], capture_output=True, text=True, timeout=_TIMEOUT)
     except (OSError, subprocess.TimeoutExpired):
         return None
     return done.stdout if done.returncode == 0 else None

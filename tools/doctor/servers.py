@@ -18,7 +18,7 @@ from covey.messaging.events import HandshakeSucceeded
 
 from .facts import Finding, fault, ok
 from .probe_host import look_up
-from .protocol import PATIENCE, try_tcp
+from .protocol import TIMEOUT, try_tcp
 
 
 async def check_hubs(places: Sequence[str]) -> list[Finding]:
@@ -39,7 +39,7 @@ async def _check_hub(endpoint: str) -> list[Finding]:
         events = dealer.events()
         await dealer.connect(endpoint)
         try:
-            async with asyncio.timeout(PATIENCE):
+            async with asyncio.timeout(TIMEOUT):
                 hub = await anext(one.peer async for one in events if isinstance(one, HandshakeSucceeded))
         except TimeoutError:
             remedy = "another program uses that port, or the seed is stopped"
@@ -88,7 +88,7 @@ async def _exchange(endpoint: str, frame: bytes) -> bytes | None:
     async with Dealer(linger=0) as dealer:
         await dealer.connect(endpoint)
         try:
-            async with asyncio.timeout(PATIENCE):
+            async with asyncio.timeout(TIMEOUT):
                 await dealer.send(frame)
                 return bytes(await dealer.recv())
         except TimeoutError:
@@ -178,7 +178,7 @@ async def _speaks_tls(host: str, port: int) -> bool | None:
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
     try:
-        async with asyncio.timeout(PATIENCE):
+        async with asyncio.timeout(TIMEOUT):
             _, writer = await asyncio.open_connection(host, port, ssl=context)
     except TimeoutError:
         return None

@@ -95,7 +95,7 @@ class SimulatedListener(AnnouncementListener):
             self.overrun += 1
         elif datagram.startswith(PREFIX):
             self.announcer.receive(datagram, place, now)
-        elif self.announcer.has_said(datagram):
+        elif self.announcer.is_redundant_beacon(datagram):
             self.core.passed_over()
         else:
             self._handle_beacon(datagram, place, now, mode)

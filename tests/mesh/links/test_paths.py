@@ -86,7 +86,7 @@ async def test_a_short_program_waits_for_a_member_that_takes_long_to_reach(
 @pytest.mark.parametrize("path", ["relayed"])
 async def test_messages_flow_again_when_the_hub_acknowledges_data_but_forwards_none(pair, monkeypatch):
     monkeypatch.setattr(connection_checks, "_REMOTE_CHECK", 0.1)
-    monkeypatch.setattr(connection_checks, "_SLOW_ANSWER", 0.5)
+    monkeypatch.setattr(connection_checks, "_IDLE_PING_TIMEOUT", 0.5)
     passages, begin = [], Passage.__init__
     monkeypatch.setattr(
         Passage, "__init__", lambda self, *rest: (begin(self, *rest), passages.append(self))[0]

@@ -15,7 +15,7 @@ from covey.mesh import Node
 from covey.mesh.config import Discover, chosen
 from covey.mesh.media import manager as sources
 from covey.mesh.media.manager import DelayedMdns, is_in_cluster, usual_media
-from covey.mesh.medium import ListeningMedium, Surroundings
+from covey.mesh.medium import DiscoveryContext, ListeningMedium
 from covey.security.secret import Secret
 from covey.transports.tipc import availability
 from covey.transports.tipc.availability import Availability
@@ -39,7 +39,7 @@ async def test_the_cluster_is_used_by_those_who_are_in_one(
 ) -> None:
     monkeypatch.setattr(sources, "knows_tipc", lambda: True)
     monkeypatch.setattr(sources, "is_in_cluster", lambda: is_member)
-    chosen = await usual_media(Discover(), Surroundings((), None, "lab"))
+    chosen = await usual_media(Discover(), DiscoveryContext((), None, "lab"))
     assert sum(isinstance(each, ListeningMedium) for each in chosen) == is_member
 
 
@@ -66,7 +66,7 @@ async def test_a_node_that_has_others_goes_on_without_tipc_and_says_so(
 
 async def test_tipc_chosen_by_name_is_used_without_a_bearer(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(availability, "probe", lambda: Availability(available=True))
-    (medium,) = await usual_media(Discover(("tipc",)), Surroundings((), None, "lab"))
+    (medium,) = await usual_media(Discover(("tipc",)), DiscoveryContext((), None, "lab"))
     assert isinstance(medium, ListeningMedium)
 
 
@@ -119,7 +119,7 @@ async def test_mdns_waits_longer_when_others_come_meanwhile(monkeypatch: pytest.
     monkeypatch.setattr("covey.mesh.media.manager.asyncio", clock)
     monkeypatch.setattr("random.random", lambda: 0.5)
     late = DelayedMdns(
-        Announcement(uuid4(), 4000), seen_by_nobody, Surroundings((), None, "lab", crowd=crowd)
+        Announcement(uuid4(), 4000), seen_by_nobody, DiscoveryContext((), None, "lab", crowd=crowd)
     )
     await late._wait_for_turn()
     assert now == pytest.approx(100 + 0.5 * 0.05 * 3**2)
