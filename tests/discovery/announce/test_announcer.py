@@ -30,7 +30,7 @@ def pair(request: pytest.FixtureRequest) -> tuple[Air, Speaker, Speaker]:
     return air, a, b
 
 
-def test_an_announcement_makes_both_known_with_two_answers(pair: tuple[Air, Speaker, Speaker]) -> None:
+def test_an_announcement_introduces_both_nodes_with_two_replies(pair: tuple[Air, Speaker, Speaker]) -> None:
     air, a, b = pair
     air.announce(a)
     assert air.settle() == 2
@@ -47,7 +47,7 @@ def test_two_that_announce_at_once_need_no_more_answers(pair: tuple[Air, Speaker
     assert (list(a.peers), list(b.peers)) == ([b.uuid], [a.uuid])
 
 
-def test_nobody_is_believed_before_it_echoed(pair: tuple[Air, Speaker, Speaker]) -> None:
+def test_a_node_is_not_present_until_it_echoes_a_token(pair: tuple[Air, Speaker, Speaker]) -> None:
     air, a, b = pair
     air.announce(a)
     assert b.peers == {}
@@ -62,7 +62,7 @@ def test_a_lost_answer_is_repeated(pair: tuple[Air, Speaker, Speaker]) -> None:
     assert (list(a.peers), list(b.peers)) == ([b.uuid], [a.uuid])
 
 
-def test_who_asks_somebody_that_lost_sight_of_it_is_answered_each_time(
+def test_a_node_that_forgot_us_gets_a_reply_to_every_query(
     pair: tuple[Air, Speaker, Speaker],
 ) -> None:
     air, a, b = pair
@@ -80,7 +80,7 @@ def test_who_asks_somebody_that_lost_sight_of_it_is_answered_each_time(
 
 
 @pytest.mark.parametrize("seed", range(8))
-def test_all_meet_though_a_third_is_lost(seed: int) -> None:
+def test_all_nodes_meet_despite_one_third_packet_loss(seed: int) -> None:
     air = Air(seed)
     crowd = [Speaker(air, number) for number in range(1, 9)]
     air.lost = lambda _: air.rng.random() < 0.33
@@ -92,7 +92,7 @@ def test_all_meet_though_a_third_is_lost(seed: int) -> None:
         assert sum(len(crowd) - 1 - len(one.peers) for one in crowd) <= missed
 
 
-def test_everything_recorded_and_played_back_does_nothing(pair: tuple[Air, Speaker, Speaker]) -> None:
+def test_replayed_datagrams_have_no_effect(pair: tuple[Air, Speaker, Speaker]) -> None:
     air, a, b = pair
     air.announce(a)
     air.settle()
@@ -109,7 +109,7 @@ def test_everything_recorded_and_played_back_does_nothing(pair: tuple[Air, Speak
     assert (b.peers, known.peers, a.signs + b.signs) == ({}, {}, signs)
 
 
-def test_what_was_played_back_is_told_and_what_was_overtaken_is_not(
+def test_replays_are_reported_and_reordering_is_not(
     pair: tuple[Air, Speaker, Speaker],
 ) -> None:
     air, a, b = pair
@@ -143,7 +143,7 @@ def test_an_old_echo_proves_nothing(pair: tuple[Air, Speaker, Speaker]) -> None:
     assert a.peers == {}
 
 
-def test_a_node_that_left_is_left_alone_for_a_while(pair: tuple[Air, Speaker, Speaker]) -> None:
+def test_a_departed_node_is_ignored_for_a_while(pair: tuple[Air, Speaker, Speaker]) -> None:
     air, a, b = pair
     air.announce(a)
     air.settle()
@@ -157,7 +157,7 @@ def test_a_node_that_left_is_left_alone_for_a_while(pair: tuple[Air, Speaker, Sp
     assert a.uuid in b.peers
 
 
-def test_an_answer_that_was_overtaken_by_the_goodbye_makes_nobody_known(
+def test_a_reply_overtaken_by_a_goodbye_adds_no_node(
     pair: tuple[Air, Speaker, Speaker],
 ) -> None:
     air, a, b = pair
@@ -175,7 +175,7 @@ def test_another_secret_is_not_heard() -> None:
     assert (air.settle(), b.announcer.discarded, a.peers, b.peers) == (0, 1, {}, {})
 
 
-def test_another_open_mesh_is_left_alone() -> None:
+def test_another_open_mesh_is_ignored() -> None:
     air = Air()
     a, b = Speaker(air, 1), Speaker(air, 2, mesh="other")
     air.announce(a)
@@ -184,7 +184,7 @@ def test_another_open_mesh_is_left_alone() -> None:
     assert air.settle() == 0
 
 
-def test_a_beacon_is_asked_for_an_announcement_and_met_by_connecting_if_none_comes() -> None:
+def test_a_beacon_triggers_a_query_and_then_a_connection() -> None:
     air = Air()
     a, b = Speaker(air, 1), Speaker(air, 2)
     assert b.announcer.beacon_heard(a.uuid, a.place, air.now)
@@ -197,7 +197,7 @@ def test_a_beacon_is_asked_for_an_announcement_and_met_by_connecting_if_none_com
     assert not b.announcer.beacon_heard(uuid4(), ELSEWHERE, air.now)
 
 
-def test_changes_are_told_and_repetitions_are_signs_of_life(pair: tuple[Air, Speaker, Speaker]) -> None:
+def test_changes_are_reported_and_repeats_are_signs_of_life(pair: tuple[Air, Speaker, Speaker]) -> None:
     air, a, b = pair
     air.announce(a)
     air.settle()
@@ -250,7 +250,7 @@ def test_a_node_with_two_addresses_stays_at_the_one_where_it_was_met(
     assert b.places[a.uuid].host == "10.0.0.1"
 
 
-def test_who_is_not_wanted_is_forgotten(pair: tuple[Air, Speaker, Speaker]) -> None:
+def test_a_rejected_node_is_forgotten(pair: tuple[Air, Speaker, Speaker]) -> None:
     air, a, b = pair
     b.welcome = False
     air.announce(a)
@@ -258,7 +258,7 @@ def test_who_is_not_wanted_is_forgotten(pair: tuple[Air, Speaker, Speaker]) -> N
     assert (b.announcer.met, list(a.peers)) == (0, [b.uuid])
 
 
-def test_what_does_not_fit_is_left_out_and_said_so() -> None:
+def test_parts_that_do_not_fit_are_omitted_and_flagged() -> None:
     air = Air()
     a, b = Speaker(air, 1), Speaker(air, 2)
     advertisement = a.announcer.advertisement
@@ -286,13 +286,13 @@ def test_a_flood_of_invented_nodes_is_answered_within_bounds() -> None:
     assert list(a.peers) == [b.uuid]
 
 
-def test_uuids_of_announcing_nodes_can_be_told() -> None:
+def test_uuids_of_announcing_nodes_are_recognizable() -> None:
     mine = new_uuid(Air().rng.randbytes)
     assert (announces(mine), mine.version, mine.variant) == (True, 8, UUID(int=0x8 << 60).variant)
     assert not announces(uuid4())
 
 
-def test_a_call_reaches_only_whom_we_know(pair: tuple[Air, Speaker, Speaker]) -> None:
+def test_a_call_reaches_only_known_nodes(pair: tuple[Air, Speaker, Speaker]) -> None:
     air, a, b = pair
     assert not a.announcer.call(b.uuid, b"t" * 16, 1, air.now)
     air.announce(a)

@@ -63,7 +63,7 @@ def air() -> Air:
     return Air()
 
 
-def test_two_that_never_met_know_each_other_whole_after_three_answers(air: Air) -> None:
+def test_new_members_exchange_full_advertisements_in_three_replies(air: Air) -> None:
     a, b = MemberSpeaker(air, 1), MemberSpeaker(air, 2)
     air.announce(a)
     assert air.settle() == 3
@@ -75,7 +75,7 @@ def test_two_that_never_met_know_each_other_whole_after_three_answers(air: Air) 
 
 
 @pytest.mark.parametrize("seed", range(6))
-def test_all_meet_though_a_third_is_lost(seed: int) -> None:
+def test_all_nodes_meet_despite_one_third_packet_loss(seed: int) -> None:
     air = Air(seed)
     members = [MemberSpeaker(air, number) for number in range(1, 5)]
     air.lost = lambda _: air.rng.random() < 0.33
@@ -87,7 +87,7 @@ def test_all_meet_though_a_third_is_lost(seed: int) -> None:
     assert [one.refused for one in members] == [[], [], [], []]
 
 
-def test_what_changes_is_asked_for_and_told_to_members_alone(air: Air) -> None:
+def test_changes_are_requested_and_disclosed_only_to_members(air: Air) -> None:
     a, b = MemberSpeaker(air, 1), MemberSpeaker(air, 2)
     air.announce(a)
     air.settle()
@@ -129,7 +129,7 @@ def test_a_former_member_that_kept_the_secret_reads_no_names_or_groups(air: Air)
         ) == ("", (), (), {})
 
 
-def test_who_speaks_under_a_new_secret_is_read_by_no_former_member(air: Air) -> None:
+def test_former_members_cannot_read_announcements_under_a_new_secret(air: Air) -> None:
     top = EpochSecret(1, b"t" * 32)
     a, b = (MemberSpeaker(air, number, secret=top) for number in (1, 2))
     former = MemberSpeaker(air, 3, secret=top.at(0))
@@ -164,7 +164,7 @@ def test_a_member_that_has_not_heard_of_the_newest_list_is_connected_to(air: Air
     assert set(away.peers) == {a.uuid}
 
 
-def test_strangers_and_other_meshes_learn_nothing_and_are_not_answered(air: Air) -> None:
+def test_non_members_and_other_meshes_learn_nothing_and_get_no_reply(air: Air) -> None:
     a, stranger = MemberSpeaker(air, 1), MemberSpeaker(air, 2, secret=EpochSecret(0, b"x" * 32))
     for one in (a, stranger):
         air.announce(one)
@@ -172,7 +172,7 @@ def test_strangers_and_other_meshes_learn_nothing_and_are_not_answered(air: Air)
     assert (a.peers, stranger.peers, a.refused) == ({}, {}, [])
 
 
-def test_recordings_bring_nobody_back(air: Air) -> None:
+def test_replays_revive_no_member(air: Air) -> None:
     a, b = MemberSpeaker(air, 1), MemberSpeaker(air, 2)
     air.announce(a)
     air.settle()
@@ -186,7 +186,7 @@ def test_recordings_bring_nobody_back(air: Air) -> None:
     assert b.peers == {}
 
 
-def test_a_member_can_neither_speak_for_another_nor_silence_it(air: Air) -> None:
+def test_a_member_can_neither_impersonate_nor_silence_another(air: Air) -> None:
     a, b, cheat = (MemberSpeaker(air, number) for number in (1, 2, 3))
     for one in (a, b, cheat):
         air.announce(one)
@@ -215,7 +215,7 @@ def test_a_member_can_neither_speak_for_another_nor_silence_it(air: Air) -> None
     assert b.peers[a.uuid].name == "n1"
 
 
-def test_a_sequence_that_nobody_signed_does_not_count(air: Air) -> None:
+def test_an_unsigned_sequence_is_ignored(air: Air) -> None:
     a, b = MemberSpeaker(air, 1), MemberSpeaker(air, 2)
     forged = encode_notice(
         (KIND_ADVERTISEMENT, BRIEF),
@@ -231,7 +231,7 @@ def test_a_sequence_that_nobody_signed_does_not_count(air: Air) -> None:
     assert b.peers[a.uuid].port == 7000
 
 
-def test_whose_certificate_ran_out_is_told_and_comes_back_with_a_new_one(air: Air) -> None:
+def test_an_expired_member_is_reported_and_returns_with_a_new_certificate(air: Air) -> None:
     a, b = MemberSpeaker(air, 1), MemberSpeaker(air, 2)
     air.announce(a)
     air.settle()
@@ -249,7 +249,7 @@ def test_whose_certificate_ran_out_is_told_and_comes_back_with_a_new_one(air: Ai
     assert a.uuid in b.peers
 
 
-def test_who_answers_nothing_is_met_by_connecting(air: Air) -> None:
+def test_an_unresponsive_member_is_connected_to(air: Air) -> None:
     a, silent = MemberSpeaker(air, 1), MemberSpeaker(air, 2)
     air.speakers.remove(silent)
     assert a.announcer.beacon_heard(silent.uuid, silent.place, air.now, silent.key)

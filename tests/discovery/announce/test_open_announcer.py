@@ -33,7 +33,7 @@ def altered(datagram: bytes, at: slice, octets: bytes) -> bytes:
 
 
 @pytest.mark.parametrize("source", ["its own address", "another address"])
-def test_sequences_that_somebody_else_used_up_do_not_silence_a_node(
+def test_forged_future_sequences_do_not_silence_a_node(
     pair: tuple[Air, Speaker, Speaker], source: str
 ) -> None:
     air, a, b = pair
@@ -49,7 +49,7 @@ def test_sequences_that_somebody_else_used_up_do_not_silence_a_node(
     assert (a.signs, b.signs) == (signs[0] + 1, signs[1] + 1)
 
 
-def test_a_card_from_elsewhere_changes_nothing_until_the_node_confirms_it(
+def test_an_advertisement_from_another_address_needs_confirmation(
     pair: tuple[Air, Speaker, Speaker],
 ) -> None:
     air, a, b = pair
@@ -66,7 +66,7 @@ def test_a_card_from_elsewhere_changes_nothing_until_the_node_confirms_it(
     assert b.peers[a.uuid].groups == ("g",)
 
 
-def test_a_node_that_is_heard_from_two_addresses_of_its_own_shows_life(
+def test_a_node_heard_from_two_of_its_addresses_stays_alive(
     pair: tuple[Air, Speaker, Speaker],
 ) -> None:
     air, a, b = pair

@@ -7,7 +7,7 @@ import random
 from covey.discovery.announce.precautions import RateLimits, RttEstimator
 
 
-def test_each_address_has_its_own_and_it_grows_back() -> None:
+def test_each_address_has_its_own_bucket_that_refills() -> None:
     rations = RateLimits(10.0, 20.0, 4)
     assert sum(rations.take("a", 100.0) for _ in range(1000)) == 20
     assert rations.take("b", 100.0)
@@ -21,7 +21,7 @@ def test_addresses_are_bounded() -> None:
     assert len(rations) == 4
 
 
-def test_many_addresses_together_have_an_end_too() -> None:
+def test_all_addresses_share_a_global_limit() -> None:
     rations = RateLimits(10.0, 20.0, 4, (5.0, 30.0))
     assert sum(rations.take(str(number), 100.0) for number in range(1000)) == 30
     assert sum(rations.take(str(number), 101.0) for number in range(1000)) == 5
@@ -35,27 +35,27 @@ def after(*seconds: float) -> RttEstimator:
     return promptness
 
 
-def test_nobody_waits_for_prompt_answers_or_because_of_a_few() -> None:
+def test_fast_replies_or_few_samples_add_no_delay() -> None:
     assert after(*[0.005] * 16).delay(100.0) == 0.0
     assert after(*[3.0] * 15).delay(100.0) == 0.0
 
 
-def test_one_waits_for_longer_than_answers_take_but_not_for_ever() -> None:
+def test_the_delay_exceeds_the_round_trip_but_is_capped() -> None:
     assert after(*[0.5] * 16).delay(100.0) == 1.0
     assert after(*[60.0] * 16).delay(100.0) == 5.0
 
 
-def test_a_few_who_are_slow_hold_up_nobody() -> None:
+def test_a_few_slow_replies_add_no_delay() -> None:
     assert after(*[0.005] * 13, 4.0, 4.0, 4.0).delay(100.0) == 0.0
 
 
-def test_slowness_is_forgotten() -> None:
+def test_old_samples_expire() -> None:
     promptness = after(*[0.5] * 16)
     assert promptness.delay(114.0) == 1.0
     assert promptness.delay(116.0) == 0.0
 
 
-def test_pauses_grow_until_answers_come_within_them() -> None:
+def test_the_delay_grows_until_replies_arrive_within_it() -> None:
     rng, promptness, now = random.Random(1), RttEstimator(), 100.0
     for _ in range(400):
         now += 0.01

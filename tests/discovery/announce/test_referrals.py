@@ -43,7 +43,7 @@ class Told:
             self.air.settle()
 
 
-def test_who_is_told_of_is_asked_where_its_mailbox_is_and_three_datagrams_do() -> None:
+def test_a_reported_node_is_queried_at_its_mailbox_port_in_three_datagrams() -> None:
     air = Air()
     a, b = Told(air, 1), Told(air, 2)
     assert a.take(b.record)
@@ -56,7 +56,7 @@ def test_who_is_told_of_is_asked_where_its_mailbox_is_and_three_datagrams_do() -
     assert (a.connects, a.checks, a.referrals.next_timeout(air.now)) == ([], [], float("inf"))
 
 
-def test_both_may_be_told_at_once_and_who_is_known_is_not_asked_again() -> None:
+def test_simultaneous_referrals_work_and_known_nodes_are_not_queried_again() -> None:
     air = Air()
     a, b = Told(air, 1), Told(air, 2)
     assert a.take(b.record)
@@ -68,7 +68,7 @@ def test_both_may_be_told_at_once_and_who_is_known_is_not_asked_again() -> None:
     assert air.settle() == 0
 
 
-def test_who_was_heard_to_announce_itself_is_on_the_link() -> None:
+def test_a_node_whose_broadcast_was_heard_is_on_link() -> None:
     air = Air()
     a, b = Told(air, 1), Told(air, 2)
     air.announce(a.speaker)
@@ -77,7 +77,7 @@ def test_who_was_heard_to_announce_itself_is_on_the_link() -> None:
     assert (a.speaker.announcer.beyond(), b.speaker.announcer.beyond()) == ([], [])
 
 
-def test_who_is_heard_later_is_on_the_link_after_all() -> None:
+def test_a_node_heard_later_turns_out_to_be_on_link() -> None:
     air = Air()
     a, b = Told(air, 1), Told(air, 2)
     assert a.take(b.record)
@@ -88,7 +88,7 @@ def test_who_is_heard_later_is_on_the_link_after_all() -> None:
     assert (a.speaker.announcer.beyond(), b.speaker.announcer.beyond()) == ([], [])
 
 
-def test_who_does_not_answer_is_connected_to_once() -> None:
+def test_an_unresponsive_node_is_connected_to_once() -> None:
     air = Air()
     a = Told(air, 1)
     silent = Sighting(new_uuid(air.rng.randbytes), "gossip", "tcp://10.0.0.9:4000")
@@ -100,7 +100,7 @@ def test_who_does_not_answer_is_connected_to_once() -> None:
     assert 1.5 <= when - start < 2.0
 
 
-def test_who_answered_once_is_asked_again_and_not_connected_to() -> None:
+def test_a_node_that_replied_before_is_queried_again_and_not_connected_to() -> None:
     air = Air()
     a, b = Told(air, 1), Told(air, 2)
     assert a.take(b.record)
@@ -117,7 +117,7 @@ def test_who_answered_once_is_asked_again_and_not_connected_to() -> None:
     assert (a.connects, list(a.speaker.peers)) == ([], [b.speaker.uuid])
 
 
-def test_who_answered_once_is_asked_whenever_it_is_told_of() -> None:
+def test_a_node_that_replied_before_is_queried_at_every_referral() -> None:
     air = Air()
     a, b = Told(air, 1), Told(air, 2)
     assert a.take(b.record)
@@ -130,7 +130,7 @@ def test_who_answered_once_is_asked_whenever_it_is_told_of() -> None:
         a.pass_time(3.0)
 
 
-def test_when_answers_get_lost_on_one_way_who_hears_nothing_connects() -> None:
+def test_with_one_way_loss_the_side_that_hears_nothing_connects() -> None:
     air = Air()
     a, b = Told(air, 1), Told(air, 2)
     air.lost = lambda datagram: datagram[6:22] == b.speaker.uuid.bytes
@@ -145,14 +145,14 @@ def test_when_answers_get_lost_on_one_way_who_hears_nothing_connects() -> None:
     ["tcp://node-7.cluster:4000", "tcp://[fe80::1%eth0]:4000", "tipc://{5001,1,1}", "tcp://10.0.0.1"],
     ids=["name", "link-local", "tipc", "portless"],
 )
-def test_where_no_datagram_finds_it_a_node_is_connected_to(endpoint: str) -> None:
+def test_a_node_that_no_datagram_can_reach_is_connected_to(endpoint: str) -> None:
     air = Air()
     a = Told(air, 1)
     assert not a.take(Sighting(new_uuid(air.rng.randbytes), "etcd", endpoint))
     assert not a.take(Sighting(uuid4(), "etcd", "tcp://10.0.0.9:4000"))
 
 
-def test_thousands_are_asked_in_turn() -> None:
+def test_thousands_of_referrals_are_rate_limited() -> None:
     air = Air()
     a = Told(air, 1)
     told = [new_uuid(air.rng.randbytes) for _ in range(1000)]
@@ -167,7 +167,7 @@ def test_thousands_are_asked_in_turn() -> None:
     assert {uuid for _, uuid in a.connects} == set(told)
 
 
-def test_members_of_a_crowd_do_not_all_ask_a_newcomer_at_once() -> None:
+def test_queries_to_a_newcomer_are_staggered_in_a_large_mesh() -> None:
     air = Air()
     members, newcomer = [Told(air, number, phase=number / 10) for number in range(10)], Told(air, 11)
     for member in members:

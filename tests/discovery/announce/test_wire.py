@@ -41,13 +41,13 @@ advertisements = st.builds(
 
 @pytest.mark.integration
 @given(advertisements)
-def test_a_card_survives(advertisement: Advertisement) -> None:
+def test_an_advertisement_survives_a_round_trip(advertisement: Advertisement) -> None:
     encoded = encode_advertisement(advertisement)
     assert encoded is not None
     assert decode_advertisement(encoded + b"later additions") == advertisement
 
 
-def test_a_card_that_says_nothing_of_services_has_none() -> None:
+def test_an_advertisement_without_a_services_field_has_none() -> None:
     advertisement = Advertisement("n", 1, 2, groups=("g",), services=("s",))
     encoded = encode_advertisement(advertisement)
     assert encoded is not None
@@ -56,7 +56,7 @@ def test_a_card_that_says_nothing_of_services_has_none() -> None:
 
 
 @given(st.binary(max_size=300))
-def test_any_content_is_a_card_or_a_protocol_error(content: bytes) -> None:
+def test_any_content_is_an_advertisement_or_a_protocol_error(content: bytes) -> None:
     try:
         decode_advertisement(content)
     except ProtocolError:
@@ -65,7 +65,7 @@ def test_any_content_is_a_card_or_a_protocol_error(content: bytes) -> None:
 
 @pytest.mark.integration
 @given(advertisements, st.data())
-def test_a_damaged_card_is_a_card_or_a_protocol_error(
+def test_a_damaged_advertisement_decodes_or_raises_a_protocol_error(
     advertisement: Advertisement, data: st.DataObject
 ) -> None:
     encoded = bytearray(encode_advertisement(advertisement) or b"")
@@ -77,7 +77,7 @@ def test_a_damaged_card_is_a_card_or_a_protocol_error(
         pass
 
 
-def test_what_is_too_long_is_no_card() -> None:
+def test_an_oversized_advertisement_is_not_encoded() -> None:
     assert encode_advertisement(Advertisement("n", 1, 1, headers={"h": "x" * MAX_BODY})) is None
     assert (
         encode_advertisement(
@@ -87,7 +87,7 @@ def test_what_is_too_long_is_no_card() -> None:
     )
 
 
-def test_a_card_needs_a_port() -> None:
+def test_an_advertisement_needs_a_port() -> None:
     with pytest.raises(ProtocolError, match="without a port"):
         decode_advertisement(encode_advertisement(Advertisement("n", 0, 1)) or b"")
 
@@ -101,7 +101,7 @@ def test_a_notice_survives_and_a_short_one_is_refused() -> None:
         decode_notice(body[:41])
 
 
-def test_a_word_survives_and_a_short_one_is_refused() -> None:
+def test_an_indirect_probe_survives_and_a_short_one_is_refused() -> None:
     word = Word(UUID(int=3), 1.25)
     assert decode_word(encode_word(word)) == word
     with pytest.raises(ProtocolError):

@@ -55,7 +55,7 @@ def test_another_value_replaces_the_first() -> None:
     assert len(core.store) == 1
 
 
-def test_a_former_value_that_comes_late_from_elsewhere_is_not_believed() -> None:
+def test_a_stale_value_that_arrives_late_is_ignored() -> None:
     core = hub(ANN, BOB)
     core.client_message(ANN, encode(Publish("a", "here", 60_000)), 0.0)
     core.client_message(ANN, encode(Publish("a", "there", 60_000)), 5.0)
@@ -74,7 +74,7 @@ def test_own_tuples_are_not_taken_over_by_others() -> None:
     assert sent(core) == [(ANN, Publish("me", "tcp://1"))]
 
 
-def test_pings_are_answered_and_strangers_told_to_say_hello() -> None:
+def test_pings_are_answered_and_unknown_clients_get_invalid() -> None:
     core = hub(ANN)
     core.client_message(ANN, encode(ControlMessage.PING), 1.0)
     core.client_message(BOB, encode(ControlMessage.PING), 1.0)
@@ -125,7 +125,7 @@ def test_a_hub_that_forgot_us_hears_hello_again_and_pings_more_often() -> None:
     assert core.next_timeout() - 2.32 < 0.61
 
 
-def test_a_ping_goes_with_a_tuple_that_is_refused_from_strangers_and_no_news_to_others() -> None:
+def test_a_ping_carries_a_known_tuple_to_detect_a_hub_that_forgot_us() -> None:
     core, patient = GossipCore(), hub(ANN, BOB)
     core.publish("a", "1", 0.0, ttl=60.0)
     core.remote_connected(0, 0.0)
@@ -140,7 +140,7 @@ def test_a_ping_goes_with_a_tuple_that_is_refused_from_strangers_and_no_news_to_
     assert sent(patient) == [(ANN, ControlMessage.PONG)]
 
 
-def test_a_patient_hub_is_pinged_ever_less() -> None:
+def test_the_ping_interval_grows_while_the_hub_keeps_us() -> None:
     core = GossipCore()
     core.remote_connected(0, 0.0)
     now = 0.0
@@ -151,7 +151,7 @@ def test_a_patient_hub_is_pinged_ever_less() -> None:
     assert core.next_timeout() - now == 10.0
 
 
-def test_own_tuples_are_refreshed_and_others_run_out() -> None:
+def test_own_tuples_are_refreshed_and_others_expire() -> None:
     core = hub(ANN)
     core.publish("me", "v", 0.0, ttl=60.0)
     core.client_message(ANN, encode(Publish("other", "v", 12_000)), 0.0)
@@ -162,14 +162,14 @@ def test_own_tuples_are_refreshed_and_others_run_out() -> None:
     assert (ANN, Publish("me", "v", 60_000)) in sent(core)
 
 
-def test_what_is_left_of_a_tuple_shrinks_on_the_way() -> None:
+def test_the_ttl_decreases_in_transit() -> None:
     core = hub(ANN)
     core.remote_message(0, encode(Publish("k", "v", 60_000)), 0.0)
     core.client_message(BOB, encode(ControlMessage.HELLO), 20.0)
     assert sent(core)[-1] == (BOB, Publish("k", "v", 40_000))
 
 
-def test_refreshments_do_not_circle_in_a_ring_of_hubs() -> None:
+def test_refreshes_do_not_loop_in_a_ring_of_hubs() -> None:
     ring = [GossipCore() for _ in range(4)]
     for core in ring:
         core.client_message(b"before", encode(ControlMessage.HELLO), 0.0)
@@ -222,7 +222,7 @@ def test_clients_that_do_not_read_share_what_waits_for_them() -> None:
     assert len(set(map(id, frames))) <= 3
 
 
-def test_who_says_hello_again_and_again_is_told_everything_now_and_then() -> None:
+def test_repeated_hellos_get_a_rate_limited_resync() -> None:
     core = hub()
     core.publish("a", "1", 0.0)
     heard = 0

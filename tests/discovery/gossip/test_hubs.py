@@ -10,7 +10,7 @@ def at(number: int) -> SocketAddress:
     return socket.AF_INET, (f"10.0.0.{number}", 5670)
 
 
-def test_everybody_prefers_the_lowest_addresses_that_answer() -> None:
+def test_all_nodes_prefer_the_lowest_addresses_that_respond() -> None:
     choice = HubChoice()
     choice.answer(map(at, range(1, 10)), 0.0)
     assert choice.wanted(0.0) == [at(1), at(2)]
@@ -26,7 +26,7 @@ def test_more_are_tried_as_long_as_nobody_answers() -> None:
     assert [len(choice.wanted(float(now))) for now in range(4)] == [2, 4, 8, 9]
 
 
-def test_a_hub_that_the_name_left_is_kept_as_long_as_it_answers() -> None:
+def test_a_hub_dropped_from_dns_is_kept_while_it_responds() -> None:
     choice = HubChoice()
     choice.answer([at(5)], 0.0)
     choice.connected = {at(1)}
@@ -35,7 +35,7 @@ def test_a_hub_that_the_name_left_is_kept_as_long_as_it_answers() -> None:
     assert choice.wanted(0.0) == [at(5)]
 
 
-def test_what_leads_to_ourselves_is_passed_over_for_longer_and_longer() -> None:
+def test_our_own_address_is_skipped_with_backoff() -> None:
     choice = HubChoice()
     choice.answer([at(1)], 0.0)
     choice.pass_over(at(1), 0.0)
@@ -45,7 +45,7 @@ def test_what_leads_to_ourselves_is_passed_over_for_longer_and_longer() -> None:
     assert choice.next_timeout(1.0) == 3.0
 
 
-def test_hubs_that_the_name_stands_for_replace_former_ones() -> None:
+def test_hubs_in_dns_replace_former_ones() -> None:
     choice = HubChoice()
     choice.answer([at(1), at(2)], 0.0)
     choice.connected = {at(1), at(2)}

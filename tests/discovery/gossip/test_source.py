@@ -122,7 +122,7 @@ async def all_meet(uuids: list[UUID], ears: list[Ear]) -> None:
                 await ear.about(other)
 
 
-async def test_a_name_may_stand_for_all_nodes(names: dict[str, Callable[[], list[str]]]) -> None:
+async def test_a_name_may_resolve_to_all_nodes(names: dict[str, Callable[[], list[str]]]) -> None:
     names["members"] = lambda: ["127.0.0.3", "127.0.0.1", "127.0.0.4", "127.0.0.2"]
     async with pods(4, 5701) as (uuids, ears):
         await all_meet(uuids, ears)
@@ -167,7 +167,7 @@ async def test_a_long_tuple_of_another_program_does_no_harm() -> None:
         await ear.about(node)
 
 
-async def test_hubs_pass_on_to_hubs() -> None:
+async def test_hubs_forward_to_hubs() -> None:
     first, last = Ear(), Ear()
     one, three = uuid4(), uuid4()
     async with (
@@ -233,7 +233,7 @@ async def test_members_of_a_secret_mesh_read_each_other_alone() -> None:
         assert hub.counts["foreign"] == 4
 
 
-async def test_one_contact_tells_of_nodes_that_it_vouches_for() -> None:
+async def test_one_contact_shares_the_nodes_that_it_has_verified() -> None:
     ear, friend = Ear(), uuid4()
     async with source(Ear(), uuid4(), 4000, bind="tcp://127.0.0.1:*") as hub:
         hub.share(friend, "tcp://10.0.0.9:4009")
@@ -244,7 +244,7 @@ async def test_one_contact_tells_of_nodes_that_it_vouches_for() -> None:
         hub.unshare(friend)
 
 
-async def test_a_taken_endpoint_may_be_done_without() -> None:
+async def test_a_port_in_use_is_tolerated_if_binding_is_optional() -> None:
     async with source(Ear(), uuid4(), 4000, bind="tcp://127.0.0.1:*") as hub:
         async with source(Ear(), uuid4(), 4001, bind=hub.endpoint, must_bind=False) as second:
             assert second.endpoint == ""
@@ -263,9 +263,7 @@ def sealed(secret: Secret, first_sequence: int, tag: str) -> SealedTuples:
     return SealedTuples(SealedBeacons(BeaconSealer(secret, "lab"), first_sequence), tag)
 
 
-async def test_a_new_address_counts_after_a_later_node_has_shared_the_member_and_a_recording_does_not() -> (
-    None
-):
+async def test_a_new_address_is_accepted_after_sharing_but_a_replay_is_not() -> None:
     secret, member, seen = Secret.generate(), Announcement(uuid4(), 4000, KEY), []
     own, hearsay = sealed(secret, 100, "own"), sealed(secret, 900, "seed")
     receiver = GossipSource(

@@ -131,15 +131,15 @@ def test_open_tuples_may_carry_a_key() -> None:
         (NODE.urn, "tcp://10.0.0.1:5", Discard.FOREIGN),
     ],
 )
-def test_other_tuples_are_told_apart(key: str, value: str, verdict: Discard) -> None:
+def test_foreign_and_malformed_tuples_are_distinguished(key: str, value: str, verdict: Discard) -> None:
     assert OpenTuples().decode(key, value) is verdict
 
 
-def test_a_key_that_is_none_is_passed_over() -> None:
+def test_an_invalid_key_is_ignored() -> None:
     assert OpenTuples().decode(NODE.hex, "tcp://h:1|nonsense") == Record(NODE, "tcp://h:1")
 
 
-def test_sealed_tuples_tell_members_everything_and_strangers_the_host_alone() -> None:
+def test_sealed_tuples_reveal_only_the_host_to_non_members() -> None:
     key, value = sealed().encode(Announcement(NODE, 4000, KEY), "10.0.0.1")
     assert key == "covey-a1b2-0"
     assert value.endswith("|10.0.0.1")

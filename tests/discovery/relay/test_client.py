@@ -128,7 +128,7 @@ async def test_a_member_that_no_hub_knows_is_refused(network):
 
 @pytest.mark.integration
 @pytest.mark.parametrize("patience", [0.2])
-async def test_a_callee_that_does_not_answer_is_there_all_the_same(network):
+async def test_a_registered_callee_that_does_not_answer_is_still_present(network):
     caller, callee = network.join(1, is_open=True), network.join(2, is_open=True)
     callee.handle_message, rings = lambda *_: None, []
     with pytest.raises(ConnectionAbortedError):
@@ -159,7 +159,7 @@ async def test_no_socket_is_closed_while_the_loop_watches_it(network, is_open, m
     assert not any(found)
 
 
-async def test_strangers_at_the_mailbox_do_not_keep_a_call_from_being_answered(network):
+async def test_silent_connections_to_the_mailbox_do_not_block_answers(network):
     caller, _ = network.join(1, is_open=True), network.join(2, is_open=False)
     with ExitStack() as strangers:
         for _ in range(100):

@@ -66,7 +66,7 @@ def test_damaged_messages_are_refused_and_nothing_else_happens():
             pass
 
 
-def test_who_cannot_seal_a_request_is_refused():
+def test_an_unsealed_request_is_refused():
     class Stranger(Unsealed):
         def open(self, data):
             return None

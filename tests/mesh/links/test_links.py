@@ -38,7 +38,7 @@ async def meet(*nodes: Node) -> None:
     await asyncio.gather(*(node.wait_for_peers(len(nodes) - 1, timeout=60) for node in nodes))
 
 
-async def test_nodes_that_say_nothing_do_not_connect(enter: Factory) -> None:
+async def test_idle_nodes_do_not_connect(enter: Factory) -> None:
     nodes = [await enter(name, headers={"of": name}) for name in "abc"]
     await meet(*nodes)
     a, b, _ = nodes
@@ -54,7 +54,7 @@ async def test_nodes_that_say_nothing_do_not_connect(enter: Factory) -> None:
 
 
 @pytest.mark.parametrize("secret", [Secret.generate()], ids=["secret"])
-async def test_who_belongs_no_more_is_gone_without_a_connection_too(enter: Factory) -> None:
+async def test_an_expelled_member_exits_even_without_a_connection(enter: Factory) -> None:
     a, b = await enter("a"), await enter("b")
     await meet(a, b)
     events = a.events()
@@ -63,7 +63,7 @@ async def test_who_belongs_no_more_is_gone_without_a_connection_too(enter: Facto
     assert not is_connected(a)
 
 
-async def test_a_first_word_connects_and_comes_after_what_was_announced(enter: Factory) -> None:
+async def test_the_first_message_connects_and_follows_the_announced_state(enter: Factory) -> None:
     a, b = await enter("a"), await enter("b")
     await meet(a, b)
     stream = b.events()
@@ -81,7 +81,7 @@ async def test_a_first_word_connects_and_comes_after_what_was_announced(enter: F
     assert [peer.via for peer in b.peers()] == ["beacon"]
 
 
-async def test_both_speak_first_at_once(enter: Factory) -> None:
+async def test_both_nodes_send_first_simultaneously(enter: Factory) -> None:
     a, b = await enter("a"), await enter("b")
     await meet(a, b)
     await a.join("g")
@@ -129,7 +129,7 @@ async def test_a_peer_that_leaves_is_gone_at_once_connected_or_not(
 
 
 @pytest.mark.integration
-async def test_words_for_a_peer_that_is_gone_before_it_was_reached_are_counted(
+async def test_messages_for_a_peer_that_exits_before_it_is_reached_are_counted(
     enter: Factory, loopback: str, secret: Secret | None
 ) -> None:
     a = await enter("a")
@@ -167,7 +167,7 @@ async def test_what_does_not_fit_into_an_announcement_is_learned_by_connecting(e
 
 
 @pytest.mark.integration
-async def test_recorded_and_forged_datagrams_disturb_nobody(
+async def test_replayed_and_forged_datagrams_have_no_effect(
     enter: Factory, loopback: str, secret: Secret | None
 ) -> None:
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as ear:
@@ -202,7 +202,7 @@ async def test_recorded_and_forged_datagrams_disturb_nobody(
         assert b.peers()[0].name == "a"
 
 
-async def test_a_busy_node_does_not_put_off_looking_after_its_peers(enter: Factory) -> None:
+async def test_a_busy_node_still_checks_its_peers(enter: Factory) -> None:
     loop = asyncio.get_running_loop()
     a, b = await enter("a"), await enter("b")
     await meet(a, b)

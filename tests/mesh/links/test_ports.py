@@ -37,7 +37,7 @@ def test_an_address_that_is_not_ours_is_refused(addresses: list[str]) -> None:
         Ports(addresses)
 
 
-async def test_connections_that_are_closed_at_once_are_left_out() -> None:
+async def test_connections_that_are_closed_at_once_are_skipped() -> None:
     ports = Ports(["127.0.0.1"])
     came: list[tuple[bool, str]] = []
     all_came = asyncio.Event()
@@ -80,7 +80,7 @@ async def test_a_new_address_of_an_interface_is_served_on_the_same_ports(
     ports.close()
 
 
-async def test_a_port_that_is_taken_at_the_new_address_is_told(
+async def test_a_port_in_use_at_the_new_address_is_reported(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     ports = Ports(["127.0.0.1"])

@@ -104,7 +104,7 @@ def seen_by_nobody(_: Sighting) -> None:
     """Take no sighting."""
 
 
-async def test_mdns_waits_longer_when_others_come_meanwhile(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_mdns_waits_longer_when_more_peers_arrive(monkeypatch: pytest.MonkeyPatch) -> None:
     now, seen = 100.0, [0]
 
     async def sleep(seconds: float) -> None:
@@ -130,7 +130,7 @@ def node(**options: object) -> Node:
 
 
 @pytest.mark.parametrize("secret", [None, Secret.generate()], ids=["open", "secret"])
-async def test_members_are_introduced_to_who_asks_one_of_them(secret: Secret | None) -> None:
+async def test_contacting_one_member_introduces_the_others(secret: Secret | None) -> None:
     async with (
         node(name="a", secret=secret, discover="beacon", gossip_bind="tcp://127.0.0.1:5691") as a,
         node(name="late", secret=secret, discover=()) as late,

@@ -100,7 +100,7 @@ def test_a_stopped_peer_whose_machine_answers_is_waited_for() -> None:
     assert happened(a) == []
 
 
-def test_others_are_asked_before_the_verdict_and_their_word_counts() -> None:
+def test_indirect_probes_precede_the_verdict_and_can_prevent_it() -> None:
     a, b, c, net = three()
     for _ in range(5):
         net.now += 1
@@ -129,7 +129,7 @@ def test_others_are_asked_before_the_verdict_and_their_word_counts() -> None:
     assert a.core.table.peer(b.uuid) is not None
 
 
-def test_nobody_vouches_for_whom_it_does_not_hear() -> None:
+def test_a_node_vouches_only_for_peers_that_it_hears() -> None:
     a, b, c, net = three()
     silence(c, net, 6)
     asked_by(a, c, Doubt(b.uuid), net.now)
@@ -138,7 +138,7 @@ def test_nobody_vouches_for_whom_it_does_not_hear() -> None:
     ] == []
 
 
-def test_a_silent_machine_of_which_nobody_heard_is_given_up() -> None:
+def test_a_silent_machine_that_nobody_hears_is_declared_dead() -> None:
     a, b, _c, net = three()
     silence(a, net, 6)
     for _ in range(3):
@@ -147,7 +147,7 @@ def test_a_silent_machine_of_which_nobody_heard_is_given_up() -> None:
     assert [event for event in happened(a) if event[1] == "b"] == [("Evasive", "b"), ("Exited", "b")]
 
 
-def test_a_node_that_stood_still_blames_nobody() -> None:
+def test_a_paused_node_suspects_nobody() -> None:
     a, b, c, net = three()
     net.now += 60
     a.core.handle_timeout(net.now)
@@ -157,7 +157,7 @@ def test_a_node_that_stood_still_blames_nobody() -> None:
     assert happened(a) == []
 
 
-def test_a_peer_that_is_heard_seldom_is_given_its_time_and_not_asked() -> None:
+def test_a_peer_with_a_long_interval_is_not_queried_early() -> None:
     a, b, c, net = three()
     for _ in range(40):
         silence(a, net, 8)
@@ -182,7 +182,7 @@ def announce(net: Network, seer: SimNode, seen: SimNode, times: int, interval: f
     actions(seer)
 
 
-def test_a_connected_peer_whose_machine_is_gone_is_found_out_in_little_more_than_three_intervals() -> None:
+def test_a_connected_peer_on_a_dead_machine_is_detected_in_about_three_intervals() -> None:
     a, b, _c, net = three()
     announce(net, a, b, 5, 1.0)
     last = net.now
@@ -201,7 +201,7 @@ def test_a_connected_peer_whose_machine_is_gone_is_found_out_in_little_more_than
     assert happened(a)[-1] == ("Exited", "b")
 
 
-def test_a_peer_that_announces_itself_seldom_is_given_that_time() -> None:
+def test_a_peer_that_announces_a_long_interval_gets_that_time() -> None:
     a, b, _c, net = three()
     announce(net, a, b, 3, 8.0)
     silence(a, net, 11)
@@ -210,7 +210,7 @@ def test_a_peer_that_announces_itself_seldom_is_given_that_time() -> None:
     assert ("Evasive", "b") in happened(a)
 
 
-def test_messages_in_quick_succession_do_not_shorten_our_patience() -> None:
+def test_a_burst_of_messages_does_not_shorten_the_timeout() -> None:
     a, b, _c, net = three()
     for _ in range(300):
         net.now += 0.2

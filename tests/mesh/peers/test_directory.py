@@ -42,7 +42,7 @@ async def lose(book: PeerDirectory, via: str, reason: str) -> None:
     await asyncio.sleep(0.05)
 
 
-async def test_who_was_found_by_gossip_and_lost_is_tried_again_everywhere(
+async def test_a_lost_gossip_peer_is_retried_at_every_endpoint(
     book: PeerDirectory, met: list[Sighting]
 ) -> None:
     await lose(book, "gossip", "link lost")
@@ -67,7 +67,7 @@ async def test_when_one_comes_back_the_others_are_tried_at_once(met: list[Sighti
 
 
 @pytest.mark.parametrize(("via", "reason"), [("gossip", "goodbye"), ("gossip", "restarted")])
-async def test_who_left_or_came_back_is_not_tried(
+async def test_departed_and_returned_peers_are_not_retried(
     book: PeerDirectory, met: list[Sighting], via: str, reason: str
 ) -> None:
     await lose(book, via, reason)
@@ -75,7 +75,7 @@ async def test_who_left_or_came_back_is_not_tried(
 
 
 @pytest.mark.parametrize("restarted", [True, False])
-async def test_namesakes_are_told_unless_one_was_started_anew(*, restarted: bool) -> None:
+async def test_duplicate_names_are_reported_except_after_a_restart(*, restarted: bool) -> None:
     book = PeerDirectory(lambda sighting: None, namesake_after=0.01)
     changes = book.changes()
     for number in (1, 2):
@@ -88,7 +88,7 @@ async def test_namesakes_are_told_unless_one_was_started_anew(*, restarted: bool
     assert told == ([] if restarted else [UUID(int=2)])
 
 
-async def test_a_node_shows_whom_it_knows_and_what_changes() -> None:
+async def test_a_node_lists_known_nodes_and_their_changes() -> None:
     async with Node("a", interface="lo", discover="beacon") as a:
         changes = a.directory_changes()
         async with Node("b", mesh="covey", interface="lo", discover="beacon") as b:

@@ -80,7 +80,7 @@ class Watch:
         return [name for _, name in self.happened]
 
 
-def test_a_peer_is_what_its_card_says_where_it_was_heard() -> None:
+def test_a_peer_has_its_advertised_state_and_source_address() -> None:
     watch = Watch()
     watch.meet(ONE, replace(ADVERTISEMENT, groups=("g",), headers={"h": "v"}, public_key=b"k" * 32))
     peer = watch.table.peer(ONE)
@@ -96,7 +96,7 @@ def test_a_peer_is_what_its_card_says_where_it_was_heard() -> None:
     assert peer.groups == {"g"}
 
 
-def test_groups_follow_the_card() -> None:
+def test_groups_follow_the_advertisement() -> None:
     watch = Watch()
     watch.meet(ONE, replace(ADVERTISEMENT, groups=("a", "b"), status=2))
     watch.table.heard(ONE, replace(ADVERTISEMENT, groups=("b", "c"), status=4), watch.now)
@@ -128,7 +128,7 @@ def test_a_killed_peer_is_evasive_and_gone_within_three_intervals() -> None:
     assert watch.now - 100.0 < 3.0
 
 
-def test_a_machine_that_is_gone_is_found_out_in_little_more_than_three_intervals() -> None:
+def test_a_dead_machine_is_detected_in_about_three_intervals() -> None:
     watch = Watch()
     watch.meet(ONE)
     watch.machine = (Evidence.SILENT, 9.0)
@@ -139,7 +139,7 @@ def test_a_machine_that_is_gone_is_found_out_in_little_more_than_three_intervals
     assert (len(watch.probed), watch.asked > 24) == (3, True)
 
 
-def test_probes_in_vain_do_not_decide_before_enough_was_asked() -> None:
+def test_failed_probes_do_not_decide_before_enough_queries() -> None:
     watch = Watch()
     watch.meet(ONE)
     watch.machine = (Evidence.SILENT, 0.01)
@@ -190,7 +190,7 @@ def test_a_busy_peer_with_open_calls_stays_as_long_as_its_machine_answers(end: s
     assert watch.names()[-1] == "Exited expired"
 
 
-def test_a_stopped_peer_whose_machine_goes_is_found_out() -> None:
+def test_a_stopped_peer_whose_machine_dies_is_detected() -> None:
     watch = Watch()
     watch.meet(ONE)
     watch.machine = (Evidence.ACCEPTS, 0.01)
@@ -201,7 +201,7 @@ def test_a_stopped_peer_whose_machine_goes_is_found_out() -> None:
     assert watch.names()[-1] == "Exited expired"
 
 
-def test_a_peer_that_greets_is_kept_and_probed_at_again_however_little_is_heard() -> None:
+def test_a_peer_that_greets_is_kept_and_probed_again() -> None:
     watch = Watch()
     watch.meet(ONE)
     watch.machine = (Evidence.GREETS, 0.01)
@@ -213,7 +213,7 @@ def test_a_peer_that_greets_is_kept_and_probed_at_again_however_little_is_heard(
     assert watch.names()[-1] == "Exited expired"
 
 
-def test_who_heard_it_no_later_than_we_did_vouches_for_nobody() -> None:
+def test_a_vouch_no_newer_than_our_own_evidence_is_ignored() -> None:
     watch = Watch()
     watch.meet(ONE)
     heard_at = watch.now
@@ -244,7 +244,7 @@ def test_a_peer_that_only_others_hear_is_kept_as_long_as_they_do_within_bounds()
 
 
 @pytest.mark.parametrize("late", [0.2, 0.7, 3.0])
-def test_a_judge_that_is_always_late_is_no_more_severe(late: float) -> None:
+def test_consistently_late_timers_cause_no_earlier_verdict(late: float) -> None:
     watch = Watch()
     watch.meet(ONE)
     for _ in range(9):
@@ -256,7 +256,7 @@ def test_a_judge_that_is_always_late_is_no_more_severe(late: float) -> None:
     assert "Exited expired" not in watch.names()
 
 
-def test_lost_announcements_are_asked_for() -> None:
+def test_lost_announcements_trigger_queries() -> None:
     watch = Watch()
     watch.meet(ONE)
     luck = iter(([False] * 6 + [True]) * 100)
@@ -265,7 +265,7 @@ def test_lost_announcements_are_asked_for() -> None:
 
 
 @pytest.mark.parametrize("sleep", [1.0, 10.0, 36000.0])
-def test_a_time_in_which_we_stood_still_is_nobodys_silence(sleep: float) -> None:
+def test_a_local_pause_does_not_count_as_silence(sleep: float) -> None:
     watch = Watch()
     watch.meet(ONE)
     watch.now += sleep
@@ -277,7 +277,7 @@ def test_a_time_in_which_we_stood_still_is_nobodys_silence(sleep: float) -> None
 
 
 @pytest.mark.parametrize("sleep", [5.0, 36000.0])
-def test_who_was_doubted_before_we_stood_still_is_not_given_up_for_it(sleep: float) -> None:
+def test_a_peer_suspected_before_a_local_pause_is_not_dropped_for_it(sleep: float) -> None:
     watch = Watch()
     watch.meet(ONE)
     watch.pass_time(1.9)
@@ -299,7 +299,7 @@ def test_a_tenth_of_the_interval_finds_a_dead_peer_in_a_tenth_of_the_time() -> N
     assert watch.names() == ["Entered", "Evasive", "Exited link lost"]
 
 
-def test_the_slower_of_two_rhythms_counts() -> None:
+def test_the_longer_of_two_intervals_applies() -> None:
     watch = Watch(interval=4.0)
     watch.meet(ONE)
     watch.pass_time(4.5)
@@ -308,7 +308,7 @@ def test_the_slower_of_two_rhythms_counts() -> None:
     assert watch.names() == ["Entered", "Evasive"]
 
 
-def test_impatience_is_heeded() -> None:
+def test_a_short_evasive_setting_is_honoured() -> None:
     watch = Watch(evasive=0.5)
     watch.meet(ONE)
     watch.pass_time(0.55)
@@ -326,7 +326,7 @@ def test_others_are_asked_before_a_verdict() -> None:
     assert watch.table.last_heard(TWO) is not None
 
 
-def test_who_takes_a_peers_place_replaces_it() -> None:
+def test_a_new_node_at_a_peers_endpoint_replaces_it() -> None:
     watch = Watch()
     for uuid in (ONE, TWO):
         watch.table.met(uuid, ADVERTISEMENT, PLACE, watch.now)
@@ -347,7 +347,7 @@ def test_a_peer_that_moved_is_found_there() -> None:
     assert watch.names() == ["Entered", "Exited goodbye"]
 
 
-def test_many_peers_are_looked_at_together() -> None:
+def test_checks_of_many_peers_are_batched() -> None:
     watch = Watch(interval=8.0)
     for number in range(1, 201):
         watch.meet(UUID(int=number), replace(ADVERTISEMENT, interval=8.0))
@@ -379,7 +379,7 @@ def test_a_forged_goodbye_does_not_remove_a_peer_that_answers() -> None:
     assert len(watch.probed) == 20
 
 
-def test_who_said_goodbye_is_gone_when_its_port_is_closed() -> None:
+def test_a_peer_that_said_goodbye_exits_when_its_port_closes() -> None:
     watch = Watch()
     watch.meet(ONE)
     watch.machine = (Evidence.REFUSED, 0.02)
@@ -398,7 +398,7 @@ def test_a_goodbye_that_came_before_the_answer_that_made_a_peer_known_is_checked
     assert watch.names() == ["Entered", "Entered", "Exited goodbye"]
 
 
-def test_who_said_goodbye_and_is_not_heard_of_any_more_is_gone() -> None:
+def test_a_peer_that_said_goodbye_exits_when_it_stays_silent() -> None:
     watch = Watch()
     watch.meet(ONE)
     watch.machine = (Evidence.SILENT, 9.0)
@@ -407,7 +407,7 @@ def test_who_said_goodbye_and_is_not_heard_of_any_more_is_gone() -> None:
     assert watch.names() == ["Entered", "Exited goodbye"]
 
 
-def test_a_mailbox_that_is_just_closing_is_probed_at_again() -> None:
+def test_a_mailbox_that_is_closing_is_probed_again() -> None:
     watch = Watch()
     watch.meet(ONE)
     watch.machine = (Evidence.GREETS, 0.01)
@@ -429,7 +429,7 @@ def test_a_forged_goodbye_does_not_remove_a_stopped_peer() -> None:
     assert watch.names() == ["Entered", "Evasive"]
 
 
-def test_a_peer_beyond_the_link_is_asked_once_a_round_however_far_it_is() -> None:
+def test_an_off_link_peer_is_queried_once_per_interval_at_any_latency() -> None:
     watch = Watch()
     watch.meet(ONE, via="etcd")
     answers: list[float] = []
@@ -445,7 +445,7 @@ def test_a_peer_beyond_the_link_is_asked_once_a_round_however_far_it_is() -> Non
     assert 55 <= watch.asked <= 65
 
 
-def test_of_two_beyond_the_link_one_asks_for_both() -> None:
+def test_one_query_serves_both_off_link_peers() -> None:
     watches = [Watch(), Watch()]
     other = {0: UUID(int=0x1000), 1: UUID(int=0xF000)}
     for number, watch in enumerate(watches):
@@ -461,7 +461,7 @@ def test_of_two_beyond_the_link_one_asks_for_both() -> None:
     assert watches[1].asked == 0
 
 
-def test_a_change_is_told_to_those_beyond_the_link_in_turn_until_they_answer() -> None:
+def test_changes_are_sent_to_off_link_peers_in_batches_until_answered() -> None:
     watch = Watch(interval=40.0)
     far = [UUID(int=number) for number in range(1, 101)]
     for uuid in far:
@@ -484,7 +484,7 @@ def test_a_change_is_told_to_those_beyond_the_link_in_turn_until_they_answer() -
 @pytest.mark.parametrize(
     ("found", "end"), [(Evidence.REFUSED, "Exited link lost"), (Evidence.GREETS, "Entered")]
 )
-def test_a_record_that_ran_out_makes_us_look(found: Evidence, end: str) -> None:
+def test_an_expired_record_triggers_a_check(found: Evidence, end: str) -> None:
     watch = Watch(interval=40.0)
     watch.meet(ONE, replace(ADVERTISEMENT, interval=40.0), via="etcd")
     watch.detector.said_goodbye(ONE, watch.now, ran_out=True)
@@ -494,7 +494,7 @@ def test_a_record_that_ran_out_makes_us_look(found: Evidence, end: str) -> None:
     assert watch.names()[-1] == end
 
 
-def test_whose_record_ran_out_and_who_answers_nothing_is_gone_long_before_a_slow_round_ends() -> None:
+def test_an_unresponsive_peer_with_an_expired_record_exits_early() -> None:
     watch = Watch(interval=40.0)
     watch.meet(ONE, replace(ADVERTISEMENT, interval=40.0), via="etcd")
     watch.detector.said_goodbye(ONE, watch.now, ran_out=True)
@@ -502,7 +502,7 @@ def test_whose_record_ran_out_and_who_answers_nothing_is_gone_long_before_a_slow
     assert watch.names() == ["Entered", "Exited expired"]
 
 
-def test_among_few_a_record_that_ran_out_brings_no_verdict_sooner_than_their_rhythm() -> None:
+def test_an_expired_record_does_not_hasten_the_verdict_in_a_small_mesh() -> None:
     watch = Watch()
     watch.meet(ONE, via="etcd")
     watch.detector.said_goodbye(ONE, watch.now, ran_out=True)
@@ -522,7 +522,7 @@ def test_a_peer_that_is_heard_after_all_is_not_asked_any_more() -> None:
     assert peer.via == "beacon"
 
 
-def test_where_answers_take_seconds_questions_wait() -> None:
+def test_queries_slow_down_when_replies_take_seconds() -> None:
     watch = Watch()
     for _ in range(16):
         watch.detector._promptness.answered(watch.now, watch.now + 1.0)

@@ -41,13 +41,13 @@ async def test_a_live_mailbox_greets(visit: Visit) -> None:
     assert visit.accepted.is_set()
 
 
-async def test_a_port_that_nobody_has_refuses(visit: Visit) -> None:
+async def test_a_closed_port_refuses(visit: Visit) -> None:
     visit.silent.close()
     assert await visit.probe() is Evidence.REFUSED
     assert not visit.accepted.is_set()
 
 
-async def test_a_stopped_process_accepts_and_its_end_is_told_at_once(visit: Visit) -> None:
+async def test_a_stopped_process_accepts_and_its_death_is_reported_at_once(visit: Visit) -> None:
     async with asyncio.TaskGroup() as tasks:
         probing = tasks.create_task(visit.probe())
         await visit.accepted.wait()
@@ -66,7 +66,7 @@ async def test_a_process_that_ends_before_it_is_asked_refuses(visit: Visit) -> N
     assert await probe(visit.endpoint, 1.0, end) is Evidence.REFUSED
 
 
-async def test_a_process_that_goes_on_greets(visit: Visit) -> None:
+async def test_a_resumed_process_greets(visit: Visit) -> None:
     async with asyncio.TaskGroup() as tasks:
         probing = tasks.create_task(visit.probe())
         await visit.accepted.wait()
@@ -77,7 +77,7 @@ async def test_a_process_that_goes_on_greets(visit: Visit) -> None:
 
 
 @pytest.mark.integration
-async def test_one_that_turns_everybody_away_is_there_all_the_same(visit: Visit) -> None:
+async def test_a_port_that_closes_every_connection_still_counts_as_open(visit: Visit) -> None:
     loop = asyncio.get_running_loop()
     loop.add_reader(visit.silent.fileno(), lambda: visit.silent.accept()[0].close())
     try:

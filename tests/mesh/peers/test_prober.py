@@ -11,7 +11,7 @@ from covey.mesh.peers.probe import Prober, probe
 from covey.messaging import Router
 
 
-async def test_a_peer_is_examined_once_at_a_time_and_never_in_a_cluster() -> None:
+async def test_probes_run_one_at_a_time_per_peer_and_skip_tipc() -> None:
     found: list[tuple[UUID, Evidence]] = []
     told = asyncio.Event()
 
@@ -31,7 +31,7 @@ async def test_a_peer_is_examined_once_at_a_time_and_never_in_a_cluster() -> Non
     assert found == [(UUID(int=1), Evidence.ACCEPTS), (UUID(int=1), Evidence.GREETS)]
 
 
-async def test_a_report_may_have_a_peer_examined_again() -> None:
+async def test_a_report_may_start_another_probe() -> None:
     found: list[Evidence] = []
     told = asyncio.Event()
     with socket.socket() as taken:
@@ -52,7 +52,7 @@ async def test_a_report_may_have_a_peer_examined_again() -> None:
     assert found == [Evidence.REFUSED] * 3
 
 
-async def test_of_a_crowd_everybody_has_a_turn() -> None:
+async def test_all_queued_probes_run() -> None:
     found: set[UUID] = set()
     told = asyncio.Event()
     with socket.socket() as taken:
@@ -71,7 +71,7 @@ async def test_of_a_crowd_everybody_has_a_turn() -> None:
             await told.wait()
 
 
-async def test_what_a_visit_under_way_knows_is_told_to_whoever_asks_later() -> None:
+async def test_a_running_probe_repeats_its_interim_result() -> None:
     found: list[Evidence] = []
     told = asyncio.Event()
 

@@ -82,7 +82,7 @@ def test_numbers_may_wrap_as_pyre_counts_and_ours_follow() -> None:
     assert (last, peer.session.next_sequence()) == (65534, 0)
 
 
-def test_silence_asks_then_suspects_then_expires() -> None:
+def test_silence_leads_to_ping_then_suspicion_then_expiry() -> None:
     peer = greeted(100.0)
     assert fixed_times(peer, Timings()) == (104.0, 105.0, 130.0)
     peer.is_pinged = True
@@ -136,7 +136,7 @@ def test_a_sighting_elsewhere_leaves_a_live_peer_where_it_is() -> None:
     assert not can_turn(peer, 1000.0)
 
 
-def test_an_endpoint_that_is_not_reached_gives_way_to_the_next() -> None:
+def test_an_unreachable_endpoint_is_replaced_by_the_next() -> None:
     peer = sighted(100.0)
     assert not can_turn(peer, 200.0)
     report(peer, "tcp://10.0.0.9:1", 100.0)

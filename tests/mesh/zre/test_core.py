@@ -101,7 +101,7 @@ def test_two_nodes_enter_however_many_see(both: bool) -> None:
     assert b.core.peers()[0].via == ("beacon" if both else "hello")
 
 
-def test_groups_are_told_in_hello_and_after() -> None:
+def test_groups_are_sent_in_hello_and_afterwards() -> None:
     a, b, net = two()
     a.core.join("early")
     net.sight(a, b)
@@ -218,7 +218,7 @@ def test_a_peer_whose_hello_was_lost_is_greeted_again() -> None:
     assert a.names() == {"b"}
 
 
-def test_ourselves_are_ignored() -> None:
+def test_our_own_sightings_and_messages_are_ignored() -> None:
     a, _b, net = two()
     net.sight(a, a)
     a.core.receive([b"\x01" + a.uuid.bytes, *encode(Hello(a.endpoint), 1)], net.now)
@@ -304,7 +304,7 @@ def test_goodbye_exits_at_once() -> None:
     assert a.take() == []
 
 
-def test_goodbye_is_only_said_to_those_who_know_it() -> None:
+def test_goodbye_is_sent_only_to_peers_that_support_it() -> None:
     a, _b, net = two()
     for number, via in ((9, "beacon"), (10, "gossip")):
         a.core.sighting(Sighting(UUID(int=number), via, f"tcp://10.0.0.{number}:1"), net.now)
@@ -358,7 +358,7 @@ def test_messages_of_a_node_that_is_being_reached_follow_its_entering() -> None:
     assert a.core.whisper(b.uuid, [b"y"])
 
 
-def test_a_peer_that_takes_nothing_is_given_up() -> None:
+def test_a_peer_that_stops_reading_is_dropped() -> None:
     a, b, net = met()
     a.core.abandon(b.uuid)
     a.core.abandon(b.uuid)
@@ -393,7 +393,7 @@ def test_a_killed_peer_is_evasive_at_once_and_then_gone() -> None:
     assert told(a.take()) == [("Exited", "b", "link lost")]
 
 
-def test_a_plain_zre_peer_that_is_silent_is_asked_suspected_and_given_up() -> None:
+def test_a_silent_plain_zre_peer_is_pinged_suspected_and_dropped() -> None:
     a, _b, net = two()
     zyre = UUID(int=9)
     a.core.receive([b"\x01" + zyre.bytes, *encode(Hello("tcp://10.0.0.99:1", name="zyre"), 1)], net.now)
@@ -437,7 +437,7 @@ def test_replayed_sightings_do_not_move_a_live_peer() -> None:
     assert a.take() == []
 
 
-def test_a_recorded_beacon_that_came_first_gives_way_to_the_true_one() -> None:
+def test_a_replayed_beacon_is_superseded_by_the_real_one() -> None:
     a, b, net = two()
     a.core.sighting(b.sighting(endpoint="tcp://10.6.6.6:7000"), net.now)
     net.settle()
@@ -459,7 +459,7 @@ def test_a_newcomer_at_a_dead_peers_endpoint_replaces_it() -> None:
     assert told(a.take()) == [("Exited", "b", "replaced"), ("Entered", "heir")]
 
 
-def test_other_meshes_are_left_alone_and_plain_zre_is_not() -> None:
+def test_other_meshes_are_ignored_and_plain_zre_is_not() -> None:
     a, other = SimNode(1, "a", mesh="lab"), SimNode(2, "other", mesh="kitchen")
     net = Network(a, other)
     net.sight_all()
@@ -628,7 +628,7 @@ def test_an_address_that_is_gone_costs_a_plain_zre_peer_its_connection() -> None
     assert told(a.take()) == [("Entered", "b"), ("Exited", "b", "link lost")]
 
 
-def test_strangers_of_one_address_are_met_at_a_bounded_rate() -> None:
+def test_connections_to_unknown_nodes_are_rate_limited_per_address() -> None:
     a, _b, net = met()
     for second in range(3):
         for number in range(1000):

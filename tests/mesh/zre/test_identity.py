@@ -33,7 +33,7 @@ def test_names_are_bounded() -> None:
         OwnNode(UUID(int=7), "n" * 256, "lab", 7000, lambda host: host)
 
 
-def test_peers_of_a_cluster_are_told_its_endpoints_and_others_are_not() -> None:
+def test_only_cluster_peers_get_the_cluster_endpoints() -> None:
     cluster = ClusterEndpoints("tipc://{65, 1}@1.1.1", "tipc://{66, 1}@1.1.1")
     own = OwnNode(UUID(int=1), "n", "lab", 7000, lambda _host: "10.0.0.1", 7001, cluster=cluster)
     assert own.endpoint_towards("tipc://{65, 2}@1.1.2") == cluster.mailbox
@@ -51,7 +51,7 @@ def test_the_first_key_owns_the_uuid() -> None:
     assert claims.get(UUID(int=2)) is None
 
 
-def test_a_flood_of_claims_forgets_the_ones_used_longest_ago() -> None:
+def test_a_flood_of_claims_evicts_the_least_recently_used() -> None:
     claims = Claims(100)
     for number in range(1000):
         claims.claim(UUID(int=number), b"k")

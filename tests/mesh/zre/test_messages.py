@@ -53,7 +53,7 @@ def test_every_message_survives_a_round_trip(message: Message, sequence: int) ->
     assert decode(encode(message, sequence)) == (message, sequence)
 
 
-def test_hello_has_the_octets_of_the_specification() -> None:
+def test_hello_has_the_bytes_of_the_specification() -> None:
     hello = Hello("tcp://1.2.3.4:5", ("G",), 7, "N", {"K": "V"})
     assert encode(hello, 1) == [
         b"\xaa\xa1\x01\x02\x00\x01"
@@ -109,14 +109,14 @@ def test_broken_frames_are_refused(frames: list[bytes]) -> None:
         decode(frames)
 
 
-def test_octets_after_the_last_field_are_ignored() -> None:
+def test_bytes_after_the_last_field_are_ignored() -> None:
     assert decode([b"\xaa\xa1\x06\x02\x00\x09more"]) == (Ping(), 9)
 
 
 @pytest.mark.integration
 @settings(max_examples=300, deadline=None)
 @given(st.binary(max_size=80), st.integers(0, 11))
-def test_no_octets_raise_anything_but_a_protocol_error(tail: bytes, number: int) -> None:
+def test_any_bytes_raise_at_most_a_protocol_error(tail: bytes, number: int) -> None:
     for first in (tail, b"\xaa\xa1" + bytes((number,)) + b"\x02" + tail):
         try:
             decode([first, b"content"])
@@ -139,7 +139,7 @@ def test_any_hello_survives_a_round_trip(
     assert decode(encode(hello, 1)) == (hello, 1)
 
 
-def test_a_string_beyond_255_octets_is_refused_before_sending() -> None:
+def test_a_string_beyond_255_bytes_is_refused_before_sending() -> None:
     assert fits("name", "é" * 127)
     assert not fits("name", "é" * 128)
     with pytest.raises(ValueError, match="255"):

@@ -42,7 +42,7 @@ def said(node: SimNode, *exits: str) -> list[bytes]:
 
 
 @pytest.mark.parametrize("why", ["nothing came for long", "we moved", "the peer moved"])
-def test_what_a_dead_connection_swallowed_is_said_again(why: str) -> None:
+def test_messages_lost_on_a_dead_connection_are_retransmitted(why: str) -> None:
     a, b, net = met()
     a.core.whisper(b.uuid, [b"1"])
     net.settle()
@@ -63,7 +63,7 @@ def test_what_a_dead_connection_swallowed_is_said_again(why: str) -> None:
     assert (said(a), said(b)) == ([b"2", b"3"], [b"1", b"2", b"3", b"4"])
 
 
-def test_a_silent_peer_that_greets_whoever_comes_anew_is_connected_to_anew() -> None:
+def test_a_silent_peer_that_greets_new_connections_is_reconnected() -> None:
     a, b, net = met()
     net.dead_lines |= {(a.uuid, b.uuid), (b.uuid, a.uuid)}
     a.core.whisper(b.uuid, [b"there?"])
@@ -82,7 +82,7 @@ def test_a_peer_in_two_places_stays_connected_where_it_answers() -> None:
     assert said(a) == []
 
 
-def test_a_proof_that_a_peer_moved_does_not_wait_for_another_question() -> None:
+def test_proof_that_a_peer_moved_does_not_wait_for_a_pending_check() -> None:
     a, b, net = met()
     net.dead_lines.add((a.uuid, b.uuid))
     announced(net, 12.0)
@@ -104,7 +104,7 @@ def test_a_peer_that_moves_while_its_connection_is_checked_is_followed() -> None
     assert a.mailboxes[b.uuid] == b.endpoint
 
 
-def test_who_lost_sight_of_a_peer_that_has_nothing_to_say_is_met_again_without_a_word() -> None:
+def test_an_idle_peer_that_dropped_us_resumes_without_events() -> None:
     a, b, net = met()
     b.core.abandon(a.uuid)
     net.sight(b, a)
@@ -115,7 +115,7 @@ def test_who_lost_sight_of_a_peer_that_has_nothing_to_say_is_met_again_without_a
     assert said(b, "not responding") == [b"there?"]
 
 
-def test_who_may_have_missed_something_is_told_as_gone_and_back() -> None:
+def test_a_peer_that_may_have_missed_messages_exits_and_reenters() -> None:
     a, b, net = met()
     b.core.abandon(a.uuid)
     net.settle()
@@ -129,7 +129,7 @@ def test_who_may_have_missed_something_is_told_as_gone_and_back() -> None:
     assert said(b, "not responding") == [b"heard"]
 
 
-def test_what_came_before_we_lost_sight_of_a_peer_does_not_come_twice() -> None:
+def test_messages_from_before_a_peer_was_dropped_are_not_duplicated() -> None:
     a, b, net = met()
     a.core.whisper(b.uuid, [b"once"])
     net.settle()
@@ -157,7 +157,7 @@ def test_what_a_former_connection_delivers_late_harms_no_new_session() -> None:
     assert said(b, "not responding") == [b"in time"]
 
 
-def test_the_answer_to_an_old_question_does_not_settle_a_new_one() -> None:
+def test_the_reply_to_an_old_ping_does_not_settle_a_new_one() -> None:
     a, b, net = met()
     net.dead_lines.add((b.uuid, a.uuid))
     a.core.relocated(net.now)
@@ -173,7 +173,7 @@ def test_the_answer_to_an_old_question_does_not_settle_a_new_one() -> None:
     assert a.mailboxes[b.uuid] == b.endpoint
 
 
-def test_nodes_that_lost_sight_of_each_other_at_once_come_to_rest() -> None:
+def test_nodes_that_dropped_each_other_simultaneously_converge() -> None:
     a, b, net = met()
     for node in (a, b):
         node.core.abandon(UUID(int=3 - node.uuid.int))

@@ -24,7 +24,7 @@ from covey.tools.doctor.protocol import Echoes
         b'{"do": "hello", "nonce": "\\ud800"}',
     ],
 )
-async def test_a_question_that_is_none_gets_an_error(question: bytes) -> None:
+async def test_an_invalid_request_gets_an_error(question: bytes) -> None:
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as udp:
         answer = await Answering(BeaconListener([]), b"key", Echoes(udp), 1).reply([question])
     assert answer["error"]

@@ -35,7 +35,7 @@ async def test_names_are_looked_up_in_bounded_time(monkeypatch: pytest.MonkeyPat
     answer.set()
 
 
-async def test_who_comes_to_the_door_is_visited() -> None:
+async def test_a_client_of_the_free_port_is_connected_back() -> None:
     async with open_free_port() as port:
         assert await connect_both_ways(HERE, port) == ("connected", "connected")
     assert await connect_both_ways(HERE, port) == ("refused", "")
@@ -43,7 +43,7 @@ async def test_who_comes_to_the_door_is_visited() -> None:
 
 
 @pytest.mark.integration
-async def test_what_speaks_another_language_is_no_etcd_and_no_seed() -> None:
+async def test_another_protocol_is_neither_etcd_nor_a_seed() -> None:
     async def greet(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await reader.read(16)
         writer.write(b"HTTP/1.0 400 Bad Request\r\n\r\n")

@@ -65,7 +65,7 @@ def test_a_policy_drops_what_no_rule_accepts() -> None:
     assert (found.packet.protocol, found.is_policy) == ("tcp", True)
 
 
-def test_rules_about_something_else_are_passed_over() -> None:
+def test_unrelated_rules_are_ignored() -> None:
     from_one = equal("payload", {"protocol": "ip", "field": "saddr"}, "1.2.3.4")
     on_device = equal("meta", "iifname", "eth9")
     text = ruleset(
@@ -132,7 +132,7 @@ def test_joined_expressions_and_named_maps_are_looked_up() -> None:
     assert stopped(json.dumps({"nftables": rows})) == ["tcp"]
 
 
-def test_what_is_lost_either_way_is_lost() -> None:
+def test_a_packet_dropped_on_every_branch_is_reported() -> None:
     """ufw asks for the kind of the address, and returns from a chain at whose end the policy waits."""
     rows = json.loads(ruleset([{"jump": {"target": "own"}}], policy="drop"))["nftables"]
     perhaps = [{"xt": {"type": "match", "name": "addrtype"}}, {"return": None}]
@@ -140,7 +140,7 @@ def test_what_is_lost_either_way_is_lost() -> None:
     assert stopped(json.dumps({"nftables": rows})) == ["udp", "tcp"]
 
 
-def test_nobody_is_accused_in_doubt() -> None:
+def test_an_undecidable_rule_is_not_reported() -> None:
     """What iptables wrote is shown by name alone: an unknown match may let the packet through."""
     unknown = [{"xt": {"type": "match", "name": "multiport"}}, ACCEPT]
     old_connections = [{"xt": {"type": "match", "name": "conntrack"}}, ACCEPT]
@@ -185,6 +185,6 @@ _JSON = st.recursive(
 @pytest.mark.integration
 @settings(max_examples=300)
 @given(_JSON)
-def test_nothing_that_a_ruleset_may_hold_escapes(value: object) -> None:
+def test_no_ruleset_raises_an_exception(value: object) -> None:
     assert isinstance(obstacles(json.dumps({"nftables": value}), (BEACON, VISIT)), list)
     assert isinstance(obstacles(json.dumps(value), (BEACON, VISIT)), list)

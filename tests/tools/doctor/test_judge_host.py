@@ -72,7 +72,7 @@ def test_a_program_that_shares_the_port_is_no_trouble() -> None:
     assert (found.verdict, "shared with zyre (7)" in found.text) == (Verdict.OK, True)
 
 
-def test_an_address_without_dhcp_is_told() -> None:
+def test_an_address_without_dhcp_is_reported() -> None:
     own = Candidate(replace(ETHERNET.interface, address="169.254.3.4"), is_used=True, reason="is up")
     assert worst(judge_host(replace(HEALTHY, candidates=(own,)))) is Verdict.WARNING
 
@@ -126,7 +126,7 @@ def test_an_open_node_of_another_name_is_of_another_mesh() -> None:
     assert "1 node nearby is in another mesh: 'den'" in told[Verdict.WARNING]
 
 
-def test_a_way_that_nothing_comes_by_is_told() -> None:
+def test_a_mode_in_which_nothing_arrives_is_reported() -> None:
     def told(listened: float, **modes: int) -> list[str]:
         facts = LanFacts(modes=modes, listened=listened)
         return [
@@ -138,7 +138,7 @@ def test_a_way_that_nothing_comes_by_is_told() -> None:
     assert told(2.5, broadcast=4, multicast4=1) == told(2.5, broadcast=1) == told(0.5, broadcast=4) == []
 
 
-def test_a_clock_that_runs_ahead_is_told() -> None:
+def test_a_clock_that_runs_ahead_is_reported() -> None:
     ahead = Stranger("10.0.0.1 7", "10.0.0.1", "ours", "eth0", clock_ahead=90.0)
     assert "90 s ahead" in neighbours(ahead)[Verdict.WARNING]
 
@@ -148,7 +148,7 @@ def test_what_the_kernel_refuses_is_a_fault() -> None:
     assert of("beacon", judge_lan(LanFacts(refused=refused))).verdict is Verdict.FAULT
 
 
-def test_a_querier_is_judged_by_how_long_was_listened() -> None:
+def test_the_querier_verdict_depends_on_the_listening_time() -> None:
     def verdict(seen: int | None, listened: float) -> Verdict:
         return of("igmp", judge_lan(LanFacts(listened=listened, queries_seen=seen))).verdict
 
@@ -157,7 +157,7 @@ def test_a_querier_is_judged_by_how_long_was_listened() -> None:
     assert verdict(0, 130.0) is Verdict.WARNING
 
 
-def test_how_interfaces_are_set_is_judged() -> None:
+def test_interface_settings_are_checked() -> None:
     def verdicts(**changes: object) -> list[tuple[str, Verdict]]:
         found = judge_host(replace(HEALTHY, **changes))
         return [(each.check, each.verdict) for each in found if each.verdict and each.remedy]
@@ -179,7 +179,7 @@ def test_how_interfaces_are_set_is_judged() -> None:
     assert verdicts(host_addresses=("10.9.9.9",)) == [("names", Verdict.WARNING)]
 
 
-def test_containers_on_our_lan_may_have_a_way_of_their_own() -> None:
+def test_containers_on_our_lan_may_have_their_own_route() -> None:
     def verdict(kind: str) -> Verdict:
         row = replace(ETHERNET.interface, name="shim", address="10.0.0.99", prefix_length=32, kind=kind)
         shim = Candidate(row, is_used=False, reason="")
@@ -189,7 +189,7 @@ def test_containers_on_our_lan_may_have_a_way_of_their_own() -> None:
     assert (verdict("macvlan"), verdict("bridge")) == (Verdict.NOTE, Verdict.FAULT)
 
 
-def test_what_comes_back_with_our_mac_is_a_loop_or_a_twin() -> None:
+def test_a_frame_with_our_mac_means_a_loop_or_a_clone() -> None:
     found = judge_lan(LanFacts(own_mac_frames={("eth0", "10.0.0.7"), ("eth0", "10.0.0.8")}), ["10.0.0.7"])
     assert [(each.check, each.verdict) for each in found[:2]] == [
         ("interface", Verdict.WARNING),
@@ -197,7 +197,7 @@ def test_what_comes_back_with_our_mac_is_a_loop_or_a_twin() -> None:
     ]
 
 
-def test_commands_of_linux_are_advice_on_linux_only(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_linux_commands_are_suggested_only_on_linux(monkeypatch: pytest.MonkeyPatch) -> None:
     command = fault("route", "packets go nowhere", "ip route del 10.0.0.0/24")
     words = note("neighbours", "nobody was heard", "choose an IP address, or use --interface lo")
     assert portable(command) == command

@@ -51,7 +51,7 @@ def test_each_fact_has_its_fault() -> None:
     assert faults(same_secret=False) == ["secret"]
 
 
-def test_each_fault_says_which_way() -> None:
+def test_each_fault_names_its_direction() -> None:
     def told(**changes: object) -> str:
         return " ".join(each.text for each in judge_path(replace(HEALTHY, **changes)) if each.verdict)
 
@@ -84,7 +84,7 @@ def test_a_smaller_packet_that_routers_ask_for_is_no_fault() -> None:
     assert faults(large=LOST, path_mtu=1300) == []
 
 
-def test_all_cards_of_one_host_are_one_host() -> None:
+def test_all_nics_of_one_host_are_one_host() -> None:
     cards = ("02:00:00:00:00:01", "02:00:00:00:00:02")
     assert faults(link_addresses=cards, own_links=frozenset(cards)) == []
     assert faults(link_addresses=cards, own_links=frozenset(cards[:1])) == ["address"]
@@ -107,7 +107,7 @@ def test_a_doctor_that_did_not_answer_over_a_lossy_path_is_not_accused() -> None
     assert found["loss"].verdict is Verdict.FAULT
 
 
-def test_what_ails_several_neighbours_is_told_once() -> None:
+def test_a_fault_shared_by_several_neighbours_is_reported_once() -> None:
     lost = {"tcp": "silent", "node_tcp": "silent", "node_port": 7, "udp": LOST, "leaves_by": ""}
     visits = [
         replace(HEALTHY, peer=each, target=each, is_heard=True, **lost) for each in ("10.0.0.2", "10.0.0.3")

@@ -31,7 +31,7 @@ def test_a_certificate_that_expires_or_has_expired_is_named(tmp_path, later, ver
     assert remedy in finding.remedy
 
 
-def test_a_revoked_machine_is_told(tmp_path):
+def test_a_revoked_machine_is_reported(tmp_path):
     club = Club(tmp_path)
     member = club.member("robot")
     trust = AuthorityTrust(member, "lab")

@@ -21,7 +21,7 @@ def test_a_message_comes_back() -> None:
 
 
 @pytest.mark.parametrize("wrong", [{}, {"uuids": "x"}, {"uuids": [1]}, {"uuids": ["0" * 32] * 17}])
-def test_what_is_no_short_list_of_uuids_is_refused(wrong: dict[str, object]) -> None:
+def test_an_invalid_uuid_list_is_refused(wrong: dict[str, object]) -> None:
     with pytest.raises(ProtocolError):
         uuids_in(wrong)
 
@@ -32,7 +32,7 @@ def test_what_is_no_short_list_of_uuids_is_refused(wrong: dict[str, object]) -> 
     st.binary(max_size=64)
     | st.dictionaries(st.text(max_size=4), st.integers()).map(lambda d: json.dumps(d).encode())
 )
-def test_no_message_escapes(text: bytes) -> None:
+def test_no_message_raises_an_unexpected_error(text: bytes) -> None:
     try:
         uuids_in(decode(text))
     except ProtocolError:

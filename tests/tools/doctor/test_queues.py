@@ -19,7 +19,7 @@ QUEUES = [
 FILTERS = [{"kind": "u32", "options": {"actions": [{"kind": "gact", "control_action": {"type": "drop"}}]}}]
 
 
-def test_what_loses_delays_and_drops_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_lossy_delaying_and_dropping_queues_are_found(monkeypatch: pytest.MonkeyPatch) -> None:
     def run(_: str, __: str, kind: str, *words: str) -> str:
         return json.dumps(QUEUES if kind == "qdisc" else FILTERS if words[-2:] == ("eth1", "ingress") else [])
 

@@ -53,7 +53,7 @@ def test_chains_are_followed_to_the_policy() -> None:
     assert stopped("-A INPUT -j own", "-A own -j RETURN", "-A INPUT -j ACCEPT", policy="DROP") == []
 
 
-def test_the_remedy_speaks_the_language_of_the_rules() -> None:
+def test_the_remedy_uses_the_tool_that_made_the_rules() -> None:
     saved = "*filter\n:INPUT DROP [0:0]\nCOMMIT\n"
     rows = as_nft(saved, "ip", LEGACY)
     found = tuple(obstacles(json.dumps({"nftables": rows}), (BEACON, VISIT)))
