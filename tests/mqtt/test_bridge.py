@@ -375,6 +375,24 @@ async def test_two_meshes_with_one_name_exchange_messages(mosquitto, bridges, lo
         assert (await anext(messages)).data == b"on"
 
 
+async def test_an_old_value_does_not_replace_that_of_another_mesh_with_the_same_name(
+    mosquitto, bridges, loopback
+):
+    secrets = [covey.Secret.generate(), covey.Secret.generate()]
+    async with (
+        covey.Node("robot", interface=loopback, secret=secrets[0]) as here,
+        covey.Node("robot", interface=loopback, secret=secrets[1]) as there,
+    ):
+        await here.publish("lamp/state", "old", keep=True)
+        await there.publish("lamp/state", "new", keep=True)
+        await bridges(mosquitto, node={"secret": secrets[1]}, site="there")
+        await becomes_retained(mosquitto, {"lamp/state": b"new"})
+        await here.publish("lamp/other", "1", keep=True)
+        bridge = await bridges(mosquitto, node={"secret": secrets[0]}, site="here")
+        await until(lambda: len(list(bridge._session._state.kept)) == 2 and bridge.is_synchronized)
+        assert await retained(mosquitto) == {"lamp/state": b"new", "lamp/other": b"1"}
+
+
 async def test_bridges_with_other_filters_both_work(mosquitto, bridges):
     await retain(mosquitto, {"a/x": "1", "b/x": "2"})
     await bridges(mosquitto, ["a/#"])

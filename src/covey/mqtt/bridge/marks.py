@@ -33,6 +33,12 @@ class Mark(NamedTuple):
         """Whether the message entered the mesh from another broker."""
         return self.version.startswith(RELAYED)
 
+    @property
+    def published(self) -> int:
+        """The publisher's timestamp in nanoseconds; 0 if it is unknown."""
+        digits = self.version.removeprefix(RELAYED)[:20]
+        return int(digits) if digits.isdecimal() else 0
+
     def encode(self) -> bytes:
         """Return it as MQTT properties."""
         return encode_property(USER, (_MESH, self.mesh)) + encode_property(USER, (_MARK, " ".join(self[1:])))

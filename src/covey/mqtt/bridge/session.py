@@ -251,14 +251,20 @@ class Session:
             return
         value, mark = self._state.kept.newest(topic), self._retained.get(topic)
         if value is not None:
-            is_current = mark is not None and (mark.node, mark.version) == _origin(value)
-            if mark is None or (mark.mesh == self._state.node.mesh and not is_current):
+            if mark is None or self._is_outdated(mark, value):
                 self.send(value, retain=True)
         elif mark is not None and mark.bridge in self._state.members:
             # What came from another broker stays true when the bridge to that broker stops.
             is_obsolete = not mark.is_relayed or topic in self._withdrawn
             if is_obsolete:
                 self._clear(topic, mark)
+
+    def _is_outdated(self, mark: Mark, value: TopicMessage[Any]) -> bool:
+        """Whether a kept value should replace a retained message."""
+        if mark.mesh != self._state.node.mesh or (mark.node, mark.version) == _origin(value):
+            return False
+        # An unknown bridge may be an earlier one of this mesh, or that of another mesh with the same name.
+        return mark.bridge in self._state.members or mark.published < value.published
 
     def _clear(self, topic: str, mark: Mark) -> None:
         del self._retained[topic]
