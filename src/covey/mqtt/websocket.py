@@ -80,6 +80,8 @@ class _WebSocketTransport:
         self._queue: asyncio.Queue[bytes] = asyncio.Queue()
         self._queued_bytes = self._high_water = 0
         self._is_closing = self._is_paused = self._is_reading_paused = False
+        self._owns_pause = False
+        """Whether this, and not aiohttp, has paused the TCP transport. Only then may it resume it."""
 
     async def send(self) -> None:
         """Send until the transport is closed."""
@@ -96,8 +98,9 @@ class _WebSocketTransport:
 
         Frames that have already arrived are not held back: aiohttp discards them when the connection ends.
         """
-        if self._is_reading_paused and self._transport is not None:
+        if self._is_reading_paused and self._transport is not None and self._transport.is_reading():
             self._transport.pause_reading()
+            self._owns_pause = True
 
     def write(self, data: bytes) -> None:
         if not data or self._is_closing:
@@ -123,7 +126,8 @@ class _WebSocketTransport:
 
     def resume_reading(self) -> None:
         self._is_reading_paused = False
-        if self._transport is not None:
+        if self._owns_pause and self._transport is not None:
+            self._owns_pause = False
             self._transport.resume_reading()
 
     def can_write_eof(self) -> bool:
