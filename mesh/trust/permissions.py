@@ -72,6 +72,7 @@ NEEDS: Final[Mapping[type | Kind, Action | str | None]] = {
     Kind.MISSED: Action.PUBLISH,
     Kind.SINCE: Action.PUBLISH,
     Kind.SKIPPED: Action.PUBLISH,
+    Kind.GAP: Action.PUBLISH,
     Kind.COUNTERS: Action.PUBLISH,
     Kind.FORGOT: None,  # every member may pass it on; the node that signed it must be permitted to publish
     Kind.NODE: None,
@@ -93,6 +94,7 @@ NEEDS: Final[Mapping[type | Kind, Action | str | None]] = {
     Kind.ASK_CLOCK: None,
     Kind.HAS_MEMORY: None,
     Kind.LATEST: None,
+    Kind.OVERTAKEN: None,
     Kind.ACK: None,
     Kind.PAUSE: None,
     Kind.RESUME: None,
