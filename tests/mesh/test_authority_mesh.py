@@ -75,6 +75,19 @@ async def test_certified_members_meet_and_talk(club: Club, enter: Factory) -> No
     assert a.certificate_of(replace(sender, public_key=None)) is None
 
 
+async def test_flush_returns_although_a_subscriber_may_not_get_every_topic(
+    club: Club, enter: Factory
+) -> None:
+    sensor, b = await enter(club.member("a", SENSOR)), await enter(club.member("b"))
+    async with sensor.subscribe("") as everything, sensor.subscribe("temp/", latest=True) as newest:
+        await b.wait_subscribed("alarm", timeout=60)
+        for topic in ("secret", "temp/deep/down", "temp/a", "alarm"):
+            await b.publish_many(topic, range(100), wait=True)
+        await b.flush(timeout=60)
+        assert [one.topic for one in everything.take_all()] == ["temp/a"] * 100 + ["alarm"] * 100
+        assert [(one.topic, one.value) for one in newest.take_all()] == [("temp/a", 99)]
+
+
 async def test_programs_of_one_member_know_each_other_without_a_connection(
     club: Club, enter: Factory
 ) -> None:
