@@ -65,14 +65,22 @@ class RelayClient:
         port: returns the port of this node's mailbox.
         adopt: takes ownership of the connections to callers.
         answers: matches the connections of callees that call back.
+        is_peer: returns whether a member is a peer of this node now.
 
     Attributes:
         hubs: an entry for each gossip connection to a hub, and for each hub that this node runs.
     """
 
     def __init__(
-        self, uuid: UUID, sealing: HubSealing, port: Callable[[], int], adopt: Adopt, answers: Answers
+        self,
+        uuid: UUID,
+        sealing: HubSealing,
+        port: Callable[[], int],
+        adopt: Adopt,
+        answers: Answers,
+        is_peer: Callable[[UUID], bool] = lambda _uuid: False,
     ) -> None:
+        self._is_peer = is_peer
         self.hubs: list[Hub] = []
         self._uuid = uuid
         self._sealing = sealing
@@ -123,7 +131,7 @@ class RelayClient:
 
     def new_hub(self, send: Callable[[bytes, bytes], None]) -> RelayHub:
         """Return a relay for this node to run; `send` sends a message to a gossip client."""
-        return RelayHub(self._uuid, self._sealing, self._sequence, send, self._adopt)
+        return RelayHub(self._uuid, self._sealing, self._sequence, send, self._adopt, is_peer=self._is_peer)
 
     def add_own_hub(self, relay: RelayHub, address: SocketAddress) -> None:
         """Call the clients of a relay that this node runs through that relay."""

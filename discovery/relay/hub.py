@@ -60,6 +60,7 @@ class RelayHub:
         send: sends a message to a gossip client.
         adopt: takes calls for this node.
         ring_timeout: seconds for which a call waits for its callee.
+        is_peer: returns whether a member is a peer of this node now.
 
     Attributes:
         nonce: identifies this run of the hub in requests.
@@ -73,6 +74,7 @@ class RelayHub:
         send: Callable[[bytes, bytes], None],
         adopt: Adopt,
         ring_timeout: float = RING_TIMEOUT,
+        is_peer: Callable[[UUID], bool] = lambda _uuid: False,
     ) -> None:
         self.nonce = os.urandom(NONCE_SIZE)
         self._own = own
@@ -81,6 +83,7 @@ class RelayHub:
         self._send = send
         self._adopt = adopt
         self._ring_timeout = ring_timeout
+        self._is_peer = is_peer
         self._loop = asyncio.get_running_loop()
         self._started = self._loop.time()
         self._board = Switchboard(self.nonce)
@@ -120,7 +123,8 @@ class RelayHub:
             self._ring_again(member)
 
     def _admits(self, request: Request) -> bool:
-        return self._board.admit(request, time.time() - (self._loop.time() - self._started))
+        started_at = time.time() - (self._loop.time() - self._started)
+        return self._board.admit(request, started_at, is_peer=self._is_peer(request.uuid))
 
     def _ring_again(self, member: UUID) -> None:
         """Ring a member again after its connections have changed, because the last ring may have gone to a dead one."""
@@ -129,13 +133,14 @@ class RelayHub:
                 self._ring(call, address, partner)
 
     def _ring(self, call: CallMember, address: str, partner: _Partner) -> None:
-        client = self._board.client_of(call.callee)
-        if client is not None:
+        is_rung = False
+        for client in self._board.clients_of(call.callee):
             ring = Ring(self._own, self._sequence(), call.ticket, call.target, call.uuid, call.port, address)
             with suppress(CoveyError):  # The client has just disconnected.
                 self._send(client, encode(ring, self._sealing))
-                return
-        partner.set_result(None)
+                is_rung = True
+        if not is_rung:
+            partner.set_result(None)
 
     # -- connections to be joined
 

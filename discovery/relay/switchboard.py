@@ -33,21 +33,37 @@ class Switchboard:
         self._members: BoundedTable[UUID, dict[str, bytes]] = BoundedTable(_MAX_MEMBERS)
         """The routing ids of each member's gossip connections by their addresses, the newest last."""
         self._replay = ReplayWindow(_MAX_MEMBERS)
+        self._last_wait: BoundedTable[UUID, int] = BoundedTable(_MAX_MEMBERS)
         self._pairs: Counter[UUID] = Counter()
 
-    def admit(self, request: Request, started_at: float) -> bool:
+    def admit(self, request: Request, started_at: float, *, is_peer: bool = False) -> bool:
         """Return whether a request is meant for this hub, and has not been seen before.
 
-        Older members name no hub. Unless they are registered, their clock has to show that the request was made after
-        this hub started (`started_at`, Unix time).
+        Args:
+            started_at: when this hub started, Unix time.
+            is_peer: whether the sender has proven to the hub's node that it is running.
         """
         if request.nonce is None:
-            is_known = isinstance(request, Wait) or request.uuid in self._members
-            if not is_known and request.sequence < started_at * 1e6:
+            if not isinstance(request, Wait) and not self._is_fresh(request, started_at, is_peer=is_peer):
                 return False
         elif request.nonce != self.nonce:
             return False
-        return self._replay.accept(request.uuid, request.sequence)
+        if not self._replay.accept(request.uuid, request.sequence):
+            return False
+        if isinstance(request, Wait):
+            self._last_wait[request.uuid] = max(request.sequence, self._last_wait.get(request.uuid, 0))
+        return True
+
+    def _is_fresh(self, request: Request, started_at: float, *, is_peer: bool) -> bool:
+        """Whether a request without a nonce was made during this run of the hub.
+
+        A running member registers at every run, so its later requests are fresh even if its clock is behind. A
+        registration alone proves nothing, because it may be a recording, too.
+        """
+        last_wait = self._last_wait.get(request.uuid)
+        if last_wait is not None and request.sequence < last_wait:
+            return False
+        return request.sequence >= started_at * 1e6 or (is_peer and last_wait is not None)
 
     def register(self, member: UUID, client: bytes, place: str) -> None:
         """Record that a member can be rung as the gossip client at `place`."""
@@ -63,9 +79,9 @@ class Switchboard:
                 del self._members[uuid]
         return affected
 
-    def client_of(self, member: UUID) -> bytes | None:
-        """Return the routing id of a member's newest gossip connection; None if it is not registered."""
-        return next(reversed(self._members.get(member, {}).values()), None)
+    def clients_of(self, member: UUID) -> list[bytes]:
+        """Return the routing ids of a member's gossip connections. Any of them may be dead, or a replayed WAIT."""
+        return list(self._members.get(member, {}).values())
 
     def reserve(self, member: UUID) -> bool:
         """Count a pair of connections for a member; return False if that exceeds a limit."""

@@ -175,8 +175,9 @@ async def test_a_waiting_call_follows_the_callee_to_its_new_connection_and_ends_
     calling = await hub.connect(encode(call, Unsealed()))
     assert await read_exactly(calling, 1) == bytes((CallAnswer.WAITING,))
     hub.relay.handle_message(b"moved", encode(Wait(CALLEE, 2), Unsealed()), "10.0.0.4:700")
-    sent = [await hub.sent.get() for _ in range(3)]
-    assert [client for client, message in sent if isinstance(message, Ring)] == [b"callee", b"moved"]
+    sent = [await hub.sent.get() for _ in range(4)]
+    rung = [client for client, message in sent if isinstance(message, Ring)]
+    assert rung == [b"callee", b"callee", b"moved"]
     for place in ("10.0.0.3:700", "10.0.0.4:700"):
         hub.relay.handle_disconnect(place)
     assert await read_exactly(calling, 1) == bytes((CallAnswer.UNKNOWN,))
@@ -234,7 +235,7 @@ async def test_a_member_that_is_gone_invites_nobody(hub):
     inviting = await hub.connect(encode(Invite(CALLER, LATER, 69), Unsealed()))
     await read_exactly(inviting, 1)
     inviting.close()
-    again = await hub.connect(encode(Invite(CALLEE, 2, 69), Unsealed()))
+    again = await hub.connect(encode(Invite(CALLEE, LATER, 69), Unsealed()))
     while await read_exactly(again, 1) == bytes((CallAnswer.BUSY,)):
-        again = await hub.connect(encode(Invite(CALLEE, 2 + len(hub.open), 69), Unsealed()))
+        again = await hub.connect(encode(Invite(CALLEE, LATER + len(hub.open), 69), Unsealed()))
     assert await read_exactly(await hub.connect(encode(JoinByCode(69))), 1) == bytes((CallAnswer.JOINED,))

@@ -25,13 +25,27 @@ def test_a_request_for_another_hub_is_refused():
     assert not board.admit(Wait(MEMBER, 6, UNKNOWN_NONCE), STARTED)
 
 
-def test_a_request_without_a_nonce_must_be_newer_than_the_hub_unless_its_sender_is_registered():
+def test_a_request_without_a_nonce_must_be_newer_than_the_hub_unless_its_sender_is_a_registered_peer():
     board = Switchboard(NONCE)
-    assert not board.admit(Invite(MEMBER, 999_000_000, 69), STARTED)
+    assert not board.admit(Invite(MEMBER, 999_000_000, 69), STARTED, is_peer=True)
     assert board.admit(Invite(UUID(int=1), 1_001_000_000, 69), STARTED)
     assert board.admit(Wait(MEMBER, 5), STARTED)
+    assert board.admit(Invite(MEMBER, 6, 69), STARTED, is_peer=True)
+
+
+def test_a_recorded_registration_does_not_revive_recorded_requests_after_a_restart():
+    board = Switchboard(NONCE)
+    assert board.admit(Wait(MEMBER, 990_000_000), STARTED)
+    board.register(MEMBER, b"stranger", "10.0.0.66:1")
+    assert not board.admit(Invite(MEMBER, 991_000_000, 69), STARTED)
+
+
+def test_a_request_from_just_before_a_restart_stays_refused_when_its_sender_registers_again():
+    board = Switchboard(NONCE)
+    assert board.admit(Wait(MEMBER, 1_001_000_000), STARTED, is_peer=True)
     board.register(MEMBER, b"client", "10.0.0.9:1")
-    assert board.admit(Invite(MEMBER, 6, 69), STARTED)
+    assert board.admit(Wait(MEMBER, 998_000_000), STARTED, is_peer=True)
+    assert not board.admit(Invite(MEMBER, 999_000_000, 69), STARTED, is_peer=True)
 
 
 def test_requests_may_overtake_each_other_but_none_counts_twice():
@@ -48,11 +62,11 @@ def test_a_member_stays_registered_while_one_of_its_connections_lasts():
     board = Switchboard(NONCE)
     board.register(MEMBER, b"first", "10.0.0.9:1")
     board.register(MEMBER, b"second", "10.0.0.9:2")
-    assert board.client_of(MEMBER) == b"second"
+    assert board.clients_of(MEMBER) == [b"first", b"second"]
     assert board.unregister("10.0.0.9:2") == [MEMBER]
-    assert board.client_of(MEMBER) == b"first"
+    assert board.clients_of(MEMBER) == [b"first"]
     board.unregister("10.0.0.9:1")
-    assert board.client_of(MEMBER) is None
+    assert board.clients_of(MEMBER) == []
 
 
 def test_a_member_and_all_members_have_limits():
