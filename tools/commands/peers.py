@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 import click
+from click.core import ParameterSource
 
 from covey.tools.nodes import alone_text, open_node, unreached_lines, wait_for_announced
 from covey.tools.options import MeshCommand, MeshOptions, json_option, mesh_options, wait_option
@@ -17,10 +18,13 @@ from covey.tools.signals import run_interruptible
 if TYPE_CHECKING:
     from covey.mesh.peer import Peer
 
+_WAIT_WITH_SEED = 1.0
+"""A seed lists all members at once, and those on the same link announce themselves within this many seconds."""
+
 
 @click.command(cls=MeshCommand, short_help="List the nodes of a mesh.")
 @mesh_options
-@wait_option("How long to look for nodes.")
+@wait_option("How long to look for nodes. Without this option, 1 s is enough once a seed has answered.")
 @json_option
 def command(options: MeshOptions, wait: float, *, as_json: bool) -> int:
     """Enter a mesh, look for other nodes for a while, and list them.
@@ -33,11 +37,14 @@ def command(options: MeshOptions, wait: float, *, as_json: bool) -> int:
     found: list[Peer] = []
     unreached: list[str] = []
     alone = exclusion = ""
+    is_default = click.get_current_context().get_parameter_source("wait") is ParameterSource.DEFAULT
 
     async def look() -> int:
         nonlocal alone, exclusion
         async with node:
-            await asyncio.sleep(wait)
+            await asyncio.sleep(min(wait, _WAIT_WITH_SEED))
+            if not (is_default and node.seen_at and node.peers()):
+                await asyncio.sleep(wait - _WAIT_WITH_SEED)
             await wait_for_announced(node)
             found.extend(node.peers())
             alone = alone_text(node)
