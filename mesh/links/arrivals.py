@@ -11,6 +11,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 from functools import partial
 from itertools import takewhile
+from math import inf
 from uuid import UUID, uuid4
 
 from covey.bounded import BoundedTable
@@ -18,8 +19,6 @@ from covey.discovery.sighting import announces
 
 _TIMEOUT = 3.0
 """Seconds without progress after which something is no longer expected."""
-_MAX_WAIT = 8.0
-"""Seconds after which a wait ends although further nodes keep arriving."""
 _MAX_NODES = 20_000
 
 
@@ -30,24 +29,21 @@ class Arrivals:
         self._loop = asyncio.get_running_loop()
         self._deadlines: BoundedTable[UUID, float] = BoundedTable(_MAX_NODES)
         """The earliest first."""
-        self._known: BoundedTable[UUID, None] = BoundedTable(_MAX_NODES)
+        self._announced_at: BoundedTable[UUID, float] = BoundedTable(_MAX_NODES)
         self._changed = asyncio.Event()
 
     def __bool__(self) -> bool:
-        return self._last_deadline() > self._loop.time()
+        return next(reversed(self._deadlines.values()), 0.0) > self._loop.time()
 
     def expected(self) -> list[UUID]:
         """Return the expected nodes; a seed that has not answered yet has a random uuid."""
         now = self._loop.time()
         return list(takewhile(lambda uuid: self._deadlines[uuid] > now, reversed(self._deadlines)))
 
-    def _last_deadline(self) -> float:
-        return next(reversed(self._deadlines.values()), 0.0)
-
     def announced(self, uuid: UUID) -> None:
         """Expect a covey node, unless it was announced before: nobody waits for attempts to find a lost node again."""
-        if announces(uuid) and uuid not in self._known:
-            self._known[uuid] = None
+        if announces(uuid) and uuid not in self._announced_at:
+            self._announced_at[uuid] = self._loop.time()
             self._expect(uuid)
 
     def expect_seeds(self, answers: Iterable[asyncio.Future[None]]) -> None:
@@ -63,8 +59,8 @@ class Arrivals:
         self._deadlines[uuid] = self._loop.time() + _TIMEOUT
 
     def progressed(self, uuid: UUID) -> None:
-        """Give a node more time if it is still expected."""
-        if uuid in self._deadlines:
+        """Give a node more time, but only at first: one that connects again and again may never enter."""
+        if uuid in self._deadlines and self._loop.time() < self._announced_at.get(uuid, -inf) + _TIMEOUT:
             self._expect(uuid)
 
     def settle(self, uuid: UUID) -> None:
@@ -78,10 +74,17 @@ class Arrivals:
         self._changed.set()
 
     async def wait(self) -> None:
-        """Wait until nothing is expected any more."""
-        limit = self._loop.time() + _MAX_WAIT
-        while self and self._loop.time() < limit:
-            self._changed.clear()
-            with suppress(TimeoutError):
-                async with asyncio.timeout_at(min(limit, self._last_deadline())):
-                    await self._changed.wait()
+        """Wait for the seeds, and then for the nodes that are expected by then.
+
+        Nodes that are announced later do not prolong the wait, because a mesh with short programs always has some.
+        """
+        await self._wait_for([key for key in self.expected() if key not in self._announced_at])
+        await self._wait_for(self.expected())
+
+    async def _wait_for(self, keys: list[UUID]) -> None:
+        for key in keys:
+            while (deadline := self._deadlines.get(key, 0.0)) > self._loop.time():
+                self._changed.clear()
+                with suppress(TimeoutError):
+                    async with asyncio.timeout_at(deadline):
+                        await self._changed.wait()

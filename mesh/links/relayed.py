@@ -47,6 +47,8 @@ _REACHED_WITHIN = 1.2
 """Seconds within which a node is usually reached after it was announced."""
 _RELAYED_WITHIN = 2.5
 """The same through hubs. Commands wait less by default, because hubs list exited commands for a minute."""
+_SILENT_HUB_GRACE = 2.0
+"""Seconds for which a hub must stay evasive before the topics that it forwards move to another hub."""
 _SHORT_LIVED = 5.0
 """A direct connection that ended sooner may lead to another machine with the same private address."""
 
@@ -84,6 +86,7 @@ class RelayRoutes:
         self._indirect: dict[tuple[UUID, Target], Hub | None] = {}
         """The connections that were not made directly, each with its hub, or None if it was called back."""
         self._retries: dict[tuple[UUID, Target], asyncio.Task[None]] = {}
+        self._silent_hubs: dict[UUID, asyncio.TimerHandle] = {}
         self._network_changed = asyncio.Event()
 
     def transport(self, uuid: UUID, target: Target, direct: StreamTransport) -> StreamTransport:
@@ -138,9 +141,40 @@ class RelayRoutes:
             self._forget_path(uuid, target)
 
     def close(self) -> None:
-        """Stop trying the direct paths."""
+        """Stop looking for better paths."""
         for task in self._retries.values():
             task.cancel()
+        for timer in self._silent_hubs.values():
+            timer.cancel()
+
+    def handle_evasive(self, uuid: UUID) -> None:
+        """Plan to move the topics that a silent peer forwards.
+
+        The kernel of a stopped hub keeps its connections alive. PINGs reveal that on a mailbox connection, but a topics
+        connection has none, because backpressure may pause it for any length of time.
+        """
+        if uuid not in self._silent_hubs and self._topics_through(uuid):
+            loop = asyncio.get_running_loop()
+            self._silent_hubs[uuid] = loop.call_later(_SILENT_HUB_GRACE, self._leave_hub, uuid)
+
+    def _topics_through(self, hub_uuid: UUID) -> list[UUID]:
+        return [
+            uuid
+            for (uuid, target), hub in self._indirect.items()
+            if target is Target.TOPICS and hub is not None and hub.uuid == hub_uuid != uuid
+        ]
+
+    def _leave_hub(self, hub_uuid: UUID) -> None:
+        del self._silent_hubs[hub_uuid]
+        client, record = self._client(), self._table.records.get(hub_uuid)
+        if client is None or (record is not None and not record.is_evasive):
+            return
+        if not any(hub.sees and hub.uuid != hub_uuid for hub in client.hubs):
+            self.handle_evasive(hub_uuid)  # Another hub may appear, or this one may resume.
+            return
+        with contained("a silent hub"):
+            for uuid in self._topics_through(hub_uuid):
+                self._connect_again(uuid, Target.TOPICS)
 
     def _forget_path(self, uuid: UUID, target: Target) -> None:
         self._indirect.pop((uuid, target), None)
@@ -186,6 +220,8 @@ class RelayRoutes:
                 if direct_failed.is_set():
                     self._arrivals.settle(uuid)
                 raise
+            # Only an answered call is progress: the kernel accepts direct connections even for a stopped program.
+            self._arrivals.progressed(uuid)
             return sock, (False, hub)
 
         try:
@@ -195,7 +231,6 @@ class RelayRoutes:
             self._arrivals.settle(uuid)
             raise
         self.failures.pop(uuid, None)
-        self._arrivals.progressed(uuid)
         self._forget_path(uuid, target)
         if not is_direct and uuid in self._table.records:
             self._add_indirect(uuid, target, hub, direct)

@@ -6,6 +6,8 @@ import asyncio
 import os
 from uuid import uuid4
 
+import pytest
+
 from covey.discovery.sighting import new_uuid
 from covey.mesh.links import arrivals as module
 from covey.mesh.links.arrivals import Arrivals
@@ -41,3 +43,34 @@ async def test_a_node_that_makes_no_progress_is_given_up(monkeypatch):
     arrivals.announced(new_uuid(os.urandom))
     await arrivals.wait()
     assert arrivals.expected() == []
+
+
+async def test_a_node_that_connects_again_and_again_without_entering_is_not_expected_again(monkeypatch):
+    monkeypatch.setattr(module, "_TIMEOUT", 0.01)
+    arrivals, node = Arrivals(), new_uuid(os.urandom)
+    arrivals.announced(node)
+    await arrivals.wait()
+    monkeypatch.setattr(arrivals, "_expect", pytest.fail)
+    arrivals.progressed(node)
+    assert not arrivals
+
+
+async def test_nodes_that_are_announced_later_do_not_prolong_a_wait(monkeypatch):
+    monkeypatch.setattr(module, "_TIMEOUT", 3600)
+    arrivals, first, later = Arrivals(), new_uuid(os.urandom), new_uuid(os.urandom)
+    arrivals.announced(first)
+    waiting = asyncio.create_task(arrivals.wait())
+    await asyncio.sleep(0)
+    arrivals.announced(later)
+    arrivals.settle(first)
+    await waiting
+    assert arrivals.expected() == [later]
+
+
+async def test_the_number_of_expected_nodes_is_bounded(monkeypatch):
+    monkeypatch.setattr(module, "_TIMEOUT", 3600)
+    monkeypatch.setattr(module, "_MAX_NODES", 10)
+    arrivals = Arrivals()
+    for _ in range(100):
+        arrivals.announced(new_uuid(os.urandom))
+    assert len(arrivals.expected()) == len(arrivals._announced_at) == 10

@@ -189,6 +189,15 @@ async def test_a_node_whose_loop_was_blocked_does_not_blame_its_peer(
     assert not caplog.records
 
 
+async def test_a_peer_whose_loop_is_blocked_is_not_taken_for_a_firewall(caplog) -> None:
+    connection = connection_to("tcp://127.0.0.1:1", Link(), silent_for=lambda: 60.0)
+    connection.post([b"hello", b"content"])
+    connection._warn()
+    assert not caplog.records
+    assert connection._alarm is not None
+    connection._alarm.cancel()
+
+
 def board(tasks: asyncio.TaskGroup, changes: asyncio.Queue[bool], stuck: list[UUID]) -> OutgoingConnections:
     return OutgoingConnections(
         tasks, b"\x01me", lambda key: None, lambda uuid, up: changes.put_nowait(up), stuck.append
