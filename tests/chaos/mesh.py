@@ -46,6 +46,7 @@ class Chaos:
         self, lan: LanFactory, folder: Path, seed: int, durations: Sequence[float], say: Callable[[str], None]
     ) -> None:
         self.violations: list[str] = []
+        self.injected: set[str] = set()
         self.recoveries: list[float] = []
         self.logs: list[tuple[str, str]] = []
         self._random = random.Random(seed)
@@ -112,9 +113,9 @@ class Chaos:
         }
         plan: dict[str, tuple[str, float]] = {}
         for kind in kinds:
-            plan.setdefault(
-                self._random.choice(candidates[kind]), (kind, self._random.choice(self._durations))
-            )
+            if free := [name for name in candidates[kind] if name not in plan]:
+                plan[self._random.choice(free)] = kind, self._random.choice(self._durations)
+                self.injected.add(kind)
 
         async def suffer(name: str, kind: str, seconds: float) -> None:
             self._say(f"{kind} {name} for {seconds:g} s")

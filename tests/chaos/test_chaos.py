@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from .mesh import Chaos
+from .mesh import FAULTS, Chaos
 
 pytestmark = pytest.mark.lan
 
@@ -17,3 +17,4 @@ async def test_the_mesh_keeps_its_promises_and_recovers_from_every_kind_of_fault
         await chaos.inject(kinds)
         await chaos.recover()
     assert await chaos.finish() == [], chaos.logs
+    assert chaos.injected == set(FAULTS)
