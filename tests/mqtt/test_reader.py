@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 
 import pytest
+from msgspec.structs import astuple
 
 from covey.mqtt.packets import PacketRefused, encode_properties, field, packet
 from covey.mqtt.reader import Acknowledged, OtherPacket, PacketReader, Published
@@ -46,7 +47,7 @@ def test_random_messages_in_random_pieces_arrive_as_they_were_sent(version, seed
         sent.append((topic, payload, qos, number + 1 if qos else 0, bool(flags), has_property))
     cuts = sorted(rng.sample(range(1, len(data)), 60))
     got = []
-    for batch, identifiers in read_all(reader_of(version), data, cuts):
+    for batch, identifiers in map(astuple, read_all(reader_of(version), data, cuts)):
         numbers = [int.from_bytes(one) for one in identifiers] or [0] * len(batch.payloads)
         for payload, identifier in zip(batch.payloads, numbers, strict=True):
             got.append((batch.topic, payload, batch.qos, identifier, batch.retain, bool(batch.properties)))

@@ -107,6 +107,7 @@ class Broker:
         self.buffers = BufferBudget(self.connections, limits.largest)
         self.throttled: set[Connection] = set()
         self._node = node
+        self._loop = asyncio.get_running_loop()  # Each lookup costs a system call.
         self._has_certificate = node.certificate_of() is not None
         self._requests: dict[asyncio.Timeout, Guest] = {}
         """The HTTP requests that are being handled."""
@@ -130,15 +131,16 @@ class Broker:
         """
         if self._unwritten and not self._has_written:
             self._has_written = True
-            asyncio.get_running_loop().call_soon(self._end_iteration)
+            self._loop.call_soon(self._end_iteration)
             self._write_all()
         if self.accounts.queue_bytes > MAX_QUEUE_BYTES and not self._is_shedding:
             self._is_shedding = True
-            asyncio.get_running_loop().call_soon(self._shed)
+            self._loop.call_soon(self._shed)
 
     def _end_iteration(self) -> None:
         self._has_written = False
-        self._write_all()
+        if self._unwritten:
+            self._write_all()
 
     def _write_all(self) -> None:
         while self._unwritten:

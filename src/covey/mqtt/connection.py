@@ -345,8 +345,8 @@ class ClientConnection(asyncio.Protocol):
             return
         self._heard_at = time.monotonic()
         self._broker.accounts.bytes_received += len(data)
-        if len(data) <= _CHUNK:
-            self._input.append(data)
+        if len(data) <= _CHUNK and self._task is None:  # Without a task, all earlier input has been handled.
+            self._packets = self._reader.read(data)
         else:
             self._input += (data[start : start + _CHUNK] for start in range(0, len(data), _CHUNK))
         self._process()
@@ -530,7 +530,7 @@ class ClientConnection(asyncio.Protocol):
     # -- PUBLISH and SUBSCRIBE
 
     def _handle_publish(self, session: ClientSession, published: Published) -> None:
-        batch, identifiers = published
+        batch, identifiers = published.batch, published.identifiers
         if batch.qos == 2:
             for payload, identifier in zip(batch.payloads, identifiers, strict=True):
                 self._publish_once(session, batch.with_payloads([payload]), int.from_bytes(identifier))

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable
+from functools import partial
 from typing import TYPE_CHECKING
 
 from covey.errors import CoveyError
@@ -45,10 +46,8 @@ class MeshLink:
         """Publish messages; return False if it is certain that no member subscribes to them."""
         outbox, memory, count = self.outbox, batch.memory, len(batch.payloads)
         if batch.qos and outbox.may_wait:
-            return (
-                outbox.submit(self._publish(batch, wait=True), lambda: self._publish(batch), memory, count)
-                != 0
-            )
+            work, fallback = self._publish(batch, wait=True), partial(self._publish, batch)
+            return outbox.submit(work, fallback, memory, count) != 0
         return outbox.submit(self._publish(batch), None, memory, count) != 0
 
     async def publish_and_count(self, batch: Batch, encoding: EncodingName) -> int:

@@ -141,7 +141,8 @@ class Batch:
             middle = varint(len(middle)) + middle
         identifier_size = 2 if first & 6 else 0
         length = 2 + len(topic) + identifier_size + len(middle) + size
-        found = self._heads[key] = bytes((first,)) + varint(length) + U16.pack(len(topic)) + topic, middle
+        start = bytes((first, length)) if length < 128 else bytes((first,)) + varint(length)
+        found = self._heads[key] = start + U16.pack(len(topic)) + topic, middle
         return found
 
     def encoded(self, version: int, first: int, ids: tuple[int, ...]) -> bytes:

@@ -11,6 +11,8 @@ from collections.abc import Iterator
 from functools import lru_cache
 from typing import Final, NamedTuple
 
+from covey.values import Value
+
 from .filters import check_topic
 from .messages import DUPLICATE, RETAIN, Batch, text_size
 from .packets import (
@@ -38,7 +40,7 @@ MAX_CONNECT = 256 << 10
 """Bytes of the first packet."""
 
 
-class Published(NamedTuple):
+class Published(Value, gc=False):
     """Messages that the client published, with their packet identifiers (two bytes each) if they have QoS 1 or 2."""
 
     batch: Batch
@@ -144,25 +146,24 @@ class PacketReader:
             raise PacketRefused(PROTOCOL_ERROR, "a PUBLISH has the identifier 0")
         if self.version == 5 and (data[identifier_end] or topic_end == begin + 2):
             return self._with_properties(data, first, begin, stop), stop
-        topic, size, until = _topic(data[begin + 2 : topic_end]), stop - at, stop
-        if not first & (RETAIN | DUPLICATE):
-            same = data[at:topic_end]
-            while until + size <= end and data.startswith(same, until):
-                until += size
-            if self.version == 5:  # up to the first one with properties
-                lengths = data[identifier_end:until:size]
-                until = at + size * (len(lengths) - len(lengths.lstrip(b"\0")))
+        topic = _topic(data[begin + 2 : topic_end])
+        if stop == end or first & (RETAIN | DUPLICATE):
+            batch = Batch(topic, [data[body:stop]], qos, retain=bool(first & RETAIN))
+            return Published(batch, [data[topic_end:identifier_end]] if qos else []), stop
+        same, size, until = data[at:topic_end], stop - at, stop
+        while until + size <= end and data.startswith(same, until):
+            until += size
+        if self.version == 5:  # The run ends before the first message with properties.
+            lengths = data[identifier_end:until:size]
+            until = at + size * (len(lengths) - len(lengths.lstrip(b"\0")))
         starts = range(at, until, size)
         skip, named = body - at, topic_end - at
         payloads = [data[one + skip : one + size] for one in starts]
         identifiers = [data[one + named : one + named + 2] for one in starts] if qos else []
-        if not first & (RETAIN | DUPLICATE):
-            same = data[begin:topic_end]
-            until = self._of_other_sizes(data, until, end, first, same, payloads, identifiers)
+        until = self._of_other_sizes(data, until, end, first, data[begin:topic_end], payloads, identifiers)
         if b"\0\0" in identifiers:
             raise PacketRefused(PROTOCOL_ERROR, "a PUBLISH has the identifier 0")
-        batch = Batch(topic, payloads, qos, retain=bool(first & RETAIN))
-        return Published(batch, identifiers), until
+        return Published(Batch(topic, payloads, qos), identifiers), until
 
     def _of_other_sizes(
         self,
