@@ -12,9 +12,9 @@ import time
 from collections.abc import Collection
 from typing import Protocol
 
-MAX_BUFFER_BYTES = 128 << 20
+MAX_BUFFER_BYTES = 64 << 20
 """Above this in write buffers, only idle connections take messages; above twice as much, only small ones."""
-MAX_BUFFER_BYTES_HARD = 384 << 20
+MAX_BUFFER_BYTES_HARD = 256 << 20
 """Above this, the connections with the largest buffers end."""
 _SMALL = 64 << 10
 """Bytes in the write buffer of a connection that counts as idle, and of a small message."""

@@ -36,6 +36,7 @@ _PUBACK: Final = bytes((PUBACK << 4, 2))
 """Start of a PUBACK without a reason."""
 _CACHED_TOPIC = 256
 """Bytes of the longest topic whose name is cached."""
+_PIECE = 16 << 10
 MAX_CONNECT = 256 << 10
 """Bytes of the first packet."""
 
@@ -75,14 +76,14 @@ class PacketReader:
         self.max_packet = MAX_CONNECT
         self.max_aliases = 0
         self._aliases: dict[int, str] = {}
-        self._partial = bytearray()
-        """The start of a packet that is incomplete."""
+        self._partial: list[bytearray] = []
+        """The start of a packet that is incomplete. It is in pieces, as growing one buffer would fragment the heap."""
         self._missing = 0
 
     @property
     def memory(self) -> int:
         """Bytes of the incomplete packet, and of the topics that have an alias."""
-        return len(self._partial) + sum(map(text_size, self._aliases.values()))
+        return sum(map(len, self._partial)) + sum(map(text_size, self._aliases.values()))
 
     def read(self, data: bytes) -> Iterator[Published | Acknowledged | OtherPacket]:
         """Yield the packets that are complete now.
@@ -103,7 +104,7 @@ class PacketReader:
                 raise PacketRefused(TOO_LARGE, f"a packet of {size} bytes is larger than {self.max_packet}")
             stop = begin + size
             if stop > end:
-                self._partial, self._missing = bytearray(data[at:]), stop - end
+                self._partial, self._missing = [bytearray(data[at:])], stop - end
                 return
             if data[at] >> 4 == PUBLISH and self.version:
                 published, at = self._published(data, at, begin, stop, end)
@@ -115,15 +116,18 @@ class PacketReader:
                 first, at = data[at], stop
                 yield OtherPacket(first, data[begin:stop])
         if at < end:
-            self._partial = bytearray(data[at:])
+            self._partial = [bytearray(data[at:])]
 
     def _complete(self, data: bytes) -> bytes:
         """Return the incomplete packet together with new data; nothing while it remains incomplete."""
-        self._partial += data
+        if len(self._partial[-1]) < _PIECE:
+            self._partial[-1] += data
+        else:
+            self._partial.append(bytearray(data))
         self._missing -= len(data)
         if self._missing > 0:
             return b""
-        data, self._partial, self._missing = bytes(self._partial), bytearray(), 0
+        data, self._partial, self._missing = b"".join(self._partial), [], 0
         return data
 
     def _published(self, data: bytes, at: int, begin: int, stop: int, end: int) -> tuple[Published, int]:
