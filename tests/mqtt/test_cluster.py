@@ -208,6 +208,22 @@ async def test_a_session_moves_with_the_messages_of_a_publisher_that_hears_of_it
         assert await (await moving).message() == ("orders", b"1", False)
 
 
+async def test_a_lagging_broker_does_not_repeat_a_qos_2_message_that_was_completed(brokers, serve, connect):
+    first, second, one, other = brokers
+    watcher, boss = await connect(second, "watcher"), await connect(first, "boss")
+    mover = await connect(first, "mover", clean=False)
+    await watcher.subscribe("orders")
+    await mover.subscribe("orders", qos=2)
+    await one.wait_subscribed("orders")
+    for cover in serve.brokers[other].exchange.feed._open:
+        cover.task.cancel()  # Messages now stay in its queue.
+    boss.publish("orders", b"once", qos=2)
+    await mover.message()
+    mover.send(b"\x70\2" + (await mover.read())[1])
+    await mover.leave()
+    await (await connect(second, "mover", clean=False)).sync()
+
+
 async def test_the_answer_to_a_call_does_not_move_with_a_session(brokers, connect):
     first, second, one, other = brokers
     caller = await connect(first, "c", version=5, clean=False, expiry=60)

@@ -344,6 +344,11 @@ async def test_the_packet_identifiers_of_an_absent_client_are_counted(serve, con
     assert accounts.state_bytes == before
 
 
+async def test_a_service_whose_name_is_too_long_is_refused(serve, connect):
+    client = await connect((await serve())[0], "c", version=5)
+    assert await client.subscribe(f"$serve/{'x' * 255}/+", f"$serve/{'x' * 256}/+") == b"\0\x8f"
+
+
 async def test_the_names_of_shared_subscriptions_are_bounded(serve, connect, monkeypatch):
     monkeypatch.setattr(router, "MAX_GROUP_BYTES", 1000)
     port, _ = await serve()

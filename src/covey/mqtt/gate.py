@@ -13,7 +13,7 @@ from covey.security.trust.permissions import UNRESTRICTED, Permissions
 from .access import Guest
 from .filters import ANSWER, BRIDGE_STATE, CALL, ERROR, INTERNAL, RESERVED, SERVE, STATUS, check_name
 from .messages import Batch
-from .packets import BAD_TOPIC, NOT_AUTHORIZED, QUOTA, TOO_LARGE, PacketRefused
+from .packets import BAD_FILTER, BAD_TOPIC, NOT_AUTHORIZED, QUOTA, TOO_LARGE, PacketRefused
 from .properties import MAX_PROPERTIES, fits_mesh
 
 MAX_SERVICE_NAME = 255
@@ -76,6 +76,10 @@ class Gate:
 
     def check_subscription(self, guest: Guest, name: str) -> None:
         """Check that a client may read some topic that matches a filter, or offer the service that it names."""
+        if name.startswith(SERVE) and len(name.removesuffix("/+").encode()) > len(SERVE) + MAX_SERVICE_NAME:
+            raise PacketRefused(
+                BAD_FILTER, f"the name of a service must have at most {MAX_SERVICE_NAME} bytes"
+            )
         is_local = name.startswith((ANSWER, ERROR, STATUS))
         if not (guest.may_subscribe(name) and (is_local or Guest("", self.own).may_subscribe(name))):
             action = "offering" if name.startswith(SERVE) else "subscribing to"

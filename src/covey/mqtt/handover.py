@@ -100,6 +100,10 @@ class Handover:
         newest = max(found, key=lambda one: found[one].connected_at + one.shift)
         session.connected_at = found[newest].connected_at + newest.shift
         try:
+            if any(one.qos == 2 for one in found[newest].wants.values()):
+                await (
+                    self._exchange.feed.synchronize()
+                )  # The client may have received what is still on its way.
             self._subscribe(session, found[newest])
             await self._exchange.feed.synchronize()
             for other in holding & found.keys():
