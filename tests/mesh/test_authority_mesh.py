@@ -243,7 +243,7 @@ async def test_permissions_are_enforced_by_peers(
     cheat = await enter(club.member("cheat", SENSOR))
     await meet(a, cheat)
     # A member that does not hold itself back: its own checks are taken away.
-    monkeypatch.setattr(cheat, "_demand", lambda action, subject: cheat._runtime)
+    monkeypatch.setattr(cheat, "_authorize", lambda action, subject: cheat._runtime)
     events = a.events()
     await a.join("admins")
     async with a.subscribe("") as heard:
@@ -272,7 +272,7 @@ async def test_last_words_need_permission_too(
     await meet(a, cheat)
     with pytest.raises(PermissionDenied, match="publish"):
         await cheat.last_words("alarm", "fire")
-    monkeypatch.setattr(cheat, "_demand", lambda action, subject: cheat._runtime)
+    monkeypatch.setattr(cheat, "_authorize", lambda action, subject: cheat._runtime)
     for topic in ("alarm", "temp/kitchen"):
         await cheat.last_words(topic, "offline")
     async with a.subscribe("") as heard:
@@ -289,7 +289,7 @@ async def test_long_topics_are_cheap_to_check_and_not_cached(
     a = await enter(club.member("a"))
     cheat = await enter(club.member("cheat", SENSOR))
     await meet(a, cheat)
-    monkeypatch.setattr(cheat, "_demand", lambda action, subject: cheat._runtime)
+    monkeypatch.setattr(cheat, "_authorize", lambda action, subject: cheat._runtime)
     events = a.events()
     async with a.subscribe("") as heard:
         await cheat.wait_subscribed("t", timeout=60)
@@ -309,7 +309,7 @@ async def test_subscribers_receive_only_permitted_topics(
     a = await enter(club.member("a"))
     cheat = await enter(club.member("cheat", SENSOR))
     await meet(a, cheat)
-    monkeypatch.setattr(cheat, "_demand", lambda action, subject: cheat._runtime)
+    monkeypatch.setattr(cheat, "_authorize", lambda action, subject: cheat._runtime)
     monkeypatch.setattr(cheat._runtime.topics._reader, "access", UNRESTRICTED)
     events = a.events()
     async with cheat.subscribe("") as everything, cheat.subscribe("secret/"):
@@ -409,7 +409,7 @@ async def test_a_member_without_group_permission_gets_no_keys_and_is_ignored(
     with pytest.raises(PermissionDenied, match="sealed/weather"):
         async with cheat.sealed_group("weather"):
             pass
-    monkeypatch.setattr(cheat, "_demand", lambda action, subject: cheat._runtime)
+    monkeypatch.setattr(cheat, "_authorize", lambda action, subject: cheat._runtime)
     async with a.sealed_group("weather") as first, b.sealed_group("weather"), asyncio.timeout(60):
         await first.wait_members()
         async with cheat.sealed_group("weather") as theirs:
@@ -447,7 +447,7 @@ async def test_service_permissions_are_enforced_by_peers(
     a, cook = await enter(club.member("a")), await enter(club.member("cook", COOK))
     await meet(a, cook)
     # A member that does not hold itself back: its own checks are taken away.
-    monkeypatch.setattr(cook, "_demand", lambda action, subject: cook._runtime)
+    monkeypatch.setattr(cook, "_authorize", lambda action, subject: cook._runtime)
     called: list[Call] = []
     events = a.events()
     async with a.serve("safe", called.append):
@@ -525,7 +525,7 @@ async def test_announced_groups_are_filtered_by_permission(
 ) -> None:
     a, cheat = await enter(club.member("a")), await enter(club.member("cheat", SENSOR))
     await meet(a, cheat)
-    monkeypatch.setattr(cheat, "_demand", lambda action, subject: cheat._runtime)
+    monkeypatch.setattr(cheat, "_authorize", lambda action, subject: cheat._runtime)
     events = a.events()
     await cheat.join("admins")
     refused = await event_of(events, Refused)

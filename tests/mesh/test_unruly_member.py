@@ -41,7 +41,7 @@ async def enter(loopback: str, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator
             node = Node(member.name, trust=member, interface=loopback, discover="beacon")
             await stack.enter_async_context(node)
             if member.name == "unruly":
-                monkeypatch.setattr(node, "_demand", lambda action, subject: node._runtime)
+                monkeypatch.setattr(node, "_authorize", lambda action, subject: node._runtime)
             return node
 
         yield enter_one

@@ -187,7 +187,7 @@ async def test_a_receive_only_member_cannot_send_to_groups(
     assert (await event_of(heard, Shout)).data == b"1"
     with pytest.raises(PermissionDenied, match="speak in groups"):
         await listener.shout("g", b"2")
-    monkeypatch.setattr(listener, "_demand", lambda action, subject: listener._runtime)
+    monkeypatch.setattr(listener, "_authorize", lambda action, subject: listener._runtime)
     await listener.shout("g", b"3")
     refused = await event_of(events, Refused)
     assert (refused.who, refused.reason) == ("listener", "may not speak in groups 'g'")
