@@ -257,28 +257,37 @@ def test_no_message_is_lost_when_ctrl_c_comes_again_and_again() -> None:
 
 @pytest.mark.integration
 @pytest.mark.parametrize(
-    "wait",
+    ("setup", "wait"),
     [
-        "next(iter(node.subscribe('x')))",
-        "node.wait_for_peers()",
-        "node.wait_for_service('x')",
-        "next(node.events())",
-        "with covey.Node('b', **options) as b, b.serve('x', slow): node.wait_for_service('x'); node.call('x')",
-        "covey.browse('_http._tcp', interfaces='lo').open().next()",
-        "while True: covey.Node('b', **options).open().close()",
-        "covey.Push().send(b'to nobody')",
-        "covey.proxy(covey.Pull(), covey.Push())",
+        ("messages = iter(enter(node.subscribe('x')))", "next(messages)"),
+        ("pass", "node.wait_for_peers()"),
+        ("node.services()", "node.wait_for_service('x')"),
+        ("events = node.events()", "next(events)"),
+        (
+            "enter(enter(covey.Node('b', **options)).serve('x', slow)); node.wait_for_service('x')",
+            "node.call('x')",
+        ),
+        ("browser = enter(covey.browse('_http._tcp', interfaces='lo'))", "browser.next()"),
+        (
+            "covey.Node('b', **options).open().close()",
+            "while True: covey.Node('b', **options).open().close()",
+        ),
+        ("push = enter(covey.Push())", "push.send(b'to nobody')"),
+        ("proxy, ends = covey.proxy, (enter(covey.Pull()), enter(covey.Push()))", "proxy(*ends)"),
     ],
 )
-def test_ctrl_c_interrupts_every_wait(wait: str) -> None:
+def test_ctrl_c_interrupts_every_wait(setup: str, wait: str) -> None:
+    # The setup comes before "ready", because Python itself warns about an open file if Ctrl-C interrupts an import.
     output = run(
         f"""
-        import time
+        import contextlib, time
         import covey.blocking as covey
         options = {{"secret": covey.Secret.generate(), "interface": "lo"}}
         def slow(call):
             time.sleep(9)
-        with covey.Node("a", **options) as node:
+        with covey.Node("a", **options) as node, contextlib.ExitStack() as stack:
+            enter = stack.enter_context
+            {setup}
             try:
                 print("ready", flush=True)
                 {wait}
