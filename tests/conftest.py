@@ -63,6 +63,7 @@ _FOREIGN_VARIABLES = frozenset(
     }
 )
 _POSIX_IMPORT = re.compile(r"^import (fcntl|pty|resource|termios)$", re.MULTILINE)
+_LINUX_IMPORT = re.compile(r"^from covey\..*\blinux(_interfaces)?\b", re.MULTILINE)
 _TEARDOWN_TIMEOUT = 120
 
 _why_not_isolated = pytest.StashKey[str]()
@@ -137,8 +138,11 @@ def _runs_unit_tier(config: pytest.Config) -> bool:
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    if sys.platform == "win32" and collection_path.suffix == ".py":
-        return bool(_POSIX_IMPORT.search(collection_path.read_text("utf-8"))) or None
+    """Leave out modules that this system cannot import, because one of them would abort the whole run."""
+    if sys.platform != "linux" and collection_path.suffix == ".py":
+        source = collection_path.read_text("utf-8")
+        needs_posix = sys.platform == "win32" and _POSIX_IMPORT.search(source)
+        return bool(needs_posix or _LINUX_IMPORT.search(source)) or None
     return (collection_path in _INTEGRATION_FOLDERS and _runs_unit_tier(config)) or None
 
 
