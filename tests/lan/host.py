@@ -77,8 +77,9 @@ class Host:
         with the thread that started it.
         """
         directory = str(cwd or os.getcwd())
-        enter = ["nsenter", f"--target={self.holder.pid}", "--net", "--mount", "--uts", f"--wdns={directory}"]
-        return [*enter, "--", "setpriv", "--pdeathsig=KILL", "--", *argv]
+        # Without `--root`, entering a mount namespace would leave the chroot that the tests may run in.
+        enter = ["nsenter", f"--target={self.holder.pid}", "--net", "--mount", "--uts", "--root"]
+        return [*enter, f"--wdns={directory}", "--", "setpriv", "--pdeathsig=KILL", "--", *argv]
 
     async def start(
         self, argv: Sequence[str], *, env: Mapping[str, str] | None = None, cwd: str | Path | None = None
