@@ -20,6 +20,8 @@ if TYPE_CHECKING:
 
 _WAIT_WITH_SEED = 1.0
 """A seed lists all members at once, and those on the same link announce themselves within this many seconds."""
+_INTRODUCTION = 0.3
+"""Seconds for the services of a relayed member, which arrive after it has entered."""
 
 
 @click.command(cls=MeshCommand, short_help="List the nodes of a mesh.")
@@ -42,10 +44,12 @@ def command(options: MeshOptions, wait: float, *, as_json: bool) -> int:
     async def look() -> int:
         nonlocal alone, exclusion
         async with node:
-            await asyncio.sleep(min(wait, _WAIT_WITH_SEED))
+            await asyncio.sleep(min(wait, _WAIT_WITH_SEED - _INTRODUCTION))
             if not (is_default and node.seen_at and node.peers()):
-                await asyncio.sleep(wait - _WAIT_WITH_SEED)
+                await asyncio.sleep(wait - (_WAIT_WITH_SEED - _INTRODUCTION))
             await wait_for_announced(node)
+            if node.seen_at:
+                await asyncio.sleep(_INTRODUCTION)
             found.extend(node.peers())
             alone = alone_text(node)
             unreached.extend(unreached_lines(node) if found else ())
