@@ -115,6 +115,9 @@ class Topics:
         """Wait until every subscriber of a topic can take another message, of `size` bytes."""
         if self._awaits_first_subscribers and self.publisher.table.recent.is_filling(size):
             # The replay buffer is about to evict messages that connecting subscribers have not got.
+            await asyncio.sleep(
+                0
+            )  # Blocking callers have no task until they first wait, and timeouts need one.
             await self._host.wait_for_discovery()
             with suppress(TimeoutError):
                 async with asyncio.timeout(_CONNECT_TIMEOUT):
