@@ -174,12 +174,16 @@ async def test_a_handler_whose_own_work_was_cancelled_has_failed(enter: Factory)
 
 
 @pytest.mark.integration
-async def test_who_does_not_answer_in_time_is_told_to_stop(enter: Factory) -> None:
+async def test_a_call_that_times_out_cancels_its_handler(enter: Factory) -> None:
     a, b, stuck = await enter("a"), await enter("b"), Stuck()
     async with b.serve("stuck", stuck) as serving:
         await a.wait_for_service("stuck", timeout=60)
-        with pytest.raises(CallTimeout, match=r"no answer within 0\.2 s") as caught:
-            await a.call("stuck", timeout=0.2)
+        # A first call opens the connections, so that the second one cannot time out before it has been sent.
+        stuck.go.set()
+        await a.call("stuck", timeout=60)
+        stuck.go.clear()
+        with pytest.raises(CallTimeout, match=r"no answer within 0\.8 s") as caught:
+            await a.call("stuck", timeout=0.8)
         assert isinstance(caught.value, TimeoutError)
         assert isinstance(caught.value, CallFailed)
         async with asyncio.timeout(60):

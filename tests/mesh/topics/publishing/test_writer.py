@@ -90,6 +90,10 @@ async def test_what_does_not_arrive_is_counted_in_its_place(seed: int, *, is_cut
                 await asyncio.sleep(0)
                 if is_cut:
                     publisher.refuse_peers(lambda peer: True, "a test")
+        # Whether the random messages overflow a queue depends on timing. This burst exceeds every buffer.
+        for _ in range(100):
+            sent.append(len(sent).to_bytes(4).ljust(300_000, b"x"))
+            publisher.table.publish("t", sent[-1])
         await asyncio.sleep(0)
         await until(lambda: sum(not one.full for one in publisher.table.topics["t"].pipes) == len(heard))
         publisher.publish("t", len(sent).to_bytes(4))
