@@ -10,7 +10,7 @@ from typing import Self
 
 from covey.system.interface import Interface
 from covey.system.interfaces import list_interfaces
-from covey.system.netlink import RECEIVE_SIZE, subscribe, tells_of_change
+from covey.system.netlink import RECEIVE_SIZE, is_change_notification, subscribe
 from covey.system.readers import socket_watcher
 
 _SETTLE = 0.1
@@ -81,7 +81,7 @@ class InterfaceWatch:
             except OSError:
                 self._note_change()  # ENOBUFS: notifications were lost
                 return
-            if tells_of_change(data):
+            if is_change_notification(data):
                 self._note_change()
 
     def _note_change(self) -> None:

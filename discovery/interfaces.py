@@ -51,7 +51,7 @@ _TUNNEL_KINDS = frozenset(
 )
 
 
-class InterfaceAway(InterfaceError):
+class InterfaceUnavailable(InterfaceError):
     """No interface can be used now, but that may change: it is down, or has no address yet."""
 
 
@@ -82,11 +82,11 @@ def usable_interfaces(pins: Sequence[str] = (), *, ipv6: bool | None = None) -> 
     candidates = choose(list_interfaces(), pins, ipv6=ipv6)
     used = [candidate.interface for candidate in candidates if candidate.is_used]
     if not used:
-        raise InterfaceAway("", _nothing_usable(candidates))
+        raise InterfaceUnavailable("", _nothing_usable(candidates))
     return used
 
 
-def present_interfaces(pins: Sequence[str] = (), *, ipv6: bool | None = None) -> list[Interface]:
+def current_interfaces(pins: Sequence[str] = (), *, ipv6: bool | None = None) -> list[Interface]:
     """Return the interfaces that a node currently uses: the loopback while there is no network, none while its pins are
     unavailable.
 
@@ -95,7 +95,7 @@ def present_interfaces(pins: Sequence[str] = (), *, ipv6: bool | None = None) ->
     """
     try:
         return usable_interfaces(pins, ipv6=ipv6)
-    except InterfaceAway:
+    except InterfaceUnavailable:
         return (
             []
             if pins
@@ -136,10 +136,12 @@ def choose(
             from covey.transports.lookup import numeric_family  # imported here, as only errors need it
 
             # An address may be assigned later, by DHCP for example; an unknown name is a typo.
-            kind = InterfaceAway if numeric_family(pin) else InterfaceError
+            kind = InterfaceUnavailable if numeric_family(pin) else InterfaceError
             raise kind(pin, f"no such interface or address here; there are {_known(rows)}")
         if not any(candidate.is_used or candidate.reason == _TWIN for candidate in matches):
-            kind = InterfaceAway if any(one.reason in _TEMPORARY for one in matches) else InterfaceError
+            kind = (
+                InterfaceUnavailable if any(one.reason in _TEMPORARY for one in matches) else InterfaceError
+            )
             raise kind(pin, f"cannot be used: {_reasons(matches)}")
     return candidates
 

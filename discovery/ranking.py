@@ -33,13 +33,13 @@ class Ranker:
         """Return the most promising endpoint first; TIPC precedes all others, as it was configured on purpose."""
         if len(endpoints) < 2:
             return list(endpoints)
-        from .interfaces import present_interfaces
+        from .interfaces import current_interfaces
 
         now = time.monotonic()
         if now - self._cached_at > _CACHE_LIFETIME:
             self._cached_at = now
             try:
-                self._interfaces = present_interfaces(self._pins)
+                self._interfaces = current_interfaces(self._pins)
             except InterfaceError:
                 self._interfaces = ()
         cluster = [endpoint for endpoint in endpoints if endpoint.startswith("tipc://")]

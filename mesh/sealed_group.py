@@ -12,7 +12,7 @@ from uuid import UUID
 
 from covey.errors import CoveyError, NoRoute, StateError
 from covey.security.group.messages import NODE_GROUP, Key, group_of
-from covey.security.sealed_group import HandOver, SealedGroup
+from covey.security.sealed_group import KeyDelivery, SealedGroup
 
 from .events import Event, Exited, Joined, Left, Whisper
 from .peer import Peer
@@ -76,7 +76,7 @@ class NodeGroup:
         self._due = asyncio.Event()
         self._changed = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
-        self._outbox: list[HandOver] = []
+        self._outbox: list[KeyDelivery] = []
         self._receive_only: set[str] = set()
         """Members that may receive but not send."""
         self._warned = False
@@ -94,7 +94,7 @@ class NodeGroup:
             authorization.permissions.watchers.add(self._apply_certificate)
         self._hub.divert(self._handle_event)
         self._hub.at_end.append(self._changed.set)
-        self.keys.sender.on_hand_over = self._due.set
+        self.keys.sender.on_key_message = self._due.set
         self._task = asyncio.create_task(self._distribute_keys(), name=f"keys of {self.keys.name}")
         await self._node.join(self._group)
         self._apply_certificate(None)
@@ -221,7 +221,7 @@ class NodeGroup:
                 self.keys.name,
             )
 
-    def _enqueue(self, deliveries: list[HandOver]) -> None:
+    def _enqueue(self, deliveries: list[KeyDelivery]) -> None:
         self._outbox += deliveries
         if self._outbox:
             self._due.set()

@@ -465,7 +465,7 @@ class Pipe:
         """Pass on the peer's report of dropped messages."""
         self.host.pipe_missed(self, count)
 
-    def link_room(self) -> int:
+    def link_capacity(self) -> int:
         """Return how many more messages fit in the inbox."""
         if not self.inbox:
             return self._limits.received
@@ -527,6 +527,6 @@ class ConflatingPipe(Pipe):
         self.inbox.clear()
         self.inbox.append(fresh[-1])
 
-    def link_room(self) -> int:
+    def link_capacity(self) -> int:
         """Return a positive number: there is always room for a newer message."""
         return self._limits.received

@@ -44,7 +44,7 @@ def fetch_secret(path: str, name: str) -> str:
     return secret
 
 
-def forget_secret(name: str) -> None:
+def delete_secret(name: str) -> None:
     """Delete a secret from the store, if it is there."""
     keyring = _keyring()
     try:

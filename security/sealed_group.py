@@ -24,7 +24,7 @@ from covey.security.group.sender import GroupSender
 
 from .mechanism import Mechanism
 
-HandOver = tuple[str, bytes]
+KeyDelivery = tuple[str, bytes]
 """A message and the member to send it to."""
 
 _MAX_NAME_LENGTH = 255
@@ -83,7 +83,7 @@ class SealedGroup:
         """The members whose messages we can read."""
         return self.receiver.senders
 
-    def welcome(self, member: str, *, may_speak: bool = True) -> list[HandOver]:
+    def welcome(self, member: str, *, may_speak: bool = True) -> list[KeyDelivery]:
         """Add a member: it can read what we send from now on, and we accept its keys. Return messages to send.
 
         A member that can read our messages could also forge them, unless we sign. We therefore start signing as soon as
@@ -96,7 +96,7 @@ class SealedGroup:
         self.sender.welcome(member)
         return self.outgoing()
 
-    def dismiss(self, member: str, now: float) -> list[HandOver]:
+    def dismiss(self, member: str, now: float) -> list[KeyDelivery]:
         """Remove a member: it can read nothing sent later than a second from now, and we accept nothing more from it.
 
         Args:
@@ -114,7 +114,7 @@ class SealedGroup:
         now: float | None = None,
         *,
         may_speak: Callable[[], bool] = lambda: True,
-    ) -> list[HandOver]:
+    ) -> list[KeyDelivery]:
         """Process a member's key-exchange message and return the messages to send in reply.
 
         Only welcomed members get our keys and are accepted as senders, even if their own keys arrive earlier.
@@ -131,7 +131,7 @@ class SealedGroup:
         group, key_message = decode(message)
         if group != self._encoded_name:
             raise ProtocolError("a message with keys of another group")
-        replies: list[HandOver] = []
+        replies: list[KeyDelivery] = []
         if isinstance(key_message, Key):
             if not may_speak():
                 raise ProtocolError("keys for sending from a member that may only read")
@@ -149,9 +149,9 @@ class SealedGroup:
         """Return a message that asks a member for its keys."""
         return encode(self._encoded_name, Want())
 
-    def outgoing(self) -> list[HandOver]:
+    def outgoing(self) -> list[KeyDelivery]:
         """Pop all queued messages for members, such as the keys of a new epoch."""
-        deliveries: list[HandOver] = []
+        deliveries: list[KeyDelivery] = []
         while (one := self.sender.next_message()) is not None:
             deliveries.append(one)
         return deliveries

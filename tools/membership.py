@@ -12,7 +12,7 @@ from covey.errors import KeyFileError, ProtocolError
 from covey.security.curve.keys import CurveKeys
 from covey.security.curve.protection import Protection, describe, save_keys
 from covey.security.member_files import member_folder
-from covey.security.os_key_store import forget_secret
+from covey.security.os_key_store import delete_secret
 from covey.security.trust.authority import (
     KEY_FILE,
     MEMBERSHIP_FILE,
@@ -64,7 +64,7 @@ def member_keys(
         if passphrase is not None:
             passphrases.tell_locked(path)
         if former is not None and former.protection is Protection.KEY_STORE:
-            forget_secret(encode_z85(former.public_key))
+            delete_secret(encode_z85(former.public_key))
         return keys
 
 

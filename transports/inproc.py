@@ -206,7 +206,7 @@ class InprocLink:
         """Move messages into the other end's inbox until it is full."""
         peer = self.peer
         while outbox and not peer._paused and not self.closed:
-            room = peer.owner.link_room()
+            room = peer.owner.link_capacity()
             if room <= 0:
                 peer.pause_reading()
                 break

@@ -144,7 +144,7 @@ class LinkOwner(Protocol):
         """The peer dropped `count` messages for us because we were too slow."""
         ...
 
-    def link_room(self) -> int:
+    def link_capacity(self) -> int:
         """Return how many more messages the owner accepts now; at 0, the link stops reading."""
         ...
 

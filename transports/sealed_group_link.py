@@ -99,9 +99,9 @@ class SealedGroupLink:
     def link_missed(self, count: int) -> None:
         """Do nothing: multicast has no such reports."""
 
-    def link_room(self) -> int:
+    def link_capacity(self) -> int:
         """Return how many more messages the owner accepts."""
-        return self._owner.link_room()
+        return self._owner.link_capacity()
 
     def link_drained(self, link: Link) -> None:
         """Send the queued records, then let the owner continue."""

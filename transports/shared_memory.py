@@ -18,7 +18,7 @@ from .link import Message
 _SIZE = 8 << 20
 """Size of the frame area. The reader's position is stored after it."""
 _MAPPED = _SIZE + mmap.PAGESIZE
-LEAST_SHARED = 16 * 1024
+MIN_SHARED_SIZE = 16 * 1024
 _MAX_SHARED_SIZE = _SIZE // 4
 """Minimum and maximum size of a frame sent through shared memory."""
 _REFERENCE = Struct("=QQ")
@@ -64,7 +64,7 @@ class MemoryWriter:
                 head, pieces, size = b"", [message], len(message) if self.takes_blocks else 0
             else:
                 head, pieces, size = message[0], message[1:], sum(map(len, message)) - len(message[0])
-            if not LEAST_SHARED <= size <= _MAX_SHARED_SIZE:
+            if not MIN_SHARED_SIZE <= size <= _MAX_SHARED_SIZE:
                 placed.append(message)
                 continue
             begin = self._written

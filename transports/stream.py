@@ -35,7 +35,7 @@ from covey.errors import CoveyError, ProtocolError
 from covey.forked import close_in_children
 from covey.security.mechanism import AuthenticationReply
 from covey.system.readers import socket_watcher
-from covey.system.sockets import COUNTS_UNACKNOWLEDGED, is_unheard, send_buffers, unacknowledged
+from covey.system.sockets import COUNTS_UNACKNOWLEDGED, is_unacknowledged, send_buffers, unacknowledged
 from covey.unexpected import note
 
 from .authentication import Spawner, ask, without_port
@@ -191,9 +191,9 @@ class StreamLink:
         self._follow_handshake()
 
     @property
-    def is_unheard(self) -> bool:
+    def is_unacknowledged(self) -> bool:
         """Whether the remote host has stopped acknowledging our data."""
-        return is_unheard(self._sock)
+        return is_unacknowledged(self._sock)
 
     @property
     def unacknowledged(self) -> int:
@@ -322,7 +322,7 @@ class StreamLink:
         """Decode and deliver messages, until none is complete or the owner accepts no more."""
         core, owner = self._core, self._owner
         while True:
-            messages = core.receive_data(data, self._loop.time(), owner.link_room() if self._ready else 1)
+            messages = core.receive_data(data, self._loop.time(), owner.link_capacity() if self._ready else 1)
             if not self._ready:
                 self._follow_handshake()
             if core.out:  # before the owner can write: data must be sent in the order in which it was sealed
@@ -336,7 +336,7 @@ class StreamLink:
                 owner.link_missed(missed)
             if core.failure is not None:
                 raise core.failure
-            if owner.link_room() <= 0:
+            if owner.link_capacity() <= 0:
                 self.pause_reading()
             if not core.holds_messages or self._paused or self._closed:
                 return

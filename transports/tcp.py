@@ -18,11 +18,11 @@ from covey.system.interfaces import interface_addresses
 from covey.system.sockets import (
     bind_port,
     keep_alive,
-    limit_silence,
     open_socket,
     reserve_address,
     set_option,
     set_traffic_class,
+    set_user_timeout,
     use_interface,
 )
 
@@ -192,7 +192,7 @@ def _set_tcp(sock: socket.socket, options: StreamOptions) -> None:
         interval=options.tcp_keepalive_intvl,
     )
     if options.tcp_maxrt:
-        limit_silence(sock, options.tcp_maxrt)
+        set_user_timeout(sock, options.tcp_maxrt)
 
 
 def watch_path(sock: socket.socket) -> None:

@@ -98,7 +98,7 @@ class _Query:
     def link_missed(self, count: int) -> None:
         """Do nothing: a ZAP handler does not publish."""
 
-    def link_room(self) -> int:
+    def link_capacity(self) -> int:
         """Return enough capacity for the reply."""
         return 1
 

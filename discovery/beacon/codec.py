@@ -39,7 +39,7 @@ OPEN_LENGTH = 22
 KEYED_LENGTH = 54
 MAX_DATAGRAM_SIZE = 1472
 """Maximum datagram size in bytes. Longer datagrams are not covey's, and the receive buffer truncates them."""
-BEACON_EVERY = 4
+BEACON_PERIOD = 4
 """Number of intervals between plain beacons in large meshes. It is even, so that with two alternating modes the beacon
 always falls on broadcast, which other programs receive.
 """

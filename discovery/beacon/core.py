@@ -14,7 +14,7 @@ from covey.values import Value
 from ..announce.precautions import RateLimits
 from ..medium import Announcement
 from ..sighting import Place, Sighting, announces
-from .codec import BEACON_EVERY, Beacon, BeaconCodec
+from .codec import BEACON_PERIOD, Beacon, BeaconCodec
 from .pace import Audience, BeaconSettings, Pace, phase_of
 from .routes import Mode, Route
 
@@ -207,7 +207,7 @@ class BeaconCore:
             self._replay = ReplayGuard(self._settings.known)
         return self._replay.accept(uuid, sequence)
 
-    def passed_over(self) -> None:
+    def count_skipped(self) -> None:
         """Count a beacon that was skipped undecoded because the announcer already knows its sender."""
         self._counts["received"] += 1
 
@@ -246,7 +246,7 @@ class BeaconCore:
             return True
         if now < self._beacon_at + _DUE_FRACTION * self._settings.interval:
             return False
-        if self.is_stretched and self._turn % BEACON_EVERY:
+        if self.is_stretched and self._turn % BEACON_PERIOD:
             return False
         self._beacon_at = now
         return True

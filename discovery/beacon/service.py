@@ -29,7 +29,7 @@ from covey.timers import due_at
 from covey.unexpected import contained
 
 from ..announce.wire import PREFIX
-from ..interfaces import INNER, InterfaceAway, choose, present_interfaces, usable_interfaces
+from ..interfaces import INNER, InterfaceUnavailable, choose, current_interfaces, usable_interfaces
 from ..medium import Announcement, SightingSink
 from ..sighting import Place
 from .codec import PORT, BeaconCodec, OpenBeacons
@@ -97,7 +97,7 @@ class BeaconService:
         """Called with the source of a replayed beacon."""
         self.overheard: Callable[[Datagram, Place], None] | None = None
         """Called with every datagram that arrives, of any mesh."""
-        self.is_only_medium = True
+        self.is_only_backend = True
         """Whether beacons are the only backend. If not, an interface that cannot carry them is not an error."""
         self._core = BeaconCore(announcement, codec or OpenBeacons(), settings)
         self._sink = sink
@@ -179,11 +179,11 @@ class BeaconService:
     def _plan(self) -> tuple[Route, ...]:
         """Return the current routes. Raises InterfaceError if there are none."""
         wants_ipv6 = None if self._modes is None else Mode.MULTICAST_V6 in self._modes
-        found = present_interfaces(self._pins, ipv6=wants_ipv6)
+        found = current_interfaces(self._pins, ipv6=wants_ipv6)
         if not found:
             return ()
         routes = plan_routes(found, list(Mode) if self._modes is None else self._modes)
-        if not routes and not self.is_only_medium:
+        if not routes and not self.is_only_backend:
             self._sockets.anywhere = True  # nodes that other backends report are still queried with datagrams
         elif not routes:
             names = ", ".join(dict.fromkeys(interface.name for interface in found))
@@ -258,7 +258,7 @@ class BeaconService:
             if not routes or (not self._pins and routes[0].interface.has(Flag.LOOPBACK)):
                 usable_interfaces(self._pins)  # raises an error with the reason
         except InterfaceError as error:
-            if may_raise and not isinstance(error, InterfaceAway):
+            if may_raise and not isinstance(error, InterfaceUnavailable):
                 raise
             why = str(error)
         if why and not self._is_lost:
@@ -286,7 +286,7 @@ class BeaconService:
                 announcer.receive(datagram.data, place, now)
             return
         if announcer is not None and announcer.is_redundant_beacon(datagram.data):
-            self._core.passed_over()
+            self._core.count_skipped()
             return
         stale = self._core.stale
         sighting = self._core.receive_datagram(

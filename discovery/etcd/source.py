@@ -32,10 +32,10 @@ from .wire import (
     WATCH,
     KeyValue,
     decode_lease,
-    decode_news,
     decode_object,
     decode_page,
     decode_ttl,
+    decode_watch_message,
     end_of_prefix,
     put_request,
     range_request,
@@ -277,7 +277,7 @@ class EtcdSource:
         request = watch_request(self._codec.prefix, end_of_prefix(self._codec.prefix), revision)
         async with gateway.stream(WATCH, request) as lines:
             async for line in lines:
-                update = decode_news(decode_object(line))
+                update = decode_watch_message(decode_object(line))
                 for change in update.changes:
                     self._report(self.core.apply(change, self._now()))
                 if update.compact_revision:

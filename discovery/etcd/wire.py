@@ -127,7 +127,7 @@ def put_request(key: bytes, value: bytes, lease: int) -> dict[str, object]:
     return {"key": _base64(key), "value": _base64(value), "lease": str(lease)}
 
 
-def trial_request(key: bytes) -> dict[str, object]:
+def dry_run_request(key: bytes) -> dict[str, object]:
     """Return a dry-run transaction: it stores nothing, but is refused whenever a real write would be."""
     never = {"key": _base64(key), "target": "VERSION", "result": "EQUAL", "version": "-1"}
     return {"compare": [never], "success": [{"request_put": put_request(key, b"-", 0)}]}
@@ -153,7 +153,7 @@ def decode_page(answer: Mapping[str, Any]) -> RecordPage:
     return _read(answer, RecordPage)
 
 
-def decode_news(line: Mapping[str, Any]) -> WatchMessage:
+def decode_watch_message(line: Mapping[str, Any]) -> WatchMessage:
     """Return the message in a line of a watch."""
     if "result" not in line:
         return WatchMessage(is_canceled=True, reason=_reason(line))

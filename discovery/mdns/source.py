@@ -20,7 +20,7 @@ from covey.unexpected import contained, keep_running, stop_task
 from ..announce.precautions import TokenBucket
 from ..beacon.codec import Beacon, BeaconCodec
 from ..beacon.replay import ReplayGuard
-from ..interfaces import InterfaceAway
+from ..interfaces import InterfaceUnavailable
 from ..medium import Announcement, SightingSink
 from ..record import Discard
 from ..sighting import Sighting
@@ -179,7 +179,7 @@ class MdnsSource:
             while True:
                 try:
                     await self._work()
-                except InterfaceAway:  # the node itself reports this if it finds no peers
+                except InterfaceUnavailable:  # the node itself reports this if it finds no peers
                     await asyncio.sleep(_INTERFACE_RETRY)
                     continue
                 _logger.warning("mDNS is flooded; covey ignores it for %.0f s", self._flood_pause)

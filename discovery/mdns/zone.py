@@ -16,7 +16,7 @@ from covey.system.interfaces import list_interfaces
 from covey.unexpected import contained, stop_task
 
 from ..interface_watch import InterfaceWatch
-from ..interfaces import as_pins, present_interfaces, usable_interfaces
+from ..interfaces import as_pins, current_interfaces, usable_interfaces
 from .service import MAX_INSTANCE_LENGTH, Service, full_type
 
 if TYPE_CHECKING:
@@ -64,7 +64,7 @@ class Zone:
         self.renew: Callable[[], Mapping[str, bytes]] | None = None
 
     async def __aenter__(self) -> Self:
-        current = present_interfaces(self._pins, ipv6=self._ipv6)
+        current = current_interfaces(self._pins, ipv6=self._ipv6)
         self.interfaces = tuple(current or usable_interfaces(self._pins))
         await asyncio.to_thread(_load)
         from zeroconf.asyncio import AsyncZeroconf

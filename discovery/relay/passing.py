@@ -10,7 +10,7 @@ from contextlib import suppress
 from math import inf
 
 from covey.system.readers import socket_watcher
-from covey.system.sockets import is_unheard
+from covey.system.sockets import is_unacknowledged
 from covey.transports.tcp import watch_path
 
 _CHUNK_SIZE = 256 * 1024
@@ -91,7 +91,7 @@ class Passage:
         Keepalive only covers idle connections, and TCP's user timeout would also end those of slow readers.
         """
         for one in self._ends if hasattr(socket, "TCP_INFO") else ():
-            is_silent = one not in self._at_eof and is_unheard(one)
+            is_silent = one not in self._at_eof and is_unacknowledged(one)
             self._unheard[one] = self._unheard[one] + 1 if is_silent else 0
         if _MAX_UNHEARD in self._unheard.values():
             self.close()

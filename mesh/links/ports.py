@@ -163,11 +163,11 @@ def addresses_of(interfaces: Sequence[str]) -> list[str]:
 
 def first_addresses(interfaces: Sequence[str]) -> list[str]:
     """Like `addresses_of`, but fall back to loopback if the interfaces are missing at startup."""
-    from covey.discovery.interfaces import InterfaceAway
+    from covey.discovery.interfaces import InterfaceUnavailable
 
     try:
         return addresses_of(interfaces)
-    except InterfaceAway:
+    except InterfaceUnavailable:
         return ["127.0.0.1"]
 
 

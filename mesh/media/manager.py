@@ -137,7 +137,7 @@ async def usual_media(discover: Discover, context: DiscoveryContext) -> tuple[Me
     """
     media: list[Medium] = []
     if "beacon" in discover.media:
-        media.append(beacons(context, is_only_medium=not discover.asks_others))
+        media.append(beacons(context, is_only_backend=not discover.asks_others))
     if "tipc" in discover.media:
         media += await _cluster(discover, context)
     if discover.seeds or discover.gossip_bind or discover.gossip_connect:
@@ -257,11 +257,11 @@ def is_in_cluster() -> bool:
     return bool(probe().bearers)
 
 
-def beacons(context: DiscoveryContext, *, is_only_medium: bool = True) -> Medium:
+def beacons(context: DiscoveryContext, *, is_only_backend: bool = True) -> Medium:
     """Return the UDP beacon backend: ZRE's own beacons, or sealed ones in a protected mesh.
 
     Args:
-        is_only_medium: whether no seeds, hubs or etcd are configured as well.
+        is_only_backend: whether no seeds, hubs or etcd are configured as well.
     """
 
     def make(announcement: Announcement, sink: SightingSink) -> DiscoverySource:
@@ -271,7 +271,7 @@ def beacons(context: DiscoveryContext, *, is_only_medium: bool = True) -> Medium
         )
         service.replayed = context.replayed
         service.overheard = context.overheard
-        service.is_only_medium = is_only_medium
+        service.is_only_backend = is_only_backend
         return service
 
     return make

@@ -12,7 +12,7 @@ from uuid import UUID
 from covey.errors import KeyFileError, OptionError, ProtocolError
 from covey.security.secret import Secret
 from covey.security.trust.announcement_secrets import EpochKeys, EpochSecret, secret_in
-from covey.security.trust.authority import Authority, Papers
+from covey.security.trust.authority import Authority, MemberDocuments
 from covey.security.trust.certificate import Certificate, RevocationList
 from covey.security.trust.key_noise import CERTIFICATE_PROPERTY
 from covey.security.trust.node_ids import belongs_to
@@ -20,9 +20,9 @@ from covey.security.trust.patterns import NOTHING
 from covey.security.trust.permissions import UNRESTRICTED, Permissions
 from covey.security.trust.roll import (
     CLOCK_SKEW,
+    MemberRegistry,
     Objection,
     Refusal,
-    Roll,
 )
 from covey.system.files import in_shell
 
@@ -55,7 +55,7 @@ class AuthorityTrust(KeyTrust):
         self._authority = authority
         self._clock = clock
         self._papers = papers = authority.papers
-        self._roll = Roll(papers.authority, mesh, papers.revocations, papers.rotation)
+        self._roll = MemberRegistry(papers.authority, mesh, papers.revocations, papers.rotation)
         self._epochs = EpochKeys(papers.secret, mesh, self._roll)
         super().__init__(authority, mesh, self._epochs)
         self._expel: Expel = lambda _key, _reason: None
@@ -247,7 +247,7 @@ class AuthorityTrust(KeyTrust):
             for key in dropped:
                 self._roll.forget(key)
                 self._expel(key, "certificate not kept")
-        gone = self._roll.take_revocations(data)
+        gone = self._roll.apply_revocations(data)
         if gone is None:
             return False
         self.generation += 1
@@ -350,7 +350,7 @@ class AuthorityTrust(KeyTrust):
             self._roll.forget(key)
             self._expel(key, "no guest any more")
 
-    def _renew(self, papers: Papers) -> None:
+    def _renew(self, papers: MemberDocuments) -> None:
         """Switch to this node's renewed certificate; if it is not valid yet, retry in a few seconds."""
         fresh = papers.membership.certificate
         if fresh == self.certificate:

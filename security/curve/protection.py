@@ -34,7 +34,7 @@ class Protection(enum.Enum):
     """There is no secret key: this is another user's certificate."""
 
 
-class KeyFacts(Value):
+class KeyInfo(Value):
     """What is known about a key pair without unlocking its secret key."""
 
     path: str
@@ -85,7 +85,7 @@ def public_text(public_key: bytes, metadata: Mapping[str, str]) -> str:
     return _BANNER.format("Public", _PUBLIC_ADVICE) + _body(public_key, metadata)
 
 
-def describe(path: str | os.PathLike[str], *, is_public: bool = False) -> KeyFacts:
+def describe(path: str | os.PathLike[str], *, is_public: bool = False) -> KeyInfo:
     """Describe the key pair at `path` without unlocking its secret key.
 
     With `is_public`, only the public certificate is read. Raises KeyFileError if a file is missing or malformed, or
@@ -102,7 +102,7 @@ def describe(path: str | os.PathLike[str], *, is_public: bool = False) -> KeyFac
         protection = Protection.CLEAR
     else:
         protection = Protection.KEY_STORE if kept == IN_KEY_STORE else Protection.PASSPHRASE
-    return KeyFacts(name, public_key_in(name, values), protection, metadata)
+    return KeyInfo(name, public_key_in(name, values), protection, metadata)
 
 
 def _body(public_key: bytes, metadata: Mapping[str, str]) -> str:

@@ -61,7 +61,7 @@ class GroupSender:
     def __init__(
         self, group: bytes, cipher: int, random: Callable[[int], bytes], signer: Ed25519Signer | None = None
     ) -> None:
-        self.on_hand_over: Callable[[], None] = _noop
+        self.on_key_message: Callable[[], None] = _noop
         """Called when `next_message` has something new, or `next_timeout` has changed from None."""
         self.may_sign = signer is not None
         """Whether to leave room for signatures in records."""
@@ -215,7 +215,7 @@ class GroupSender:
             self.handle_timeout(now)
         if self._expires_at is None:
             self._expires_at = now + EPOCH_LIFETIME
-            self.on_hand_over()
+            self.on_key_message()
         if self._silenced is not None:
             self._silenced()
         current, number = self._current, self._number
@@ -238,7 +238,7 @@ class GroupSender:
         verifying_key = self._signer.public if self._signer is not None else bytes(32)
         key = Key(self._cipher, epoch.name, self._number, epoch.generation.chain, verifying_key)
         self._outgoing.append((member, encode(self._group, key)))
-        self.on_hand_over()
+        self.on_key_message()
 
     def _switch(self) -> None:
         if self._next is not None:

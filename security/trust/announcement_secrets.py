@@ -38,7 +38,7 @@ from .certificate import MAX_SHEET, RevocationList
 from .signed_seal import short_id
 
 if TYPE_CHECKING:
-    from .roll import Roll
+    from .roll import MemberRegistry
 
 _STEP = b"covey epoch 1\0"
 _UNREAD, _MISSED, _CERTAIN = 32, 64, 3
@@ -75,7 +75,7 @@ class EpochSecret(Value):
 class EpochKeys:
     """Keys for announcements: those that all members share, and the verifying keys in their certificates."""
 
-    def __init__(self, secret: EpochSecret, mesh: str, roll: Roll) -> None:
+    def __init__(self, secret: EpochSecret, mesh: str, roll: MemberRegistry) -> None:
         self._mesh = mesh
         self._roll = roll
         self._secrets = secret.former(0)[::-1]

@@ -40,7 +40,7 @@ __all__ = [
     "REQUEST_FILE",
     "REVOCATIONS_FILE",
     "Authority",
-    "Papers",
+    "MemberDocuments",
     "newer_list",
     "remember_authority",
     "rotation_in",
@@ -57,7 +57,7 @@ _MAX_FILE_SIZE = 2 * MAX_REVOCATIONS + 65_536
 _REPLACED = "a list that was signed with a key that the authority has replaced"
 
 
-class Papers(Value):
+class MemberDocuments(Value):
     """The signed documents in a member's folder."""
 
     membership: Membership
@@ -108,7 +108,7 @@ class Authority:
         """This member's name in its certificate."""
         return self.papers.membership.certificate.name
 
-    def read(self) -> Papers:
+    def read(self) -> MemberDocuments:
         """Return the current contents of the folder.
 
         Raises:
@@ -150,7 +150,7 @@ class Authority:
                 if place != self._fallback_list_path:
                     raise
         secret = secret_in(revocations, self.keys) or membership.announcement_secret(self.keys)
-        return Papers(membership, revocations, secret, self._guests(), rotation)
+        return MemberDocuments(membership, revocations, secret, self._guests(), rotation)
 
     def _check_authority(self, path: str, membership: Membership, rotation: Rotation | None) -> None:
         """Check that the membership comes from the same authority as the first one read in this folder."""

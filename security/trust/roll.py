@@ -46,7 +46,7 @@ class Objection(str):
         return words
 
 
-class Roll:
+class MemberRegistry:
     """The known certificates, keyed by public key.
 
     `authority` is the authority's current 32-byte Ed25519 public key, and `rotation` is the chain that led to it.
@@ -156,7 +156,7 @@ class Roll:
         """Return the certificate of the key with this `short_id`, valid or not, or None."""
         return self._certificates.get(self._by_id.get(identity, b""))
 
-    def take_revocations(self, data: bytes) -> tuple[bytes, ...] | None:
+    def apply_revocations(self, data: bytes) -> tuple[bytes, ...] | None:
         """Apply a revocation list. Return the public keys of the members that it revokes, or None if it is not newer.
 
         A list signed by the current key supersedes any list signed by an old key, since whoever stole that key could

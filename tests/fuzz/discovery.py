@@ -173,7 +173,12 @@ def etcd_answer(data: bytes) -> None:
         answer = etcd_wire.decode_object(data)
     except ProtocolError:
         return
-    for read in (etcd_wire.decode_page, etcd_wire.decode_news, etcd_wire.decode_lease, etcd_wire.decode_ttl):
+    for read in (
+        etcd_wire.decode_page,
+        etcd_wire.decode_watch_message,
+        etcd_wire.decode_lease,
+        etcd_wire.decode_ttl,
+    ):
         try:
             read(answer)
         except ProtocolError:
@@ -230,7 +235,7 @@ def _attribute(kind: int, value: bytes) -> bytes:
 
 _LINK = _netlink(16, struct.pack("=BxHiII", 0, 1, 2, 3, 4) + _attribute(3, b"eth\0"))
 _ADDRESS = _netlink(20, struct.pack("=BBBBI", 2, 24, 0, 0, 2) + _attribute(1, b"\1\2\3\4"))
-decoder("netlink", netlink.tells_of_change, _LINK, _ADDRESS + _LINK)
+decoder("netlink", netlink.is_change_notification, _LINK, _ADDRESS + _LINK)
 decoder(
     "netlink_tipc",
     lambda data: list(netlink.messages(data)),
@@ -242,10 +247,10 @@ decoder("netlink_tipc_attributes", netlink.attributes, _attribute(3, b"eth\0") +
 
 decoder("tipc_topology", decode_event, struct.pack("=5I", 1, 2, 3, 4, 5) + encode_subscription(100))
 
-grows("netlink messages", netlink.tells_of_change, lambda size: _LINK * (size // len(_LINK)))
+grows("netlink messages", netlink.is_change_notification, lambda size: _LINK * (size // len(_LINK)))
 grows(
     "netlink attributes",
-    netlink.tells_of_change,
+    netlink.is_change_notification,
     lambda size: _netlink(16, bytes(16) + _attribute(3, b"") * (size // 4)),
 )
 grows(

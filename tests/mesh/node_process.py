@@ -28,7 +28,7 @@ import covey
 import covey.mesh as mesh
 from covey.discovery.etcd import EtcdStore
 from covey.errors import CoveyError
-from covey.security.sealed_group import HandOver
+from covey.security.sealed_group import KeyDelivery
 from covey.security.secret import Secret
 from covey.security.trust.authority import Authority
 from covey.security.trust.pinned import Pinned
@@ -67,7 +67,7 @@ def shown(peer: mesh.Peer) -> dict[str, Any]:
 class Clinging(covey.SealedGroup):
     """Forgets no key, and goes on with its own, whoever is gone."""
 
-    def dismiss(self, member: str, now: float) -> list[HandOver]:
+    def dismiss(self, member: str, now: float) -> list[KeyDelivery]:
         return []
 
 

@@ -200,7 +200,7 @@ async def test_the_host_is_notified_once_when_an_inbox_becomes_readable() -> Non
     pipe.link_messages(link, [b"a"])
     pipe.link_messages(link, [b"b"])
     assert host.heard == ["readable"]
-    assert pipe.link_room() == 8
+    assert pipe.link_capacity() == 8
     assert pipe.received == 3
 
 

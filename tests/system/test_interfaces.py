@@ -46,7 +46,7 @@ async def test_kinds_and_masters_are_reported(lan: LanFactory) -> None:
 
 
 @pytest.mark.lan
-@pytest.mark.parametrize("ask", [linux_interfaces._query_ioctls, interfaces._ask_netifaces])
+@pytest.mark.parametrize("ask", [linux_interfaces._query_ioctls, interfaces._query_netifaces])
 async def test_other_methods_find_the_same_addresses(
     lan: LanFactory, ask: Callable[[], Iterable[Interface]]
 ) -> None:

@@ -7,7 +7,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from covey.errors import ProtocolError
-from covey.system.netlink import attributes, messages, tells_of_change
+from covey.system.netlink import attributes, is_change_notification, messages
 
 
 def test_reads_attributes_and_their_padding() -> None:
@@ -60,4 +60,4 @@ def message(kind: int, family: int) -> bytes:
     ],
 )
 def test_changes_of_interfaces_and_addresses_are_recognized(data: bytes, is_change: bool) -> None:
-    assert tells_of_change(data) is is_change
+    assert is_change_notification(data) is is_change

@@ -10,7 +10,7 @@ from contextlib import suppress
 import pytest
 
 from covey.system import sockets
-from covey.system.sockets import is_unheard, keep_alive, open_socket, set_option, unacknowledged
+from covey.system.sockets import is_unacknowledged, keep_alive, open_socket, set_option, unacknowledged
 
 
 @pytest.fixture
@@ -32,13 +32,13 @@ def test_a_host_that_acknowledges_data_counts_as_alive_even_if_nobody_reads(
         while line[0].send(bytes(1 << 16)):
             continue
     assert unacknowledged(line[0]) > 0
-    assert not is_unheard(line[0])
+    assert not is_unacknowledged(line[0])
 
 
 def test_without_tcp_info_a_connection_may_be_dead() -> None:
     one, other = socket.socketpair()
     with one, other:
-        assert is_unheard(one)
+        assert is_unacknowledged(one)
 
 
 def test_a_new_socket_does_not_block() -> None:

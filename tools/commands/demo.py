@@ -11,7 +11,7 @@ from typing import Any
 
 import click
 
-from covey.discovery.interfaces import present_interfaces
+from covey.discovery.interfaces import current_interfaces
 from covey.security.secret import Secret
 from covey.tools.demo.progress import DemoSummary, LineView, Progress, live_view, summary_lines
 from covey.tools.demo.runner import DemoPlan, DemoRunner
@@ -57,7 +57,7 @@ def command(
 
     The exit status is 0 only if each node received all messages of the others, once and in order.
     """
-    present_interfaces(interfaces)  # reject an invalid interface before starting any process
+    current_interfaces(interfaces)  # reject an invalid interface before starting any process
     summaries: list[DemoSummary] = []
     with ExitStack() as stack:
         if secret_file is not None:

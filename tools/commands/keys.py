@@ -12,9 +12,9 @@ import click
 
 from covey.errors import KeyFileError
 from covey.security.curve.keys import SECRET_SUFFIX, CurveKeys, decode_public_key, load_public_key
-from covey.security.curve.protection import KeyFacts, Protection, describe, public_text, save_keys
+from covey.security.curve.protection import KeyInfo, Protection, describe, public_text, save_keys
 from covey.security.key_file import write_key_file
-from covey.security.os_key_store import forget_secret
+from covey.security.os_key_store import delete_secret
 from covey.security.trust.fingerprint import Fingerprint
 from covey.security.trust.signing import Signer
 from covey.security.z85 import encode_z85
@@ -175,7 +175,7 @@ def add(key: str, file: str, name: str | None) -> None:
     show_fields(_fields(describe(file)))
 
 
-def _replace(file: str, old: KeyFacts, passphrases: Passphrases) -> None:
+def _replace(file: str, old: KeyInfo, passphrases: Passphrases) -> None:
     passphrase = None
     if old.protection is Protection.PASSPHRASE:
         given = passphrases(file)
@@ -187,7 +187,7 @@ def _replace(file: str, old: KeyFacts, passphrases: Passphrases) -> None:
     in_store = old.protection is Protection.KEY_STORE
     save_keys(keys, file, metadata, passphrase=passphrase, in_key_store=in_store, overwrite=True)
     if in_store:
-        forget_secret(_z85(old))
+        delete_secret(_z85(old))
 
 
 def _metadata(name: str, keys: CurveKeys) -> dict[str, str]:
@@ -203,7 +203,7 @@ def _files(directory: str) -> list[str]:
     return [path for path in paths if path not in pairs and os.path.isfile(path)]
 
 
-def _certificates(directory: str) -> list[KeyFacts]:
+def _certificates(directory: str) -> list[KeyInfo]:
     found = []
     for path in _files(directory):
         if path.endswith(SECRET_SUFFIX):
@@ -215,7 +215,7 @@ def _certificates(directory: str) -> list[KeyFacts]:
     return found
 
 
-def _matches(info: KeyFacts, key: str) -> bool:
+def _matches(info: KeyInfo, key: str) -> bool:
     if key in (_z85(info), info.metadata.get("name"), os.path.basename(info.path)):
         return True
     try:
@@ -224,11 +224,11 @@ def _matches(info: KeyFacts, key: str) -> bool:
         return False
 
 
-def _z85(info: KeyFacts) -> str:
+def _z85(info: KeyInfo) -> str:
     return encode_z85(info.public_key)
 
 
-def _fields(info: KeyFacts) -> dict[str, Any]:
+def _fields(info: KeyInfo) -> dict[str, Any]:
     fingerprint = Fingerprint.of(info.public_key)
     return {
         "file": info.path,
@@ -241,7 +241,7 @@ def _fields(info: KeyFacts) -> dict[str, Any]:
     }
 
 
-def _show_qr(info: KeyFacts) -> None:
+def _show_qr(info: KeyInfo) -> None:
     if find_spec("segno") is None:
         raise click.UsageError("a QR code needs a package: pip install 'covey[qr]'")
 

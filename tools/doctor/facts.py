@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from covey.discovery.interfaces import Candidate
 from covey.discovery.strangers import Stranger
-from covey.system.advice import TAKES_LINUX_COMMANDS
+from covey.system.advice import HAS_LINUX_COMMANDS
 from covey.system.interface import Interface
 from covey.values import Value
 
@@ -65,7 +65,7 @@ _LINUX_COMMAND = re.compile(r"\b(ip|nft|tc|ss|sysctl|timedatectl|sed|echo|ip6?ta
 
 def portable(finding: Finding) -> Finding:
     """Return the finding without advice to run commands that this system does not have."""
-    if TAKES_LINUX_COMMANDS or not _LINUX_COMMAND.search(finding.remedy):
+    if HAS_LINUX_COMMANDS or not _LINUX_COMMAND.search(finding.remedy):
         return finding
     return replace(finding, remedy="")
 

@@ -112,9 +112,9 @@ async def _check_etcd(store: EtcdStore, url: str) -> Finding:
         RANGE,
         TXN,
         decode_page,
+        dry_run_request,
         end_of_prefix,
         range_request,
-        trial_request,
     )
 
     prefix = PREFIX.encode()
@@ -122,7 +122,7 @@ async def _check_etcd(store: EtcdStore, url: str) -> Finding:
         async with Gateway(store, url) as gateway:
             request = range_request(prefix, end_of_prefix(prefix), 100, 0)
             page = decode_page(await gateway.call(RANGE, request))
-            await gateway.call(TXN, trial_request(prefix + b"doctor"))
+            await gateway.call(TXN, dry_run_request(prefix + b"doctor"))
     except AuthenticationFailed as error:
         remedy = f"check {_USER}" if store.user else f"it requires a user: set {_USER}"
         if isinstance(error, NotPermitted):

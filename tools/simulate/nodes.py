@@ -20,7 +20,7 @@ from msgspec.structs import replace
 
 from covey.discovery.announce.announcer import AnnouncementListener, OpenAnnouncer
 from covey.discovery.announce.wire import PREFIX, QUESTIONS, Advertisement, OpenSealing, Word
-from covey.discovery.beacon.codec import BEACON_EVERY, Beacon, OpenBeacons, encode
+from covey.discovery.beacon.codec import BEACON_PERIOD, Beacon, OpenBeacons, encode
 from covey.discovery.beacon.core import BeaconCore
 from covey.discovery.beacon.pace import Audience, BeaconSettings, Pace, phase_of
 from covey.discovery.beacon.routes import Mode, plan_routes
@@ -96,7 +96,7 @@ class SimulatedListener(AnnouncementListener):
         elif datagram.startswith(PREFIX):
             self.announcer.receive(datagram, place, now)
         elif self.announcer.is_redundant_beacon(datagram):
-            self.core.passed_over()
+            self.core.count_skipped()
         else:
             self._handle_beacon(datagram, place, now, mode)
         return self._process_actions(now)
@@ -298,7 +298,7 @@ class Speaker(AnnouncementListener):
             self._turn += 1
             mode = Mode.MULTICAST_V4 if self._turn % 2 else Mode.BROADCAST
             shouted.append((mode, self._announcer.announcement(now)))
-            if self._turn % BEACON_EVERY == 0 or self.pace.interval <= self._settings.interval:
+            if self._turn % BEACON_PERIOD == 0 or self.pace.interval <= self._settings.interval:
                 shouted.append((mode, self._beacon))
         self._announcer.handle_timeout(now)
         return NetworkTraffic(shouted, self._announcer.datagrams_to_send())

@@ -200,5 +200,5 @@ class PgmReceiverLink(BaseGroupLink):
         if self._closed:
             return
         self._alarm.set(core.next_timer())
-        if not self._paused and self._owner.link_room() <= 0:
+        if not self._paused and self._owner.link_capacity() <= 0:
             self.pause_reading()

@@ -286,14 +286,14 @@ class TipcGroupLink(BaseGroupLink):
         if not self._arrived:
             self._loop.call_soon(self._deliver)
         self._arrived.append([group, body])
-        if self._owner.link_room() - len(self._arrived) <= 0:
+        if self._owner.link_capacity() - len(self._arrived) <= 0:
             self.pause_reading()
 
     def _deliver(self) -> None:
         arrived, self._arrived = self._arrived, []
         if self._socket is not None:
             self._owner.link_messages(self, arrived)
-            if self._owner.link_room() > 0:
+            if self._owner.link_capacity() > 0:
                 self.resume_reading()  # the owner stored fewer than arrived: it drops other groups' messages
 
 

@@ -94,7 +94,7 @@ class UdpReader(_UdpLink):
     def _on_readable(self) -> None:
         messages: list[Message] = []
         malformed = 0
-        room = min(self._owner.link_room(), _MAX_MESSAGES_PER_ITERATION)
+        room = min(self._owner.link_capacity(), _MAX_MESSAGES_PER_ITERATION)
         for _ in range(_MAX_READS_PER_ITERATION):
             if len(messages) >= room:
                 break
@@ -115,7 +115,7 @@ class UdpReader(_UdpLink):
                 self._report(self.address, MalformedReport(malformed))
         if messages and not self._closed:
             self._owner.link_messages(self, messages)
-        if not self._closed and self._owner.link_room() <= 0:
+        if not self._closed and self._owner.link_capacity() <= 0:
             self.pause_reading()
 
     def pause_reading(self) -> None:

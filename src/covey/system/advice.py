@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 from typing import Final
 
-TAKES_LINUX_COMMANDS: Final = sys.platform == "linux"
+HAS_LINUX_COMMANDS: Final = sys.platform == "linux"
 """Whether commands such as `ip` and `sysctl` can fix problems."""
 
 _ACCESS: Final = {

@@ -37,7 +37,7 @@ def list_interfaces() -> list[Interface]:
         from .linux_interfaces import list_links
 
         return list_links()
-    return list(_ask_netifaces())
+    return list(_query_netifaces())
 
 
 def zone_of(index: int) -> str:
@@ -64,7 +64,7 @@ def zone_number(zone: str) -> int:
         raise
 
 
-def _ask_netifaces() -> Iterator[Interface]:
+def _query_netifaces() -> Iterator[Interface]:
     """Yield the addresses on macOS and BSD."""
     import netifaces
 

@@ -72,7 +72,7 @@ def messages(data: bytes) -> Iterator[tuple[int, bytes]]:
         offset += length + 3 & ~3
 
 
-def tells_of_change(data: bytes) -> bool:
+def is_change_notification(data: bytes) -> bool:
     """Whether a notification is about an interface or an address; True also if it cannot be read."""
     try:
         # A bridge reports its ports a second time, with its own address family.

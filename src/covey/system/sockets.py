@@ -92,7 +92,7 @@ def keep_alive(sock: socket.socket, *, count: int = -1, idle: int = -1, interval
             set_option(sock, socket.IPPROTO_TCP, name, value)
 
 
-def limit_silence(sock: socket.socket, milliseconds: int) -> None:
+def set_user_timeout(sock: socket.socket, milliseconds: int) -> None:
     """Make the system close a TCP connection if sent data stays unacknowledged for this time."""
     if sys.platform in _USER_TIMEOUT_OPTIONS:
         option, unit = _USER_TIMEOUT_OPTIONS[sys.platform]
@@ -160,7 +160,7 @@ def unacknowledged(sock: socket.socket) -> int:
     return 1
 
 
-def is_unheard(sock: socket.socket) -> bool:
+def is_unacknowledged(sock: socket.socket) -> bool:
     """Return whether sent data has been unacknowledged for a second without any answer; True if unknown."""
     if not hasattr(socket, "TCP_INFO"):
         return True

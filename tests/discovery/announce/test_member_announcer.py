@@ -109,7 +109,7 @@ def test_a_former_member_that_kept_the_secret_reads_no_names_or_groups(air: Air)
     a, b, former = (MemberSpeaker(air, number) for number in (1, 2, 3))
     revoked = next_list(RevocationList("lab", 0, 0), [former.key], NOW)
     for one in (a, b):
-        one.member.roll.take_revocations(revoked.signed(AUTHORITY).encode())
+        one.member.roll.apply_revocations(revoked.signed(AUTHORITY).encode())
     for one in (a, b, former):
         air.announce(one)
         air.pass_time(1.0)

@@ -11,10 +11,10 @@ from covey.discovery.etcd.wire import (
     KeyValue,
     RecordChange,
     decode_lease,
-    decode_news,
     decode_object,
     decode_page,
     decode_ttl,
+    decode_watch_message,
     end_of_prefix,
     range_request,
     watch_request,
@@ -53,12 +53,12 @@ def test_a_page_is_read() -> None:
 
 def test_watch_messages_are_read() -> None:
     events = [{"kv": {"key": b64(b"k"), "value": b64(b"v")}}, {"type": "DELETE", "kv": {"key": b64(b"k")}}]
-    assert decode_news({"result": {"events": events}}).changes == (
+    assert decode_watch_message({"result": {"events": events}}).changes == (
         RecordChange(b"k", b"v"),
         RecordChange(b"k", None),
     )
-    assert decode_news({"result": {"canceled": True, "compact_revision": "3"}}).compact_revision == 3
-    refused = decode_news({"error": {"message": "no leader"}})
+    assert decode_watch_message({"result": {"canceled": True, "compact_revision": "3"}}).compact_revision == 3
+    refused = decode_watch_message({"error": {"message": "no leader"}})
     assert (refused.is_canceled, refused.reason) == (True, "no leader")
 
 
@@ -93,7 +93,7 @@ _JSON = st.recursive(
 @given(_JSON | st.binary(max_size=64))
 def test_malformed_answers_raise_only_protocol_errors(answer: object) -> None:
     text = answer if isinstance(answer, bytes) else json.dumps(answer).encode()
-    for decode in (decode_page, decode_news, decode_lease, decode_ttl):
+    for decode in (decode_page, decode_watch_message, decode_lease, decode_ttl):
         try:
             decode(decode_object(text))
         except ProtocolError:

@@ -204,7 +204,7 @@ async def test_a_pair_is_closed_when_its_member_is_revoked_or_an_end_is_dead(hub
     monkeypatch.setattr(hub_module, "_CHECK_INTERVAL", 0.01)
     ends = await joined(hub)
     hub.sealing.is_revoked = cause == "revoked"
-    monkeypatch.setattr(passing, "is_unheard", lambda _: cause == "dead")
+    monkeypatch.setattr(passing, "is_unacknowledged", lambda _: cause == "dead")
     for one in ends:
         assert await asyncio.get_running_loop().sock_recv(one, 1) == b""
 

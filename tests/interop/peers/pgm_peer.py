@@ -44,7 +44,7 @@ class Owner:
         self.inbox.extend(messages)
         self.changed.set()
 
-    def link_room(self) -> int:
+    def link_capacity(self) -> int:
         return 1 << 30
 
     def link_drained(self, link: Link) -> None:

@@ -6,7 +6,7 @@ from covey.security.curve.keys import CurveKeys
 from covey.security.trust.announcement_secrets import EpochKeys, EpochSecret
 from covey.security.trust.certificate import RevocationList
 from covey.security.trust.permissions import UNRESTRICTED, Permissions
-from covey.security.trust.roll import Objection, Roll
+from covey.security.trust.roll import MemberRegistry, Objection
 from covey.security.trust.signed_seal import MemberAnnouncements, SignedSealer, short_id
 from covey.security.trust.signing import Signer
 from tests.security.trust.helpers import AUTHORITY, NOW, certificate_for
@@ -20,7 +20,7 @@ class Member:
     def __init__(self, name: str, secret: EpochSecret, *, permissions: Permissions = UNRESTRICTED) -> None:
         self.keys = CurveKeys.generate()
         self.certificate = certificate_for(self.keys, name=name, permissions=permissions).encode()
-        self.roll = Roll(AUTHORITY.public_bytes, "lab", RevocationList("lab", 0, 0))
+        self.roll = MemberRegistry(AUTHORITY.public_bytes, "lab", RevocationList("lab", 0, 0))
         self.now = float(NOW)
         self.epochs = EpochKeys(secret, "lab", self.roll)
         sealer = SignedSealer(self.epochs, Signer.of_member(self.keys), short_id(self.keys.public_bytes))

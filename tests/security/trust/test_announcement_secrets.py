@@ -15,7 +15,7 @@ from covey.security.secret import Secret
 from covey.security.trust import announcement_secrets as secret_sheet
 from covey.security.trust.announcement_secrets import EpochKeys, EpochSecret, make_sheet, secret_in
 from covey.security.trust.certificate import RevocationList
-from covey.security.trust.roll import Roll
+from covey.security.trust.roll import MemberRegistry
 from tests.security.trust.helpers import AUTHORITY, keys_of
 
 TOP = EpochSecret(9, b"T" * 32)
@@ -24,7 +24,7 @@ EMPTY = RevocationList("lab", 0, 0)
 
 def keys(number: int) -> EpochKeys:
     """Return the keys of a member that has list `number`."""
-    return EpochKeys(TOP.at(number), "lab", Roll(AUTHORITY.public_bytes, "lab", EMPTY))
+    return EpochKeys(TOP.at(number), "lab", MemberRegistry(AUTHORITY.public_bytes, "lab", EMPTY))
 
 
 def test_a_later_secret_derives_earlier_ones_but_not_vice_versa() -> None:
@@ -70,7 +70,7 @@ def test_the_list_number_is_masked() -> None:
 def test_vectors_of_the_documentation() -> None:
     first = "cf67242b20fae7c2e6d5a583203cca8647d19b960d14cba4cab474cfba22e714"
     assert EpochSecret(2, bytes(32)).at(0).octets.hex() == first
-    member = EpochKeys(EpochSecret(0, bytes(32)), "lab", Roll(AUTHORITY.public_bytes, "lab", EMPTY))
+    member = EpochKeys(EpochSecret(0, bytes(32)), "lab", MemberRegistry(AUTHORITY.public_bytes, "lab", EMPTY))
     assert member.own(bytes)[0] == bytes.fromhex("cbc8") + bytes(22)
 
 

@@ -7,7 +7,7 @@ import pytest
 from covey.errors import ProtocolError
 from covey.security.trust import roll as roll_module
 from covey.security.trust.certificate import Certificate, RevocationList
-from covey.security.trust.roll import Objection, Refusal, Roll
+from covey.security.trust.roll import MemberRegistry, Objection, Refusal
 from covey.security.trust.signing import Signer
 from tests.security.trust.helpers import AUTHORITY, NOW, certificate_for, keys_of, next_list
 
@@ -15,11 +15,11 @@ KEYS, OTHER = keys_of(1), keys_of(2)
 EMPTY = RevocationList("lab", 0, 0)
 
 
-def new_roll() -> Roll:
-    return Roll(AUTHORITY.public_bytes, "lab", EMPTY)
+def new_roll() -> MemberRegistry:
+    return MemberRegistry(AUTHORITY.public_bytes, "lab", EMPTY)
 
 
-def refusal(roll: Roll, data: bytes, now: float = NOW) -> Refusal:
+def refusal(roll: MemberRegistry, data: bytes, now: float = NOW) -> Refusal:
     verdict = roll.examine(data, KEYS.public_bytes, now)
     assert isinstance(verdict, Objection)
     return verdict.refusal
@@ -64,10 +64,10 @@ def test_a_newer_list_revokes_members_and_an_older_one_restores_none() -> None:
     roll.examine(certificate_for(KEYS).encode(), KEYS.public_bytes, NOW)
     first = next_list(EMPTY, [OTHER.public_bytes], NOW).signed(AUTHORITY)
     second = next_list(first, [KEYS.public_bytes], NOW).signed(AUTHORITY)
-    assert roll.take_revocations(first.encode()) == ()
-    assert roll.take_revocations(second.encode()) == (KEYS.public_bytes,)
-    assert roll.take_revocations(second.encode()) is None
-    assert roll.take_revocations(first.encode()) is None
+    assert roll.apply_revocations(first.encode()) == ()
+    assert roll.apply_revocations(second.encode()) == (KEYS.public_bytes,)
+    assert roll.apply_revocations(second.encode()) is None
+    assert roll.apply_revocations(first.encode()) is None
     assert roll.certificate_of(KEYS.public_bytes, NOW) is None
     assert refusal(roll, certificate_for(KEYS, not_after=NOW + 5000).encode()) is Refusal.REVOKED
     last = roll.last_known(KEYS.public_bytes)
@@ -82,9 +82,9 @@ def test_lists_from_other_authorities_are_refused() -> None:
         next_list(RevocationList("home", 0, 0), [KEYS.public_bytes], NOW).signed(AUTHORITY),
     ):
         with pytest.raises(ProtocolError, match="did not sign"):
-            roll.take_revocations(forged.encode())
+            roll.apply_revocations(forged.encode())
     with pytest.raises(ProtocolError):
-        roll.take_revocations(b"noise")
+        roll.apply_revocations(b"noise")
     assert roll.revocations.number == 0
 
 

@@ -15,7 +15,7 @@ from covey.security.trust.certificate import Certificate, Rotation
 from covey.security.trust.issuer import Issuer
 from covey.security.trust.patterns import NOTHING
 from covey.security.trust.permissions import Permissions
-from covey.security.trust.roll import Objection, Refusal, Roll
+from covey.security.trust.roll import MemberRegistry, Objection, Refusal
 from covey.security.trust.signing import Signer
 from tests.security.trust.helpers import NOW, certificate_for, keys_of
 
@@ -32,14 +32,14 @@ def test_old_certificates_stay_valid_and_a_stolen_old_key_certifies_nobody(issue
     certificates = [issuer.certify(certificate_for(keys)) for keys in (kept, revoked)]
     first, former = issuer.public_key, issuer._signer
     issuer.revoke([revoked.public_bytes], NOW)
-    member = Roll(first, "lab", issuer.revocations())
+    member = MemberRegistry(first, "lab", issuer.revocations())
     assert isinstance(member.examine(certificates[0].encode(), kept.public_bytes, NOW), Certificate)
     news = issuer.rotate(None, NOW)
     with pytest.raises(ProtocolError):
-        member.take_revocations(news.encode())
+        member.apply_revocations(news.encode())
     assert member.follow(issuer.rotation_data) == ()
     assert member.follow(issuer.rotation_data) is None
-    assert member.take_revocations(news.encode()) == ()
+    assert member.apply_revocations(news.encode()) == ()
     assert isinstance(member.examine(certificates[0].encode(), kept.public_bytes, NOW), Certificate)
     forged = certificate_for(late, authority=former)
     refused = member.examine(forged.encode(), late.public_bytes, NOW)
@@ -53,7 +53,7 @@ def test_old_certificates_stay_valid_and_a_stolen_old_key_certifies_nobody(issue
 @pytest.mark.integration
 def test_keys_can_change_again_and_members_that_missed_one_follow(issuer: Issuer) -> None:
     certificate = issuer.certify(certificate_for(keys_of(1)))
-    member = Roll(issuer.public_key, "lab", issuer.revocations())
+    member = MemberRegistry(issuer.public_key, "lab", issuer.revocations())
     for _ in range(3):
         issuer.rotate(None, NOW)
     again = Issuer.load(issuer.folder, None)
@@ -73,7 +73,7 @@ def test_keys_can_change_again_and_members_that_missed_one_follow(issuer: Issuer
 
 def test_nobody_else_can_change_the_key(issuer: Issuer) -> None:
     issuer.rotate(None, NOW)
-    member = Roll(issuer.public_key, "lab", issuer.revocations())
+    member = MemberRegistry(issuer.public_key, "lab", issuer.revocations())
     thief = Signer(b"T" * 32)
     for before in (Signer(b"O" * 32), thief):
         with pytest.raises(ProtocolError, match="another authority"):
@@ -110,7 +110,7 @@ def test_an_interrupted_rotation_is_atomic(issuer: Issuer, monkeypatch: pytest.M
     assert (again.public_key == first) is (at <= 2)
     assert again.revocations().is_issued_by(again.public_key)
     assert again.history()[1] == []
-    member = Roll(first, "lab", again.revocations())
+    member = MemberRegistry(first, "lab", again.revocations())
     assert at <= 2 or member.follow(again.rotation_data) == ()
 
 
@@ -178,17 +178,17 @@ def test_a_copy_with_a_later_key_is_reported(issuer: Issuer, stolen: Issuer) -> 
 @pytest.mark.integration
 def test_a_list_of_the_new_key_replaces_any_of_the_old_one(issuer: Issuer, stolen: Issuer) -> None:
     """The thief reached a member first, with a list that revokes everyone and has a large number."""
-    member = Roll(stolen.public_key, "lab", stolen.revocations())
+    member = MemberRegistry(stolen.public_key, "lab", stolen.revocations())
     stolen.revoke([keys_of(1).public_bytes], NOW)
     for _ in range(3):
         stolen.confirm(NOW)
     forged = stolen.revocations().encode()
-    assert member.take_revocations(forged) == ()
+    assert member.apply_revocations(forged) == ()
     assert member.follow(issuer.rotation_data) == ()
-    assert member.take_revocations(issuer.revocations().encode()) == ()
+    assert member.apply_revocations(issuer.revocations().encode()) == ()
     assert member.revocations == issuer.revocations()
     with pytest.raises(ProtocolError, match="did not sign"):
-        member.take_revocations(forged)
-    again = Roll(issuer.public_key, "lab", stolen.revocations(), issuer.rotation)
-    assert again.take_revocations(issuer.revocations().encode()) == ()
+        member.apply_revocations(forged)
+    again = MemberRegistry(issuer.public_key, "lab", stolen.revocations(), issuer.rotation)
+    assert again.apply_revocations(issuer.revocations().encode()) == ()
     assert again.revocations == issuer.revocations()

@@ -7,7 +7,7 @@ import pytest
 from covey.security.trust import signed_seal
 from covey.security.trust.announcement_secrets import EpochKeys, EpochSecret
 from covey.security.trust.certificate import RevocationList
-from covey.security.trust.roll import Roll
+from covey.security.trust.roll import MemberRegistry
 from covey.security.trust.signed_seal import SIGNED_OVERHEAD, Opened, SignedSealer, short_id
 from covey.security.trust.signing import Signer, is_signed
 from tests.security.trust.helpers import AUTHORITY, NOW, certificate_for, keys_of
@@ -18,7 +18,7 @@ SECRET = EpochSecret(0, b"S" * 32)
 
 def member(number: int, *seen: int, secret: EpochSecret = SECRET) -> SignedSealer:
     """Return the sealer of a member that knows the certificates of the given others."""
-    roll = Roll(AUTHORITY.public_bytes, "lab", RevocationList("lab", 0, 0))
+    roll = MemberRegistry(AUTHORITY.public_bytes, "lab", RevocationList("lab", 0, 0))
     for one in seen:
         keys = keys_of(one)
         roll.examine(certificate_for(keys).encode(), keys.public_bytes, NOW)

@@ -32,7 +32,7 @@ class Member(TipcGroupLink):
     def link_ready(self, link: Link, properties: PeerProperties) -> None:
         assert properties.everybody
 
-    def link_room(self) -> int:
+    def link_capacity(self) -> int:
         return 1 << 30
 
     def link_messages(self, link: Link, messages: list[Message]) -> None:

@@ -201,7 +201,7 @@ def test_linux_commands_are_suggested_only_on_linux(monkeypatch: pytest.MonkeyPa
     command = fault("route", "packets go nowhere", "ip route del 10.0.0.0/24")
     words = note("neighbours", "nobody was heard", "choose an IP address, or use --interface lo")
     assert portable(command) == command
-    monkeypatch.setattr(facts, "TAKES_LINUX_COMMANDS", False)
+    monkeypatch.setattr(facts, "HAS_LINUX_COMMANDS", False)
     assert portable(command) == replace(command, remedy="")
     assert portable(words) == words
 

@@ -43,7 +43,7 @@ class Owner:
         self.inbox += messages
         self._changed.set()
 
-    def link_room(self) -> int:
+    def link_capacity(self) -> int:
         return self.room - len(self.inbox)
 
     def link_drained(self, link: Link) -> None:
