@@ -115,14 +115,14 @@ async def test_a_new_busy_link_is_drawn_by_the_next_updates(
     browser: Browser, monkeypatch: pytest.MonkeyPatch, count: int
 ) -> None:
     updates = 0
-    tell = Feed._tell
+    notify = Feed._notify_pages
 
     def count_update(feed: Feed) -> None:
         nonlocal updates
         updates += 1
-        tell(feed)
+        notify(feed)
 
-    monkeypatch.setattr(Feed, "_tell", count_update)
+    monkeypatch.setattr(Feed, "_notify_pages", count_update)
     peers = [Peer(UUID(int=at), f"node-{at}", f"tcp://10.0.0.{at}:1") for at in range(1, count + 3)]
     *talking, sender, receiver = peers
     topics = [published(one.name, one, "x", *talking[at + 1 :]) for at, one in enumerate(talking)]
