@@ -20,6 +20,8 @@ from .zmq_subscribers import ZmqSubscribers
 _log = logging.getLogger(__name__)
 STALL_TIMEOUT = 10.0
 """Seconds without progress after which a leaving node gives up on a subscriber that lacks `wait=True` messages."""
+_STABLE_AFTER = 1.0
+"""Seconds for which a new connection must last before its traffic counts as progress."""
 _POLL_INTERVAL = 0.005
 _REPORT_STALL_TIMEOUT, _REPORT_TIMEOUT = 0.2, 5.0
 """Seconds without progress, and in total, for which closing waits until the final loss report is in the kernel."""
@@ -74,23 +76,24 @@ class Barrier:
 async def wait_while_progressing(
     pending: Callable[[], Collection[Pipe]], stall_timeout: float, is_reconnecting: Callable[[], bool] = bool
 ) -> None:
-    """Wait until each pending connection is done, or has made no progress for `stall_timeout` seconds.
+    """Wait until no connection is pending and no subscriber `is_reconnecting`, or until progress stalls.
 
-    A subscriber that `is_reconnecting` gets the same time to come back.
+    Reconnecting is not progress. Data on a new connection counts only once that connection has lasted a while, because
+    a subscriber that keeps dropping its connection would otherwise be waited for indefinitely.
     """
     clock = asyncio.get_running_loop().time
-    progress: dict[Pipe, tuple[int, float]] = {}
-    connected_at = clock()
-    while True:
+    last_progress = clock()
+    delivered = {pipe: _delivered_bytes(pipe) for pipe in pending()}
+    stable_at = dict.fromkeys(delivered, last_progress)
+    while (pipes := pending()) or is_reconnecting():
         now = clock()
-        connected_at = connected_at if (is_away := is_reconnecting()) else now
-        keeps_waiting = is_away and now < connected_at + stall_timeout
-        for pipe in pending():
-            delivered = _delivered_bytes(pipe)
-            if pipe not in progress or (delivered != progress[pipe][0] and _has_unsent(pipe)):
-                progress[pipe] = delivered, now
-            keeps_waiting |= now < progress[pipe][1] + stall_timeout
-        if not keeps_waiting:
+        stable_at = {pipe: stable_at.get(pipe, now + _STABLE_AFTER) for pipe in pipes}
+        before, delivered = delivered, {pipe: _delivered_bytes(pipe) for pipe in pipes}
+        if any(
+            now >= stable_at[pipe] and delivered[pipe] != before[pipe] and _has_unsent(pipe) for pipe in pipes
+        ):
+            last_progress = now
+        if now >= last_progress + stall_timeout:
             return
         await asyncio.sleep(_POLL_INTERVAL)
 
