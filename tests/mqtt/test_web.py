@@ -468,3 +468,16 @@ async def test_a_page_follows_topics_of_a_protected_mesh_with_a_token(http):
         await node.publish("temp/kitchen", b'{\n  "value": 21.5\n}', keep=True, encoding="any")
         page = await browser.open(f"{address}/")
         assert await page.until("window.got?.[0]?.value", 60) == 21.5, page.errors
+
+
+async def test_the_limit_for_headers_also_applies_to_later_requests(http):
+    async with http() as (_, _, port), asyncio.timeout(60):
+        reader, writer = await asyncio.open_connection("127.0.0.1", port)
+        request = b"DELETE /topics/lamp HTTP/1.1\r\nHost: localhost\r\n"
+        for _ in range(2):
+            writer.write(request + b"\r\n")
+            assert (await reader.readuntil(b"\r\n\r\n")).startswith(b"HTTP/1.1 204")
+        writer.write(request + b"".join(b"X-%d: %s\r\n" % (n, b"x" * 4000) for n in range(10)) + b"\r\n")
+        with suppress(ConnectionResetError):
+            assert await reader.read() == b""
+        writer.transport.abort()

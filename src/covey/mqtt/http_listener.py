@@ -1,7 +1,7 @@
 """Serves HTTP and HTTPS at one port, and bounds what a connection costs before its client has authenticated.
 
-Such a connection gets a deadline, a limit for its headers, and one request. A handler lifts these limits with
-`HttpConnection.admit`.
+Such a connection gets a deadline, a limit for its headers, and one request. A handler lifts the deadline and allows
+further requests with `HttpConnection.admit`; the limit for headers applies to every request.
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ class HttpListener:
         self.admission = admission
         self.half_open: HalfOpen[HttpConnection, HttpConnection] = HalfOpen()
         self._servers: list[asyncio.Server] = []
-        application.on_response_prepare.append(_close_unless_admitted)
+        application.on_response_prepare.append(_keep_alive_if_admitted)
         self._runner = web.AppRunner(
             application,
             access_log=None,
@@ -109,7 +109,7 @@ class HttpConnection(asyncio.Protocol):
         self._transport: Any = None
         self._address = ""
         self._head: bytes | None = b""
-        """The first request so far; None once its headers are complete."""
+        """The current request so far; None once its headers are complete."""
         self._deadline: asyncio.TimerHandle
 
     @staticmethod
@@ -122,6 +122,10 @@ class HttpConnection(asyncio.Protocol):
         """Lift the limits, because the client has authenticated or other limits apply."""
         self.is_admitted = True
         self._end_half_open()
+
+    def expect_request(self) -> None:
+        """Apply the limit for headers again, because the previous request has been read completely."""
+        self._head = b""
 
     def abort(self) -> None:
         """Close the connection at once."""
@@ -187,14 +191,15 @@ class HttpConnection(asyncio.Protocol):
             layer.data_received(data)
 
     def _check_head(self, head: bytes, data: bytes) -> bool:
-        """Look for the end of the first headers; return whether they are within their limit."""
+        """Look for the end of the headers; return whether they are within their limit."""
         head += data[: MAX_HEADER_SIZE - len(head)]
         if b"\r\n\r\n" not in head.lstrip():
             self._head = head
             return len(head) < MAX_HEADER_SIZE
         self._head = None
-        self._deadline.cancel()
-        self._deadline = asyncio.get_running_loop().call_later(_RESPONSE_TIMEOUT, self.abort)
+        if not self.is_admitted:
+            self._deadline.cancel()
+            self._deadline = asyncio.get_running_loop().call_later(_RESPONSE_TIMEOUT, self.abort)
         return True
 
     def _expire(self) -> None:
@@ -222,12 +227,12 @@ def admit(request: web.BaseRequest) -> None:
         connection.admit()
 
 
-async def _close_unless_admitted(request: web.Request, response: web.StreamResponse) -> None:
+async def _keep_alive_if_admitted(request: web.Request, response: web.StreamResponse) -> None:
     connection = HttpConnection.of(request)
-    if (
-        connection is not None
-        and not connection.is_admitted
-        and not isinstance(response, web.WebSocketResponse)
-    ):
+    if connection is None or isinstance(response, web.WebSocketResponse):
+        return
+    if not connection.is_admitted:
         response.force_close()
         response.headers["Connection"] = "close"
+    elif request.content.is_eof():
+        connection.expect_request()
