@@ -14,7 +14,7 @@ from uuid import UUID
 from covey.errors import MessageTooLarge, OptionError
 from covey.values import Value
 
-from .headers import HEADER_HUB, LARGEST_FRAME, MAX_HEADERS, MAX_HELLO, MAX_STRING
+from .headers import HEADER_HUB, MAX_FRAME_SIZE, MAX_HEADERS, MAX_HELLO, MAX_STRING
 from .peer import Timings
 from .topics.pattern import without_mqtt
 
@@ -268,7 +268,7 @@ def frames(data: Payload | Sequence[Payload]) -> list[bytes]:
 
     Raises:
         TypeError: it is neither bytes nor a sequence of them.
-        MessageTooLarge: a frame has more than `LARGEST_FRAME` bytes.
+        MessageTooLarge: a frame has more than `MAX_FRAME_SIZE` bytes.
     """
     if isinstance(data, (bytes, bytearray, memoryview)):
         return [content(data)]
@@ -283,13 +283,13 @@ def content(data: Payload) -> bytes:
 
     Raises:
         TypeError: it is not bytes-like.
-        MessageTooLarge: it has more than `LARGEST_FRAME` bytes.
+        MessageTooLarge: it has more than `MAX_FRAME_SIZE` bytes.
     """
     if not isinstance(data, (bytes, bytearray, memoryview)):
         raise TypeError(f"data must be bytes-like, not {type(data).__name__}")
     payload = bytes(data)
-    if len(payload) > LARGEST_FRAME:
-        raise MessageTooLarge(len(payload), LARGEST_FRAME, "a message between nodes")
+    if len(payload) > MAX_FRAME_SIZE:
+        raise MessageTooLarge(len(payload), MAX_FRAME_SIZE, "a message between nodes")
     return payload
 
 

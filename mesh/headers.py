@@ -15,7 +15,7 @@ HEADER_HUB = "X-COVEY-HUB"
 HEADER_MQTT = "X-COVEY-MQTT"
 """HELLO header: the TCP port of the sender's MQTT broker."""
 
-LARGEST_FRAME = 256 << 20
+MAX_FRAME_SIZE = 256 << 20
 """Maximum frame size in bytes. A node closes a connection that sends a larger frame."""
 
 MAX_STRING = 255

@@ -31,7 +31,7 @@ from covey.transports.zmtp.events import PeerProperties
 from . import events as happened
 from .admission import Handshakes
 from .events import Monitor, PipeStatistics, SocketStatistics
-from .pipe import LARGEST_FRAME, ConflatingPipe, Pipe, PipeHost
+from .pipe import MAX_FRAME_SIZE, ConflatingPipe, Pipe, PipeHost
 from .socket_type import SocketType
 from .waiting import TaskSet, WaitQueue
 
@@ -185,7 +185,7 @@ class Connections:
         if socket.sends_identity:
             metadata["Identity"] = socket.routing_id
         if socket.maxmsgsize >= 0:
-            metadata[LARGEST_FRAME] = socket.maxmsgsize.to_bytes(8)
+            metadata[MAX_FRAME_SIZE] = socket.maxmsgsize.to_bytes(8)
         metadata.update(socket.metadata)
         interval = socket.heartbeat_ivl / 1000
         timeout = socket.heartbeat_timeout / 1000 if socket.heartbeat_timeout >= 0 else interval

@@ -51,7 +51,7 @@ class Tagged:
 
 LARGE = 16 * 1024
 """Minimum size of a message that counts towards the byte-based high-water marks."""
-LARGEST_FRAME = "X-Largest-Frame"
+MAX_FRAME_SIZE = "X-Largest-Frame"
 """Metadata property with which a socket advertises its `maxmsgsize`, as 8 bytes. libzmq ignores it."""
 _MAX_BATCH = 1024  # maximum number of messages queued before a flush, however high the mark is
 
@@ -434,7 +434,7 @@ class Pipe:
         self.link = link
         self._inbox_begins = link.received
         self.properties = properties
-        self.largest = int.from_bytes(properties.metadata.get(LARGEST_FRAME, b""))
+        self.largest = int.from_bytes(properties.metadata.get(MAX_FRAME_SIZE, b""))
         if self.largest and self.outbox:
             waiting = self.acceptable(list(self.outbox))
             self.reset()

@@ -9,7 +9,7 @@ from typing import Any
 
 from covey.errors import MessageTooLarge
 
-from ..headers import LARGEST_FRAME
+from ..headers import MAX_FRAME_SIZE
 from .properties import encode_properties, join
 from .values import EncodingName, encode_value
 
@@ -27,8 +27,8 @@ def encode_message(
     if not isinstance(encoded, (bytes, bytearray, memoryview)):
         raise TypeError(f"data must be bytes-like, not {type(encoded).__name__}")
     data = bytes(encoded)
-    if len(data) > LARGEST_FRAME:
-        raise MessageTooLarge(len(data), LARGEST_FRAME, "a message between nodes")
+    if len(data) > MAX_FRAME_SIZE:
+        raise MessageTooLarge(len(data), MAX_FRAME_SIZE, "a message between nodes")
     return join(kind, data, encode_properties(properties)) if properties else (kind, data)
 
 

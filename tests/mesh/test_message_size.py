@@ -5,13 +5,13 @@ from __future__ import annotations
 import pytest
 
 import covey
-from covey.mesh.config import LARGEST_FRAME, content, frames
+from covey.mesh.config import MAX_FRAME_SIZE, content, frames
 
 
 @pytest.mark.integration
 def test_names_the_limit_of_a_frame() -> None:
-    too_large = bytes(LARGEST_FRAME + 1)
+    too_large = bytes(MAX_FRAME_SIZE + 1)
     for check in (content, frames, lambda data: frames([b"small", data])):
-        with pytest.raises(covey.MessageTooLarge, match=str(LARGEST_FRAME)):
+        with pytest.raises(covey.MessageTooLarge, match=str(MAX_FRAME_SIZE)):
             check(too_large)
-    assert len(content(too_large[:-1])) == LARGEST_FRAME
+    assert len(content(too_large[:-1])) == MAX_FRAME_SIZE

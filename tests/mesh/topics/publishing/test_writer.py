@@ -14,7 +14,7 @@ import pytest
 
 import covey.mesh.topics.subscribing.source as source
 from covey.errors import MessageTooLarge
-from covey.mesh.headers import LARGEST_FRAME
+from covey.mesh.headers import MAX_FRAME_SIZE
 from covey.mesh.peer import Peer
 from covey.mesh.topics.properties import join
 from covey.mesh.topics.publishing.publisher import TopicPublisher
@@ -120,6 +120,6 @@ async def test_a_message_that_is_too_large_is_refused_between_others() -> None:
         for data in (b"1", b"22"):
             publisher.table.publish("t", data)
         with pytest.raises(MessageTooLarge):
-            publisher.table.publish("t", bytes(LARGEST_FRAME + 1))
+            publisher.table.publish("t", bytes(MAX_FRAME_SIZE + 1))
         publisher.table.publish("t", b"3")
         assert publisher.table.published == 3
