@@ -1,4 +1,4 @@
-"""Measures covey's MQTT broker beside mosquitto, in one run (Linux only).
+"""Measures covey's MQTT broker against mosquitto, in one run (Linux only).
 
     python -m tests.lan --loopback -- python -m benchmarks.mqtt [--seconds 1] [--rounds 3] [--baseline SRC]
 

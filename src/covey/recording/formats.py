@@ -83,7 +83,7 @@ def _as_object(text: bytes, value: object) -> tuple[str, bytes]:
 
 
 def unpack(form: str, encoding: int, content: bytes) -> bytes:
-    """Return the original data, or the same value if another program has written it anew.
+    """Return the original data, or the same value if another program has written it again.
 
     Raises:
         InvalidValue: the content does not have this form.
