@@ -102,7 +102,9 @@ def test_importing_covey_pulls_nothing_from_elsewhere() -> None:
 @pytest.mark.parametrize("package", [covey, covey.mesh, covey.messaging, covey.discovery.beacon])
 def test_type_checkers_see_the_lazy_names(package: ModuleType) -> None:
     tree = ast.parse(inspect.getsource(package))
-    (only_for_types,) = (node for node in tree.body if isinstance(node, ast.If))
+    (only_for_types,) = (
+        node for node in tree.body if isinstance(node, ast.If) and ast.unparse(node.test) == "TYPE_CHECKING"
+    )
     seen = {
         alias.asname
         for node in only_for_types.body

@@ -58,7 +58,6 @@ async def test_a_short_program_waits_for_a_member_that_takes_long_to_reach(
     firewall, enter, loopback, monkeypatch
 ):
     monkeypatch.setattr(arrivals, "_TIMEOUT", 60)
-    monkeypatch.setattr(arrivals, "_MAX_WAIT", 60)
     await enter("hub", **firewall.hub_options)
     robot = await enter("robot", **firewall.options())
     await robot.wait_for_peers(1)

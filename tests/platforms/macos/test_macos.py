@@ -21,7 +21,7 @@ ONLY_ON_LINUX = (
     "abstract_namespace",
     "a_receiver_that_died",  # the kernel tells who refused a datagram
     "a_source_address",  # 127.0.0.2, as in the next three
-    "a_name_may_stand",
+    "a_name_may_resolve",
     "changes_of_a_name",
     "behind_one_balancer",
     "without_ipv6_in_the_kernel",  # replaces Linux's socket class
