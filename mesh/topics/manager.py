@@ -84,7 +84,8 @@ class Topics:
         self._host = host
         self._settle = settle
         self._is_publishing = False
-        self._awaits_first_subscribers = True
+        self._first_subscribers: asyncio.Task[None] | None = None
+        """Waits once for all callers, so that one that is cancelled does not restart the timeout."""
         # Keepers must connect to a node that holds another node's tombstone, even if it publishes nothing.
         tombstones = TombstoneLog(host.uuid, signatures, on_foreign=self.start_publishing)
         self.publisher = TopicPublisher(
@@ -113,17 +114,20 @@ class Topics:
 
     async def wait_for_room(self, topic: str, size: int) -> None:
         """Wait until every subscriber of a topic can take another message, of `size` bytes."""
-        if self._awaits_first_subscribers and self.publisher.table.recent.is_filling(size):
+        first = self._first_subscribers
+        if (first is None or not first.done()) and self.publisher.table.recent.is_filling(size):
             # The replay buffer is about to evict messages that connecting subscribers have not got.
-            await asyncio.sleep(
-                0
-            )  # Blocking callers have no task until they first wait, and timeouts need one.
-            await self._host.wait_for_discovery()
-            with suppress(TimeoutError):
-                async with asyncio.timeout(_CONNECT_TIMEOUT):
-                    await self.publisher.wait_while(self.lacks_subscribers)
-            self._awaits_first_subscribers = False
+            if first is None:
+                first = self._tasks.create_task(self._wait_for_first_subscribers(), name="first subscribers")
+                self._first_subscribers = first
+            await asyncio.wait([first])
         await self.publisher.wait_for_room(topic)
+
+    async def _wait_for_first_subscribers(self) -> None:
+        await self._host.wait_for_discovery()
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_CONNECT_TIMEOUT):
+                await self.publisher.wait_while(self.lacks_subscribers)
 
     async def flush(self, timeout: float | None) -> None:
         """Implement `Node.flush`."""
@@ -335,4 +339,6 @@ class Topics:
 
     async def close(self) -> None:
         """End all subscriptions, and disconnect from their publishers."""
+        if self._first_subscribers is not None:
+            self._first_subscribers.cancel()
         await self._reader.close()

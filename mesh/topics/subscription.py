@@ -21,7 +21,7 @@ from covey.unexpected import note
 
 from .ledger import Ledger
 from .losses import Losses
-from .message import Messages, T, TopicMessage, size_of
+from .message import Messages, T, TopicMessage, overhead_of, size_of
 from .pattern import TopicPattern
 from .values import decode_value, decoder
 from .wire import WANTS_HISTORY, WANTS_KEPT
@@ -32,8 +32,11 @@ _MAX_QUEUED_BYTES = 256 << 20
 """What one subscription queues. Beyond that, the oldest messages are dropped and counted."""
 _HIGH_WATER_MARK = MESSAGES_LIMIT // 4
 """Queue length above which publishers that can wait are asked to."""
-_MAX_RESERVED_MESSAGES = 20 * MESSAGES_LIMIT
-"""`wait=True` messages beyond the queue's limit. A million may be in flight before their publisher pauses."""
+_MAX_UNREAD_SHARE, _EXTRA_MESSAGES = 1.4, 3
+"""While it is not being read, a subscription takes `wait=True` messages up to this multiple of its size, plus a few of
+the largest. Programs rely on being able to publish 320 MiB before they start to read."""
+_MAX_RELIABLE_BYTES = 512 << 20
+"""The hard limit for `wait=True` messages, which leaves room for those in flight when their publishers pause."""
 _TURN = 0.01
 """Seconds for which queued messages are returned before other tasks get to run."""
 _WAKE_RETRY_DELAY = 0.1
@@ -102,7 +105,10 @@ class Subscription(Generic[T]):
         """Messages that arrived together, the size of their data, and whether they were sent with `wait=True`."""
         self._reserved: deque[tuple[Messages, int]] = deque()
         """`wait=True` messages that were moved out of the full queue instead of being dropped. They are read first."""
-        self._reserved_count = self._reserved_bytes = 0
+        self._reserved_count = self._reserved_bytes = self._reserved_overhead = 0
+        self._largest = 0
+        """The size of the largest `wait=True` message so far."""
+        self._batches_read = 0
         self._waiting = self._bytes = 0
         """Number of queued messages, and the size of their data."""
         self.drain_callbacks: list[Callable[[], None]] = []
@@ -163,6 +169,8 @@ class Subscription(Generic[T]):
         self._batches.append((messages, size, waits))
         self._waiting = waiting
         self._bytes += size
+        if waits and size > self._largest:
+            self._largest = max(self._largest, size // len(messages))
         if self._bytes > self.max_bytes or waiting > MESSAGES_LIMIT:
             self._make_room()
 
@@ -186,7 +194,9 @@ class Subscription(Generic[T]):
             if count <= 0:
                 return
             if waits:
-                self._reserved.append((self._report_dropped(messages), size))
+                messages = self._report_dropped(messages)
+                self._reserved.append((messages, size))
+                self._reserved_overhead += overhead_of(messages)
                 self._reserved_count += len(messages)
                 self._reserved_bytes += size
                 self._batches.popleft()
@@ -270,13 +280,13 @@ class Subscription(Generic[T]):
         return (self._taken or await self._take()).pop()
 
     async def next_many(self) -> list[TopicMessage[T]]:
-        """Wait for a message, and return it with all others that have arrived, in order.
+        """Wait for a message, and return it with all others that have arrived (up to about 200,000), in order.
 
         Cancel: no message is lost.
         """
         taken, self._taken = self._taken or await self._take(), []
         found = taken[::-1]
-        while self._waiting:
+        while self._waiting and len(found) < 2 * MESSAGES_LIMIT:
             found += self._read_batch()
         return found
 
@@ -365,8 +375,10 @@ class Subscription(Generic[T]):
             taken, size = self._reserved.popleft()
             self._reserved_count -= len(taken)
             self._reserved_bytes -= size
+            self._reserved_overhead -= overhead_of(taken)
         else:
             taken, size, _ = self._batches.popleft()
+        self._batches_read += 1
         self._waiting -= len(taken)
         self._bytes -= size
         return taken
@@ -399,7 +411,9 @@ class Subscription(Generic[T]):
         self._taken = []
         self._batches.clear()
         self._reserved.clear()
-        self._waiting = self._bytes = self._reserved_count = self._reserved_bytes = 0
+        self._waiting = self._bytes = self._reserved_count = self._reserved_bytes = (
+            self._reserved_overhead
+        ) = 0
         self._notify_drained()
 
     @property
@@ -410,7 +424,21 @@ class Subscription(Generic[T]):
     @property
     def is_full(self) -> bool:
         """Whether there is no room even for messages that must not be dropped."""
-        return self._reserved_count > _MAX_RESERVED_MESSAGES or self._reserved_bytes > _MAX_QUEUED_BYTES
+        return self._reliable_bytes > _MAX_RELIABLE_BYTES
+
+    @property
+    def has_spare_room(self) -> bool:
+        """Whether a crowded subscription can take more `wait=True` messages until its application starts to read."""
+        return self._reliable_bytes < _MAX_UNREAD_SHARE * self.max_bytes
+
+    @property
+    def _reliable_bytes(self) -> int:
+        return self._bytes + self._reserved_overhead - _EXTRA_MESSAGES * self._largest
+
+    @property
+    def read_position(self) -> tuple[int, int]:
+        """A value that changes whenever the application takes a queued message."""
+        return self._batches_read, len(self._taken)
 
     def _notify_drained(self) -> None:
         while self.drain_callbacks and not self.is_crowded:

@@ -40,8 +40,8 @@ _INTERNAL = {
     "EventStream": "end has_reader put",
     "Keeper": "deliver_to find forget",
     "Serving": "capacity end is_full run",
-    "Subscription": "end has_ended is_crowded is_full lose narrow_gap put put_many put_replayed put_stored stir "
-    "take_all",
+    "Subscription": "end has_ended has_spare_room is_crowded is_full lose narrow_gap put put_many put_replayed "
+    "put_stored read_position stir take_all",
     "TrafficWatch": "forget_publisher handle_report",
 }
 """Members that only covey itself uses."""

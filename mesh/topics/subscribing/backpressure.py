@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
 from functools import partial
 from typing import Any
@@ -10,10 +11,15 @@ from ..subscription import Subscription
 from .requests import Requests
 
 _log = logging.getLogger(__name__)
+_IDLE_TIMEOUT = 0.5
+"""Seconds without a read after which a crowded subscription counts as idle."""
 
 
 class Backpressure:
     """Asks the publisher to pause one subscription's topics, so that the connection stays open for all others.
+
+    A slow reader pauses the publisher at the high-water mark. An idle one may be waiting for the publisher to finish,
+    so it lets the publisher go on for as long as the subscription has spare room.
 
     The whole connection is only paused as a last resort: if the publisher does not support PAUSE, or if what was
     already on its way exceeds the subscription's hard limit.
@@ -21,6 +27,8 @@ class Backpressure:
 
     def __init__(self, requests: Requests) -> None:
         self._requests = requests
+        self._crowded: dict[Subscription[Any], asyncio.TimerHandle] = {}
+        """The subscriptions above their high-water mark, each with the timer of its next idle check."""
         self._paused: set[Subscription[Any]] = set()
         self._blocking: set[Subscription[Any]] = set()
         """The subscriptions for whose sake the connection is not read."""
@@ -30,22 +38,39 @@ class Backpressure:
         """Check a subscription that has just received messages which must not be dropped."""
         if not subscription.is_crowded:
             return
-        if subscription not in self._paused:
-            _log.debug(
-                "subscription %r is above its high-water mark and pauses a publisher", subscription.pattern
-            )
-            self._paused.add(subscription)
-            self._requests.pause(subscription, paused=True)
+        if subscription not in self._crowded:
+            self._schedule_idle_check(subscription)
+            self._set_paused(subscription, paused=True)
             subscription.drain_callbacks.append(partial(self._release, subscription))
+        elif not subscription.has_spare_room:
+            self._set_paused(subscription, paused=True)
         if subscription.is_full or not (self._requests.has_acks or self._is_draining):
             self._blocking.add(subscription)
             if (link := self._requests.link) is not None:
                 link.pause_reading()
 
+    def _set_paused(self, subscription: Subscription[Any], *, paused: bool) -> None:
+        if paused != (subscription in self._paused):
+            _log.debug(
+                "subscription %r %s a publisher", subscription.pattern, "pauses" if paused else "resumes"
+            )
+            self._paused ^= {subscription}
+            self._requests.pause(subscription, paused=paused)
+
+    def _schedule_idle_check(self, subscription: Subscription[Any]) -> None:
+        self._crowded[subscription] = asyncio.get_running_loop().call_later(
+            _IDLE_TIMEOUT, self._check_idle, subscription, subscription.read_position
+        )
+
+    def _check_idle(self, subscription: Subscription[Any], earlier_position: tuple[int, int]) -> None:
+        if subscription.read_position == earlier_position and subscription.has_spare_room:
+            self._set_paused(subscription, paused=False)
+        self._schedule_idle_check(subscription)
+
     def _release(self, subscription: Subscription[Any]) -> None:
-        if subscription in self._paused:
-            self._paused.remove(subscription)
-            self._requests.pause(subscription, paused=False)
+        if (timer := self._crowded.pop(subscription, None)) is not None:
+            timer.cancel()
+            self._set_paused(subscription, paused=False)
             self._blocking.discard(subscription)
             self._resume_reading()
 
@@ -65,6 +90,9 @@ class Backpressure:
         return bool(self._blocking)
 
     def reset(self) -> None:
-        """Start afresh on a new connection."""
+        """Forget the state of a connection that is gone."""
+        for timer in self._crowded.values():
+            timer.cancel()
+        self._crowded.clear()
         self._paused.clear()
         self._blocking.clear()

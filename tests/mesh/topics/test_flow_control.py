@@ -9,6 +9,7 @@ from uuid import UUID
 import pytest
 
 import covey.mesh.topics.publishing.draining as draining
+import covey.mesh.topics.subscribing.backpressure as backpressure
 import covey.mesh.topics.subscribing.source as source
 import covey.mesh.topics.subscription as subscription_module
 from covey.mesh.peer import Peer
@@ -79,7 +80,10 @@ async def test_an_unread_subscription_does_not_stall_other_topics(subscribe, pub
 
 
 @pytest.mark.usefixtures("short_queues")
-async def test_a_publisher_waits_until_the_slow_subscription_is_read_or_closed(subscribe, publisher):
+async def test_a_publisher_waits_until_the_slow_subscription_is_read_or_closed(
+    subscribe, publisher, monkeypatch
+):
+    monkeypatch.setattr(backpressure, "_IDLE_TIMEOUT", 600)
     heard = await subscribe("t")
     for relieve in (heard.next_many, heard.aclose):
         publish_numbers(publisher, "t", 20, flags=WAITED)
@@ -89,9 +93,28 @@ async def test_a_publisher_waits_until_the_slow_subscription_is_read_or_closed(s
         await waiting
 
 
+@pytest.mark.parametrize("size", [1000, 100_000, 900_000])
+async def test_an_idle_subscription_takes_more_than_its_size_before_the_publisher_waits(
+    subscribe, publisher, monkeypatch, size
+):
+    monkeypatch.setattr(backpressure, "_IDLE_TIMEOUT", 0.01)
+    heard, count = await subscribe("t"), 0
+    heard.max_bytes = 1_000_000
+    while heard.has_spare_room:
+        await publisher.wait_for_room("t")
+        publisher.publish("t", count.to_bytes(4).ljust(size), WAITED)
+        await publisher.flush(bool)
+        count += 1
+    await publisher.flush(bool)
+    waiting = await is_blocked(publisher.wait_for_room("t"))
+    assert count * size > 1.25 * heard.max_bytes
+    assert numbers(heard.take_all()) == [*range(count)]
+    await waiting
+
+
 @pytest.mark.usefixtures("short_queues")
 async def test_the_connection_pauses_at_the_hard_limit_instead_of_dropping(subscribe, publisher, monkeypatch):
-    monkeypatch.setattr(subscription_module, "_MAX_RESERVED_MESSAGES", 100)
+    monkeypatch.setattr(subscription_module, "_MAX_RELIABLE_BYTES", 2000)
     heard, found = await subscribe("t"), []
     publish_numbers(publisher, "t", 500, flags=WAITED)
     await until(lambda: heard.is_full)

@@ -56,16 +56,12 @@ async def test_large_messages_come_complete_until_the_publisher_is_killed(
 @pytest.mark.parametrize("size", [15_000, 20_000, 9_000_000])
 async def test_messages_of_several_sizes_keep_their_order(enter: Callable[..., Any], size: int) -> None:
     publisher, reader = await enter("a"), await enter("b")
-
-    async def publish() -> None:
+    async with reader.subscribe("t") as messages:
+        await publisher.wait_subscribed("t", timeout=60)
         for number in range(30):
             await publisher.publish("t", number.to_bytes(size if number % 2 else 10), wait=True)
-
-    # The largest messages exceed what an unread subscription holds, so the publisher has to wait for the reader.
-    async with reader.subscribe("t") as messages, asyncio.TaskGroup() as tasks, asyncio.timeout(60):
-        await publisher.wait_subscribed("t")
-        tasks.create_task(publish())
-        assert [int.from_bytes((await anext(messages)).data) for _ in range(30)] == list(range(30))
+        async with asyncio.timeout(30):
+            assert [int.from_bytes((await anext(messages)).data) for _ in range(30)] == list(range(30))
 
 
 @pytest.mark.parametrize("size", [100, 257, 1000])
