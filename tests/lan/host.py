@@ -215,6 +215,10 @@ class Host:
         link.close()
         self._lan.yard.run(f"ip link del {link.port}")
 
+    def pretend_wireless(self, interface: str = "eth0") -> None:
+        """Make an interface look like Wi-Fi to the programs of this host, though not `inside`."""
+        self.shell(f"mount -t tmpfs net /sys/class/net\nmkdir -p /sys/class/net/{interface}/phy80211")
+
     def change_address(self, address: str, *, interface: str = "eth0") -> None:
         """Take an interface's IPv4 addresses away and give it a new one, with prefix: `10.77.0.9/24`."""
         self.shell(f"ip -4 addr flush dev {interface}")

@@ -40,6 +40,20 @@ def list_interfaces() -> list[Interface]:
     return list(_query_netifaces())
 
 
+def is_wireless(interface: Interface) -> bool | None:
+    """Return whether an interface is Wi-Fi, or is a bridge, bond or VLAN on top of Wi-Fi.
+
+    The answer is None if it is unknown: for tunnels, and on systems other than Linux.
+    """
+    if interface.has(Flag.LOOPBACK):
+        return False
+    if sys.platform == "linux" or sys.platform == "android":
+        from .linux_interfaces import uses_wifi
+
+        return uses_wifi(interface)
+    return None
+
+
 def zone_of(index: int) -> str:
     """Return the zone that link-local addresses use for an interface index: its name, as in `fe80::1%eth0`.
 

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import array
 import fcntl
+import os
 import socket
 import sys
 from collections.abc import Iterator
 from struct import Struct, calcsize
 
 from covey.errors import ProtocolError
+from covey.values import Value
 
 from .interface import Hardware, Interface
 from .netlink import RTM_GETADDR, RTM_GETLINK, attributes, dump
@@ -21,6 +23,7 @@ _LINK_HEAD = Struct("=2xHiH6x")
 _ADDRESS_HEAD = Struct("=BB2xI")
 """Family, prefix length and interface index (ifaddrmsg)."""
 _IFLA_NAME, _IFLA_MASTER, _IFLA_LINKINFO, _IFLA_INFO_KIND, _IFLA_INFO_SLAVE_KIND = 3, 10, 18, 1, 4
+_IFLA_LINK, _IFLA_LINK_NETNSID = 5, 37
 _IFA_ADDRESS, _IFA_LOCAL, _IFA_LABEL = 1, 2, 3
 _PLAIN = 2
 """With at most this many interfaces (one card) there is nothing to choose, so their kinds are not looked up."""
@@ -36,6 +39,22 @@ _LIST = Struct("@iP")
 """Length and address of a list of requests (`struct ifconf`)."""
 _MAX_LISTED = 4096
 _IPV6_ADDRESSES = "/proc/net/if_inet6"
+_SYSFS = "/sys/class/net"
+_VIRTUAL_CABLES = ("veth", "netkit", "dummy")
+_AGGREGATES = ("bridge", "bond", "team")
+
+
+class Device(Value):
+    """A network device and its place in a stack of devices, such as a VLAN on a bond of two cards."""
+
+    name: str
+    index: int
+    kind: str = ""
+    """`bridge`, `vlan`, `veth` ...; empty for hardware."""
+    master: int = 0
+    """Index of the bridge or bond that it is a port of; 0 if none."""
+    parent: int = 0
+    """Index of the device that carries its frames; 0 if none, or if that is in another network namespace."""
 
 
 def list_links() -> list[Interface]:
@@ -62,7 +81,7 @@ def _query_netlink() -> list[Interface]:
     names = {index: _text(attrs, _IFLA_NAME) for index, (_, _, attrs) in links.items()}
     ports: dict[int, list[str]] = {}
     for index, (_, _, attrs) in links.items():
-        ports.setdefault(int.from_bytes(attrs.get(_IFLA_MASTER, b""), sys.byteorder), []).append(names[index])
+        ports.setdefault(_number(attrs, _IFLA_MASTER), []).append(names[index])
     rows = []
     for index, (hardware, flags, attrs) in links.items():
         about = attributes(attrs.get(_IFLA_LINKINFO, b"")) if len(links) > _PLAIN else {}
@@ -87,6 +106,10 @@ def _query_netlink() -> list[Interface]:
 
 def _family(row: tuple[int, str, int, str]) -> int:
     return row[0]
+
+
+def _number(attrs: dict[int, bytes], kind: int) -> int:
+    return int.from_bytes(attrs.get(kind, b""), sys.byteorder)
 
 
 def _text(attrs: dict[int, bytes], kind: int) -> str:
@@ -129,3 +152,55 @@ def _interface(sock: socket.socket, label: str, family: int, address: str, prefi
         hardware = Hardware.ETHERNET
     index = socket.if_nametoindex(name)
     return Interface(name, index, flags, hardware, family, address, prefix_length, label=label)
+
+
+def list_devices() -> list[Device]:
+    """Return the devices of this network namespace. Raises OSError or ProtocolError if netlink fails."""
+    devices = []
+    for body in dump(RTM_GETLINK):
+        index, attrs = _LINK_HEAD.unpack_from(body)[1], attributes(body[_LINK_HEAD.size :])
+        kind = _text(attributes(attrs.get(_IFLA_LINKINFO, b"")), _IFLA_INFO_KIND)
+        has_parent = _IFLA_LINK_NETNSID not in attrs and kind not in _VIRTUAL_CABLES
+        parent = _number(attrs, _IFLA_LINK) if has_parent else 0
+        devices.append(Device(_text(attrs, _IFLA_NAME), index, kind, _number(attrs, _IFLA_MASTER), parent))
+    return devices
+
+
+def uses_wifi(interface: Interface) -> bool | None:
+    """Return whether an interface or any device below it is Wi-Fi; None if unknown."""
+    try:
+        devices = list_devices()
+    except (OSError, ProtocolError):
+        devices = []
+    unlisted = Device(interface.name, interface.index)
+    return _uses_wifi(next((one for one in devices if one.index == interface.index), unlisted), devices)
+
+
+def _uses_wifi(device: Device, devices: list[Device]) -> bool | None:
+    in_sysfs = _is_wifi_in_sysfs(device)
+    if in_sysfs:
+        return True
+    others = [one for one in devices if one is not device]
+    # A tap device in a bridge leads to a virtual machine. On its own it is a VPN over an unknown network.
+    ports = [one for one in others if one.master == device.index and one.kind != "tun"]
+    below = ports + [one for one in others if one.index == device.parent]
+    if below or device.kind in _AGGREGATES:
+        answers = {_uses_wifi(one, others) for one in below}
+        return True if True in answers else None if None in answers else False
+    if device.kind:
+        return False if device.kind in _VIRTUAL_CABLES else None
+    return True if in_sysfs is None and device.name.startswith("wl") else in_sysfs
+
+
+def _is_wifi_in_sysfs(device: Device) -> bool | None:
+    """Return None if sysfs does not describe the device: it shows the network namespace that mounted it."""
+    folder = f"{_SYSFS}/{device.name}"
+    try:
+        entries = os.listdir(folder)
+        if "ifindex" in entries:
+            with open(f"{folder}/ifindex", encoding="ascii") as index:
+                if index.read().strip() != str(device.index):
+                    return None
+    except OSError:
+        return None
+    return "phy80211" in entries or "wireless" in entries
