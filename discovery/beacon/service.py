@@ -40,7 +40,8 @@ from .sockets import BeaconSockets
 from .udp import Datagram
 
 if TYPE_CHECKING:
-    from ..interface_watch import InterfaceWatch
+    from covey.system.interface_watch import InterfaceWatch
+
     from ..sleep import SleepDetector
 
 _SUSPEND_CHECK_INTERVAL = 2.0
@@ -201,7 +202,8 @@ class BeaconService:
 
         If the process is out of memory or descriptors, this is retried later.
         """
-        from ..interface_watch import InterfaceWatch
+        from covey.system.interface_watch import InterfaceWatch
+
         from ..sleep import SleepDetector
 
         try:

@@ -12,9 +12,9 @@ from math import inf
 from typing import Self
 
 from covey.errors import CoveyError, PeerRefused
+from covey.system.interface_watch import InterfaceWatch
 from covey.unexpected import contained, keep_running, run_until_one_ends, stop_task
 
-from ..interface_watch import InterfaceWatch
 from ..medium import Announcement, SightingSink
 from ..reach import address_towards, check_host, own_address
 from ..sighting import Sighting

@@ -19,11 +19,11 @@ from covey.endpoint import TcpAddress, parse_tcp
 from covey.errors import CoveyError, ResourceError
 from covey.messaging.dealer_router import Router
 from covey.messaging.events import Disconnected, EventStream, HandshakeSucceeded
+from covey.system.interface_watch import InterfaceWatch
 from covey.transports.lookup import SocketAddress, lookup
 from covey.unexpected import contained, keep_running, stop_task
 from covey.values import Value
 
-from ..interface_watch import InterfaceWatch
 from ..interfaces import routable_addresses
 from ..medium import Announcement, SightingSink
 from ..reach import check_host, own_address

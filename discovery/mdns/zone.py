@@ -12,10 +12,10 @@ from msgspec.structs import replace
 
 from covey.errors import InterfaceError, OptionError, ResourceError
 from covey.system.interface import Interface
+from covey.system.interface_watch import InterfaceWatch
 from covey.system.interfaces import list_interfaces
 from covey.unexpected import contained, stop_task
 
-from ..interface_watch import InterfaceWatch
 from ..interfaces import as_pins, current_interfaces, usable_interfaces
 from .service import MAX_INSTANCE_LENGTH, Service, full_type
 

@@ -227,7 +227,7 @@ async def test_interfaces_are_watched_once_there_are_descriptors(
 ) -> None:
     async with beacon(Ear(), loopback) as service:
         for name in ("subscribe", "list_interfaces"):
-            monkeypatch.setattr(f"covey.discovery.interface_watch.{name}", Mock(side_effect=OSError(24, "")))
+            monkeypatch.setattr(f"covey.system.interface_watch.{name}", Mock(side_effect=OSError(24, "")))
         service._watch_host()
         assert service._watch is None
         later = service._watch_later

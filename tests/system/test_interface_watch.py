@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from covey.discovery.interface_watch import InterfaceWatch
+from covey.system.interface_watch import InterfaceWatch
 from tests.conftest import LanFactory
 
 
@@ -16,7 +16,7 @@ async def test_a_change_is_reported(
     (host,) = lan(1).hosts
     changed = asyncio.Event()
     if not has_netlink:
-        monkeypatch.setattr("covey.discovery.interface_watch.subscribe", refuse)
+        monkeypatch.setattr("covey.system.interface_watch.subscribe", refuse)
     with host.inside():
         async with asyncio.timeout(60), InterfaceWatch(changed.set, poll_every=0.01):
             host.change_address("10.77.0.99/24")

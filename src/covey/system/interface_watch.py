@@ -8,10 +8,10 @@ import socket
 from collections.abc import Callable
 from typing import Self
 
-from covey.system.interface import Interface
-from covey.system.interfaces import list_interfaces
-from covey.system.netlink import RECEIVE_SIZE, is_change_notification, subscribe
-from covey.system.readers import socket_watcher
+from .interface import Interface
+from .interfaces import list_interfaces
+from .netlink import RECEIVE_SIZE, is_change_notification, subscribe
+from .readers import socket_watcher
 
 _SETTLE = 0.1
 """Debounce time in seconds after the first notification, since a new interface causes several."""
