@@ -8,7 +8,7 @@ import socket
 from binascii import crc32
 from collections.abc import Iterable, Mapping, Sequence
 from functools import lru_cache
-from typing import TYPE_CHECKING, Literal, TypeAlias, get_args
+from typing import TYPE_CHECKING, Literal, TypeAlias, TypedDict, get_args
 from uuid import UUID
 
 from covey.errors import MessageTooLarge, OptionError
@@ -20,6 +20,7 @@ from .topics.pattern import without_mqtt
 
 if TYPE_CHECKING:
     from covey.discovery.etcd.gateway import EtcdStore
+    from covey.security.mechanism import Security
     from covey.security.secret import Secret
     from covey.security.trust.authority import Authority
     from covey.security.trust.pinned import Pinned
@@ -48,6 +49,26 @@ _MAX_MESH_BYTES = 4096
 DEFAULT_MESH = "covey"
 TEST_PORT = "COVEY_TEST_PORT"
 """The environment variable by which `covey.testing` isolates nodes: the UDP port of their beacons."""
+
+
+class NodeOptions(TypedDict, total=False):
+    """The keyword arguments of `Node`, for `Node.from_environment`; None means not given."""
+
+    mesh: str | None
+    secret: Secret | None
+    trust: TrustChoice | None
+    interface: str | Sequence[str] | None
+    headers: Mapping[str, str] | None
+    evasive: float | None
+    expired: float | None
+    settle: float | None
+    discover: MediumName | Sequence[MediumName] | None
+    seeds: str | Sequence[str] | None
+    gossip_bind: str | None
+    gossip_connect: str | Sequence[str] | None
+    etcd: EtcdStore | str | Sequence[str] | None
+    media: Sequence[Medium] | None
+    relay: bool | None
 
 
 class Discover(Value):
@@ -117,12 +138,17 @@ class NodeConfig(Value):
         """Whether members prove who they are by a certificate or a pinned key, which needs a connection."""
         return self.trust is not None and self.trust.has_lasting_keys
 
+    def client_security(self, public_key: bytes | None) -> Security | None:
+        """Return the security settings for a connection to the owner of a key."""
+        return None if self.trust is None or public_key is None else self.trust.client_security(public_key)
 
-def chosen(
+
+def checked_discovery(
     media: MediumName | Sequence[MediumName],
     seeds: str | Sequence[str],
     gossip_bind: str | None,
     gossip_connect: str | Sequence[str],
+    etcd: EtcdStore | str | Sequence[str] | None = None,
 ) -> Discover:
     """Return the checked options for discovery.
 
@@ -135,7 +161,7 @@ def chosen(
         if name not in MEDIA:
             raise OptionError("discover", f"must be one of {', '.join(MEDIA)}; got {name!r}")
     if not seeds and not gossip_bind and not gossip_connect:
-        return Discover(names)
+        return Discover(names, etcd=etcd_store(etcd))
     from covey.discovery.seeds import seed_endpoint
     from covey.endpoint import parse_tcp
 
@@ -144,6 +170,7 @@ def chosen(
         tuple(seed_endpoint(seed) for seed in as_tuple(seeds)),
         f"tcp://{parse_tcp(gossip_bind, for_bind=True)}" if gossip_bind else "",
         tuple(seed_endpoint(hub) for hub in as_tuple(gossip_connect)),
+        etcd_store(etcd),
     )
 
 
@@ -152,7 +179,7 @@ def as_tuple(given: str | Sequence[str]) -> tuple[str, ...]:
     return (given,) if isinstance(given, str) else tuple(given)
 
 
-def store_of(etcd: EtcdStore | str | Sequence[str] | None) -> EtcdStore | None:
+def etcd_store(etcd: EtcdStore | str | Sequence[str] | None) -> EtcdStore | None:
     """Return the etcd store for a store, an endpoint, or the endpoints of several members.
 
     Raises:
@@ -168,7 +195,7 @@ def store_of(etcd: EtcdStore | str | Sequence[str] | None) -> EtcdStore | None:
     return EtcdStore((etcd,) if isinstance(etcd, str) else tuple(etcd))
 
 
-def timings(evasive: float, expired: float) -> Timings:
+def checked_timings(evasive: float, expired: float) -> Timings:
     """Return checked time limits. Raises OptionError unless 0 < evasive <= expired."""
     try:
         return Timings(evasive=evasive, expired=expired)
@@ -246,6 +273,13 @@ def checked_service(name: str) -> str:
     if not fits("service", name) or not name:
         raise OptionError("name", f"of a service must have 1 to 255 bytes of UTF-8; got {name[:40]!r}")
     return name
+
+
+def checked_timeout(timeout: float | None) -> float | None:
+    """Return the timeout of a call. Raises OptionError unless it is positive or None."""
+    if timeout is not None and timeout <= 0:
+        raise OptionError("timeout", f"must be more than 0 seconds; got {timeout}")
+    return timeout
 
 
 def checked_pattern(pattern: str) -> str:

@@ -23,7 +23,7 @@ from typing import TYPE_CHECKING, TypeAlias
 from uuid import UUID
 
 from covey.errors import ProtocolError
-from covey.octets import Fields
+from covey.fields import Fields
 from covey.values import Value
 
 if TYPE_CHECKING:

@@ -19,7 +19,7 @@ from uuid import UUID
 
 from covey.endpoint import TcpAddress
 from covey.errors import ProtocolError
-from covey.octets import Fields
+from covey.fields import Fields
 from covey.security.z85 import decode_z85, encode_z85, is_canonical_key
 from covey.values import Value
 

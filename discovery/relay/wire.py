@@ -29,7 +29,7 @@ from typing import Final, Protocol
 from uuid import UUID
 
 from covey.errors import ProtocolError
-from covey.octets import Fields
+from covey.fields import Fields
 from covey.values import Value
 
 MAGIC: Final = b"CVL\x01"

@@ -53,7 +53,7 @@ class Arrivals:
             answer.add_done_callback(partial(self._seed_answered, key))
 
     def _seed_answered(self, key: UUID, _answer: asyncio.Future[None]) -> None:
-        self.settle(key)
+        self.resolve(key)
 
     def _expect(self, uuid: UUID) -> None:
         self._deadlines[uuid] = self._loop.time() + _TIMEOUT
@@ -63,7 +63,7 @@ class Arrivals:
         if uuid in self._deadlines and self._loop.time() < self._announced_at.get(uuid, -inf) + _TIMEOUT:
             self._expect(uuid)
 
-    def settle(self, uuid: UUID) -> None:
+    def resolve(self, uuid: UUID) -> None:
         """Stop expecting a node, because it has entered or cannot be reached."""
         self._deadlines.pop(uuid, None)
         self._changed.set()

@@ -113,7 +113,7 @@ class FoundNodes(AnnouncementListener):
         if has_expired or (self._config.trust is None and sighting.via in _FORGEABLE):
             if not is_connected:  # otherwise it is checked over the connection
                 links.table.detector.said_goodbye(uuid, now, ran_out=has_expired)
-                links.settle()
+                links.process_actions()
             return is_known
         # A record that was not renewed in time proves nothing.
         if sighting.via == "mdns" or sighting.out_of_reach:
@@ -121,7 +121,7 @@ class FoundNodes(AnnouncementListener):
         links.announcer.forget(uuid, now + self._config.timings.departed)
         if is_known:
             links.table.exit(links.table.records[uuid], "goodbye")
-            links.settle()
+            links.process_actions()
         return False
 
     def _asks(self, sighting: Sighting) -> bool:
@@ -167,7 +167,7 @@ class FoundNodes(AnnouncementListener):
             self._referrals.accepts_connections(sighting)
         elif links.relays is None or not links.relays.hubs:
             if isinstance(failure, ConnectionRefusedError):
-                links.arrivals.settle(uuid)
+                links.arrivals.resolve(uuid)
         elif not links.announcer.has_met(uuid):
             self._call(sighting, failure)
         elif uuid not in self._hub_queries and len(self._hub_queries) < _MAX_HUB_QUERIES:
@@ -208,7 +208,7 @@ class FoundNodes(AnnouncementListener):
                 self._reach_checks.check(uuid, place, advertisement.port)
         if (record := table.records.get(uuid)) is not None:
             record.place = where
-        links.settle()
+        links.process_actions()
         return True
 
     def _admits(self, uuid: UUID, public_key: bytes | None) -> bool:
@@ -233,7 +233,7 @@ class FoundNodes(AnnouncementListener):
             return
         if failure is None:
             self.links.table.enter(record, self._loop.time())
-            self.links.settle()
+            self.links.process_actions()
         else:
             self.links.reach(uuid)
             self.links.ways.not_reached(uuid, failure)
@@ -250,7 +250,7 @@ class FoundNodes(AnnouncementListener):
         if links.is_open and (peer := links.peer(uuid)):
             endpoint = place.endpoint(advertisement.port)
             links.core.moved(uuid, endpoint, now)
-            links.settle()
+            links.process_actions()
             links.publishers.connect(replace(peer, endpoint=endpoint))
 
     def relocated(self) -> None:
@@ -262,7 +262,7 @@ class FoundNodes(AnnouncementListener):
         if links.is_open:
             links.ways.network_changed()
             links.core.relocated(now)
-            links.settle()
+            links.process_actions()
             links.topics.relocated()
 
     def heard(self, uuid: UUID, advertisement: Advertisement | None, *, partial: bool) -> None:
@@ -286,7 +286,7 @@ class FoundNodes(AnnouncementListener):
             if not record.is_connected:
                 advertisement = self._permitted(advertisement, where)
         links.table.heard(uuid, advertisement, now)
-        links.settle_if_needed()
+        links.process_actions_if_needed()
 
     def called(self, caller: UUID, ticket: bytes, target: int) -> None:
         """Connect to a node that cannot connect to this one."""

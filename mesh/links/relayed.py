@@ -218,7 +218,7 @@ class RelayRoutes:
                 sock, hub = await self._call(uuid, target)
             except OSError:
                 if direct_failed.is_set():
-                    self._arrivals.settle(uuid)
+                    self._arrivals.resolve(uuid)
                 raise
             # Only an answered call is progress: the kernel accepts direct connections even for a stopped program.
             self._arrivals.progressed(uuid)
@@ -228,7 +228,7 @@ class RelayRoutes:
             sock, (is_direct, hub) = await first_connected([connect(), call()])
         except OSError as error:
             self.failures[uuid] = error
-            self._arrivals.settle(uuid)
+            self._arrivals.resolve(uuid)
             raise
         self.failures.pop(uuid, None)
         self._forget_path(uuid, target)

@@ -77,7 +77,7 @@ class NodeTopicHost(TopicHost):
         self._links.publishers.watch_all(enabled=enabled)
 
     def client_security(self, public_key: bytes | None) -> Security | None:
-        return self._links.client_security(public_key)
+        return self._config.client_security(public_key)
 
     def local_address(self, endpoint: str) -> str:
         return self._links.local_address(endpoint)

@@ -128,7 +128,7 @@ class PeerDirectory:
         if self._sweep is None:
             self._schedule_sweep(now)
 
-    def happened(self, event: Event, now: float) -> None:
+    def handle_event(self, event: Event, now: float) -> None:
         """Handle an event of a peer."""
         if isinstance(event, Entered):
             peer = event.peer

@@ -1,7 +1,7 @@
 """The peer table: one record for each peer and each node that covey is trying to reach, connected or not.
 
 A peer that announces itself is only connected when there is something to send; its record stays the same. `enter`
-makes a record a peer and queues `Entered`; `exit` removes it and queues `Exited`. `Links.settle` reports these events.
+makes a record a peer and queues `Entered`; `exit` removes it and queues `Exited`. `Links` reports these events.
 """
 
 from __future__ import annotations

@@ -100,7 +100,7 @@ class ServiceDispatcher:
 
     # -- events and messages of peers
 
-    def happened(self, event: Event) -> None:
+    def handle_event(self, event: Event) -> None:
         """Handle an event of a peer."""
         if isinstance(event, Offered):
             self.caller.providers.offered(event.peer.uuid, event.service)

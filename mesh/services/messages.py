@@ -23,7 +23,7 @@ from struct import Struct
 from typing import Final, TypeAlias
 
 from covey.errors import ProtocolError
-from covey.octets import Fields
+from covey.fields import Fields
 from covey.values import Value
 
 from ..headers import SERVICE_WORD

@@ -4,20 +4,24 @@ from __future__ import annotations
 
 import asyncio
 import os
+import time
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
+from math import inf
 from typing import TYPE_CHECKING, Any, NamedTuple
 from uuid import UUID
 
 from msgspec.structs import replace
 
+from covey.errors import OptionError
 from covey.security.mechanism import Security
 
 from ..peer import Peer
 from .host import AccessPolicy, NodeCounters, TopicHost
 from .latest import LatestSubscription
 from .message import TopicMessage
+from .properties import WAITED
 from .publishing.publisher import TopicPublisher
 from .publishing.table import TopicTable
 from .subscribing.local import LocalDelivery
@@ -111,6 +115,28 @@ class Topics:
             if self._settle:
                 self.publisher.table.expect_newcomers(max(self._settle, _FIRST_MESSAGE_GRACE))
         return self.publisher.table
+
+    async def publish_many(self, topic: str, runs: Sequence[tuple[int, list[bytes]]], *, wait: bool) -> int:
+        """Implement `Node.publish_many`; each run is an encoding and the consecutive messages that have it."""
+        table = self.start_publishing()
+        if wait:
+            await self.wait_for_room(topic, sum(sum(map(len, run)) for _, run in runs))
+        count = 0
+        for kind, run in runs:
+            count = table.publish_many(topic, run, kind | WAITED * wait)
+        if count < 0:  # The table asks for a turn of the event loop.
+            await asyncio.sleep(0)
+            return ~count
+        return count
+
+    def keep(self, topic: str, message: tuple[int, bytes], sent: float | None) -> None:
+        """Implement `Node.keep`; the message is given as encoding and content."""
+        if sent is not None and not 0 < sent < inf:
+            raise OptionError("sent", f"must be seconds since 1970; got {sent}")
+        kind, content = message
+        self.start_publishing().keep(
+            topic, content, kind, time.time_ns() if sent is None else int(sent * 1e9)
+        )
 
     async def wait_for_room(self, topic: str, size: int) -> None:
         """Wait until every subscriber of a topic can take another message, of `size` bytes."""

@@ -102,7 +102,7 @@ class Authorization:
         def say(header: str, text: str) -> None:
             """Add a header to HELLO and announcements, alongside the application's headers."""
             self._headers[header] = text
-            links.say(header, text)
+            links.set_header(header, text)
 
         def whisper(uuid: UUID, frames: list[bytes]) -> None:
             links.send(uuid, frames)
@@ -164,10 +164,10 @@ class Authorization:
         is_ours = is_ours or not self.permissions.may_whisper(event.peer)
         if self.trust.number != before:
             # Delay forwarding, because most peers will get the list from the same sender.
-            self._loop.call_later(_FORWARD_DELAY, self._exchange.tell_all)
+            self._loop.call_later(_FORWARD_DELAY, self._exchange.broadcast)
         return is_ours
 
-    def told(self, event: Event) -> None:
+    def handle_event(self, event: Event) -> None:
         """Handle peers that enter or exit."""
         if self._exchange is None:
             return

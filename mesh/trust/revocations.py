@@ -114,7 +114,7 @@ class RevocationExchange:
         """Send a locally changed list to all peers."""
         self._forget_numbers()
         self._advertise_number()
-        self.tell_all()
+        self.broadcast()
 
     def _forget_numbers(self) -> None:
         """After a key rotation, discard the numbers of lists signed with the old key."""
@@ -122,7 +122,7 @@ class RevocationExchange:
             self._rotation = self._source.rotation
             self._known = dict.fromkeys(self._known, 0)
 
-    def tell_all(self) -> None:
+    def broadcast(self) -> None:
         """Send the list to all peers that are not known to have it."""
         for peer in self._peers():
             self._send_if_outdated(peer.uuid)
@@ -222,7 +222,7 @@ class Renewals:
         links.core.repeat_joins()
         if dispatcher is not None:
             dispatcher.repeat_offers()
-        links.settle()
+        links.process_actions()
 
     def _may(self, action: Action, subject: str) -> bool:
         try:

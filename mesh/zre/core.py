@@ -539,14 +539,14 @@ class ZreCore:
         """Join a group and inform connected nodes; return False if this node is already in it."""
         if not self._outbound.membership.join(group):
             return False
-        self._outbound.tell_all(Join, group)
+        self._outbound.broadcast(Join, group)
         return True
 
     def leave(self, group: str) -> bool:
         """Leave a group and inform connected nodes; return False if this node is not in it."""
         if not self._outbound.membership.leave(group):
             return False
-        self._outbound.tell_all(Leave, group)
+        self._outbound.broadcast(Leave, group)
         return True
 
     def set_subscribing(self, *, subscribes: bool) -> None:
@@ -556,7 +556,7 @@ class ZreCore:
     def repeat_joins(self) -> None:
         """Send our groups to connected nodes again, as they may accept them now."""
         for group in sorted(self._outbound.membership.groups):
-            self._outbound.tell_all(Join, group)
+            self._outbound.broadcast(Join, group)
 
     def whisper(self, uuid: UUID, content: Sequence[bytes]) -> bool:
         """Send a message to one peer; return False if it is not a connected peer."""

@@ -42,7 +42,7 @@ from uuid import UUID
 from msgspec import field
 
 from covey.errors import ProtocolError
-from covey.octets import Fields
+from covey.fields import Fields
 from covey.values import Value
 
 from ..headers import MAX_GROUPS, MAX_HEADERS, MAX_HELLO, MAX_STRING

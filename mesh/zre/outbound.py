@@ -91,7 +91,7 @@ class Outbound:
             for message in former.doubtful:
                 self.send(record, message)
 
-    def tell_all(self, message: type[Join] | type[Leave], group: str) -> None:
+    def broadcast(self, message: type[Join] | type[Leave], group: str) -> None:
         """Send Join or Leave for a group to all connected nodes."""
         status = self.membership.status % 256
         for record in self.table.records.values():

@@ -10,7 +10,7 @@ import pytest
 import covey
 from covey.discovery.etcd import EtcdStore
 from covey.errors import OptionError
-from covey.mesh.config import encode_text, fits, store_of
+from covey.mesh.config import encode_text, etcd_store, fits
 
 WRONG = cast("Any", b"octets")
 
@@ -36,8 +36,8 @@ def test_the_name_of_a_file_is_no_secret() -> None:
 
 def test_an_etcd_is_named_by_its_endpoints_or_as_a_store() -> None:
     store = EtcdStore(("http://10.0.0.1:2379",))
-    assert store_of("10.0.0.1") == store_of(["http://10.0.0.1:2379"]) == store_of(store) == store
-    assert store_of(None) is None
+    assert etcd_store("10.0.0.1") == etcd_store(["http://10.0.0.1:2379"]) == etcd_store(store) == store
+    assert etcd_store(None) is None
 
 
 async def test_what_cannot_be_published_is_told(loopback: str) -> None:

@@ -498,7 +498,7 @@ async def test_leaving_waits_for_nobody_who_has_left(enter: Factory, count: int)
     await a.__aexit__(None, None, None)
     await event_of(events, Exited)
     assert not (b._runtime.links.is_open and b._runtime.topics.lacks_subscribers())
-    b._runtime._met_at -= 1
+    b._runtime._last_peer_at -= 1
     await b.publish("t", "to nobody")
     turns = 0
 

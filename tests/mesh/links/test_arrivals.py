@@ -22,7 +22,7 @@ async def test_a_wait_lasts_until_the_seed_has_answered_and_its_nodes_are_settle
     await asyncio.sleep(0)
     assert arrivals.expected() == [node]
     assert not waiting.done()
-    arrivals.settle(node)
+    arrivals.resolve(node)
     await waiting
     assert not arrivals
 
@@ -30,7 +30,7 @@ async def test_a_wait_lasts_until_the_seed_has_answered_and_its_nodes_are_settle
 async def test_nobody_waits_for_a_plain_zre_node_or_for_a_second_attempt():
     arrivals, node = Arrivals(), new_uuid(os.urandom)
     arrivals.announced(node)
-    arrivals.settle(node)
+    arrivals.resolve(node)
     arrivals.announced(node)
     arrivals.progressed(node)
     arrivals.announced(uuid4())
@@ -62,7 +62,7 @@ async def test_nodes_that_are_announced_later_do_not_prolong_a_wait(monkeypatch)
     waiting = asyncio.create_task(arrivals.wait())
     await asyncio.sleep(0)
     arrivals.announced(later)
-    arrivals.settle(first)
+    arrivals.resolve(first)
     await waiting
     assert arrivals.expected() == [later]
 

@@ -12,7 +12,7 @@ from covey.discovery.medium import Announcement
 from covey.discovery.sighting import Sighting
 from covey.errors import ResourceError, UsageError
 from covey.mesh import Node
-from covey.mesh.config import Discover, chosen
+from covey.mesh.config import Discover, checked_discovery
 from covey.mesh.media import manager as sources
 from covey.mesh.media.manager import DelayedMdns, is_in_cluster, usual_media
 from covey.mesh.medium import DiscoveryContext, ListeningMedium
@@ -71,7 +71,7 @@ async def test_tipc_chosen_by_name_is_used_without_a_bearer(monkeypatch: pytest.
 
 
 def test_what_needs_a_place_is_read_when_the_node_is_made() -> None:
-    discover = chosen("beacon", ["a", "b:7"], "tcp://*:5999", "c")
+    discover = checked_discovery("beacon", ["a", "b:7"], "tcp://*:5999", "c")
     assert discover.media == ("beacon",)
     assert discover.seeds == ("tcp://a:5670", "tcp://b:7")
     assert (discover.gossip_bind, discover.gossip_connect) == ("tcp://*:5999", ("tcp://c:5670",))
@@ -80,7 +80,7 @@ def test_what_needs_a_place_is_read_when_the_node_is_made() -> None:
 @pytest.mark.parametrize(("media", "seeds"), [("beacons", ()), ("beacon", "tcp://")])
 def test_what_cannot_be_read_is_refused(media: str, seeds: str) -> None:
     with pytest.raises(UsageError):
-        chosen(media, seeds, None, ())
+        checked_discovery(media, seeds, None, ())
 
 
 @pytest.mark.integration

@@ -37,8 +37,8 @@ async def lose(book: PeerDirectory, via: str, reason: str) -> None:
     now = asyncio.get_running_loop().time()
     book.sighted(Sighting(A, via, HOME), now)
     book.sighted(Sighting(A, via, AWAY), now)
-    book.happened(Entered(PEER), now)
-    book.happened(Exited(PEER, reason), now)
+    book.handle_event(Entered(PEER), now)
+    book.handle_event(Exited(PEER, reason), now)
     await asyncio.sleep(0.05)
 
 
@@ -47,7 +47,7 @@ async def test_a_lost_gossip_peer_is_retried_at_every_endpoint(
 ) -> None:
     await lose(book, "gossip", "link lost")
     await until(lambda: {one.endpoint for one in met} == {HOME, AWAY})
-    book.happened(Entered(PEER), asyncio.get_running_loop().time())
+    book.handle_event(Entered(PEER), asyncio.get_running_loop().time())
     tried = len(met)
     await asyncio.sleep(0.1)
     assert len(met) == tried
@@ -59,9 +59,9 @@ async def test_when_one_comes_back_the_others_are_tried_at_once(met: list[Sighti
     now = asyncio.get_running_loop().time()
     for peer in lost:
         book.sighted(Sighting(peer.uuid, "gossip", peer.endpoint), now)
-        book.happened(Entered(peer), now)
-        book.happened(Exited(peer, "expired"), now)
-    book.happened(Entered(lost[0]), now)
+        book.handle_event(Entered(peer), now)
+        book.handle_event(Exited(peer, "expired"), now)
+    book.handle_event(Entered(lost[0]), now)
     await until(lambda: {one.uuid for one in met} == {peer.uuid for peer in lost[1:]})
     book.close()
 
@@ -79,9 +79,9 @@ async def test_duplicate_names_are_reported_except_after_a_restart(*, restarted:
     book = PeerDirectory(lambda sighting: None, namesake_after=0.01)
     changes = book.changes()
     for number in (1, 2):
-        book.happened(Entered(Peer(UUID(int=number), "a", f"tcp://10.0.0.1:{number}")), 0.0)
+        book.handle_event(Entered(Peer(UUID(int=number), "a", f"tcp://10.0.0.1:{number}")), 0.0)
     if restarted:
-        book.happened(Exited(PEER, "link lost"), 0.0)
+        book.handle_event(Exited(PEER, "link lost"), 0.0)
     await asyncio.sleep(0.05)
     book.close()
     told = [change.record.uuid async for change in changes if change.kind is ChangeKind.NAMESAKE]

@@ -1,0 +1,161 @@
+"""Connects the ZRE core to its sockets. `Links.open` imports this module when the node first needs a connection."""
+
+from __future__ import annotations
+
+import asyncio
+from math import inf
+from typing import TYPE_CHECKING
+from uuid import UUID
+
+from covey.discovery.relay.wire import MAGIC, Target
+from covey.unexpected import note
+
+from ..config import NodeConfig
+from ..peers.actions import Action, Connect, Disconnect, Redial
+from ..zre.core import ZreCore
+from .callback import Callbacks
+from .outgoing import OutgoingConnections
+from .relayed import RelayRoutes
+
+if TYPE_CHECKING:
+    from ..peers.record import OwnGroups
+    from ..topics.manager import Topics
+    from ..zre.identity import OwnNode
+    from .arrivals import Arrivals
+    from .driver import PeerDriver
+    from .hubs import HubAccess
+    from .listener import PeerListener
+    from .ports import Ports
+
+_RECEIVE_BATCH = 256
+"""Maximum number of messages read from the mailbox before other tasks get a turn."""
+
+
+class PeerConnections:
+    """A node's connections to its peers, in both directions.
+
+    Attributes:
+        core: the ZRE protocol.
+        outgoing: one connection to the mailbox of each connected peer.
+        callbacks: requests reverse connections from peers that this node cannot connect to.
+        ways: the route to each peer, direct or through a hub.
+    """
+
+    def __init__(
+        self,
+        config: NodeConfig,
+        tasks: asyncio.TaskGroup,
+        driver: PeerDriver,
+        hubs: HubAccess,
+        *,
+        own: OwnNode,
+        listener: PeerListener,
+        topics: Topics,
+        arrivals: Arrivals,
+        membership: OwnGroups,
+    ) -> None:
+        self._driver = driver
+        self._hubs = hubs
+        self._table = driver.table
+        self._announcer = driver.announcer
+        self._listener = listener
+        self._topics = topics
+        self._arrivals = arrivals
+        self._loop = asyncio.get_running_loop()
+        self.core = core = ZreCore(own, config.timings, table=self._table, membership=membership)
+        if config.trust is not None:
+            config.trust.may_claim = core.may_claim
+        self.outgoing = outgoing = OutgoingConnections(
+            tasks, own.routing_id, config.client_security, self._on_link_change, core.abandon
+        )
+        core.post = self._post
+        core.set_subscribing(subscribes=False)
+        self.callbacks = Callbacks(self._request_callback, hubs.adopt, hubs.answers)
+        self.ways = ways = RelayRoutes(
+            lambda: hubs.client,
+            self._table,
+            arrivals,
+            self._reconnect,
+            self.callbacks if config.relay else None,
+        )
+        outgoing.way_to = lambda uuid, usual: ways.transport(uuid, Target.MAILBOX, usual)
+        outgoing.silent_for = self._silent_for
+        if config.relay:
+            listener.router.shares_port = MAGIC, hubs.answers.accept
+
+    async def read_mailbox(self, ports: Ports) -> None:
+        """Listen on the node's ports, and feed the messages of peers to the core until cancelled."""
+        router = self._listener.router
+        await self._listener.open(ports)
+        while True:
+            batch = await router.recv_many(_RECEIVE_BATCH)
+            now = self._loop.time()
+            for frames in batch:
+                try:
+                    self.core.receive(frames, now)
+                except Exception as error:
+                    note("a message to the mailbox", error)
+                    self.core.receive_failed(frames)
+                self._driver.process_actions()
+            await asyncio.sleep(0)
+
+    def perform(self, action: Action) -> None:
+        """Open, close or write to an outgoing connection."""
+        if isinstance(action, Redial) and self._replace_relayed(action):
+            return
+        if isinstance(action, Disconnect) and action.uuid not in self._table.records:
+            self._announcer.forget(action.uuid, self._loop.time())  # so that it can be rediscovered
+            self._arrivals.resolve(action.uuid)
+            self.ways.forget(action.uuid)
+        elif isinstance(action, Connect) and action.uuid not in self._table:
+            self._arrivals.announced(action.uuid)
+        self.outgoing.do(action)
+
+    def _replace_relayed(self, action: Redial) -> bool:
+        """Replace the relayed connections to a peer that is unresponsive on them; return whether that was done."""
+        uuid, record = action.uuid, self._table.records.get(action.uuid)
+        if record is None or not record.is_connected or self.ways.relay_of(uuid, Target.MAILBOX) is None:
+            return False
+        if not self.outgoing.replace_unconfirmed(uuid, action.endpoint, record.session.in_flight):
+            return False
+        if self.ways.relay_of(uuid, Target.TOPICS) is not None:
+            self._topics.connect_again(uuid)
+        return True
+
+    def _post(self, uuid: UUID, frames: list[bytes]) -> None:
+        """Send an application message immediately. A failure drops the peer, because it leaves a sequence gap."""
+        try:
+            self.outgoing.post(uuid, frames)
+        except Exception as error:
+            note("a message to a peer", error)
+            self._driver.drop_peer(uuid)
+
+    def _on_link_change(self, uuid: UUID, is_up: bool) -> None:  # noqa: FBT001 - the callback's signature
+        if is_up and (record := self._table.records.get(uuid)) is not None:
+            record.is_remote = self.ways.is_remote(uuid)
+            self._arrivals.progressed(uuid)
+        handle = self.core.link_up if is_up else self.core.link_lost
+        handle(uuid, self._loop.time())
+        self._driver.process_actions()
+
+    def _silent_for(self, uuid: UUID) -> float:
+        record = self._table.records.get(uuid)
+        return inf if record is None else self._loop.time() - record.heard_at
+
+    def _reconnect(self, uuid: UUID, target: Target) -> None:
+        """Move a relayed connection to the direct path, which works now."""
+        (self._topics if target else self.outgoing).connect_again(uuid)
+
+    def _request_callback(self, uuid: UUID, ticket: bytes, target: int) -> bool:
+        """Ask a peer by datagram to connect to this node; return False if no datagram reaches it."""
+        is_known = self._announcer.call(uuid, ticket, target, self._loop.time())
+        self._announcer.transmit()
+        return is_known
+
+    async def close(self, timeout: float) -> None:
+        """Send the queued messages, for at most `timeout` seconds, and close all connections."""
+        self.ways.close()
+        self.callbacks.close()
+        self._hubs.answers.close()
+        await self._topics.close()
+        await asyncio.gather(self.outgoing.close(timeout), self._listener.close(timeout))

@@ -1,0 +1,82 @@
+"""`Services`, the entry point to serving, calling and distributing jobs for one node."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterable, Iterable, Mapping
+from typing import Any, TypeVar
+from uuid import UUID
+
+from covey.errors import NoRoute, OptionError
+
+from ..config import checked_timeout, content
+from ..links.links import Links
+from ..peer import Peer
+from ..streams import EventHub
+from ..topics.values import decode_value, encode_value
+from .dispatcher import ServiceDispatcher
+from .jobs import DEFAULT_ATTEMPTS, Jobs
+from .server import Handler, Serving
+
+J = TypeVar("J")
+
+
+class Services:
+    """Validates and encodes the application's requests, and passes them to the dispatcher."""
+
+    def __init__(self, dispatcher: ServiceDispatcher, links: Links, hub: EventHub) -> None:
+        self._dispatcher = dispatcher
+        self._links = links
+        self._hub = hub
+
+    def serve(self, name: str, handler: Handler, limit: int, *, thread: bool) -> Serving:
+        """Implement `Node.serve`."""
+        if not callable(handler):
+            raise TypeError(f"handler must be a function that takes a Call, not {type(handler).__name__}")
+        if limit < 1:
+            raise OptionError("limit", f"must be at least 1; got {limit}")
+        return self._dispatcher.serve(name, handler, limit, thread=thread)
+
+    async def call(
+        self, service: str, data: object, peer: Peer | UUID | str | None, timeout: float | None, kind: Any
+    ) -> Any:
+        """Implement `Node.call`."""
+        checked_timeout(timeout)
+        provider = None
+        if peer is not None and (provider := self._links.peer(self._links.resolve(peer))) is None:
+            raise NoRoute(peer)
+        encoding, request = encode_value(data)
+        answer = await self._dispatcher.call(service, content(request), provider, timeout, encoding)
+        return decode_value(answer.encoding, answer.data, kind)
+
+    def map(
+        self,
+        service: str,
+        jobs: Iterable[J] | AsyncIterable[J],
+        *,
+        retry: bool,
+        attempts: int | None,
+        timeout: float | None,
+        kind: Any,
+    ) -> Jobs[J, Any]:
+        """Implement `Node.map`."""
+        checked_timeout(timeout)
+        if attempts is None:
+            attempts = DEFAULT_ATTEMPTS if retry else 1
+        elif attempts < 1:
+            raise OptionError("attempts", f"must be at least 1; got {attempts}")
+        return Jobs(self._dispatcher, self._hub, service, jobs, attempts=attempts, timeout=timeout, kind=kind)
+
+    def providers_by_service(self) -> Mapping[str, tuple[Peer, ...]]:
+        """Implement `Node.services`."""
+        dispatcher = self._dispatcher
+        found = {name: dispatcher.providers(name) for name in dispatcher.caller.providers.services()}
+        return {name: peers for name, peers in found.items() if peers}
+
+    async def wait_for_providers(self, service: str, count: int, timeout: float | None) -> None:
+        """Implement `Node.wait_for_service`."""
+        providers = self._dispatcher.providers
+        await self._hub.wait_until(
+            lambda: len(providers(service)) >= count,
+            timeout,
+            lambda: f"{len(providers(service))} of {count} peers offer {service!r}",
+        )
