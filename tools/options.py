@@ -85,69 +85,73 @@ def interface_option(command: Command) -> Command:
     return click.option("--interface", "interfaces", envvar=variable, show_envvar=True, **_INTERFACE)(command)
 
 
-def mesh_options(command: Command) -> Command:
-    """Add the options for the mesh, security and discovery, passed to the command as one `MeshOptions`."""
-
-    @_setting("--mesh", help=f"Name of the mesh. Default: {DEFAULT_MESH}.")
-    @_setting("--interface", "interfaces", **_INTERFACE)
-    @click.option("--name", metavar="NAME", help="Name of this node. Default: host name and process id.")
-    @_setting(
+_MESH_OPTIONS: Final[tuple[Callable[[Command], Command], ...]] = (
+    _setting("--mesh", help=f"Name of the mesh. Default: {DEFAULT_MESH}."),
+    _setting("--interface", "interfaces", **_INTERFACE),
+    click.option("--name", metavar="NAME", help="Name of this node. Default: host name and process id."),
+    _setting(
         "--trust",
         "mode",
         type=click.Choice(MODES),
         metavar="MODE",
         help="Security mode: open, secret, pinned or authority. Default: implied by the options below; else this"
         " machine's membership of the mesh (see `covey join`); else open.",
-    )
-    @_setting(
+    ),
+    _setting(
         "--secret-file", metavar="FILE", help="Trust nodes that have this secret (see `covey secret new`)."
-    )
-    @_setting("--pinned", metavar="DIR", help="Trust the public keys in this folder; needs --keys.")
-    @_setting("--keys", metavar="FILE", help="Key pair of this node, for --pinned.")
-    @_setting(
+    ),
+    _setting("--pinned", metavar="DIR", help="Trust the public keys in this folder; needs --keys."),
+    _setting("--keys", metavar="FILE", help="Key pair of this node, for --pinned."),
+    _setting(
         "--authority",
         metavar="DIR",
         help="Trust nodes that the authority certified; DIR is this machine's membership (see `covey join`).",
-    )
-    @passphrase_options
-    @_setting(
+    ),
+    passphrase_options,
+    _setting(
         "--discover",
         metavar="BACKEND",
         multiple=True,
         help="Use only this discovery backend: beacon, mdns or tipc; repeatable. Default: all that work.",
-    )
-    @_setting(
+    ),
+    _setting(
         "--seed",
         "seeds",
         metavar="HOST[:PORT]",
         multiple=True,
         help="A node to ask for the others, where broadcasts do not reach them; repeatable. Default port: 5670.",
-    )
-    @_setting(
+    ),
+    _setting(
         "--gossip-bind",
         metavar="ENDPOINT",
         help="Act as a seed and gossip hub at this address, for example tcp://*:5670.",
-    )
-    @_setting(
+    ),
+    _setting(
         "--gossip-connect",
         metavar="HOST[:PORT]",
         multiple=True,
         help="A gossip hub to ask for other nodes (covey, czmq or Zyre); repeatable.",
-    )
-    @_setting(
+    ),
+    _setting(
         "--relay/--no-relay",
         default=None,
         help="Connect through a seed or hub when there is no direct route, and relay for others if this node is one."
         " Default: yes.",
-    )
-    @_setting(
+    ),
+    _setting(
         "--etcd",
         metavar="URL",
         multiple=True,
         help="Also find nodes through this etcd; repeatable for the members of one cluster. Credentials: "
         + ", ".join(ETCD_VARIABLES.values())
         + ".",
-    )
+    ),
+)
+
+
+def mesh_options(command: Command) -> Command:
+    """Add the options for the mesh, security and discovery, passed to the command as one `MeshOptions`."""
+
     @functools.wraps(command)
     def with_mesh_options(*args: Any, passphrases: Passphrases, **kwargs: Any) -> Any:
         given = {key: kwargs.pop(key) for key in ("name", *VARIABLES) if key in kwargs}
@@ -159,7 +163,10 @@ def mesh_options(command: Command) -> Command:
             raise click.UsageError(error.reason) from None
         return command(*args, options=options, **kwargs)
 
-    return with_mesh_options
+    decorated: Command = with_mesh_options
+    for add_option in reversed(_MESH_OPTIONS):
+        decorated = add_option(decorated)
+    return decorated
 
 
 def mesh_argument(mesh: str) -> str:
