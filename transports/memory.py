@@ -1,4 +1,4 @@
-"""Reduces allocation costs with a per-thread encryption buffer and by tuning the allocator to keep freed blocks.
+"""Reduces allocation costs with per-thread buffers and by tuning the allocator to keep freed blocks.
 
 glibc's allocator gets every block of 128 KiB or more from the system and returns it when it is freed. It also returns
 free memory at the top of its heap. A program that moves messages of 64 KiB, or batches of small ones, then pays for
@@ -13,6 +13,8 @@ from functools import cache
 
 _MAX_KEPT_SIZE = 8 << 20
 _MAX_BUFFER_SIZE = 1 << 20
+_RECEIVE_BUFFER_SIZE = 2 << 20
+"""This is large because a message that is split between two reads is copied twice."""
 
 
 @cache
@@ -25,16 +27,24 @@ def keep_freed_memory() -> None:
 
 
 class _ThreadBuffers(threading.local):
-    """Thread-local storage for the shared buffer."""
-
     view = memoryview(b"")
+    receive: memoryview | None = None
 
 
 _thread_buffers = _ThreadBuffers()
 
 
+def receive_buffer() -> memoryview:
+    """Return this thread's receive buffer. Callers must copy the data that they keep before they return."""
+    view = _thread_buffers.receive
+    if view is None:
+        keep_freed_memory()
+        view = _thread_buffers.receive = memoryview(bytearray(_RECEIVE_BUFFER_SIZE))
+    return view
+
+
 def shared_buffer(size: int) -> memoryview:
-    """Return this thread's shared buffer. The caller must have finished with it before the thread's next call.
+    """Return this thread's encryption buffer. The caller must have finished with it before the thread's next call.
 
     Fresh memory would have to be zeroed first, and would evict useful data from the CPU cache.
     """

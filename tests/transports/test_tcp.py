@@ -12,7 +12,7 @@ import pytest
 from covey.errors import EndpointError, ResourceError
 from covey.messaging import Pull, Push
 from covey.messaging.events import Retried
-from covey.transports import stream, tcp
+from covey.transports import stream, stream_closing, tcp
 from covey.transports.transport import StreamOptions
 from tests.messaging.helpers import connected, soon
 
@@ -215,7 +215,8 @@ async def test_a_closed_socket_delivers_all_where_the_system_does_not_count_what
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(stream, "unacknowledged", lambda _: 1)
-    monkeypatch.setattr(stream, "COUNTS_UNACKNOWLEDGED", False)
+    monkeypatch.setattr(stream_closing, "unacknowledged", lambda _: 1)
+    monkeypatch.setattr(stream_closing, "COUNTS_UNACKNOWLEDGED", False)
     messages = [bytes([number]) * 100_000 for number in range(100)]
     async with Pull(rcvhwm=0) as pull, Push(sndhwm=0) as push:
         await push.connect(await pull.bind("tcp://127.0.0.1:*"))
