@@ -30,6 +30,7 @@ from covey import unexpected
 from tests.lan import Lan, LanUnavailable, is_isolated, isolate
 from tests.lan.isolation import is_in_user_namespace
 from tests.network_guard import NO_SUBPROCESSES, NetworkGuard
+from tests.ports import free_port
 from tests.waiting import blocking_until
 
 __all__: list[str] = []
@@ -310,6 +311,12 @@ def loopback() -> str:
     It multicasts too, where the tests have a network of their own.
     """
     return "lo"
+
+
+@pytest.fixture
+def unused_tcp_port() -> int:
+    """Replace pytest-asyncio's fixture, whose port the kernel may assign again."""
+    return free_port()
 
 
 @pytest.fixture

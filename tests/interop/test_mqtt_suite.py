@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import re
-import socket
 import sys
 from pathlib import Path
 
@@ -13,6 +12,7 @@ import pytest
 from tests.conftest import missing
 from tests.interop.driver import PEERS
 from tests.lan.host import environment
+from tests.ports import free_port
 
 TESTS = Path(__file__).parents[2] / "build/paho"
 PARTS = 4
@@ -24,8 +24,7 @@ PARTS = 4
 async def test_pahos_tests_of_brokers_pass(part: int) -> None:
     if not TESTS.exists():
         missing("the tests of paho-mqtt; .ci/run fetches them")
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        port = free.getsockname()[1]
+    port = free_port()
     arguments = (str(PEERS / "mqtt_suite.py"), str(TESTS), str(port), str(part), str(PARTS))
     suite = await asyncio.create_subprocess_exec(
         sys.executable,

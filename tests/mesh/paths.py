@@ -17,6 +17,7 @@ from typing import Any
 
 import pytest
 
+from tests.ports import free_port
 from tests.waiting import until
 
 __all__ = ["PATHS", "Firewall", "firewall", "pair", "path"]
@@ -33,8 +34,7 @@ class Firewall:
 
     def __init__(self, path: str) -> None:
         self.path = path
-        with socket.create_server(("127.0.0.1", 0)) as free:
-            port = free.getsockname()[1]
+        port = free_port()
         self.hub = f"tcp://127.0.0.1:{port}"
         self.hub_options: dict[str, Any] = {"discover": [], "gossip_bind": self.hub}
         self.open_ports = {port}

@@ -10,16 +10,11 @@ import pytest
 from covey.errors import WouldBlock
 from covey.messaging import Dealer, Pull, Push, Router, Stream
 from tests.messaging.helpers import connected, soon
+from tests.ports import free_port
 from tests.waiting import until
 
 MANY = 2000
 BODY = bytes(20_000)
-
-
-def free_port() -> int:
-    with socket.create_server(("127.0.0.1", 0)) as server:
-        port: int = server.getsockname()[1]
-        return port
 
 
 @pytest.mark.parametrize("is_late", [False, True])

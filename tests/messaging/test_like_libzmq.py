@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import socket
 import threading
 from typing import Any
 
@@ -16,6 +15,7 @@ from covey.security.curve.security import CurveClient, CurveServer
 from covey.transports.zmtp.heartbeat import Heartbeat
 from tests.messaging.helpers import connected, soon
 from tests.messaging.test_authenticators import bound, outcome
+from tests.ports import free_port
 
 ZAP = "inproc://zeromq.zap.01"
 
@@ -60,8 +60,7 @@ async def test_conflating_returns_the_newest_of_each_publisher() -> None:
 
 async def test_greetings_come_before_what_was_queued() -> None:
     async with Router(linger=0) as router, Dealer(hello_msg=b"hello", probe_router=True) as dealer:
-        with socket.create_server(("127.0.0.1", 0)) as server:
-            endpoint = f"tcp://127.0.0.1:{server.getsockname()[1]}"
+        endpoint = f"tcp://127.0.0.1:{free_port()}"
         await dealer.connect(endpoint)
         await dealer.send(b"queued")
         await router.bind(endpoint)

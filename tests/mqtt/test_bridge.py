@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import shutil
-import socket
 from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
 
@@ -24,6 +23,7 @@ from tests.conftest import missing
 from tests.interop.test_mqtt import accepts
 from tests.lan import Program
 from tests.lan.host import environment
+from tests.ports import free_port
 from tests.waiting import until
 
 pytestmark = pytest.mark.integration
@@ -36,11 +36,6 @@ def _short_delays(monkeypatch):
     monkeypatch.setattr(bridge_module, "_RETRY_DELAY", 0.05)
     monkeypatch.setattr(bridge_module, "_POLL_INTERVAL", 0.02)
     monkeypatch.setattr(session, "_QUIET_TIME", 0.02)
-
-
-def free_port():
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        return free.getsockname()[1]
 
 
 @pytest.fixture

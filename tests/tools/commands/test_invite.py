@@ -12,6 +12,7 @@ import pytest
 
 import covey
 import covey.blocking
+from tests.ports import free_port
 
 pytestmark = pytest.mark.integration
 
@@ -95,8 +96,7 @@ def test_an_authority_certifies_the_new_machine(machine, tmp_path, monkeypatch):
 def test_machines_in_other_networks_join_at_a_seed(machine, tmp_path, loopback):
     secret = covey.Secret.generate()
     secret.save(tmp_path / "secret")
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        place = f"127.0.0.1:{free.getsockname()[1]}"
+    place = f"127.0.0.1:{free_port()}"
     options = ["--mesh", "lab", "--secret-file", str(tmp_path / "secret"), "--seed", place]
     with (
         covey.blocking.Node(mesh="lab", secret=secret, interface=loopback, gossip_bind=f"tcp://{place}"),
