@@ -78,7 +78,7 @@ def test_the_page_shows_the_program(program: str, function: str, page: str) -> N
 
 
 @pytest.mark.integration
-async def test_the_work_queue_deals_to_both_workers_and_gets_every_result(tmp_path: Path) -> None:
+async def test_the_work_queue_sends_to_both_workers_and_gets_every_result(tmp_path: Path) -> None:
     places = f"ipc://{tmp_path}/tasks", f"ipc://{tmp_path}/results"
     workers = [await start("queue_worker.py", *places) for _ in range(2)]
     master = await start("queue_master.py", "2", *places)
@@ -90,9 +90,7 @@ async def test_the_work_queue_deals_to_both_workers_and_gets_every_result(tmp_pa
 
 
 @pytest.mark.lan
-async def test_what_the_page_of_sealed_groups_shows_runs_as_it_stands(
-    lan: LanFactory, tmp_path: Path
-) -> None:
+async def test_the_documented_sealed_group_programs_run(lan: LanFactory, tmp_path: Path) -> None:
     speak, hear = programs_of("multicast.md")[-2:]
     secret = tmp_path / "lab.secret"
     covey.Secret.generate().save(secret)
@@ -104,7 +102,7 @@ async def test_what_the_page_of_sealed_groups_shows_runs_as_it_stands(
 
 
 @pytest.mark.lan
-async def test_the_display_shows_what_sensors_say(lan: LanFactory, tmp_path: Path) -> None:
+async def test_the_display_shows_sensor_readings(lan: LanFactory, tmp_path: Path) -> None:
     first, second = lan(hosts=2).hosts
     secret = tmp_path / "lab.secret"
     covey.Secret.generate().save(secret)
@@ -116,7 +114,7 @@ async def test_the_display_shows_what_sensors_say(lan: LanFactory, tmp_path: Pat
 
 
 @pytest.mark.lan
-async def test_who_chats_is_heard_by_all_or_by_one(lan: LanFactory) -> None:
+async def test_the_chat_delivers_public_and_private_messages(lan: LanFactory) -> None:
     first, second = lan(hosts=2).hosts
     alice = await first.start([sys.executable, str(EXAMPLES / "chat.py"), "alice"])
     bob = await second.start([sys.executable, str(EXAMPLES / "chat.py"), "bob"])
@@ -134,14 +132,13 @@ async def test_who_chats_is_heard_by_all_or_by_one(lan: LanFactory) -> None:
     assert "Traceback" not in alice.errors()
 
 
-def test_every_socket_type_has_its_section() -> None:
+def test_every_socket_type_is_listed_with_its_peers() -> None:
     page = (ROOT / "docs" / "sockets" / "README.md").read_text(encoding="utf-8")
+    rows = [line.split("|")[1:3] for line in page.splitlines() if line.startswith("| `")]
     for name in covey.messaging.__all__:
         kind = getattr(covey.messaging, name)
-        section = page.partition(f"\n## {kind.socket_type}\n")[2].partition("\n## ")[0]
-        assert f"`covey.{name}`" in section, name
-        if kind is not covey.Router:
-            assert all(peer in section for peer in kind.peer_types - {kind.socket_type}), name
+        [peers] = [peers for classes, peers in rows if f"`{name}`" in classes]
+        assert all(peer in peers for peer in kind.peer_types - {kind.socket_type}), name
 
 
 def programs_of(page: str) -> list[str]:
@@ -150,7 +147,7 @@ def programs_of(page: str) -> list[str]:
 
 
 @pytest.mark.lan
-async def test_what_the_page_of_multicast_shows_runs_as_it_stands(lan: LanFactory) -> None:
+async def test_the_documented_multicast_programs_run(lan: LanFactory) -> None:
     subscribe, publish, radio, statistics, *_ = programs_of("multicast.md")
     hosts = lan(hosts=2).hosts
     subscribers = [await host.start([sys.executable, "-u", "-c", subscribe]) for host in hosts]
