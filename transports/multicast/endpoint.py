@@ -134,6 +134,21 @@ def resolve_endpoint(endpoint: str) -> MulticastEndpoint:
     return MulticastEndpoint(f"{scheme}://{address}", address, interface, scheme == "pgm")
 
 
+def group_endpoint(interface: Interface, group: str, port: int) -> MulticastEndpoint:
+    """Return the endpoint of a UDP group on an interface that the caller has chosen."""
+    address = MulticastAddress(interface.name, (group,), group, port)
+    return MulticastEndpoint(f"udp://{address}", address, interface, raw=False)
+
+
+def matching_interfaces(address: MulticastAddress, rows: list[Interface]) -> list[Interface]:
+    """Return the rows that an endpoint names, or those on the route to its group if it names none."""
+    try:
+        wanted = address.interface.strip("[]") or _address_on_route("", address.send_group, address.port)
+    except EndpointError:
+        return []
+    return [row for row in rows if _matches(wanted, row)]
+
+
 _HINT = "name an interface before the group, as in eth0;239.192.1.1:5555"
 
 

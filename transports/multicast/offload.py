@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import socket
 
 from covey.system.datagrams import BUSY, UNSUPPORTED, send_run
@@ -17,15 +18,21 @@ class OffloadedSender:
     def __init__(self, sock: socket.socket, *, batches: bool) -> None:
         """Send on `sock`; `batches` selects whether to try UDP_SEGMENT."""
         self._sock = sock
-        self._batches = batches
+        self._batches = self._wants_batches = batches
         self._data = b""
         self._segment = 0
         self._position = 0
         self.refused = 0
         """Datagrams that the system refused."""
+        self.is_queue_full = False
+        """Whether the sender is blocked by the interface's queue rather than by the socket's buffer."""
+
+    def use(self, sock: socket.socket) -> None:
+        """Continue on another socket, whose interface may support offload even if the previous one did not."""
+        self._sock, self._batches = sock, self._wants_batches
 
     @property
-    def is_stuck(self) -> bool:
+    def is_blocked(self) -> bool:
         """Whether datagrams are waiting for the socket to become writable; call `flush` then."""
         return self._position < len(self._data)
 
@@ -46,6 +53,7 @@ class OffloadedSender:
                 self._send_some()
             except OSError as error:
                 if error.errno in BUSY:
+                    self.is_queue_full = error.errno in (errno.ENOBUFS, errno.ENOMEM)
                     return False
                 if self._batches and error.errno in UNSUPPORTED and self._segment < len(self._data):
                     self._batches = False

@@ -6,10 +6,13 @@ import asyncio
 import os
 import socket
 from collections.abc import Callable
+from ipaddress import ip_address
 from typing import Final
 
-from covey.system.datagrams import enable_runs, last_datagram_age, receive
-from covey.system.readers import socket_watcher
+from msgspec.structs import replace
+
+from covey.system.datagrams import last_datagram_age, receive
+from covey.system.interface import Interface
 from covey.transports.group_link import BaseGroupLink
 from covey.transports.link import LinkOwner
 from covey.transports.memory import keep_freed_memory
@@ -19,8 +22,9 @@ from covey.transports.transport import StreamOptions
 
 from .acceleration import accelerate
 from .endpoint import MulticastEndpoint
+from .group import GroupReceiver
 from .settings import receiver_settings
-from .sockets import open_group_socket, strip_ip
+from .sockets import strip_ip
 from .timer import DeadlineTimer
 from .upstream import UpstreamSockets
 
@@ -85,71 +89,52 @@ class PgmReceiverLink(BaseGroupLink):
         self.endpoint = endpoint
         self._report = report
         self._loop = asyncio.get_running_loop()
-        self._watcher = socket_watcher(self._loop)
         self._upstream = UpstreamSockets(endpoint)
-        self._sockets: dict[socket.socket, bytes] = {}
-        """Each socket with the group that it receives, packed."""
         try:
-            for group in dict.fromkeys(endpoint.address.groups):
-                sock = open_group_socket(
-                    endpoint.text, endpoint.interface, group, endpoint.address.port, options, raw=endpoint.raw
-                )
-                self._sockets[sock] = socket.inet_pton(sock.family, group)
+            self._receiver = GroupReceiver(endpoint, options, self._on_readable, on_move=self._move)
         except BaseException:
-            self._close_sockets()
+            self._upstream.close()
             raise
-        for sock in self._sockets:
-            if not endpoint.raw:
-                enable_runs(sock)
-        buffer = next(iter(self._sockets)).getsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF)
+        self._groups = [ip_address(group).packed for group in self._receiver.groups]
+        buffer = self._receiver.buffer_size
         self._core = PgmReceiver(
             endpoint.address.port, endpoint.send_group, receiver_settings(options, buffer), os.urandom
         )
-        self._alarm = DeadlineTimer(self._loop, self._on_time)
+        self._timer = DeadlineTimer(self._loop, self._process)
         self._strips_ip = endpoint.raw and not endpoint.address.is_ipv6
-        self._paused = False
         self._lag = 0.0
         """Age of the last datagram read while a backlog remains; 0.0 once the socket is drained."""
 
     def start(self) -> None:
-        """Start reading, and notify the owner that the link is ready."""
-        self._set_readers()
+        """Notify the owner that the link is ready."""
         self._notify_ready()
 
-    def _set_readers(self) -> None:
-        for sock in self._sockets:
-            self._watcher.add_reader(sock.fileno(), self._on_readable, sock)
+    def _move(self, interface: Interface) -> None:
+        """Send NAKs and reports from the new address."""
+        self.endpoint = replace(self.endpoint, interface=interface)
+        old, self._upstream = self._upstream, UpstreamSockets(self.endpoint)
+        old.close()
 
     # --- Link ----------------------------------------------------------------------------------------------
 
     def pause_reading(self) -> None:
         """Leave packets in the kernel's buffer, which applies backpressure to covey's senders."""
-        if not self._paused and not self._closed:
-            self._paused = True
-            for sock in self._sockets:
-                self._watcher.remove_reader(sock.fileno())
+        self._receiver.pause()
 
     def resume_reading(self) -> None:
         """Resume reading."""
-        if self._paused and not self._closed:
-            self._paused = False
-            self._set_readers()
+        self._receiver.resume()
 
     def close(self) -> None:
-        """Tell senders not to wait for us any more, and close."""
-        if not self._closed:
-            self._core.close()
-            self._upstream.send(self._core.datagrams_to_send())
-            self._close_sockets()
-
-    def _close_sockets(self) -> None:
+        """Tell senders not to wait for this receiver, and close."""
+        if self._closed:
+            return
         self._closed = True
-        for sock in self._sockets:
-            self._watcher.remove_reader(sock.fileno())
-            sock.close()
+        self._core.close()
+        self._upstream.send(self._core.datagrams_to_send())
+        self._receiver.close()
         self._upstream.close()
-        if hasattr(self, "_alarm"):
-            self._alarm.cancel()
+        self._timer.cancel()
 
     def statistics(self) -> ReceiverStatistics:
         """Return a snapshot of the counters."""
@@ -159,7 +144,7 @@ class PgmReceiverLink(BaseGroupLink):
 
     def _on_readable(self, sock: socket.socket) -> None:
         core, now, batch = self._core, self._loop.time(), DatagramBatch()
-        core.group = self._sockets[sock]
+        core.group = self._groups[self._receiver.sockets.index(sock)]
         byte_count, is_empty = 0, False
         for _ in range(_MAX_READS_PER_ITERATION):
             try:
@@ -180,12 +165,9 @@ class PgmReceiverLink(BaseGroupLink):
         if batch:
             core.receive_datagram(*batch.parts(), now, batch.segment)
         self._lag = 0.0 if is_empty else last_datagram_age(sock)
-        self._settle()
+        self._process()
 
-    def _on_time(self) -> None:
-        self._settle()
-
-    def _settle(self) -> None:
+    def _process(self) -> None:
         """Run the core's due timers, and forward its packets and events."""
         core, now = self._core, self._loop.time()
         timer = core.next_timer()
@@ -199,6 +181,6 @@ class PgmReceiverLink(BaseGroupLink):
                 self._report(event)
         if self._closed:
             return
-        self._alarm.set(core.next_timer())
-        if not self._paused and self._owner.link_capacity() <= 0:
+        self._timer.set(core.next_timer())
+        if self._owner.link_capacity() <= 0:
             self.pause_reading()

@@ -7,7 +7,7 @@ import os
 import socket
 from collections import deque
 from collections.abc import Iterable
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from dataclasses import replace
 from typing import Final
 
@@ -24,10 +24,10 @@ from covey.transports.transport import StreamOptions
 
 from .acceleration import accelerate
 from .endpoint import MulticastEndpoint
-from .offload import OffloadedSender
+from .group import GroupSender
 from .settings import sender_settings
 from .siblings import SiblingSocket
-from .sockets import open_listening_sockets, open_sending_socket, socket_address, strip_ip
+from .sockets import open_listening_sockets, socket_address, strip_ip
 from .timer import DeadlineTimer
 
 
@@ -85,21 +85,21 @@ class PgmSenderLink(BaseGroupLink):
         port, raw = endpoint.address.port, endpoint.raw
         session = SenderIdentity.generate(port, endpoint.interface.packed, endpoint.send_group, os.urandom)
         settings = sender_settings(options, is_ipv6=endpoint.address.is_ipv6, raw=raw)
-        self._sending = open_sending_socket(
-            endpoint.text, endpoint.interface, endpoint.address.send_group, port, options, raw=raw
-        )
-        try:
+        self._options = options
+        tsi = session.gsi + session.source_port.to_bytes(2, "big")
+        with ExitStack() as undo:
+            self._group = GroupSender(
+                endpoint, options, self._pump, batches=settings.segments > 1, on_move=self._move
+            )
+            undo.callback(self._group.close)
             self._listening = open_listening_sockets(
                 endpoint.text, endpoint.interface, port, options, raw=raw
             )
-        except BaseException:
-            self._sending.close()
-            raise
-        tsi = session.gsi + session.source_port.to_bytes(2, "big")
-        self._siblings = SiblingSocket(tsi, port, endpoint.interface.address)
-        self._group = OffloadedSender(self._sending, batches=not raw and settings.segments > 1)
+            undo.callback(self._close_listening)
+            self._siblings = SiblingSocket(tsi, port, endpoint.interface.address)
+            undo.pop_all()
         self._core = Sender(session, settings, self._loop.time())
-        self._alarm = DeadlineTimer(self._loop, self._on_time)
+        self._timer = DeadlineTimer(self._loop, self._on_time)
         self._pump_scheduled = False
         self._owner_waits = False
         self._owner_has_more = False
@@ -109,11 +109,29 @@ class PgmSenderLink(BaseGroupLink):
 
     def start(self) -> None:
         """Announce the session, and notify the owner that it may send."""
-        for sock in self._listening:
-            self._watcher.add_reader(sock.fileno(), self._on_feedback, sock)
+        self._listen()
         self._watcher.add_reader(self._siblings.sock.fileno(), self._on_forwarded)
         self._pump()
         self._notify_ready()
+
+    def _listen(self) -> None:
+        for sock in self._listening:
+            self._watcher.add_reader(sock.fileno(), self._on_feedback, sock)
+
+    def _close_listening(self) -> None:
+        for sock in self._listening:
+            self._watcher.remove_reader(sock.fileno())
+            sock.close()
+
+    def _move(self, interface: Interface) -> None:
+        """Continue the session at a new address, so that receivers can still get what was sent during the outage."""
+        text, port, raw = self.endpoint.text, self.endpoint.address.port, self.endpoint.raw
+        listening = open_listening_sockets(text, interface, port, self._options, raw=raw)
+        self._close_listening()
+        self._listening = listening
+        self._listen()
+        self._core.change_address(interface.packed)
+        self._schedule_pump()
 
     # --- Link ----------------------------------------------------------------------------------------------
 
@@ -175,14 +193,11 @@ class PgmSenderLink(BaseGroupLink):
         if self._closed:
             return
         self._closed = True
-        self._alarm.cancel()
-        for sock in (*self._listening, self._siblings.sock):
-            self._watcher.remove_reader(sock.fileno())
-        self._watcher.remove_writer(self._sending.fileno())
-        for sock in self._listening:
-            sock.close()
+        self._timer.cancel()
+        self._close_listening()
+        self._watcher.remove_reader(self._siblings.sock.fileno())
         self._siblings.close()
-        self._sending.close()
+        self._group.close()
 
     def statistics(self) -> SenderStatistics:
         """Return a snapshot of the counters."""
@@ -233,12 +248,12 @@ class PgmSenderLink(BaseGroupLink):
         self._core.handle_timer(self._loop.time())
         if (suspects := self._core.pop_suspects()) and not self.endpoint.raw:
             self._has_probed = True
-            probe_receivers(self._listening[0], self.endpoint.interface, suspects)
+            probe_receivers(self._listening[0], self._group.interface, suspects)
         self._pump()
 
     def _pump(self) -> None:
         """Send the datagrams that are due, until the kernel accepts no more."""
-        if self._closed or self._group.is_stuck:
+        if self._closed or self._group.is_blocked:
             return
         core, group = self._core, self._group
         now = self._loop.time()
@@ -247,11 +262,10 @@ class PgmSenderLink(BaseGroupLink):
             if out is None:
                 break
             if not group.send(out.data, out.segment):
-                self._watcher.add_writer(self._sending.fileno(), self._on_writable)
                 return
         else:
             self._schedule_pump()
-        self._alarm.set(core.next_timer())
+        self._timer.set(core.next_timer())
         if core.is_done and self._done is not None and not self._done.done():
             self._done.set_result(None)
         self._notify_owner()
@@ -259,16 +273,11 @@ class PgmSenderLink(BaseGroupLink):
     def _notify_owner(self) -> None:
         """Notify the owner when there is room for more messages, or when none remain in flight."""
         core = self._core
-        if not self._owner_waits or self._group.is_stuck:
+        if not self._owner_waits or self._group.is_blocked:
             return
         if core.waiting_messages == 0 or (self._owner_has_more and core.waiting < _LOW_WATER):
             self._owner_waits = False
             self._owner.link_drained(self)
-
-    def _on_writable(self) -> None:
-        if self._group.flush():
-            self._watcher.remove_writer(self._sending.fileno())
-            self._pump()
 
 
 def _batch_size(message: Message) -> int:

@@ -16,6 +16,7 @@ from covey.system.datagrams import (
     BINDS_TO_GROUPS,
     allow_large_datagrams,
     join_group,
+    receive_only_from,
     set_multicast_interface,
     set_receive_buffer,
     share_port,
@@ -125,6 +126,8 @@ def open_listening_sockets(
     for address in (interface.address, all_hosts(interface)):
         try:
             sock = _open(endpoint, interface, raw=raw)
+            if listeners:
+                receive_only_from(sock, interface.name)
             _bind(endpoint, sock, interface, address, 0 if raw else port)
         except ResourceError:
             if not listeners:
@@ -148,7 +151,11 @@ def open_upstream_socket(endpoint: str, interface: Interface, *, raw: bool) -> s
     """
     sock = _open(endpoint, interface, raw=raw)
     _bind(endpoint, sock, interface, interface.address, 0)
-    set_multicast(sock, interface, StreamOptions())
+    try:
+        set_multicast(sock, interface, StreamOptions())
+    except OSError as error:
+        sock.close()
+        raise ResourceError.of(endpoint, error) from error
     return sock
 
 
@@ -161,6 +168,7 @@ def open_group_socket(
         ResourceError: a system call fails.
     """
     sock = _open(endpoint, interface, raw=raw)
+    receive_only_from(sock, interface.name)
     anything = "::" if ":" in group else "0.0.0.0"
     _bind(endpoint, sock, interface, group if BINDS_TO_GROUPS else anything, 0 if raw else port)
     try:

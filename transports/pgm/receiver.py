@@ -46,6 +46,8 @@ class SourceTable:
         self._limit = limit
         self._newcomers: dict[Key, PgmSource] = {}
         self._proven: dict[Key, PgmSource] = {}
+        self._mobile: dict[bytes, Key] = {}
+        """The keys of sources whose session identifier is unique, so that their address may change."""
 
     def __len__(self) -> int:
         return len(self._newcomers) + len(self._proven)
@@ -58,6 +60,14 @@ class SourceTable:
         """Return the sources with this session identifier, one for each address."""
         known = (*self._proven.items(), *self._newcomers.items())
         return [source for key, source in known if key[1] == tsi]
+
+    def key_for(self, address: str, tsi: bytes) -> Key:
+        """Return the key of a packet's source. A source that has moved keeps its first key."""
+        return self._mobile.get(tsi) or (address, tsi)
+
+    def allow_moving(self, key: Key) -> None:
+        """Recognize a known source by its session identifier alone from now on."""
+        self._mobile[key[1]] = key
 
     def find(self, key: Key) -> PgmSource | None:
         """Return the source with this key, or None."""
@@ -83,6 +93,8 @@ class SourceTable:
         """Remove a source."""
         self._proven.pop(key, None)
         self._newcomers.pop(key, None)
+        if self._mobile.get(key[1]) == key:
+            del self._mobile[key[1]]
 
 
 _SPM_TIMEOUT: Final = 1.0
@@ -261,7 +273,7 @@ class PgmReceiver:
         if head[2:4] != self._port_bytes:
             self._ignored += len(run.sequences)
             return
-        key = (address, run.gsi + head[:2])
+        key = self._sources.key_for(address, run.gsi + head[:2])
         source = self._sources.find(key) or self._admit_by_data(key, run.sequences[0], now)
         if source is None or (
             source.departure is not None and not self._returns(key, source, run.sequences[-1])
@@ -282,7 +294,7 @@ class PgmReceiver:
         if is_upstream:
             self._on_peer_request(packet, header.tsi, now)
             return
-        key = (address, header.tsi)
+        key = self._sources.key_for(address, header.tsi)
         source = self._sources.find(key) or self._admit_by_packet(key, packet, now)
         if source is None or (
             source.departure is not None
@@ -293,6 +305,8 @@ class PgmReceiver:
             self._ignored += 1
             return
         source.heard_at = now
+        if isinstance(body, Spm) and find_option(body.options, c.OPT_FLOW):
+            self._sources.allow_moving(key)  # Only covey sends this option, and its GSIs are random.
         self._dispatch(source, packet, now)
         self._touched[key] = source
 

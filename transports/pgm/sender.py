@@ -10,6 +10,7 @@ from collections import deque
 from collections.abc import Iterable
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from covey.errors import PgmError
 
@@ -110,6 +111,11 @@ class Sender:
     def waiting_messages(self) -> int:
         """Messages that were not sent completely yet."""
         return len(self._packer)
+
+    def change_address(self, nla: bytes) -> None:
+        """Continue the session at another unicast address, and announce it immediately."""
+        self.session = replace(self.session, nla=nla)
+        self._spm_due = _SPM_COPIES
 
     def close(self, now: float) -> None:
         """Send the queued messages, then FIN, then repairs for a while; `is_done` becomes true at the end."""

@@ -9,17 +9,19 @@ from abc import abstractmethod
 from collections import deque
 from typing import Any, Final
 
+from msgspec.structs import replace
+
 from covey.endpoint import parse_number
 from covey.errors import ProtocolError, UsageError
-from covey.system.datagrams import SENDS_RUNS, enable_runs, receive
-from covey.system.readers import socket_watcher
+from covey.system.datagrams import SENDS_RUNS, receive
 from covey.transports.group_link import BaseGroupLink
 from covey.transports.link import LinkOwner, MalformedReport, Message, Reporter
-from covey.transports.multicast.offload import OffloadedSender
 from covey.transports.radio_datagram import decode_datagram, encode_datagram
+from covey.transports.transport import StreamOptions
 from covey.values import Value
 
-from .sockets import socket_address
+from .address import UdpAddress
+from .sockets import open_receiver, open_sender, socket_address
 
 
 class UdpStatistics(Value):
@@ -44,54 +46,48 @@ _MAX_SEND_SIZE: Final = 65_000
 _HEADERS: Final = 48  # IPv6 and UDP
 
 
-class _UdpLink(BaseGroupLink):
-    """A link with one non-blocking socket, which it owns."""
-
-    def __init__(self, address: str, sock: socket.socket, owner: LinkOwner) -> None:
-        super().__init__(address, owner)
-        self._sock = sock
-        self._loop = asyncio.get_running_loop()
-        self._watcher = socket_watcher(self._loop)
-        self._sent = self._refused = self._received = self._malformed = 0
-
-    def close(self) -> None:
-        """Close immediately."""
-        if not self._closed:
-            self._closed = True
-            self._watcher.remove_reader(self._sock.fileno())
-            self._watcher.remove_writer(self._sock.fileno())
-            self._sock.close()
-
-    def statistics(self) -> UdpStatistics:
-        """Return a snapshot of the counters."""
-        return UdpStatistics(self._sent, self._refused, self._received, self._malformed)
-
-
-class UdpReader(_UdpLink):
+class UdpReader(BaseGroupLink):
     """Reads datagrams from a bound socket and passes them to its owner; calls `report` for malformed ones."""
 
     _max_size = 0
     """Maximum size in bytes of a message to send; 0 if the link cannot send."""
 
-    def __init__(self, address: str, sock: socket.socket, owner: LinkOwner, report: Reporter | None) -> None:
-        super().__init__(address, sock, owner)
+    def __init__(
+        self,
+        endpoint: str,
+        address: UdpAddress,
+        options: StreamOptions,
+        owner: LinkOwner,
+        report: Reporter | None,
+    ) -> None:
+        self._receiver = open_receiver(
+            endpoint, address, options, self._on_readable, sends=self._max_size > 0
+        )
+        if not address.is_multicast:
+            host, port = self._receiver.sockets[0].getsockname()[:2]
+            address = replace(address, host=host.partition("%")[0], port=port)
+        super().__init__(str(address), owner)
         self._report = report
-        self._paused = False
-        enable_runs(sock)
+        self._sent = self._refused = self._received = self._malformed = 0
 
     def start(self) -> None:
-        """Start reading, and notify the owner that the link is ready."""
-        self._listen()
+        """Notify the owner that the link is ready."""
         self._notify_ready(self._max_size)
 
-    def _listen(self) -> None:
-        self._watcher.add_reader(self._sock.fileno(), self._on_readable)
+    def close(self) -> None:
+        """Close immediately."""
+        self._closed = True
+        self._receiver.close()
+
+    def statistics(self) -> UdpStatistics:
+        """Return a snapshot of the counters."""
+        return UdpStatistics(self._sent, self._refused, self._received, self._malformed)
 
     @abstractmethod
     def _read_datagram(self, datagram: bytes, source: Any) -> Message | None:
         """Return the message in a datagram, or None if it is malformed."""
 
-    def _on_readable(self) -> None:
+    def _on_readable(self, sock: socket.socket) -> None:
         messages: list[Message] = []
         malformed = 0
         room = min(self._owner.link_capacity(), _MAX_MESSAGES_PER_ITERATION)
@@ -99,7 +95,7 @@ class UdpReader(_UdpLink):
             if len(messages) >= room:
                 break
             try:
-                data, size, source = receive(self._sock)
+                data, size, source = receive(sock)
             except OSError:
                 break
             for datagram in [data[at : at + size] for at in range(0, len(data), size)] if size else (data,):
@@ -120,15 +116,11 @@ class UdpReader(_UdpLink):
 
     def pause_reading(self) -> None:
         """Stop reading: datagrams stay in the kernel, which drops them when its buffer is full."""
-        if not self._paused and not self._closed:
-            self._paused = True
-            self._watcher.remove_reader(self._sock.fileno())
+        self._receiver.pause()
 
     def resume_reading(self) -> None:
         """Resume reading."""
-        if self._paused and not self._closed:
-            self._paused = False
-            self._listen()
+        self._receiver.resume()
 
 
 class UdpDishLink(UdpReader):
@@ -179,9 +171,9 @@ class UdpDgramLink(UdpReader):
         while outbox and not self._closed:
             where, body = outbox[0]
             try:
-                self._sock.sendto(body, socket_address(*read_address(where)))  # type: ignore[arg-type]
+                self._receiver.sockets[0].sendto(body, socket_address(*read_address(where)))  # type: ignore[arg-type]
             except (BlockingIOError, InterruptedError):
-                self._watcher.add_writer(self._sock.fileno(), self._on_writable)
+                self._receiver.when_writable(lambda: self._owner.link_drained(self))
                 return
             except OSError:
                 self._refused += 1
@@ -189,44 +181,43 @@ class UdpDgramLink(UdpReader):
                 self._sent += 1
             outbox.popleft()
 
-    def _on_writable(self) -> None:
-        self._watcher.remove_writer(self._sock.fileno())
-        self._owner.link_drained(self)
 
+class UdpRadioLink(BaseGroupLink):
+    """Sends to one host or group. Datagrams that fit in `multicast_maxtpdu` may be sent in batches (UDP_SEGMENT)."""
 
-class UdpRadioLink(_UdpLink):
-    """Sends to one host or group, on a connected socket.
-
-    Datagrams of up to `mtu` bytes, including headers, may be passed to the kernel in runs (UDP_SEGMENT).
-    """
-
-    def __init__(self, address: str, sock: socket.socket, mtu: int, owner: LinkOwner) -> None:
-        super().__init__(address, sock, owner)
-        self._max_size_in_run = mtu - _HEADERS if SENDS_RUNS else 0
-        self._group = OffloadedSender(sock, batches=True)
-        self._waits = False
+    def __init__(self, endpoint: str, address: UdpAddress, options: StreamOptions, owner: LinkOwner) -> None:
+        super().__init__(endpoint, owner)
+        self._max_size_in_run = options.multicast_maxtpdu - _HEADERS if SENDS_RUNS else 0
+        self._sender = open_sender(endpoint, address, options, self._continue_sending)
+        self._loop = asyncio.get_running_loop()
+        self._sent = 0
+        self._is_blocked = False
 
     def start(self) -> None:
         """Notify the owner that it may send."""
         self._notify_ready(MAX_DATAGRAM - 1)
 
+    def close(self) -> None:
+        """Close immediately."""
+        self._closed = True
+        self._sender.close()
+
     @property
     def in_flight(self) -> int:
         """Messages that the kernel has not accepted yet."""
-        return self._group.waiting
+        return self._sender.waiting
 
     def transmit(self, outbox: deque[Message]) -> None:
         """Send until `outbox` is empty, the kernel accepts no more, or it is time to yield to the event loop."""
         for _ in range(_MAX_CALLS_PER_ITERATION):
-            if self._waits or self._closed or not outbox:
+            if self._is_blocked or self._closed or not outbox:
                 return
             run = self._take_run(outbox)
             self._sent += len(run)
-            if not self._group.send(b"".join(run), len(run[0])):
-                self._waits = True
-                self._watcher.add_writer(self._sock.fileno(), self._on_writable)
-        if outbox and not self._waits:
-            self._waits = True
+            if not self._sender.send(b"".join(run), len(run[0])):
+                self._is_blocked = True
+        if outbox and not self._is_blocked:
+            self._is_blocked = True
             self._loop.call_soon(self._continue_sending)
 
     def _take_run(self, outbox: deque[Message]) -> list[bytes]:
@@ -242,17 +233,12 @@ class UdpRadioLink(_UdpLink):
             run.append(encode_datagram(group, body))  # type: ignore[arg-type]
         return run
 
-    def _on_writable(self) -> None:
-        if self._group.flush():
-            self._watcher.remove_writer(self._sock.fileno())
-            self._continue_sending()
-
     def _continue_sending(self) -> None:
-        self._waits = False
+        self._is_blocked = False
         if not self._closed:
             self._owner.link_drained(self)
 
     def statistics(self) -> UdpStatistics:
         """Return a snapshot of the counters."""
-        refused = self._group.refused
-        return UdpStatistics(self._sent - refused - self._group.waiting, refused)
+        refused = self._sender.refused
+        return UdpStatistics(self._sent - refused - self._sender.waiting, refused)

@@ -1,33 +1,139 @@
-"""Opens and configures the OS sockets for `udp://`."""
+"""Opens the senders and receivers of `udp://`, which follow the machine's interfaces and addresses."""
 
 from __future__ import annotations
 
 import socket
-
-from msgspec.structs import replace
+from collections.abc import Callable
+from contextlib import ExitStack, suppress
+from functools import partial
 
 from covey.errors import EndpointError, ResourceError
 from covey.system.datagrams import allow_large_datagrams
 from covey.system.interface import Interface
+from covey.system.interface_watch import InterfaceWatch
 from covey.system.interfaces import interface_addresses, zone_number
 from covey.system.sockets import bind_port, open_socket
 from covey.transports.lookup import numeric_family
-from covey.transports.multicast.endpoint import resolve_interface
-from covey.transports.multicast.sockets import open_group_socket, open_sending_socket, set_multicast
+from covey.transports.multicast.datagram_io import DatagramReceiver, DatagramSender
+from covey.transports.multicast.endpoint import MulticastAddress, MulticastEndpoint, resolve_interface
+from covey.transports.multicast.group import GroupReceiver, GroupSender
+from covey.transports.multicast.sockets import set_multicast
+from covey.transports.multicast.tracker import InterfaceTracker
 from covey.transports.tcp import refusal
 from covey.transports.transport import StreamOptions
 
 from .address import UdpAddress
 
+OnReadable = Callable[[socket.socket], None]
 
-def open_sending(endpoint: str, address: UdpAddress, options: StreamOptions) -> socket.socket:
-    """Return a non-blocking socket connected to a host or a group.
 
-    Raises EndpointError: no interface matches. Raises ResourceError if a system call fails.
+def open_sender(
+    endpoint: str, address: UdpAddress, options: StreamOptions, on_drained: Callable[[], None]
+) -> DatagramSender:
+    """Return a sender to a host or a group.
+
+    Raises:
+        EndpointError: no interface matches.
+        ResourceError: a system call fails.
     """
     if address.is_multicast:
-        interface = resolve_interface(endpoint, address.interface, address.host, address.port)
-        return open_sending_socket(endpoint, interface, address.host, address.port, options, raw=False)
+        return GroupSender(
+            _resolve(endpoint, address.interface, address.host, address.port), options, on_drained
+        )
+    return _UnicastSender(partial(_connect, endpoint, address, options), on_drained)
+
+
+def open_receiver(
+    endpoint: str,
+    address: UdpAddress,
+    options: StreamOptions,
+    on_readable: OnReadable,
+    *,
+    sends: bool = False,
+) -> DatagramReceiver:
+    """Return a receiver with one bound socket; raises as `open_sender`.
+
+    With `sends`, the socket is also set up for sending, including to groups.
+    """
+    if address.is_multicast:
+        group = _resolve(endpoint, address.interface, address.host, address.port)
+        prepare = partial(_set_send_buffer, options=options) if sends else None
+        return GroupReceiver(group, options, on_readable, prepare=prepare)
+    bind = partial(_bind, endpoint, options, sends=sends)
+    if address.host == "*":
+        return DatagramReceiver([bind("::" if options.ipv6 else "0.0.0.0", address.port)], on_readable)
+    if numeric_family(address.host):
+        return DatagramReceiver([bind(address.host, address.port)], on_readable)
+    if not interface_addresses(address.host):
+        raise EndpointError(
+            endpoint, f"{address.host!r} is neither an address nor an interface of this machine"
+        )
+    named = _resolve(endpoint, address.host, "ff02::1" if options.ipv6 else "224.0.0.1", address.port)
+    return _InterfaceReceiver(named, bind, on_readable)
+
+
+class _UnicastSender(DatagramSender):
+    """Connects again when the machine's addresses change, because connecting fixes a socket's source address."""
+
+    def __init__(self, connect: Callable[[], socket.socket], on_drained: Callable[[], None]) -> None:
+        super().__init__(connect(), on_drained)
+        self._connect = connect
+        self._watch = InterfaceWatch(self._reconnect)
+        with suppress(OSError):  # The sender works without it as long as the addresses stay.
+            self._watch.start()
+
+    def close(self) -> None:
+        self._watch.stop()
+        super().close()
+
+    def _reconnect(self) -> None:
+        try:
+            sock = self._connect()
+        except ResourceError:
+            self._watch.repeat()  # The route may come later than the address.
+            return
+        if _source(sock) == _source(self._sock):
+            sock.close()
+        else:
+            self._replace(sock)
+
+
+def _source(sock: socket.socket) -> tuple[object, ...]:
+    host, _port, *scope = sock.getsockname()
+    return (host, *scope)
+
+
+class _InterfaceReceiver(DatagramReceiver):
+    """Receives unicast at the current address of an interface."""
+
+    def __init__(
+        self, endpoint: MulticastEndpoint, bind: Callable[[str, int], socket.socket], on_readable: OnReadable
+    ) -> None:
+        self._bind = bind
+        with ExitStack() as undo:
+            sock = undo.enter_context(bind(endpoint.interface.scoped, endpoint.address.port))
+            self._tracker = InterfaceTracker(endpoint, self._move)
+            undo.pop_all()
+        super().__init__([sock], on_readable)
+
+    def close(self) -> None:
+        self._tracker.close()
+        super().close()
+
+    def _move(self, interface: Interface) -> None:
+        old = self._tracker.interface
+        if interface.address != old.address or (interface.is_link_local and interface.index != old.index):
+            self._replace([self._bind(interface.scoped, self.sockets[0].getsockname()[1])])
+
+
+def _resolve(endpoint: str, interface: str, group: str, port: int) -> MulticastEndpoint:
+    address = MulticastAddress(interface, (group,), group, port)
+    return MulticastEndpoint(
+        endpoint, address, resolve_interface(endpoint, interface, group, port), raw=False
+    )
+
+
+def _connect(endpoint: str, address: UdpAddress, options: StreamOptions) -> socket.socket:
     sock = _open(endpoint, address.host)
     try:
         sock.connect(socket_address(address.host, address.port))
@@ -39,31 +145,19 @@ def open_sending(endpoint: str, address: UdpAddress, options: StreamOptions) -> 
     return sock
 
 
-def open_receiving(
-    endpoint: str, address: UdpAddress, options: StreamOptions, *, sends: bool = False
-) -> tuple[socket.socket, UdpAddress]:
-    """Return a bound, non-blocking socket and the address with its port; raises as `open_sending`.
-
-    With `sends`, the socket is also set up for sending, including to groups.
-    """
-    if address.is_multicast:
-        interface = resolve_interface(endpoint, address.interface, address.host, address.port)
-        sock = open_group_socket(endpoint, interface, address.host, address.port, options, raw=False)
-        if sends:
-            _let_send(sock, interface, options)
-        return sock, address
-    host = _bindable(endpoint, address.host, ipv6=options.ipv6)
+def _bind(endpoint: str, options: StreamOptions, host: str, port: int, *, sends: bool) -> socket.socket:
     sock = _open(endpoint, host)
     try:
-        bind_port(sock, socket_address(host, address.port))
+        bind_port(sock, socket_address(host, port))
         if options.rcvbuf >= 0:
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, options.rcvbuf)
         if sends:
-            _let_send(sock, None, options)
+            set_multicast(sock, None, options)
+            _set_send_buffer(sock, options)
     except OSError as error:
         sock.close()
         raise refusal(endpoint, error) from error
-    return sock, replace(address, host=host.partition("%")[0], port=sock.getsockname()[1])
+    return sock
 
 
 def socket_address(host: str, port: int) -> tuple[str, int] | tuple[str, int, int, int]:
@@ -76,8 +170,7 @@ def socket_address(host: str, port: int) -> tuple[str, int] | tuple[str, int, in
     return (bare, port, 0, zone_number(zone)) if zone else (host, port)
 
 
-def _let_send(sock: socket.socket, interface: Interface | None, options: StreamOptions) -> None:
-    set_multicast(sock, interface, options)
+def _set_send_buffer(sock: socket.socket, options: StreamOptions) -> None:
     if options.sndbuf >= 0:
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, options.sndbuf)
     else:
@@ -90,14 +183,3 @@ def _open(endpoint: str, host: str) -> socket.socket:
         return open_socket(family, socket.SOCK_DGRAM)
     except OSError as error:
         raise ResourceError.of(endpoint, error) from error
-
-
-def _bindable(endpoint: str, host: str, *, ipv6: bool) -> str:
-    """Return the numeric address to bind for an address, `*` or the name of an interface."""
-    if host == "*":
-        return "::" if ipv6 else "0.0.0.0"
-    if numeric_family(host):
-        return host
-    if interface_addresses(host):
-        return resolve_interface(endpoint, host, "ff02::1" if ipv6 else "224.0.0.1", 1).scoped
-    raise EndpointError(endpoint, f"{host!r} is neither an address nor an interface of this machine")

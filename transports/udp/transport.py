@@ -8,7 +8,6 @@ from covey.transports.transport import GroupLink, StreamOptions
 
 from .address import parse_udp
 from .links import UdpDgramLink, UdpDishLink, UdpRadioLink
-from .sockets import open_receiving, open_sending
 
 _TYPE_BINDS = {"RADIO": False, "DISH": True, "DGRAM": True}  # whether the type binds
 
@@ -40,14 +39,12 @@ class UdpTransport:
         fails.
         """
         address = parse_udp(endpoint, for_bind=for_bind)
+        link: UdpRadioLink | UdpDgramLink | UdpDishLink
         if not for_bind:
-            sock = open_sending(endpoint, address, options)
-            radio = UdpRadioLink(endpoint, sock, options.multicast_maxtpdu, owner)
-            radio.start()
-            return radio
-        sends = settings.connection.socket_type == "DGRAM"
-        sock, resolved = open_receiving(endpoint, address, options, sends=sends)
-        kind = UdpDgramLink if sends else UdpDishLink
-        link = kind(str(resolved), sock, owner, settings.report)
+            link = UdpRadioLink(endpoint, address, options, owner)
+        elif settings.connection.socket_type == "DGRAM":
+            link = UdpDgramLink(endpoint, address, options, owner, settings.report)
+        else:
+            link = UdpDishLink(endpoint, address, options, owner, settings.report)
         link.start()
         return link

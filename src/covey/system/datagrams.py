@@ -11,6 +11,7 @@ import socket
 import struct
 import sys
 import time
+from contextlib import suppress
 from typing import Any, Final
 
 _IS_LINUX: Final = sys.platform == "linux"
@@ -185,8 +186,7 @@ def join_group(sock: socket.socket, group: str, interface: str, index: int) -> N
         OSError: joining the group failed.
     """
     if sock.family == socket.AF_INET6:
-        request = socket.inet_pton(socket.AF_INET6, group) + struct.pack("@i", index)
-        sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_JOIN_GROUP, request)
+        sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_JOIN_GROUP, _ipv6_request(group, index))
     else:
         request = _ipv4_request(group, interface, index)
         sock.setsockopt(socket.IPPROTO_IP, socket.IP_ADD_MEMBERSHIP, request)
@@ -195,6 +195,27 @@ def join_group(sock: socket.socket, group: str, interface: str, index: int) -> N
             _try_option(sock, socket.IPPROTO_IPV6, _IPV6_MULTICAST_ALL, 0)
         else:
             _try_option(sock, socket.IPPROTO_IP, _IP_MULTICAST_ALL, 0)
+
+
+def leave_group(sock: socket.socket, group: str, interface: str, index: int) -> None:
+    """Undo `join_group`, unless the membership has vanished with the interface or its address."""
+    with suppress(OSError):
+        if sock.family == socket.AF_INET6:
+            sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_LEAVE_GROUP, _ipv6_request(group, index))
+        else:
+            sock.setsockopt(
+                socket.IPPROTO_IP, socket.IP_DROP_MEMBERSHIP, _ipv4_request(group, interface, index)
+            )
+
+
+def receive_only_from(sock: socket.socket, interface: str) -> None:
+    """Keep a socket from receiving a group on other interfaces, where other sockets have joined it.
+
+    Call it before binding. Only Linux needs it, and allows it without privileges since version 5.7.
+    """
+    if sys.platform == "linux":
+        with suppress(OSError):
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, interface.encode())
 
 
 def set_multicast_interface(sock: socket.socket, interface: str, index: int) -> None:
@@ -210,6 +231,11 @@ def _ipv4_request(group: str, interface: str, index: int) -> bytes:
     """Return a `struct ip_mreqn` for Linux, a `struct ip_mreq` for other systems."""
     request = socket.inet_aton(group) + socket.inet_aton(interface)
     return request + struct.pack("@i", index) if _IS_LINUX else request
+
+
+def _ipv6_request(group: str, index: int) -> bytes:
+    """Return a `struct ipv6_mreq`."""
+    return socket.inet_pton(socket.AF_INET6, group) + struct.pack("@i", index)
 
 
 def _try_option(sock: socket.socket, level: int, option: int, value: int) -> bool:

@@ -32,6 +32,7 @@ class InterfaceWatch:
         self._poll_every = poll_every
         self._socket: socket.socket | None = None
         self._pending: asyncio.TimerHandle | None = None
+        self._repeat: asyncio.TimerHandle | None = None
         self._seen: list[Interface] = []
 
     async def __aenter__(self) -> Self:
@@ -54,6 +55,7 @@ class InterfaceWatch:
 
     def stop(self) -> None:
         """Stop watching; `on_change` is no longer called."""
+        self._cancel_repeat()
         if self._pending is not None:
             self._pending.cancel()
             self._pending = None
@@ -62,6 +64,20 @@ class InterfaceWatch:
             self._socket.close()
             self._socket = None
 
+    def repeat(self, delay: float = 1.0) -> None:
+        """Call `on_change` again after at most `delay` seconds, because it could not handle the change yet."""
+        if self._repeat is None:
+            self._repeat = asyncio.get_running_loop().call_later(delay, self._report)
+
+    def _report(self) -> None:
+        self._cancel_repeat()
+        self._on_change()
+
+    def _cancel_repeat(self) -> None:
+        if self._repeat is not None:
+            self._repeat.cancel()
+            self._repeat = None
+
     def _schedule_poll(self) -> None:
         self._pending = asyncio.get_running_loop().call_later(self._poll_every, self._poll)
 
@@ -69,7 +85,7 @@ class InterfaceWatch:
         self._schedule_poll()
         seen, self._seen = self._seen, list_interfaces()
         if seen != self._seen:
-            self._on_change()
+            self._report()
 
     def _readable(self) -> None:
         assert self._socket is not None
@@ -90,4 +106,4 @@ class InterfaceWatch:
 
     def _settled(self) -> None:
         self._pending = None
-        self._on_change()
+        self._report()

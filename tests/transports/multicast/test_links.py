@@ -157,7 +157,9 @@ async def test_a_receiver_that_died_is_not_waited_for(endpoint: str) -> None:
     sender.transmit(deque([b"hello"]))
     for each in (dying, listener):
         await each.until(lambda each=each: len(each.inbox) == 1)  # type: ignore[misc]
-    dead._close_sockets()
+    dead._receiver.close()
+    dead._upstream.close()
+    dead._timer.cancel()
     sender._core._flow._timeout = 60.0  # type: ignore[union-attr]
     sender._core._flow._unproven_timeout = 60.0  # type: ignore[union-attr]
     owner.outbox.extend([bytes(1300)] * 2000)

@@ -92,10 +92,10 @@ def test_data_refused_by_a_full_socket_is_sent_later() -> None:
     sock = FakeSocket(0, 0, errno.EAGAIN, errno.ENOBUFS)
     sender = OffloadedSender(sock, batches=False)  # type: ignore[arg-type]
     assert not sender.send(DATA, 100)
-    assert sender.is_stuck
+    assert sender.is_blocked
     assert not sender.flush()
     assert sender.flush()
-    assert not sender.is_stuck
+    assert not sender.is_blocked
     assert sock.sent == CUT
 
 

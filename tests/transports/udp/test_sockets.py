@@ -1,20 +1,22 @@
 from __future__ import annotations
 
 import socket
+from contextlib import closing
 
 import pytest
 
 from covey.errors import CoveyError
 from covey.transports.transport import StreamOptions
 from covey.transports.udp.address import parse_udp
-from covey.transports.udp.sockets import open_receiving, socket_address
+from covey.transports.udp.sockets import open_receiver, socket_address
 
 
 @pytest.mark.parametrize("endpoint", ["udp://127.0.0.1:*", "udp://lo;239.192.1.7:5599"])
-def test_a_socket_that_sends_as_well_has_the_options_of_multicast(endpoint: str) -> None:
+async def test_a_socket_that_sends_as_well_has_the_options_of_multicast(endpoint: str) -> None:
     options = StreamOptions(multicast_hops=7, multicast_loop=False)
-    sock, _ = open_receiving(endpoint, parse_udp(endpoint, for_bind=True), options, sends=True)
-    with sock:
+    address = parse_udp(endpoint, for_bind=True)
+    with closing(open_receiver(endpoint, address, options, print, sends=True)) as receiver:
+        (sock,) = receiver.sockets
         assert sock.getsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_TTL) == 7
         assert sock.getsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_LOOP) == 0
         interface = socket.inet_ntoa(sock.getsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_IF, 4))
@@ -31,7 +33,7 @@ def test_a_socket_that_sends_as_well_has_the_options_of_multicast(endpoint: str)
 )
 def test_an_unbindable_host_is_refused_without_a_dns_lookup(endpoint: str, reason: str) -> None:
     with pytest.raises(CoveyError, match=reason):
-        open_receiving(endpoint, parse_udp(endpoint, for_bind=True), StreamOptions())
+        open_receiver(endpoint, parse_udp(endpoint, for_bind=True), StreamOptions(), print)
 
 
 @pytest.mark.lan

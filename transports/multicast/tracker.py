@@ -1,0 +1,78 @@
+"""Follows an endpoint's interface while cables are replugged and addresses change."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+
+from covey.errors import ResourceError
+from covey.system.interface import Flag, Interface
+from covey.system.interface_watch import InterfaceWatch
+from covey.system.interfaces import interface_addresses
+
+from .endpoint import MulticastEndpoint, matching_interfaces
+
+_logger = logging.getLogger(__name__)
+
+
+class InterfaceTracker:
+    """Calls `on_move` when an endpoint's interface has a new index or address, or is back after an outage.
+
+    If `on_move` raises ResourceError, it must leave the old sockets in place; it is called again later.
+
+    Raises:
+        ResourceError: the interfaces cannot be watched.
+    """
+
+    def __init__(self, endpoint: MulticastEndpoint, on_move: Callable[[Interface], None]) -> None:
+        self._endpoint = endpoint
+        self._on_move = on_move
+        self.interface = endpoint.interface
+        """The interface that the sockets use now."""
+        self._is_down = False
+        self._watch = InterfaceWatch(self._check)
+        try:
+            self._watch.start()
+        except OSError as error:
+            raise ResourceError.of(endpoint.text, error) from error
+
+    def close(self) -> None:
+        """Stop following the interface."""
+        self._watch.stop()
+
+    def _check(self) -> None:
+        try:
+            found = self._find()
+            if found is None:
+                self._wait("it is down, or has no suitable address")
+            elif self._is_down or not self._is_current(found):
+                self._on_move(found)
+                self.interface, self._is_down = found, False
+                _logger.info("%s now uses %s (%s)", self._endpoint.text, found.name, found.address)
+        except (OSError, ResourceError) as error:  # For example, a new IPv6 address is still tentative.
+            self._wait(str(error))
+
+    def _wait(self, reason: str) -> None:
+        if not self._is_down:
+            _logger.warning("%s waits for interface %s: %s", self._endpoint.text, self.interface.name, reason)
+        self._is_down = True
+        self._watch.repeat()  # A new route causes no notification.
+
+    def _is_current(self, interface: Interface) -> bool:
+        return (interface.index, interface.address) == (self.interface.index, self.interface.address)
+
+    def _find(self) -> Interface | None:
+        """Return the best usable interface, with the current address if that is still assigned."""
+        first, address = self._endpoint.interface, self._endpoint.address
+        usable = [
+            one for one in interface_addresses() if one.family == first.family and one.has(Flag.RUNNING)
+        ]
+        same_name = [one for one in usable if one.name == first.name]
+        if not address.interface:
+            # A VPN that takes over the default route must not pull the socket off a working LAN.
+            candidates = same_name or matching_interfaces(address, usable)
+        elif "/" in address.interface:
+            candidates = matching_interfaces(address, usable)
+        else:
+            candidates = matching_interfaces(address, usable) or same_name
+        return next(filter(self._is_current, candidates), candidates[0] if candidates else None)
