@@ -2,186 +2,65 @@
 
 Every node is both, as with zgossip. A new tuple is reported, and forwarded to all clients and hubs except the sender.
 
-In zgossip, tuples never expire. Ours can: the owner republishes them periodically with the full TTL, and hubs
-forward them with the remaining TTL. That only decreases in transit, and a hub forwards a known tuple only if
-its TTL was extended, so tuples cannot circulate forever in a ring of hubs.
+In zgossip, tuples never expire. Ours do: the owner refreshes them periodically with the full TTL, and hubs forward them
+with the remaining TTL. Only the owner ever extends a TTL, and a hub forwards a known tuple only if its TTL was
+extended, so tuples cannot circulate forever in a ring of hubs.
+
+Forwarding every refresh to every client would make a hub's traffic quadratic. Clients therefore state their interest,
+and a refresh goes only to:
+
+- this node's own hubs;
+- clients that have clients themselves, and so need all tuples for newcomers;
+- clients that watch this key, because they have not reached its node;
+- two of the clients that are connected to another hub, which bridge it to that hub;
+- clients that have stated no interest.
+
+All other clients let the tuple expire. They get the full table again when they gain a client or become a bridge.
 """
 
 from __future__ import annotations
 
-import enum
-from collections import OrderedDict, deque
-from collections.abc import Iterable, Iterator
-from dataclasses import dataclass
+from collections import deque
+from collections.abc import Iterable
 from itertools import islice
-from math import ceil, inf
+from math import inf
 
 from covey.bounded import BoundedTable
 from covey.errors import ProtocolError
 from covey.values import Value
 
-from .wire import ControlMessage, Message, Publish, decode, encode
+from .clients import ClientTable
+from .remote import Remote
+from .store import TupleChange, TupleStore
+from .wire import (
+    HUB_ID_SIZE,
+    MAX_HUBS,
+    MAX_WATCHED,
+    ControlMessage,
+    Interest,
+    Message,
+    Publish,
+    decode,
+    encode,
+    key_digest,
+)
 
-MAX_BYTES = 8 << 20
-"""Maximum total bytes of keys and values. Any program can publish, and every client receives everything."""
-
-_FRAME_CACHE_TIME = 2.5
-"""Seconds for which the encoded frame of an expiring tuple is reused."""
-_MIN_GAIN = 1 / 6
-"""A repeated tuple is forwarded only if it extends the TTL by at least this fraction."""
-
-
-class TupleChange(enum.Enum):
-    """How a received tuple differs from the stored one."""
-
-    NEW = "new"
-    """A new key or another value: report and forward it."""
-    REFRESHED = "refreshed"
-    """The same value with a later expiry: forward it."""
-    KNOWN = "known"
-    """No change: ignore it."""
-
-
-@dataclass(slots=True)
-class _Tuple:
-    value: str
-    expires: float
-    frame: bytes = b""
-    """Encoded once for all clients that get it within a short time."""
-    framed_for: float = -1.0
-    """The time for which the remaining time in the frame is exact."""
-
-
-class TupleStore:
-    """Stores at most `limit` tuples and 8 MiB, evicting the least recently accepted first."""
-
-    __slots__ = ("_bytes", "_entries", "_limit", "displaced")
-
-    def __init__(self, limit: int) -> None:
-        self._limit = limit
-        self._entries: OrderedDict[str, _Tuple] = OrderedDict()
-        self._bytes = 0
-        self.displaced = 0
-        """The number of tuples that were dropped because the store was full."""
-
-    def __len__(self) -> int:
-        return len(self._entries)
-
-    def __contains__(self, key: str) -> bool:
-        return key in self._entries
-
-    def accept(self, heard: Publish, now: float) -> TupleChange:
-        """Handle a received tuple; return how it differs from the stored one."""
-        ttl = heard.ttl / 1000
-        expires = now + ttl if ttl else inf
-        entry = self._entries.get(heard.key)
-        if entry is not None and entry.value == heard.value:
-            if expires - entry.expires <= ttl * _MIN_GAIN or entry.expires == inf:
-                return TupleChange.KNOWN
-            entry.expires, entry.framed_for = expires, -1.0
-            self._entries.move_to_end(heard.key)
-            return TupleChange.REFRESHED
-        if entry is not None and expires < entry.expires < inf:
-            # Outdated: the owner always publishes a new value with the full time to live.
-            return TupleChange.KNOWN
-        if entry is not None:
-            self._forget(heard.key)
-        self._entries[heard.key] = _Tuple(heard.value, expires)
-        self._bytes += len(heard.key) + len(heard.value)
-        while len(self._entries) > self._limit or self._bytes > MAX_BYTES:
-            self._forget(next(iter(self._entries)))
-            self.displaced += 1
-        return TupleChange.NEW
-
-    def _forget(self, key: str) -> None:
-        self._bytes -= len(key) + len(self._entries.pop(key).value)
-
-    def forget_expired(self, now: float) -> None:
-        """Drop expired tuples."""
-        for key in [key for key, entry in self._entries.items() if entry.expires <= now]:
-            self._forget(key)
-
-    def frames(self, now: float) -> Iterator[bytes]:
-        """Yield a frame for each tuple, with its remaining time to live or slightly less."""
-        soon = ceil(now / _FRAME_CACHE_TIME) * _FRAME_CACHE_TIME
-        for key, entry in self._entries.items():
-            is_permanent = entry.expires == inf
-            moment = 0.0 if is_permanent else soon
-            if entry.framed_for != moment:
-                entry.framed_for = moment
-                left = 0 if is_permanent else int((entry.expires - moment) * 1000)
-                entry.frame = encode(Publish(key, entry.value, left)) if left > 0 or is_permanent else b""
-            if entry.frame:
-                yield entry.frame
-
-
-_SWEEP = 5.0
-"""Seconds between checks for expired tuples."""
-_RESYNC_INTERVAL = 10.0
-"""Seconds after which a client that repeats HELLO gets all tuples again."""
-_REFRESH = 1 / 3
-"""Fraction of the TTL after which our own tuples are republished."""
-_FIRST_PING = 1.0
-_MIN_PING = 0.4
-_MAX_PING = 10.0
-_PING_BACKOFF = 1.5
-_SAFE = 0.6
-_HELLO_PAUSE = 0.3
-
-
-class Remote:
-    """Schedules PINGs to a hub. Hubs drop silent clients (czmq after a second) without announcing their timeout.
-
-    Each PONG therefore lengthens the interval, until an INVALID shows that it was too long. Times are in
-    seconds.
-    """
-
-    __slots__ = ("_ceiling", "_hello_at", "interval", "is_connected", "ping_at")
-
-    def __init__(self) -> None:
-        self.is_connected = False
-        self.interval = _FIRST_PING
-        self._ceiling = _MAX_PING
-        self.ping_at = inf
-        self._hello_at = -inf
-
-    def connected(self, now: float) -> None:
-        """Note that the hub is connected."""
-        self.is_connected = True
-        self._hello_at = now
-        self.ping_at = now + self.interval
-
-    def disconnected(self) -> None:
-        """Note that the hub is not connected."""
-        self.is_connected = False
-        self.ping_at = inf
-
-    def pong(self) -> None:
-        """Record that the hub still knew us after this interval."""
-        self.interval = min(self.interval * _PING_BACKOFF, self._ceiling)
-
-    def invalid(self, now: float) -> bool:
-        """Note that the hub had forgotten us; return whether to send HELLO now."""
-        if now - self._hello_at < _HELLO_PAUSE:
-            return False
-        self._ceiling = max(_MIN_PING, self.interval * _SAFE)
-        self.interval = min(self.interval, self._ceiling)
-        self.connected(now)
-        return True
-
-    def is_ping_due(self, now: float) -> bool:
-        """Return whether to send a PING now; if so, it counts as sent."""
-        if now < self.ping_at:
-            return False
-        self.ping_at = now + self.interval
-        return True
+_SWEEP_INTERVAL = 5.0
+"""Seconds between checks for tuples that have expired or need a refresh."""
+_MIN_SYNC_INTERVAL = 10.0
+"""Minimum seconds between two transfers of all tuples to one client."""
+_CATCH_UP_TIMEOUT = 1.0
+"""Maximum seconds that PONGs are delayed while this node fetches all tuples for its first client."""
+_REFRESH_AFTER = 1 / 3
+"""Fraction of the TTL after which our own tuples are refreshed."""
+_HELLO, _PING, _PONG, _INVALID = map(encode, ControlMessage)
 
 
 class Outgoing(Value):
     """A frame to send."""
 
     to: bytes | int
-    """Routing id of a client, or number of a hub."""
+    """The routing ID of a client, or the number of a hub."""
     frame: bytes
 
 
@@ -189,20 +68,25 @@ class GossipCore:
     """One node of a gossip network.
 
     Args:
-        clients: the maximum number of clients; the one with the oldest HELLO is evicted first.
+        tuples: the maximum number of tuples.
+        clients: the maximum number of clients.
 
     Attributes:
         store: the known tuples.
-        clients: the current clients, by routing ID.
+        clients: the current clients.
         malformed: the number of frames that could not be decoded.
     """
 
     def __init__(self, *, tuples: int = 20_000, clients: int = 4096) -> None:
         self.store = TupleStore(tuples)
-        self.clients: BoundedTable[bytes, None] = BoundedTable(clients)
-        self._informed: BoundedTable[bytes, float] = BoundedTable(clients)
+        self.clients = ClientTable(clients)
+        self._synced_at: BoundedTable[bytes, float] = BoundedTable(clients)
         """When each current or former client last received all tuples."""
+        self._delayed_syncs: BoundedTable[bytes, None] = BoundedTable(clients)
+        self._delayed_pongs: BoundedTable[bytes, None] = BoundedTable(clients)
+        self._catch_up_deadline = inf
         self._remotes: dict[int, Remote] = {}
+        self._watched: set[bytes] = set()
         self._own: dict[str, tuple[Publish, float]] = {}
         self._outgoing: list[Outgoing] = []
         self._news: deque[tuple[str, str]] = deque()
@@ -211,7 +95,7 @@ class GossipCore:
         self.malformed = 0
 
     def publish(self, key: str, value: str, now: float, ttl: float = 0.0) -> None:
-        """Publish a tuple of our own, and repeat it before it expires.
+        """Publish a tuple of our own, and refresh it before it expires.
 
         Args:
             key: at most 255 bytes.
@@ -223,46 +107,96 @@ class GossipCore:
         """
         message = Publish(key, value, int(ttl * 1000))
         encode(message)
-        self._own[key] = (message, now + ttl * _REFRESH if ttl else inf)
-        self._sweep_at = min(self._sweep_at, now + _SWEEP)
-        if self.store.accept(message, now) is not TupleChange.KNOWN:
-            self._forward(message, origin=None)
+        self._own[key] = (message, now + ttl * _REFRESH_AFTER if ttl else inf)
+        self._schedule_sweep(now)
+        self._forward(message, self.store.accept(message, now), origin=None)
 
     def withdraw(self, key: str) -> None:
-        """Stop repeating a tuple of ours, so that it expires everywhere."""
+        """Stop refreshing a tuple of ours, so that it expires everywhere."""
         self._own.pop(key, None)
+
+    def watch(self, keys: Iterable[str]) -> None:
+        """Ask the hubs for the refreshes of these keys, in place of the previous ones."""
+        watched = set(map(key_digest, keys))
+        if watched != self._watched:
+            self._watched = watched
+            self._send_interests()
+
+    # -- clients
 
     def client_message(self, client: bytes, frame: bytes, now: float) -> None:
         """Handle a frame from a client."""
-        message = self._decode(frame)
+        message, is_known = self._decode(frame), client in self.clients
         if message is ControlMessage.HELLO:
-            self._welcome(client, now)
-        elif message is ControlMessage.PING and client in self.clients:
-            self._outgoing.append(Outgoing(client, encode(ControlMessage.PONG)))
-        elif isinstance(message, Publish) and client in self.clients:
+            self._add_client(client, now)
+        elif is_known and message is ControlMessage.PING:
+            self._answer_ping(client)
+        elif is_known and isinstance(message, Publish):
             self._accept(message, client, now)
+        elif is_known and isinstance(message, Interest):
+            if self.clients.set_interest(client, message):
+                self._sync(client, now)
         else:
-            self.clients.pop(client, None)
-            self._outgoing.append(Outgoing(client, encode(ControlMessage.INVALID)))
+            self.clients.remove(client)
+            self._enqueue(client, [_INVALID])
 
     def client_gone(self, client: bytes) -> None:
-        """Note that a client has disconnected."""
-        self.clients.pop(client, None)
+        """Remove a client that has disconnected."""
+        self.clients.remove(client)
 
-    def remote_connected(self, number: int, now: float) -> None:
-        """Note that a hub has connected (again), and send it HELLO and all tuples."""
+    def _add_client(self, client: bytes, now: float) -> None:
+        self.clients.add(client)
+        self._sync(client, now)
+        for number, remote in self._remotes.items():
+            if remote.is_connected and remote.interest is not None and not remote.interest.wants_all:
+                self._send_interest(number, remote)
+                self._enqueue(number, [_PING])  # Its PONG follows the hub's tuples.
+                self._catch_up_deadline = now + _CATCH_UP_TIMEOUT
+
+    def _sync(self, client: bytes, now: float) -> None:
+        """Send all tuples to a client; later, if it got them a moment ago."""
+        if now - self._synced_at.get(client, -inf) < _MIN_SYNC_INTERVAL:
+            self._delayed_syncs[client] = None
+            self._schedule_sweep(now)
+        else:
+            self._delayed_syncs.pop(client, None)
+            self._synced_at[client] = now
+            self._enqueue(client, self.store.frames(now))
+
+    def _answer_ping(self, client: bytes) -> None:
+        # A client takes its first PONG to mean that it has received all tuples.
+        if self._catch_up_deadline < inf:
+            self._delayed_pongs[client] = None
+        else:
+            self._enqueue(client, [_PONG])
+
+    def _end_catch_up(self) -> None:
+        self._catch_up_deadline = inf
+        while self._delayed_pongs:
+            self._enqueue(self._delayed_pongs.popitem()[0], [_PONG])
+
+    # -- hubs
+
+    def remote_connected(
+        self, number: int, now: float, hub_id: bytes = b"", *, accepts_interest: bool = False
+    ) -> None:
+        """Send HELLO and all tuples to a hub that has connected or reconnected."""
         remote = self._remotes.setdefault(number, Remote())
+        remote.hub_id, remote.accepts_interest = hub_id, accepts_interest
         remote.connected(now)
-        self._introduce(number, now)
+        self._introduce(number, remote, now)
+        self._send_interests()
 
     def remote_disconnected(self, number: int) -> None:
-        """Note that a hub has disconnected."""
+        """Stop sending to a hub until it reconnects."""
         if number in self._remotes:
             self._remotes[number].disconnected()
+            self._send_interests()
 
     def remote_removed(self, number: int) -> None:
         """Forget a hub."""
         self._remotes.pop(number, None)
+        self._send_interests()
 
     def remote_message(self, number: int, frame: bytes, now: float) -> None:
         """Handle a frame from a hub."""
@@ -272,24 +206,56 @@ class GossipCore:
             self._accept(message, number, now)
         elif message is ControlMessage.PONG:
             remote.pong()
+            self._end_catch_up()
         elif message is ControlMessage.INVALID and remote.invalid(now):
-            self._introduce(number, now)
+            self._introduce(number, remote, now)
+
+    def _introduce(self, number: int, remote: Remote, now: float) -> None:
+        self._enqueue(number, [_HELLO])
+        self._send_interest(number, remote)
+        self._enqueue(number, self.store.frames(now))
+
+    def _connected_remotes(self) -> dict[int, Remote]:
+        return {number: remote for number, remote in self._remotes.items() if remote.is_connected}
+
+    def _send_interests(self) -> None:
+        for number, remote in self._connected_remotes().items():
+            self._send_interest(number, remote)
+
+    def _send_interest(self, number: int, remote: Remote) -> None:
+        """Tell a hub which refreshes this node needs, if that has changed."""
+        if not remote.accepts_interest:
+            return
+        others = [other.hub_id for other in self._connected_remotes().values() if other is not remote]
+        hubs = tuple(hub for hub in others if len(hub) == HUB_ID_SIZE)[:MAX_HUBS]
+        # A hub that cannot be named gets no other bridge, so this node forwards everything to it.
+        if self.clients or len(hubs) < len(others) or len(self._watched) > MAX_WATCHED:
+            interest = Interest(wants_all=True, hubs=hubs)
+        else:
+            interest = Interest(hubs=hubs, watched=b"".join(sorted(self._watched)))
+        if interest != remote.interest:
+            remote.interest = interest
+            self._enqueue(number, [encode(interest)])
+
+    # -- timers and output
 
     def handle_timeout(self, now: float) -> None:
-        """Send PINGs, repeat our tuples and drop expired ones, as due."""
+        """Send PINGs, refresh our tuples and drop expired ones, as due."""
         for number, remote in self._remotes.items():
             if remote.is_ping_due(now):
-                # czmq answers every PING, but refuses a tuple from a client that it has forgotten.
-                self._enqueue(number, islice(self.store.frames(now), 1))
-                self._outgoing.append(Outgoing(number, encode(ControlMessage.PING)))
+                if not remote.accepts_interest:
+                    # czmq answers every PING, but refuses a tuple from a client that it has forgotten.
+                    self._enqueue(number, islice(self.store.frames(now), 1))
+                self._enqueue(number, [_PING])
+        if now >= self._catch_up_deadline:
+            self._end_catch_up()
         if now >= self._sweep_at:
-            self._sweep_at = now + _SWEEP
-            self._refresh(now)
-            self.store.forget_expired(now)
+            self._sweep(now)
 
     def next_timeout(self) -> float:
         """Return when to call `handle_timeout`; infinite for never."""
-        return min([self._sweep_at, *(remote.ping_at for remote in self._remotes.values())])
+        pings = (remote.ping_at for remote in self._remotes.values())
+        return min(self._sweep_at, self._catch_up_deadline, *pings)
 
     def frames_to_send(self) -> list[Outgoing]:
         """Return the queued frames, and clear the queue."""
@@ -301,8 +267,25 @@ class GossipCore:
         return self._news.popleft() if self._news else None
 
     def next_refreshed(self) -> str | None:
-        """Return the key of the next known tuple that its owner has published again."""
+        """Return the key of the next known tuple that its owner has refreshed."""
         return self._refreshed.popleft() if self._refreshed else None
+
+    def _schedule_sweep(self, now: float) -> None:
+        self._sweep_at = min(self._sweep_at, now + _SWEEP_INTERVAL)
+
+    def _sweep(self, now: float) -> None:
+        self._sweep_at = now + _SWEEP_INTERVAL
+        for key, (message, due) in list(self._own.items()):
+            if now >= due:
+                self.publish(key, message.value, now, message.ttl / 1000)
+        self.store.forget_expired(now)
+        for client in list(self._delayed_syncs):
+            del self._delayed_syncs[client]
+            if client in self.clients:
+                self._sync(client, now)
+        self._send_interests()  # The last client may have left.
+
+    # -- tuples
 
     def _decode(self, frame: bytes) -> Message | None:
         try:
@@ -310,19 +293,6 @@ class GossipCore:
         except ProtocolError:
             self.malformed += 1
             return None
-
-    def _welcome(self, client: bytes, now: float) -> None:
-        """Send all tuples to a client, unless it got them a moment ago."""
-        self.clients[client] = None
-        if now - self._informed.get(client, -_RESYNC_INTERVAL) < _RESYNC_INTERVAL:
-            return
-        self._informed[client] = now
-        self._enqueue(client, self.store.frames(now))
-
-    def _introduce(self, number: int, now: float) -> None:
-        """Send HELLO and all tuples to a hub."""
-        self._outgoing.append(Outgoing(number, encode(ControlMessage.HELLO)))
-        self._enqueue(number, self.store.frames(now))
 
     def _enqueue(self, to: bytes | int, frames: Iterable[bytes]) -> None:
         self._outgoing.extend(Outgoing(to, frame) for frame in frames)
@@ -332,23 +302,23 @@ class GossipCore:
         if message.key in self._own:
             return
         if message.ttl:
-            self._sweep_at = min(self._sweep_at, now + _SWEEP)
-        news = self.store.accept(message, now)
-        if news is TupleChange.NEW:
+            self._schedule_sweep(now)
+        change = self.store.accept(message, now)
+        if change is TupleChange.NEW:
             self._news.append((message.key, message.value))
-        elif news is TupleChange.REFRESHED:
+        elif change is TupleChange.REFRESHED:
             self._refreshed.append(message.key)
-        if news is not TupleChange.KNOWN:
-            self._forward(message, origin)
+        self._forward(message, change, origin)
 
-    def _forward(self, message: Publish, origin: bytes | int | None) -> None:
-        frame = encode(message)
-        recipients: list[bytes | int] = list(self.clients)
-        recipients.extend(number for number, remote in self._remotes.items() if remote.is_connected)
-        self._outgoing.extend(Outgoing(to, frame) for to in recipients if to != origin)
-
-    def _refresh(self, now: float) -> None:
-        """Publish our own tuples again when due."""
-        for key, (message, due) in list(self._own.items()):
-            if now >= due:
-                self.publish(key, message.value, now, message.ttl / 1000)
+    def _forward(self, message: Publish, change: TupleChange, origin: bytes | int | None) -> None:
+        if change is TupleChange.KNOWN:
+            return
+        remotes = self._connected_remotes()
+        clients: Iterable[bytes] = self.clients
+        if change is TupleChange.REFRESHED:
+            hubs = {remote.hub_id for remote in remotes.values()}
+            clients = self.clients.recipients_of_refresh(message.key, origin, hubs)
+        recipients: list[bytes | int] = [to for to in (*clients, *remotes) if to != origin]
+        if recipients:
+            frame = encode(message)
+            self._outgoing.extend(Outgoing(to, frame) for to in recipients)

@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import random
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from math import inf
 from typing import TYPE_CHECKING, Any
@@ -29,7 +29,7 @@ from ..reach import source_towards
 from ..relay.wire import MAGIC as RELAYED
 from ..relay.wire import NONCE_SIZE, UNKNOWN_NONCE
 from .core import GossipCore
-from .wire import ControlMessage, encode
+from .wire import HUB_ID_SIZE, MAX_HUBS, ControlMessage, encode
 
 if TYPE_CHECKING:
     from ..relay.client import Hub, RelayClient
@@ -37,19 +37,21 @@ if TYPE_CHECKING:
 CONNECTION_OPTIONS: dict[str, Any] = {
     "sndhwm": 20_000,
     "linger": 0,
-    "maxmsgsize": 1048576,  # far above our own limit: a long tuple of another program must not end a connection
+    "maxmsgsize": 1048576,  # A long tuple from another program must not close the connection.
     "tcp_maxrt": WATCHED_MAXRT,
     **WATCHED_PATH,
 }
 """Socket options of hubs and clients. A member behind NAT can only be called while this connection works."""
 PROCESS = "X-covey-hub"
 """Connection property that identifies a hub's process, so that a client detects duplicates and itself."""
+UPSTREAM = "X-covey-upstream"
+"""Connection property of hubs that accept INTEREST. Its value is the concatenated process IDs of the hub's own hubs."""
 RELAY = "X-covey-relay"
 """Connection property of hubs that relay between mutually unreachable members. Its value is the hub's nonce."""
 ECHO, MAX_ECHO = b"CVE\x01", 8192
 """A hub echoes one frame with this prefix per connection, so that a client can test full-size packets."""
 _PING, _PONG = encode(ControlMessage.PING), encode(ControlMessage.PONG)
-_CONNECTING: dict[str, Any] = {
+_CLIENT_OPTIONS: dict[str, Any] = {
     "immediate": True,
     "reconnect_ivl_max": 2000,
     "connect_timeout": 3000,
@@ -57,7 +59,7 @@ _CONNECTING: dict[str, Any] = {
     "heartbeat_timeout": 18_000,
 }
 """Extra client options. Only clients send heartbeats, so a busy member stays registered but leaves a stopped hub."""
-_MAX_VISIT_INTERVAL, _VISIT = 600.0, 5.0
+_MAX_VISIT_INTERVAL, _VISIT_TIME = 600.0, 5.0
 """Maximum seconds between visits to a name's other addresses, and the duration of a visit."""
 _ADDRESS_TTL = 300.0
 """Seconds that an address stays valid after DNS omits it, because some servers return only part of the list."""
@@ -65,7 +67,7 @@ _TARGET_HUBS = 2
 """Hubs to stay connected to, as one may fail."""
 _FIRST_TRIES, _MAX_TRIES = 2, 1024
 """Addresses tried concurrently; the number doubles up to the maximum until enough hubs respond."""
-_FIRST_PAUSE, _MAX_PAUSE = 1.0, 60.0
+_FIRST_DELAY, _MAX_DELAY = 1.0, 60.0
 """Seconds that an address is skipped, doubling up to the maximum. A load balancer may later route it to
 another machine."""
 
@@ -97,11 +99,11 @@ class HubChoice:
         self.found |= dict.fromkeys(addresses, now)
         self.found = {address: seen for address, seen in self.found.items() if now - seen < _ADDRESS_TTL}
 
-    def pass_over(self, address: SocketAddress, now: float) -> None:
+    def skip(self, address: SocketAddress, now: float) -> None:
         """Skip an address for a while, as it leads to this node itself, or to a hub that is connected already."""
-        _, pause = self._skipped.get(address, (now, _FIRST_PAUSE / 2))
-        pause = min(2 * pause, _MAX_PAUSE)
-        self._skipped[address] = (now + pause, pause)
+        _, delay = self._skipped.get(address, (now, _FIRST_DELAY / 2))
+        delay = min(2 * delay, _MAX_DELAY)
+        self._skipped[address] = (now + delay, delay)
         self.connected.discard(address)
 
     def wanted(self, now: float) -> list[SocketAddress]:
@@ -147,7 +149,7 @@ class _Link:
         self.source = source_towards(address)
         """Our own address on this connection; if it changes, the connection is dead."""
         self.process: bytes | None = None
-        """The id of the hub's process, empty if it has none; None while disconnected."""
+        """The ID of the hub's process, empty if it has none; None while disconnected."""
         self.dealer: Dealer
         self.task: asyncio.Task[None]
         self.is_syncing = False
@@ -160,9 +162,9 @@ class HubConnections:
     """The connections to hubs: a DEALER for each.
 
     Args:
-        process: the process id that this node's own hub announces.
-        announce: called before tuples are sent to a new hub, which may reach this node at another address.
-        settle: called when the core has something to send or to report.
+        process: the process ID that this node's own hub announces.
+        hubs_changed: called when a hub has disconnected, and before tuples are sent to a new one.
+        flush: called when the core has something to send or to report.
         relays: makes this node reachable through these hubs; None to opt out of relaying.
         synced: called when a hub has sent all its tuples, or the first attempt at every name has failed.
     """
@@ -171,8 +173,8 @@ class HubConnections:
         self,
         core: GossipCore,
         process: bytes,
-        announce: Callable[[], None],
-        settle: Callable[[], None],
+        hubs_changed: Callable[[], None],
+        flush: Callable[[], None],
         relays: RelayClient | None,
         timings: HubTimings,
         synced: Callable[[], None],
@@ -183,13 +185,13 @@ class HubConnections:
         self._timings = timings
         self._core = core
         self._process = process
-        self._announce = announce
-        self._settle = settle
+        self._hubs_changed = hubs_changed
+        self._flush = flush
         self._relays = relays
         self._contained = contained("gossip with a hub")
         self._tasks: asyncio.TaskGroup
         self._links: dict[int, _Link] = {}
-        self._made = 0
+        self._last_number = 0
         self._changed = asyncio.Event()
         """Set briefly when the network changed, or a hub connected or disconnected."""
 
@@ -197,6 +199,16 @@ class HubConnections:
     def addresses(self) -> list[SocketAddress]:
         """The addresses of the connected hubs."""
         return [link.address for link in self._links.values() if link.process is not None]
+
+    @property
+    def upstream(self) -> bytes:
+        """The value of `UPSTREAM` for this node's own hub."""
+        return b"".join(self._lasting_hubs()[:MAX_HUBS])
+
+    def _lasting_hubs(self) -> list[bytes]:
+        """Return the process IDs of the connected hubs, except those that are only being visited."""
+        processes = (link.process for link in self._links.values() if not link.is_visit)
+        return [process for process in processes if process is not None and len(process) == HUB_ID_SIZE]
 
     def send(self, number: int, frame: bytes) -> None:
         """Send a frame to a hub. Raises CoveyError if it cannot be sent now."""
@@ -210,12 +222,12 @@ class HubConnections:
                 link.task.cancel()
         self._wake_waiters()
 
-    async def run(self, places: Sequence[TcpAddress]) -> None:
+    async def run(self, names: Sequence[TcpAddress]) -> None:
         """Stay connected to hubs for each of these names until cancelled."""
         async with asyncio.TaskGroup() as self._tasks:
-            for place in places:
+            for name in names:
                 self._untried.add(choice := HubChoice())
-                self._tasks.create_task(self._stay_connected(place, choice), name=f"gossip hubs at {place}")
+                self._tasks.create_task(self._stay_connected(name, choice), name=f"gossip hubs at {name}")
 
     def _attempt_failed(self, choice: HubChoice) -> None:
         if choice in self._untried and len(choice.found) <= 1:
@@ -223,20 +235,20 @@ class HubConnections:
             if not self._untried:
                 self._synced()
 
-    async def _stay_connected(self, place: TcpAddress, choice: HubChoice) -> None:
+    async def _stay_connected(self, name: TcpAddress, choice: HubChoice) -> None:
         """Stay connected to hubs of one name."""
         links = dict[SocketAddress, _Link]()
         backoff = Backoff(0.5, 10.0, random.random)
-        visit_at, visit_pause = inf, self._timings.first_visit
-        is_known = True
+        visit_at, visit_delay = inf, self._timings.first_visit
+        was_resolved = True
         while True:
             try:
-                choice.answer(await lookup(place.host, place.port), asyncio.get_running_loop().time())
-                is_known = True
+                choice.answer(await lookup(name.host, name.port), asyncio.get_running_loop().time())
+                was_resolved = True
             except OSError as error:
-                log = _logger.warning if is_known else _logger.debug
-                log("%s cannot be looked up: %s; trying again", place.host, error.strerror or error)
-                is_known = False
+                log = _logger.warning if was_resolved else _logger.debug
+                log("%s cannot be looked up: %s; trying again", name.host, error.strerror or error)
+                was_resolved = False
                 self._attempt_failed(choice)
             now = asyncio.get_running_loop().time()
             wanted = choice.wanted(now)
@@ -247,20 +259,20 @@ class HubConnections:
                     links[address] = self._connect(address, choice)
             if choice.connected:
                 backoff.reset()
-            visit_at = min(visit_at, now + visit_pause) if choice.connected else inf
+            visit_at = min(visit_at, now + visit_delay) if choice.connected else inf
             if now >= visit_at:
                 self._connect(random.choice(tuple(choice.found)), choice, is_visit=True)
-                visit_at, visit_pause = inf, min(2 * visit_pause, _MAX_VISIT_INTERVAL)
-            pause = self._timings.refresh if choice.connected else backoff.next_delay()
-            pause = min(pause, max(min(choice.next_timeout(now), visit_at) - now, 0.1))
+                visit_at, visit_delay = inf, min(2 * visit_delay, _MAX_VISIT_INTERVAL)
+            delay = self._timings.refresh if choice.connected else backoff.next_delay()
+            delay = min(delay, max(min(choice.next_timeout(now), visit_at) - now, 0.1))
             with suppress(TimeoutError):
-                async with asyncio.timeout(pause):
+                async with asyncio.timeout(delay):
                     await self._changed.wait()
 
     def _connect(self, address: SocketAddress, choice: HubChoice, *, is_visit: bool = False) -> _Link:
         """Start a connection to one address."""
-        self._made += 1
-        link = _Link(self._made, address, is_visit=is_visit)
+        self._last_number += 1
+        link = _Link(self._last_number, address, is_visit=is_visit)
         link.task = self._tasks.create_task(
             self._run_client(link, choice), name=f"gossip with {address[1][0]}"
         )
@@ -269,7 +281,7 @@ class HubConnections:
         return link
 
     async def _run_client(self, link: _Link, choice: HubChoice) -> None:
-        """Be a client of one hub until cancelled, or until the connection proves useless.
+        """Be a client of one hub until cancelled, or until the connection proves redundant.
 
         A visit ends after a short time. It merges groups of nodes that have not found each other, for example behind a
         load balancer.
@@ -279,7 +291,7 @@ class HubConnections:
         try:
             with self._contained:
                 async with (
-                    Dealer(**_CONNECTING, **CONNECTION_OPTIONS) as link.dealer,
+                    Dealer(**_CLIENT_OPTIONS, **CONNECTION_OPTIONS) as link.dealer,
                     asyncio.TaskGroup() as tasks,
                 ):
                     self._links[link.number] = link
@@ -293,6 +305,7 @@ class HubConnections:
             self._links.pop(link.number, None)
             self._forget_relay(link)
             self._core.remote_removed(link.number)
+            self._hubs_changed()
             if not link.is_visit:
                 choice.connected.discard(link.address)
 
@@ -309,31 +322,21 @@ class HubConnections:
             elif len(frames) == 1:
                 with self._contained:
                     self._core.remote_message(link.number, frames[0], asyncio.get_running_loop().time())
-                    self._settle()
+                    self._flush()
 
     async def _watch(self, link: _Link, choice: HubChoice, tasks: asyncio.TaskGroup) -> None:
-        """Watch one connection; return when it is useless."""
+        """Watch one connection; return when it is no longer needed."""
         async for event in link.dealer.events():
-            now = asyncio.get_running_loop().time()
             if isinstance(event, HandshakeSucceeded):
-                process = event.peer.metadata.get(PROCESS, b"")
-                if self._is_useless(link, process):
+                if self._is_redundant(link, event.peer.metadata):
                     if not link.is_visit:
-                        choice.pass_over(link.address, now)
+                        choice.skip(link.address, asyncio.get_running_loop().time())
                         self._attempt_failed(choice)
                         self._wake_waiters()
                     return
-                link.process = process
-                if self._relays is not None and RELAY in event.peer.metadata:
-                    # This comes first, so that the node can be called as soon as others learn of it.
-                    self._use_relay(link, self._relays, event.peer.metadata[RELAY], tasks)
-                self._announce()
-                self._core.remote_connected(link.number, now)
-                self._settle()
-                link.is_syncing = True
-                self._send_quietly(link, _PING)  # Its answer follows the hub's tuples.
+                self._start_session(link, event.peer.metadata, tasks)
                 if link.is_visit:
-                    await asyncio.sleep(_VISIT)
+                    await asyncio.sleep(_VISIT_TIME)
                     return
                 choice.connected.add(link.address)
                 self._wake_waiters()
@@ -341,12 +344,27 @@ class HubConnections:
                 link.process = None
                 self._forget_relay(link)
                 self._core.remote_disconnected(link.number)
+                self._hubs_changed()
+                self._flush()
                 choice.connected.discard(link.address)
                 self._wake_waiters()
             elif isinstance(event, Retried):
                 self._attempt_failed(choice)
 
-    def _send_quietly(self, link: _Link, frame: bytes) -> None:
+    def _start_session(self, link: _Link, metadata: Mapping[str, bytes], tasks: asyncio.TaskGroup) -> None:
+        """Register at the hub's relay, and exchange all tuples."""
+        link.process = metadata.get(PROCESS, b"")
+        if self._relays is not None and RELAY in metadata:
+            # This comes first, so that the node can be called as soon as others learn of it.
+            self._use_relay(link, self._relays, metadata[RELAY], tasks)
+        self._hubs_changed()
+        now = asyncio.get_running_loop().time()
+        self._core.remote_connected(link.number, now, link.process, accepts_interest=UPSTREAM in metadata)
+        self._flush()
+        link.is_syncing = True
+        self._try_send(link, _PING)  # Its answer follows the hub's tuples.
+
+    def _try_send(self, link: _Link, frame: bytes) -> None:
         with suppress(CoveyError):  # The connection has just ended, and the next one starts over.
             link.dealer.send_nowait(frame)
 
@@ -354,18 +372,18 @@ class HubConnections:
         """Register this node at a hub's relay, and again for as long as the hub does not know it as a member."""
 
         async def repeat() -> None:
-            pause = _FIRST_PAUSE
+            delay = _FIRST_DELAY
             while True:
-                await asyncio.sleep(pause)
+                await asyncio.sleep(delay)
                 if hub.sees:
                     return
-                self._send_quietly(link, relays.registration(hub))
-                pause = min(2 * pause, _MAX_PAUSE)
+                self._try_send(link, relays.registration(hub))
+                delay = min(2 * delay, _MAX_DELAY)
 
         self._forget_relay(link)
         hub = relays.add_hub(link.address, nonce if len(nonce) == NONCE_SIZE else UNKNOWN_NONCE)
         link.relay = hub, tasks.create_task(repeat())
-        self._send_quietly(link, relays.registration(hub))
+        self._try_send(link, relays.registration(hub))
 
     def _forget_relay(self, link: _Link) -> None:
         if link.relay is not None and self._relays is not None:
@@ -373,15 +391,16 @@ class HubConnections:
             registering.cancel()
             self._relays.hubs.remove(hub)
 
-    def _is_useless(self, link: _Link, process: bytes) -> bool:
-        """Whether a connection leads to this node itself, or to a hub that is connected already."""
+    def _is_redundant(self, link: _Link, metadata: Mapping[str, bytes]) -> bool:
+        """Whether a connection leads to this node itself, or to tuples that it already receives."""
+        process = metadata.get(PROCESS, b"")
         if not process:
-            return link.is_visit  # without a process id, it may be a hub that is connected already
-        others = (one for one in self._links.values() if one is not link)
-        known = {
-            one.process for one in others if link.is_visit or not one.is_visit
-        }  # A visit is about to end.
-        return process == self._process or process in known
+            return link.is_visit  # Without a process ID, it may be a hub that is connected already.
+        known = [self._process, *self._lasting_hubs()]
+        if not link.is_visit:
+            return process in known
+        is_visited = any(other.process == process for other in self._links.values())
+        return is_visited or any(hub == process or hub in metadata.get(UPSTREAM, b"") for hub in known)
 
     def _wake_waiters(self) -> None:
         """Wake all tasks that wait for a change."""

@@ -3,14 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-import base64
 import logging
 import os
 import socket
-from collections import Counter
-from collections.abc import Callable
 from contextlib import AsyncExitStack
-from math import inf
 from typing import TYPE_CHECKING, Self
 from uuid import UUID
 
@@ -20,6 +16,7 @@ from covey.errors import CoveyError, ResourceError
 from covey.messaging.dealer_router import Router
 from covey.messaging.events import Disconnected, EventStream, HandshakeSucceeded
 from covey.system.interface_watch import InterfaceWatch
+from covey.timers import EarliestTimer
 from covey.transports.lookup import SocketAddress, lookup
 from covey.unexpected import contained, keep_running, stop_task
 from covey.values import Value
@@ -27,12 +24,11 @@ from covey.values import Value
 from ..interfaces import routable_addresses
 from ..medium import Announcement, SightingSink
 from ..reach import check_host, own_address
-from ..record import Discard
 from ..relay.wire import MAGIC as RELAYED
-from ..sighting import Sighting
 from .core import GossipCore
-from .hubs import CONNECTION_OPTIONS, ECHO, MAX_ECHO, PROCESS, RELAY, HubConnections, HubTimings
-from .wire import GossipCodec, OpenTuples
+from .hubs import CONNECTION_OPTIONS, ECHO, MAX_ECHO, PROCESS, RELAY, UPSTREAM, HubConnections, HubTimings
+from .reporter import Reporter
+from .wire import HUB_ID_SIZE, GossipCodec, OpenTuples
 
 if TYPE_CHECKING:
     from ..relay.client import RelayClient
@@ -40,13 +36,15 @@ if TYPE_CHECKING:
 
 _TTL = 60.0
 """Seconds that covey's hubs keep our tuple after we are gone; czmq's keep it forever."""
-_TUPLES = 20_000
-_SHARED = 4096
+_MAX_TUPLES = 20_000
+_MAX_SHARED = 4096
 """Maximum number of other nodes that this one publishes."""
-_BIND_AGAIN = 10.0
+_BIND_RETRY_INTERVAL = 10.0
 """Seconds between attempts to bind the hub's port while another program uses it."""
-_CALLERS = 64
+_MAX_CLIENT_ADDRESSES = 64
 """Maximum number of client addresses stored; they determine which of our addresses to announce."""
+_NOTIFY_DISCONNECT = 2
+"""The `router_notify` value that reports each disconnect as an empty message."""
 _logger = logging.getLogger(__name__)
 
 
@@ -94,56 +92,54 @@ class GossipSource:
         timings: HubTimings = HubTimings(),  # noqa: B008 - a frozen value
     ) -> None:
         self._announcement = announcement
-        self._sink = sink
         self._network = network
         self._codec = codec or OpenTuples()
-        self._via = via
-        self._core = GossipCore(tuples=_TUPLES)
-        self._seals: BoundedTable[int, None] = BoundedTable(4 * _TUPLES)
-        """Hashes of the sealed records that were reported. Their sequences cannot be compared, because each node that
-        publishes a member uses its own."""
-        self._reports: BoundedTable[str, tuple[str, Sighting]] = BoundedTable(_TUPLES)
-        """The last accepted value of each key, and its sighting."""
-        self.is_missing: Callable[[UUID], bool] = lambda _uuid: False
-        """Whether a node is to be reported again while its tuple lives, because it has not been reached."""
+        self._core = GossipCore(tuples=_MAX_TUPLES)
+        self.reporter = Reporter(
+            announcement.uuid, self._codec, sink, via=via, limit=_MAX_TUPLES, watch_time=_TTL
+        )
+        self.counts = self.reporter.counts
+        """Numbers of tuples that were found, foreign, malformed or replayed."""
         self.synced: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         """Done once a hub has sent its tuples, or none is about to."""
         if not network.connect:
             self.synced.set_result(None)
         self._router: Router | None = None
-        self._process = os.urandom(16)
+        self._process = os.urandom(HUB_ID_SIZE)
         self._relays = relays
         self._relay: RelayHub | None = None
         """Relays between members, if this node is a hub."""
         self._hubs = HubConnections(
-            self._core, self._process, self._announce, self._settle, relays, timings, self._handle_synced
+            self._core,
+            self._process,
+            self._handle_hubs_changed,
+            self._flush,
+            relays,
+            timings,
+            self._handle_synced,
         )
-        self._callers: dict[str, SocketAddress] = {}
-        self._echoed: BoundedTable[bytes, None] = BoundedTable(_TUPLES)
+        self._client_addresses: dict[str, SocketAddress] = {}
+        self._echoed: BoundedTable[bytes, None] = BoundedTable(_MAX_TUPLES)
         self._stack = AsyncExitStack()
         self._task: asyncio.Task[None] | None = None
-        self._timer: asyncio.TimerHandle | None = None
+        self._timer = EarliestTimer(self._handle_timeout)
         self._contained = contained("gossip")
         self._is_full = False
-        self.counts: Counter[str] = Counter()
-        """Numbers of tuples that were found, foreign, malformed or replayed."""
         self._shared: dict[UUID, str] = {}
-        self._seen: BoundedTable[UUID, str] = BoundedTable(_TUPLES)
-        """The reported nodes, with the keys of their tuples."""
         self._announced = ""
         self.endpoint = ""
         """The endpoints that our hub has bound."""
 
     async def __aenter__(self) -> Self:
         """Bind the hub, publish this node, and start connecting."""
-        places = [parse_tcp(endpoint, for_bind=False) for endpoint in self._network.connect]
+        addresses = [parse_tcp(endpoint, for_bind=False) for endpoint in self._network.connect]
         check_host(self._network.host)
         try:
             if self._network.bind:
                 await self._bind()
             self._announce()
             self._task = asyncio.get_running_loop().create_task(
-                keep_running("gossip", lambda: self._run(places)), name="gossip"
+                keep_running("gossip", lambda: self._run(addresses)), name="gossip"
             )
         except BaseException:
             await self.__aexit__(None, None, None)
@@ -156,15 +152,9 @@ class GossipSource:
         if self._task is not None:
             task, self._task = self._task, None
             await stop_task(task)
-        if self._timer is not None:
-            self._timer.cancel()
-            self._timer = None
+        self._timer.cancel()
         self._router = None
         await self._stack.aclose()
-
-    def has_seen(self, uuid: UUID) -> bool:
-        """Whether the network reported this node."""
-        return uuid in self._seen
 
     def share(self, uuid: UUID, endpoint: str, public_key: bytes | None = None) -> None:
         """Publish another node whose identity is verified.
@@ -174,7 +164,7 @@ class GossipSource:
         Raises:
             EndpointError: the endpoint is invalid.
         """
-        if uuid not in self._shared and len(self._shared) >= _SHARED:
+        if uuid not in self._shared and len(self._shared) >= _MAX_SHARED:
             return
         address = parse_tcp(endpoint, for_bind=False)
         key, value = self._codec.encode(Announcement(uuid, address.port, public_key), address.host)
@@ -183,32 +173,38 @@ class GossipSource:
         self._transmit()
 
     def unshare(self, uuid: UUID) -> None:
-        """Stop publishing a node."""
+        """Stop publishing a node that has exited, and watch for its return."""
+        self.reporter.watch(uuid, self._now())
         key = self._shared.pop(uuid, None)
         if key is not None:
             self._core.withdraw(key)
             self._codec.forget(uuid)
 
-    async def _run(self, places: list[TcpAddress]) -> None:
+    async def _run(self, addresses: list[TcpAddress]) -> None:
         """Run until cancelled."""
         async with asyncio.TaskGroup() as tasks:
             if self._network.bind:
                 tasks.create_task(self._serve(), name="gossip hub")
-            tasks.create_task(self._hubs.run(places), name="gossip hubs")
+            tasks.create_task(self._hubs.run(addresses), name="gossip hubs")
             tasks.create_task(self._follow_interfaces(), name="gossip interfaces")
 
     # -- our own address
 
     def _announce(self) -> None:
-        """Publish this node if its address is new."""
+        """Publish this node if its address has changed."""
         network = self._network
         host = network.host or own_address(
-            network.interfaces, (*self._hubs.addresses, *self._callers.values())
+            network.interfaces, (*self._hubs.addresses, *self._client_addresses.values())
         )
-        has_no_network = host.startswith("127.")  # keep the address until there is a network again
+        has_no_network = host.startswith("127.")  # The address is kept until there is a network again.
         if host != self._announced and not (self._announced and has_no_network):
             self._core.publish(*self._codec.encode(self._announcement, host), self._now(), _TTL)
             self._announced = host
+
+    def _handle_hubs_changed(self) -> None:
+        self._announce()
+        if self._router is not None:
+            self._router.metadata = self._router.metadata | {UPSTREAM: self._hubs.upstream}
 
     async def _follow_interfaces(self) -> None:
         """Watch for changes to our addresses; connections from a lost address are dead."""
@@ -231,8 +227,12 @@ class GossipSource:
             router.send_multipart_nowait([client, data])
 
         relay = None if self._relays is None else self._relays.new_hub(send)
-        metadata = {PROCESS: self._process} | ({} if relay is None else {RELAY: relay.nonce})
-        router = Router(router_mandatory=True, metadata=metadata, **CONNECTION_OPTIONS)
+        metadata = {PROCESS: self._process, UPSTREAM: self._hubs.upstream}
+        if relay is not None:
+            metadata[RELAY] = relay.nonce
+        router = Router(
+            router_mandatory=True, router_notify=_NOTIFY_DISCONNECT, metadata=metadata, **CONNECTION_OPTIONS
+        )
         if relay is not None:
             router.shares_port = RELAYED, relay.accept
         async with AsyncExitStack() as stack:
@@ -242,7 +242,7 @@ class GossipSource:
                 if self._network.interfaces and not self._network.must_bind:
                     usual, others = routable_addresses(self._network.interfaces)
                     if not (usual or others):
-                        return  # there may be addresses later
+                        return  # There may be addresses later.
                     port = parse_tcp(bind, for_bind=True).port
                     bind = f"tcp://{TcpAddress((usual or others)[0], port)}"
                 self.endpoint = await router.bind(bind)
@@ -262,20 +262,22 @@ class GossipSource:
     async def _serve(self) -> None:
         """Become a hub as soon as the port is free."""
         while self._router is None:
-            await asyncio.sleep(_BIND_AGAIN)
+            await asyncio.sleep(_BIND_RETRY_INTERVAL)
             with self._contained:
                 await self._bind()
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._watch_clients(self._router.events()), name="gossip clients")
             async for client, *frames in self._router:
-                if self._relay is not None and frames[0].startswith(RELAYED):
+                if frames == [b""]:
+                    self._core.client_gone(client)
+                elif self._relay is not None and frames[0].startswith(RELAYED):
                     self._handle_request(client, frames[0])
                 elif frames[0].startswith(ECHO):
                     self._echo(client, frames[0])
                 elif len(frames) == 1:
                     with self._contained:
                         self._core.client_message(client, frames[0], self._now())
-                        self._settle()
+                        self._flush()
 
     def _echo(self, client: bytes, frame: bytes) -> None:
         if client not in self._echoed and len(frame) <= MAX_ECHO:
@@ -294,84 +296,41 @@ class GossipSource:
         """Record at which of our addresses clients reach us."""
         async for event in events:
             if isinstance(event, Disconnected):
-                self._callers.pop(event.peer_address, None)
+                self._client_addresses.pop(event.peer_address, None)
                 if self._relay is not None:
                     self._relay.handle_disconnect(event.peer_address)
-            elif isinstance(event, HandshakeSucceeded) and len(self._callers) < _CALLERS:
+            elif (
+                isinstance(event, HandshakeSucceeded) and len(self._client_addresses) < _MAX_CLIENT_ADDRESSES
+            ):
                 with self._contained:
                     address = parse_tcp(f"tcp://{event.peer.address}", for_bind=False)
-                    self._callers[event.peer.address] = (await lookup(address.host, address.port))[0]
+                    self._client_addresses[event.peer.address] = (await lookup(address.host, address.port))[0]
                     self._announce()
                     self._transmit()
 
     # -- messages
 
-    def _settle(self) -> None:
+    def _flush(self) -> None:
         """Report new tuples, and send the queued frames."""
+        now = self._now()
         while (news := self._core.next_news()) is not None:
-            with self._contained:
-                self._handle_tuple(*news)
+            self.reporter.handle_tuple(*news, now)
         while (key := self._core.next_refreshed()) is not None:
-            self._report_again(key)
+            self.reporter.handle_refresh(key, now)
         self._transmit()
 
     def _handle_synced(self) -> None:
         """Handle a new connection to a hub: the network may work again for the nodes that were lost."""
-        if not self.synced.done():
+        if self.synced.done():
+            self.reporter.report_missing(self._core.store, self._now())
+        else:
             self.synced.set_result(None)
-            return
-        for key in [key for key in self._reports if key in self._core.store]:
-            self._report_again(key)
-
-    def _report_again(self, key: str) -> None:
-        if key in self._reports and self.is_missing((sighting := self._reports[key][1]).uuid):
-            with self._contained:
-                self._sink(sighting)
-
-    def _handle_tuple(self, key: str, value: str) -> None:
-        """Report a tuple as a sighting."""
-        if key in self._reports and self._reports[key][0] == value:  # It had expired during an outage.
-            self._report_again(key)
-            return
-        content = self._codec.decode(key, value)
-        if isinstance(content, Discard):
-            self.counts[content.value] += 1
-            return
-        if content.uuid == self._announcement.uuid:
-            return
-        is_sealed = content.sequence is not None
-        if not is_sealed and self._seen.get(content.uuid, key) != key:
-            # A node has only one key; this is another spelling of its uuid.
-            self.counts[Discard.MALFORMED.value] += 1
-            return
-        if is_sealed:
-            seal = hash(base64.b64decode(value.partition("|")[0]))
-            if seal in self._seals:
-                self.counts["replayed"] += 1
-                return
-            self._seals[seal] = None
-        self.counts["found"] += 1
-        self._seen[content.uuid] = key
-        sighting = Sighting(
-            content.uuid,
-            self._via,
-            content.endpoint,
-            public_key=content.public_key if is_sealed else None,
-            claimed_key=None if is_sealed else content.public_key,
-        )
-        self._reports[key] = value, sighting
-        self._sink(sighting)
 
     def _transmit(self) -> None:
         """Send the queued frames and set the timer."""
         for outgoing in self._core.frames_to_send():
             self._send(outgoing.to, outgoing.frame)
-        if self._timer is not None:
-            self._timer.cancel()
-            self._timer = None
-        deadline = self._core.next_timeout()
-        if deadline < inf:
-            self._timer = asyncio.get_running_loop().call_at(deadline, self._due)
+        self._timer.set(self._core.next_timeout())
 
     def _send(self, to: bytes | int, frame: bytes) -> None:
         """Send a frame; if that fails, its tuple is sent again after the next HELLO."""
@@ -385,16 +344,17 @@ class GossipSource:
             if isinstance(to, bytes):
                 self._core.client_gone(to)
 
-    def _due(self) -> None:
-        self._timer = None
+    def _handle_timeout(self) -> None:
         with self._contained:
+            self._core.watch(self.reporter.watched_keys(self._now()))
             self._core.handle_timeout(self._now())
         if self._core.store.displaced and not self._is_full:
             self._is_full = True
             _logger.warning(
-                "gossip: more than %d tuples, or 8 MiB of them: some nodes are not found this way", _TUPLES
+                "gossip: more than %d tuples, or 8 MiB of them: some nodes are not found this way",
+                _MAX_TUPLES,
             )
-        self._settle()
+        self._flush()
 
     def _now(self) -> float:
         return asyncio.get_running_loop().time()

@@ -6,7 +6,8 @@
     | AA A0     | id | version |                         id: 1 HELLO 2 PUBLISH 3 PING 4 PONG 5 INVALID
     PUBLISH:    | key length (1) key | value length (4) value | ttl in ms (4) |
 
-Integers are in network byte order, and text is UTF-8. Source: czmq, zgossip_msg.bnf.
+Integers are in network byte order, and text is UTF-8. Source: czmq, zgossip_msg.bnf. INTEREST (id 128) is covey's
+extension; docs/wire/gossip.md describes it.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ import base64
 import enum
 import re
 import struct
+import zlib
 from uuid import UUID
 
 from covey.endpoint import TcpAddress
@@ -31,13 +33,20 @@ from ..record import Discard, Record
 SIGNATURE = 0xAAA0
 VERSION = 1
 PUBLISH = 2
+INTEREST = 128
 MAX_KEY = 255
 """In bytes; the length field is a single byte."""
 MAX_VALUE = 4096
 """Maximum bytes that a hub accepts. The length field allows more, but a node's tuple is much shorter."""
 MAX_TTL = 0xFFFFFFFF
 """In milliseconds; czmq sends zero, which means forever."""
+HUB_ID_SIZE = 16
+MAX_HUBS = 16
+"""Maximum number of hubs in an INTEREST."""
+MAX_WATCHED = 1024
+"""Maximum number of keys in an INTEREST."""
 
+_DIGEST_SIZE = 4
 _HEADER = struct.Struct("!HBB")
 _LENGTH = struct.Struct("!I")
 _TTL = struct.Struct("!I")
@@ -67,14 +76,34 @@ class Publish(Value):
     """Remaining time to live in milliseconds; 0 means forever."""
 
 
-Message = ControlMessage | Publish
-_SIGNALS = {one.value: one for one in ControlMessage}
+class Interest(Value):
+    """Tells a hub which refreshes a client needs. New and changed tuples always go to every client."""
+
+    wants_all: bool = False
+    hubs: tuple[bytes, ...] = ()
+    """The IDs of the client's other hubs, to which it can forward refreshes."""
+    watched: bytes = b""
+    """The concatenated `key_digest` of each tuple whose refreshes the client needs."""
+
+
+def key_digest(key: str) -> bytes:
+    """Return the short form of a key. A collision only causes an unnecessary refresh."""
+    return zlib.crc32(key.encode()).to_bytes(_DIGEST_SIZE, "big")
+
+
+Message = ControlMessage | Publish | Interest
+_CONTROL_MESSAGES = {one.value: one for one in ControlMessage}
 
 
 def encode(message: Message) -> bytes:
     """Return the frame. Raises ValueError if a key or value is too long."""
     if isinstance(message, ControlMessage):
         return _HEADER.pack(SIGNATURE, message, VERSION)
+    if isinstance(message, Interest):
+        header = _HEADER.pack(SIGNATURE, INTEREST, VERSION)
+        return b"".join(
+            (header, bytes((message.wants_all, len(message.hubs))), *message.hubs, message.watched)
+        )
     key, value = message.key.encode(), message.value.encode()
     if len(key) > MAX_KEY or len(value) > MAX_VALUE:
         raise ValueError(f"a tuple of {len(key)} and {len(value)} bytes is too long")
@@ -96,9 +125,19 @@ def decode(frame: bytes) -> Message:
         if fields.left:
             raise ProtocolError(f"gossip: {fields.left} bytes after the tuple")
         return message
-    if kind not in _SIGNALS or len(frame) != _HEADER.size:
+    if kind == INTEREST:
+        return _decode_interest(Fields(frame, "an INTEREST", _HEADER.size))
+    if kind not in _CONTROL_MESSAGES or len(frame) != _HEADER.size:
         raise ProtocolError(f"gossip: message {kind} of {len(frame)} bytes")
-    return _SIGNALS[kind]
+    return _CONTROL_MESSAGES[kind]
+
+
+def _decode_interest(fields: Fields) -> Interest:
+    wants_all = bool(fields.number(1) & 1)
+    hubs = tuple(fields.take(HUB_ID_SIZE) for _ in range(fields.count(1, MAX_HUBS)))
+    if fields.left % _DIGEST_SIZE or fields.left > MAX_WATCHED * _DIGEST_SIZE:
+        raise ProtocolError(f"gossip: an INTEREST with {fields.left} bytes of keys")
+    return Interest(wants_all, hubs, fields.take(fields.left))
 
 
 _PREFIX = "covey-"

@@ -81,7 +81,7 @@ class PeerExchange:
     def use(self, source: GossipSource) -> None:
         """Publish peers through a source from now on, and let it report the other nodes again."""
         self._sources.append(source)
-        source.is_missing = lambda uuid: uuid not in self._peers
+        source.reporter.is_missing = lambda uuid: uuid not in self._peers
 
     def entered(self, peer: Peer) -> None:
         """Publish a peer unless it soon registers itself; ask it for others if it is a hub."""
@@ -127,7 +127,7 @@ class PeerExchange:
         del self._planned[peer.uuid]
         for source in self._sources:
             try:
-                if not source.has_seen(peer.uuid):
+                if not source.reporter.has_seen(peer.uuid):
                     source.share(peer.uuid, peer.endpoint, peer.public_key)
             except EndpointError as error:
                 _log.debug("%s is not published: %s", peer.name, error)

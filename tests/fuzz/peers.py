@@ -204,6 +204,9 @@ def peers_that_gossip(data: bytes) -> None:
             (
                 publish,
                 publish,
+                gossip.Interest(
+                    choose.one_of((False, True)), (bytes(16),) * choose.number(3), gossip.key_digest("A")
+                ),
                 gossip.ControlMessage.HELLO,
                 gossip.ControlMessage.PING,
                 gossip.ControlMessage.PONG,
@@ -213,7 +216,7 @@ def peers_that_gossip(data: bytes) -> None:
         frame = choose.one_of((gossip.encode(said), gossip.encode(said)[:-1]))
         match choose.number(7):
             case 0:
-                core.remote_connected(number, now)
+                core.remote_connected(number, now, client * 16, accepts_interest=number > 0)
             case 1:
                 core.remote_disconnected(number)
             case 2:

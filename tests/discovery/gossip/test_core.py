@@ -4,7 +4,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from covey.discovery.gossip.core import MAX_BYTES, GossipCore
+from covey.discovery.gossip.core import GossipCore
+from covey.discovery.gossip.store import MAX_BYTES
 from covey.discovery.gossip.wire import ControlMessage, Message, Publish, decode, encode
 
 ANN, BOB = b"ann", b"bob"

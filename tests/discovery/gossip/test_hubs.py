@@ -38,10 +38,10 @@ def test_a_hub_dropped_from_dns_is_kept_while_it_responds() -> None:
 def test_our_own_address_is_skipped_with_backoff() -> None:
     choice = HubChoice()
     choice.answer([at(1)], 0.0)
-    choice.pass_over(at(1), 0.0)
+    choice.skip(at(1), 0.0)
     assert (choice.wanted(0.5), choice.next_timeout(0.5)) == ([], 1.0)
     assert choice.wanted(1.0) == [at(1)]
-    choice.pass_over(at(1), 1.0)
+    choice.skip(at(1), 1.0)
     assert choice.next_timeout(1.0) == 3.0
 
 

@@ -22,6 +22,7 @@ from covey.security.mesh_seals import BeaconSealer
 from covey.security.secret import Secret
 from covey.transports.lookup import SocketAddress, lookup, numeric_family
 from tests.discovery.ear import Ear
+from tests.waiting import until
 
 KEY = bytes(range(32))
 
@@ -70,7 +71,7 @@ async def test_an_error_about_one_node_affects_no_other() -> None:
         async with source(Ear(), good, 4002, connect=(hub.endpoint,)):
             await ear.about(good)
         assert len(first._hubs.addresses) == 1
-    assert hub._contained.errors == 1
+    assert hub.reporter._contained.errors == 1
 
 
 async def test_a_node_has_one_key() -> None:
@@ -271,9 +272,9 @@ async def test_a_new_address_is_accepted_after_sharing_but_a_replay_is_not() -> 
     )
     _, recorded = first = own.encode(member, "10.0.0.1")
     for key, value in (first, hearsay.encode(member, "10.0.0.1"), own.encode(member, "10.0.0.2")):
-        receiver._handle_tuple(key, value)
-    receiver._handle_tuple("covey-other", recorded)
-    receiver._handle_tuple(first[0], recorded)
+        receiver.reporter.handle_tuple(key, value, 0.0)
+    receiver.reporter.handle_tuple("covey-other", recorded, 0.0)
+    receiver.reporter.handle_tuple(first[0], recorded, 0.0)
     assert [one.endpoint for one in seen] == [f"tcp://10.0.0.{number}:4000" for number in (1, 1, 2)]
     assert receiver.counts["replayed"] == 2
 
@@ -282,10 +283,36 @@ async def test_a_new_address_is_accepted_after_sharing_but_a_replay_is_not() -> 
 async def test_a_missing_node_is_reported_again_when_its_tuple_is_renewed(is_missing: bool) -> None:
     seen: list[Sighting] = []
     receiver = GossipSource(Announcement(uuid4(), 1), seen.append, GossipNetwork())
-    receiver.is_missing = lambda _: is_missing
+    receiver.reporter.is_missing = lambda _: is_missing
     frame = encode(Publish(uuid4().hex, "tcp://10.0.0.1:4000", 60_000))
     for now in (0.0, 20.0):
         receiver._core.remote_message(1, frame, now)
-        receiver._settle()
+        receiver._flush()
     await receiver.__aexit__()
     assert len(seen) == 1 + is_missing
+
+
+@pytest.mark.parametrize("shares_a_hub", [True, False])
+async def test_a_visit_exchanges_tuples_only_with_another_group(shares_a_hub: bool) -> None:
+    ear, visited_uuid = Ear(), uuid4()
+    async with source(Ear(), uuid4(), 4000, bind="tcp://127.0.0.1:*") as seed:
+        upstream = (seed.endpoint,) if shares_a_hub else ()
+        async with (
+            source(Ear(), visited_uuid, 4001, bind="tcp://127.0.0.1:*", connect=upstream) as visited,
+            source(ear, uuid4(), 4002, connect=(seed.endpoint,)) as visitor,
+        ):
+            await asyncio.gather(visited.synced, visitor.synced)
+            address = socket.AF_INET, ("127.0.0.1", int(visited.endpoint.rpartition(":")[2]))
+            visit = visitor._hubs._connect(address, hubs.HubChoice(), is_visit=True)
+            await ear.about(visited_uuid)
+            if shares_a_hub:
+                await visit.task
+            assert bool(visited._core._synced_at) != shares_a_hub
+
+
+async def test_a_hub_forgets_a_client_that_disconnects() -> None:
+    async with source(Ear(), uuid4(), 4000, bind="tcp://127.0.0.1:*") as hub:
+        async with source(Ear(), uuid4(), 4001, connect=(hub.endpoint,)) as client:
+            await client.synced
+            assert len(hub._core.clients) == 1
+        await until(lambda: not hub._core.clients)

@@ -1,0 +1,80 @@
+"""A client's state for one of its hubs."""
+
+from __future__ import annotations
+
+from math import inf
+
+from .wire import Interest
+
+_FIRST_PING, _MIN_PING, _MAX_PING = 1.0, 0.4, 10.0
+"""Seconds between PINGs."""
+_PING_BACKOFF = 1.5
+_PING_MARGIN = 0.6
+"""After an INVALID, the interval stays below this fraction of the one that was too long."""
+_MIN_HELLO_INTERVAL = 0.3
+
+
+class Remote:
+    """Schedules PINGs to a hub. Hubs drop silent clients (czmq after a second) without announcing their timeout.
+
+    Each PONG therefore lengthens the interval, until an INVALID shows that it was too long. Times are in
+    seconds.
+
+    Attributes:
+        hub_id: identifies the hub's process; empty if it sent no ID.
+        accepts_interest: whether the hub understands INTEREST.
+        interest: the last INTEREST that was sent since HELLO.
+    """
+
+    __slots__ = (
+        "_ceiling",
+        "_hello_at",
+        "accepts_interest",
+        "hub_id",
+        "interest",
+        "interval",
+        "is_connected",
+        "ping_at",
+    )
+
+    def __init__(self) -> None:
+        self.hub_id = b""
+        self.accepts_interest = False
+        self.interest: Interest | None = None
+        self.is_connected = False
+        self.interval = _FIRST_PING
+        self._ceiling = _MAX_PING
+        self.ping_at = inf
+        self._hello_at = -inf
+
+    def connected(self, now: float) -> None:
+        """Note that the hub is connected."""
+        self.is_connected = True
+        self.interest = None
+        self._hello_at = now
+        self.ping_at = now + self.interval
+
+    def disconnected(self) -> None:
+        """Note that the hub is not connected."""
+        self.is_connected = False
+        self.ping_at = inf
+
+    def pong(self) -> None:
+        """Record that the hub still knew us after this interval."""
+        self.interval = min(self.interval * _PING_BACKOFF, self._ceiling)
+
+    def invalid(self, now: float) -> bool:
+        """Note that the hub had forgotten us; return whether to send HELLO now."""
+        if now - self._hello_at < _MIN_HELLO_INTERVAL:
+            return False
+        self._ceiling = max(_MIN_PING, self.interval * _PING_MARGIN)
+        self.interval = min(self.interval, self._ceiling)
+        self.connected(now)
+        return True
+
+    def is_ping_due(self, now: float) -> bool:
+        """Return whether to send a PING now; if so, it counts as sent."""
+        if now < self.ping_at:
+            return False
+        self.ping_at = now + self.interval
+        return True

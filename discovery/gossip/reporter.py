@@ -1,0 +1,122 @@
+"""Turns tuples into sightings, and reports a node again for as long as it is missing and its tuple is refreshed."""
+
+from __future__ import annotations
+
+import base64
+from collections import Counter
+from collections.abc import Callable, Container
+from uuid import UUID
+
+from covey.bounded import BoundedTable
+from covey.unexpected import contained
+
+from ..medium import SightingSink
+from ..record import Discard, Record
+from ..sighting import Sighting
+from .wire import GossipCodec
+
+
+class Reporter:
+    """Reports the nodes that tuples describe.
+
+    Args:
+        own: this node, which is never reported.
+        via: the backend's name in sightings.
+        limit: the maximum number of tuples that are remembered.
+        watch_time: seconds for which a missing node's tuple is watched without a refresh.
+
+    Attributes:
+        is_missing: whether a node has not been reached, and so should be reported again.
+        counts: numbers of tuples that were found, foreign, malformed or replayed.
+    """
+
+    def __init__(
+        self, own: UUID, codec: GossipCodec, sink: SightingSink, *, via: str, limit: int, watch_time: float
+    ) -> None:
+        self.is_missing: Callable[[UUID], bool] = lambda _uuid: False
+        self.counts: Counter[str] = Counter()
+        self._own = own
+        self._codec = codec
+        self._sink = sink
+        self._via = via
+        self._watch_time = watch_time
+        self._contained = contained("a gossip tuple")
+        self._seals: BoundedTable[int, None] = BoundedTable(4 * limit)
+        """Hashes of the sealed records that were reported. Their sequences cannot be compared, because each node that
+        publishes a member uses its own."""
+        self._reports: BoundedTable[str, tuple[str, Sighting]] = BoundedTable(limit)
+        """The last accepted value of each key, and its sighting."""
+        self._keys: BoundedTable[UUID, str] = BoundedTable(limit)
+        """The reported nodes, with the key of their latest tuple."""
+        self._watched: BoundedTable[UUID, float] = BoundedTable(limit)
+        """Nodes that may be missing, and when to stop watching each."""
+
+    def has_seen(self, uuid: UUID) -> bool:
+        """Whether this node was reported."""
+        return uuid in self._keys
+
+    def handle_tuple(self, key: str, value: str, now: float) -> None:
+        """Report a new tuple."""
+        if key in self._reports and self._reports[key][0] == value:  # It had only expired.
+            self.handle_refresh(key, now)
+            return
+        with self._contained:
+            record = self._codec.decode(key, value)
+            if isinstance(record, Discard):
+                self.counts[record.value] += 1
+            elif record.uuid != self._own:
+                problem = self._check(key, value, record)
+                self.counts[problem or "found"] += 1
+                if not problem:
+                    self._report(key, value, record, now)
+
+    def handle_refresh(self, key: str, now: float) -> None:
+        """Report a known tuple again if its node is missing."""
+        if key in self._reports and self.is_missing((sighting := self._reports[key][1]).uuid):
+            self.watch(sighting.uuid, now)
+            with self._contained:
+                self._sink(sighting)
+
+    def report_missing(self, live_keys: Container[str], now: float) -> None:
+        """Report all missing nodes whose tuples have not expired."""
+        for key in [key for key in self._reports if key in live_keys]:
+            self.handle_refresh(key, now)
+
+    def watch(self, uuid: UUID, now: float) -> None:
+        """Watch the tuples of a node while it is missing."""
+        if uuid in self._keys:
+            self._watched[uuid] = now + self._watch_time
+
+    def watched_keys(self, now: float) -> list[str]:
+        """Return the keys whose refreshes are needed."""
+        for uuid, deadline in list(self._watched.items()):
+            if deadline <= now or not self.is_missing(uuid):
+                del self._watched[uuid]
+        if not self._watched:
+            return []
+        return [key for key, (_, sighting) in self._reports.items() if sighting.uuid in self._watched]
+
+    def _check(self, key: str, value: str, record: Record) -> str | None:
+        """Return why a tuple is refused, or None."""
+        if record.sequence is None:
+            # An open tuple's key is the UUID, so a second key is another spelling of it.
+            return Discard.MALFORMED.value if self._keys.get(record.uuid, key) != key else None
+        seal = hash(base64.b64decode(value.partition("|")[0]))
+        if seal in self._seals:
+            return "replayed"
+        self._seals[seal] = None
+        return None
+
+    def _report(self, key: str, value: str, record: Record, now: float) -> None:
+        is_sealed = record.sequence is not None
+        sighting = Sighting(
+            record.uuid,
+            self._via,
+            record.endpoint,
+            public_key=record.public_key if is_sealed else None,
+            claimed_key=None if is_sealed else record.public_key,
+        )
+        self._keys[record.uuid] = key
+        self._reports[key] = value, sighting
+        self.watch(record.uuid, now)
+        self._sink(sighting)

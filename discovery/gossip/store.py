@@ -1,0 +1,105 @@
+"""The tuples that a gossip node knows, and when they expire."""
+
+from __future__ import annotations
+
+import enum
+from collections import OrderedDict
+from collections.abc import Iterator
+from dataclasses import dataclass
+from math import ceil, inf
+
+from .wire import Publish, encode
+
+MAX_BYTES = 8 << 20
+"""Maximum total bytes of keys and values. Any program can publish, and every client receives everything."""
+
+_FRAME_CACHE_TIME = 2.5
+"""Seconds for which the encoded frame of an expiring tuple is reused."""
+_MIN_GAIN = 1 / 6
+"""A repeated tuple is forwarded only if it extends the TTL by at least this fraction."""
+
+
+class TupleChange(enum.Enum):
+    """How a received tuple differs from the stored one."""
+
+    NEW = "new"
+    """A new key, a new value, or a tuple that had expired."""
+    REFRESHED = "refreshed"
+    """The same value with a later expiry."""
+    KNOWN = "known"
+    """No change."""
+
+
+@dataclass(slots=True)
+class _Tuple:
+    value: str
+    expires: float
+    frame: bytes = b""
+    """Encoded once for all clients that get it within a short time."""
+    framed_for: float = -1.0
+    """The time for which the remaining time in the frame is exact."""
+
+
+class TupleStore:
+    """Stores at most `limit` tuples and 8 MiB, evicting the least recently accepted first."""
+
+    __slots__ = ("_bytes", "_entries", "_limit", "displaced")
+
+    def __init__(self, limit: int) -> None:
+        self._limit = limit
+        self._entries: OrderedDict[str, _Tuple] = OrderedDict()
+        self._bytes = 0
+        self.displaced = 0
+        """The number of tuples that were dropped because the store was full."""
+
+    def __len__(self) -> int:
+        return len(self._entries)
+
+    def __contains__(self, key: str) -> bool:
+        return key in self._entries
+
+    def accept(self, received: Publish, now: float) -> TupleChange:
+        """Handle a received tuple; return how it differs from the stored one."""
+        ttl = received.ttl / 1000
+        expires = now + ttl if ttl else inf
+        entry = self._entries.get(received.key)
+        if entry is not None and entry.value == received.value:
+            if expires - entry.expires <= ttl * _MIN_GAIN or entry.expires == inf:
+                return TupleChange.KNOWN
+            # `frames` omits tuples that are about to expire, so some clients may never have received this one.
+            had_expired = entry.expires <= now + 2 * _FRAME_CACHE_TIME
+            entry.expires, entry.framed_for = expires, -1.0
+            self._entries.move_to_end(received.key)
+            return TupleChange.NEW if had_expired else TupleChange.REFRESHED
+        if entry is not None and expires < entry.expires < inf:
+            # This value is outdated, because the owner always publishes a new one with the full TTL.
+            return TupleChange.KNOWN
+        if entry is not None:
+            self._forget(received.key)
+        self._entries[received.key] = _Tuple(received.value, expires)
+        self._bytes += len(received.key) + len(received.value)
+        while len(self._entries) > self._limit or self._bytes > MAX_BYTES:
+            self._forget(next(iter(self._entries)))
+            self.displaced += 1
+        return TupleChange.NEW
+
+    def _forget(self, key: str) -> None:
+        self._bytes -= len(key) + len(self._entries.pop(key).value)
+
+    def forget_expired(self, now: float) -> None:
+        """Drop expired tuples."""
+        for key in [key for key, entry in self._entries.items() if entry.expires <= now]:
+            self._forget(key)
+
+    def frames(self, now: float) -> Iterator[bytes]:
+        """Yield a frame for each tuple, with its remaining time to live or slightly less."""
+        soon = ceil(now / _FRAME_CACHE_TIME) * _FRAME_CACHE_TIME
+        for key, entry in self._entries.items():
+            is_permanent = entry.expires == inf
+            moment = 0.0 if is_permanent else soon
+            if entry.framed_for != moment:
+                entry.framed_for = moment
+                left = 0 if is_permanent else int((entry.expires - moment) * 1000)
+                entry.frame = encode(Publish(key, entry.value, left)) if left > 0 or is_permanent else b""
+            if entry.frame:
+                yield entry.frame

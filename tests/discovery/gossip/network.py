@@ -1,0 +1,73 @@
+"""Gossip cores that are connected without I/O, on a simulated clock."""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+
+from covey.discovery.gossip.core import GossipCore
+
+TTL = 60.0
+
+
+class Network:
+    """Nodes are numbered; each publishes one tuple, whose key is its number."""
+
+    def __init__(self, value: str = "tcp://10.0.0.1:49152") -> None:
+        self.now = 0.0
+        self.cores: dict[int, GossipCore] = {}
+        self.traffic: Counter[int] = Counter()
+        """Bytes that each node has sent and received."""
+        self.reported: defaultdict[int, list[str]] = defaultdict(list)
+        """The new and refreshed keys at each node."""
+        self._value = value
+        self._count = 0
+
+    def add(self, *hubs: int, sends_interest: bool = True) -> int:
+        node, self._count = self._count, self._count + 1
+        self.cores[node] = GossipCore()
+        self.cores[node].publish(str(node), self._value, self.now, TTL)
+        for hub in hubs:
+            self.connect(node, hub, sends_interest=sends_interest)
+        return node
+
+    def connect(self, node: int, hub: int, *, sends_interest: bool = True) -> None:
+        self.cores[node].remote_connected(hub, self.now, hub.to_bytes(16), accepts_interest=sends_interest)
+        self.deliver(node)
+
+    def kill(self, node: int) -> None:
+        del self.cores[node]
+        for core in self.cores.values():
+            core.client_gone(node.to_bytes(4))
+            core.remote_removed(node)
+
+    def run(self, seconds: int) -> None:
+        for _ in range(seconds):
+            self.now += 1.0
+            for node, core in self.cores.items():
+                if core.next_timeout() <= self.now:
+                    core.handle_timeout(self.now)
+                self.deliver(node)
+
+    def deliver(self, first: int) -> None:
+        """Pass on the frames of a node, and all frames that they cause."""
+        busy = {first}
+        while busy:
+            core = self.cores[node := busy.pop()]
+            self.reported[node] += [key for key, _ in iter(core.next_news, None)]
+            self.reported[node] += iter(core.next_refreshed, None)
+            for outgoing in core.frames_to_send():
+                is_hub = isinstance(outgoing.to, int)
+                to = outgoing.to if is_hub else int.from_bytes(outgoing.to)
+                if is_hub:
+                    self.cores[to].client_message(node.to_bytes(4), outgoing.frame, self.now)
+                else:
+                    self.cores[to].remote_message(node, outgoing.frame, self.now)
+                self.traffic[node] += len(outgoing.frame)
+                self.traffic[to] += len(outgoing.frame)
+                busy.add(to)
+
+    def found_through(self, hub: int) -> set[int]:
+        """Return the nodes that a newcomer learns of immediately."""
+        newcomer = self.add(hub)
+        self.kill(newcomer)
+        return set(map(int, self.reported[newcomer]))

@@ -1,0 +1,24 @@
+from __future__ import annotations
+
+from uuid import uuid4
+
+from covey.discovery.gossip.reporter import Reporter
+from covey.discovery.gossip.wire import OpenTuples
+
+
+def test_a_node_is_watched_while_it_is_missing_and_its_tuple_is_refreshed() -> None:
+    node, peers, sightings = uuid4(), set(), []
+    reporter = Reporter(uuid4(), OpenTuples(), sightings.append, via="seed", limit=10, watch_time=60.0)
+    reporter.is_missing = lambda uuid: uuid not in peers
+    reporter.handle_tuple(node.hex, "tcp://10.0.0.1:4000", 0.0)
+    assert reporter.watched_keys(1.0) == [node.hex]
+
+    peers.add(node)
+    assert reporter.watched_keys(2.0) == []
+
+    peers.clear()
+    reporter.watch(node, 100.0)
+    reporter.handle_refresh(node.hex, 150.0)
+    assert len(sightings) == 2
+    assert reporter.watched_keys(209.0) == [node.hex]
+    assert reporter.watched_keys(210.0) == []
