@@ -86,11 +86,11 @@ class Discover(Value):
 
     @property
     def insists(self) -> bool:
-        """Whether the application chose the media; else those that do not work are skipped."""
+        """Whether the application chose the backends. If it did not, those that fail to start are skipped."""
         return set(self.media) != set(MEDIA)
 
     def announced(self, headers: Mapping[str, str]) -> Mapping[str, str]:
-        """Return a node's headers; those of a seed or hub include the port at which other nodes can ask it."""
+        """Return the headers to announce. A seed or hub adds the port on which it listens."""
         bound = self.gossip_bind.rpartition(":")[2] if self.gossip_bind else _SEED_PORT
         is_hub = (self.seeds or self.gossip_bind) and bound != "0" and "//127." not in self.gossip_bind
         return {**headers, HEADER_HUB: bound} if is_hub else headers
@@ -134,9 +134,9 @@ class NodeConfig(Value):
     """The UDP port of beacons in a network of `covey.testing`; 0 elsewhere."""
 
     @property
-    def has_lasting_keys(self) -> bool:
-        """Whether members prove who they are by a certificate or a pinned key, which needs a connection."""
-        return self.trust is not None and self.trust.has_lasting_keys
+    def has_long_term_keys(self) -> bool:
+        """Whether members authenticate with a certificate or a pinned key, which requires a connection."""
+        return self.trust is not None and self.trust.has_long_term_keys
 
     def client_security(self, public_key: bytes | None) -> Security | None:
         """Return the security settings for a connection to the owner of a key."""
@@ -196,7 +196,7 @@ def etcd_store(etcd: EtcdStore | str | Sequence[str] | None) -> EtcdStore | None
 
 
 def checked_timings(evasive: float, expired: float) -> Timings:
-    """Return checked time limits. Raises OptionError unless 0 < evasive <= expired."""
+    """Return the validated timeouts. Raises OptionError unless 0 < evasive <= expired."""
     try:
         return Timings(evasive=evasive, expired=expired)
     except ValueError as error:
@@ -283,17 +283,19 @@ def checked_timeout(timeout: float | None) -> float | None:
 
 
 def checked_pattern(pattern: str) -> str:
-    """Return a pattern of topics; log a warning if it looks like one of MQTT. Raises TypeError if it is not a str."""
+    """Return a topic pattern, and warn if it looks like an MQTT filter. Raises TypeError if it is not a str."""
     encode_text("pattern", pattern)
-    _warn_of_mqtt(pattern)
+    _warn_about_mqtt_filter(pattern)
     return pattern
 
 
 @lru_cache(256)  # logs once
-def _warn_of_mqtt(pattern: str) -> None:
-    if (meant := without_mqtt(pattern)) != pattern:
+def _warn_about_mqtt_filter(pattern: str) -> None:
+    if (suggestion := without_mqtt(pattern)) != pattern:
         _log.warning(
-            "the pattern %r has no stars: + and # are ordinary characters; did you mean %r?", pattern, meant
+            "the pattern %r has no stars: + and # are ordinary characters; did you mean %r?",
+            pattern,
+            suggestion,
         )
 
 

@@ -90,10 +90,10 @@ class Diagnosis:
         for timer in self._timers:
             timer.cancel()
 
-    def overheard(self, datagram: Datagram, place: Place) -> None:
+    def overheard(self, datagram: Datagram, source: Place) -> None:
         """Handle a datagram that reached the discovery port."""
         if self._foreign_datagrams is not None and not self._has_peers():
-            self._foreign_datagrams.append((asyncio.get_running_loop().time(), datagram, place))
+            self._foreign_datagrams.append((asyncio.get_running_loop().time(), datagram, source))
 
     def explain(self) -> str:
         """Return one line on why there are no peers and what to do; empty if there are peers or no cause is known."""
@@ -103,7 +103,7 @@ class Diagnosis:
             self._own_certificate()
             or self._network()
             or self._refusals()
-            or "; ".join(f"{place} {why}" for place, why in [*self._unreached().items()][:3])
+            or "; ".join(f"{endpoint} {reason}" for endpoint, reason in [*self._unreached().items()][:3])
             or self._foreign_meshes()
         )
 
@@ -114,19 +114,19 @@ class Diagnosis:
     def _report(self) -> None:
         with contained("the search for missing nodes"):
             self._report_unreached()
-            if not self._has_peers() and (why := self.explain()):
-                self._log_once(why, f"no other node found: {why}")
+            if not self._has_peers() and (reason := self.explain()):
+                self._log_once(reason, f"no other node found: {reason}")
         self._backoff = min(2 * self._backoff, _MAX_BACKOFF)
         self._timers[1] = asyncio.get_running_loop().call_later(self._backoff, self._report)
 
     def _report_unreached(self) -> None:
         """Log each persistently unreachable node once."""
         now, unreached = asyncio.get_running_loop().time(), self._unreached()
-        self._seen_at = {place: self._seen_at.get(place, now) for place in unreached}
-        for place, why in unreached.items():
-            grace = _REFUSED_GRACE if why == REFUSED else self._log_after
-            if now >= self._seen_at[place] + grace:
-                self._log_once(place, f"{place} was announced, but {why}")
+        self._seen_at = {endpoint: self._seen_at.get(endpoint, now) for endpoint in unreached}
+        for endpoint, reason in unreached.items():
+            grace = _REFUSED_GRACE if reason == REFUSED else self._log_after
+            if now >= self._seen_at[endpoint] + grace:
+                self._log_once(endpoint, f"{endpoint} was announced, but {reason}")
 
     def _log_once(self, what: str, text: str) -> None:
         """Log an explanation once."""
@@ -167,10 +167,10 @@ class Diagnosis:
         trust = self._trust
         heard = Register(trust.beacons() if trust is not None else None)
         newest = self._foreign_datagrams[-1][0]
-        for at, datagram, place in self._foreign_datagrams:
+        for at, datagram, source in self._foreign_datagrams:
             if at > newest - _RECENT_WINDOW:
-                heard.take(datagram, place)
-        has_keys = trust is not None and trust.has_lasting_keys
+                heard.take(datagram, source)
+        has_keys = trust is not None and trust.has_long_term_keys
         found = foreign_nodes(heard.nodes, self._mesh, is_open=trust is None, has_keys=has_keys)
         return "; ".join(f"{text}; {remedy}" for text, remedy in found)
 

@@ -10,13 +10,13 @@ from covey.values import Value
 
 from .peer import ExitReason, Peer
 
-_OWN = b"\0covey "
+_INTERNAL_PREFIX = b"\0covey "
 """Prefix of covey's internal whispers."""
 
 
-def is_of_application(content: Sequence[bytes]) -> bool:
+def is_application_message(content: Sequence[bytes]) -> bool:
     """Whether a whisper or shout came from an application rather than from covey itself."""
-    return not content or not content[0].startswith(_OWN)
+    return not content or not content[0].startswith(_INTERNAL_PREFIX)
 
 
 class Entered(Value):

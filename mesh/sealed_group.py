@@ -99,7 +99,7 @@ class NodeGroup:
         await self._node.join(self._group)
         self._apply_certificate(None)
         for peer in present:
-            self._welcome(peer)
+            self._add_member(peer)
         wanted = {str(peer.uuid) for peer in present if self._may_send(peer.public_key)}
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(_INITIAL_KEYS_TIMEOUT):
@@ -141,13 +141,13 @@ class NodeGroup:
         if not self._hub.ended:
             await self._changed.wait()
         if self._hub.ended:
-            raise StateError("the node was left")
+            raise StateError("the node has left the mesh")
 
     def _handle_event(self, event: Event) -> bool:
         """Track membership changes and consume key whispers, which are hidden from the application."""
         match event:
             case Joined(peer=peer, group=self._group):
-                self._welcome(peer)
+                self._add_member(peer)
             case Left(peer=peer, group=self._group) | Exited(peer=peer):
                 now = asyncio.get_running_loop().time()
                 self._enqueue(self.keys.dismiss(str(peer.uuid), now))
@@ -166,8 +166,8 @@ class NodeGroup:
             if authorization is None:
                 self._enqueue(self.keys.take(str(peer.uuid), message, now))
             elif authorization.permissions.permits(Key, self._group, *who):
-                may_speak = partial(authorization.permissions.permits, ShoutMessage, self._group, *who)
-                self._enqueue(self.keys.take(str(peer.uuid), message, now, may_speak=may_speak))
+                may_send = partial(authorization.permissions.permits, ShoutMessage, self._group, *who)
+                self._enqueue(self.keys.take(str(peer.uuid), message, now, may_speak=may_send))
             else:  # accepting the key would let an unauthorized peer send to the group
                 self.refused += 1
         except CoveyError:
@@ -178,7 +178,7 @@ class NodeGroup:
         """Report altered or replayed records received on the group's multicast address."""
         authorization = self._authorization()
         if authorization is not None:
-            authorization.meddled(address, self.keys.name, altered=altered, replayed=replayed)
+            authorization.report_tampering(address, self.keys.name, altered=altered, replayed=replayed)
 
     # -- permission to send
 
@@ -188,14 +188,14 @@ class NodeGroup:
             self._group
         )
 
-    def _welcome(self, peer: Peer) -> None:
-        member, may_speak = str(peer.uuid), self._may_send(peer.public_key)
-        if may_speak:
+    def _add_member(self, peer: Peer) -> None:
+        member, may_send = str(peer.uuid), self._may_send(peer.public_key)
+        if may_send:
             self._receive_only.discard(member)
         else:
             self._receive_only.add(member)
             self.keys.receiver.forget(member)
-        self._enqueue(self.keys.welcome(member, may_speak=may_speak))
+        self._enqueue(self.keys.welcome(member, may_speak=may_send))
 
     def _apply_certificate(self, public_key: bytes | None) -> None:
         """Apply the new certificate of the member with this key; None means this node."""
@@ -203,7 +203,7 @@ class NodeGroup:
         if public_key is not None:
             for peer in self._node.peers():
                 if peer.public_key == public_key and str(peer.uuid) in sender.members:
-                    self._welcome(peer)
+                    self._add_member(peer)
         elif self._group not in self._node.groups:
             for member in sender.members:
                 self._enqueue(self.keys.dismiss(member, now))

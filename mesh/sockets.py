@@ -106,7 +106,7 @@ class SocketNames:
         try:
             port = listening[0].getsockname()[1]
             service = f"{endpoint} {socket_type} {port}"
-            serving = self.node.serve(service, _explain)
+            serving = self.node.serve(service, _reject_call)
             await serving.__aenter__()
         except BaseException:
             for one in listening:
@@ -197,13 +197,13 @@ class SocketNames:
         self._refresh_pending = False
         if self.node._runtime is None:
             return  # existing connections work without the node
-        self._known = {key: self._known.get(key) or make() for key, make in self._present()}
+        self._known = {key: self._known.get(key) or make() for key, make in self._bound_sockets()}
         for endpoint, found in self._followers.values():
             found(
                 [one for key, one in self._known.items() if key.partition(" ")[2].startswith(f"{endpoint} ")]
             )
 
-    def _present(self) -> Iterator[tuple[str, Callable[[], BoundSocket]]]:
+    def _bound_sockets(self) -> Iterator[tuple[str, Callable[[], BoundSocket]]]:
         """Yield a key for each bound socket, and a function that creates its description."""
         node, trust = self.node, self.node._config.trust
         own_host = (node._running.ports.addresses or ["127.0.0.1"])[0]
@@ -225,5 +225,5 @@ def _describe(key: str, host: str, trust: Trust | None, public_key: bytes | None
     return BoundSocket(key, f"tcp://{TcpAddress(host, int(port))}", socket_type, security)
 
 
-def _explain(call: Call) -> bytes:
+def _reject_call(call: Call) -> bytes:
     raise ServiceError(f"this is a socket: connect one to {call.service.partition(' ')[0]}")

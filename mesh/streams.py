@@ -20,7 +20,7 @@ _MAX_BYTES = 256 << 20
 """Maximum bytes of whispers and shouts queued per reader."""
 _MAX_EARLY_BYTES = 16 << 20
 """The byte limit until the first reader appears, which may never happen."""
-_LEFT = "the node was left meanwhile"
+_NODE_STOPPED = "the node has left the mesh"
 
 
 class DropQueue(Generic[T]):
@@ -30,18 +30,18 @@ class DropQueue(Generic[T]):
         dropped: the number of evicted items.
     """
 
-    def __init__(self, limit: int, octets: int) -> None:
+    def __init__(self, limit: int, max_bytes: int) -> None:
         self.dropped = 0
         self._limit = limit
-        self._max_bytes = octets
+        self._max_bytes = max_bytes
         self._items: deque[tuple[T, int]] = deque()
         self._bytes = 0
         self._ready = asyncio.Event()
         self._ended = False
 
-    def widen(self, octets: int) -> None:
+    def set_max_bytes(self, max_bytes: int) -> None:
         """Raise the byte limit."""
-        self._max_bytes = octets
+        self._max_bytes = max_bytes
 
     def __len__(self) -> int:
         return len(self._items)
@@ -97,9 +97,9 @@ class DropQueue(Generic[T]):
 class EventStream:
     """An async iterator over one reader's events. It ends when the node stops."""
 
-    def __init__(self, hub: EventHub, octets: int = _MAX_BYTES) -> None:
+    def __init__(self, hub: EventHub, max_bytes: int = _MAX_BYTES) -> None:
         self._hub = hub
-        self._queue: DropQueue[Event] = DropQueue(EVENTS_LIMIT, octets)
+        self._queue: DropQueue[Event] = DropQueue(EVENTS_LIMIT, max_bytes)
         self._reported = 0
         """The number of dropped events already reported to the reader."""
 
@@ -110,7 +110,7 @@ class EventStream:
 
     def has_reader(self) -> None:
         """Switch to the normal byte limit, now that the stream has a reader."""
-        self._queue.widen(_MAX_BYTES)
+        self._queue.set_max_bytes(_MAX_BYTES)
 
     def put(self, event: Event) -> None:
         """Queue an event."""
@@ -218,7 +218,7 @@ class EventHub:
     async def wait_change(self) -> None:
         """Wait for the next event. Raises StateError if the node has stopped."""
         if self.ended:
-            raise StateError(_LEFT)
+            raise StateError(_NODE_STOPPED)
         waiter = asyncio.get_running_loop().create_future()
         self._waiters.add(waiter)
         try:
@@ -248,6 +248,6 @@ class EventHub:
             stream.end()
         for waiter in self._waiters:
             if not waiter.done():
-                waiter.set_exception(StateError(_LEFT))
+                waiter.set_exception(StateError(_NODE_STOPPED))
         for callback in self.at_end:
             callback()

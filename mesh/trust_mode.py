@@ -35,7 +35,7 @@ class Trust(MediaCodecs, ABC):
 
     keys: CurveKeys
     """The keys of this node."""
-    has_lasting_keys = False
+    has_long_term_keys = False
     """Whether members have long-term keys, pinned or certified, that survive a restart."""
     machine = ""
     """The `machine_mark` of this machine and our key; empty if keys are ephemeral."""
@@ -54,7 +54,7 @@ class Trust(MediaCodecs, ABC):
         self.changed: Callable[[bytes | None], None] = lambda _key: None
         """Set by the node: called with the key of a member that has a new certificate; None means this node."""
         self.list_changed: Callable[[], None] = lambda: None
-        """Set by the node: called for every new list that did not come through `take`."""
+        """Set by the node: called for every new list that did not come through `apply_list`."""
 
     def check(self) -> None:
         """Raise OptionError if this node's certificate is not valid."""
@@ -141,7 +141,7 @@ class Trust(MediaCodecs, ABC):
         """Return the certificate of the owner of a key, if it is known and valid; None means this node."""
         return None
 
-    def shown_certificate(self) -> bytes:
+    def encoded_certificate(self) -> bytes:
         """Return this node's certificate as it is sent to others; empty if it has none."""
         return b""
 
@@ -176,7 +176,7 @@ class Trust(MediaCodecs, ABC):
         """The authority's key rotation proof; empty if it has never rotated its key, or there is no authority."""
         return b""
 
-    def take(self, data: bytes, rotation: bytes = b"") -> bool:
+    def apply_list(self, data: bytes, rotation: bytes = b"") -> bool:
         """Apply a peer's list and the authority's key rotation proof; return whether the list is new.
 
         Raises:

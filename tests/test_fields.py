@@ -22,7 +22,7 @@ def test_a_truncated_overlong_or_non_utf8_string_is_refused(size: int) -> None:
     for data, limit in ((b"", 300), (length, 300), (length + b"ab", 300), (length + b"abc", 2)):
         with pytest.raises(ProtocolError, match="x "):
             Fields(data, "x").text(size, limit)
-    with pytest.raises(ProtocolError, match="not UTF-8"):
+    with pytest.raises(ProtocolError, match="not valid UTF-8"):
         Fields(length + b"\xff\xff\xff", "x").text(size)
 
 

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 
 from covey.system.interfaces import zone_number, zone_of
 
-_ANY_PORT = 9
+_DISCARD_PORT = 9
 """Connecting a UDP socket only consults the routing table; nothing is sent to this port."""
 
 
@@ -57,9 +57,9 @@ def route_source(host: str) -> str | None:
         with socket.socket(family, socket.SOCK_DGRAM) as probe:
             probe.setblocking(False)
             if family is socket.AF_INET:
-                probe.connect((address, _ANY_PORT))
+                probe.connect((address, _DISCARD_PORT))
                 return str(probe.getsockname()[0])
-            probe.connect((address, _ANY_PORT, 0, zone_number(zone) if zone else 0))
+            probe.connect((address, _DISCARD_PORT, 0, zone_number(zone) if zone else 0))
             source, _, _, index = probe.getsockname()
             return f"{source}%{zone_of(index)}" if index else str(source)
     except (OSError, ValueError):

@@ -1,4 +1,4 @@
-"""Nodes that are announced, but not reached yet.
+"""Tracks nodes that have been announced but not reached yet.
 
 Reaching a node behind NAT takes a check, a call through a hub in each direction, and handshakes. Everything that would
 give up without such a node waits here first: `get`, `call`, `wait_for_listeners`, the commands, and leaving.
@@ -18,7 +18,7 @@ from covey.bounded import BoundedTable
 from covey.discovery.sighting import announces
 
 _TIMEOUT = 3.0
-"""Seconds without progress after which something is no longer expected."""
+"""Seconds without progress after which a node or seed is no longer waited for."""
 _MAX_NODES = 20_000
 
 
@@ -28,7 +28,7 @@ class Arrivals:
     def __init__(self) -> None:
         self._loop = asyncio.get_running_loop()
         self._deadlines: BoundedTable[UUID, float] = BoundedTable(_MAX_NODES)
-        """The earliest first."""
+        """Ordered by deadline."""
         self._announced_at: BoundedTable[UUID, float] = BoundedTable(_MAX_NODES)
         self._changed = asyncio.Event()
 
@@ -41,13 +41,13 @@ class Arrivals:
         return list(takewhile(lambda uuid: self._deadlines[uuid] > now, reversed(self._deadlines)))
 
     def announced(self, uuid: UUID) -> None:
-        """Expect a covey node, unless it was announced before: nobody waits for attempts to find a lost node again."""
+        """Expect a covey node on its first announcement only, so that attempts to find a lost node delay no caller."""
         if announces(uuid) and uuid not in self._announced_at:
             self._announced_at[uuid] = self._loop.time()
             self._expect(uuid)
 
     def expect_seeds(self, answers: Iterable[asyncio.Future[None]]) -> None:
-        """Expect that seeds announce nodes, each until its future is done."""
+        """Expect announcements from each seed until its future is done."""
         for answer in answers:
             self._expect(key := uuid4())
             answer.add_done_callback(partial(self._seed_answered, key))
@@ -59,7 +59,7 @@ class Arrivals:
         self._deadlines[uuid] = self._loop.time() + _TIMEOUT
 
     def progressed(self, uuid: UUID) -> None:
-        """Give a node more time, but only at first: one that connects again and again may never enter."""
+        """Extend a node's deadline, but only early on: a node that keeps reconnecting may never enter."""
         if uuid in self._deadlines and self._loop.time() < self._announced_at.get(uuid, -inf) + _TIMEOUT:
             self._expect(uuid)
 
@@ -76,7 +76,7 @@ class Arrivals:
     async def wait(self) -> None:
         """Wait for the seeds, and then for the nodes that are expected by then.
 
-        Nodes that are announced later do not prolong the wait, because a mesh with short programs always has some.
+        Nodes that are announced later do not prolong the wait; a mesh with short-lived programs always has some.
         """
         await self._wait_for([key for key in self.expected() if key not in self._announced_at])
         await self._wait_for(self.expected())

@@ -34,18 +34,18 @@ class Callbacks:
     """Requests reverse connections by datagram, and answers such requests.
 
     Args:
-        ask: sends the datagram; returns False if the peer cannot be reached by datagram.
+        send_request: sends the datagram; returns False if the peer cannot be reached by datagram.
         adopt: takes ownership of the connections made to callers.
         answers: matches the connections that callees make.
     """
 
     def __init__(
         self,
-        ask: Callable[[UUID, bytes, Target], bool],
+        send_request: Callable[[UUID, bytes, Target], bool],
         adopt: Callable[[socket.socket, int, str], None],
         answers: Answers,
     ) -> None:
-        self._ask = ask
+        self._send_request = send_request
         self._adopt = adopt
         self._answers = answers
         self._answering: set[asyncio.Task[None]] = set()
@@ -53,7 +53,7 @@ class Callbacks:
     async def call(self, callee: UUID, target: Target, timeout: float | None = None) -> socket.socket:
         """Return a connection that a peer makes to this node. Raises OSError if it does not."""
         with self._answers.expect(confirm=False) as (ticket, answered):
-            if not self._ask(callee, ticket, target):
+            if not self._send_request(callee, ticket, target):
                 raise ConnectionRefusedError("no datagram reaches the peer")
             async with asyncio.timeout(timeout or _TIMEOUT):
                 return await answered
@@ -68,9 +68,9 @@ class Callbacks:
     async def _answer(self, caller: str, ticket: bytes, target: int) -> None:
         address = parse_tcp(caller, for_bind=False)
         with contained("the answer to a call"), suppress(OSError):
-            place = (await lookup(address.host, address.port))[0]
+            target_address = (await lookup(address.host, address.port))[0]
             async with asyncio.timeout(_TIMEOUT):
-                sock = await connect(place)
+                sock = await connect(target_address)
                 try:
                     await asyncio.get_running_loop().sock_sendall(sock, encode(ticket))
                 except BaseException:

@@ -78,7 +78,7 @@ class PeerConnections:
             self._reconnect,
             self.callbacks if config.relay else None,
         )
-        outgoing.way_to = lambda uuid, usual: ways.transport(uuid, Target.MAILBOX, usual)
+        outgoing.transport_for = lambda uuid, usual: ways.transport(uuid, Target.MAILBOX, usual)
         outgoing.silent_for = self._silent_for
         if config.relay:
             listener.router.shares_port = MAGIC, hubs.answers.accept

@@ -11,7 +11,7 @@ from covey.discovery.announce.announcer import Announcer
 from covey.timers import EarliestTimer
 from covey.unexpected import contained, note
 
-from ..events import Entered, Event, Whisper, is_of_application
+from ..events import Entered, Event, Whisper, is_application_message
 from ..peer import Timings
 from ..peers.actions import Action, Ask, AskWitness, Probe
 from ..peers.table import PeerTable
@@ -82,7 +82,7 @@ class PeerDriver:
         except Exception as error:
             note("an event of a peer", error)
             if isinstance(event, Entered) or (
-                isinstance(event, Whisper) and not is_of_application(event.frames)
+                isinstance(event, Whisper) and not is_application_message(event.frames)
             ):
                 self.drop_peer(event.peer.uuid)
 

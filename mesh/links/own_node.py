@@ -1,4 +1,4 @@
-"""Describes this node to others, and finds the topics of peers in their descriptions."""
+"""Builds this node's ZRE identity, and derives the topic endpoints of peers from theirs."""
 
 from __future__ import annotations
 
@@ -25,20 +25,20 @@ def own_node(
     ports: Ports,
     cluster: ClusterEndpoints | None,
     rank: Callable[[Sequence[str]], list[str]],
-    known: Callable[[UUID], Peer | None],
+    find_peer: Callable[[UUID], Peer | None],
 ) -> OwnNode:
-    """Return the description of a node for others.
+    """Return the identity that this node presents to its peers.
 
     Args:
         config: the node's options.
         ports: its ports.
         cluster: its endpoints in a TIPC cluster.
         rank: sorts a peer's endpoints.
-        known: looks up a current peer.
+        find_peer: looks up a current peer.
     """
 
-    def whereabouts(uuid: UUID) -> str | None:
-        peer = known(uuid)
+    def known_endpoint(uuid: UUID) -> str | None:
+        peer = find_peer(uuid)
         return None if peer is None else peer.endpoint
 
     headers = dict(config.discover.announced(config.headers))
@@ -54,7 +54,7 @@ def own_node(
         headers,
         secret=config.trust is not None,
         cluster=cluster,
-        whereabouts=whereabouts,
+        known_endpoint=known_endpoint,
         rank=rank,
     )
 

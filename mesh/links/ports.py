@@ -14,11 +14,11 @@ from covey.system.readers import socket_watcher
 from covey.system.sockets import bind_port, open_socket, reserve_address
 
 _log = logging.getLogger(__name__)
-_TRIES = 16
+_BIND_ATTEMPTS = 16
 """Attempts to find a port that is free on every address."""
 _BACKLOG = 512
 """Connections that the kernel queues until they are accepted."""
-_SILENCE = 0.05
+_HANDOVER_DELAY = 0.05
 """Seconds before a silent connection is handed over, because its client may be waiting for our greeting."""
 
 
@@ -40,11 +40,11 @@ class Ports:
             ResourceError: no permission, or no free port.
         """
         self.addresses = list(addresses)
-        self._served = set(addresses)
+        self._bound_addresses = set(addresses)
         """Addresses that have sockets, including lost addresses, which may come back."""
         self.mailbox: list[socket.socket] = []
         self.topics: list[socket.socket] = []
-        self._first: dict[socket.socket, asyncio.TimerHandle] = {}
+        self._pending: dict[socket.socket, asyncio.TimerHandle] = {}
         """Accepted connections that have sent nothing yet, each with its timer."""
         try:
             self.mailbox = listen(addresses)
@@ -52,7 +52,7 @@ class Ports:
         except OSError as error:
             self.close()
             where = ", ".join(addresses) or "every address"
-            raise ResourceError(f"a TCP port on {where}", _why(error), error.errno) from error
+            raise ResourceError(f"a TCP port on {where}", _describe_error(error), error.errno) from error
         self.port: int = self.mailbox[0].getsockname()[1]
         self.topics_port: int = self.topics[0].getsockname()[1]
 
@@ -69,16 +69,17 @@ class Ports:
         """All sockets."""
         return self.mailbox + self.topics
 
-    def attend(self, take: Callable[[socket.socket, bool, str], None]) -> None:
-        """Accept connections until `leave`: call `take` with each, whether it came for topics, and its address.
+    def start_accepting(self, adopt: Callable[[socket.socket, bool, str], None]) -> None:
+        """Accept connections until `stop_accepting`: pass each to `adopt`.
 
+        The callback also receives whether the connection is for topics, and the peer's address.
         Connections that are closed immediately are skipped; they are other nodes' reachability checks.
         """
         watcher = socket_watcher(asyncio.get_running_loop())
         for one in self.sockets:
-            watcher.add_reader(one.fileno(), self._accept, one, take)
+            watcher.add_reader(one.fileno(), self._accept, one, adopt)
 
-    def _accept(self, listening: socket.socket, take: Callable[[socket.socket, bool, str], None]) -> None:
+    def _accept(self, listening: socket.socket, adopt: Callable[[socket.socket, bool, str], None]) -> None:
         """Accept a connection, and hand it over once it sends something or has been silent for a moment."""
         loop, is_for_topics = asyncio.get_running_loop(), listening in self.topics
         try:
@@ -87,35 +88,35 @@ class Ports:
             return
         sock.setblocking(False)
 
-        def decide() -> None:
-            self._first.pop(sock).cancel()
+        def hand_over() -> None:
+            self._pending.pop(sock).cancel()
             socket_watcher(loop).remove_reader(sock.fileno())
             if _is_closed(sock):
                 sock.close()
             else:
                 from covey.endpoint import TcpAddress
 
-                take(sock, is_for_topics, str(TcpAddress(where[0], where[1])))
+                adopt(sock, is_for_topics, str(TcpAddress(where[0], where[1])))
 
-        self._first[sock] = loop.call_later(_SILENCE, decide)
-        socket_watcher(loop).add_reader(sock.fileno(), decide)
+        self._pending[sock] = loop.call_later(_HANDOVER_DELAY, hand_over)
+        socket_watcher(loop).add_reader(sock.fileno(), hand_over)
 
-    def leave(self) -> None:
+    def stop_accepting(self) -> None:
         """Stop accepting connections."""
         watcher = socket_watcher(asyncio.get_running_loop())
         for one in self.sockets:
             watcher.remove_reader(one.fileno())
 
-    def drop_first(self) -> None:
+    def close_pending(self) -> None:
         """Close the connections that were accepted but not handed over."""
         watcher = socket_watcher(asyncio.get_running_loop())
-        for sock, timer in self._first.items():
+        for sock, timer in self._pending.items():
             timer.cancel()
             watcher.remove_reader(sock.fileno())
             sock.close()
-        self._first.clear()
+        self._pending.clear()
 
-    def follow(self, interfaces: Sequence[str]) -> bool:
+    def update_addresses(self, interfaces: Sequence[str]) -> bool:
         """Listen on the same ports at the interfaces' current addresses; return whether any is new."""
         try:
             found = addresses_of(interfaces)
@@ -124,16 +125,18 @@ class Ports:
         if not found or not self.addresses:
             return False
         self.addresses[:] = found
-        return sum(self._listen_also(address) for address in found if address not in self._served) > 0
+        return (
+            sum(self._add_address(address) for address in found if address not in self._bound_addresses) > 0
+        )
 
-    def _listen_also(self, address: str) -> bool:
+    def _add_address(self, address: str) -> bool:
         try:
             self.mailbox.append(_listen_at(address, self.port))
             self.topics.append(_listen_at(address, self.topics_port))
         except OSError as error:
-            _log.warning("this node cannot listen at its new address %s: %s", address, _why(error))
+            _log.warning("this node cannot listen at its new address %s: %s", address, _describe_error(error))
             return False
-        self._served.add(address)
+        self._bound_addresses.add(address)
         return True
 
     def close(self) -> None:
@@ -177,7 +180,7 @@ def listen(addresses: Sequence[str]) -> list[socket.socket]:
     Raises:
         OSError: no permission, or no free port.
     """
-    for _ in range(_TRIES - 1):
+    for _ in range(_BIND_ATTEMPTS - 1):
         try:
             return _listen_together(addresses)
         except OSError:
@@ -242,7 +245,7 @@ def _listen_on_ipv6(port: int) -> list[socket.socket]:
     return [one]
 
 
-def _why(error: OSError) -> str:
+def _describe_error(error: OSError) -> str:
     if error.errno == errno.EADDRNOTAVAIL:
         return "no interface of this machine has that address"
     if error.errno in (errno.EACCES, errno.EPERM):

@@ -55,8 +55,8 @@ class AuthorityTrust(KeyTrust):
         self._authority = authority
         self._clock = clock
         self._papers = papers = authority.papers
-        self._roll = MemberRegistry(papers.authority, mesh, papers.revocations, papers.rotation)
-        self._epochs = EpochKeys(papers.secret, mesh, self._roll)
+        self._registry = MemberRegistry(papers.authority, mesh, papers.revocations, papers.rotation)
+        self._epochs = EpochKeys(papers.secret, mesh, self._registry)
         super().__init__(authority, mesh, self._epochs)
         self._expel: Expel = lambda _key, _reason: None
         self._timings = Timings()
@@ -64,22 +64,22 @@ class AuthorityTrust(KeyTrust):
         """Warnings already logged, each with the certificate or list it concerns."""
         self._has_changes = asyncio.Event()
         """Set when the directory must be reloaded."""
-        self._saving = asyncio.Event()
-        self._learned = asyncio.Event()
+        self._must_save = asyncio.Event()
+        self._has_new_secret = asyncio.Event()
         self._signed = float("-inf"), 0.0
         """The latest timestamp signed by the authority, and the monotonic time at which it was received."""
-        self._learn_time(papers.membership.certificate.not_before)
-        self._roll.examine(self.certificate.encode(), self.keys.public_bytes, self._now())
+        self._record_signed_time(papers.membership.certificate.not_before)
+        self._registry.examine(self.certificate.encode(), self.keys.public_bytes, self._now())
         self._read_error = ""
         """The last logged error from reading the directory."""
-        self._in_force = {papers.revocations.signature}
-        """Signatures of every list that has been in force since startup."""
+        self._applied_signatures = {papers.revocations.signature}
+        """Signatures of every list that has been in effect since startup."""
         self._own = -1, _NO_PERMISSIONS
         """The generation of this node's permissions, and the permissions."""
         self._load_guests(papers.guests)
 
     def check(self) -> None:
-        own = self._roll.examine(self.certificate.encode(), self.keys.public_bytes, self._now())
+        own = self._registry.examine(self.certificate.encode(), self.keys.public_bytes, self._now())
         if isinstance(own, Objection):
             directory = self._authority.directory
             text = f"{directory} contains {self._describe_refusal(own.refusal)}; {_remedy(own, self._now())}"
@@ -89,15 +89,15 @@ class AuthorityTrust(KeyTrust):
 
     def _now(self) -> float:
         """Return this machine's Unix time, but no earlier than the latest timestamp signed by the authority."""
-        if self._roll.signed_at > self._signed[0]:
-            self._learn_time(self._roll.signed_at)
+        if self._registry.signed_at > self._signed[0]:
+            self._record_signed_time(self._registry.signed_at)
         signed, at = self._signed
         return max(self._clock(), signed + time.monotonic() - at)
 
-    def _learn_time(self, signed: float) -> None:
-        passed = time.monotonic()
-        if signed > self._signed[0] + passed - self._signed[1]:
-            self._signed = signed, passed
+    def _record_signed_time(self, signed: float) -> None:
+        received_at = time.monotonic()
+        if signed > self._signed[0] + received_at - self._signed[1]:
+            self._signed = signed, received_at
             if signed - CLOCK_SKEW > self._clock():
                 _log.warning(
                     "this machine's clock is behind: the authority of mesh %r signed something at %s; correct it",
@@ -115,18 +115,18 @@ class AuthorityTrust(KeyTrust):
     def certificate_of(self, public_key: bytes | None) -> Certificate | None:
         if public_key is None:
             return None if self.lapse() else self.certificate
-        return self._roll.certificate_of(public_key, self._now())
+        return self._registry.certificate_of(public_key, self._now())
 
     def admits(self, public_key: bytes) -> bool:
         """Whether a key is not revoked, and its certificate, if known, is valid."""
-        if self._roll.revocations.names(public_key):
+        if self._registry.revocations.names(public_key):
             return False
-        known = self._roll.last_known(public_key)
-        return known is None or self._roll.certificate_of(public_key, self._now()) is not None
+        known = self._registry.last_known(public_key)
+        return known is None or self._registry.certificate_of(public_key, self._now()) is not None
 
     def sighted(self, uuid: UUID, public_key: bytes) -> bool:
         """Whether to connect to a node to get its certificate, which may be a renewed one."""
-        return not self._roll.revocations.names(public_key) and belongs_to(uuid, public_key)
+        return not self._registry.revocations.names(public_key) and belongs_to(uuid, public_key)
 
     def verdict(self, public_key: bytes, metadata: Mapping[str, bytes]) -> str:
         """Return why the authenticated owner of a key is refused, or an empty string.
@@ -135,20 +135,20 @@ class AuthorityTrust(KeyTrust):
         """
         data = metadata.get(CERTIFICATE_PROPERTY, b"")
         now = self._now()
-        if not data and self._roll.certificate_of(public_key, now) is not None:
+        if not data and self._registry.certificate_of(public_key, now) is not None:
             return ""
         found = self._verify_certificate(data, public_key, now)
         if isinstance(found, Certificate):
             return ""
-        if self._roll.revocations.names(public_key):
-            known = self._roll.last_known(public_key)
+        if self._registry.revocations.names(public_key):
+            known = self._registry.last_known(public_key)
             return Objection(Refusal.REVOKED, known.name if known is not None else "")
         return found
 
     def _verify_certificate(self, data: bytes, public_key: bytes, now: float) -> Certificate | Objection:
         """Check a certificate; if it replaces another one, apply its permissions."""
-        before = self._roll.last_known(public_key)
-        found = self._roll.examine(data, public_key, now)
+        before = self._registry.last_known(public_key)
+        found = self._registry.examine(data, public_key, now)
         if isinstance(found, Certificate):
             self.generation += 1
             if before is not None and before != found:
@@ -158,11 +158,11 @@ class AuthorityTrust(KeyTrust):
     def refusal_of(self, public_key: bytes, certificate: bytes | None) -> str:
         """Return why announcements from this key are ignored, or an empty string. Stores a valid certificate."""
         if certificate is None:
-            self.hear(public_key)
-        if certificate is None and not self._roll.revocations.names(public_key):
+            self.record_announcement(public_key)
+        if certificate is None and not self._registry.revocations.names(public_key):
             return ""
         now = self._now()
-        known = self._roll.certificate_of(public_key, now)
+        known = self._registry.certificate_of(public_key, now)
         if known is not None and certificate == known.encode():
             return ""  # the usual case: no new certificate, so no permissions changed
         return self.verdict(public_key, {CERTIFICATE_PROPERTY: certificate or b""})
@@ -181,13 +181,13 @@ class AuthorityTrust(KeyTrust):
 
     def is_member(self, public_key: bytes) -> bool:
         """Whether a valid certificate is known for this key."""
-        return self._roll.certificate_of(public_key, self._now()) is not None
+        return self._registry.certificate_of(public_key, self._now()) is not None
 
     def psk_of(self, server_key: bytes) -> bytes:
         """Return a key derived from the first secret of the authority."""
         return self._epochs.first.derive("noise psk", self._mesh)
 
-    def shown(self) -> Mapping[str, bytes]:
+    def handshake_metadata(self) -> Mapping[str, bytes]:
         """Return this node's certificate."""
         return {CERTIFICATE_PROPERTY: self.certificate.encode()}
 
@@ -205,11 +205,11 @@ class AuthorityTrust(KeyTrust):
                     _NO_PERMISSIONS if self.lapse() else _permissions_in(self.certificate),
                 )
             return self._own[1]
-        certificate = self._roll.certificate_of(public_key, self._now())
+        certificate = self._registry.certificate_of(public_key, self._now())
         return _permissions_in(certificate) if certificate is not None else _NO_PERMISSIONS
 
     def lapse(self) -> str:
-        refusal = self._roll.refusal(self.certificate, self._now())
+        refusal = self._registry.refusal(self.certificate, self._now())
         return self._describe_refusal(refusal) if refusal is not None else ""
 
     def _describe_refusal(self, refusal: Refusal) -> str:
@@ -221,45 +221,45 @@ class AuthorityTrust(KeyTrust):
 
     def name_of(self, public_key: bytes) -> str:
         """Return the certified name for a key; empty for a non-member."""
-        known = self._roll.last_known(public_key)
+        known = self._registry.last_known(public_key)
         return known.name if known is not None else ""
 
     # -- revocations
 
     @property
     def number(self) -> int:
-        return self._roll.revocations.number
+        return self._registry.revocations.number
 
     @property
     def data(self) -> bytes:
-        return self._roll.revocations.encode()
+        return self._registry.revocations.encode()
 
     @property
     def rotation(self) -> bytes:
-        return b"" if self._roll.rotation is None else self._roll.rotation.data
+        return b"" if self._registry.rotation is None else self._registry.rotation.data
 
-    def take(self, data: bytes, rotation: bytes = b"") -> bool:
+    def apply_list(self, data: bytes, rotation: bytes = b"") -> bool:
         """Apply the authority's key rotation proof, then a revocation list; return whether the list is new."""
-        dropped = self._roll.follow(rotation) if rotation else None
+        dropped = self._registry.follow(rotation) if rotation else None
         if dropped is not None:
             self.generation += 1
             _log.info("the authority of mesh %r has a new key", self._mesh)
             for key in dropped:
-                self._roll.forget(key)
+                self._registry.forget(key)
                 self._expel(key, "certificate not kept")
-        gone = self._roll.apply_revocations(data)
+        gone = self._registry.apply_revocations(data)
         if gone is None:
             return False
         self.generation += 1
-        self._in_force.add(self._roll.revocations.signature)
+        self._applied_signatures.add(self._registry.revocations.signature)
         self._signed = float("-inf"), 0.0  # the authority's clock may have been wrong before
-        self._learn_time(self.certificate.not_before)
-        _log.info("revocation list %d of mesh %r is now in force", self.number, self._mesh)
-        self._saving.set()
-        self._learn(secret_in(self._roll.revocations, self.keys))
-        if self._roll.revocations.names(self.keys.public_bytes):
+        self._record_signed_time(self.certificate.not_before)
+        _log.info("revocation list %d of mesh %r is now in effect", self.number, self._mesh)
+        self._must_save.set()
+        self._add_secret(secret_in(self._registry.revocations, self.keys))
+        if self._registry.revocations.names(self.keys.public_bytes):
             _log.warning("this node's own key was revoked; the members of mesh %r refuse it", self._mesh)
-        elif self._roll.revocations.withdraws(self.certificate):
+        elif self._registry.revocations.withdraws(self.certificate):
             _log.warning(
                 "this node's certificate was replaced; it has no permissions in mesh %r until %s contains the new one: "
                 "covey join accept",
@@ -268,15 +268,15 @@ class AuthorityTrust(KeyTrust):
             )
         for key in gone:
             self._expel(key, "revoked")
-        for key in self._roll.replaced():
+        for key in self._registry.replaced():
             self.changed(key)  # it has no permissions until it presents its new certificate
         return True
 
-    def _learn(self, secret: EpochSecret | None) -> None:
+    def _add_secret(self, secret: EpochSecret | None) -> None:
         """Accept announcements sealed with a new secret now, and switch our own to it after a delay."""
         if secret is not None:
             self._epochs.learn(secret)
-            self._learned.set()
+            self._has_new_secret.set()
 
     # -- changes
 
@@ -292,14 +292,14 @@ class AuthorityTrust(KeyTrust):
                 while True:
                     await has_changes.wait()
                     has_changes.clear()
-                    await self._reread()
+                    await self._reload()
             finally:
                 if (
                     time.monotonic() - started > _LIST_TIMEOUT
                 ):  # short commands exit before the periodic check
                     self._warn_if_list_withheld()
 
-    async def _reread(self) -> None:
+    async def _reload(self) -> None:
         try:
             papers = await asyncio.to_thread(self._authority.read)
         except (KeyFileError, OptionError) as error:
@@ -309,31 +309,31 @@ class AuthorityTrust(KeyTrust):
             return
         self._read_error = ""
         self._renew(papers)
-        self._learn(papers.secret)
+        self._add_secret(papers.secret)
         # Apply the new certificate before the list is sent to others.
         await asyncio.sleep(0)
         self._load_guests(papers.guests)
         found = papers.revocations
         try:
-            is_new = self.take(found.encode(), b"" if papers.rotation is None else papers.rotation.data)
+            is_new = self.apply_list(found.encode(), b"" if papers.rotation is None else papers.rotation.data)
         except ProtocolError:  # signed with a retired key, by a stale copy of the authority
             is_new = False
         if is_new:
             self.list_changed()
-        elif found != self._roll.revocations:
+        elif found != self._registry.revocations:
             self._restore_list(found)
 
     def _restore_list(self, found: RevocationList) -> None:
         """Restore the current list to this node's directory, from which it is loaded after a restart."""
-        if found.signature not in self._in_force:
+        if found.signature not in self._applied_signatures:
             _log.warning(
-                "%s had revocation list %d, which is ignored because list %d is in force; the authority's folder is an "
-                "older or another copy: update it with this folder (covey authority merge), then copy its list here",
+                "%s had revocation list %d, which is ignored because list %d is in effect; the authority's folder is "
+                "an old or different copy: update it from this one (covey authority merge), then copy its list here",
                 self._authority.directory,
                 found.number,
                 self.number,
             )
-        self._saving.set()
+        self._must_save.set()
 
     def _load_guests(self, guests: Mapping[str, bytes]) -> None:
         """Accept the guest certificates in this node's directory; libzmq programs cannot send their own."""
@@ -347,7 +347,7 @@ class AuthorityTrust(KeyTrust):
         gone, self.guests = self.guests - keys, frozenset(keys)
         self.generation += 1
         for key in gone:
-            self._roll.forget(key)
+            self._registry.forget(key)
             self._expel(key, "no guest any more")
 
     def _renew(self, papers: MemberDocuments) -> None:
@@ -355,11 +355,11 @@ class AuthorityTrust(KeyTrust):
         fresh = papers.membership.certificate
         if fresh == self.certificate:
             return
-        if self._roll.authority not in (papers.authority, papers.membership.authority):
+        if self._registry.authority not in (papers.authority, papers.membership.authority):
             _log.warning("%s is now from another authority; restart the node", self._authority.directory)
             return
         now = self._now()
-        found = self._roll.examine(fresh.encode(), self.keys.public_bytes, now)
+        found = self._registry.examine(fresh.encode(), self.keys.public_bytes, now)
         if isinstance(found, Objection) or found != fresh:
             reason = found.refusal.value if isinstance(found, Objection) else "a replaced certificate"
             text = "%s contains %s; covey continues with the old one"
@@ -377,8 +377,8 @@ class AuthorityTrust(KeyTrust):
 
     async def _save(self) -> None:
         while True:
-            await self._saving.wait()
-            self._saving.clear()
+            await self._must_save.wait()
+            self._must_save.clear()
             try:
                 await asyncio.to_thread(self._authority.save_revocations, self.data, self.rotation)
             except KeyFileError as error:
@@ -386,8 +386,8 @@ class AuthorityTrust(KeyTrust):
 
     async def _change_secret(self) -> None:
         while True:
-            await self._learned.wait()
-            self._learned.clear()
+            await self._has_new_secret.wait()
+            self._has_new_secret.clear()
             # A list signed with a retired key may have had a higher number.
             newest = min(self._epochs.newest, self.number)
             await asyncio.sleep(self._timings.new_secret)
@@ -398,7 +398,7 @@ class AuthorityTrust(KeyTrust):
         while True:
             if last_missing == (last_missing := self._epochs.missing()):
                 self._warn_if_list_withheld()
-            before, expired = expired, self._roll.expired(self._now())
+            before, expired = expired, self._registry.expired(self._now())
             if before != expired:  # the set also shrinks if the clock is corrected
                 self.generation += 1
             for key in expired - before:
@@ -430,7 +430,7 @@ class AuthorityTrust(KeyTrust):
 
     def _warn_if_list_stale(self) -> None:
         """Warn once for each old revocation list, as this node may have missed a newer one."""
-        revocations = self._roll.revocations
+        revocations = self._registry.revocations
         # The authority sent its newest list with this node's certificate.
         confirmed = max(revocations.issued, self.certificate.not_before)
         if self._now() - confirmed > _STALE_LIST_AGE:

@@ -34,7 +34,7 @@ from ..streams import EventHub
 from ..topics.host import UNRESTRICTED, AccessPolicy
 from ..zre.messages import Join
 from .audit import Audit
-from .key_checks import HEADER_MACHINE, Copies, Exclusion
+from .key_checks import HEADER_MACHINE, DuplicateKeyCheck, ExclusionCheck
 from .permissions import PermissionChecks
 from .revocations import Renewals, RevocationExchange
 
@@ -75,7 +75,7 @@ class Authorization:
 
     # -- lifecycle
 
-    def set_endpoint(self, listener: PeerListener) -> None:
+    def monitor_listener(self, listener: PeerListener) -> None:
         """Monitor a listener's connections. Call this before it accepts any."""
         self._streams = [listener.router.events(), listener.publisher.events()]
 
@@ -99,7 +99,7 @@ class Authorization:
         trust = self.trust
         self._groups = lambda: links.membership.groups
 
-        def say(header: str, text: str) -> None:
+        def set_header(header: str, text: str) -> None:
             """Add a header to HELLO and announcements, alongside the application's headers."""
             self._headers[header] = text
             links.set_header(header, text)
@@ -109,9 +109,11 @@ class Authorization:
 
         links.outgoing.on_event = self._on_outgoing_event
         if trust.restricts:
-            self._renewals = Renewals(self.permissions, links, dispatcher, say)
+            self._renewals = Renewals(self.permissions, links, dispatcher, set_header)
         if trust.shares_list:
-            self._exchange = RevocationExchange(trust, links.peers, whisper, say, self._report_invalid_list)
+            self._exchange = RevocationExchange(
+                trust, links.peers, whisper, set_header, self._report_invalid_list
+            )
             trust.list_changed = self._exchange.changed
 
         def expel(public_key: bytes, reason: ExitReason) -> None:
@@ -122,13 +124,14 @@ class Authorization:
 
         self._workers = [
             tasks.create_task(
-                keep_running("who belongs", lambda: trust.watch(expel, self._timings)), name="who belongs"
+                keep_running("the membership watcher", lambda: trust.watch(expel, self._timings)),
+                name="the membership watcher",
             )
         ]
         if trust.machine:
-            say(HEADER_MACHINE, trust.machine)
+            set_header(HEADER_MACHINE, trust.machine)
             checking = _check_keys_periodically(trust, links.peers, self._timings.key_check)
-            self._workers.append(tasks.create_task(checking, name="keys in use"))
+            self._workers.append(tasks.create_task(checking, name="duplicate key check"))
         for stream in self._streams:
             self._workers.append(tasks.create_task(self._watch(stream), name="refused handshakes"))
 
@@ -141,7 +144,7 @@ class Authorization:
 
     # -- revocations
 
-    def handles(self, event: Event) -> bool:
+    def intercept(self, event: Event) -> bool:
         """Intercept internal and unauthorized whispers; return True to hide the event from the application."""
         if not isinstance(event, Whisper):
             return False
@@ -154,18 +157,18 @@ class Authorization:
         if self._exchange is None:
             return False
         if self._renewals is not None:
-            reason = self._renewals.heard(event.peer, event.frames)
+            reason = self._renewals.handle_whisper(event.peer, event.frames)
             if reason:
-                self.not_listened_to(event.peer.endpoint, reason)
+                self.report_ignored_node(event.peer.endpoint, reason)
             if reason is not None:
                 return True
         before = self.trust.number
-        is_ours = self._exchange.heard(event.peer, event.frames)
-        is_ours = is_ours or not self.permissions.may_whisper(event.peer)
+        is_consumed = self._exchange.handle_whisper(event.peer, event.frames)
+        is_consumed = is_consumed or not self.permissions.may_whisper(event.peer)
         if self.trust.number != before:
             # Delay forwarding, because most peers will get the list from the same sender.
             self._loop.call_later(_FORWARD_DELAY, self._exchange.broadcast)
-        return is_ours
+        return is_consumed
 
     def handle_event(self, event: Event) -> None:
         """Handle peers that enter or exit."""
@@ -176,13 +179,13 @@ class Authorization:
         elif isinstance(event, Exited):
             self._exchange.exited(event.peer.uuid)
 
-    def permitted(self, advertisement: Advertisement, where: Sighting) -> Advertisement:
+    def filter_advertisement(self, advertisement: Advertisement, where: Sighting) -> Advertisement:
         """Return an advertisement without the groups and services that its node is not permitted to use.
 
         Also records the number of the node's revocation list.
         """
         if self._exchange is not None:
-            self._exchange.noticed(where.uuid, advertisement.headers)
+            self._exchange.update_number(where.uuid, advertisement.headers)
         who = (where.endpoint or "", advertisement.name, where.public_key)
         groups = tuple(one for one in advertisement.groups if self.permissions.permits(Join, one, *who))
         services = tuple(one for one in advertisement.services if self.permissions.permits(Offers, one, *who))
@@ -190,16 +193,16 @@ class Authorization:
             return advertisement
         return replace(advertisement, groups=groups, services=services)
 
-    def not_listened_to(self, source: str, reason: str) -> None:
+    def report_ignored_node(self, source: str, reason: str) -> None:
         """Report a node whose announcements are ignored."""
         offence, who = _offence_in(reason)
         self.note(offence, source, who, reason)
 
-    def replayed(self, source: str) -> None:
+    def report_replay(self, source: str) -> None:
         """Report a replayed announcement."""
         self.note(Offence.REPLAY, source, "", "a recorded announcement")
 
-    def meddled(self, address: str, group: str, *, altered: int, replayed: int) -> None:
+    def report_tampering(self, address: str, group: str, *, altered: int, replayed: int) -> None:
         """Report altered and replayed records at the address of a sealed group."""
         for _ in range(altered):
             self.note(Offence.TAMPERING, address, "", f"an altered record in sealed group {group!r}")
@@ -211,10 +214,12 @@ class Authorization:
 
     # -- reports
 
-    def count(self, counters: NodeStatistics) -> NodeStatistics:
+    def add_counters(self, counters: NodeStatistics) -> NodeStatistics:
         """Return a node's statistics with the refusal counters and certificate expiry filled in."""
-        audit, heard = self._audit, self.trust.members_heard()
-        counters = replace(counters, offences=audit.counts(), refusals=audit.refusals(), members_heard=heard)
+        audit, handle_whisper = self._audit, self.trust.members_heard()
+        counters = replace(
+            counters, offences=audit.counts(), refusals=audit.refusals(), members_heard=handle_whisper
+        )
         own = self.trust.certificate
         if own is None:
             return counters
@@ -281,7 +286,7 @@ class _CertifiedAccess(AccessPolicy):
         self._permissions = permissions
 
     def may_receive(self, publisher: Peer, topic: bytes) -> bool:
-        return self._permissions.may_hear(publisher, topic)
+        return self._permissions.may_receive_from(publisher, topic)
 
     def may_publish(self, publisher: Peer, prefix: bytes) -> bool:
         return self._permissions.may_publish(publisher, prefix)
@@ -299,13 +304,13 @@ async def _check_keys_periodically(
 ) -> None:
     """Periodically check for copied keys and for the removal of this machine's key."""
     own = trust.keys.public_bytes
-    checks = [Copies(own, trust.machine, peers, trust.name_of).look]
+    checks = [DuplicateKeyCheck(own, trust.machine, peers, trust.name_of).check]
     if not trust.restricts:  # an authority's members learn more from revocation lists
-        checks.append(Exclusion(own, trust.members_heard, peers).look)
+        checks.append(ExclusionCheck(own, trust.members_heard, peers).check)
     while True:
         await asyncio.sleep(interval)
-        for look in checks:
-            look()
+        for check in checks:
+            check()
 
 
 def _is_offence(error: Exception) -> bool:

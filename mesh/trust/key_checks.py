@@ -16,7 +16,7 @@ _EXCLUSION_THRESHOLD = 2
 """Consecutive checks in which members must fail to respond; they may have only just started."""
 
 
-class Copies:
+class DuplicateKeyCheck:
     """Checks whether a member's key is in use on two machines at the same time, because its files were copied.
 
     Args:
@@ -37,16 +37,16 @@ class Copies:
         self._found: dict[bytes, int] = {}
         """The number of consecutive checks that found each key on two machines."""
 
-    def look(self) -> None:
+    def check(self) -> None:
         """Check all peers, and log keys that are in use twice."""
         machines: dict[bytes, dict[str, str]] = {self._own: {self._mark: "this machine"}}
         for peer in self._peers():
             mark = peer.headers.get(HEADER_MACHINE)
             if mark is not None and peer.public_key is not None and peer.liveness is Liveness.ALIVE:
                 machines.setdefault(peer.public_key, {}).setdefault(mark, peer.endpoint)
-        twice = {key: places for key, places in machines.items() if len(places) > 1}
-        self._found = {key: self._found.get(key, 0) + 1 for key in twice}
-        for key, places in twice.items():
+        duplicates = {key: places for key, places in machines.items() if len(places) > 1}
+        self._found = {key: self._found.get(key, 0) + 1 for key in duplicates}
+        for key, places in duplicates.items():
             if self._found[key] == _COPY_THRESHOLD:
                 _log.warning(
                     "the key of %s is in use on %d machines at once (%s); if you did not copy it there, "
@@ -57,7 +57,7 @@ class Copies:
                 )
 
 
-class Exclusion:
+class ExclusionCheck:
     """Detects members that announce themselves but do not respond, a sign that this machine's key was removed.
 
     Args:
@@ -72,7 +72,7 @@ class Exclusion:
         self._peers = peers
         self._missed = 0
 
-    def look(self) -> None:
+    def check(self) -> None:
         """Run the check. The warning is not repeated until a member has responded again."""
         text = exclusion_text(self._own, self._heard(), self._peers())
         self._missed = self._missed + 1 if text else 0

@@ -58,7 +58,7 @@ class KeyTrust(Trust):
         guests: public keys of libzmq programs, which use CURVE.
     """
 
-    has_lasting_keys = True
+    has_long_term_keys = True
 
     def __init__(self, choice: Pinned | Authority, mesh: str, sealing_keys: SealingKeys) -> None:
         super().__init__()
@@ -81,7 +81,7 @@ class KeyTrust(Trust):
     def verdict(self, public_key: bytes, metadata: Mapping[str, bytes]) -> str:
         """Return why the authenticated owner of a key is refused; empty if it is accepted."""
 
-    def shown(self) -> Mapping[str, bytes]:
+    def handshake_metadata(self) -> Mapping[str, bytes]:
         """Return the metadata that this node sends with its key."""
         return {}
 
@@ -96,10 +96,10 @@ class KeyTrust(Trust):
     @property
     def announces(self) -> bool:
         """Whether this node announces itself: its certificate must fit into an announcement."""
-        return len(self.shown_certificate()) <= _MAX_ANNOUNCED_CERTIFICATE
+        return len(self.encoded_certificate()) <= _MAX_ANNOUNCED_CERTIFICATE
 
-    def shown_certificate(self) -> bytes:
-        return self.shown().get(CERTIFICATE_PROPERTY, b"")
+    def encoded_certificate(self) -> bytes:
+        return self.handshake_metadata().get(CERTIFICATE_PROPERTY, b"")
 
     def is_member(self, public_key: bytes) -> bool:
         """Whether the owner of a key is known to be a member now."""
@@ -116,7 +116,7 @@ class KeyTrust(Trust):
             for first, last in self._heard.values()
         )
 
-    def hear(self, public_key: bytes) -> None:
+    def record_announcement(self, public_key: bytes) -> None:
         """Record a broadcast announcement from a member."""
         now = time.monotonic()
         first, last = self._heard.get(public_key, (now, now))
@@ -128,11 +128,13 @@ class KeyTrust(Trust):
     def server_security(self) -> Security:
         """Return server security that accepts members over NOISE and, if there are any, guests over CURVE."""
         psk = self.psk_of(self.keys.public_bytes)
-        noise = KeyNoiseServer(self.keys, self, psk, self.shown)
+        noise = KeyNoiseServer(self.keys, self, psk, self.handshake_metadata)
         return ServerChoice(noise, GuestServer(self.keys, self), offers_second=lambda: bool(self.guests))
 
     def client_security(self, server_key: bytes) -> Security:
-        return KeyNoiseClient(self.keys, server_key, self.psk_of(server_key), self.verdict, self.shown)
+        return KeyNoiseClient(
+            self.keys, server_key, self.psk_of(server_key), self.verdict, self.handshake_metadata
+        )
 
     def __call__(self, request: AuthenticationRequest, /) -> AuthenticationReply:
         """Decide whether to accept a connection whose key has been authenticated."""
@@ -151,7 +153,7 @@ class KeyTrust(Trust):
 
     def sign(self, purpose: str, message: bytes) -> bytes:
         """Return this node's public key, its signature, and its certificate if it has one."""
-        return self.keys.public_bytes + self._signer.sign(purpose, message) + self.shown_certificate()
+        return self.keys.public_bytes + self._signer.sign(purpose, message) + self.encoded_certificate()
 
     def signer_of(self, uuid: UUID, proof: bytes, purpose: str, message: bytes) -> bytes | None:
         key, end = proof[:_KEY_SIZE], _KEY_SIZE + SIGNATURE_SIZE
@@ -226,7 +228,7 @@ class _SignedRequests:
         self._trust = trust
 
     def seal(self, content: bytes) -> bytes:
-        certificate = self._trust.shown_certificate()
+        certificate = self._trust.encoded_certificate()
         return self._sealer.seal(len(certificate).to_bytes(_LENGTH_SIZE) + certificate + content, _REQUEST)
 
     def open(self, data: bytes) -> bytes | None:
@@ -259,7 +261,7 @@ class PinnedTrust(KeyTrust):
         self._faults: list[str] = []
         self._read_error = ""
         """The last logged error from reading the directory, during which no node is accepted."""
-        self._use(pinned.pins, pinned.faults)
+        self._apply_pins(pinned.pins, pinned.faults)
 
     def admits(self, public_key: bytes) -> bool:
         return public_key in self._pins or public_key == self.keys.public_bytes
@@ -269,7 +271,7 @@ class PinnedTrust(KeyTrust):
 
     def refusal_of(self, public_key: bytes, certificate: bytes | None) -> str:
         if certificate is None:
-            self.hear(public_key)
+            self.record_announcement(public_key)
         return self.verdict(public_key, {})
 
     def psk_of(self, server_key: bytes) -> bytes:
@@ -287,9 +289,9 @@ class PinnedTrust(KeyTrust):
             while True:
                 await changed.wait()
                 changed.clear()
-                await self._reread(expel)
+                await self._reload(expel)
 
-    async def _reread(self, expel: Expel) -> None:
+    async def _reload(self, expel: Expel) -> None:
         read_error = ""
         try:
             pins, faults = await asyncio.to_thread(self._pinned.read)
@@ -301,13 +303,13 @@ class PinnedTrust(KeyTrust):
         self._read_error = read_error
         gone = [key for key in self._pins if key not in pins and key != self.keys.public_bytes]
         has_more = not pins.keys() <= self._pins.keys()
-        self._use(pins, faults)
+        self._apply_pins(pins, faults)
         if has_more:
             self.added()
         for key in gone:
             expel(key, "unpinned")
 
-    def _use(self, pins: dict[bytes, Pin], faults: list[str]) -> None:
+    def _apply_pins(self, pins: dict[bytes, Pin], faults: list[str]) -> None:
         for fault in faults:
             if fault not in self._faults:
                 _log.warning("an invalid file among the pinned certificates: %s", fault)

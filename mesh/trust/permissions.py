@@ -1,7 +1,7 @@
 """Checks permissions in certificates, and reports refusals.
 
-`NEEDS` lists every request that a peer can send. A node passes each request to `PermissionChecks` before it handles it.
-Requests that are not in the table are refused.
+`REQUIRED_PERMISSIONS` lists every request that a peer can send. A node passes each request to `PermissionChecks`
+before it handles it. Requests that are not in the table are refused.
 """
 
 from __future__ import annotations
@@ -24,8 +24,8 @@ from ..zre import messages as zre
 if TYPE_CHECKING:
     from ..trust_mode import Trust
 
-_SPEAK = "speak in groups"
-_UNKNOWN = "send what covey does not know, about"
+_SHOUT = "speak in groups"
+_UNKNOWN = "send an unknown request about"
 _VERBS = {
     Action.PUBLISH: "publish on",
     Action.SUBSCRIBE: "subscribe to",
@@ -34,10 +34,10 @@ _VERBS = {
     Action.CALL: "call services",
     Action.WHISPER: "whisper to",
 }
-NEEDS: Final[Mapping[type | Kind, Action | str | None]] = {
+REQUIRED_PERMISSIONS: Final[Mapping[type | Kind, Action | str | None]] = {
     # ZRE, and groups in HELLO and announcements
     zre.Join: Action.GROUP,
-    zre.ShoutMessage: _SPEAK,
+    zre.ShoutMessage: _SHOUT,
     zre.Hello: None,
     zre.Leave: None,
     zre.Ping: None,
@@ -119,7 +119,7 @@ class PermissionChecks:
         """Called with the key of a member that has a new certificate; None means this node."""
         self._note = note
         self._generation = 0
-        self._judged: dict[tuple[bytes | None, bytes], bool] = {}
+        self._cache: dict[tuple[bytes | None, bytes], bool] = {}
 
     # -- this node
 
@@ -134,7 +134,7 @@ class PermissionChecks:
             return
         if action == "shout":
             if not own.may_speak_in(subject):
-                self._refuse(_SPEAK, subject, own.groups)
+                self._refuse(_SHOUT, subject, own.groups)
         elif action == "keep":  # to store messages and to publish them again
             if not own.of(Action.PUBLISH).overlaps(subject):
                 self._refuse(_VERBS[Action.PUBLISH], subject, own.of(Action.PUBLISH))
@@ -164,15 +164,15 @@ class PermissionChecks:
     ) -> bool:
         """Whether a peer may send a request about a group, service, topic or member."""
         permissions = self.trust.permissions_of(public_key)
-        need = NEEDS.get(request, _UNKNOWN)
-        if need is None or (permissions is UNRESTRICTED and need != _UNKNOWN):
+        required = REQUIRED_PERMISSIONS.get(request, _UNKNOWN)
+        if required is None or (permissions is UNRESTRICTED and required != _UNKNOWN):
             return True
-        if isinstance(need, Action):
-            is_permitted = permissions.allow(need, subject)
+        if isinstance(required, Action):
+            is_permitted = permissions.allow(required, subject)
         else:
-            is_permitted = need == _SPEAK and permissions.may_speak_in(subject)
+            is_permitted = required == _SHOUT and permissions.may_speak_in(subject)
         if not is_permitted:
-            self.denied(need, subject, endpoint, self.trust.name_of(public_key or b"") or name)
+            self.denied(required, subject, endpoint, self.trust.name_of(public_key or b"") or name)
         return is_permitted
 
     def permits_peer(self, peer: Peer, request: type, subject: str) -> bool:
@@ -194,17 +194,17 @@ class PermissionChecks:
         shown = subject if len(subject) <= _MAX_REPORTED_LENGTH else f"{subject[:_MAX_REPORTED_LENGTH]}..."
         self._note(Offence.PERMISSION, source, who, f"may not {words} {shown!r}")
 
-    def may_hear(self, sender: Peer, topic: bytes) -> bool:
+    def may_receive_from(self, sender: Peer, topic: bytes) -> bool:
         """Whether a peer may publish on a topic, and this node may subscribe to it."""
         if len(topic) > MAX_MATCHED:  # too long for the cache
             return self._may_receive(sender, topic)
-        if self._generation != self.trust.generation or len(self._judged) >= _MAX_CACHED:
+        if self._generation != self.trust.generation or len(self._cache) >= _MAX_CACHED:
             self._generation = self.trust.generation
-            self._judged.clear()
+            self._cache.clear()
         what = (sender.public_key, topic)
-        is_allowed = self._judged.get(what)
+        is_allowed = self._cache.get(what)
         if not is_allowed:  # refusals are counted each time
-            is_allowed = self._judged[what] = self._may_receive(sender, topic)
+            is_allowed = self._cache[what] = self._may_receive(sender, topic)
         return is_allowed
 
     def may_publish(self, sender: Peer, prefix: bytes) -> bool:

@@ -31,18 +31,18 @@ if TYPE_CHECKING:
 _log = logging.getLogger(__name__)
 HEADER_REVOCATIONS = "X-COVEY-REVOCATIONS"
 """HELLO header: the number of the list."""
-WORD = b"\0covey revocations 1"
+REVOCATIONS_PREFIX = b"\0covey revocations 1"
 """First frame of a whisper that carries a list in its second frame. Hidden from applications."""
 
-WORD_ROTATED = b"\0covey revocations 2"
-"""Like `WORD`, with the authority's key rotation proof in the third frame."""
+ROTATED_REVOCATIONS_PREFIX = b"\0covey revocations 2"
+"""Like `REVOCATIONS_PREFIX`, with the authority's key rotation proof in the third frame."""
 
 
 class RevocationExchange:
     """Exchanges the revocation list with peers.
 
     Args:
-        say: adds a header to HELLO and announcements.
+        set_header: adds a header to HELLO and announcements.
         refused: called with a peer that sent an invalid list, and the reason.
     """
 
@@ -51,18 +51,18 @@ class RevocationExchange:
         trust: Trust,
         peers: Callable[[], Sequence[Peer]],
         whisper: Callable[[UUID, list[bytes]], object],
-        say: Callable[[str, str], None],
+        set_header: Callable[[str, str], None],
         refused: Callable[[Peer, str], None],
     ) -> None:
-        self._source = trust
-        self._set_header = say
+        self._trust = trust
+        self._set_header = set_header
         self._peers = peers
         self._whisper = whisper
         self._refused = refused
         self._known: dict[UUID, int] = {}
         self._legacy_peers: set[UUID] = set()
         """Nodes that run a version without support for authority key rotation."""
-        self._corrected: set[UUID] = set()
+        self._sent_rotation: set[UUID] = set()
         """Peers that were sent this node's list because theirs was not valid."""
         self._rotation = trust.rotation
         self._advertise_number()
@@ -74,39 +74,42 @@ class RevocationExchange:
             self._legacy_peers.add(uuid)
         self._send_if_outdated(uuid)
 
-    def noticed(self, uuid: UUID, headers: Mapping[str, str]) -> None:
+    def update_number(self, uuid: UUID, headers: Mapping[str, str]) -> None:
         """Store the number that a peer announces."""
         if uuid in self._known:
-            floor = self._known[uuid] if self._source.has_ordered_numbers else 0
+            floor = self._known[uuid] if self._trust.has_ordered_numbers else 0
             self._known[uuid] = max(floor, _number_in(headers))
 
     def exited(self, uuid: UUID) -> None:
         """Forget a peer."""
         self._known.pop(uuid, None)
         self._legacy_peers.discard(uuid)
-        self._corrected.discard(uuid)
+        self._sent_rotation.discard(uuid)
 
-    def heard(self, peer: Peer, frames: Sequence[bytes]) -> bool:
+    def handle_whisper(self, peer: Peer, frames: Sequence[bytes]) -> bool:
         """Handle a whisper that carries a revocation list; return False for any other whisper."""
-        if len(frames) < 2 or (len(frames), frames[0]) not in ((2, WORD), (3, WORD_ROTATED)):
+        if len(frames) < 2 or (len(frames), frames[0]) not in (
+            (2, REVOCATIONS_PREFIX),
+            (3, ROTATED_REVOCATIONS_PREFIX),
+        ):
             return False
         try:
-            is_new = self._source.take(*frames[1:])
+            is_new = self._trust.apply_list(*frames[1:])
         except ProtocolError as error:
             self._refused(peer, str(error))
-            self._correct(peer.uuid)
+            self._send_rotation(peer.uuid)
             return True
         if is_new:
             self._forget_numbers()
             # Unordered lists are merged, so the result may be new to the sender.
-            self._known[peer.uuid] = self._source.number if self._source.has_ordered_numbers else 0
+            self._known[peer.uuid] = self._trust.number if self._trust.has_ordered_numbers else 0
             self._advertise_number()
         return True
 
-    def _correct(self, uuid: UUID) -> None:
+    def _send_rotation(self, uuid: UUID) -> None:
         """Send our list to a peer that missed the authority's key rotation, regardless of its list number."""
-        if self._source.rotation and uuid in self._known and uuid not in self._corrected:
-            self._corrected.add(uuid)
+        if self._trust.rotation and uuid in self._known and uuid not in self._sent_rotation:
+            self._sent_rotation.add(uuid)
             self._known[uuid] = 0
             self._send_if_outdated(uuid)
 
@@ -118,8 +121,8 @@ class RevocationExchange:
 
     def _forget_numbers(self) -> None:
         """After a key rotation, discard the numbers of lists signed with the old key."""
-        if self._rotation != self._source.rotation:
-            self._rotation = self._source.rotation
+        if self._rotation != self._trust.rotation:
+            self._rotation = self._trust.rotation
             self._known = dict.fromkeys(self._known, 0)
 
     def broadcast(self) -> None:
@@ -128,18 +131,20 @@ class RevocationExchange:
             self._send_if_outdated(peer.uuid)
 
     def _advertise_number(self) -> None:
-        if self._source.number:
-            self._set_header(HEADER_REVOCATIONS, str(self._source.number))
+        if self._trust.number:
+            self._set_header(HEADER_REVOCATIONS, str(self._trust.number))
 
     def _send_if_outdated(self, uuid: UUID) -> None:
-        rotation = self._source.rotation
-        theirs, ours = self._known.get(uuid, 0), self._source.number
-        is_current = theirs >= ours if self._source.has_ordered_numbers else ours in (0, theirs)
+        rotation = self._trust.rotation
+        theirs, ours = self._known.get(uuid, 0), self._trust.number
+        is_current = theirs >= ours if self._trust.has_ordered_numbers else ours in (0, theirs)
         if is_current or (rotation and uuid in self._legacy_peers):
             return
-        self._known[uuid] = self._source.number
-        data = self._source.data
-        self._whisper(uuid, [WORD_ROTATED, data, rotation] if rotation else [WORD, data])
+        self._known[uuid] = self._trust.number
+        data = self._trust.data
+        self._whisper(
+            uuid, [ROTATED_REVOCATIONS_PREFIX, data, rotation] if rotation else [REVOCATIONS_PREFIX, data]
+        )
 
 
 def _number_in(headers: Mapping[str, str]) -> int:
@@ -149,7 +154,7 @@ def _number_in(headers: Mapping[str, str]) -> int:
 
 HEADER_CERTIFICATE = "X-COVEY-CERTIFICATE"
 """Header in announcements and HELLO: a checksum of the certificate, once it was renewed."""
-WORD_CERTIFICATE = b"\0covey certificate 1"
+CERTIFICATE_PREFIX = b"\0covey certificate 1"
 """First frame of a whisper that carries the sender's certificate in its second frame. Hidden from applications."""
 
 
@@ -163,7 +168,7 @@ class Renewals:
     Args:
         permissions: its `watchers` are called afterwards.
         dispatcher: returns the node's service dispatcher, or None if it uses no services.
-        say: adds a header to HELLO and announcements.
+        set_header: adds a header to HELLO and announcements.
     """
 
     def __init__(
@@ -171,22 +176,22 @@ class Renewals:
         permissions: PermissionChecks,
         links: Links,
         dispatcher: Callable[[], ServiceDispatcher | None],
-        say: Callable[[str, str], None],
+        set_header: Callable[[str, str], None],
     ) -> None:
         self._trust = permissions.trust
         self._permissions = permissions
         self._links = links
         self._dispatcher = dispatcher
-        self._set_header = say
+        self._set_header = set_header
         self._loop = asyncio.get_running_loop()
         self._trust.changed = self._changed
 
-    def heard(self, peer: Peer, frames: Sequence[bytes]) -> str | None:
+    def handle_whisper(self, peer: Peer, frames: Sequence[bytes]) -> str | None:
         """Handle a whisper that carries a certificate.
 
         Return why the certificate is invalid, an empty string if it is valid, or None for any other whisper.
         """
-        if len(frames) != 2 or frames[0] != WORD_CERTIFICATE:
+        if len(frames) != 2 or frames[0] != CERTIFICATE_PREFIX:
             return None
         return self._trust.refusal_of(peer.public_key or b"", frames[1])
 
@@ -213,12 +218,12 @@ class Renewals:
                 links.leave(group)
         if dispatcher is not None:
             dispatcher.give_up(partial(self._may, Action.OFFER), partial(self._may, Action.CALL))
-        certificate = self._trust.shown_certificate()
+        certificate = self._trust.encoded_certificate()
         self._set_header(HEADER_CERTIFICATE, f"{crc32(certificate):08x}")
         # A certificate that is too large for announcements is sent to all peers.
         peers = links.core.peers() if self._trust.announces else links.peers()
         for peer in peers:
-            links.send(peer.uuid, [WORD_CERTIFICATE, certificate])
+            links.send(peer.uuid, [CERTIFICATE_PREFIX, certificate])
         links.core.repeat_joins()
         if dispatcher is not None:
             dispatcher.repeat_offers()

@@ -113,7 +113,7 @@ class MemberTrust(MeshTrust, Trust):
         """The next secret, sealed with the present one."""
         return self._secret.tell_successor(time.time())
 
-    def take(self, data: bytes, rotation: bytes = b"") -> bool:
+    def apply_list(self, data: bytes, rotation: bytes = b"") -> bool:
         """Handle a peer's next secret; return whether it changed ours."""
         self._last_received = data
         now = time.time()
@@ -132,7 +132,7 @@ class MemberTrust(MeshTrust, Trust):
                 connect()
                 self.list_changed()
             await asyncio.sleep(timings.secret_check)
-            must_announce |= self.take(self._last_received)
+            must_announce |= self.apply_list(self._last_received)
             # The file is read first, so that saving cannot overwrite what `covey secret rotate` has just added.
             if (stored := await asyncio.to_thread(self._reload)) is not None:
                 must_announce |= self._secret.take_from(stored, time.time())

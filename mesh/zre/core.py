@@ -53,7 +53,7 @@ from .identity import (
     Claims,
     OwnNode,
     Quarantine,
-    is_of_one_link,
+    is_link_local,
 )
 from .messages import (
     Doubt,
@@ -243,7 +243,7 @@ class ZreCore:
             message, sequence = decode(frames[1:])
             if isinstance(message, Hello):
                 if not self._outbound.has_room_for(uuid, len(frames[1])):
-                    raise ProtocolError("ZRE HELLO that exceeds the memory for large ones")
+                    raise ProtocolError("ZRE HELLO exceeds the memory budget for large HELLOs")
                 if sequence != FIRST_SEQUENCE:
                     raise ProtocolError(f"ZRE HELLO with sequence {sequence}")
                 self._handle_hello(uuid, message, now, len(frames[1]))
@@ -363,11 +363,11 @@ class ZreCore:
             ProtocolError: its endpoint is unusable, or it carries another node's key.
         """
         key, out = self._proven_key(uuid, hello), self._outbound
-        if is_of_one_link(hello.endpoint):
-            hello = replace(hello, endpoint=self._own.whereabouts(uuid) or hello.endpoint)
+        if is_link_local(hello.endpoint):
+            hello = replace(hello, endpoint=self._own.known_endpoint(uuid) or hello.endpoint)
         if not self._own.can_connect_to(hello.endpoint):
             raise ProtocolError(f"ZRE HELLO with endpoint {hello.endpoint!r}, which cannot be connected to")
-        if out.is_past(uuid, hello.session) or self._is_foreign(uuid, hello, now):
+        if out.is_stale_hello(uuid, hello.session) or self._is_foreign(uuid, hello, now):
             return
         out.left.pop(uuid, None)
         record = self.table.records.get(uuid)
@@ -465,7 +465,7 @@ class ZreCore:
             self.table.exit(record, "restarted")
         return True
 
-    # -- everything else
+    # -- other messages
 
     def _handle_message(self, record: PeerRecord, message: Message, sequence: int, now: float) -> None:
         """Handle a message from a peer that sent HELLO. Raises ProtocolError if messages are missing before it."""

@@ -63,7 +63,7 @@ class OwnNode(Value):
     permits: Callable[[type, str, str, str, bytes | None], bool] | None = None
     """Returns whether to accept a message, given its type and group and the peer's endpoint, name and key.
     None accepts everything."""
-    whereabouts: Callable[[UUID], str | None] = lambda _uuid: None
+    known_endpoint: Callable[[UUID], str | None] = lambda _uuid: None
     """Returns a node's endpoint from a source other than its HELLO."""
     rank: Callable[[Sequence[str]], list[str]] = list
     """Sorts a peer's endpoints, most likely to be reachable first."""
@@ -123,7 +123,7 @@ class Quarantine(BoundedTable[UUID, float]):
         return False
 
 
-def is_of_one_link(endpoint: str) -> bool:
+def is_link_local(endpoint: str) -> bool:
     """Whether an endpoint has a link-local address, whose zone (`%eth0`) is only valid on one machine."""
     return endpoint.lower().startswith("tcp://[fe80:")
 

@@ -51,7 +51,7 @@ SIGNATURE = 0xAAA1
 """First two bytes of every message, network order."""
 VERSION = 2
 """Byte after the message id. Zyre sends 2 even if its beacons have version 3."""
-_HEAD = struct.Struct("!HBBH")
+_HEADER = struct.Struct("!HBBH")
 _U32 = struct.Struct("!I")
 _SESSION = struct.Struct("!II")
 _MAX_AGE = (1 << 32) - 1
@@ -221,7 +221,7 @@ def _encode_fields(message: Message) -> bytes:
 
 def encode(message: Message, sequence: int) -> list[bytes]:
     """Return the frames of a message. Raises ValueError if a string is longer than 255 bytes."""
-    first = _HEAD.pack(SIGNATURE, message.id, VERSION, sequence) + _encode_fields(message)
+    first = _HEADER.pack(SIGNATURE, message.id, VERSION, sequence) + _encode_fields(message)
     if isinstance(message, (WhisperMessage, ShoutMessage)):
         return [first, *message.content]
     return [first]
@@ -264,12 +264,12 @@ def decode(frames: Sequence[bytes]) -> tuple[Message, int]:
         ProtocolError: a wrong signature or version, an unknown id, or a length beyond the frame or a limit.
     """
     first = frames[0] if frames else b""
-    if not _HEAD.size <= len(first) <= MAX_HELLO:
+    if not _HEADER.size <= len(first) <= MAX_HELLO:
         raise ProtocolError(f"ZRE first frame of {len(first)} bytes")
-    signature, number, version, sequence = _HEAD.unpack_from(first)
+    signature, number, version, sequence = _HEADER.unpack_from(first)
     if signature != SIGNATURE or version != VERSION:
         raise ProtocolError(f"not a ZRE version {VERSION} message: starts with {first[:4].hex()}")
     decoder = _DECODERS.get(number)
     if decoder is None:
         raise ProtocolError(f"unknown ZRE message {number}")
-    return decoder(Fields(first, "ZRE message", _HEAD.size), tuple(frames[1:])), sequence
+    return decoder(Fields(first, "ZRE message", _HEADER.size), tuple(frames[1:])), sequence

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator
 from math import inf
 from uuid import UUID
 
-from ..events import is_of_application
+from ..events import is_application_message
 from ..peer import Timings
 from ..peers.actions import Connect, Introduce, Redial, Send
 from ..peers.record import LinkState, OwnGroups, PeerRecord, PeerState
@@ -61,7 +61,7 @@ class Outbound:
         """Sequence a message and queue a `Send`, or pass it straight to `post` if no action is pending."""
         content = message.content if isinstance(message, _CONTENT) else None
         sequence = record.session.next_sequence(
-            is_content=content is not None, is_own=content is not None and not is_of_application(content)
+            is_content=content is not None, is_own=content is not None and not is_application_message(content)
         )
         frames = encode(message, sequence)
         if record.speaks_covey and not isinstance(message, Hello):
@@ -191,7 +191,7 @@ class Outbound:
 
     # -- sessions
 
-    def is_past(self, uuid: UUID, number: int) -> bool:
+    def is_stale_hello(self, uuid: UUID, number: int) -> bool:
         """Whether a HELLO predates the node's latest one; an abandoned connection may deliver it late."""
         record, former = self.table.records.get(uuid), self.table.former_sessions.get(uuid)
         is_connected = record is not None and record.is_connected

@@ -161,7 +161,7 @@ _MAX_CACHED_KEYS = 4096
 class MemberVerdicts(Protocol):
     """The membership decisions that a security mode provides."""
 
-    def shown_certificate(self) -> bytes:
+    def encoded_certificate(self) -> bytes:
         """Return our certificate; empty if we have none."""
         ...
 
@@ -205,7 +205,7 @@ class MemberAnnouncements:
     @property
     def room(self) -> int:
         """Maximum size of the body of a unicast announcement."""
-        return _MAX_PAYLOAD_SIZE - len(self._verdicts.shown_certificate())
+        return _MAX_PAYLOAD_SIZE - len(self._verdicts.encoded_certificate())
 
     def seal(self, body: bytes) -> bytes:
         """Return a broadcast datagram with a brief `body`."""
@@ -213,7 +213,7 @@ class MemberAnnouncements:
 
     def seal_to(self, key: bytes, body: bytes) -> bytes | None:
         """Return a datagram with `body` for the owner of a key; None if the key is invalid."""
-        certificate = self._verdicts.shown_certificate()
+        certificate = self._verdicts.encoded_certificate()
         if len(body) + len(certificate) > _MAX_PAYLOAD_SIZE:
             certificate = b""  # the certificate grew after `body` was built; members fall back to the old one
         content = len(body).to_bytes(2, "big") + len(certificate).to_bytes(2, "big") + body + certificate

@@ -85,10 +85,10 @@ class CoveyError(Exception):
         return _restore, (type(self), self.args, vars(self))
 
 
-def _restore(kind: type[CoveyError], args: tuple[Any, ...], facts: dict[str, Any]) -> CoveyError:
+def _restore(kind: type[CoveyError], args: tuple[Any, ...], attributes: dict[str, Any]) -> CoveyError:
     error = kind.__new__(kind)
     error.args = args
-    vars(error).update(facts)
+    vars(error).update(attributes)
     return error
 
 
@@ -140,7 +140,7 @@ class MessageTooLarge(UsageError):
     """A message that its receivers would reject, or that does not fit in a datagram."""
 
     def __init__(self, size: int, limit: int, carrier: str = "a datagram, with the group's name,") -> None:
-        super().__init__(f"{size} bytes are too many: {carrier} has at most {limit}")
+        super().__init__(f"{size} bytes exceed the limit of {limit} for {carrier}")
         self.size = size
         self.limit = limit
 
@@ -149,7 +149,7 @@ class KeyFileError(UsageError):
     """A secret or certificate file that is missing, unsafe or malformed; `advice`, if any, is included in `reason`."""
 
     def __init__(self, path: str, reason: str, advice: str = "") -> None:
-        self.reason = _advised(reason, advice)
+        self.reason = _with_advice(reason, advice)
         super().__init__(f"{path}: {self.reason}")
         self.path = path
         self.advice = advice
@@ -181,7 +181,7 @@ class ResourceError(CoveyError):
     """
 
     def __init__(self, what: str, reason: str, errno: int | None = None, advice: str = "") -> None:
-        self.reason = _advised(reason, advice)
+        self.reason = _with_advice(reason, advice)
         super().__init__(f"{what}: {self.reason}")
         self.what = what
         self.errno = errno
@@ -315,5 +315,5 @@ class ProviderGone(CallFailed):
     """The provider left, or was lost, before it answered."""
 
 
-def _advised(reason: str, advice: str) -> str:
+def _with_advice(reason: str, advice: str) -> str:
     return f"{reason}; {advice}" if advice else reason

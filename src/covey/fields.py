@@ -76,4 +76,6 @@ class Fields:
         try:
             return self._data[at:end].decode()
         except UnicodeDecodeError as error:
-            raise ProtocolError(f"{self._what} has a text that is not UTF-8: {error.reason}") from None
+            raise ProtocolError(
+                f"{self._what} has a string that is not valid UTF-8: {error.reason}"
+            ) from None

@@ -10,7 +10,7 @@ from typing import Any
 
 
 def lazy_names(
-    package: str, homes: Mapping[str, str]
+    package: str, modules: Mapping[str, str]
 ) -> tuple[Callable[[str], Any], Callable[[], list[str]], list[str]]:
     """Return `__getattr__`, `__dir__` and `__all__` for a package. Its modules become attributes as well.
 
@@ -18,13 +18,13 @@ def lazy_names(
 
     Args:
         package: the package's `__name__`.
-        homes: modules, relative to the package, and the names to load from each, separated by spaces.
+        modules: maps each module, relative to the package, to its space-separated names.
     """
-    home_of = {name: home for home, names in homes.items() for name in names.split()}
+    module_of = {name: module for module, names in modules.items() for name in names.split()}
 
     def load(name: str) -> Any:
-        if name in home_of:
-            value = getattr(import_module(home_of[name], package), name)
+        if name in module_of:
+            value = getattr(import_module(module_of[name], package), name)
         elif find_spec(f".{name}", package) is not None:
             value = import_module(f".{name}", package)
         else:
@@ -32,5 +32,5 @@ def lazy_names(
         setattr(sys.modules[package], name, value)
         return value
 
-    names = sorted(home_of)
+    names = sorted(module_of)
     return load, lambda: names, names

@@ -36,13 +36,13 @@ class MeshNames:
         """Return the endpoint unchanged if it is a valid name.
 
         Raises:
-            EndpointError: the name is too long, or has blanks or control characters.
+            EndpointError: the name is too long, or has spaces or control characters.
         """
         _, name = split_endpoint(endpoint)
         if len(name.encode(errors="replace")) > _MAX_NAME_BYTES:
             raise EndpointError(endpoint, f"a name in a mesh must have at most {_MAX_NAME_BYTES} bytes")
         if not name.isprintable() or " " in name:
-            raise EndpointError(endpoint, "a name in a mesh must not have blanks or control characters")
+            raise EndpointError(endpoint, "a name in a mesh must not contain spaces or control characters")
         return endpoint
 
     async def offer(

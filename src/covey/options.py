@@ -17,7 +17,7 @@ T = TypeVar("T")
 
 def _convert_int(value: object) -> int:
     if isinstance(value, bool) or not isinstance(value, int):
-        raise TypeError("must be a whole number")
+        raise TypeError("must be an integer")
     return value
 
 

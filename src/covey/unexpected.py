@@ -21,20 +21,20 @@ from typing import Any, TypeVar
 
 T = TypeVar("T")
 _log = logging.getLogger(__name__)
-_PAUSE = 60.0
+_LOG_INTERVAL = 60.0
 """Minimum interval in seconds between log entries about errors of the same type and place."""
 _MAX_KINDS = 256
 """Maximum number of (place, type) pairs that are tracked."""
 _MIN_RESTART_DELAY, _MAX_RESTART_DELAY = 0.1, 30.0
 """Bounds of the delay in seconds before a failed task is restarted. The delay doubles each time."""
 
-_noted = 0
+_error_count = 0
 _logged: dict[tuple[str, str], float] = {}
 
 
 def count() -> int:
     """Return the number of unexpected errors in this process."""
-    return _noted
+    return _error_count
 
 
 def note(where: str, error: BaseException) -> None:
@@ -44,14 +44,16 @@ def note(where: str, error: BaseException) -> None:
         where: the data that was being handled, such as `a message to the mailbox`.
         error: the exception to count and log.
     """
-    global _noted
-    _noted += 1
+    global _error_count
+    _error_count += 1
     with suppress(MemoryError):
         kind, now = (where, type(error).__name__), time.monotonic()
-        if now - _logged.get(kind, -_PAUSE) < _PAUSE or (kind not in _logged and len(_logged) >= _MAX_KINDS):
+        if now - _logged.get(kind, -_LOG_INTERVAL) < _LOG_INTERVAL or (
+            kind not in _logged and len(_logged) >= _MAX_KINDS
+        ):
             return
         _logged[kind] = now
-        _log.error("unexpected error in %s; covey goes on, please report this", where, exc_info=error)
+        _log.error("unexpected error in %s; covey continues; please report this", where, exc_info=error)
 
 
 class contained:
@@ -87,16 +89,16 @@ async def keep_running(where: str, work: Callable[[], Awaitable[None]], reset_af
 
     The delay doubles each time, and is reset once `work` has run for `reset_after` seconds.
     """
-    pause, time = _MIN_RESTART_DELAY, asyncio.get_running_loop().time
+    delay, time = _MIN_RESTART_DELAY, asyncio.get_running_loop().time
     while True:
-        began = time()
+        started_at = time()
         with contained(where):
             await work()
             return
-        if time() > began + reset_after:
-            pause = _MIN_RESTART_DELAY
-        await asyncio.sleep(pause)
-        pause = min(2 * pause, _MAX_RESTART_DELAY)
+        if time() > started_at + reset_after:
+            delay = _MIN_RESTART_DELAY
+        await asyncio.sleep(delay)
+        delay = min(2 * delay, _MAX_RESTART_DELAY)
 
 
 async def stop_task(task: asyncio.Task[Any]) -> None:

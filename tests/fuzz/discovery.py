@@ -45,7 +45,7 @@ _sealed_records = SealedRecords(RecordSealer(SECRET, "lab", "etcd"), b"t" * 16, 
 class _Papers:
     """Everybody is a member."""
 
-    def shown_certificate(self) -> bytes:
+    def encoded_certificate(self) -> bytes:
         return b"certificate"
 
     def refusal_of(self, public_key: bytes, certificate: bytes | None) -> str:

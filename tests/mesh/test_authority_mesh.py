@@ -17,7 +17,7 @@ from covey.mesh import Call, Entered, Exited, Joined, Node, Offence, Offered, Re
 from covey.mesh.topics.host import UNRESTRICTED
 from covey.mesh.trust.authority import AuthorityTrust
 from covey.mesh.trust.directory_watch import DirectoryWatch
-from covey.mesh.trust.revocations import WORD
+from covey.mesh.trust.revocations import REVOCATIONS_PREFIX
 from covey.security.trust.authority import MEMBERSHIP_FILE, REVOCATIONS_FILE, Authority
 from covey.security.trust.certificate import document_text
 from covey.security.trust.issuer import REVOCATIONS_TITLE
@@ -163,12 +163,12 @@ async def test_forged_and_old_lists_are_ignored_and_reported(
     a, b = [await enter(member) for member in members.values()]
     await meet(a, b)
     events = a.events()
-    await b.whisper("a", [WORD, other.revoke(members["b"])])
-    await b.whisper("a", [WORD, b"noise"])
+    await b.whisper("a", [REVOCATIONS_PREFIX, other.revoke(members["b"])])
+    await b.whisper("a", [REVOCATIONS_PREFIX, b"noise"])
     for _ in range(2):
         refused = await event_of(events, Refused)
         assert (refused.offence, refused.who) == (Offence.REVOCATIONS, "b")
-    await b.whisper("a", [WORD, club.issuer.revocations().encode()])
+    await b.whisper("a", [REVOCATIONS_PREFIX, club.issuer.revocations().encode()])
     await b.whisper("a", b"and on")
     assert (await event_of(events, Whisper)).data == b"and on"
     assert a.statistics().offences["revocations"] == 2
@@ -192,7 +192,7 @@ async def test_an_older_list_in_the_folder_is_replaced_by_the_current_one(
             while (folder / "revocations").read_text() != newest:
                 await changed.wait()
                 changed.clear()
-        assert "is ignored because list 1 is in force" in caplog.text
+        assert "is ignored because list 1 is in effect" in caplog.text
         caplog.clear()
 
 
@@ -300,7 +300,7 @@ async def test_long_topics_are_cheap_to_check_and_not_cached(
         assert (await take(heard))[0].topic == "temp/kitchen"
     authorization = a._runtime.authorization
     assert authorization is not None
-    assert max(len(topic) for _, topic in authorization.permissions._judged) < 1000
+    assert max(len(topic) for _, topic in authorization.permissions._cache) < 1000
 
 
 async def test_subscribers_receive_only_permitted_topics(
@@ -558,7 +558,7 @@ async def test_a_missing_folder_is_reported_once(club: Club, caplog: pytest.LogC
     trust = AuthorityTrust(member, "lab")
     (club.folder / "a").rename(club.folder / "away")
     for _ in range(3):
-        await trust._reread()
+        await trust._reload()
     assert caplog.text.count("continues with the files that it read before") == 1
 
 

@@ -519,7 +519,7 @@ async def test_the_counters_of_a_node_stay_when_it_was_left(enter: Factory) -> N
     a, b = await enter("a", relay=False), await enter("b")
     await b.wait_for_peers(1, timeout=60)
     b._running.links.table.records[a.uuid].state = PeerState.EVASIVE
-    a._running.ports.leave()
+    a._running.ports.stop_accepting()
     a._running.ports.close()
     await b.publish("t", 1)
     await b.whisper(a.uuid, b"x")

@@ -207,7 +207,7 @@ async def test_a_missing_directory_is_reported_once(pins: Pins, caplog: pytest.L
     trust = PinnedTrust(pins.member("a"), "lab")
     pins.pinned.rename(pins.keys / "away")
     for _ in range(3):
-        await trust._reread(lambda _key, _reason: None)
+        await trust._reload(lambda _key, _reason: None)
     assert caplog.text.count("no node is accepted") == 1
 
 

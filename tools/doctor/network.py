@@ -55,7 +55,7 @@ def own_mesh(options: MeshOptions) -> OwnMesh:
     key = choice.derive("doctor", mesh) if isinstance(choice, Secret) else None
     if trust is None:
         return OwnMesh(mesh)
-    return OwnMesh(mesh, trust.beacons(), key, trust.has_lasting_keys, judge_membership(trust, time.time()))
+    return OwnMesh(mesh, trust.beacons(), key, trust.has_long_term_keys, judge_membership(trust, time.time()))
 
 
 async def examine_network(

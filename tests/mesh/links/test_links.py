@@ -137,7 +137,7 @@ async def test_messages_for_a_peer_that_exits_before_it_is_reached_are_counted(
     stream = a.events()
     async with Node("b", **options) as b:
         await meet(a, b)
-        b._running.ports.leave()
+        b._running.ports.stop_accepting()
         b._running.ports.close()
         await a.whisper(b.uuid, b"too")
         await a.whisper(b.uuid, b"late")

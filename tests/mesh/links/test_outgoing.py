@@ -67,7 +67,7 @@ async def test_a_mailbox_that_never_connected_takes_its_messages_elsewhere(
     connection.post([b"hello"])
     running = asyncio.create_task(connection.run())
     await asyncio.sleep(0.05)
-    connection.turn_to(endpoint)
+    connection.switch_to(endpoint)
     async with asyncio.timeout(60):
         assert await socket.recv_multipart() == [b"\x01me", b"hello"]
     connection.close()
@@ -178,11 +178,11 @@ async def test_a_node_whose_loop_was_blocked_does_not_blame_its_peer(
     connection = connection_to("tcp://127.0.0.1:1", Link(), warn_after=1000)
     running = asyncio.create_task(connection.run())
     connection.post([b"hello", b"content"])
-    alarm = await until(lambda: connection._alarm)
+    alarm = await until(lambda: connection._warning_timer)
     monkeypatch.setattr(asyncio.get_running_loop(), "time", lambda: alarm.when() + 5)
     await asyncio.sleep(0)
     await asyncio.sleep(0)
-    assert connection._alarm is not alarm
+    assert connection._warning_timer is not alarm
     monkeypatch.undo()
     connection.close()
     await running
@@ -194,8 +194,8 @@ async def test_a_peer_whose_loop_is_blocked_is_not_taken_for_a_firewall(caplog) 
     connection.post([b"hello", b"content"])
     connection._warn()
     assert not caplog.records
-    assert connection._alarm is not None
-    connection._alarm.cancel()
+    assert connection._warning_timer is not None
+    connection._warning_timer.cancel()
 
 
 def board(tasks: asyncio.TaskGroup, changes: asyncio.Queue[bool], stuck: list[UUID]) -> OutgoingConnections:

@@ -48,7 +48,7 @@ async def test_connections_that_are_closed_at_once_are_skipped() -> None:
         if len(came) == 2:
             all_came.set()
 
-    ports.attend(take)
+    ports.start_accepting(take)
     places = []
     for port, words in ((ports.port, b""), (ports.topics_port, b"hello"), (ports.port, b"hello")):
         with socket.create_connection(("127.0.0.1", port), timeout=60) as sock:
@@ -57,7 +57,7 @@ async def test_connections_that_are_closed_at_once_are_skipped() -> None:
                 places.append((port == ports.topics_port, "{}:{}".format(*sock.getsockname())))
     await all_came.wait()
     assert sorted(came) == sorted(places)
-    ports.leave()
+    ports.stop_accepting()
     ports.close()
 
 
@@ -67,15 +67,15 @@ async def test_a_new_address_of_an_interface_is_served_on_the_same_ports(
     places = {"lan0": ["127.0.0.1"]}
     monkeypatch.setattr("covey.mesh.links.ports.addresses_of", lambda names: places[names[0]])
     ports = Ports(places["lan0"])
-    assert not ports.follow(["lan0"])
+    assert not ports.update_addresses(["lan0"])
     places["lan0"] = ["127.0.0.2"]
-    assert ports.follow(["lan0"])
+    assert ports.update_addresses(["lan0"])
     assert ports.addresses == ["127.0.0.2"]
     for port in (ports.port, ports.topics_port):
         with socket.create_connection(("127.0.0.2", port), timeout=60):
             pass
     places["lan0"] = ["127.0.0.1"]
-    assert not ports.follow(["lan0"]), "it still listens at the former address"
+    assert not ports.update_addresses(["lan0"]), "it still listens at the former address"
     assert ports.addresses == ["127.0.0.1"]
     ports.close()
 
@@ -86,6 +86,6 @@ async def test_a_port_in_use_at_the_new_address_is_reported(
     ports = Ports(["127.0.0.1"])
     monkeypatch.setattr("covey.mesh.links.ports.addresses_of", lambda _: ["127.0.0.2"])
     with socket.create_server(("127.0.0.2", ports.port)):
-        assert not ports.follow(["lan0"])
+        assert not ports.update_addresses(["lan0"])
     assert "127.0.0.2" in caplog.text
     ports.close()

@@ -69,7 +69,7 @@ def test_a_tombstone_needs_the_permission_to_publish(tmp_path: Path) -> None:
     checks = PermissionChecks(keeper, lambda *refusal: refusals.append(refusal[2:]))
     author, tombstones = TombstoneLog(robot.new_id(), robot), TombstoneLog(keeper.new_id(), keeper)
     for topic in (b"x", b"y"):
-        tombstones.accept(author.create(topic, 5), SENDER, checks.may_hear)
+        tombstones.accept(author.create(topic, 5), SENDER, checks.may_receive_from)
     assert [one.topic for one in tombstones.entries()] == [b"x"]
     assert refusals == [("robot", "may not publish on 'y'")]
 

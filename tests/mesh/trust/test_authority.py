@@ -50,7 +50,7 @@ async def test_a_revocation_is_remembered_though_the_folder_is_read_only(
     news = club.revoke(stolen)
     mount_read_only(robot.directory)
     trust = AuthorityTrust(robot, "lab")
-    assert trust.take(news)
+    assert trust.apply_list(news)
 
     def is_remembered(_: object) -> bool:
         again = AuthorityTrust(Authority(robot.directory), "lab")
@@ -71,7 +71,7 @@ async def test_unwritable_state_is_reported(
     mount_read_only(robot.directory)
     monkeypatch.setenv(STATE_VARIABLE, robot.directory)
     trust = AuthorityTrust(robot, "lab")
-    assert trust.take(news)
+    assert trust.apply_list(news)
     await run_until(trust, lambda _: f"set {STATE_VARIABLE} to a writable folder" in caplog.text)
 
 
@@ -102,13 +102,13 @@ async def test_setting_the_clock_back_revives_nobody(club: Club) -> None:
     trust = AuthorityTrust(robot, "lab", lambda: clock[0])
     assert trust.verdict(guest.keys.public_bytes, shown) == ""
     club.issuer.confirm(int(time.time()) + 120)
-    assert trust.take(club.issuer.revocations().encode())
+    assert trust.apply_list(club.issuer.revocations().encode())
     for now in (clock[0], clock[0] - 365 * DAY):
         clock[0] = now
         assert "expired" in trust.verdict(guest.keys.public_bytes, shown)
         assert not trust.admits(guest.keys.public_bytes)
     after_restart = AuthorityTrust(Authority(robot.directory), "lab", lambda: clock[0])
-    assert after_restart.take(club.issuer.revocations().encode())
+    assert after_restart.apply_list(club.issuer.revocations().encode())
     assert "expired" in after_restart.verdict(guest.keys.public_bytes, shown)
 
 
@@ -136,7 +136,7 @@ async def test_an_old_revocation_list_is_reported_once(club: Club, caplog: pytes
     for _ in range(2):
         await run_until(trust, lambda _: "covey authority confirm" in caplog.text)
     assert caplog.text.count("covey authority confirm") == 1
-    assert trust.take(club.issuer.confirm(int(time.time()) + 99 * DAY).encode())
+    assert trust.apply_list(club.issuer.confirm(int(time.time()) + 99 * DAY).encode())
     await run_until(trust, lambda _: True)
     assert caplog.text.count("covey authority confirm") == 1
 
@@ -149,9 +149,9 @@ async def test_announcements_are_sealed_for_the_current_list_despite_a_later_sto
     stolen = Issuer.load(club.folder / "stolen", None)
     for _ in range(5):
         stolen.confirm(int(time.time()))
-    assert trust.take(stolen.revocations().encode())
+    assert trust.apply_list(stolen.revocations().encode())
     await run_until(trust, lambda _: trust._epochs.spoken == 5, new_secret=0.0)
-    assert trust.take(club.issuer.rotate(None, int(time.time())).encode(), club.issuer.rotation_data)
+    assert trust.apply_list(club.issuer.rotate(None, int(time.time())).encode(), club.issuer.rotation_data)
     await run_until(trust, lambda _: trust._epochs.spoken == 1, new_secret=0.0)
 
 
@@ -182,9 +182,9 @@ def test_an_expired_certificate_is_reported_with_the_current_time(club: Club) ->
 
 def test_a_list_that_was_signed_by_a_wrong_clock_counts_until_the_next_one(club: Club) -> None:
     trust = AuthorityTrust(club.member("robot"), "lab")
-    assert trust.take(club.issuer.confirm(int(time.time()) + 3650 * DAY).encode())
+    assert trust.apply_list(club.issuer.confirm(int(time.time()) + 3650 * DAY).encode())
     assert "expired" in trust.lapse()
-    assert trust.take(club.issuer.confirm(int(time.time())).encode())
+    assert trust.apply_list(club.issuer.confirm(int(time.time())).encode())
     assert trust.lapse() == ""
 
 

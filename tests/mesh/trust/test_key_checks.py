@@ -7,7 +7,7 @@ from uuid import UUID
 import pytest
 
 from covey.mesh.peer import Peer
-from covey.mesh.trust.key_checks import HEADER_MACHINE, Copies
+from covey.mesh.trust.key_checks import HEADER_MACHINE, DuplicateKeyCheck
 
 OURS, THEIRS = b"o" * 32, b"t" * 32
 
@@ -21,12 +21,12 @@ def peer(number: int, key: bytes, machine: str | None) -> Peer:
 def test_a_key_that_stays_on_two_machines_is_reported_once(
     key: bytes, caplog: pytest.LogCaptureFixture
 ) -> None:
-    there = [peer(1, key, "a"), peer(2, key, "b")]
-    copies = Copies(OURS, "c", lambda: there, lambda _: "robot")
-    copies.look()
+    peers = [peer(1, key, "a"), peer(2, key, "b")]
+    duplicates = DuplicateKeyCheck(OURS, "c", lambda: peers, lambda _: "robot")
+    duplicates.check()
     assert caplog.text == ""
     for _ in range(5):
-        copies.look()
+        duplicates.check()
     assert caplog.text.count("the key of robot is in use on") == 1
     assert "tcp://10.0.0.2:1" in caplog.text
 
@@ -34,16 +34,16 @@ def test_a_key_that_stays_on_two_machines_is_reported_once(
 def test_processes_on_one_machine_and_restarts_are_not_copies(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    there: list[Peer] = []
-    copies = Copies(OURS, "c", lambda: there, lambda _: "robot")
+    peers: list[Peer] = []
+    duplicates = DuplicateKeyCheck(OURS, "c", lambda: peers, lambda _: "robot")
     for looks in range(12):
-        there[:] = [
+        peers[:] = [
             peer(1, OURS, "c"),
             peer(2, THEIRS, "a"),
             peer(3, THEIRS, "a"),
             peer(4, THEIRS, None),
         ]
         if looks % 3 < 2:  # known twice for two looks
-            there.append(peer(5, THEIRS, "b"))
-        copies.look()
+            peers.append(peer(5, THEIRS, "b"))
+        duplicates.check()
     assert caplog.text == ""

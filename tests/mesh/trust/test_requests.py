@@ -58,7 +58,7 @@ def test_hubs_refuse_revoked_members_and_accept_returning_ones(tmp_path: Path) -
     club = Club(tmp_path)
     was_away, former, other = (club.member(name) for name in ("was away", "former", "other"))
     away, out, hub = (AuthorityTrust(one, "lab") for one in (was_away, former, other))
-    hub.take(club.revoke(former))
+    hub.apply_list(club.revoke(former))
     hub._epochs.spoken = hub._epochs.newest  # as it does after a few seconds
     with pytest.raises(ProtocolError):
         decode(encode(Wait(out.new_id(), 5), out.requests()), hub.requests())
@@ -73,6 +73,6 @@ def test_a_certificate_of_maximum_size_fits_into_a_message(tmp_path: Path) -> No
     club = Club(tmp_path)
     many = Permissions(Patterns(tuple(os.urandom(60).hex() for _ in range(64))))
     hub, robot = (AuthorityTrust(club.member(*each), "lab") for each in (("hub",), ("robot", many)))
-    assert len(robot.shown_certificate()) > 7000
+    assert len(robot.encoded_certificate()) > 7000
     message = Wait(robot.new_id(), 5)
     assert decode(encode(message, robot.requests()), hub.requests()) == message

@@ -159,7 +159,7 @@ async def test_a_superseded_certificate_permits_nothing(
     events = a.events()
     await cheat.join("admins")
     await event_of(events, Joined)
-    monkeypatch.setattr(cheat._config.trust, "_reread", partial(asyncio.sleep, 0))
+    monkeypatch.setattr(cheat._config.trust, "_reload", partial(asyncio.sleep, 0))
     club.certify("cheat", NARROW)  # which it does not take
     (club.folder / "a" / REVOCATIONS_FILE).write_text(
         enarmor(REVOCATIONS_TITLE, club.issuer.revocations().encode())

@@ -140,7 +140,7 @@ async def test_a_next_secret_received_under_a_wrong_clock_is_adopted_later(
     with monkeypatch.context() as patch:
         patch.setattr("time.time", lambda: 1000.0)
         trust = MemberTrust(Secret.load(path), "lab")
-        assert not trust.take(sender.tell_successor(now))
+        assert not trust.apply_list(sender.tell_successor(now))
         assert trust.number == 0
     told = asyncio.Event()
     trust.list_changed = told.set

@@ -7,7 +7,7 @@ from uuid import UUID
 import pytest
 
 from covey.mesh.medium import ClusterEndpoints
-from covey.mesh.zre.identity import Claims, OwnNode, Quarantine, is_of_one_link, is_reachable
+from covey.mesh.zre.identity import Claims, OwnNode, Quarantine, is_link_local, is_reachable
 
 
 def test_endpoints_are_those_that_the_peer_can_reach() -> None:
@@ -121,7 +121,7 @@ def test_nothing_else(endpoint: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("endpoint", "is_link_local"),
+    ("endpoint", "expected"),
     [
         ("tcp://[fe80::1%eth0]:5", True),
         ("tcp://[FE80::1]:5", True),
@@ -129,5 +129,5 @@ def test_nothing_else(endpoint: str) -> None:
         ("tcp://10.0.0.1:5", False),
     ],
 )
-def test_only_link_local_addresses_are_of_one_link(endpoint: str, is_link_local: bool) -> None:
-    assert is_of_one_link(endpoint) is is_link_local
+def test_link_local_endpoints_are_recognized(endpoint: str, expected: bool) -> None:
+    assert is_link_local(endpoint) is expected

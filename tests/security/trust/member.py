@@ -26,7 +26,7 @@ class Member:
         sealer = SignedSealer(self.epochs, Signer.of_member(self.keys), short_id(self.keys.public_bytes))
         self.announcements = MemberAnnouncements(self.keys, self.epochs, sealer, self)
 
-    def shown_certificate(self) -> bytes:
+    def encoded_certificate(self) -> bytes:
         return self.certificate
 
     def refusal_of(self, public_key: bytes, certificate: bytes | None) -> str:
