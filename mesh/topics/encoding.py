@@ -10,7 +10,7 @@ from typing import Any
 from covey.errors import MessageTooLarge
 
 from ..headers import MAX_FRAME_SIZE
-from .properties import encode_properties, join
+from .properties import Attributes, join
 from .values import EncodingName, encode_value
 
 
@@ -29,7 +29,9 @@ def encode_message(
     data = bytes(encoded)
     if len(data) > MAX_FRAME_SIZE:
         raise MessageTooLarge(len(data), MAX_FRAME_SIZE, "a message between nodes")
-    return join(kind, data, encode_properties(properties)) if properties else (kind, data)
+    if not properties:
+        return kind, data
+    return join(kind, data, Attributes(properties=properties).encode())
 
 
 def encode_runs(

@@ -1,7 +1,8 @@
-"""What a message has besides its data: properties, and whether its publisher keeps it.
+"""The attributes of a message, which are what it has besides its value, and their only codec.
 
-Two flags in the encoding byte say so, and the properties precede the data (`docs/wire/topics.md`). Both together
-are called *content* here. Most messages have no flags, and their content is their data.
+Two flags in the encoding byte announce them, and the encoded properties precede the data (`docs/wire/topics.md`). Both
+together are called *content* here. Batches, kept values, the replay buffer and keepers' files hold content without
+looking into it. Most messages have no flags, and their content is their data.
 """
 
 from __future__ import annotations
@@ -9,11 +10,12 @@ from __future__ import annotations
 from collections.abc import Mapping
 from functools import lru_cache
 from struct import Struct
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple, Self
 
 import msgspec
 
 from covey.errors import OptionError
+from covey.values import Value
 
 KEEP: Final = 0x40
 _HAS_PROPERTIES: Final = 0x80
@@ -21,12 +23,43 @@ FLAGS: Final = KEEP | _HAS_PROPERTIES
 """Encodings without flags are less than each of them."""
 WAITED: Final = 0x100
 """A flag for `TopicTable` alone: the publisher waited until all queues had room, so the message must not be dropped."""
+_RESERVED: Final = "$covey/"
+"""Properties with this prefix belong to covey. Applications do not see them."""
 _LENGTH = Struct("!H")
 _LONGEST: Final = 4096
 """Bytes of the properties of one message. Senders and receivers both enforce it."""
 _MAX_CACHED_SIZE: Final = 256
 """A publisher often repeats its properties, so short ones are cached. The cache then stays below 10 MiB."""
 _decode = msgspec.msgpack.Decoder(dict[str, str]).decode
+
+
+class Attributes(Value, kw_only=True):
+    """What a publisher says about a message. Each field is the argument of `Node.publish` with the same name.
+
+    Recordings, `covey play`, JSON output and `repr` handle all fields alike, through `as_arguments`.
+    """
+
+    keep: bool = False
+    properties: Mapping[str, str] = {}
+
+    def encode(self) -> bytes:
+        """Return the encoded properties, which carry every field but `keep`.
+
+        Raises:
+            TypeError, OptionError: as `encode_properties`.
+        """
+        return encode_properties(self.properties)
+
+    @classmethod
+    def decode(cls, encoded: bytes, *, keep: bool) -> Self:
+        """Reverse `encode`. `split` has already checked the input."""
+        found = read_properties(encoded) if encoded else {}
+        public = {name: text for name, text in found.items() if not name.startswith(_RESERVED)}
+        return cls(keep=keep, properties=public)
+
+    def as_arguments(self) -> dict[str, Any]:
+        """Return the fields that are set, by name."""
+        return {name: value for name in self.__struct_fields__ if (value := getattr(self, name))}
 
 
 class Parts(NamedTuple):

@@ -17,6 +17,7 @@ from mcap.data_stream import RecordBuilder
 from mcap.opcode import Opcode
 from mcap.records import Channel, McapRecord, Schema
 
+from covey.mesh.topics.message import attributes_of
 from covey.mesh.topics.values import Encoding, text_encoding
 
 from .formats import KEPT, MESSAGE, MISSED_TOPIC, OBJECT, RAW, RECORD, name_of, pack, schema_of
@@ -246,9 +247,9 @@ class ChunkBuilder:
             "covey-uuid": str(sender.uuid),
             "covey-endpoint": sender.endpoint,
         }
-        metadata |= {f"covey-{flag}": "true" for flag in ("kept", "stored", "keep") if getattr(message, flag)}
-        if message.properties:
-            metadata["covey-properties"] = msgspec.json.encode(message.properties).decode()
+        metadata |= {f"covey-{flag}": "true" for flag in ("kept", "stored") if getattr(message, flag)}
+        for name, value in attributes_of(message).as_arguments().items():
+            metadata[f"covey-{name}"] = msgspec.json.encode(value).decode()
         schema = schema_of(form, encoding, content)
         number = self._channels.add(message.topic, name_of(form, encoding), schema, metadata)
         self._known[key] = number

@@ -9,6 +9,7 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from typing import TYPE_CHECKING, Any, cast
 
 from covey.errors import InvalidValue, MessageTooLarge
+from covey.mesh.topics.message import attributes_of
 from covey.mesh.topics.values import Encoding, EncodingName
 
 if TYPE_CHECKING:
@@ -154,14 +155,16 @@ class Player:
         self.topic = self._rename(message.topic)
         if message.kept:
             self._kept.add(self.topic)
+        arguments = attributes_of(message).as_arguments()
+        if self.topic in self._kept:
+            arguments["keep"] = True
         try:
             self.deliveries += await node.publish(
                 self.topic,
                 message.data,
-                keep=message.keep or self.topic in self._kept,
                 wait=True,
-                properties=message.properties,
                 encoding=cast("EncodingName", Encoding(message.encoding).name.lower()),
+                **arguments,
             )
             self.messages += 1
         except MessageTooLarge:

@@ -15,9 +15,9 @@ import msgspec
 
 from covey.errors import CoveyError, InvalidValue
 from covey.mesh.peer import Peer
-from covey.mesh.topics.message import TopicMessage
+from covey.mesh.topics.message import TopicMessage, fields_for
 from covey.mesh.topics.pattern import TopicPattern
-from covey.mesh.topics.properties import encode_properties
+from covey.mesh.topics.properties import Attributes
 from covey.mesh.topics.values import Encoding
 
 from .bag import RecordedFile, files_of
@@ -271,7 +271,7 @@ class _ChannelSource:
             uuid = UUID(int=0)
         sender = Peer(uuid, about.get("covey-sender", ""), about.get("covey-endpoint", ""))
         self._common = channel.topic, sender, KEPT in about, "covey-stored" in about
-        self._more: dict[str, Any] = {"keep": "covey-keep" in about, "_properties": _properties(about)}
+        self._more = fields_for(_attributes(about))
         self._newest = newest.setdefault((channel.topic, uuid), [-1])
         self.repeated = self._newest[0] if KEPT in about else -1
         self._has_clock = bool(uuid.int)
@@ -308,12 +308,17 @@ class _ChannelSource:
         )
 
 
-def _properties(about: dict[str, str]) -> bytes:
-    """Return the properties of a channel's messages; none if another program has damaged them."""
-    with suppress(msgspec.MsgspecError, CoveyError, TypeError):
-        texts = msgspec.json.decode(about.get("covey-properties", "{}"), type=dict[str, str])
-        return encode_properties(texts)
-    return b""
+def _attributes(about: dict[str, str]) -> Attributes:
+    """Return the attributes of a channel's messages, without those that another program has damaged."""
+    attributes = Attributes()
+    for field in msgspec.structs.fields(Attributes):
+        if (text := about.get(f"covey-{field.name}")) is not None:
+            with suppress(msgspec.MsgspecError, CoveyError, TypeError):
+                value = msgspec.json.decode(text, type=field.type)
+                extended = msgspec.structs.replace(attributes, **{field.name: value})
+                extended.encode()  # This checks the limits.
+                attributes = extended
+    return attributes
 
 
 @contextmanager
