@@ -22,7 +22,16 @@ from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from covey.errors import ProtocolError
 from covey.system.readers import socket_watcher
-from covey.system.sockets import COUNTS_UNACKNOWLEDGED, is_unacknowledged, send_buffers, unacknowledged
+from covey.system.sockets import (
+    COUNTS_UNACKNOWLEDGED,
+    is_retransmitting,
+    is_unacknowledged,
+    largest_send_buffer,
+    limit_unsent,
+    send_buffer_size,
+    send_buffers,
+    unacknowledged,
+)
 
 from .zmtp.connection import Connection
 from .zmtp.frames import Message, wire_size
@@ -90,6 +99,7 @@ class StreamSender:
         "_control",
         "_core",
         "_loop",
+        "_max_batch_bytes",
         "_sock",
         "_unsent",
         "_wants_memory",
@@ -109,6 +119,7 @@ class StreamSender:
         self._control = 0  # how many of those bytes are protocol traffic
         self._batch: list[Message] = []  # messages whose bytes are in _unsent
         self._batch_limit = _FIRST_BATCH
+        self._max_batch_bytes = sys.maxsize
         self._written = 0  # bytes of that batch that the kernel has accepted
         self._wants_memory = False
         self.sent = 0
@@ -136,6 +147,11 @@ class StreamSender:
         return is_unacknowledged(self._sock)
 
     @property
+    def is_retransmitting(self) -> bool:
+        """Whether the kernel has had to send data again and the remote host is still silent."""
+        return is_retransmitting(self._sock)
+
+    @property
     def unacknowledged(self) -> int:
         """Bytes in the kernel that the remote host has not acknowledged; 0 if the system does not count them."""
         return unacknowledged(self._sock) if COUNTS_UNACKNOWLEDGED and not self._closed else 0
@@ -145,14 +161,23 @@ class StreamSender:
         """The messages that `in_flight` counts."""
         return self._batch
 
-    def enlarge_send_buffer(self) -> None:
+    def reserve_send_buffer(self) -> None:
+        """Keep part of the kernel's buffer free, so that the last frames fit even if the peer has stopped reading.
+
+        Call this again from time to time, because the kernel enlarges the buffer of a busy connection.
+        """
+        with suppress(OSError):
+            size = max(send_buffer_size(self._sock), largest_send_buffer(_MAX_SEND_BUFFER))
+            self._max_batch_bytes = size // 4  # A batch that was begun must be completed first.
+            limit_unsent(self._sock, size // 2)
+
+    def release_send_buffer(self) -> None:
         """Let the kernel accept as much as the system allows, so that the last frames get out before closing."""
-        with suppress(OSError), socket.socket() as probe:
+        with suppress(OSError):
             # An automatically tuned buffer may already be larger than any that can be requested.
-            probe.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, _MAX_SEND_BUFFER)
-            option = socket.SOL_SOCKET, socket.SO_SNDBUF
-            if probe.getsockopt(*option) > self._sock.getsockopt(*option):
-                self._sock.setsockopt(*option, _MAX_SEND_BUFFER)
+            if largest_send_buffer(_MAX_SEND_BUFFER) > send_buffer_size(self._sock):
+                self._sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, _MAX_SEND_BUFFER)
+            limit_unsent(self._sock, 0)
         if self._unsent and not self._closed:
             self._on_writable()
 
@@ -166,12 +191,14 @@ class StreamSender:
         waiting = 0
         try:
             while outbox and not self._unsent and not self._closed:
-                waiting = len(outbox)
-                if waiting <= self._batch_limit:
+                waiting, limit = len(outbox), self._batch_limit
+                if waiting > 1 and self.memory is None:  # The messages may be larger than the last ones.
+                    limit = min(limit, self._max_batch_bytes // wire_size(outbox[0]) or 1)
+                if waiting <= limit:
                     batch = [*outbox]
                     outbox.clear()
                 else:
-                    batch = [*map(deque.popleft, repeat(outbox, self._batch_limit))]
+                    batch = [*map(deque.popleft, repeat(outbox, limit))]
                 if self.memory is not None and not (
                     batch := self._move_to_shared_memory(self.memory, batch, outbox)
                 ):
@@ -196,7 +223,9 @@ class StreamSender:
 
     def _adapt_batches(self, count: int, size: int) -> None:
         """Size the next batch from the message count and byte count of the last one."""
-        max_bytes = _SEALED_BATCH_BYTES if self._core.seals_stream else _BATCH_BYTES
+        max_bytes = min(
+            self._max_batch_bytes, _SEALED_BATCH_BYTES if self._core.seals_stream else _BATCH_BYTES
+        )
         self._batch_limit = max(1, min(_BATCH_MESSAGES, self._batch_limit * 8, max_bytes * count // size))
 
     def _move_to_shared_memory(

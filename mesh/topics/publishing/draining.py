@@ -22,7 +22,7 @@ STALL_TIMEOUT = 10.0
 """Seconds without progress after which a leaving node gives up on a subscriber that lacks `wait=True` messages."""
 _STABLE_AFTER = 1.0
 """Seconds for which a new connection must last before its traffic counts as progress."""
-_POLL_INTERVAL = 0.005
+_POLL_INTERVAL, _ACK_POLL_INTERVAL = 0.005, 0.001
 _REPORT_STALL_TIMEOUT, _REPORT_TIMEOUT = 0.2, 5.0
 """Seconds without progress, and in total, for which closing waits until the final loss report is in the kernel."""
 _DISPENSABLE = frozenset(
@@ -49,7 +49,7 @@ class Barrier:
         ]
 
     def warn_of_cut_off(self) -> None:
-        """Log subscribers that were given up before they passed. What they got of the data in transit is unknown."""
+        """Log subscribers that were given up before they passed. They can still come back for the rest."""
         connected = {one.node for one in self._table.subscribers.values()}
         for one, token in self._tokens.items():
             if one.was_cut_off and one.acknowledged < token and one.node not in connected:
@@ -59,6 +59,8 @@ class Barrier:
 
     def _is_behind(self, pipe: Pipe, subscriber: TopicSubscriber) -> bool:
         if not subscriber.patterns or (self._only_reliable and not subscriber.got_reliable):
+            return False
+        if subscriber.was_cut_off:
             return False
         if subscriber.has_acks and subscriber.is_resuming:
             return True
@@ -125,7 +127,7 @@ async def finish(socket: Socket, table: TopicTable, seconds: float) -> None:
         if subscriber.has_acks:
             subscriber.send_control(bytes((Kind.END,)))
         if pipe in slow and isinstance(pipe.link, StreamLink):
-            pipe.link.enlarge_send_buffer()
+            pipe.link.release_send_buffer()
     deadline = clock() + _REPORT_TIMEOUT
     await wait_while_progressing(
         lambda: [pipe for pipe in slow if pipe.unsent and clock() < deadline], _REPORT_STALL_TIMEOUT
@@ -159,6 +161,37 @@ def _union(counters: Iterable[Counter[bytes]]) -> Counter[bytes]:
     for counter in counters:
         union |= counter
     return union
+
+
+async def wait_acknowledged(pipes: Collection[Pipe], deadline: float) -> None:
+    """Wait until the subscribers' machines have acknowledged everything, or until a loop time."""
+    clock = asyncio.get_running_loop().time
+    while any(map(_has_unsent, pipes)) and clock() < deadline:  # noqa: ASYNC110 - the kernel has no such event
+        await asyncio.sleep(_ACK_POLL_INTERVAL)
+
+
+def count_abandoned(table: TopicTable, tcp_pipes: Collection[Pipe]) -> int:
+    """Count and log the messages for subscribers that are cut off. Nobody can tell them once this node has left."""
+    lost = Counter[bytes]()
+    for absence in table.away.values():
+        published = table.checkpoints.since(absence.checkpoints[-1]) if absence.topics else {}
+        lost[absence.node] += absence.in_transit + sum(published.get(topic, 0) for topic in absence.topics)
+    for pipe, subscriber in table.subscribers.items():
+        link = pipe.link if pipe in tcp_pipes else None
+        if isinstance(link, StreamLink) and (link.is_retransmitting or link.is_unacknowledged):
+            lost[subscriber.node] += count_in_transit(pipe, subscriber)
+    for node, count in (+lost).items():
+        _log.warning("leaving: subscriber %s is cut off, and has not received %d messages", node.hex(), count)
+    return lost.total()
+
+
+def count_in_transit(pipe: Pipe, subscriber: TopicSubscriber) -> int:
+    """Return how many messages the kernel has accepted that the subscriber's machine has not acknowledged."""
+    if not isinstance(pipe.link, StreamLink):
+        return 0
+    accepted = subscriber.count_written(pipe) - count_unsent(pipe) - subscriber.backlog.messages
+    subscriber.send_log.record(pipe.link.sent, accepted)
+    return subscriber.send_log.count_after(_delivered_bytes(pipe))
 
 
 def count_unsent(pipe: Pipe) -> int:

@@ -8,6 +8,7 @@ import struct
 import sys
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from functools import cache
 from typing import TYPE_CHECKING, Any, Final
 
 if TYPE_CHECKING:
@@ -27,6 +28,8 @@ _INFO: Final = struct.Struct("=3xB20xI28xI")
 """Fields of Linux's `tcp_info`: zero-window probes, unacknowledged segments, and milliseconds since the last
 acknowledgement.
 """
+_RETRANSMITS_AT: Final = 2
+"""The offset of the number of consecutive retransmission timeouts in `tcp_info`."""
 _FIRST_FREE: Final = 1024
 _ACK_TIMEOUT_MS: Final = 1000
 _MAX_JOINED_BYTES: Final = 256 * 1024
@@ -143,6 +146,25 @@ send_buffers: Callable[[socket.socket, Sequence[Any]], int] = getattr(socket.soc
 """Send several buffers, and return the number of bytes that the system accepted."""
 
 
+def send_buffer_size(sock: socket.socket) -> int:
+    """Return the present size of a socket's send buffer in bytes."""
+    return sock.getsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF)
+
+
+@cache
+def largest_send_buffer(wanted: int) -> int:
+    """Return the size of the send buffer that the system grants to a socket that asks for `wanted` bytes."""
+    with socket.socket() as probe:
+        probe.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, wanted)
+        return send_buffer_size(probe)
+
+
+def limit_unsent(sock: socket.socket, size: int) -> None:
+    """Limit the bytes that a TCP socket accepts beyond those in transit; 0 removes the limit. Only Linux has one."""
+    if sys.platform == "linux" and sock.family in (socket.AF_INET, socket.AF_INET6):
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, size)
+
+
 def unacknowledged(sock: socket.socket) -> int:
     """Return the number of bytes that the remote host has not acknowledged; 1 if the system does not count them."""
     if sock.family not in (socket.AF_INET, socket.AF_INET6):
@@ -170,3 +192,13 @@ def is_unacknowledged(sock: socket.socket) -> bool:
     except (OSError, struct.error):
         return True
     return bool(probes or segments) and silence >= _ACK_TIMEOUT_MS
+
+
+def is_retransmitting(sock: socket.socket) -> bool:
+    """Return whether a retransmission after a timeout is still unanswered; False if unknown."""
+    if sys.platform != "linux":
+        return False
+    try:
+        return sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 4)[_RETRANSMITS_AT] > 0
+    except OSError:
+        return False

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import sys
 from random import Random
 from uuid import UUID
 
@@ -146,14 +147,11 @@ async def test_flush_does_not_wait_for_a_stalled_subscriber_of_other_topics(subs
     (await is_blocked(publisher.flush(bool))).cancel()
 
 
-@pytest.mark.parametrize("wait", [TopicPublisher.flush, TopicPublisher.drain])
-async def test_a_subscriber_that_is_lost_before_it_confirms_is_logged(
-    subscribe, reader, publisher, caplog, wait
-):
+async def test_a_subscriber_that_is_lost_before_it_confirms_is_logged(subscribe, reader, publisher, caplog):
     await subscribe("t")
     link_of(reader).pause_reading()
     publisher.publish("t", b"", WAITED)
-    waiting = await is_blocked(wait(publisher, bool))
+    waiting = await is_blocked(publisher.flush(bool))
     publisher.peer_lost(reader.host.uuid.bytes)
     await waiting
     assert "may lack the last messages" in caplog.text
@@ -205,6 +203,39 @@ async def test_what_a_closing_publisher_cannot_send_is_counted_on_both_sides(
     await closing
     await until(lambda: reader.received() + heard.missed == count)
     assert 0 < heard.missed == publisher.statistics().dropped
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux can reserve part of a send buffer")
+@pytest.mark.parametrize("is_declared_dead", [False, True], ids=["present", "dead"])
+@pytest.mark.parametrize("size", [1000, 100_000])
+async def test_a_frozen_reader_finds_the_loss_report_with_the_usual_socket_buffers(
+    subscribe, reader, publisher, monkeypatch, size, is_declared_dead
+):
+    monkeypatch.setattr("covey.transports.stream_sender._MAX_SEND_BUFFER", 208 << 10)
+    heard, count, link = await subscribe("t"), 20_000_000 // size, link_of(reader)
+    link.pause_reading()
+    for _ in range(count):
+        publisher.publish("t", bytes(size))
+    await publisher.drain(bool)
+    if is_declared_dead:
+        publisher.peer_lost(reader.host.uuid.bytes)
+    await publisher.close(10)
+    link.resume_reading()
+    await until(lambda: reader.received() + heard.missed == count)
+    assert 0 < heard.missed == publisher.statistics().dropped
+
+
+async def test_a_message_that_a_leaving_publisher_cut_short_counts_as_missed(subscribe, reader, publisher):
+    heard, other, link = await subscribe("t"), await subscribe("other"), link_of(reader)
+    publisher.publish("t", b"")
+    await anext(heard)
+    link.pause_reading()
+    publisher.publish("t", bytes(30 << 20))
+    await publisher.close(10)
+    reader.peer_exited(PEER.uuid)
+    link.resume_reading()
+    await until(lambda: heard.missed)
+    assert (heard.missed, other.missed, publisher.statistics().dropped) == (1, 0, 1)
 
 
 @pytest.mark.parametrize("size", [4, 3000, 100_000])

@@ -1,0 +1,27 @@
+"""Works out how many messages the unacknowledged bytes of a connection hold."""
+
+from __future__ import annotations
+
+from collections import deque
+from itertools import pairwise
+
+_MAX_SAMPLES = 256
+
+
+class SendLog:
+    """The totals of bytes and messages that the kernel had accepted after each of the last writes."""
+
+    def __init__(self) -> None:
+        self._samples: deque[tuple[int, int]] = deque(maxlen=_MAX_SAMPLES)
+
+    def record(self, size: int, messages: int) -> None:
+        """Add the present totals."""
+        self._samples.append((size, messages))
+
+    def count_after(self, position: int) -> int:
+        """Return how many messages end after a position in the stream. Within one write, they count as equally long."""
+        for (begin, before), (end, after) in pairwise([(0, 0), *self._samples]):
+            if position < end:
+                arrived = before + (after - before) * (position - begin) // (end - begin)
+                return max(0, self._samples[-1][1] - arrived)
+        return 0
