@@ -1,0 +1,5 @@
+"""Forwards to `covey.recording.writer`."""
+
+from covey.recording.writer import RecordingWriter
+
+__all__ = ["RecordingWriter"]
