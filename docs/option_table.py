@@ -7,7 +7,7 @@ from typing import Any
 
 import covey.messaging as patterns
 from covey.messaging.socket import Socket
-from covey.messaging.socket_options import ABSENT, SocketOptions
+from covey.messaging.socket_options import UNSUPPORTED_OPTIONS, SocketOptions
 from covey.options import Option
 
 _HEAD = """# Socket options
@@ -62,7 +62,7 @@ def render() -> str:
         "",
         "| option | why |",
         "| --- | --- |",
-        *[f"| {names} | {reason} |" for names, reason in ABSENT.items()],
+        *[f"| {names} | {reason} |" for names, reason in UNSUPPORTED_OPTIONS.items()],
         "",
     ]
     return "\n".join(lines)

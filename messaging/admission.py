@@ -184,7 +184,7 @@ class HalfOpen(Generic[P, L]):
                 del self._counts[source]
         return link
 
-    def surplus(self) -> P | None:
+    def eviction_candidate(self) -> P | None:
         """Return the pipe to evict before accepting another: the oldest one from the source that has the most."""
         if self._total < self._limit:
             return None
@@ -193,7 +193,7 @@ class HalfOpen(Generic[P, L]):
 
 
 _log = logging.getLogger(__name__)
-_REASON = "too many failed handshakes from this address"
+_REFUSAL_REASON = "too many failed handshakes from this address"
 
 
 class Handshakes:
@@ -229,13 +229,15 @@ class Handshakes:
             return True
         report = self._admission.due_report(source, now)
         if report is not None:
-            self._monitor.emit(Refused(endpoint, address, report.count, _REASON))
-            _log.warning("%s: %s, %s; connections refused: %d", endpoint, _REASON, source, report.count)
+            self._monitor.emit(Refused(endpoint, address, report.count, _REFUSAL_REASON))
+            _log.warning(
+                "%s: %s, %s; connections refused: %d", endpoint, _REFUSAL_REASON, source, report.count
+            )
         return False
 
-    def surplus(self) -> Pipe | None:
+    def eviction_candidate(self) -> Pipe | None:
         """Return the pipe to evict before another handshake begins, or None if there is room."""
-        return self._half_open.surplus()
+        return self._half_open.eviction_candidate()
 
     def begin(self, pipe: Pipe, link: StreamLink) -> None:
         """Start tracking a handshake."""

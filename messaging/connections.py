@@ -28,7 +28,7 @@ from covey.transports.transport import Dialer, StreamTransport
 from covey.transports.zmtp.connection import ConnectionConfig
 from covey.transports.zmtp.events import PeerProperties
 
-from . import events as happened
+from . import events as socket_events
 from .admission import Handshakes
 from .events import Monitor, PipeStatistics, SocketStatistics
 from .pipe import MAX_FRAME_SIZE, ConflatingPipe, Pipe, PipeHost
@@ -38,7 +38,7 @@ from .waiting import TaskSet, WaitQueue
 if TYPE_CHECKING:
     from covey.transports.transport import GroupLink
 
-_STOP_REFUSED, _STOP_HANDSHAKE, _STOP_LEAVING = 1, 2, 4  # bits of reconnect_stop
+_STOP_REFUSED, _STOP_HANDSHAKE, _STOP_AFTER_DISCONNECT = 1, 2, 4  # bits of reconnect_stop
 _CLOSED = "the socket was closed"
 
 
@@ -95,7 +95,7 @@ class Connections:
         self.socket.pipe_dialling(pipe)
         self.dialers[pipe] = dialer
         if reason := self.socket.refusal(pipe):
-            self.monitor.emit(happened.Disconnected(pipe.endpoint, "", reason))
+            self.monitor.emit(socket_events.Disconnected(pipe.endpoint, "", reason))
             return
         if not self.socket.immediate:
             self.attach(pipe)
@@ -118,19 +118,19 @@ class Connections:
 
     def retry(self, pipe: Pipe, error: Exception, delay: float) -> bool:
         """Return whether to retry a connection, and emit the matching event."""
-        stops = _STOP_REFUSED | (_STOP_LEAVING if pipe.leaving else 0)
+        stops = _STOP_REFUSED | (_STOP_AFTER_DISCONNECT if pipe.leaving else 0)
         refused = isinstance(error, ConnectionRefusedError) and self.socket.reconnect_stop & stops
         failed = isinstance(error, HandshakeFailed) and self.socket.reconnect_stop & _STOP_HANDSHAKE
         if self.socket.reconnect_ivl < 0 or refused or failed:
-            self.monitor.emit(happened.GivenUp(pipe.endpoint, str(error)))
+            self.monitor.emit(socket_events.GivenUp(pipe.endpoint, str(error)))
             self.forget(pipe, f"given up: {error}")
             return False
-        self.monitor.emit(happened.Retried(pipe.endpoint, str(error), delay))
+        self.monitor.emit(socket_events.Retried(pipe.endpoint, str(error), delay))
         return True
 
     def _connected(self, pipe: Pipe, transport: StreamTransport, sock: system.socket) -> None:
         address = transport.peer_address(sock)
-        self.monitor.emit(happened.Connected(pipe.endpoint, address))
+        self.monitor.emit(socket_events.Connected(pipe.endpoint, address))
         self._start_link(pipe, sock, address)
 
     def acceptor(
@@ -144,18 +144,18 @@ class Connections:
                 transport.prepare(sock, self.socket.stream_options())
             except OSError as error:
                 sock.close()
-                self.monitor.emit(happened.AcceptFailed(endpoint, str(error)))
+                self.monitor.emit(socket_events.AcceptFailed(endpoint, str(error)))
                 return
-            self.monitor.emit(happened.Accepted(endpoint, address))
+            self.monitor.emit(socket_events.Accepted(endpoint, address))
             pipe = self.new_pipe(endpoint, connecting=False)
             pipe.security = security
             self._start_link(pipe, sock, address)
 
         start: Callable[[system.socket], None] = begin
         if self.socket.shares_port is not None:
-            from covey.transports.first_octets import by_first_octets
+            from covey.transports.first_octets import dispatch_by_prefix
 
-            start = by_first_octets(*self.socket.shares_port, begin, self.tasks.spawn)
+            start = dispatch_by_prefix(*self.socket.shares_port, begin, self.tasks.spawn)
 
         def accepted(sock: system.socket) -> bool:
             if not self.handshakes.admits(endpoint, transport.peer_address(sock)):
@@ -168,8 +168,8 @@ class Connections:
 
     def _start_link(self, pipe: Pipe, sock: system.socket, address: str) -> None:
         pipe.address = address
-        if not pipe.connecting and (surplus := self.handshakes.surplus()) is not None:
-            self.lost(surplus, CoveyError("too many unfinished handshakes"), 0)
+        if not pipe.connecting and (eviction_candidate := self.handshakes.eviction_candidate()) is not None:
+            self.lost(eviction_candidate, CoveyError("too many unfinished handshakes"), 0)
         link = StreamLink(sock, self.link_settings(pipe), pipe, self.tasks.spawn, address)
         self.handshakes.begin(pipe, link)
         link.start()
@@ -180,7 +180,7 @@ class Connections:
         if self.security is None:
             self.security = Null()
         own = pipe.security if pipe is not None else None
-        security = self._authenticating(own or self.security)
+        security = self._with_zap_handler(own or self.security)
         metadata = {"Socket-Type": socket.socket_type.encode()}
         if socket.sends_identity:
             metadata["Identity"] = socket.routing_id
@@ -205,10 +205,10 @@ class Connections:
         )
         config = socket.connection_config(config)
         return LinkSettings(
-            config, security, socket.zap_domain, socket.routing_id, socket.speaks_raw, self.reported
+            config, security, socket.zap_domain, socket.routing_id, socket.speaks_raw, self.handle_link_report
         )
 
-    def _authenticating(self, security: Security) -> Security:
+    def _with_zap_handler(self, security: Security) -> Security:
         """Return `security` with the ZAP handler as its authenticator, if one is needed and no other is set.
 
         Once a socket has used a handler, it always needs one: when the handler is gone, every peer is refused. A server
@@ -217,10 +217,10 @@ class Connections:
         """
         socket = self.socket
         is_null = security.mechanism == "NULL"
-        domain_counts = is_null or socket.zap_enforce_domain
+        needs_domain = is_null or socket.zap_enforce_domain
         if security.authenticator is not None or not (is_null or security.as_server):
             return security
-        if domain_counts and not socket.zap_domain:
+        if needs_domain and not socket.zap_domain:
             return security
         from covey.transports.zap import ask_handler, handler_is_bound
 
@@ -238,7 +238,7 @@ class Connections:
         if dialer is not None:
             dialer.succeeded()
         assert pipe.properties is not None
-        self.monitor.emit(happened.HandshakeSucceeded(pipe.endpoint, pipe.properties))
+        self.monitor.emit(socket_events.HandshakeSucceeded(pipe.endpoint, pipe.properties))
         if pipe.leaving:
             return
         if reason := self.socket.refusal(pipe):
@@ -266,9 +266,9 @@ class Connections:
             self.handshakes.failed(pipe)
             self._handshakes_failed += 1
             cause = error or CoveyError("the peer closed the connection during the handshake")
-            self.monitor.emit(happened.HandshakeFailure(pipe.endpoint, pipe.address, str(cause), cause))
+            self.monitor.emit(socket_events.HandshakeFailure(pipe.endpoint, pipe.address, str(cause), cause))
         else:
-            self.monitor.emit(happened.Disconnected(pipe.endpoint, pipe.address, reason, error))
+            self.monitor.emit(socket_events.Disconnected(pipe.endpoint, pipe.address, reason, error))
         self.count_dropped(pipe, lost, f"being sent when the connection broke: {reason}")
         if pipe.leaving:
             dialer = self.leaving.get(pipe)
@@ -288,24 +288,24 @@ class Connections:
             dialer.lost(error or CoveyError(reason))
         self.changed.wake_all()
 
-    def reported(self, endpoint: str, report: LinkReport) -> None:
+    def handle_link_report(self, endpoint: str, report: LinkReport) -> None:
         """Turn a multicast link's report into an event."""
         if isinstance(report, LostReport):
             self._lost_packets += report.count
-            self.monitor.emit(happened.Lost(endpoint, report.sender, report.first, report.count))
+            self.monitor.emit(socket_events.Lost(endpoint, report.sender, report.first, report.count))
         elif isinstance(report, MalformedReport):
             self._malformed += report.count
-            self.monitor.emit(happened.Malformed(endpoint, report.count))
+            self.monitor.emit(socket_events.Malformed(endpoint, report.count))
         elif isinstance(report, AppearedReport):
-            self.monitor.emit(happened.SenderAppeared(endpoint, report.sender))
+            self.monitor.emit(socket_events.SenderAppeared(endpoint, report.sender))
         else:
-            self.monitor.emit(happened.SenderVanished(endpoint, report.sender, report.reason))
+            self.monitor.emit(socket_events.SenderVanished(endpoint, report.sender, report.reason))
 
     # -- disconnecting ------------------------------------------------------------------------------------
 
     def refuse(self, pipe: Pipe, reason: str) -> None:
         """Close the connection to a peer and report the reason. Reconnect if it was outgoing."""
-        self.monitor.emit(happened.Disconnected(pipe.endpoint, pipe.address, reason))
+        self.monitor.emit(socket_events.Disconnected(pipe.endpoint, pipe.address, reason))
         dialer = self.dialers.get(pipe)
         if dialer is None:
             self.forget(pipe, reason)
@@ -321,7 +321,7 @@ class Connections:
             self.refuse(pipe, reason)
         return len(selected)
 
-    def part(self, pipe: Pipe, reason: str, linger: int) -> None:
+    def close_gracefully(self, pipe: Pipe, reason: str, linger: int) -> None:
         """Detach a pipe from the socket, and keep sending its queued messages for at most `linger` milliseconds."""
         dialer = self.dialers.get(pipe)
         if linger == 0 or (pipe.link is None and not (dialer is not None and pipe.unsent)):
@@ -380,7 +380,7 @@ class Connections:
         positive.
         """
         for pipe in dict.fromkeys([*self.handshakes.waiting, *self.pipes]):  # some are in both
-            self.part(pipe, _CLOSED, linger)
+            self.close_gracefully(pipe, _CLOSED, linger)
         with suppress(TimeoutError, SocketClosed):  # another call has closed it in the meantime
             async with asyncio.timeout(linger / 1000 if linger > 0 else None):
                 while self.leaving:
@@ -399,7 +399,7 @@ class Connections:
             pipe.dropped += count
             pipe.missed += count
             self.dropped += count
-            self.monitor.emit(happened.Dropped(pipe.endpoint, count, reason))
+            self.monitor.emit(socket_events.Dropped(pipe.endpoint, count, reason))
 
     def statistics(self) -> SocketStatistics:
         """Return a snapshot of the counters."""

@@ -22,9 +22,9 @@ if TYPE_CHECKING:
 
     from .option_types import Arguments
 
-_NAMED = object()  # marks a pipe whose routing id this socket chose
+_LOCALLY_NAMED = object()  # marks a pipe whose routing id this socket chose
 _HANDED_OVER = "its routing id was handed over to a newer connection"
-_DISOWNED = object()  # marks a pipe whose routing id now belongs to a newer connection
+_SUPERSEDED = object()  # marks a pipe whose routing id now belongs to a newer connection
 
 
 class Dealer(Conflating, Probing, Hiccup, SendsHello, BalancedSender, Receiver[list[bytes]]):
@@ -126,7 +126,7 @@ class Router(Probing, SendsHello, AddressedSender, Receiver[list[bytes]]):
 
     def pipe_opened(self, pipe: Pipe) -> None:
         """Add the peer under its routing id, or under a new one."""
-        self._enter(pipe)
+        self._add_route(pipe)
         if pipe.link is None:
             return  # refused
         super().pipe_opened(pipe)
@@ -145,16 +145,16 @@ class Router(Probing, SendsHello, AddressedSender, Receiver[list[bytes]]):
         if name in self._routes:
             raise UsageError(f"routing id {name!r} is taken")
         pipe.identity = name
-        pipe.state = _NAMED
+        pipe.state = _LOCALLY_NAMED
         self._routes[name] = pipe
         self.connect_routing_id = b""
 
-    def _enter(self, pipe: Pipe) -> None:
+    def _add_route(self, pipe: Pipe) -> None:
         identity = pipe.properties.identity if pipe.properties is not None else b""
-        if pipe.state is _DISOWNED:
+        if pipe.state is _SUPERSEDED:
             pipe.state = None  # the pipe has reconnected
         if pipe.identity and self._routes.get(pipe.identity) is pipe:
-            if pipe.state is _NAMED or identity in (b"", pipe.identity):
+            if pipe.state is _LOCALLY_NAMED or identity in (b"", pipe.identity):
                 return
             del self._routes[pipe.identity]
         if identity and identity in self._routes:
@@ -163,14 +163,14 @@ class Router(Probing, SendsHello, AddressedSender, Receiver[list[bytes]]):
                 self.pipe_refused(pipe, f"routing id {identity!r} is taken")
                 return
             old = self._routes.pop(identity)
-            self._disown(old)
+            self._release_identity(old)
         pipe.identity = identity or self._make_identity()
         self._routes[pipe.identity] = pipe
 
-    def _disown(self, pipe: Pipe) -> None:
+    def _release_identity(self, pipe: Pipe) -> None:
         """Keep the connection open, as libzmq does: a disconnected peer would reconnect and reclaim the id."""
         pipe.identity = b""
-        pipe.state = _DISOWNED
+        pipe.state = _SUPERSEDED
         self._connections.monitor.emit(Disconnected(pipe.endpoint, pipe.address, _HANDED_OVER))
 
     def _make_identity(self) -> bytes:
@@ -199,7 +199,7 @@ class Router(Probing, SendsHello, AddressedSender, Receiver[list[bytes]]):
 
     def pipe_received(self, pipe: Pipe, messages: list[Message]) -> list[Any]:
         """Prepend the routing id to each message; drop messages of a peer whose routing id was taken over."""
-        if pipe.state is _DISOWNED:
+        if pipe.state is _SUPERSEDED:
             self.count_dropped(pipe, len(messages), _HANDED_OVER)
             return []
         identity = pipe.identity
@@ -228,7 +228,7 @@ class Router(Probing, SendsHello, AddressedSender, Receiver[list[bytes]]):
         Raises:
             NoRoute: no peer has this routing id (`router_mandatory`).
         """
-        identity, message = self._addressed(frames)
+        identity, message = self._split_address(frames)
         if next(self._turns):
             await asyncio.sleep(0)
         while not self._route(identity, message):
@@ -241,7 +241,7 @@ class Router(Probing, SendsHello, AddressedSender, Receiver[list[bytes]]):
             NoRoute: no peer has this routing id (`router_mandatory`).
             WouldBlock: the peer's queue is full (`router_mandatory`).
         """
-        identity, message = self._addressed(frames)
+        identity, message = self._split_address(frames)
         if not self._route(identity, message):
             raise WouldBlock(f"the queue of {identity!r} is full")
 
@@ -261,7 +261,7 @@ class Router(Probing, SendsHello, AddressedSender, Receiver[list[bytes]]):
             count += 1
         return count
 
-    def _addressed(self, frames: Sequence[Payload]) -> tuple[bytes, Message]:
+    def _split_address(self, frames: Sequence[Payload]) -> tuple[bytes, Message]:
         message = as_message(frames)
         if isinstance(message, bytes):
             raise UsageError("a ROUTER sends a routing id and at least one more frame")

@@ -23,7 +23,7 @@ from covey.transports.transport import (
     StreamTransport,
 )
 
-from . import events as happened
+from . import events as socket_events
 from .connections import Connections
 from .named_peers import NamedPeers
 from .pipe import Pipe
@@ -92,7 +92,7 @@ class Endpoints:
         resolved = bindings[0].endpoint
         self.bindings.setdefault(resolved, []).extend(bindings)
         self._bound_as[endpoint] = resolved
-        self._connections.monitor.emit(happened.Bound(resolved))
+        self._connections.monitor.emit(socket_events.Bound(resolved))
         return resolved
 
     async def connect(self, endpoint: str, security: Security | None) -> None:
@@ -129,7 +129,7 @@ class Endpoints:
         """Stop listening on an endpoint, and gracefully close its connections."""
         endpoint = self._bound_as.pop(endpoint, endpoint)
         if self._close_groups(endpoint, is_binding=True):
-            self._connections.monitor.emit(happened.Unbound(endpoint))
+            self._connections.monitor.emit(socket_events.Unbound(endpoint))
             return
         bindings = self.bindings.pop(endpoint, None)
         if bindings is None:
@@ -140,8 +140,8 @@ class Endpoints:
             self._socket.give_out()
             for pipe in [*self._connections.handshakes.waiting, *self._connections.pipes]:
                 if pipe.endpoint == endpoint and not pipe.connecting:
-                    self._connections.part(pipe, _UNBOUND, self._socket.linger)
-        self._connections.monitor.emit(happened.Unbound(endpoint))
+                    self._connections.close_gracefully(pipe, _UNBOUND, self._socket.linger)
+        self._connections.monitor.emit(socket_events.Unbound(endpoint))
 
     async def disconnect(self, endpoint: str) -> None:
         """Gracefully close the connections to an endpoint."""
@@ -158,7 +158,7 @@ class Endpoints:
             raise EndpointError(endpoint, "this socket is not connected to it", ENOENT)
         self._socket.give_out()
         for pipe in found:
-            self._connections.part(pipe, "disconnected on request", self._socket.linger)
+            self._connections.close_gracefully(pipe, "disconnected on request", self._socket.linger)
 
     async def stop_listening(self) -> None:
         """Accept no more connections."""
@@ -196,7 +196,7 @@ class Endpoints:
         """Start accepting connections on listening sockets."""
 
         def failed(error: OSError) -> None:
-            self._connections.monitor.emit(happened.AcceptFailed(endpoint, str(error)))
+            self._connections.monitor.emit(socket_events.AcceptFailed(endpoint, str(error)))
 
         accept = self._connections.acceptor(transport, endpoint, security)
         return [Listener(one, accept, failed) for one in listening]
@@ -231,7 +231,7 @@ class Endpoints:
             raise
         pipe.endpoint = dialer.endpoint = link.address
         if for_bind:
-            self._connections.monitor.emit(happened.Bound(link.address))
+            self._connections.monitor.emit(socket_events.Bound(link.address))
         return link.address
 
     def _refuse_if_sealed(self, endpoint: str) -> None:

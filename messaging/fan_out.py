@@ -41,7 +41,7 @@ class FanOut:
         """Whether a run without topic matching is full, so that the sender must yield to the event loop."""
         return self._is_for_all and bool(self.messages) and len(self.messages) >= self.open_until
 
-    def take(self, message: Message, pipes: tuple[Pipe, ...]) -> bool:
+    def add(self, message: Message, pipes: tuple[Pipe, ...]) -> bool:
         """Queue a message for `pipes`; return False if the caller must write it to each of them.
 
         Args:
@@ -49,21 +49,21 @@ class FanOut:
             pipes: its receivers; the same tuple object as last time if they are unchanged.
         """
         if pipes is not self._pipes:
-            self.settle()
+            self.flush()
             self._pipes = pipes
             return False
-        if len(self.messages) >= self._full_at and not self._begin():
+        if len(self.messages) >= self._full_at and not self._start_run():
             return False
         if (len(message) if type(message) is bytes else message_size(message)) >= LARGE:
-            self.settle()
+            self.flush()
             self._full_at = self.open_until = 0
             return False
         self.messages.append(message)
         return True
 
-    def _begin(self) -> bool:
+    def _start_run(self) -> bool:
         """Begin a new run; return False if a pipe may have no room."""
-        self.settle()
+        self.flush()
         pipes = self._pipes
         self._is_for_all = self._table.everybody is pipes
         if len(pipes) < (1 if self._is_for_all else _MIN_PIPES) or any(pipe.full for pipe in pipes):
@@ -77,10 +77,10 @@ class FanOut:
             self.open_until = self._full_at - 1
         if self._loop is None:
             self._loop = asyncio.get_running_loop()
-        schedule(self._loop, self.settle)
+        schedule(self._loop, self.flush)
         return True
 
-    def settle(self) -> None:
+    def flush(self) -> None:
         """Write the run to its pipes."""
         messages = self.messages
         if messages:

@@ -18,7 +18,7 @@ from .pipe import Pipe
 
 _INITIAL_RETRY_DELAY, _MAX_RETRY_DELAY = 0.1, 10.0
 """Bounds of the retry delay, in seconds, for an announced socket that does not answer while others do."""
-_GONE = "the socket that was bound there is gone"
+_SOCKET_GONE = "the socket that was bound there is gone"
 
 
 class NamedPeers:
@@ -36,7 +36,7 @@ class NamedPeers:
         self._loop = asyncio.get_running_loop()
         self._bound: dict[str, BoundSocket] = {}
         self._backing_off: dict[str, asyncio.TimerHandle] = {}
-        self._pauses: dict[str, float] = {}
+        self._retry_delays: dict[str, float] = {}
         self._stop_following: Callable[[], None] = lambda: None
         self._is_due = False
 
@@ -72,13 +72,13 @@ class NamedPeers:
         known = {key: one for key, one in self._bound.items() if key not in self._backing_off}
         for dialer in self.dialers.values():
             if dialer.target is not None and dialer.target.key not in known and not dialer.is_busy:
-                dialer.turn_to(None)
+                dialer.switch_to(None)
         taken = {one.target.key for one in self.dialers.values() if one.target and not one.pipe.leaving}
         free = [one for key, one in known.items() if key not in taken]
         connected = [one.target for one in self.dialers.values() if one.target and one.pipe.link is not None]
         for dialer in [one for one in self.dialers.values() if one.target is None]:
             if free:
-                dialer.turn_to(free.pop(0))
+                dialer.switch_to(free.pop(0))
             elif connected:
                 self._retire(dialer, connected[0])
         if not self.connections.closed:
@@ -92,23 +92,23 @@ class NamedPeers:
         if not socket.refusal(pipe):
             socket.pipe_dialling(pipe)
             connections.dialers[pipe] = dialer = self.dialer(pipe)
-            dialer.turn_to(bound)
+            dialer.switch_to(bound)
 
     def _retire(self, dialer: NamedDialer, other: BoundSocket) -> None:
         """Remove a pipe that has no target; `other` gets its unsent messages if the socket type allows any receiver."""
         pipe, socket = dialer.pipe, self.connections.socket
         if not pipe.unsent or not socket.sends_in_turn:
-            self.connections.forget(pipe, _GONE)
+            self.connections.forget(pipe, _SOCKET_GONE)
             return
-        dialer.turn_to(other)
+        dialer.switch_to(other)
         if not pipe.leaving and not socket.awaits(pipe):
-            self.connections.part(pipe, _GONE, -1)
+            self.connections.close_gracefully(pipe, _SOCKET_GONE, -1)
 
     # -- connection events
 
     def succeeded(self, bound: BoundSocket) -> None:
         """Reset the retry delay of a socket that answered, and reassign pipes."""
-        self._pauses.pop(bound.key, None)
+        self._retry_delays.pop(bound.key, None)
         self.schedule_assignment()
 
     def may_retry(self, dialer: NamedDialer, error: Exception, delay: float) -> bool:
@@ -120,10 +120,10 @@ class NamedPeers:
         ):
             return self.connections.retry(dialer.pipe, error, delay)
         if target.key in self._bound and target.key not in self._backing_off:
-            pause = self._pauses.get(target.key, _INITIAL_RETRY_DELAY)
-            self._pauses[target.key] = min(2 * pause, _MAX_RETRY_DELAY)
-            self._backing_off[target.key] = self._loop.call_later(pause, self._retry, target.key)
-        dialer.turn_to(None)
+            backoff = self._retry_delays.get(target.key, _INITIAL_RETRY_DELAY)
+            self._retry_delays[target.key] = min(2 * backoff, _MAX_RETRY_DELAY)
+            self._backing_off[target.key] = self._loop.call_later(backoff, self._retry, target.key)
+        dialer.switch_to(None)
         self.schedule_assignment()
         return False
 
@@ -168,7 +168,7 @@ class NamedDialer:
         """Connect as soon as a socket is found."""
         self._peers.schedule_assignment()
 
-    def turn_to(self, target: BoundSocket | None) -> None:
+    def switch_to(self, target: BoundSocket | None) -> None:
         """Switch to `target`, or to no socket if it is None."""
         if self._connector is not None:
             self._connector.stop()
@@ -194,5 +194,5 @@ class NamedDialer:
 
     def stop(self) -> None:
         """Stop connecting."""
-        self.turn_to(None)
+        self.switch_to(None)
         self._peers.stopped(self)

@@ -148,8 +148,9 @@ class Pipe:
 
     __slots__ = (
         "_capacity",
+        "_dequeued",
         "_flush_at",
-        "_inbox_begins",
+        "_inbox_start",
         "_large",
         "_large_bytes",
         "_limits",
@@ -157,7 +158,6 @@ class Pipe:
         "_resume_at",
         "_scheduled",
         "_sent_waiter",
-        "_taken",
         "address",
         "at_once",
         "connecting",
@@ -193,11 +193,11 @@ class Pipe:
         """For an accepted connection, this is before the peer could send anything but its greeting."""
         self.outbox: deque[Message] = deque()
         self.inbox: deque[Any] = deque()
-        self._taken = 0  # total number of messages that have left the outbox
+        self._dequeued = 0  # total number of messages that have left the outbox
         # Large messages in the outbox: number of earlier messages, size.
         self._large: deque[tuple[int, int]] = deque()
         self._large_bytes = 0
-        self._inbox_begins = 0  # the link's count of received bytes when the inbox was last empty
+        self._inbox_start = 0  # the link's count of received bytes when the inbox was last empty
         # An inbox that exceeded its byte limit resumes reading when it is down to this many entries.
         self._resume_at = -1
         self._sent_waiter: asyncio.Future[None] | None = None
@@ -230,7 +230,7 @@ class Pipe:
         self.missed = 0
         """Dropped messages that have not been reported to the peer yet."""
 
-    # -- out ----------------------------------------------------------------------------------------------
+    # -- sending ------------------------------------------------------------------------------------------
 
     @property
     def room(self) -> int:
@@ -279,7 +279,7 @@ class Pipe:
         """
         link.send_encoded(encoded, message)
         self.sent += 1
-        self._taken += 1
+        self._dequeued += 1
 
     def acceptable(self, messages: list[Message]) -> list[Message]:
         """Return the messages that the peer accepts; drop and count the others."""
@@ -293,7 +293,7 @@ class Pipe:
 
     def _count_large(self, newest: list[Message]) -> None:
         """Count the bytes of large messages among the newest ones in the outbox."""
-        before = self._taken + len(self.outbox) - len(newest)
+        before = self._dequeued + len(self.outbox) - len(newest)
         for place, message in enumerate(newest, before + 1):
             if (size := message_size(message)) >= LARGE:
                 self._large.append((place, size))
@@ -304,7 +304,7 @@ class Pipe:
     def write_first(self, message: Message) -> None:
         """Put a message at the front of the outbox. A flush must be scheduled."""
         self.outbox.appendleft(message)
-        self._taken -= 1
+        self._dequeued -= 1
 
     def write_many(self, messages: list[Message], *, has_large: bool = False) -> None:
         """Queue messages and flush, unless a flush is scheduled. There must be room for them.
@@ -333,7 +333,7 @@ class Pipe:
             link.transmit(self.outbox)
             taken = before - len(self.outbox)
             self.sent += taken
-            self._taken += taken
+            self._dequeued += taken
             in_flight = link.in_flight
             self._update_capacity(in_flight)
             if not self.outbox and not in_flight:
@@ -349,7 +349,7 @@ class Pipe:
     def _update_capacity(self, in_flight: int) -> None:
         """Recompute the outbox capacity after its marks or the number of messages in the link changed."""
         large = self._large
-        while large and large[0][0] <= self._taken:
+        while large and large[0][0] <= self._dequeued:
             self._large_bytes -= large.popleft()[1]
         limits = self._limits
         waiting = len(self.outbox)
@@ -381,7 +381,7 @@ class Pipe:
         if waiter is not None and not waiter.done():
             waiter.set_result(None)
 
-    # -- in -----------------------------------------------------------------------------------------------
+    # -- receiving ----------------------------------------------------------------------------------------
 
     def taken(self) -> None:
         """Record that the socket consumed inbox entries, and resume reading once half of the inbox is free."""
@@ -391,11 +391,11 @@ class Pipe:
         if link is None:
             return
         if not waiting:
-            self._inbox_begins = link.received
+            self._inbox_start = link.received
         elif self._resume_at >= 0:
             if waiting > self._resume_at:
                 return
-            self._inbox_begins = link.received - self._limits.received_bytes // 2
+            self._inbox_start = link.received - self._limits.received_bytes // 2
         self._resume_at = -1
         if waiting - self.uncounted <= self._limits.received // 2:
             link.resume_reading()
@@ -414,7 +414,7 @@ class Pipe:
 
     def reset(self) -> None:
         """Drop the queued messages."""
-        self._taken += len(self.outbox)
+        self._dequeued += len(self.outbox)
         self.outbox.clear()
         self._update_capacity(0)
         self.full = False
@@ -432,7 +432,7 @@ class Pipe:
     def link_ready(self, link: Link, properties: PeerProperties) -> None:
         """Attach the link and send the queued messages."""
         self.link = link
-        self._inbox_begins = link.received
+        self._inbox_start = link.received
         self.properties = properties
         self.largest = int.from_bytes(properties.metadata.get(MAX_FRAME_SIZE, b""))
         if self.largest and self.outbox:
@@ -471,7 +471,7 @@ class Pipe:
             return self._limits.received
         waiting, link = len(self.inbox), self.link
         if link is not None and not self.leaving:
-            if link.received - self._inbox_begins >= self._limits.received_bytes:
+            if link.received - self._inbox_start >= self._limits.received_bytes:
                 self._resume_at = waiting // 2
                 return 0
             return self._limits.received - waiting + self.uncounted
@@ -487,8 +487,8 @@ class Pipe:
         kept = link.reclaim_unsent()
         self.outbox.extendleft(reversed(kept))
         self.sent -= len(kept)
-        self._taken -= len(kept)
-        for place, message in reversed(list(enumerate(kept, self._taken + 1))):
+        self._dequeued -= len(kept)
+        for place, message in reversed(list(enumerate(kept, self._dequeued + 1))):
             if (size := message_size(message)) >= LARGE:
                 self._large.appendleft((place, size))
                 self._large_bytes += size

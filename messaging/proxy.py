@@ -111,11 +111,11 @@ class Proxy:
         with suppress(SocketClosed):
             await run_until_one_ends(*directions, self._stopped.wait())
 
-    async def _forward(self, source: Any, target: Any, came_from: str, goes_to: str) -> None:
+    async def _forward(self, source: Any, target: Any, source_counter: str, target_counter: str) -> None:
         if not _can_forward(source, target):
             await self._stopped.wait()
             return
-        received, sent = self._counters[came_from, "received"], self._counters[goes_to, "sent"]
+        received, sent = self._counters[source_counter, "received"], self._counters[target_counter, "sent"]
         while True:
             await self._may_run.wait()
             frames = await source.recv_multipart()
@@ -144,7 +144,7 @@ class Proxy:
             command = await control.recv()
             if command == b"STATISTICS":
                 if hasattr(control, "send_multipart"):
-                    await control.send_multipart(self._packed())
+                    await control.send_multipart(self._pack_counters())
                 continue
             if answers:
                 await control.send(b"")
@@ -153,7 +153,7 @@ class Proxy:
             if action is not None:
                 action()
 
-    def _packed(self) -> list[bytes]:
+    def _pack_counters(self) -> list[bytes]:
         """Return eight counters as libzmq's steerable proxy sends them."""
         counted = self.statistics()
         pairs = (

@@ -50,7 +50,7 @@ class Publisher(AddressedSender):
         super().__init__(**options)
         self._table: SubscriptionTable[Pipe] = SubscriptionTable()
         self._subscribed = WaitQueue()
-        self._chooses = self.chooses()
+        self._has_custom_routing = self.chooses()
         self._waits_for_room = self.xpub_nodrop
         self._run = FanOut(self._table)
         self.encode_messages = SharedEncoder().encode
@@ -63,7 +63,7 @@ class Publisher(AddressedSender):
         """Cache the options, so that they are not evaluated for every message."""
         super().option_changed(name)
         self.give_out()
-        self._chooses = self.chooses()
+        self._has_custom_routing = self.chooses()
         self._waits_for_room = self.xpub_nodrop
 
     async def send(self, data: Payload) -> None:
@@ -78,7 +78,7 @@ class Publisher(AddressedSender):
             await self._send_individually(as_payload(data))
 
     async def send_multipart(self, frames: Sequence[Payload]) -> None:
-        """Send a multipart message; the first is the topic."""
+        """Send a multipart message; the first frame is the topic."""
         message = as_message(frames)
         run = self._run
         if len(run.messages) < run.open_until and len(message[-1]) < LARGE:  # type: ignore[arg-type]
@@ -128,7 +128,7 @@ class Publisher(AddressedSender):
     async def _send_chunk(self, chunk: list[Message]) -> None:
         done, has_large = 0, any_large(chunk)
         while done < len(chunk):
-            everybody = None if self._chooses or has_large else self._table.everybody
+            everybody = None if self._has_custom_routing or has_large else self._table.everybody
             if everybody is not None:
                 sent = self._distribute_run(chunk[done:] if done else chunk, everybody)
             else:
@@ -179,11 +179,11 @@ class Publisher(AddressedSender):
         """Send to every subscriber of the topic; return False, with nothing sent, if a full queue requires waiting."""
         topic: bytes = message if type(message) is bytes else message[0]  # type: ignore[assignment]
         pipes: Iterable[Pipe]
-        if self._chooses:
+        if self._has_custom_routing:
             pipes = self._recipients(topic)
         else:
             matching = self._table.match(topic)
-            if self._run.take(message, matching):
+            if self._run.add(message, matching):
                 return True
             pipes = matching
         if self._waits_for_room:
@@ -205,7 +205,7 @@ class Publisher(AddressedSender):
 
     def give_out(self) -> None:
         """Flush the current run of messages to every pipe."""
-        self._run.settle()
+        self._run.flush()
 
     def pipe_writable(self, pipe: Pipe) -> None:
         """Report the number of missed messages to the subscriber."""
@@ -253,7 +253,7 @@ class Publisher(AddressedSender):
         topic = message[1:]
         if message[0] == 0:
             # The application also receives cancellations of unknown topics, as in libzmq.
-            return self._table.remove(topic, pipe)[0] or not self._table.knows(topic)
+            return self._table.remove(topic, pipe)[0] or not self._table.is_subscribed(topic)
         self.check_topics(self._table, pipe)
         return self._table.add(topic, pipe)[0]
 
@@ -268,9 +268,9 @@ class Publisher(AddressedSender):
     def pipe_detached(self, pipe: Pipe) -> None:
         """Remove a peer's subscriptions."""
         super().pipe_detached(pipe)
-        self._gone(pipe)
+        self._topics_removed(pipe)
 
-    def _gone(self, pipe: Pipe) -> list[bytes]:
+    def _topics_removed(self, pipe: Pipe) -> list[bytes]:
         self.give_out()
         return self._table.remove_peer(pipe)
 
@@ -300,7 +300,7 @@ class Pub(Conflating, Publisher):
         return []
 
 
-_UNREAD_SUBSCRIPTIONS = 1_000_000  # per peer; must not be below its topic limit
+_MAX_UNREAD_SUBSCRIPTIONS = 1_000_000  # per peer; must not be below its topic limit
 
 
 class _SenderEntry:
@@ -345,7 +345,7 @@ class XPub(Publisher, Receiver[Any]):
         super().__init__(**options)
         self._requested: SubscriptionTable[Pipe] = SubscriptionTable()  # requested, not yet granted (manual)
         self._last_sender: Pipe | None = None
-        self._next_to_last = False
+        self._is_next_for_last_sender = False
 
     # -- xpub_manual --------------------------------------------------------------------------------------
 
@@ -387,9 +387,9 @@ class XPub(Publisher, Receiver[Any]):
 
     def _recipients(self, topic: bytes) -> Iterable[Pipe]:
         pipes = super()._recipients(topic)
-        if not self._next_to_last:
+        if not self._is_next_for_last_sender:
             return pipes
-        self._next_to_last = False
+        self._is_next_for_last_sender = False
         return [pipe for pipe in pipes if pipe is self._last_sender]
 
     # -- from subscribers ---------------------------------------------------------------------------------
@@ -410,7 +410,7 @@ class XPub(Publisher, Receiver[Any]):
         """Apply or report subscriptions, and pass on other messages."""
         seen = super().pipe_received(pipe, messages)
         is_delivered = sum(type(message) is bytes and message[:1] in (b"\x01", b"\x00") for message in seen)
-        pipe.uncounted = min(pipe.uncounted + is_delivered, _UNREAD_SUBSCRIPTIONS)
+        pipe.uncounted = min(pipe.uncounted + is_delivered, _MAX_UNREAD_SUBSCRIPTIONS)
         return [_SenderEntry(pipe, message) for message in seen] if self._is_manual else seen
 
     def wraps_entries(self) -> bool:
@@ -421,17 +421,17 @@ class XPub(Publisher, Receiver[Any]):
         if isinstance(message, _SenderEntry):
             self._last_sender = message.pipe
             plain = message.message
-            self._next_to_last = self.xpub_manual_last_value and plain[:1] == b"\x01"
+            self._is_next_for_last_sender = self.xpub_manual_last_value and plain[:1] == b"\x01"
             return super()._deliver(plain)
         return super()._deliver(message)
 
-    def _gone(self, pipe: Pipe) -> list[bytes]:
+    def _topics_removed(self, pipe: Pipe) -> list[bytes]:
         """Report cancellations; those of topics that still have subscribers are reported only with `xpub_verboser` or
         `xpub_manual`.
         """
         everything = (self._requested if self._is_manual else self._table).topics(pipe)
         self._requested.remove_peer(pipe)
-        unique = super()._gone(pipe)
+        unique = super()._topics_removed(pipe)
         topics = everything if self._is_manual or self.xpub_verboser else unique
         if not self.closed and not (pipe.properties is not None and pipe.properties.everybody):
             for topic in topics:

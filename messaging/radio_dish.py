@@ -53,7 +53,7 @@ class GroupTable(Generic[P]):
     def __init__(self) -> None:
         self._peers: dict[bytes, dict[P, None]] = {}
         self._groups: dict[P, set[bytes]] = {}
-        self._everywhere: dict[P, None] = {}
+        self._in_all_groups: dict[P, None] = {}
         self._cache: dict[bytes, tuple[P, ...]] = {}
 
     def join(self, group: bytes, peer: P) -> None:
@@ -77,14 +77,14 @@ class GroupTable(Generic[P]):
     def join_all(self, peer: P) -> None:
         """Add a peer to every group."""
         self._cache.clear()
-        self._everywhere[peer] = None
+        self._in_all_groups[peer] = None
 
     def forget(self, peer: P) -> None:
         """Remove a peer from every group."""
         for group in list(self._groups.get(peer, ())):
             self.leave(group, peer)
         self._groups.pop(peer, None)
-        if self._everywhere.pop(peer, self) is not self:
+        if self._in_all_groups.pop(peer, self) is not self:
             self._cache.clear()
 
     def groups_of(self, peer: P) -> int:
@@ -95,14 +95,14 @@ class GroupTable(Generic[P]):
         """Return the peers that receive messages of the group."""
         found = self._cache.get(group)
         if found is None:
-            found = tuple({**self._everywhere, **self._peers.get(group, {})})
+            found = tuple({**self._in_all_groups, **self._peers.get(group, {})})
             if group in self._peers:
                 # This keeps the cache no larger than the number of joined groups.
                 self._cache[group] = found
         return found
 
 
-_GROUPS_PER_PEER = 100_000
+_MAX_GROUPS_PER_PEER = 100_000
 
 
 class Radio(AddressedSender):
@@ -208,7 +208,7 @@ class Radio(AddressedSender):
         super().pipe_opened(pipe)
         if pipe.properties is not None and pipe.properties.everybody:
             self._table.join_all(pipe)
-            self._measure()
+            self._update_max_size()
             self._joined.wake_all()
 
     def pipe_received(self, pipe: Pipe, messages: list[Message]) -> list[Any]:
@@ -226,17 +226,17 @@ class Radio(AddressedSender):
     def _join(self, pipe: Pipe, group: bytes) -> None:
         if len(group) > MAX_GROUP:
             raise ProtocolError(f"the name of a group has {len(group)} bytes, more than {MAX_GROUP}")
-        if self._table.groups_of(pipe) >= _GROUPS_PER_PEER:
-            raise ProtocolError(f"one peer joined more than {_GROUPS_PER_PEER} groups")
+        if self._table.groups_of(pipe) >= _MAX_GROUPS_PER_PEER:
+            raise ProtocolError(f"one peer joined more than {_MAX_GROUPS_PER_PEER} groups")
         self._table.join(group, pipe)
 
     def pipe_detached(self, pipe: Pipe) -> None:
         """Remove a peer from its groups."""
         super().pipe_detached(pipe)
         self._table.forget(pipe)
-        self._measure()
+        self._update_max_size()
 
-    def _measure(self) -> None:
+    def _update_max_size(self) -> None:
         limits = [pipe.properties.largest for pipe in self._pipes if pipe.properties is not None]
         self._max_size = min(filter(None, limits), default=0)
 

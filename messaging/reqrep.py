@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from .option_types import Arguments
 
 _NUMBER_SIZE = 4  # size of a request's number (req_correlate)
-_SHORT = 16 * 1024  # smaller bodies bypass the queues, at the cost of one extra copy
+_MAX_FAST_PATH_SIZE = 16 * 1024  # smaller bodies bypass the queues, at the cost of one extra copy
 _EMPTY_FRAME = encode_frame_header(0, MORE)
 
 
@@ -83,10 +83,10 @@ class Req(Probing, BalancedSender, _Lockstep):
 
     ::
 
-        async with covey.Req() as ask:
-            await ask.connect("tcp://127.0.0.1:5555")
-            await ask.send(b"how warm is it?")
-            answer = await ask.recv()
+        async with covey.Req() as client:
+            await client.connect("tcp://127.0.0.1:5555")
+            await client.send(b"how warm is it?")
+            reply = await client.recv()
     """
 
     socket_type = "REQ"
@@ -106,7 +106,7 @@ class Req(Probing, BalancedSender, _Lockstep):
 
     def exchange_send(self, data: bytes) -> bool:
         """Send a request directly to the only peer; return False if the caller must use `send_nowait`."""
-        if self._waiting or len(data) >= _SHORT or self._ready or self._readable:
+        if self._waiting or len(data) >= _MAX_FAST_PATH_SIZE or self._ready or self._readable:
             return False
         found = _fast_path_peer(self)
         if found is None or self.option_values.get("req_correlate"):
@@ -260,10 +260,10 @@ class Rep(_Lockstep):
 
     ::
 
-        async with covey.Rep() as answers:
-            await answers.bind("tcp://127.0.0.1:5555")
-            async for question in answers:
-                await answers.send(b"21.5")
+        async with covey.Rep() as server:
+            await server.bind("tcp://127.0.0.1:5555")
+            async for request in server:
+                await server.send(b"21.5")
     """
 
     socket_type = "REP"
@@ -277,7 +277,7 @@ class Rep(_Lockstep):
     def exchange_send(self, data: bytes) -> bool:
         """Send a reply directly; return False if the caller must use `send_nowait`."""
         request = self._request
-        if request is None or request.envelope != [b""] or len(data) >= _SHORT:
+        if request is None or request.envelope != [b""] or len(data) >= _MAX_FAST_PATH_SIZE:
             return False
         found = _fast_path_peer(self)
         if found is None or found[0] is not request.pipe:
@@ -370,23 +370,23 @@ class Rep(_Lockstep):
     async def send(self, data: Payload) -> None:
         """Answer the last request with one frame. If its sender is gone, the reply is dropped and counted."""
         if type(data) is not bytes or not self.exchange_send(data):
-            self._answer([as_payload(data)])
+            self._send_reply([as_payload(data)])
 
     async def send_multipart(self, frames: Sequence[Payload]) -> None:
         """Answer the last request with several frames."""
         message = as_message(frames)
-        self._answer([message] if isinstance(message, bytes) else message)
+        self._send_reply([message] if isinstance(message, bytes) else message)
 
     def send_nowait(self, data: Payload) -> None:
         """Answer the last request with one frame, without waiting."""
-        self._answer([as_payload(data)])
+        self._send_reply([as_payload(data)])
 
     def send_multipart_nowait(self, frames: Sequence[Payload]) -> None:
         """Answer the last request with several frames, without waiting."""
         message = as_message(frames)
-        self._answer([message] if isinstance(message, bytes) else message)
+        self._send_reply([message] if isinstance(message, bytes) else message)
 
-    def _answer(self, body: list[bytes]) -> None:
+    def _send_reply(self, body: list[bytes]) -> None:
         self._check_open()
         request = self._request
         if request is None:

@@ -123,7 +123,7 @@ class BalancedSender(Socket):
             await self._wait_writable()
 
     async def send_multipart(self, frames: Sequence[Payload]) -> None:
-        """Queue a multipart message, which arrive together or not at all.
+        """Queue a multipart message, whose frames arrive together or not at all.
 
         Cancel: the message was not queued.
         """

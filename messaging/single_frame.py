@@ -216,8 +216,8 @@ class Client(Hiccup, SendsHello, SingleFrameSender, SingleFrameReceiver):
 
         async with covey.Client() as client:
             await client.connect("tcp://127.0.0.1:5555")
-            await client.send(b"question")
-            answer = await client.recv()
+            await client.send(b"request")
+            reply = await client.recv()
     """
 
     socket_type = "CLIENT"
@@ -231,8 +231,8 @@ class Server(NumberedPeers):
 
         async with covey.Server() as server:
             await server.bind("tcp://127.0.0.1:5555")
-            async for client, question in server:
-                await server.send(b"answer", routing_id=client)
+            async for client, request in server:
+                await server.send(b"reply", routing_id=client)
     """
 
     socket_type = "SERVER"

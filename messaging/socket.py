@@ -21,7 +21,7 @@ from covey.transports.link import Link, Message
 from covey.transports.stream import StreamLink
 from covey.transports.zmtp.events import PeerProperties
 
-from . import events as happened
+from . import events as socket_events
 from .connections import Connections
 from .endpoints import Endpoints, checked_security
 from .events import EventStream, SocketEvent, SocketStatistics
@@ -41,7 +41,7 @@ _CALLS = frozenset(
     recv_message recv_multipart recv_multipart_nowait recv_nowait recv_with_group send send_many send_multipart
     send_multipart_nowait send_nowait send_to statistics subscribe topics_count unbind unsubscribe wait_connected
     wait_joined wait_subscribed
-    """.split()  # noqa: SIM905 - a literal would take a line a name
+    """.split()  # noqa: SIM905 - a literal would need one line per name
 )
 """The public methods and attributes, for tab completion, which adds the options."""
 _CANCELLED_LINGER = 1000  # maximum linger after a cancellation, in milliseconds
@@ -161,7 +161,7 @@ class Socket(SocketType):
     def pipe_missed(self, pipe: Pipe, count: int) -> None:
         """Count and report messages that a publisher dropped because this socket was too slow."""
         self._connections.missed += count
-        self._connections.monitor.emit(happened.Missed(pipe.endpoint, count))
+        self._connections.monitor.emit(socket_events.Missed(pipe.endpoint, count))
 
     def count_dropped(self, pipe: Pipe, count: int, reason: str) -> None:
         """Count and report messages that will never arrive."""
@@ -191,7 +191,7 @@ class Socket(SocketType):
     def count_unrouted(self, reason: str) -> None:
         """Count and report a message that had no receiver."""
         self._connections.dropped += 1
-        self._connections.monitor.emit(happened.Dropped("", 1, reason))
+        self._connections.monitor.emit(socket_events.Dropped("", 1, reason))
 
     def pipe_refused(self, pipe: Pipe, reason: str) -> None:
         """Close the connection to a peer that this socket type cannot accept, and report the reason."""
@@ -339,7 +339,7 @@ class Socket(SocketType):
         error = SocketClosed(f"the {self.socket_type} socket is closed")
         self._connections.changed.fail(error)
         self.socket_closed(error)
-        self._connections.monitor.emit(happened.Closed("", abandoned))
+        self._connections.monitor.emit(socket_events.Closed("", abandoned))
         return abandoned
 
     async def __aenter__(self) -> Self:

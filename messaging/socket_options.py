@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
     from .option_types import Options
 
-ABSENT = {
+UNSUPPORTED_OPTIONS = {
     "hwm": "use `sndhwm` and `rcvhwm`",
     "identity": "use `routing_id`, its newer name",
     "affinity": "there are no I/O threads to choose from",
@@ -207,7 +207,7 @@ class SocketOptions(OptionHolder):
     @classmethod
     def hint_for(cls, name: str) -> str:
         """Return the replacement for an unsupported libzmq option, or else the closest existing option name."""
-        for names, reason in ABSENT.items():
+        for names, reason in UNSUPPORTED_OPTIONS.items():
             if any(fnmatchcase(name.lower(), pattern) for pattern in names.split(", ")):
                 return reason
         return super().hint_for(name)

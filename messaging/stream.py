@@ -130,7 +130,7 @@ class Stream(AddressedSender, Receiver[list[bytes]]):
         if pipe is None:
             raise NoRoute(identity)
         if not data:
-            self._connections.part(pipe, "closed on request", -1)
+            self._connections.close_gracefully(pipe, "closed on request", -1)
             return True
         if pipe.full:
             return False

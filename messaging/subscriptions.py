@@ -10,8 +10,8 @@ from covey.errors import ProtocolError
 P = TypeVar("P")
 Topic = bytes | bytearray | memoryview | str
 _CACHE_LIMIT = 4096
-_FEW_PREFIXES = 16
-_TOPICS_PER_PEER = 1_000_000  # enough for applications, too few to exhaust memory
+_MAX_FAST_PATH_PREFIXES = 16
+_MAX_TOPICS_PER_PEER = 1_000_000  # enough for applications, too few to exhaust memory
 
 
 def as_topic(topic: Topic) -> bytes:
@@ -89,7 +89,7 @@ class SubscriptionTable(Generic[P]):
         """Return the topics of a peer."""
         return list(self._topics.get(peer, ()))
 
-    def knows(self, topic: bytes) -> bool:
+    def is_subscribed(self, topic: bytes) -> bool:
         """Return whether a peer is subscribed to exactly this topic."""
         return topic in self._peers
 
@@ -103,8 +103,8 @@ class SubscriptionTable(Generic[P]):
         Raises:
             ProtocolError: it has too many.
         """
-        if self.topics_of(peer) >= _TOPICS_PER_PEER:
-            raise ProtocolError(f"more than {_TOPICS_PER_PEER} subscriptions from one peer")
+        if self.topics_of(peer) >= _MAX_TOPICS_PER_PEER:
+            raise ProtocolError(f"more than {_MAX_TOPICS_PER_PEER} subscriptions from one peer")
 
     def _reorder(self) -> None:
         self._cache.clear()
@@ -145,9 +145,9 @@ class PrefixSet:
 
     def __init__(self) -> None:
         self._counts: Counter[bytes] = Counter()
-        self._of_length: Counter[int] = Counter()
+        self._count_by_length: Counter[int] = Counter()
         self._lengths: tuple[int, ...] = ()
-        self._few: tuple[bytes, ...] | None = ()
+        self._fast_prefixes: tuple[bytes, ...] | None = ()
 
     def __len__(self) -> int:
         return len(self._counts)
@@ -161,9 +161,9 @@ class PrefixSet:
         self._counts[topic] += 1
         if self._counts[topic] > 1:
             return False
-        self._of_length[len(topic)] += 1
-        if self._of_length[len(topic)] == 1:
-            self._lengths = tuple(sorted(self._of_length))
+        self._count_by_length[len(topic)] += 1
+        if self._count_by_length[len(topic)] == 1:
+            self._lengths = tuple(sorted(self._count_by_length))
         self._update_fast_path()
         return True
 
@@ -175,16 +175,16 @@ class PrefixSet:
         if self._counts[topic]:
             return False
         del self._counts[topic]
-        self._of_length[len(topic)] -= 1
-        if not self._of_length[len(topic)]:
-            del self._of_length[len(topic)]
-            self._lengths = tuple(sorted(self._of_length))
+        self._count_by_length[len(topic)] -= 1
+        if not self._count_by_length[len(topic)]:
+            del self._count_by_length[len(topic)]
+            self._lengths = tuple(sorted(self._count_by_length))
         self._update_fast_path()
         return True
 
     def _update_fast_path(self) -> None:
         """If there are few prefixes, list them for `startswith`, which is faster than slicing and lookup."""
-        self._few = tuple(self._counts) if len(self._counts) <= _FEW_PREFIXES else None
+        self._fast_prefixes = tuple(self._counts) if len(self._counts) <= _MAX_FAST_PATH_PREFIXES else None
 
     @property
     def matches_all(self) -> bool:
@@ -193,7 +193,7 @@ class PrefixSet:
 
     def matches(self, topic: bytes) -> bool:
         """Return whether the set contains a prefix of `topic`."""
-        if self._few is not None:
-            return topic.startswith(self._few)
+        if self._fast_prefixes is not None:
+            return topic.startswith(self._fast_prefixes)
         counts = self._counts
         return any(topic[:length] in counts for length in self._lengths if length <= len(topic))

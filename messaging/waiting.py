@@ -171,8 +171,8 @@ class TaskSet:
 
     async def close(self) -> None:
         """Cancel every task and wait until all have finished."""
-        here = asyncio.current_task()
-        while tasks := [task for task in self._tasks if task is not here and not task.done()]:
+        current = asyncio.current_task()
+        while tasks := [task for task in self._tasks if task is not current and not task.done()]:
             for task in tasks:
                 task.cancel()
             await asyncio.wait(tasks)

@@ -32,9 +32,9 @@ def ask(
     request: AuthenticationRequest,
     address: str,
     spawn: Spawner,
-    decided: Callable[[AuthenticationReply], None],
+    on_verdict: Callable[[AuthenticationReply], None],
 ) -> None:
-    """Consult the socket's authenticator, and call `decided` with the verdict, immediately or later.
+    """Consult the socket's authenticator, and call `on_verdict` with the verdict, immediately or later.
 
     If the authenticator raises an error, the peer is refused with status 500; the socket continues to work.
 
@@ -43,11 +43,11 @@ def ask(
         request: the credentials that the mechanism collected.
         address: the peer's address.
         spawn: runs an asynchronous authenticator.
-        decided: called with the verdict.
+        on_verdict: called with the verdict.
     """
     authenticator = settings.security.authenticator
     if authenticator is None:
-        decided(AuthenticationReply(500, "there is no authenticator"))
+        on_verdict(AuthenticationReply(500, "there is no authenticator"))
         return
     full = replace(
         request, domain=settings.zap_domain, address=without_port(address), identity=settings.routing_id
@@ -55,20 +55,20 @@ def ask(
     try:
         reply = authenticator(full)
     except Exception:
-        decided(_failed(address))
+        on_verdict(_report_failure(address))
         return
     if isinstance(reply, AuthenticationReply):
-        decided(reply)
+        on_verdict(reply)
     else:
         timeout = settings.connection.handshake_timeout
-        spawn(_await(reply, timeout, address, decided), f"authenticate {address}")
+        spawn(_await_verdict(reply, timeout, address, on_verdict), f"authenticate {address}")
 
 
-async def _await(
+async def _await_verdict(
     reply: Awaitable[AuthenticationReply],
     timeout: float,
     address: str,
-    decided: Callable[[AuthenticationReply], None],
+    on_verdict: Callable[[AuthenticationReply], None],
 ) -> None:
     """Wait for a verdict, bounded by the handshake timeout."""
     try:
@@ -77,11 +77,11 @@ async def _await(
     except TimeoutError:
         verdict = AuthenticationReply(500, "the authenticator did not answer")
     except Exception:
-        verdict = _failed(address)
-    decided(verdict)
+        verdict = _report_failure(address)
+    on_verdict(verdict)
 
 
-def _failed(address: str) -> AuthenticationReply:
+def _report_failure(address: str) -> AuthenticationReply:
     _log.exception("the authenticator failed; %s is refused", address)
     return AuthenticationReply(500, "the authenticator failed")
 

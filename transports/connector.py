@@ -88,14 +88,14 @@ class Connector:
         self._timer = None
         if self._stopped:
             return
-        dialling = None
+        dialing = None
         try:
-            dialling = self._dial()
-            self._spawn(dialling, f"connect {self.endpoint}")
+            dialing = self._dial()
+            self._spawn(dialing, f"connect {self.endpoint}")
         except Exception as error:
             note("connecting", error)
-            if dialling is not None:
-                dialling.close()
+            if dialing is not None:
+                dialing.close()
             self.lost(error)
 
     async def _dial(self) -> None:

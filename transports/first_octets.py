@@ -12,25 +12,25 @@ from covey.system.readers import socket_watcher
 from .authentication import Spawner
 
 _SILENCE_TIMEOUT = 3.0
-"""Seconds after which a silent connection counts as a usual one, as its client may wait for our greeting. It is long
-because a busy client sends its first bytes late, and the wrong guess would get it reported as an offender."""
+"""Seconds after which a silent connection goes to the default handler: its client may await our greeting.
+This is long because a busy client sends its first bytes late, and a wrong guess would be reported as an attack."""
 _MAX_UNDECIDED = 64
-"""Silent connections that wait. Beyond that, the oldest counts as a usual one, for which there are further limits."""
+"""Maximum number of silent connections. Beyond it, the oldest goes to the default handler, which has its own limits."""
 _POLL_INTERVAL = 0.02
 
 
-def by_first_octets(
+def dispatch_by_prefix(
     prefix: bytes,
     other: Callable[[socket.socket], None],
-    usual: Callable[[socket.socket], None],
+    default: Callable[[socket.socket], None],
     spawn: Spawner,
 ) -> Callable[[socket.socket], None]:
-    """Return a function for new connections: those that begin with `prefix` go to `other`, the rest to `usual`."""
+    """Return an accept callback: connections that start with `prefix` go to `other`, the rest to `default`."""
     loop = asyncio.get_running_loop()
     undecided: dict[socket.socket, asyncio.Timeout] = {}
 
     def dispatch(sock: socket.socket) -> None:
-        (other if _peek(sock, len(prefix)) == prefix else usual)(sock)
+        (other if _peek(sock, len(prefix)) == prefix else default)(sock)
 
     def is_undecided(sock: socket.socket) -> bool:
         start = _peek(sock, len(prefix))

@@ -20,7 +20,7 @@ from .transport import StreamOptions
 from .zmtp.events import PeerProperties
 
 _NAME_MAX = 256
-_REJOIN_DELAY = 0.1  # seconds, libzmq's RECONNECT_IVL
+_RECONNECT_DELAY = 0.1  # seconds, libzmq's RECONNECT_IVL
 
 
 class _Names:
@@ -110,7 +110,7 @@ class InprocDialer:
         self._owner = owner
         self._names = names
         self._stopped = False
-        self._joined_to: InprocBinding | None = None
+        self._connected_to: InprocBinding | None = None
         self._timer: asyncio.TimerHandle | None = None
 
     def start(self) -> None:
@@ -125,7 +125,7 @@ class InprocDialer:
 
     def join(self, binding: InprocBinding) -> None:
         """Create the two links, if the two socket types are compatible."""
-        self._joined_to = binding
+        self._connected_to = binding
         mine, theirs = self._settings.connection, binding.settings.connection
         here = InprocLink(self._owner, takes_subscriptions=mine.takes_subscriptions)
         if theirs.socket_type not in mine.peer_types or mine.socket_type not in theirs.peer_types:
@@ -149,8 +149,8 @@ class InprocDialer:
         if isinstance(error, HandshakeFailed):
             return
         loop = asyncio.get_running_loop()
-        if self._names.bound.get(self.endpoint) is self._joined_to:
-            self._timer = loop.call_later(_REJOIN_DELAY, self.start)
+        if self._names.bound.get(self.endpoint) is self._connected_to:
+            self._timer = loop.call_later(_RECONNECT_DELAY, self.start)
         else:
             loop.call_soon(self.start)
 

@@ -26,13 +26,13 @@ from covey.system.unix_sockets import (
 
 from .transport import ListeningSocket, StreamOptions
 
-_REASONS = {
+_BIND_ERRORS = {
     errno.EADDRINUSE: ("another program listens there, or the file is not a socket", ""),
     errno.ENOENT: ("the directory does not exist", ""),
     errno.EACCES: ("no permission to create a socket there", ""),
 }
 """Reason and advice for each error of a failed bind."""
-_PAUSES = (0.0,) if DETECTS_BUSY_LISTENERS else (0.0, *[0.05] * 10)
+_PROBE_DELAYS = (0.0,) if DETECTS_BUSY_LISTENERS else (0.0, *[0.05] * 10)
 """Delays in seconds before each probe for a listener, since a busy one may have refused the previous probe."""
 _SEND_BUFFER = 1 << 20
 """Send buffer size in bytes. Linux's default holds only three 64 KiB messages."""
@@ -112,10 +112,10 @@ def _listen(endpoint: str, path: str, options: StreamOptions) -> ListeningSocket
         _set_buffers(sock, options)
         _bind(sock, path)
         sock.listen(options.backlog)
-        cleanup = None if path.startswith("@") else _remover(path, directory)
+        cleanup = None if path.startswith("@") else _make_cleanup(path, directory)
     except OSError as error:
         sock.close()
-        raise ResourceError.of(endpoint, error, _REASONS) from error
+        raise ResourceError.of(endpoint, error, _BIND_ERRORS) from error
     return ListeningSocket(sock, f"ipc://{path}", cleanup)
 
 
@@ -148,8 +148,8 @@ def _bind(sock: socket.socket, path: str) -> None:
 
 def _is_stale(path: str) -> bool:
     """Return whether `path` is a socket without a listener."""
-    for pause in _PAUSES:
-        time.sleep(pause)
+    for delay in _PROBE_DELAYS:
+        time.sleep(delay)
         with open_unix_socket(socket.SOCK_STREAM) as probe:
             try:
                 probe.connect(path)
@@ -161,7 +161,7 @@ def _is_stale(path: str) -> bool:
     return os.path.exists(path) and not os.path.isfile(path)
 
 
-def _remover(path: str, directory: str | None) -> Callable[[], None]:
+def _make_cleanup(path: str, directory: str | None) -> Callable[[], None]:
     """Return a function that removes the socket file, unless another program has replaced it."""
     mine = os.stat(path).st_ino
 

@@ -14,7 +14,7 @@ from covey.unexpected import note
 from .transport import ListeningSocket
 
 _ACCEPTS_PER_WAKE = 16
-_PAUSE = 0.5  # seconds to stop accepting after running out of descriptors
+_ACCEPT_RETRY_DELAY = 0.5  # seconds to stop accepting after running out of descriptors
 _MAX_REFUSALS = 8
 """Accepting pauses once this many connections are refused in one event loop iteration."""
 _OUT_OF_RESOURCES = frozenset((errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM))
@@ -59,7 +59,7 @@ class Listener:
             except OSError as error:
                 self._failed(error)
                 if error.errno in _OUT_OF_RESOURCES:
-                    self._pause(_PAUSE)
+                    self._pause(_ACCEPT_RETRY_DELAY)
                 return
             try:
                 sock.setblocking(False)

@@ -48,7 +48,7 @@ async def lookup(
         return [(numeric, (address, port, 0, zone_number(zone) if zone else 0))]
     loop = asyncio.get_running_loop()
     answer: asyncio.Future[list[SocketAddress]] = loop.create_future()
-    _lookups.ask((host, port, int(family), int(kind)), (loop, answer))
+    _lookups.submit((host, port, int(family), int(kind)), (loop, answer))
     return await answer
 
 
@@ -71,7 +71,7 @@ class _Lookups:
         self._queue: deque[_Query] = deque()
         self._threads = 0
 
-    def ask(self, query: _Query, waiter: _Waiter) -> None:
+    def submit(self, query: _Query, waiter: _Waiter) -> None:
         """Register a waiter, sharing any lookup of the same name that is in progress."""
         with self._lock:
             if query in self._waiters:
@@ -93,7 +93,7 @@ class _Lookups:
                 query = self._next()
             for loop, future in waiters:
                 try:
-                    loop.call_soon_threadsafe(_settle, future, answer)
+                    loop.call_soon_threadsafe(_set_result, future, answer)
                 except RuntimeError:
                     continue  # that loop has since been closed
 
@@ -118,7 +118,7 @@ def _resolve(host: str, port: int, family: int, kind: int) -> list[SocketAddress
     return [(entry[0], entry[4]) for entry in found]
 
 
-def _settle(future: asyncio.Future[list[SocketAddress]], answer: list[SocketAddress] | OSError) -> None:
+def _set_result(future: asyncio.Future[list[SocketAddress]], answer: list[SocketAddress] | OSError) -> None:
     if future.done():
         return
     if isinstance(answer, OSError):
@@ -131,11 +131,11 @@ def _settle(future: asyncio.Future[list[SocketAddress]], answer: list[SocketAddr
 _lookups = _Lookups()
 
 
-def _forget() -> None:
+def _reset_after_fork() -> None:
     """Reset in a forked process, which has none of the threads."""
     global _lookups
     _lookups = _Lookups()
 
 
 if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_forget)
+    os.register_at_fork(after_in_child=_reset_after_fork)

@@ -26,7 +26,7 @@ from .zmtp.events import PeerProperties
 _NO_GROUP = b""
 _MAX_RECORD_SIZE = 16 * 1024
 """Maximum size of the messages batched into one record if the transport fragments. A larger message is sealed alone."""
-_HEADERS = 48
+_IP_UDP_HEADER_SIZE = 48
 """Size of the IPv6 and UDP headers."""
 _MAX_QUEUED_RECORDS = 64
 """Maximum number of records queued for the transport; further messages stay in the owner's queue."""
@@ -62,20 +62,22 @@ class SealedGroupLink:
         self._owner = owner
         self._report = report
         self._loop = asyncio.get_running_loop()
-        self._below: GroupLink | None = None
+        self._inner: GroupLink | None = None
         extra = OVERHEAD + 1 + (SIGNATURE_SIZE if group.sender.may_sign else 0)
         self._overhead = extra
-        self._room = max(datagram - extra, 0) if datagram else _MAX_RECORD_SIZE
+        self._max_content_size = max(datagram - extra, 0) if datagram else _MAX_RECORD_SIZE
         self._records: deque[Message] = deque()
-        self._inside: deque[int] = deque()  # number of messages in each record that was not sent yet
+        self._messages_per_record: deque[int] = (
+            deque()
+        )  # number of messages in each record that was not sent yet
         self._timer: asyncio.TimerHandle | None = None
         self._unwatch = group.watch(self._on_keys)
 
-    # -- LinkOwner, towards the link below ----------------------------------------------------------------
+    # -- LinkOwner, towards the underlying link------------------------------------------------------------
 
     def link_ready(self, link: Link, properties: PeerProperties) -> None:
         """Notify the owner that the link is ready, with the maximum message size reduced by the overhead."""
-        self._below = cast("GroupLink", link)
+        self._inner = cast("GroupLink", link)
         largest = properties.largest
         if largest:
             largest -= self._overhead + MESSAGE_OVERHEAD
@@ -92,7 +94,7 @@ class SealedGroupLink:
                 opened += open_one(message[1], now) or ()
         self._report_refused(before)
         if self._group.receiver.waits and self._timer is None:
-            self._timer = self._loop.call_later(0.5, self._give_up)
+            self._timer = self._loop.call_later(0.5, self._expire_pending)
         if opened:
             self._owner.link_messages(self, opened)
 
@@ -119,13 +121,13 @@ class SealedGroupLink:
         if messages:
             self._owner.link_messages(self, messages)
 
-    def _give_up(self) -> None:
+    def _expire_pending(self) -> None:
         self._timer = None
         lost = self._group.receiver.give_up(self._loop.time())
         if lost and self._report is not None:
             self._report(self.address, MalformedReport(lost))
         if self._group.receiver.waits:
-            self._timer = self._loop.call_later(0.5, self._give_up)
+            self._timer = self._loop.call_later(0.5, self._expire_pending)
 
     def _report_refused(self, before: GroupCounts) -> None:
         counts = self._group.counts()
@@ -142,31 +144,31 @@ class SealedGroupLink:
     @property
     def address(self) -> str:
         """The resolved endpoint."""
-        return self._below.address if self._below is not None else ""
+        return self._inner.address if self._inner is not None else ""
 
     @property
     def in_flight(self) -> int:
         """Messages that were sealed and not yet sent."""
-        below = self._below.in_flight if self._below is not None else 0
-        return sum(self._inside) + below
+        below = self._inner.in_flight if self._inner is not None else 0
+        return sum(self._messages_per_record) + below
 
     def transmit(self, outbox: deque[Message]) -> None:
         """Seal messages, a record at a time, until the underlying link accepts no more."""
         now = self._loop.time()
         seal = self._group.sender.seal
         while outbox and len(self._records) < _MAX_QUEUED_RECORDS:
-            batch = self._take(outbox)
+            batch = self._dequeue_batch(outbox)
             self._records.append([_NO_GROUP, seal(pack(batch), now)])
-            self._inside.append(len(batch))
+            self._messages_per_record.append(len(batch))
             if len(self._records) >= _MAX_QUEUED_RECORDS or not outbox:
                 self._push()
                 if self._records:
                     return
 
-    def _take(self, outbox: deque[Message]) -> list[list[bytes]]:
+    def _dequeue_batch(self, outbox: deque[Message]) -> list[list[bytes]]:
         """Dequeue the next message and those after it that fit in the same record."""
         batch = [cast("list[bytes]", outbox.popleft())]
-        room = self._room - packed_size(batch[0])
+        room = self._max_content_size - packed_size(batch[0])
         while outbox:
             message = cast("list[bytes]", outbox[0])
             room -= packed_size(message)
@@ -177,25 +179,25 @@ class SealedGroupLink:
         return batch
 
     def _push(self) -> None:
-        below, records = self._below, self._records
+        below, records = self._inner, self._records
         if below is None or not records:
             return
         below.transmit(records)
-        while len(self._inside) > len(records):
-            self._inside.popleft()
+        while len(self._messages_per_record) > len(records):
+            self._messages_per_record.popleft()
 
     def send_subscription(self, topic: bytes, *, subscribe: bool) -> None:
         """Do nothing: receivers do their own filtering."""
 
     def pause_reading(self) -> None:
         """Leave records in the kernel."""
-        if self._below is not None:
-            self._below.pause_reading()
+        if self._inner is not None:
+            self._inner.pause_reading()
 
     def resume_reading(self) -> None:
         """Resume reading."""
-        if self._below is not None:
-            self._below.resume_reading()
+        if self._inner is not None:
+            self._inner.resume_reading()
 
     def reclaim_unsent(self) -> list[Message]:
         """Return nothing: sealed messages cannot be sealed again."""
@@ -204,14 +206,14 @@ class SealedGroupLink:
     def close(self) -> None:
         """Close immediately."""
         self._stop()
-        if self._below is not None:
-            self._below.close()
+        if self._inner is not None:
+            self._inner.close()
 
     async def finish(self) -> None:
         """Close after the underlying link has finished sending."""
         self._stop()
-        if self._below is not None:
-            await self._below.finish()
+        if self._inner is not None:
+            await self._inner.finish()
 
     def _stop(self) -> None:
         self._unwatch()
@@ -223,7 +225,7 @@ class SealedGroupLink:
     def statistics(self) -> SealedStatistics:
         """Return a snapshot of the counters."""
         counts = self._group.counts()
-        below = self._below.statistics() if self._below is not None else None
+        below = self._inner.statistics() if self._inner is not None else None
         return SealedStatistics(counts.opened, counts.replayed, counts.forged, counts.unknown, below)
 
 
@@ -231,8 +233,8 @@ def sealed_owner(
     endpoint: str, group: SealedGroup, settings: LinkSettings, options: StreamOptions, owner: LinkOwner
 ) -> SealedGroupLink:
     """Return an owner for the link to a multicast endpoint that seals the messages with `group`."""
-    is_cut = not endpoint.startswith("udp://")
-    datagram = 0 if is_cut else max(options.multicast_maxtpdu - _HEADERS, 0)
+    is_fragmented = not endpoint.startswith("udp://")
+    datagram = 0 if is_fragmented else max(options.multicast_maxtpdu - _IP_UDP_HEADER_SIZE, 0)
     return SealedGroupLink(group, owner, datagram, settings.report)
 
 

@@ -17,7 +17,7 @@ _VERSION, _CONNECT = 5, 1
 _NO_AUTHENTICATION, _PASSWORD = 0, 2
 _IPV4, _NAME, _IPV6 = 1, 3, 4
 _MAX_FIELD_LENGTH = 255
-_REASONS = {
+_REPLY_TEXTS = {
     1: "general failure",
     2: "not allowed by its rules",
     3: "network unreachable",
@@ -87,9 +87,9 @@ async def _receive_reply(sock: socket.socket) -> None:
     if version != _VERSION:
         raise ProxyRefused("the proxy does not speak SOCKS5")
     if reply != 0:
-        raise ProxyRefused(f"the proxy could not connect: {_REASONS.get(reply, f'reply {reply}')}")
+        raise ProxyRefused(f"the proxy could not connect: {_REPLY_TEXTS.get(reply, f'reply {reply}')}")
     if kind not in (_IPV4, _NAME, _IPV6):
-        raise ProxyRefused(f"the proxy's answer has an address of type {kind}")
+        raise ProxyRefused(f"the proxy's reply has an address of type {kind}")
     size = (await _receive(sock, 1))[0] if kind == _NAME else {_IPV4: 4, _IPV6: 16}[kind]
     await _receive(sock, size + 2)
 

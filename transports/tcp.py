@@ -30,27 +30,27 @@ from .lookup import SocketAddress, lookup, numeric_family
 from .transport import ListeningSocket, StreamOptions
 
 _ATTEMPT_DELAY = 0.25  # seconds between the starts of two attempts, RFC 8305 section 5
-_REASONS = {
+_BIND_ERRORS = {
     errno.EADDRNOTAVAIL: ("no interface of this machine has that address", ""),
     errno.EACCES: ("no permission", "ports below 1024 need root"),
     errno.EPERM: ("no permission", ""),
     errno.ENODEV: ("no such device", ""),
 }
 """Reason and advice for each error of a failed bind."""
-_DEAD_PATH = 6
+_DEAD_PATH_TIMEOUT = 6
 """Seconds without an acknowledgement after which a watched path counts as dead."""
 WATCHED_MAXRT: Final = 4500
 """`tcp_maxrt` for watched connections that never fill their peer's buffer. Sending data suspends keepalive and starts
 this timeout, so a dead path is found after twice this time at worst."""
-_PROBE_AFTER = 2
+_KEEPALIVE_IDLE = 2
 WATCHED_PATH: Final[dict[str, Any]] = {
     "tcp_keepalive": 1,
-    "tcp_keepalive_idle": _PROBE_AFTER,
+    "tcp_keepalive_idle": _KEEPALIVE_IDLE,
     "tcp_keepalive_intvl": 1,
-    "tcp_keepalive_cnt": _DEAD_PATH - _PROBE_AFTER,
+    "tcp_keepalive_cnt": _DEAD_PATH_TIMEOUT - _KEEPALIVE_IDLE,
 }
 """The socket options that do what `watch_path` does."""
-_PORT_TRIES = 16  # attempts to find a port that is free at all addresses of a name
+_BIND_ATTEMPTS = 16  # attempts to find a port that is free at all addresses of a name
 
 
 class TcpTransport:
@@ -66,13 +66,13 @@ class TcpTransport:
         if options.use_fd >= 0:
             return [_adopt(endpoint, options)]
         address = parse_tcp(endpoint, for_bind=True)
-        places = await _places(endpoint, address, options)
-        for tries_left in reversed(range(_PORT_TRIES if address.port == 0 else 1)):
+        addresses = await _bind_addresses(endpoint, address, options)
+        for attempts_left in reversed(range(_BIND_ATTEMPTS if address.port == 0 else 1)):
             try:
-                opened = _listen_at(places, options, everywhere=address.host == "*")
+                opened = _listen_at(addresses, options, everywhere=address.host == "*")
                 break
             except OSError as error:
-                if error.errno != errno.EADDRINUSE or not tries_left:
+                if error.errno != errno.EADDRINUSE or not attempts_left:
                     raise refusal(endpoint, error) from error
         return [ListeningSocket(sock, f"tcp://{TcpAddress(*sock.getsockname()[:2])}") for sock in opened]
 
@@ -126,11 +126,11 @@ class TcpTransport:
 
 
 def _adopt(endpoint: str, options: StreamOptions) -> ListeningSocket:
-    """Use a listening socket that another program made, such as a service manager."""
+    """Use a listening socket that another program created, such as a service manager."""
     try:
         sock = socket.socket(fileno=options.use_fd)
         sock.setblocking(False)
-        sock.listen(options.backlog)  # also if it listens already, which macOS does not tell
+        sock.listen(options.backlog)  # even if it is already listening, which macOS does not reveal
         host, port = sock.getsockname()[:2]
     except (OSError, ValueError) as error:
         raise ResourceError(endpoint, f"descriptor {options.use_fd} is not a tcp socket: {error}") from error
@@ -196,18 +196,18 @@ def _set_tcp(sock: socket.socket, options: StreamOptions) -> None:
 
 
 def watch_path(sock: socket.socket) -> None:
-    """Keep an idle connection known to NATs, and let the kernel close it six seconds after its path has died.
+    """Keep an idle connection's NAT mappings alive, and close it six seconds after its path has died.
 
     The kernel answers the probes, so a peer whose program is busy or stopped stays connected.
     """
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-    keep_alive(sock, idle=_PROBE_AFTER, interval=1, count=_DEAD_PATH - _PROBE_AFTER)
+    keep_alive(sock, idle=_KEEPALIVE_IDLE, interval=1, count=_DEAD_PATH_TIMEOUT - _KEEPALIVE_IDLE)
 
 
-async def _places(endpoint: str, address: TcpAddress, options: StreamOptions) -> list[SocketAddress]:
+async def _bind_addresses(endpoint: str, address: TcpAddress, options: StreamOptions) -> list[SocketAddress]:
     """Return the addresses to listen on: for all interfaces, one interface, a host name or an address.
 
-    Of a name's addresses, this is the first IPv4 address, and with the option `ipv6` also the first IPv6 address.
+    For a host name, these are its first IPv4 address and, with the option `ipv6`, its first IPv6 address.
     """
     if address.host == "*":
         anywhere: SocketAddress = socket.AF_INET, ("", address.port)
@@ -229,16 +229,16 @@ async def _places(endpoint: str, address: TcpAddress, options: StreamOptions) ->
 
 
 def _listen_at(
-    places: list[SocketAddress], options: StreamOptions, *, everywhere: bool
+    addresses: list[SocketAddress], options: StreamOptions, *, everywhere: bool
 ) -> list[socket.socket]:
-    """Listen on one port at all `places`; with `everywhere`, only at the first that this machine supports.
+    """Listen on one port at all `addresses`; with `everywhere`, only at the first that this machine supports.
 
-    Places whose address family the kernel lacks are skipped if there are others.
+    Addresses whose family the kernel lacks are skipped if there are others.
     """
     opened: list[socket.socket] = []
     missing: OSError | None = None
     try:
-        for family, (host, port, *rest) in places:
+        for family, (host, port, *rest) in addresses:
             where = (host, opened[0].getsockname()[1] if opened else port, *rest)
             try:
                 opened.append(_listen(family, where, options, is_dual=host == "::"))
@@ -301,11 +301,11 @@ def refusal(endpoint: str, error: OSError) -> ResourceError:
     """Return the error for a failed `bind_port`."""
     if error.errno == errno.EADDRINUSE:
         return ResourceError(endpoint, f"the port is {error.strerror}", error.errno, "choose another or *")
-    return ResourceError.of(endpoint, error, _REASONS)
+    return ResourceError.of(endpoint, error, _BIND_ERRORS)
 
 
 class AdoptedTransport(TcpTransport):
-    """For a connection that another part of the program accepted; `address` is that of the other end."""
+    """The transport of a connection that another part of the program accepted; `address` is the peer's address."""
 
     def __init__(self, address: str) -> None:
         self._address = address

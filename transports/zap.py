@@ -38,11 +38,13 @@ def handler_is_bound() -> bool:
 
 async def ask_handler(request: AuthenticationRequest) -> AuthenticationReply:
     """Return the handler's verdict. A malformed answer or a missing handler counts as a refusal."""
-    home = loop_of(ZAP_ENDPOINT)
-    if home is None:
+    handler_loop = loop_of(ZAP_ENDPOINT)
+    if handler_loop is None:
         return AuthenticationReply(500, "there is no ZAP handler")
-    if home is not asyncio.get_running_loop():
-        return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(_query_in_this_loop(request), home))
+    if handler_loop is not asyncio.get_running_loop():
+        return await asyncio.wrap_future(
+            asyncio.run_coroutine_threadsafe(_query_in_this_loop(request), handler_loop)
+        )
     return await _query_in_this_loop(request)
 
 

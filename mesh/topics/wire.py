@@ -67,7 +67,7 @@ from uuid import UUID
 import msgspec
 
 from covey.transports.zmtp.frames import Message
-from covey.transports.zmtp.runs import cut_bodies
+from covey.transports.zmtp.runs import split_bodies
 
 PROPERTY: Final = "X-Covey-Topics"
 PROTOCOL: Final = b"1"
@@ -218,7 +218,7 @@ class Block(msgspec.Struct, frozen=True, gc=False):
         """Return the contents of the messages."""
         if not self.size:
             return [b""] * self.count
-        contents = cut_bodies(self.frame, self.contents_at, 0, self.size, self.count)
+        contents = split_bodies(self.frame, self.contents_at, 0, self.size, self.count)
         del contents[self.count :]
         return contents
 

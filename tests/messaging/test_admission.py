@@ -129,10 +129,10 @@ def test_the_oldest_handshake_of_the_largest_source_is_evicted() -> None:
     link = cast("StreamLink", Closable())
     pipes = [cast("Pipe", object()) for _ in range(6)]
     for pipe, source in zip(pipes, ("honest", "flooder", "flooder", None, None, "flooder"), strict=True):
-        assert half_open.surplus() is None
+        assert half_open.eviction_candidate() is None
         half_open.add(pipe, link, source)
     for gone in (1, 2):
-        assert half_open.surplus() is pipes[gone]
+        assert half_open.eviction_candidate() is pipes[gone]
         assert half_open.pop(pipes[gone]) is link
         half_open.add(cast("Pipe", object()), link, "flooder")
     assert half_open.pop(pipes[1]) is None

@@ -224,7 +224,7 @@ async def test_iterating_over_a_sub_yields_topic_and_data() -> None:
 def test_a_long_ttl_of_the_peer_does_not_replace_our_own_timeout() -> None:
     heartbeat = Heartbeat(interval=1.0, timeout=2.0)
     heartbeat.start(0.0)
-    heartbeat.promised(10.0)
+    heartbeat.set_peer_ttl(10.0)
     assert heartbeat.poll_ping(1.0)
     assert heartbeat.silence(2.9) is None
     assert heartbeat.silence(3.0) == 3.0

@@ -90,7 +90,7 @@ async def test_arriving_and_departing_senders_produce_events(endpoint: str) -> N
 async def test_loss_is_reported_and_counted() -> None:
     async with Sub() as sub:
         events = sub.events()
-        sub._connections.reported("epgm://x", LostReport("10.0.0.1 00.1", 7, 3))
+        sub._connections.handle_link_report("epgm://x", LostReport("10.0.0.1 00.1", 7, 3))
         assert await soon(anext(events)) == Lost("epgm://x", "10.0.0.1 00.1", 7, 3)
         assert sub.statistics().lost == 3
 

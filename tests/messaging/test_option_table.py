@@ -9,7 +9,7 @@ from docs.option_table import all_options, render
 
 from covey.errors import OptionError
 from covey.messaging import Push, Router, Sub
-from covey.messaging.socket_options import ABSENT
+from covey.messaging.socket_options import UNSUPPORTED_OPTIONS
 from tests.conftest import require_package
 
 PAGE = Path(__file__).parents[2] / "docs" / "options.md"
@@ -23,7 +23,7 @@ def test_the_page_is_current() -> None:
 def test_every_option_of_libzmq_is_there_or_explained() -> None:
     zmq = require_package("zmq")
     ours = {option.name for option, _ in all_options()}
-    explained = [pattern.strip() for names in ABSENT for pattern in names.split(",")]
+    explained = [pattern.strip() for names in UNSUPPORTED_OPTIONS for pattern in names.split(",")]
     missing = []
     for option in zmq.SocketOption:
         name = option.name.lower()

@@ -15,7 +15,7 @@ from tests.waiting import until
 class Port:
     def __init__(self):
         self.tasks, self.other, self.usual, self.sockets = TaskSet(), [], [], []
-        self._accept = first_octets.by_first_octets(
+        self._accept = first_octets.dispatch_by_prefix(
             b"CVL\1", self.other.append, self.usual.append, self.tasks.spawn
         )
 

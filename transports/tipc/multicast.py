@@ -77,7 +77,7 @@ MAX_SENDS_PER_ITERATION = 256
 
 _GROUP_REQUEST = Struct("=4I")  # type, instance, scope, flags
 
-_logger = logging.getLogger(__name__)
+_log = logging.getLogger(__name__)
 
 
 class MulticastStatistics(Value):
@@ -256,7 +256,7 @@ class TipcGroupLink(BaseGroupLink):
             except (BlockingIOError, InterruptedError):
                 return
             except OSError as error:
-                _logger.warning("tipc: %s: reading: %s", self.address, error)
+                _log.warning("tipc: %s: reading: %s", self.address, error)
                 return
             if flags & MEMBERSHIP_EVENT and flags & MEMBER_LEFT:
                 self._wake()  # it may have been the slow one

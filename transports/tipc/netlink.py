@@ -50,12 +50,12 @@ def dump(command: int) -> list[dict[int, bytes]]:
         sock.settimeout(TIMEOUT_SECONDS)
         name = ATTRIBUTE.pack(ATTRIBUTE.size + len(TIPC_FAMILY), FAMILY_NAME) + _padded(TIPC_FAMILY)
         sock.send(_request(GENL_CONTROL, FLAG_REQUEST, GET_FAMILY, name))
-        family = int.from_bytes(next(_answers(sock)).get(FAMILY_ID, b""), sys.byteorder)
+        family = int.from_bytes(next(_replies(sock)).get(FAMILY_ID, b""), sys.byteorder)
         sock.send(_request(family, FLAG_REQUEST | FLAG_DUMP, command, b""))
-        return list(_answers(sock, many=True))
+        return list(_replies(sock, many=True))
 
 
-def _answers(sock: socket.socket, *, many: bool = False) -> Iterator[dict[int, bytes]]:
+def _replies(sock: socket.socket, *, many: bool = False) -> Iterator[dict[int, bytes]]:
     received = 0
     while received < MAX_MESSAGES:
         for kind, body in messages(sock.recv(RECEIVE_SIZE)):

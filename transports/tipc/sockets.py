@@ -22,12 +22,12 @@ from covey.errors import ResourceError
 
 from .address import ADDR_SERVICE, Ephemeral, Scope, ServiceAddress, ServiceRange, SocketAddress, from_tuple
 
-_FOREIGN_SYSTEM = "only Linux has TIPC; all other transports work here"
+_UNSUPPORTED_SYSTEM = "only Linux has TIPC; all other transports work here"
 ABSENT_MESSAGE = (
     "this kernel has no TIPC: load its module with `modprobe tipc` (as root); "
     "all other transports work without it"
     if sys.platform == "linux"
-    else _FOREIGN_SYSTEM
+    else _UNSUPPORTED_SYSTEM
 )
 
 _MODULE_LISTS = ("modules.dep", "modules.builtin")
@@ -42,10 +42,10 @@ def module_installed() -> bool:
     if os.path.exists(_LOADED):
         return True
     folder = os.path.join(_MODULES, os.uname().release)
-    return any(b"/tipc.ko" in _content(os.path.join(folder, name)) for name in _MODULE_LISTS)
+    return any(b"/tipc.ko" in _read_file(os.path.join(folder, name)) for name in _MODULE_LISTS)
 
 
-def _content(path: str) -> bytes:
+def _read_file(path: str) -> bytes:
     """Return the contents of a file, or empty bytes if there is none."""
     try:
         with open(path, "rb") as file:
@@ -92,7 +92,7 @@ def open_socket(kind: int = socket.SOCK_STREAM) -> TipcSocket:
     """Return a non-blocking TIPC socket. Raises ResourceError if the kernel has no TIPC, or is out of sockets."""
     family = getattr(socket, "AF_TIPC", None)
     if family is None:
-        raise ResourceError("TIPC", _FOREIGN_SYSTEM, errno.EAFNOSUPPORT)
+        raise ResourceError("TIPC", _UNSUPPORTED_SYSTEM, errno.EAFNOSUPPORT)
     try:
         sock = TipcSocket(family, kind)
         sock.setblocking(False)

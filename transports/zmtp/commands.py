@@ -17,7 +17,7 @@ def encode_ping(ttl: float, context: bytes = b"") -> bytes:
     return PING + _TTL.pack(min(round(ttl * 10), _MAX_TTL)) + context[:_MAX_CONTEXT]
 
 
-def ping_parts(body: bytes) -> tuple[float, bytes] | None:
+def decode_ping(body: bytes) -> tuple[float, bytes] | None:
     """Return (time to live in seconds, context) of a PING body, or None if it is malformed."""
     data = body[len(PING) :]
     if len(data) < _TTL.size:
@@ -35,7 +35,7 @@ def encode_missed(count: int) -> bytes:
     return MISSED + _COUNT.pack(count)
 
 
-def missed_count(body: bytes) -> int:
+def decode_missed(body: bytes) -> int:
     """Return the count of a MISSED body, or 0 if it is malformed."""
     data = body[len(MISSED) :]
     return _COUNT.unpack(data)[0] if len(data) == _COUNT.size else 0

@@ -41,12 +41,12 @@ from covey.security.mechanism import (
 from covey.values import Value
 
 from .commands import (
+    decode_missed,
+    decode_ping,
     encode_missed,
     encode_ping,
     encode_pong,
     group_message,
-    missed_count,
-    ping_parts,
     subscription_message,
 )
 from .constants import CANCEL, COMMAND, ERROR, JOIN, LEAVE, MISSED, PING, SUBSCRIBE
@@ -130,7 +130,7 @@ class Connection:
     def __init__(self, config: ConnectionConfig, mechanism: Mechanism, now: float) -> None:
         self.state = ConnectionState.GREETING
         self._config = config
-        self._use(mechanism)
+        self._set_mechanism(mechanism)
         self._decoder: FrameDecoder | V1Decoder = FrameDecoder(
             self._traffic_command, config.max_message_size, skips=config.skips_large
         )
@@ -176,7 +176,7 @@ class Connection:
             AuthenticationFailed, PeerRefused: we refuse the peer, or it refuses us.
         """
         if data:
-            self._heartbeat.heard(now)
+            self._heartbeat.record_activity(now)
         if self.state is _TRAFFIC and not self._early:
             return self._receive_traffic(data, limit)
         self._early += bytes(data)
@@ -232,7 +232,7 @@ class Connection:
         self._choose_mechanism(greeting.mechanism)
         self._peer_minor = greeting.minor if greeting.major == 3 else 1
         self._drain_mechanism()
-        self._follow_mechanism()  # NULL may need the authenticator before the peer sends a command
+        self._advance_mechanism()  # NULL may need the authenticator before the peer sends a command
 
     def _choose_mechanism(self, name: str) -> None:
         """Continue with the mechanism that the peer's greeting names."""
@@ -241,9 +241,9 @@ class Connection:
             ours = " or ".join(self._mechanism.names)
             theirs = printable(name.encode()) or "none"
             raise MechanismMismatch(theirs, ours)
-        self._use(chosen)
+        self._set_mechanism(chosen)
 
-    def _use(self, mechanism: Mechanism) -> None:
+    def _set_mechanism(self, mechanism: Mechanism) -> None:
         self._mechanism = mechanism
         self._sealed = SealedFrames(mechanism, self._traffic_command)
         self._stream = SealedStream(mechanism, self._config.room)
@@ -276,9 +276,9 @@ class Connection:
             self._mechanism.receive_command(body)
         finally:
             self._drain_mechanism()
-        self._follow_mechanism()
+        self._advance_mechanism()
 
-    def _follow_mechanism(self) -> None:
+    def _advance_mechanism(self) -> None:
         if self._mechanism.state is MechanismState.AUTHENTICATING:
             request = self._mechanism.authentication_request
             if request is not None:
@@ -327,7 +327,7 @@ class Connection:
             raise
         finally:
             self._drain_mechanism()
-        self._follow_mechanism()
+        self._advance_mechanism()
         self._advance_handshake(now)
 
     def _drain_mechanism(self) -> None:
@@ -366,15 +366,15 @@ class Connection:
         if self._legacy_peer is not None:
             return  # 1.0 and 2.0 have no commands
         if body.startswith(PING):
-            parts = ping_parts(body)
+            parts = decode_ping(body)
             if parts is not None:
                 ttl, context = parts
-                self._heartbeat.promised(ttl)
+                self._heartbeat.set_peer_ttl(ttl)
                 self.out.extend(self._seal_command(encode_pong(context)))
         elif self._config.takes_subscriptions and (message := self._read_subscription(body)) is not None:
             messages.append(message)
         elif body.startswith(MISSED):
-            self.missed += missed_count(body)
+            self.missed += decode_missed(body)
         elif body.startswith(ERROR):
             raise PeerRefused(printable(body[len(ERROR) + 1 :]))
 
@@ -468,7 +468,7 @@ class Connection:
 
     def reset_idle_timer(self, now: float) -> None:
         """Restart the idle timer, because the owner was not reading."""
-        self._heartbeat.heard(now)
+        self._heartbeat.record_activity(now)
 
     def handle_timeout(self, now: float) -> None:
         """Run due timers: send a PING, or close an idle connection.
@@ -484,6 +484,6 @@ class Connection:
         silence = self._heartbeat.silence(now)
         if silence is not None:
             self.state = ConnectionState.CLOSED
-            raise ProtocolError(f"the peer fell silent {silence:.1f} s ago")
+            raise ProtocolError(f"the peer has been silent for {silence:.1f} s")
         if self._heartbeat.poll_ping(now):
             self.out.extend(self._seal_command(encode_ping(self._config.heartbeat_ttl)))

@@ -23,7 +23,7 @@ from typing import cast
 from covey.errors import ProtocolError, Tampered
 
 from .constants import COMMAND, LONG, MAX_FRAME_SIZE, MAX_FRAMES_PER_MESSAGE, MORE, SHORT_FRAME_MAX
-from .runs import LONG_HEADER_SIZE, RUN_MIN, count_equal, cut_run, cut_short, layout_of
+from .runs import LONG_HEADER_SIZE, RUN_MIN, count_equal, layout_of, split_run, split_short_messages
 
 Message = bytes | list[bytes]
 
@@ -272,9 +272,9 @@ class FrameDecoder:
         while len(messages) < limit and self._decode_some(messages, limit):
             pass
         self.at_limit = len(messages) >= limit and self._position < len(self._data)
-        self._hold_rest()
+        self._buffer_remainder()
 
-    def _hold_rest(self) -> None:
+    def _buffer_remainder(self) -> None:
         """Copy the remaining data, because the caller's buffer will be overwritten."""
         if self._position >= len(self._data):
             self._data = b""
@@ -315,7 +315,7 @@ class FrameDecoder:
         count = count_equal(data, position, layout, stride, count)
         if count < RUN_MIN:
             return False
-        messages += cut_run(data, position, layout, stride, count)
+        messages += split_run(data, position, layout, stride, count)
         self._position = position + count * stride
         return True
 
@@ -328,7 +328,7 @@ class FrameDecoder:
         is_bytes = type(data) is bytes
         unusual = 0xFF & ~LONG if self._is_sealed else 0xFF & ~(LONG | MORE)
         if is_bytes and parts is None and max_body_size >= SHORT_FRAME_MAX and not self._is_sealed:
-            position = cut_short(cast("bytes", data), position, messages, stretch - len(messages))
+            position = split_short_messages(cast("bytes", data), position, messages, stretch - len(messages))
         while len(messages) < stretch and position < end:
             flags = data[position]
             begin = position + (LONG_HEADER_SIZE if flags & LONG else _SHORT_HEADER_SIZE)
@@ -336,7 +336,7 @@ class FrameDecoder:
                 break
             size = _LONG_SIZE.unpack_from(data, position + 1)[0] if flags & LONG else data[position + 1]
             if size > max_body_size:
-                self._refuse_size(size)
+                self._raise_too_large(size)
             after = begin + size
             if after > end:
                 position = self._begin_body(flags, size, begin)
@@ -372,7 +372,7 @@ class FrameDecoder:
         """Add data to an incomplete large frame; return False if it is still incomplete."""
         piece = self._data[: self._missing]
         if not self._is_skipping:
-            self._collect(piece)
+            self._append_body(piece)
         self._position = len(piece)
         self._missing -= len(piece)
         if self._missing:
@@ -385,7 +385,7 @@ class FrameDecoder:
         self._handle_frame(self._more, body, messages)
         return True
 
-    def _collect(self, piece: bytes | memoryview) -> None:
+    def _append_body(self, piece: bytes | memoryview) -> None:
         """Store a piece of a large frame, or begin to skip the frame."""
         stored = self._body.tell()
         if (
@@ -429,7 +429,7 @@ class FrameDecoder:
         if self._is_sealed and flags & ~LONG:
             raise Tampered(f"a frame with flags {flags:#04x} on a sealed connection: altered or inserted")
 
-    def _refuse_size(self, size: int) -> None:
+    def _raise_too_large(self, size: int) -> None:
         if self._is_sealed and size > MAX_FRAME_SIZE:
             raise Tampered(f"a sealed frame of {size} bytes: its header was altered")
         limit = f"over maxmsgsize {self.max_size}" if self.max_size >= 0 else "more than any machine can hold"

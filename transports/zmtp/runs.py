@@ -68,28 +68,28 @@ def count_equal(data: bytes, position: int, layout: Layout, stride: int, limit: 
     return limit
 
 
-def cut_run(
+def split_run(
     data: bytes, position: int, layout: Layout, stride: int, count: int
 ) -> list[bytes] | list[list[bytes]]:
     """Return `count` messages of one layout that begin at `position`."""
     end = position + count * stride
     if len(layout) > 1:
-        return [*map(list, _cutter(layout).iter_unpack(memoryview(data)[position:end]))]
-    return cut_bodies(data, position, *layout[0], count)
+        return [*map(list, _splitter(layout).iter_unpack(memoryview(data)[position:end]))]
+    return split_bodies(data, position, *layout[0], count)
 
 
-def cut_bodies(data: bytes | memoryview, position: int, header: int, size: int, count: int) -> list[bytes]:
+def split_bodies(data: bytes | memoryview, position: int, header: int, size: int, count: int) -> list[bytes]:
     """Return the bodies of `count` frames of one size that begin at `position`."""
     stride = header + size
     grouped = position + count // _GROUP * _GROUP * stride
-    groups = _cutter(((header, size),), _GROUP).iter_unpack(memoryview(data)[position:grouped])
+    groups = _splitter(((header, size),), _GROUP).iter_unpack(memoryview(data)[position:grouped])
     bodies = [*chain.from_iterable(groups)]
     # An empty body begins at the very end of its frame: hence the 1.
     end = position + count * stride + 1
     return bodies + [bytes(data[at : at + size]) for at in range(grouped + header, end, stride)]
 
 
-def cut_short(data: bytes, position: int, messages: list[bytes | list[bytes]], limit: int) -> int:
+def split_short_messages(data: bytes, position: int, messages: list[bytes | list[bytes]], limit: int) -> int:
     """Append at most `limit` messages of one or two short frames, stopping at one that is different or incomplete.
 
     Returns:
@@ -118,5 +118,5 @@ def cut_short(data: bytes, position: int, messages: list[bytes | list[bytes]], l
 
 
 @lru_cache(64)
-def _cutter(layout: Layout, count: int = 1) -> Struct:
+def _splitter(layout: Layout, count: int = 1) -> Struct:
     return Struct("".join([f"{header}x{size}s" for header, size in layout]) * count)

@@ -104,12 +104,12 @@ class VersionExchange:
         if early[SIGNATURE_SIZE] > 1:
             if self._choice and len(early) < MECHANISM_END:
                 return out, None
-            return out + self._rest_for(early), _version_3(early)
+            return out + self._remaining_greeting(early), _version_3(early)
         if not self._may_downgrade:
             raise HandshakeFailed(f"the peer speaks ZMTP revision {early[SIGNATURE_SIZE]}, too old")
         return self._receive_legacy(early, out)
 
-    def _rest_for(self, early: bytes) -> bytes:
+    def _remaining_greeting(self, early: bytes) -> bytes:
         """Return the rest of our greeting."""
         if self._choice and self._sent < GREETING_SIZE:
             wanted = early[_VERSION_END:MECHANISM_END]

@@ -88,7 +88,7 @@ class ClientAdmission:
         """Register a new connection, evicting another one if there are too many; return False if it is refused."""
         if not self.admits(connection.address):
             return False
-        evicted = self._half_open.surplus()
+        evicted = self._half_open.eviction_candidate()
         if evicted is not None:
             self.end(evicted)
             self.failed(evicted.address, "too many connections have not sent CONNECT yet")

@@ -138,7 +138,7 @@ class HttpConnection(asyncio.Protocol):
         if is_new:
             self._address = (transport.get_extra_info("peername") or ("",))[0]
             self._deadline = asyncio.get_running_loop().call_later(HEADER_TIMEOUT, self._expire)
-            if (evicted := self._listener.half_open.surplus()) is not None:
+            if (evicted := self._listener.half_open.eviction_candidate()) is not None:
                 evicted._refuse("too many connections have not sent a request yet")
             self._listener.half_open.add(self, self, self._address)
 
