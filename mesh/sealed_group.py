@@ -184,7 +184,7 @@ class NodeGroup:
 
     def _may_send(self, public_key: bytes | None) -> bool:
         authorization = self._authorization()
-        return authorization is None or authorization.trust.permissions_of(public_key).may_speak_in(
+        return authorization is None or authorization.trust.permissions_of(public_key).may_shout_to(
             self._group
         )
 
@@ -208,9 +208,9 @@ class NodeGroup:
             for member in sender.members:
                 self._enqueue(self.keys.dismiss(member, now))
         elif self._may_send(None):
-            sender.speak()
+            sender.resume()
         else:
-            sender.silence(self._warn_send_denied)
+            sender.suspend(self._warn_send_denied)
         self._changed.set()
 
     def _warn_send_denied(self) -> None:

@@ -23,7 +23,7 @@ def discreet(function: Callable[P, R]) -> Callable[P, R]:
     """
 
     @wraps(function)
-    def called(*args: P.args, **kwargs: P.kwargs) -> R:
+    def wrapper(*args: P.args, **kwargs: P.kwargs) -> R:
         try:
             return function(*args, **kwargs)
         except CoveyError as error:
@@ -38,4 +38,4 @@ def discreet(function: Callable[P, R]) -> Callable[P, R]:
             clear_frames(error.__traceback__)
             raise error from None
 
-    return called
+    return wrapper

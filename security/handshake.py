@@ -20,9 +20,9 @@ from .mechanism import (
 
 ACCEPTED = 200
 """The only status that accepts a peer (RFC 27)."""
-_TEMPORARY = 300
+_TEMPORARY_FAILURE = 300
 """Temporary failure: no ERROR is sent, so that the peer retries (libzmq's reading of RFC 27)."""
-_REPORTED = (400, 500)
+_PERMANENT_FAILURES = (400, 500)
 """Permanent failure: the peer receives ERROR with this status."""
 
 _WITHOUT_METADATA = (HELLO, WELCOME)
@@ -78,8 +78,12 @@ class CommandHandshake(Mechanism):
         self.authentication_request = None
         if reply.status != ACCEPTED:
             self._fail()
-            if reply.status != _TEMPORARY:
-                self._send(encode_error(str(reply.status if reply.status in _REPORTED else _REPORTED[-1])))
+            if reply.status != _TEMPORARY_FAILURE:
+                self._send(
+                    encode_error(
+                        str(reply.status if reply.status in _PERMANENT_FAILURES else _PERMANENT_FAILURES[-1])
+                    )
+                )
             refused = AuthenticationFailed(f"{self.name}: refused, {reply.status} {reply.text}".rstrip())
             refused.verdict = reply.text
             raise refused
@@ -106,7 +110,7 @@ class CommandHandshake(Mechanism):
             self.name, credentials, metadata=dict(self.peer_metadata)
         )
 
-    def _learn(self, properties: dict[str, bytes]) -> None:
+    def _add_peer_metadata(self, properties: dict[str, bytes]) -> None:
         """Add the peer's own properties; existing ones take precedence."""
         for name, value in properties.items():
             self.peer_metadata.setdefault(name, value)
@@ -138,7 +142,7 @@ class CommandHandshake(Mechanism):
 
 PENDING_HANDSHAKE_LIMIT: Final = 64
 """Once this many WELCOMEs have gone unanswered, NOISE clients must answer a RETRY first."""
-_SKIPPED = 16
+_SHED_RATIO = 16
 
 
 class PendingHandshakes:
@@ -148,21 +152,21 @@ class PendingHandshakes:
         self._count = 0.0
 
     @property
-    def is_many(self) -> bool:
+    def is_overloaded(self) -> bool:
         """Whether a client must first prove that its HELLO is not a replay."""
         return self._count >= PENDING_HANDSHAKE_LIMIT
 
-    def spares(self) -> bool:
-        """Whether to shed a HELLO whose sender cannot answer RETRY. While `is_many`, only one in 17 is processed."""
-        if not self.is_many:
+    def should_shed(self) -> bool:
+        """Whether to drop a HELLO whose sender cannot answer RETRY. Under overload, only one in 17 is processed."""
+        if not self.is_overloaded:
             return False
-        self._count -= 1 / _SKIPPED
+        self._count -= 1 / _SHED_RATIO
         return True
 
-    def welcomed(self) -> None:
+    def count_welcome(self) -> None:
         """Count a WELCOME that was sent."""
         self._count = min(self._count + 1, 2 * PENDING_HANDSHAKE_LIMIT)
 
-    def initiated(self) -> None:
+    def count_initiate(self) -> None:
         """Count an INITIATE that was received."""
         self._count = max(self._count - 2, 0)

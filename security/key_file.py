@@ -22,8 +22,8 @@ from covey.system.files import (
 
 MAX_KEY_FILE = 65_536
 """Maximum size of a key file, in bytes."""
-_SECRET = 0o600
-_PUBLIC = 0o644
+_SECRET_MODE = 0o600
+_PUBLIC_MODE = 0o644
 _LEFTOVER = re.compile(r"\..+\.[0-9a-f]{16}")
 
 
@@ -70,13 +70,13 @@ def read_key_file(
 def _read_all(file: FileIO, limit: int) -> bytes:
     content = b""
     while len(content) < limit:
-        piece = file.read(limit - len(content))
-        if piece is None and hasattr(os, "set_blocking"):  # a pipe whose writer has not written yet
+        chunk = file.read(limit - len(content))
+        if chunk is None and hasattr(os, "set_blocking"):  # a pipe whose writer has not written yet
             os.set_blocking(file.fileno(), True)
-        elif not piece:
+        elif not chunk:
             break
         else:
-            content += piece
+            content += chunk
     return content
 
 
@@ -110,9 +110,9 @@ def write_key_file(path: str | os.PathLike[str], text: str, *, secret: bool, ove
     place = os.path.join(folder, f".{name}.{os.urandom(8).hex()}") if overwrite else target
     flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL
     try:
-        descriptor = os.open(place, flags, _SECRET if secret else _PUBLIC)
+        descriptor = os.open(place, flags, _SECRET_MODE if secret else _PUBLIC_MODE)
         try:
-            _fill(descriptor, text, secret=target if secret else "")
+            _write_and_close(descriptor, text, secret=target if secret else "")
             if overwrite:
                 replace_file(place, target)
         except BaseException:
@@ -145,7 +145,7 @@ def _sync_folder(folder: str) -> None:
             os.close(descriptor)
 
 
-def _fill(descriptor: int, text: str, *, secret: str) -> None:
+def _write_and_close(descriptor: int, text: str, *, secret: str) -> None:
     """Write a new file, and close it. If it is a secret, `secret` is its name."""
     with open(descriptor, "w", encoding="utf-8", newline="\n") as file:
         if secret:
@@ -176,7 +176,7 @@ def state_path(*names: str) -> str:
     return os.path.join(given, *names)
 
 
-_TAB = 4
+_TAB_WIDTH = 4
 _MAX_LINES = 2_000
 _NAME = re.compile(r"[A-Za-z0-9$\-_@.&+/]+")
 
@@ -198,7 +198,7 @@ def parse_zpl(text: str) -> dict[str, str]:
         content = line.lstrip()
         if not content or content.startswith("#"):
             continue
-        depth = len(line[: -len(content)].expandtabs(_TAB))
+        depth = len(line[: -len(content)].expandtabs(_TAB_WIDTH))
         while sections and sections[-1][0] >= depth:
             sections.pop()
         name, value = _split_line(content, number)

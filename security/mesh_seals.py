@@ -8,7 +8,7 @@
      +---------+------------+----------------------------+--------+
 
 The cipher is XChaCha20-Poly1305, with a separate key per purpose. It also authenticates the first four bytes and, for a
-record, the place where it is stored. Everything but the magic looks random: an outsider learns that covey is used here,
+record, its storage location. Everything but the magic looks random: an outsider learns that covey is used here,
 but not which mesh, node or port.
 """
 
@@ -48,16 +48,16 @@ class _Sealer:
         self._key = key
         self._random = random
 
-    def seal(self, content: bytes, place: bytes = b"") -> bytes:
-        """Return the sealed `content`; for a record, `place` is where it is stored."""
+    def seal(self, content: bytes, location: bytes = b"") -> bytes:
+        """Return the sealed `content`; for a record, `location` is where it is stored."""
         nonce = self._random(NONCE_SIZE)
-        return self._magic + nonce + self._key.seal(content, self._magic + place, nonce)
+        return self._magic + nonce + self._key.seal(content, self._magic + location, nonce)
 
-    def open(self, data: bytes, place: bytes = b"") -> bytes | None:
-        """Return the content, or None if `data` is from another mesh or another place."""
+    def open(self, data: bytes, location: bytes = b"") -> bytes | None:
+        """Return the content, or None if `data` is from another mesh or another location."""
         if len(data) < SEAL_OVERHEAD or not data.startswith(self._magic):
             return None
-        return self._key.open(data[_CONTENT_OFFSET:], self._magic + place, data[4:_CONTENT_OFFSET])
+        return self._key.open(data[_CONTENT_OFFSET:], self._magic + location, data[4:_CONTENT_OFFSET])
 
 
 class RecordSealer(_Sealer):
@@ -78,13 +78,15 @@ class RequestSealer(_Sealer):
         super().__init__(b"CVQ\x02", KeysInUse(secret, "request", mesh), random)
         self._signer = signer
 
-    def seal(self, content: bytes, place: bytes = b"") -> bytes:
+    def seal(self, content: bytes, location: bytes = b"") -> bytes:
         """Return the sealed `content`."""
-        return super().seal(self._signer.public_bytes + self._signer.sign(_REQUEST, content) + content, place)
+        return super().seal(
+            self._signer.public_bytes + self._signer.sign(_REQUEST, content) + content, location
+        )
 
-    def open(self, data: bytes, place: bytes = b"") -> bytes | None:
+    def open(self, data: bytes, location: bytes = b"") -> bytes | None:
         """Return the content, or None if the node with the uuid at its beginning did not send it."""
-        opened = super().open(data, place)
+        opened = super().open(data, location)
         if opened is None or len(opened) < _REQUEST_OFFSET + _UUID_SIZE:
             return None
         key, signature, content = (
@@ -98,7 +100,7 @@ class RequestSealer(_Sealer):
 
 ANNOUNCEMENT_MAGIC: Final = b"CVA\x02"
 _LENGTH_SIZE = 2
-_STEP = 256
+_PADDING_BLOCK = 256
 _MAX_DATAGRAM_SIZE = 1472
 """Maximum size of a datagram that fits in one Ethernet frame."""
 
@@ -108,7 +110,7 @@ def is_sealed_announcement(datagram: bytes) -> bool:
     return (
         datagram.startswith(ANNOUNCEMENT_MAGIC)
         and SEAL_OVERHEAD < len(datagram) <= _MAX_DATAGRAM_SIZE
-        and (len(datagram) - SEAL_OVERHEAD) % _STEP == 0
+        and (len(datagram) - SEAL_OVERHEAD) % _PADDING_BLOCK == 0
     )
 
 
@@ -122,14 +124,14 @@ class AnnouncementSealer(_Sealer):
     def __init__(self, secret: Secret, mesh: str, random: RandomBytes = os.urandom) -> None:
         super().__init__(ANNOUNCEMENT_MAGIC, KeysInUse(secret, "announcement", mesh), random)
 
-    def seal(self, content: bytes, place: bytes = b"") -> bytes:
+    def seal(self, content: bytes, location: bytes = b"") -> bytes:
         """Return the datagram with `content`."""
         padded = len(content).to_bytes(_LENGTH_SIZE, "big") + content
-        return super().seal(padded + bytes(-len(padded) % _STEP), place)
+        return super().seal(padded + bytes(-len(padded) % _PADDING_BLOCK), location)
 
-    def open(self, data: bytes, place: bytes = b"") -> bytes | None:
+    def open(self, data: bytes, location: bytes = b"") -> bytes | None:
         """Return the body, or None if the datagram is from another mesh."""
-        padded = super().open(data, place) if is_sealed_announcement(data) else None
+        padded = super().open(data, location) if is_sealed_announcement(data) else None
         if padded is None:
             return None
         end = _LENGTH_SIZE + int.from_bytes(padded[:_LENGTH_SIZE], "big")
@@ -151,15 +153,15 @@ class BeaconSealer(_Sealer):
     def __init__(self, secret: Secret, mesh: str, random: RandomBytes = os.urandom) -> None:
         super().__init__(BEACON_MAGIC, KeysInUse(secret, "beacon", mesh), random)
 
-    def seal(self, content: bytes, place: bytes = b"") -> bytes:
+    def seal(self, content: bytes, location: bytes = b"") -> bytes:
         """Return the datagram with `content`, from `SealedBeacon.encode`. Raises OptionError if it is not 64 bytes."""
         if len(content) != BEACON_SIZE:
             raise OptionError("content", f"must have {BEACON_SIZE} bytes; got {len(content)}")
-        return super().seal(content, place)
+        return super().seal(content, location)
 
-    def open(self, data: bytes, place: bytes = b"") -> bytes | None:
+    def open(self, data: bytes, location: bytes = b"") -> bytes | None:
         """Return a datagram's content, 64 bytes, or None if it is from another mesh."""
-        return super().open(data, place) if len(data) == SEALED_BEACON_SIZE else None
+        return super().open(data, location) if len(data) == SEALED_BEACON_SIZE else None
 
 
 class SealedBeacon(Value):

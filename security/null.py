@@ -26,7 +26,7 @@ class Null:
 
     def new_mechanism(self, metadata: Mapping[str, bytes]) -> NullMechanism:
         """Return a fresh mechanism that will send `metadata`."""
-        return NullMechanism(metadata, asks=self.authenticator is not None)
+        return NullMechanism(metadata, uses_authenticator=self.authenticator is not None)
 
     def __repr__(self) -> str:
         return "Null()" if self.authenticator is None else f"Null({self.authenticator!r})"
@@ -49,18 +49,18 @@ class NullMechanism(CommandHandshake):
         """The buffer limit while the authenticator decides; libzmq sends messages as soon as it has our READY."""
         return _EARLY_MAX
 
-    def __init__(self, metadata: Mapping[str, bytes], *, asks: bool) -> None:
+    def __init__(self, metadata: Mapping[str, bytes], *, uses_authenticator: bool) -> None:
         super().__init__()
         self._ready = make_command(READY, encode_metadata(metadata))
         self._peer_is_ready = False
         self._expect(READY, self._receive_ready)
-        if asks:
+        if uses_authenticator:
             self._request_verdict(())
         else:
             self._send(self._ready)
 
     def _receive_ready(self, data: bytes) -> None:
-        self._learn(decode_metadata(data))
+        self._add_peer_metadata(decode_metadata(data))
         self._peer_is_ready = True
         if self.state is MechanismState.EXCHANGING:
             self._become_ready()

@@ -25,7 +25,7 @@ def store_secret(name: str, secret: str) -> None:
     try:
         keyring.set_password(_SERVICE, name, secret)
     except Exception as error:  # whatever a backend raises
-        raise _refusal(error) from None
+        raise _store_error(error) from None
 
 
 def fetch_secret(path: str, name: str) -> str:
@@ -38,7 +38,7 @@ def fetch_secret(path: str, name: str) -> str:
     try:
         secret = keyring.get_password(_SERVICE, name)
     except Exception as error:  # whatever a backend raises
-        raise _refusal(error) from None
+        raise _store_error(error) from None
     if not isinstance(secret, str):
         raise KeyFileError(path, "its secret is not in this user's key store; was it made elsewhere?")
     return secret
@@ -61,7 +61,7 @@ def _keyring() -> Any:
     return keyring
 
 
-def _refusal(error: Exception) -> OptionError:
+def _store_error(error: Exception) -> OptionError:
     # Report only the exception class, because a backend's message may contain secrets.
     kind = type(error).__name__
     return OptionError(

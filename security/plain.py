@@ -104,7 +104,7 @@ class PlainClientMechanism(CommandHandshake):
         self._expect(READY, self._receive_ready)
 
     def _receive_ready(self, data: bytes) -> None:
-        self._learn(decode_metadata(data))
+        self._add_peer_metadata(decode_metadata(data))
         self._become_ready()
 
     def _accepted(self) -> None:
@@ -140,7 +140,7 @@ class PlainServerMechanism(CommandHandshake):
         self._expect(INITIATE, self._receive_initiate)
 
     def _receive_initiate(self, data: bytes) -> None:
-        self._learn(decode_metadata(data))
+        self._add_peer_metadata(decode_metadata(data))
         self._send(self._ready)
         self._become_ready()
 

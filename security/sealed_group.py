@@ -92,7 +92,7 @@ class SealedGroup:
         if not may_speak and not self.sender.signs:
             from covey.security.group.signing import Ed25519Signer
 
-            self.sender.sign_by(Ed25519Signer())
+            self.sender.start_signing(Ed25519Signer())
         self.sender.welcome(member)
         return self.outgoing()
 

@@ -108,13 +108,13 @@ class Secret:
 
     def turn(self, now: float) -> None:
         """Update `in_use` for the time `now`, Unix seconds: this secret, its successor, or both."""
-        next_one = self.successor
-        if next_one is None:
+        successor = self.successor
+        if successor is None:
             wanted: tuple[bytes, ...] = (self._value,)
-        elif now < next_one.begins:
-            wanted = (self._value, next_one.value)
+        elif now < successor.begins:
+            wanted = (self._value, successor.value)
         else:
-            wanted = (next_one.value, self._value) if now < next_one.ends else (next_one.value,)
+            wanted = (successor.value, self._value) if now < successor.ends else (successor.value,)
         if wanted != tuple(one._value for one in self.in_use):
             self.in_use = tuple(self if one == self._value else Secret(one) for one in wanted)
 

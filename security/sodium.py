@@ -76,15 +76,15 @@ class AeadKey:
         if size < 0:
             return None
         if _bound is None:
-            return self._open_by_bindings(sealed, context, nonce)
+            return self._open_with_bindings(sealed, context, nonce)
         ffi, lib = _bound
         content = ffi.new("unsigned char[]", size)
-        refused = lib.crypto_aead_xchacha20poly1305_ietf_decrypt(
+        failed = lib.crypto_aead_xchacha20poly1305_ietf_decrypt(
             content, ffi.NULL, ffi.NULL, sealed, len(sealed), context, len(context), nonce, self._key
         )
-        return None if refused else bytes(ffi.buffer(content, size))
+        return None if failed else bytes(ffi.buffer(content, size))
 
-    def _open_by_bindings(self, sealed: bytes, context: bytes, nonce: bytes) -> bytes | None:
+    def _open_with_bindings(self, sealed: bytes, context: bytes, nonce: bytes) -> bytes | None:
         from nacl.bindings import crypto_aead_xchacha20poly1305_ietf_decrypt as decrypt
         from nacl.exceptions import CryptoError
 

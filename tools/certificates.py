@@ -161,7 +161,10 @@ def _copy_record(issuer: Issuer) -> str:
 
 def _remember_copy(issuer: Issuer) -> None:
     """Record which copy of the authority's folder was last used on this machine, and its state."""
-    record, text = _copy_record(issuer), f"{issuer.last_done().hex()} {os.path.abspath(issuer.folder)}\n"
+    record, text = (
+        _copy_record(issuer),
+        f"{issuer.last_journal_signature().hex()} {os.path.abspath(issuer.folder)}\n",
+    )
     with contextlib.suppress(KeyFileError, OSError, UnicodeError):
         # Best effort: the record only serves to detect stale copies.
         os.makedirs(os.path.dirname(record), mode=0o700, exist_ok=True)
@@ -172,7 +175,7 @@ def _compare_copies(issuer: Issuer) -> None:
     """Report if another copy of the authority's folder was changed, and offer to merge them."""
     try:
         digits, _, other = read_key_file(_copy_record(issuer), secret=True).rstrip("\n").partition(" ")
-        if issuer.has_done(bytes.fromhex(digits)):
+        if issuer.has_journal_entry(bytes.fromhex(digits)):
             return
     except (KeyFileError, ValueError):
         return
@@ -254,7 +257,7 @@ def tell_unlimited(certificate: Certificate) -> None:
 
 def tell_namesakes(issuer: Issuer, certificate: Certificate) -> None:
     """Report other members with the same name, which may be the same machine with its previous keys."""
-    for one in issuer.namesakes(certificate):
+    for one in issuer.members_with_same_name(certificate):
         fingerprint = certificate_fields(one)["fingerprint"]
         write_notice(
             f"there is another {printable(one.name)}, {fingerprint}; if that is this machine's former key, "

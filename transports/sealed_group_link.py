@@ -123,7 +123,7 @@ class SealedGroupLink:
 
     def _expire_pending(self) -> None:
         self._timer = None
-        lost = self._group.receiver.give_up(self._loop.time())
+        lost = self._group.receiver.drop_expired(self._loop.time())
         if lost and self._report is not None:
             self._report(self.address, MalformedReport(lost))
         if self._group.receiver.waits:

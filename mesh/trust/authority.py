@@ -21,8 +21,8 @@ from covey.security.trust.permissions import UNRESTRICTED, Permissions
 from covey.security.trust.roll import (
     CLOCK_SKEW,
     MemberRegistry,
-    Objection,
     Refusal,
+    Rejection,
 )
 from covey.system.files import in_shell
 
@@ -80,7 +80,7 @@ class AuthorityTrust(KeyTrust):
 
     def check(self) -> None:
         own = self._registry.examine(self.certificate.encode(), self.keys.public_bytes, self._now())
-        if isinstance(own, Objection):
+        if isinstance(own, Rejection):
             directory = self._authority.directory
             text = f"{directory} contains {self._describe_refusal(own.refusal)}; {_remedy(own, self._now())}"
             raise OptionError("authority", text)
@@ -142,10 +142,10 @@ class AuthorityTrust(KeyTrust):
             return ""
         if self._registry.revocations.names(public_key):
             known = self._registry.last_known(public_key)
-            return Objection(Refusal.REVOKED, known.name if known is not None else "")
+            return Rejection(Refusal.REVOKED, known.name if known is not None else "")
         return found
 
-    def _verify_certificate(self, data: bytes, public_key: bytes, now: float) -> Certificate | Objection:
+    def _verify_certificate(self, data: bytes, public_key: bytes, now: float) -> Certificate | Rejection:
         """Check a certificate; if it replaces another one, apply its permissions."""
         before = self._registry.last_known(public_key)
         found = self._registry.examine(data, public_key, now)
@@ -170,7 +170,7 @@ class AuthorityTrust(KeyTrust):
     @property
     def request_keys(self) -> SealingKeys:
         """The first epoch's keys, so that members that missed revocations while offline can rejoin through a hub."""
-        return self._epochs.of_first()
+        return self._epochs.with_first_secret()
 
     def introduce(self, certificate: bytes) -> None:
         if certificate:
@@ -360,8 +360,8 @@ class AuthorityTrust(KeyTrust):
             return
         now = self._now()
         found = self._registry.examine(fresh.encode(), self.keys.public_bytes, now)
-        if isinstance(found, Objection) or found != fresh:
-            reason = found.refusal.value if isinstance(found, Objection) else "a replaced certificate"
+        if isinstance(found, Rejection) or found != fresh:
+            reason = found.refusal.value if isinstance(found, Rejection) else "a replaced certificate"
             text = "%s contains %s; covey continues with the old one"
             self._warn_once(fresh.signature, text, self._authority.directory, reason)
             if fresh.not_before - CLOCK_SKEW > now:
@@ -391,7 +391,7 @@ class AuthorityTrust(KeyTrust):
             # A list signed with a retired key may have had a higher number.
             newest = min(self._epochs.newest, self.number)
             await asyncio.sleep(self._timings.new_secret)
-            self._epochs.spoken = newest
+            self._epochs.sealing_number = newest
 
     async def _expire(self) -> None:
         expired, last_missing = frozenset[bytes](), 0
@@ -460,7 +460,7 @@ class AuthorityTrust(KeyTrust):
             _log.warning(text, *args)
 
 
-def _remedy(refused: Objection, now: float) -> str:
+def _remedy(refused: Rejection, now: float) -> str:
     """Return the remedy for a refusal of this node's own certificate."""
     if refused.refusal is Refusal.EARLY:
         return "check the clocks of this machine and of the authority"

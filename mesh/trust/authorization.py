@@ -328,9 +328,9 @@ def _is_benign(error: Exception) -> bool:
 
 def _offence_in(verdict: str) -> tuple[Offence, str]:
     """Return the kind of offence for a refused peer, and the name in its certificate."""
-    from covey.security.trust.roll import Objection, Refusal
+    from covey.security.trust.roll import Refusal, Rejection
 
-    if isinstance(verdict, Objection):
+    if isinstance(verdict, Rejection):
         if verdict.refusal is Refusal.EXPIRED:
             return Offence.EXPIRED, verdict.name
         if verdict.refusal in (Refusal.REVOKED, Refusal.REPLACED):

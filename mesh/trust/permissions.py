@@ -133,7 +133,7 @@ class PermissionChecks:
         if own is UNRESTRICTED:
             return
         if action == "shout":
-            if not own.may_speak_in(subject):
+            if not own.may_shout_to(subject):
                 self._refuse(_SHOUT, subject, own.groups)
         elif action == "keep":  # to store messages and to publish them again
             if not own.of(Action.PUBLISH).overlaps(subject):
@@ -170,7 +170,7 @@ class PermissionChecks:
         if isinstance(required, Action):
             is_permitted = permissions.allow(required, subject)
         else:
-            is_permitted = required == _SHOUT and permissions.may_speak_in(subject)
+            is_permitted = required == _SHOUT and permissions.may_shout_to(subject)
         if not is_permitted:
             self.denied(required, subject, endpoint, self.trust.name_of(public_key or b"") or name)
         return is_permitted

@@ -209,7 +209,7 @@ class CurveClientMechanism(CurveMechanism):
             raise HandshakeFailed(
                 f"CURVE: READY has {len(data)} bytes of data, at least {_MIN_READY_SIZE} needed"
             )
-        self._learn(decode_metadata(self._open(data, b"CurveZMQREADY---", key)))
+        self._add_peer_metadata(decode_metadata(self._open(data, b"CurveZMQREADY---", key)))
         self._begin_traffic(key)
 
     def _accepted(self) -> None:
@@ -219,8 +219,9 @@ class CurveClientMechanism(CurveMechanism):
 class CurveServerMechanism(CurveMechanism):
     """The server side. It proves its identity to clients that know its public key, and verifies theirs.
 
-    Between WELCOME and INITIATE, it stores nothing about the client except the cookie key. `asks` says whether an
-    authenticator decides on the client's key. With `overdue`, most HELLOs are refused while many handshakes fail.
+    Between WELCOME and INITIATE, it stores nothing about the client except the cookie key. With
+    `uses_authenticator`, an authenticator decides on the client's key. With `pending`, most HELLOs are refused while
+    many handshakes fail.
     """
 
     _prefixes = (b"CurveZMQMESSAGES", b"CurveZMQMESSAGEC")
@@ -230,15 +231,15 @@ class CurveServerMechanism(CurveMechanism):
         keys: CurveKeys,
         metadata: Mapping[str, bytes],
         *,
-        asks: bool,
-        overdue: PendingHandshakes | None = None,
+        uses_authenticator: bool,
+        pending: PendingHandshakes | None = None,
         random: _RandomBytes = os.urandom,
     ) -> None:
         super().__init__(random)
         self._keys = keys
         self._metadata = encode_metadata(metadata)
-        self._uses_authenticator = asks
-        self._overdue = overdue
+        self._uses_authenticator = uses_authenticator
+        self._pending = pending
         self._cookie_key = random(KEY_SIZE)
         self._key = b""
         self._expect(HELLO, self._receive_hello)
@@ -246,12 +247,12 @@ class CurveServerMechanism(CurveMechanism):
     def _receive_hello(self, data: bytes) -> None:
         if len(data) != _HELLO_SIZE or not data.startswith(_HELLO_START):
             raise HandshakeFailed(f"CURVE: a malformed HELLO of {len(data)} bytes")
-        if self._overdue is not None:
-            if self._overdue.spares():
+        if self._pending is not None:
+            if self._pending.should_shed():
                 raise HandshakeFailed(
                     "CURVE: too many handshakes were not completed; the client must try again"
                 )
-            self._overdue.welcomed()
+            self._pending.count_welcome()
         proof_at = len(_HELLO_START) + KEY_SIZE
         client_key = data[len(_HELLO_START) : proof_at]
         key = shared_key(client_key, self._keys.secret_bytes)
@@ -283,9 +284,9 @@ class CurveServerMechanism(CurveMechanism):
         if plaintext != client_connection_key + self._keys.public_bytes:
             raise HandshakeFailed("CURVE: a vouch for another connection or server")
         properties = decode_metadata(content[_METADATA_OFFSET:])
-        if self._overdue is not None:
-            self._overdue.initiated()
-        self._learn(properties)
+        if self._pending is not None:
+            self._pending.count_initiate()
+        self._add_peer_metadata(properties)
         if self._uses_authenticator:
             self._request_verdict((client_key,))
         else:

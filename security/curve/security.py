@@ -93,7 +93,7 @@ class CurveServer:
 
     def new_mechanism(self, metadata: Mapping[str, bytes]) -> CurveServerMechanism:
         """Return a fresh mechanism that will send `metadata`, sealed."""
-        return self._new(self.keys, metadata, asks=self.authenticator is not None)
+        return self._new(self.keys, metadata, uses_authenticator=self.authenticator is not None)
 
     def __repr__(self) -> str:
         return f"CurveServer({self.keys!r}, authenticator={self.authenticator!r})"
@@ -108,8 +108,8 @@ class GuestServer(CurveServer):
 
     def __init__(self, keys: CurveKeys, authenticator: Authenticator) -> None:
         super().__init__(keys, authenticator)
-        self._overdue = PendingHandshakes()
+        self._pending = PendingHandshakes()
 
     def new_mechanism(self, metadata: Mapping[str, bytes]) -> CurveServerMechanism:
         """Return a fresh mechanism that will send `metadata`, sealed."""
-        return self._new(self.keys, metadata, asks=True, overdue=self._overdue)
+        return self._new(self.keys, metadata, uses_authenticator=True, pending=self._pending)

@@ -3,7 +3,7 @@
 ::
 
     record      { group_length(1) group body_length(4, network byte order) body } ...
-    hand-over   "CVG" 01  kind(1)  group_length(1) group  content
+    exchange    "CVG" 01  kind(1)  group_length(1) group  content
     KEY    1    cipher(1) epoch(8) first(8, network byte order) chain(32) verifying_key(32, zeros: does not sign)
     HAVE   2    key_id(8)
     WANT   3    nothing
@@ -108,10 +108,10 @@ class Want(Value):
     """Requests the recipient's keys."""
 
 
-Said = Key | Have | Want
+KeyMessage = Key | Have | Want
 
 
-def encode(group: bytes, message: Said) -> bytes:
+def encode(group: bytes, message: KeyMessage) -> bytes:
     """Encode a key-exchange message for `group`, whose name has at most 255 bytes."""
     head = MAGIC
     if isinstance(message, Key):
@@ -134,7 +134,7 @@ def group_of(message: bytes) -> bytes | None:
     return message[start : start + message[start - 1]]
 
 
-def decode(message: bytes) -> tuple[bytes, Said]:
+def decode(message: bytes) -> tuple[bytes, KeyMessage]:
     """Return the group and the decoded message. Raises ProtocolError if it is malformed."""
     group = group_of(message)
     if group is None:

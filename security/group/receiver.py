@@ -30,7 +30,7 @@ MAX_WAITING: Final = 1024
 MAX_WAITING_BYTES: Final = 1 << 20
 """Limits on the records awaiting their key: their number and their total size."""
 _MASK: Final = (1 << WINDOW) - 1
-WAITING_TIME: Final = 2.0
+KEY_TIMEOUT: Final = 2.0
 """Seconds that a record waits for its key."""
 
 
@@ -64,7 +64,7 @@ class ReplayWindow:
 
 
 _LABEL = b"covey sealed multicast 1 signature"
-_EPOCHS = 4
+_MAX_EPOCHS = 4
 """Maximum number of epochs stored per sender."""
 
 Verify = Callable[[bytes, bytes, bytes], bool]
@@ -153,13 +153,13 @@ class GroupReceiver:
             if now is not None:
                 epoch.follows(now)
             epochs.append(epoch)
-            if len(epochs) > _EPOCHS:
+            if len(epochs) > _MAX_EPOCHS:
                 self._drop(_pop_unused_epoch(epochs))
             if len(self._epochs) > MAX_SENDERS:
                 non_members = (sender for sender in self._epochs if not self._is_member(sender))
                 self.forget(next(non_members, next(iter(self._epochs))))
         generation = Generation(key.chain, key.cipher, self._group)
-        self._learn(epoch, generation)
+        self._index_generation(epoch, generation)
         return generation.key_id
 
     def forget(self, sender: str) -> None:
@@ -167,7 +167,7 @@ class GroupReceiver:
         for epoch in self._epochs.pop(sender, ()):
             self._drop(epoch)
 
-    def _learn(self, epoch: _Epoch, generation: Generation) -> None:
+    def _index_generation(self, epoch: _Epoch, generation: Generation) -> None:
         for _ in range(LOOK_AHEAD + 1):
             if generation.key_id not in epoch.ids:
                 epoch.ids[generation.key_id] = generation
@@ -197,15 +197,15 @@ class GroupReceiver:
             return []
         known = self._by_id.get(HEADER.unpack_from(record)[2])
         if known is None:
-            self._wait(record, now)
+            self._buffer(record, now)
             return None
         epochs = tuple([epoch for epoch in known if self._is_member(epoch.sender)])
         if epochs:
-            return self._open_by(record, epochs, now)
+            return self._open_with_any(record, epochs, now)
         self._unknown += 1
         return []
 
-    def _open_by(self, record: bytes, epochs: tuple[_Epoch, ...], now: float) -> list[Message]:
+    def _open_with_any(self, record: bytes, epochs: tuple[_Epoch, ...], now: float) -> list[Message]:
         """Open a record with whichever of `epochs` it belongs to; they all share its key id."""
         first, flags, key_id, number = HEADER.unpack_from(record)
         is_old = True
@@ -236,7 +236,7 @@ class GroupReceiver:
         try:
             content = generation.open(record, number)
             if epoch.verifying_key:
-                content = self._signed(record[: HEADER.size], content, epoch.verifying_key)
+                content = self._verify_signature(record[: HEADER.size], content, epoch.verifying_key)
             messages = unpack(content)
         except (InvalidTag, ProtocolError):
             return None
@@ -244,16 +244,16 @@ class GroupReceiver:
         epoch.is_used = True
         self._opened += 1
         if generation.key_id != next(iter(epoch.ids)):
-            self._follow(epoch, generation)
+            self._ratchet(epoch, generation)
         return messages
 
-    def _follow(self, epoch: _Epoch, generation: Generation) -> None:
+    def _ratchet(self, epoch: _Epoch, generation: Generation) -> None:
         """Compute further generations when the sender has moved on to later ones."""
         ids = list(epoch.ids)
         if ids.index(generation.key_id) > LOOK_AHEAD // 2:
-            self._learn(epoch, generation)
+            self._index_generation(epoch, generation)
 
-    def _signed(self, header: bytes, content: bytes, verifying_key: bytes) -> bytes:
+    def _verify_signature(self, header: bytes, content: bytes, verifying_key: bytes) -> bytes:
         body, signature = content[:-SIGNATURE_SIZE], content[-SIGNATURE_SIZE:]
         if len(signature) < SIGNATURE_SIZE or not self._verify(
             verifying_key, signature, _LABEL + header + body
@@ -263,8 +263,8 @@ class GroupReceiver:
 
     # -- records awaiting their key
 
-    def _wait(self, record: bytes, now: float) -> None:
-        self.give_up(now)
+    def _buffer(self, record: bytes, now: float) -> None:
+        self.drop_expired(now)
         while self._waiting and (
             len(self._waiting) >= MAX_WAITING or self._waiting_bytes + len(record) > MAX_WAITING_BYTES
         ):
@@ -273,7 +273,7 @@ class GroupReceiver:
         if len(record) > MAX_WAITING_BYTES:
             self._unknown += 1
             return
-        self._waiting.append((now + WAITING_TIME, record))
+        self._waiting.append((now + KEY_TIMEOUT, record))
         self._waiting_bytes += len(record)
 
     def _pop(self) -> bytes:
@@ -281,7 +281,7 @@ class GroupReceiver:
         self._waiting_bytes -= len(record)
         return record
 
-    def give_up(self, now: float) -> int:
+    def drop_expired(self, now: float) -> int:
         """Drop the records that have timed out waiting for a key, and return how many there were."""
         before = self._unknown
         while self._waiting and self._waiting[0][0] <= now:

@@ -35,13 +35,13 @@ _process = object()
 """A different object in each forked process."""
 
 
-def _begin_process() -> None:
+def _after_fork() -> None:
     global _process
     _process = object()
 
 
 if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_begin_process)
+    os.register_at_fork(after_in_child=_after_fork)
 
 
 class _OwnEpoch(Struct):
@@ -65,7 +65,7 @@ class GroupSender:
         """Called when `next_message` has something new, or `next_timeout` has changed from None."""
         self.may_sign = signer is not None
         """Whether to leave room for signatures in records."""
-        self._silenced: Callable[[], None] | None = None
+        self._on_sealed_while_suspended: Callable[[], None] | None = None
         self._group = group
         self._cipher = cipher
         self._random = random
@@ -102,21 +102,21 @@ class GroupSender:
         """
         return self._next is not None
 
-    def sign_by(self, signer: Ed25519Signer) -> None:
+    def start_signing(self, signer: Ed25519Signer) -> None:
         """Sign every record from now on, in a new epoch, so that no member has keys for unsigned records."""
         self._signer = signer
         self.may_sign = True
         self._restart()
 
-    def silence(self, spoken: Callable[[], None]) -> None:
-        """Suspend key distribution; `spoken` is called whenever a record is sealed in the meantime."""
-        self._silenced = spoken
+    def suspend(self, on_sealed: Callable[[], None]) -> None:
+        """Suspend key distribution; `on_sealed` is called whenever a record is sealed in the meantime."""
+        self._on_sealed_while_suspended = on_sealed
         self._restart()
 
-    def speak(self) -> None:
+    def resume(self) -> None:
         """Resume key distribution."""
-        if self._silenced is not None:
-            self._silenced = None
+        if self._on_sealed_while_suspended is not None:
+            self._on_sealed_while_suspended = None
             self._restart()
 
     def _restart(self) -> None:
@@ -166,7 +166,7 @@ class GroupSender:
             min(self._switch_at, now + SWITCH_AFTER) if self._next is not None else now + SWITCH_AFTER
         )
         self._next = self._new_epoch()
-        self._unacknowledged = set(self._members) if self._silenced is None else set()
+        self._unacknowledged = set(self._members) if self._on_sealed_while_suspended is None else set()
         for member in self._members:
             self._queue_keys(member, self._next)
         if not self._unacknowledged:
@@ -216,8 +216,8 @@ class GroupSender:
         if self._expires_at is None:
             self._expires_at = now + EPOCH_LIFETIME
             self.on_key_message()
-        if self._silenced is not None:
-            self._silenced()
+        if self._on_sealed_while_suspended is not None:
+            self._on_sealed_while_suspended()
         current, number = self._current, self._number
         self._number = number + 1
         current.is_used = True
@@ -233,7 +233,7 @@ class GroupSender:
         return _OwnEpoch(self._random(EPOCH_SIZE), generation)
 
     def _queue_keys(self, member: str, epoch: _OwnEpoch) -> None:
-        if self._silenced is not None:
+        if self._on_sealed_while_suspended is not None:
             return
         verifying_key = self._signer.public if self._signer is not None else bytes(32)
         key = Key(self._cipher, epoch.name, self._number, epoch.generation.chain, verifying_key)

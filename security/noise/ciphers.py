@@ -142,10 +142,10 @@ class Aegis:
         if size < AEGIS_TAG_SIZE:
             raise InvalidTag
         _check_sizes(nonce, len(buf), size - AEGIS_TAG_SIZE)
-        refused = _lib.crypto_aead_aegis128l_decrypt(
+        failed = _lib.crypto_aead_aegis128l_decrypt(
             _pointer(buf), _NULL, _NULL, _pointer(data), size, also, len(also), nonce, self._key
         )
-        if refused:
+        if failed:
             raise InvalidTag
         return size - AEGIS_TAG_SIZE
 

@@ -227,7 +227,7 @@ class HandshakeState(SymmetricState):
             self.mix_hash(_required(remote_static if initiator else static.public))
 
     @property
-    def is_over(self) -> bool:
+    def is_complete(self) -> bool:
         """Whether the last message has been written or read."""
         return self._step == len(self._pattern.messages)
 
@@ -252,12 +252,12 @@ class HandshakeState(SymmetricState):
 
     def split(self) -> tuple[CipherState, CipherState]:
         """Return the two transport ciphers: initiator to responder, and responder to initiator."""
-        if not self.is_over:
+        if not self.is_complete:
             raise HandshakeFailed("NOISE: the handshake is not complete")
         return super().split()
 
     def _next_tokens(self) -> list[str]:
-        if self.is_over:
+        if self.is_complete:
             raise HandshakeFailed("NOISE: the handshake is already complete")
         self._step += 1
         return self._pattern.messages[self._step - 1].split()
@@ -319,7 +319,7 @@ def _shared(secret: X25519PrivateKey, public: bytes) -> bytes:
 
 def _take(data: bytes, size: int) -> tuple[bytes, bytes]:
     if len(data) < size:
-        raise HandshakeFailed(f"NOISE: a message cut short, {len(data)} of {size} bytes left")
+        raise HandshakeFailed(f"NOISE: a truncated message, {len(data)} of {size} bytes left")
     return data[:size], data[size:]
 
 

@@ -166,7 +166,7 @@ class NoiseClientMechanism(NoiseMechanism):
         if self._noise.read_message(data):
             raise HandshakeFailed("NOISE: WELCOME has an unexpected payload")
         self._check_server(self._noise.remote_static or b"")
-        if self._noise.is_over:  # IK: the first sealed message proves that this HELLO was not a replay
+        if self._noise.is_complete:  # IK: the first sealed message proves that this HELLO was not a replay
             sending, receiving = self._noise.split()
             initiate = sending.encrypt(b"", self._metadata)
         else:
@@ -180,7 +180,7 @@ class NoiseClientMechanism(NoiseMechanism):
         records = self._plan.suite.records
         if self._plan.offers_aegis and RECORDS_PROPERTY in properties:
             records = record_cipher_from_reply(properties.pop(RECORDS_PROPERTY))
-        self._learn(properties)
+        self._add_peer_metadata(properties)
         self.remote_key = self._noise.remote_static or b""
         self._begin_traffic(sending, receiving, records)
         reason = self._plan.verdict(self.remote_key, self.peer_metadata) if self._plan.verdict else ""
@@ -192,7 +192,7 @@ class NoiseClientMechanism(NoiseMechanism):
     def _check_server(self, key: bytes) -> None:
         plan = self._plan
         if plan.server_key is not None and key != plan.server_key:
-            raise HandshakeFailed("NOISE: the server has another key than expected")
+            raise HandshakeFailed("NOISE: the server has a different key than expected")
         if plan.is_trusted is not None and not plan.is_trusted(key):
             raise HandshakeFailed("NOISE: the server's key is not trusted")
 
@@ -210,23 +210,28 @@ class ServerPlan:
     """The pre-shared key; empty to use patterns without one."""
     psks: Callable[[], Sequence[bytes]] | None = None
     """Returns the pre-shared keys that are valid now, if they can change."""
-    overdue: PendingHandshakes = field(default_factory=PendingHandshakes)
+    pending: PendingHandshakes = field(default_factory=PendingHandshakes)
     """Counts the handshakes that clients did not complete."""
 
 
 class NoiseServerMechanism(NoiseMechanism):
     """The server side, which accepts a client once its last message proves that the handshake is not a replay.
 
-    `asks` says whether an authenticator decides on the client's key.
+    With `uses_authenticator`, an authenticator decides on the client's key.
     """
 
     def __init__(
-        self, plan: ServerPlan, metadata: Mapping[str, bytes], *, asks: bool, random: RandomBytes
+        self,
+        plan: ServerPlan,
+        metadata: Mapping[str, bytes],
+        *,
+        uses_authenticator: bool,
+        random: RandomBytes,
     ) -> None:
         super().__init__(random)
         self._plan = plan
         self._metadata = dict(metadata)
-        self._uses_authenticator = asks
+        self._uses_authenticator = uses_authenticator
         self._cookie = b""
         self._noise: HandshakeState | None = None
         self._ciphers: tuple[CipherState, CipherState] | None = None
@@ -260,7 +265,7 @@ class NoiseServerMechanism(NoiseMechanism):
         if noise.read_message(message):
             raise HandshakeFailed("NOISE: HELLO has an unexpected payload")
         self._send(make_command(WELCOME, noise.write_message()))
-        self._plan.overdue.welcomed()
+        self._plan.pending.count_welcome()
         self._expect(INITIATE, lambda initiate: self._receive_initiate(initiate, noise))
 
     def _fresh_message(self, message: bytes) -> bytes | None:
@@ -269,7 +274,7 @@ class NoiseServerMechanism(NoiseMechanism):
             if not hmac.compare_digest(message[-COOKIE_SIZE:], self._cookie):
                 raise HandshakeFailed("NOISE: a HELLO that does not answer RETRY")
             return message[:-COOKIE_SIZE]
-        if not self._plan.overdue.is_many:
+        if not self._plan.pending.is_overloaded:
             return message
         self._cookie = self._random(COOKIE_SIZE)
         self._send(make_command(RETRY, self._cookie))
@@ -285,20 +290,20 @@ class NoiseServerMechanism(NoiseMechanism):
         return pattern, suite
 
     def _receive_initiate(self, data: bytes, noise: HandshakeState) -> None:
-        if noise.is_over:
+        if noise.is_complete:
             receiving, sending = noise.split()
             payload = receiving.decrypt(b"", data)
         else:
             payload = noise.read_message(data)
             receiving, sending = noise.split()
-        self._plan.overdue.initiated()
+        self._plan.pending.count_initiate()
         self._ciphers = receiving, sending
         self.remote_key = noise.remote_static or b""
         properties = decode_metadata(payload)
         if RECORDS_PROPERTY in properties:
             self._records = negotiate_record_cipher(properties.pop(RECORDS_PROPERTY))
             self._metadata[RECORDS_PROPERTY] = bytes((self._records.code,))
-        self._learn(properties)
+        self._add_peer_metadata(properties)
         if self._uses_authenticator:
             self._request_verdict((self.remote_key,))
         else:

@@ -141,7 +141,9 @@ class NoiseServer:
 
     def new_mechanism(self, metadata: Mapping[str, bytes]) -> NoiseServerMechanism:
         """Return a fresh mechanism that will send `metadata`, sealed."""
-        return self._new(self._plan, metadata, asks=self.authenticator is not None, random=os.urandom)
+        return self._new(
+            self._plan, metadata, uses_authenticator=self.authenticator is not None, random=os.urandom
+        )
 
     def __repr__(self) -> str:
         return f"NoiseServer({self.keys!r}, authenticator={self.authenticator!r})"

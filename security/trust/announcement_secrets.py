@@ -40,9 +40,11 @@ from .signed_seal import short_id
 if TYPE_CHECKING:
     from .roll import MemberRegistry
 
-_STEP = b"covey epoch 1\0"
-_UNREAD, _MISSED, _CERTAIN = 32, 64, 3
-"""A missed list is inferred if enough of the recent datagrams name it and it is not too far ahead of ours."""
+_CHAIN_LABEL = b"covey epoch 1\0"
+_MAX_UNREADABLE = 32
+"""Number of recent datagrams remembered that were sealed with the secret of an unknown list."""
+_MAX_LISTS_AHEAD, _MIN_SIGHTINGS = 64, 3
+"""A missed list is inferred if it is not too far ahead of ours, and enough of those datagrams name it."""
 _NUMBER_SIZE = 2
 _RANDOM_SIZE = 22
 
@@ -50,18 +52,18 @@ _RANDOM_SIZE = 22
 class EpochSecret(Value):
     """The secret of one revocation list, from which those of all earlier lists can be derived."""
 
-    _unshown: ClassVar = frozenset({"octets"})
+    _unshown: ClassVar = frozenset({"value"})
 
     number: int
     """The list's number."""
-    octets: bytes
+    value: bytes
     """The secret, 32 bytes."""
 
-    def former(self, number: int) -> list[bytes]:
+    def chain_back_to(self, number: int) -> list[bytes]:
         """Return the secrets from this one back to that of list `number`, which must not be a later one."""
-        secrets = [self.octets]
+        secrets = [self.value]
         for _ in range(self.number - number):
-            secrets.append(hashlib.sha256(_STEP + secrets[-1]).digest())
+            secrets.append(hashlib.sha256(_CHAIN_LABEL + secrets[-1]).digest())
         return secrets
 
     def __reduce__(self) -> NoReturn:
@@ -69,24 +71,24 @@ class EpochSecret(Value):
 
     def at(self, number: int) -> EpochSecret:
         """Return the secret of an earlier list."""
-        return EpochSecret(number, self.former(number)[-1])
+        return EpochSecret(number, self.chain_back_to(number)[-1])
 
 
 class EpochKeys:
     """Keys for announcements: those that all members share, and the verifying keys in their certificates."""
 
-    def __init__(self, secret: EpochSecret, mesh: str, roll: MemberRegistry) -> None:
+    def __init__(self, secret: EpochSecret, mesh: str, registry: MemberRegistry) -> None:
         self._mesh = mesh
-        self._roll = roll
-        self._secrets = secret.former(0)[::-1]
+        self._registry = registry
+        self._secrets = secret.chain_back_to(0)[::-1]
         """The secrets by the number of their list."""
         self._keys: dict[int, bytes] = {}
         self.first = Secret(self._secrets[0])
         """Every present and former member has this secret, so it protects nothing confidential."""
         self._mask_key = self.first.derive("epoch", mesh)
-        self.spoken = secret.number
+        self.sealing_number = secret.number
         """The number of the list whose secret we seal with."""
-        self._unread: BoundedTable[bytes, int] = BoundedTable(_UNREAD)
+        self._unreadable: BoundedTable[bytes, int] = BoundedTable(_MAX_UNREADABLE)
         """The numbers of lists that we lack, keyed by the nonces of the latest datagrams that name them."""
 
     @property
@@ -94,33 +96,35 @@ class EpochKeys:
         """The number of the newest list whose secret we have."""
         return len(self._secrets) - 1
 
-    def of_first(self) -> EpochKeys:
+    def with_first_secret(self) -> EpochKeys:
         """Return the same keys, but sealing with the first secret, which members without the newest list can open."""
         keys = copy(self)
-        keys.spoken = 0
+        keys.sealing_number = 0
         return keys
 
     def learn(self, secret: EpochSecret) -> bool:
         """Add a secret for decrypting announcements. Return whether it is new and belongs to our chain."""
         if secret.number <= self.newest:
             return False
-        *fresh, known = secret.former(self.newest)
+        *fresh, known = secret.chain_back_to(self.newest)
         if known != self._secrets[-1]:
             return False
         self._secrets += reversed(fresh)
         return True
 
-    def own(self, random: Callable[[int], bytes]) -> tuple[bytes, bytes]:
+    def sealing_key(self, random: Callable[[int], bytes]) -> tuple[bytes, bytes]:
         """Return a nonce and the key to seal with."""
         rest = random(_RANDOM_SIZE)
-        return self._masked(self.spoken.to_bytes(_NUMBER_SIZE, "big"), rest) + rest, self._key(self.spoken)
+        return self._masked(self.sealing_number.to_bytes(_NUMBER_SIZE, "big"), rest) + rest, self._key(
+            self.sealing_number
+        )
 
-    def opening(self, nonce: bytes) -> bytes | None:
+    def opening_key(self, nonce: bytes) -> bytes | None:
         """Return the key for a datagram with this nonce; None for an outsider's, or if we lack the list."""
         number = self._number_in(nonce)
         if number <= self.newest:
             return self._key(number)
-        self._unread[nonce] = number
+        self._unreadable[nonce] = number
         return None
 
     def missing(self) -> int:
@@ -128,16 +132,18 @@ class EpochKeys:
 
         Datagrams of another mesh name lists at random, so a number counts only if it is seen repeatedly.
         """
-        numbers = Counter(one for one in self._unread.values() if self.newest < one <= self.newest + _MISSED)
-        return next((number for number, count in numbers.most_common(1) if count >= _CERTAIN), 0)
+        numbers = Counter(
+            one for one in self._unreadable.values() if self.newest < one <= self.newest + _MAX_LISTS_AHEAD
+        )
+        return next((number for number, count in numbers.most_common(1) if count >= _MIN_SIGHTINGS), 0)
 
     def is_behind(self, nonce: bytes) -> bool:
         """Whether the sender of this nonce has an older list, and so may be unable to read our announcements."""
-        return self._number_in(nonce) < self.spoken
+        return self._number_in(nonce) < self.sealing_number
 
     def signer(self, identity: bytes) -> tuple[bytes, bytes] | None:
         """Return the CURVE key and the signing key of a member whose certificate we have, or None."""
-        certificate = self._roll.by_short_id(identity)
+        certificate = self._registry.by_short_id(identity)
         return (certificate.curve_key, certificate.signing_key) if certificate is not None else None
 
     def _number_in(self, nonce: bytes) -> int:

@@ -119,7 +119,7 @@ class Authority:
         if not os.path.lexists(path):
             raise KeyFileError(
                 path,
-                "no membership yet; let the authority's owner approve the request beside it, then: covey join accept",
+                "no membership yet; have the authority's owner approve the request here, then: covey join accept",
             )
         try:
             reason = why_changeable(path)
@@ -167,7 +167,7 @@ class Authority:
             remedy = in_shell("covey", "join", "accept", path, "--dir", self.directory)
             raise OptionError(
                 "membership",
-                f"{path} is of another authority ({words}) than before ({previous}); if its owner confirms these "
+                f"{path} is from a different authority ({words}) than before ({previous}); if its owner confirms these "
                 f"words: {remedy}",
             )
 

@@ -40,7 +40,7 @@ _CERTIFICATE, _LIST, _ROTATION = b"CVC\x01", b"CVL\x02", b"CVR\x01"
 _SERIAL_SIZE = 8
 _KEY_SIZE = 32
 _MAX_ROLES = 32
-_NEXT_KEY, _WHOLE = "next key 1", "rotation 1"
+_NEXT_KEY_PURPOSE, _ROTATION_PURPOSE = "next key 1", "rotation 1"
 _MAX_STEPS = 64
 _MAX_CERTIFICATES = 65_536
 _MAX_ROTATION_SIZE = 512 + _MAX_STEPS * 96 + _MAX_CERTIFICATES * ID_SIZE + SIGNATURE_SIZE
@@ -98,8 +98,8 @@ class Certificate(Document):
         if count > _MAX_ROLES or not begins <= ends < 1 << 63:
             raise ProtocolError(f"{what} with {count} roles, valid from {begins} to {ends}")
         roles = tuple(reader.text() for _ in range(count))
-        facts = (mesh, name, serial, begins, ends, curve_key, signing_key, roles, Permissions.read(reader))
-        return cls(*facts, signature=reader.end()[1])
+        fields = (mesh, name, serial, begins, ends, curve_key, signing_key, roles, Permissions.read(reader))
+        return cls(*fields, signature=reader.end()[1])
 
     @property
     def renew_from(self) -> int:
@@ -197,7 +197,7 @@ class Rotation(Value):
         Raises OptionError if there were too many rotations or there are too many certificates.
         """
         keys = (*(previous.keys if previous is not None else (old.public_bytes,)), new.public_bytes)
-        signed = old.sign(_NEXT_KEY, text8("mesh", mesh) + new.public_bytes)
+        signed = old.sign(_NEXT_KEY_PURPOSE, text8("mesh", mesh) + new.public_bytes)
         signatures = (*(previous.signatures if previous is not None else ()), signed)
         ids = sorted({key_id(one.encode()) for one in certificates})
         if len(signatures) > _MAX_STEPS or len(ids) > _MAX_CERTIFICATES:
@@ -208,7 +208,7 @@ class Rotation(Value):
         steps = b"".join(key + proof for key, proof in zip(keys[1:], signatures, strict=True))
         head = _ROTATION + text8("mesh", mesh) + keys[0] + bytes((len(signatures),)) + steps
         body = head + len(ids).to_bytes(4, "big") + b"".join(ids)
-        return cls(mesh, keys, signatures, frozenset(ids), body + new.sign(_WHOLE, body))
+        return cls(mesh, keys, signatures, frozenset(ids), body + new.sign(_ROTATION_PURPOSE, body))
 
     @classmethod
     def decode(cls, data: bytes) -> Self:
@@ -224,8 +224,8 @@ class Rotation(Value):
         if not signatures:
             raise ProtocolError(f"{what} without one")
         proofs = zip(keys, signatures, keys[1:], strict=False)
-        if not is_signed(keys[-1], signature, _WHOLE, body) or not all(
-            is_signed(before, proof, _NEXT_KEY, text8("mesh", mesh) + after)
+        if not is_signed(keys[-1], signature, _ROTATION_PURPOSE, body) or not all(
+            is_signed(before, proof, _NEXT_KEY_PURPOSE, text8("mesh", mesh) + after)
             for before, proof, after in proofs
         ):
             raise ProtocolError(f"{what} whose signature is wrong")

@@ -18,7 +18,7 @@ class Fingerprint(Value):
     80 bits are enough because an attacker needs keys with a given fingerprint (a second preimage).
     """
 
-    octets: bytes
+    digest: bytes
 
     @classmethod
     def of(cls, *public_keys: bytes) -> Fingerprint:
@@ -28,13 +28,13 @@ class Fingerprint(Value):
     @property
     def digits(self) -> str:
         """Twenty digits in groups of four."""
-        text = self.octets.hex()
+        text = self.digest.hex()
         return " ".join(text[at : at + _GROUP] for at in range(0, len(text), _GROUP))
 
     @property
     def words(self) -> str:
         """Ten words."""
-        return " ".join(WORDS[byte] for byte in self.octets)
+        return " ".join(WORDS[byte] for byte in self.digest)
 
     def __str__(self) -> str:
         return self.digits

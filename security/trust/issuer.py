@@ -58,7 +58,7 @@ _MIN_DIGITS = 4
 
 
 class Issuer:
-    """An authority with its signing key. `found` creates one, `load` opens one.
+    """An authority with its signing key. `create` makes one, `load` opens one.
 
     Several processes may use the same folder: changes are atomic and serialized. All methods raise KeyFileError if the
     folder cannot be read or written.
@@ -97,7 +97,7 @@ class Issuer:
 
     @classmethod
     @discreet
-    def found(
+    def create(
         cls, folder: str | os.PathLike[str], mesh: str, passphrase: bytes | None, cost: Cost = DEFAULT_COST
     ) -> Self:
         """Create an authority in a new or empty folder.
@@ -189,9 +189,9 @@ class Issuer:
         """The encoded key rotations to send to members; empty if there were none."""
         return b"" if self.rotation is None else self.rotation.data
 
-    def _is_ours(self, paper: Certificate | RevocationList) -> bool:
+    def _is_ours(self, document: Certificate | RevocationList) -> bool:
         """Whether any of the authority's keys signed it, including a retired one. Compare `counts`."""
-        return any(paper.is_issued_by(key) for key in reversed(self._public_keys))
+        return any(document.is_issued_by(key) for key in reversed(self._public_keys))
 
     @property
     def _public_keys(self) -> tuple[bytes, ...]:
@@ -212,13 +212,13 @@ class Issuer:
             finally:
                 self._journal = None
 
-    def has_done(self, signature: bytes) -> bool:
+    def has_journal_entry(self, signature: bytes) -> bool:
         """Whether the journal has a line with this signature; false in an older copy of the folder, or another one."""
         with self.changing():
             assert self._journal is not None
             return signature in self._journal.signatures
 
-    def last_done(self) -> bytes:
+    def last_journal_signature(self) -> bytes:
         """Return the signature on the journal's last line."""
         with self.changing():
             assert self._journal is not None
@@ -289,7 +289,7 @@ class Issuer:
         """Return the signed list for an entry, with a new secret for the remaining members."""
         fresh = RevocationList(self.mesh, entry.number, entry.time, revoked)
         members = {one.curve_key: one for one in (*self.members(), *entry.members())}
-        staying = [
+        remaining = [
             one.curve_key
             for one in members.values()
             if one.signing_key not in self._public_keys  # a guest sends no announcements
@@ -297,7 +297,7 @@ class Issuer:
             and not fresh.names(one.curve_key)
             and counts(one, self.public_key, self.rotation)
         ]
-        sheet = make_sheet(self._secret_of(entry.number), staying)
+        sheet = make_sheet(self._secret_of(entry.number), remaining)
         return replace(fresh, sheet=sheet).signed(self._signer)
 
     def _path_of(self, certificate: Certificate) -> str:
@@ -386,7 +386,7 @@ class Issuer:
             raise KeyFileError(path, "a certificate that this authority did not sign")
         return certificate
 
-    def namesakes(self, certificate: Certificate) -> list[Certificate]:
+    def members_with_same_name(self, certificate: Certificate) -> list[Certificate]:
         """Return other members with the same name: another machine, or the same machine with old keys."""
         revocations = self.revocations()
         return [
@@ -405,7 +405,7 @@ class Issuer:
         fingerprint.
         """
         digits = wanted.replace(" ", "").lower()
-        members = {Fingerprint.of(one.curve_key, one.signing_key).octets.hex(): one for one in self.members()}
+        members = {Fingerprint.of(one.curve_key, one.signing_key).digest.hex(): one for one in self.members()}
         if digits in members:
             return [members[digits]]
         named = [one for one in members.values() if one.name == wanted]
@@ -518,7 +518,7 @@ class Issuer:
         if unknown or not self.revocations().revoked <= revoked:
             names = f" ({', '.join(unknown)})" if unknown else ""
             faults.append(
-                f"{journal.path}: lacks members or revocations that are in force{names}: its last lines were removed, "
+                f"{journal.path}: lacks members or revocations that are in effect{names}: its last lines were removed, "
                 "or an older covey was used meanwhile"
             )
         return journal.entries, faults
@@ -541,7 +541,7 @@ class Issuer:
 
     def _secret_of(self, number: int) -> bytes:
         """Return the announcement secret for list `number`."""
-        return EpochSecret(MAX_LISTS, self._secret).at(number).octets
+        return EpochSecret(MAX_LISTS, self._secret).at(number).value
 
     def _write_list(self, revocations: RevocationList) -> None:
         text = document_text(REVOCATIONS_TITLE, revocations.encode(), self.rotation_data)

@@ -26,7 +26,7 @@ from .signing import SIGNATURE_SIZE, Signer, is_signed
 
 JOURNAL_FILE = "journal"
 _PURPOSE = "journal 1"
-_FIRST = bytes(SIGNATURE_SIZE)
+_INITIAL_SIGNATURE = bytes(SIGNATURE_SIZE)
 """Takes the place of the previous signature for the first line."""
 
 
@@ -103,7 +103,7 @@ class Journal:
             raise KeyFileError(self.path, (error.strerror or str(error)).lower()) from error
         self._size = content.rfind(b"\n") + 1
         """Offset of the end of the last complete line. Anything after it is an interrupted write."""
-        before, keys = _FIRST, list(public_keys)
+        before, keys = _INITIAL_SIGNATURE, list(public_keys)
         for number, line in enumerate(content[: self._size].splitlines(), 1):
             text, _, digits = line.rpartition(b"\t")
             try:
@@ -127,7 +127,7 @@ class Journal:
         unchanged.
         """
         text = entry.encode()
-        signature = signer.sign(_PURPOSE, (self.signatures or [_FIRST])[-1] + text)
+        signature = signer.sign(_PURPOSE, (self.signatures or [_INITIAL_SIGNATURE])[-1] + text)
         line = text + b"\t" + signature.hex().encode("ascii") + b"\n"
         flags = os.O_WRONLY | os.O_CREAT
         try:

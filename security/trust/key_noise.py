@@ -25,29 +25,31 @@ Properties: TypeAlias = Callable[[], Mapping[str, bytes]]
 
 
 class KeyNoiseServer(NoiseServer):
-    """Accepts members that have the `psk`, and sends them the properties that `shown` returns."""
+    """Accepts members that have the `psk`, and sends them the properties that `own_properties` returns."""
 
-    def __init__(self, keys: CurveKeys, authenticator: Authenticator, psk: bytes, shown: Properties) -> None:
+    def __init__(
+        self, keys: CurveKeys, authenticator: Authenticator, psk: bytes, own_properties: Properties
+    ) -> None:
         super().__init__(keys, authenticator, psk=psk)
-        self._shown = shown
+        self._own_properties = own_properties
 
     def new_mechanism(self, metadata: Mapping[str, bytes]) -> NoiseServerMechanism:
         """Return a new mechanism that will send `metadata` and our properties, sealed, to accepted clients."""
-        return super().new_mechanism({**metadata, **self._shown()})
+        return super().new_mechanism({**metadata, **self._own_properties()})
 
 
 class KeyNoiseClient(NoiseClient):
-    """Connects to a member and sends it the properties that `shown` returns; `verdict` accepts or rejects the
+    """Connects to a member and sends it the properties that `own_properties` returns; `verdict` accepts or rejects the
     server.
     """
 
     def __init__(
-        self, keys: CurveKeys, server_key: bytes, psk: bytes, verdict: Verdict, shown: Properties
+        self, keys: CurveKeys, server_key: bytes, psk: bytes, verdict: Verdict, own_properties: Properties
     ) -> None:
         super().__init__(keys, server_key, psk=psk)
         self._plan = replace(self._plan, verdict=verdict)
-        self._shown = shown
+        self._own_properties = own_properties
 
     def new_mechanism(self, metadata: Mapping[str, bytes]) -> NoiseClientMechanism:
         """Return a new mechanism that will send `metadata` and our properties, sealed."""
-        return super().new_mechanism({**metadata, **self._shown()})
+        return super().new_mechanism({**metadata, **self._own_properties()})

@@ -32,7 +32,7 @@ from .signing import SIGNATURE_SIZE, Document, Reader, Signer, is_signed, text8
 MEMBERSHIP_FILE = "membership"
 """The name of the membership's file in a member's folder."""
 _MAGIC = b"CVM\x01"
-_WHAT = "a membership"
+_DESCRIPTION = "a membership"
 _PURPOSE = "membership 1"
 _KEY_SIZE = 32
 _SEALED_SIZE = SECRET_SIZE + 48
@@ -78,17 +78,17 @@ class Membership(Value):
     @classmethod
     def decode(cls, data: bytes) -> Self:
         """Return the decoded membership. Raises ProtocolError if it is malformed, or a signature in it is wrong."""
-        reader = Reader(data, _WHAT, _MAGIC, _MAX_SIZE)
+        reader = Reader(data, _DESCRIPTION, _MAGIC, _MAX_SIZE)
         authority, sealed = reader.take(_KEY_SIZE), reader.take(_SEALED_SIZE)
         certificate = Certificate.decode(reader.take(reader.number(2)))
         revocations = RevocationList.decode(reader.take(reader.number(4)))
         body, signature = reader.end()
         if not is_signed(authority, signature, _PURPOSE, body):
-            raise ProtocolError(f"{_WHAT} whose signature is wrong")
+            raise ProtocolError(f"{_DESCRIPTION} whose signature is wrong")
         if not certificate.is_issued_by(authority) or not revocations.is_issued_by(authority):
-            raise ProtocolError(f"{_WHAT} with a certificate or list that the authority did not sign")
+            raise ProtocolError(f"{_DESCRIPTION} with a certificate or list that the authority did not sign")
         if certificate.mesh != revocations.mesh:
-            raise ProtocolError(f"{_WHAT} of two meshes")
+            raise ProtocolError(f"{_DESCRIPTION} of two meshes")
         return cls(authority, certificate, revocations, sealed)
 
 

@@ -12,7 +12,7 @@ import os
 from uuid import UUID, getnode
 
 _CONTEXT = b"covey node 1\0"
-_BOUND = 7
+_KEY_HASH_SIZE = 7
 _VERSION, _VARIANT = 0x80, 0x80
 """RFC 9562, version 8: a custom format."""
 _SILENT_VERSION = 0x40
@@ -21,7 +21,7 @@ _SILENT_VERSION = 0x40
 
 def make_id(curve_key: bytes, random: bytes, *, announces: bool = True) -> UUID:
     """Return an id for the owner of `curve_key`, from 9 random bytes; its version shows if the node `announces`."""
-    raw = bytearray(random[:9] + _mark(curve_key))
+    raw = bytearray(random[:9] + _key_hash(curve_key))
     raw[6] = raw[6] & 0x0F | (_VERSION if announces else _SILENT_VERSION)
     raw[8] = raw[8] & 0x3F | _VARIANT
     return UUID(bytes=bytes(raw))
@@ -29,11 +29,11 @@ def make_id(curve_key: bytes, random: bytes, *, announces: bool = True) -> UUID:
 
 def belongs_to(uuid: UUID, curve_key: bytes) -> bool:
     """Whether an id belongs to the owner of `curve_key`."""
-    return uuid.bytes[-_BOUND:] == _mark(curve_key)
+    return uuid.bytes[-_KEY_HASH_SIZE:] == _key_hash(curve_key)
 
 
-def _mark(curve_key: bytes) -> bytes:
-    return hashlib.sha256(_CONTEXT + curve_key).digest()[:_BOUND]
+def _key_hash(curve_key: bytes) -> bytes:
+    return hashlib.sha256(_CONTEXT + curve_key).digest()[:_KEY_HASH_SIZE]
 
 
 def machine_mark(curve_key: bytes) -> str:
@@ -41,12 +41,12 @@ def machine_mark(curve_key: bytes) -> str:
 
     Cloned disks share a machine id, so this uses the boot id instead.
     """
-    facts = [b"covey machine 1\0", curve_key]
+    parts = [b"covey machine 1\0", curve_key]
     try:
         with open("/proc/sys/kernel/random/boot_id", "rb") as file:
-            facts.append(file.read())
+            parts.append(file.read())
     except OSError:
-        facts.append(getnode().to_bytes(8, "big"))
+        parts.append(getnode().to_bytes(8, "big"))
     with contextlib.suppress(OSError):
-        facts.append(str(os.stat("/proc/self/ns/net").st_ino).encode())
-    return hashlib.sha256(b"".join(facts)).hexdigest()[:8]
+        parts.append(str(os.stat("/proc/self/ns/net").st_ino).encode())
+    return hashlib.sha256(b"".join(parts)).hexdigest()[:8]

@@ -40,34 +40,34 @@ class _Automaton:
     def __init__(self, patterns: tuple[str, ...]) -> None:
         self._starts = self._any = self._segment = self.ends = 0
         self._literals: dict[int, int] = {}
-        place = 1
+        state = 1
         for pattern in patterns:
-            self._starts |= place
+            self._starts |= state
             for token in _tokens(pattern):
                 if token == _ANY:
-                    self._any |= place
+                    self._any |= state
                 elif token == _ANY_SEGMENT:
-                    self._segment |= place
+                    self._segment |= state
                 else:
-                    self._literals[token] = self._literals.get(token, 0) | place
-                place <<= 1
-            self.ends |= place
-            place <<= 1
+                    self._literals[token] = self._literals.get(token, 0) | state
+                state <<= 1
+            self.ends |= state
+            state <<= 1
 
     def after(self, text: bytes) -> int:
         """Return the bits that are set after `text`; 0 if no pattern matches any string with this prefix."""
         if len(text) > MAX_MATCHED:
             return 0
         stars = self._any | self._segment
-        places = self._starts
-        places |= (places & stars) << 1  # a star may match nothing, and no two stars are adjacent
+        states = self._starts
+        states |= (states & stars) << 1  # a star may match nothing, and no two stars are adjacent
         for byte in text:
-            if not places:
+            if not states:
                 return 0
-            following = (places & self._literals.get(byte, 0)) << 1
-            following |= places & (self._any if byte == _SLASH else stars)
-            places = following | (following & stars) << 1
-        return places
+            following = (states & self._literals.get(byte, 0)) << 1
+            following |= states & (self._any if byte == _SLASH else stars)
+            states = following | (following & stars) << 1
+        return states
 
 
 _automaton = lru_cache(maxsize=256)(_Automaton)

@@ -11,7 +11,7 @@ from covey.values import Value
 from .patterns import EVERYTHING, MAX_PATTERNS, NOTHING, Patterns
 from .signing import Reader, text8
 
-HEAR_ONLY: Final = "hear:"
+RECEIVE_ONLY: Final = "hear:"
 """Prefix of a group pattern that lets the member join the groups but not shout to them."""
 _WHISPER = "whisper:"
 """Prefix of whisper patterns. The format has no field for them, so they follow the group patterns."""
@@ -46,7 +46,7 @@ class Permissions(Value):
     subscribe: Patterns = EVERYTHING
     """Topics. A subscription to a prefix is allowed if some topics under it are, and receives only those."""
     groups: Patterns = EVERYTHING
-    """Groups to join and to shout to; with `HEAR_ONLY` before the pattern, only to join."""
+    """Groups to join and to shout to; with `RECEIVE_ONLY` before the pattern, only to join."""
     offer: Patterns = EVERYTHING
     """Services to offer."""
     call: Patterns = EVERYTHING
@@ -70,15 +70,17 @@ class Permissions(Value):
         patterns = self.of(action)
         if action is Action.SUBSCRIBE:
             return patterns.overlaps(subject)
-        return patterns.allows(subject) or (action is Action.GROUP and self._heard().allows(subject))
+        return patterns.allows(subject) or (
+            action is Action.GROUP and self._receive_only_groups().allows(subject)
+        )
 
-    def may_speak_in(self, group: str | bytes) -> bool:
+    def may_shout_to(self, group: str | bytes) -> bool:
         """Whether the member may shout to a group, not only join it."""
         return self.groups.allows(group)
 
-    def _heard(self) -> Patterns:
-        heard = [one for one in self.groups.given or () if one.startswith(HEAR_ONLY)]
-        return Patterns(tuple(one.removeprefix(HEAR_ONLY) for one in heard))
+    def _receive_only_groups(self) -> Patterns:
+        prefixed = [one for one in self.groups.given or () if one.startswith(RECEIVE_ONLY)]
+        return Patterns(tuple(one.removeprefix(RECEIVE_ONLY) for one in prefixed))
 
     def include(self, other: Permissions) -> bool:
         """Whether these permissions have all patterns of `other`; patterns are compared literally."""

@@ -98,7 +98,7 @@ class Pinned:
 
 
 def _read_pin(path: str) -> Pin:
-    facts = describe(path, is_public=True)
+    info = describe(path, is_public=True)
     try:
         reason = why_changeable(path, folders=os.path.islink(path))  # otherwise `read` has checked them
     except OSError as error:
@@ -106,11 +106,11 @@ def _read_pin(path: str) -> Pin:
     if reason:
         raise KeyFileError(path, reason)
     try:
-        signing_key = bytes.fromhex(facts.metadata.get("covey-sign", ""))
+        signing_key = bytes.fromhex(info.metadata.get("covey-sign", ""))
     except ValueError:
         raise KeyFileError(path, "covey-sign is not a key") from None
-    name = facts.metadata.get("name") or os.path.basename(path)
-    return Pin(facts.public_key, name, signing_key if len(signing_key) == _KEY_SIZE else None, path)
+    name = info.metadata.get("name") or os.path.basename(path)
+    return Pin(info.public_key, name, signing_key if len(signing_key) == _KEY_SIZE else None, path)
 
 
 class PinKeys:
@@ -138,11 +138,11 @@ class PinKeys:
         }
         self._signers[short_id(self._own)] = self._own_signer
 
-    def own(self, random: Callable[[int], bytes]) -> tuple[bytes, bytes]:
+    def sealing_key(self, random: Callable[[int], bytes]) -> tuple[bytes, bytes]:
         """Return a nonce that begins with our hint, and the key that we seal with."""
         return self._own_hint + random(_NONCE_SIZE - _HINT_SIZE), self._own_key
 
-    def opening(self, nonce: bytes) -> bytes | None:
+    def opening_key(self, nonce: bytes) -> bytes | None:
         """Return the key of the member whose hint a nonce begins with."""
         return self._hints.get(nonce[:_HINT_SIZE])
 

@@ -31,7 +31,7 @@ class Refusal(enum.Enum):
     REVOKED = "a revoked key"
 
 
-class Objection(str):
+class Rejection(str):
     """The reason for refusing a certificate: a string that also exposes its parts as attributes."""
 
     __slots__ = ("name", "refusal")
@@ -71,14 +71,14 @@ class MemberRegistry:
         """The latest Unix time that the authority has signed. A clock that shows an earlier time is wrong."""
         return max(self.revocations.issued, self._begun)
 
-    def examine(self, data: bytes, curve_key: bytes, now: float) -> Certificate | Objection:
+    def examine(self, data: bytes, curve_key: bytes, now: float) -> Certificate | Rejection:
         """Check a certificate from the authenticated owner of `curve_key`, and return the newest one for this key.
 
         The newest one may have been received earlier than `data`. It is stored if it is valid. `data` is empty if the
         peer has no certificate; `now` is in Unix seconds.
         """
         if not data:
-            return Objection(Refusal.MISSING)
+            return Rejection(Refusal.MISSING)
         known = self._certificates.get(curve_key)
         if known is not None and data == known.encode():
             certificate = known
@@ -86,18 +86,18 @@ class MemberRegistry:
             try:
                 certificate = Certificate.decode(data)
             except ProtocolError:
-                return Objection(Refusal.MALFORMED)
+                return Rejection(Refusal.MALFORMED)
             if not counts(certificate, self.authority, self.rotation):
-                return Objection(Refusal.FORGED)
+                return Rejection(Refusal.FORGED)
         if certificate.mesh != self.mesh:
-            return Objection(Refusal.FOREIGN, certificate.name)
+            return Rejection(Refusal.FOREIGN, certificate.name)
         if certificate.curve_key != curve_key:
-            return Objection(Refusal.STOLEN, certificate.name)
+            return Rejection(Refusal.STOLEN, certificate.name)
         if known is not None and not certificate.replaces(known):
             certificate = known
         refusal = self.refusal(certificate, now)
         if refusal is not None:
-            return Objection(refusal, certificate.name)
+            return Rejection(refusal, certificate.name)
         self._begun = max(self._begun, certificate.not_before)
         self._certificates[curve_key] = certificate
         self._by_id[short_id(curve_key)] = curve_key

@@ -41,9 +41,9 @@ from .signing import SIGNATURE_SIZE, Signer, is_signed
 MAGIC = b"CVS\x01"
 _NONCE_SIZE = 24
 _TAG_SIZE = 16
-_CONTENT_AT = len(MAGIC) + _NONCE_SIZE
+_CONTENT_OFFSET = len(MAGIC) + _NONCE_SIZE
 _ID_SIZE = 8
-SIGNED_OVERHEAD = _CONTENT_AT + _ID_SIZE + SIGNATURE_SIZE + _TAG_SIZE
+SIGNED_OVERHEAD = _CONTENT_OFFSET + _ID_SIZE + SIGNATURE_SIZE + _TAG_SIZE
 """Per-announcement overhead, 116 bytes."""
 _MAX_SIZE = 9216
 """Maximum size in bytes. Messages to hubs include a certificate."""
@@ -67,11 +67,11 @@ class Opened(Value):
 class SealingKeys(Protocol):
     """The keys for sealing and opening announcements, and for verifying their signatures."""
 
-    def own(self, random: Callable[[int], bytes]) -> tuple[bytes, bytes]:
+    def sealing_key(self, random: Callable[[int], bytes]) -> tuple[bytes, bytes]:
         """Return a new nonce, 24 bytes, from which members may recognize our key, and the key that we seal with."""
         ...
 
-    def opening(self, nonce: bytes) -> bytes | None:
+    def opening_key(self, nonce: bytes) -> bytes | None:
         """Return the key for a datagram with this nonce, or None."""
         ...
 
@@ -99,8 +99,8 @@ class SignedSealer:
 
     def seal(self, body: bytes, place: bytes = b"") -> bytes:
         """Return an announcement with `body`, which differs each time."""
-        nonce, key = self._keys.own(self._random)
-        content = self._identity + self._signer.sign(_PURPOSE, _statement(place, body)) + body
+        nonce, key = self._keys.sealing_key(self._random)
+        content = self._identity + self._signer.sign(_PURPOSE, _signed_bytes(place, body)) + body
         return MAGIC + nonce + AeadKey(key).seal(content, MAGIC + place, nonce)
 
     def open(self, data: bytes, place: bytes = b"") -> bytes | None:
@@ -112,11 +112,11 @@ class SignedSealer:
         """Return the content and sender of an announcement, or None if it is not from a member."""
         if not data.startswith(MAGIC) or not SIGNED_OVERHEAD <= len(data) <= _MAX_SIZE:
             return None
-        nonce = data[len(MAGIC) : _CONTENT_AT]
-        key = self._keys.opening(nonce)
+        nonce = data[len(MAGIC) : _CONTENT_OFFSET]
+        key = self._keys.opening_key(nonce)
         if key is None:
             return None
-        content = AeadKey(key).open(data[_CONTENT_AT:], MAGIC + place, nonce)
+        content = AeadKey(key).open(data[_CONTENT_OFFSET:], MAGIC + place, nonce)
         if content is None:
             return None
         identity, signature = content[:_ID_SIZE], content[_ID_SIZE : _ID_SIZE + SIGNATURE_SIZE]
@@ -125,7 +125,7 @@ class SignedSealer:
         if known is None:
             return Opened(body, None)
         curve_key, signing_key = known
-        if not self._verify_signature(data, signing_key, signature, _statement(place, body)):
+        if not self._verify_signature(data, signing_key, signature, _signed_bytes(place, body)):
             return None
         return Opened(body, curve_key)
 
@@ -140,19 +140,19 @@ class SignedSealer:
         return True
 
 
-def _statement(place: bytes, body: bytes) -> bytes:
+def _signed_bytes(place: bytes, body: bytes) -> bytes:
     return len(place).to_bytes(2, "big") + place + body
 
 
-_TO_ALL = b"CVA\x03"
-_TO_ONE = b"CVA\x04"
+_BROADCAST_MAGIC = b"CVA\x03"
+_UNICAST_MAGIC = b"CVA\x04"
 _PLACE = b"announcement"
 _KEY_SIZE = 32
-_LENGTHS = 4
-_STEP = 256
-_MAX_PAYLOAD_SIZE = 5 * _STEP - _LENGTHS
+_LENGTHS_SIZE = 4
+_PADDING_BLOCK = 256
+_MAX_PAYLOAD_SIZE = 5 * _PADDING_BLOCK - _LENGTHS_SIZE
 """Maximum combined size of body and certificate, so that the datagram fits in an Ethernet frame."""
-_OVERHEAD = _CONTENT_AT + _KEY_SIZE + 2 * _TAG_SIZE
+_OVERHEAD = _CONTENT_OFFSET + _KEY_SIZE + 2 * _TAG_SIZE
 _MAX_BRIEF_SIZE = 512
 _MAX_CACHED_KEYS = 4096
 """Maximum number of cached pairwise keys."""
@@ -209,7 +209,7 @@ class MemberAnnouncements:
 
     def seal(self, body: bytes) -> bytes:
         """Return a broadcast datagram with a brief `body`."""
-        return _TO_ALL + self._sealer.seal(body, _PLACE)[len(MAGIC) :]
+        return _BROADCAST_MAGIC + self._sealer.seal(body, _PLACE)[len(MAGIC) :]
 
     def seal_to(self, key: bytes, body: bytes) -> bytes | None:
         """Return a datagram with `body` for the owner of a key; None if the key is invalid."""
@@ -217,17 +217,17 @@ class MemberAnnouncements:
         if len(body) + len(certificate) > _MAX_PAYLOAD_SIZE:
             certificate = b""  # the certificate grew after `body` was built; members fall back to the old one
         content = len(body).to_bytes(2, "big") + len(certificate).to_bytes(2, "big") + body + certificate
-        content += bytes(-len(content) % _STEP)
-        nonce, outer = self._sealing.own(self._random)
+        content += bytes(-len(content) % _PADDING_BLOCK)
+        nonce, outer = self._sealing.sealing_key(self._random)
         try:
             box = self._nacl.crypto_box_afternm(content, nonce, self._shared_with(key))
         except self._error:
             return None
-        return _TO_ONE + nonce + AeadKey(outer).seal(self._public + box, _TO_ONE, nonce)
+        return _UNICAST_MAGIC + nonce + AeadKey(outer).seal(self._public + box, _UNICAST_MAGIC, nonce)
 
     def is_behind(self, datagram: bytes) -> bool:
         """Whether the sender of a datagram may be unable to read our announcements yet."""
-        return self._sealing.is_behind(datagram[len(_TO_ALL) : _CONTENT_AT])
+        return self._sealing.is_behind(datagram[len(_BROADCAST_MAGIC) : _CONTENT_OFFSET])
 
     def open(self, datagram: bytes) -> bytes | None:
         """Return the body, or None if the datagram is not from a member, or not for us."""
@@ -240,23 +240,23 @@ class MemberAnnouncements:
         The sender is its authenticated public key, or None if we do not have its signing key (yet). The certificate may
         be empty; it is None for a broadcast announcement.
         """
-        if datagram.startswith(_TO_ALL) and SIGNED_OVERHEAD <= len(datagram) <= _MAX_BRIEF_SIZE:
-            opened = self._sealer.open_from(MAGIC + datagram[len(_TO_ALL) :], _PLACE)
+        if datagram.startswith(_BROADCAST_MAGIC) and SIGNED_OVERHEAD <= len(datagram) <= _MAX_BRIEF_SIZE:
+            opened = self._sealer.open_from(MAGIC + datagram[len(_BROADCAST_MAGIC) :], _PLACE)
             return None if opened is None else (opened.body, opened.sender, None)
         if (
-            datagram.startswith(_TO_ONE)
+            datagram.startswith(_UNICAST_MAGIC)
             and len(datagram) > _OVERHEAD
-            and not (len(datagram) - _OVERHEAD) % _STEP
+            and not (len(datagram) - _OVERHEAD) % _PADDING_BLOCK
         ):
             return self._open_private(datagram)
         return None
 
     def _open_private(self, datagram: bytes) -> tuple[bytes, bytes, bytes] | None:
-        nonce = datagram[len(_TO_ONE) : _CONTENT_AT]
-        outer = self._sealing.opening(nonce)
+        nonce = datagram[len(_UNICAST_MAGIC) : _CONTENT_OFFSET]
+        outer = self._sealing.opening_key(nonce)
         if outer is None:
             return None
-        inner = AeadKey(outer).open(datagram[_CONTENT_AT:], _TO_ONE, nonce)
+        inner = AeadKey(outer).open(datagram[_CONTENT_OFFSET:], _UNICAST_MAGIC, nonce)
         if inner is None:
             return None
         sender = inner[:_KEY_SIZE]
@@ -266,9 +266,9 @@ class MemberAnnouncements:
             content = self._nacl.crypto_box_open_afternm(inner[_KEY_SIZE:], nonce, self._shared_with(sender))
         except self._error:
             return None
-        body_at = int.from_bytes(content[:2], "big") + _LENGTHS
-        end = body_at + int.from_bytes(content[2:_LENGTHS], "big")
-        return (content[_LENGTHS:body_at], sender, content[body_at:end]) if end <= len(content) else None
+        body_at = int.from_bytes(content[:2], "big") + _LENGTHS_SIZE
+        end = body_at + int.from_bytes(content[2:_LENGTHS_SIZE], "big")
+        return (content[_LENGTHS_SIZE:body_at], sender, content[body_at:end]) if end <= len(content) else None
 
     def _shared_with(self, key: bytes) -> bytes:
         shared = self._shared.get(key)

@@ -63,7 +63,7 @@ class Signer:
         """Return the signature, 64 bytes, over `covey `, purpose, NUL and message."""
         from nacl.bindings import crypto_sign
 
-        return crypto_sign(_statement(purpose, message), self._secret)[:SIGNATURE_SIZE]
+        return crypto_sign(_signed_bytes(purpose, message), self._secret)[:SIGNATURE_SIZE]
 
     def __eq__(self, other: object) -> bool:
         if not isinstance(other, Signer):
@@ -83,13 +83,13 @@ def is_signed(public_key: bytes, signature: bytes, purpose: str, message: bytes)
     from nacl.exceptions import CryptoError
 
     try:
-        crypto_sign_open(signature + _statement(purpose, message), public_key)
+        crypto_sign_open(signature + _signed_bytes(purpose, message), public_key)
     except (CryptoError, ValueError):  # PyNaCl raises ValueError for keys of a wrong size
         return False
     return len(signature) == SIGNATURE_SIZE
 
 
-def _statement(purpose: str, message: bytes) -> bytes:
+def _signed_bytes(purpose: str, message: bytes) -> bytes:
     return _CONTEXT + purpose.encode("ascii") + b"\0" + message
 
 
@@ -190,7 +190,7 @@ class Document(Value, kw_only=True):
 
 
 _Decoded = TypeVar("_Decoded")
-_LINE = 64
+_LINE_LENGTH = 64
 MAX_ARMORED = 1 << 22
 """Maximum length in characters. The largest document, a membership with a full revocation list, has two million."""
 _BLOCK = re.compile(r"-----BEGIN COVEY ([A-Z ]{1,40})-----([A-Za-z0-9+/=\s]*)-----END COVEY \1-----")
@@ -199,7 +199,7 @@ _BLOCK = re.compile(r"-----BEGIN COVEY ([A-Z ]{1,40})-----([A-Za-z0-9+/=\s]*)---
 def enarmor(title: str, data: bytes) -> str:
     """Return `data` in ASCII armor; `title` is in upper case."""
     text = base64.b64encode(data).decode("ascii")
-    lines = "\n".join(text[at : at + _LINE] for at in range(0, len(text), _LINE))
+    lines = "\n".join(text[at : at + _LINE_LENGTH] for at in range(0, len(text), _LINE_LENGTH))
     return f"-----BEGIN COVEY {title}-----\n{lines}\n-----END COVEY {title}-----\n"
 
 

@@ -51,13 +51,13 @@ def by_etcd(writer: SignedSealer | None, reader: SignedSealer, said: Announcemen
 
 def _beacons(writer: SignedSealer | None, sequence: int) -> SignedBeacons | SealedBeacons:
     if writer is None:
-        return SealedBeacons(BeaconSealer(Secret(SECRET.octets), "lab"), sequence)
+        return SealedBeacons(BeaconSealer(Secret(SECRET.value), "lab"), sequence)
     return SignedBeacons(writer, sequence)
 
 
 def _records(writer: SignedSealer | None, sequence: int) -> SealedRecords:
     if writer is None:
-        return SealedRecords(RecordSealer(Secret(SECRET.octets), "lab", "etcd"), bytes(16), b"name", sequence)
+        return SealedRecords(RecordSealer(Secret(SECRET.value), "lab", "etcd"), bytes(16), b"name", sequence)
     return SignedRecords(writer, bytes(16), b"name", sequence)
 
 

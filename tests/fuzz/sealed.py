@@ -30,7 +30,7 @@ def _curve() -> tuple[Mechanism, Mechanism]:
     rng = random.Random(1)
     return (
         CurveClientMechanism(ALICE, BOB.public_bytes, _METADATA, random=rng.randbytes),
-        CurveServerMechanism(BOB, _METADATA, asks=True, random=rng.randbytes),
+        CurveServerMechanism(BOB, _METADATA, uses_authenticator=True, random=rng.randbytes),
     )
 
 

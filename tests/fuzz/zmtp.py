@@ -178,9 +178,11 @@ _VERSION_2 = b"\xff" + bytes(7) + b"\1\x7f\1"
 )
 def connection_null(data: bytes) -> None:
     """The first octet chooses the socket, and whether an authenticator is asked."""
-    config, asks = CONFIGS[data[0] & 3 if data else 0], bool(data and data[0] & 4)
+    config, uses_authenticator = CONFIGS[data[0] & 3 if data else 0], bool(data and data[0] & 4)
     metadata = {"Socket-Type": config.socket_type.encode()}
-    _check_connection(config, lambda: NullMechanism(metadata, asks=asks), data[1:])
+    _check_connection(
+        config, lambda: NullMechanism(metadata, uses_authenticator=uses_authenticator), data[1:]
+    )
 
 
 _PLAIN_HELLO = encode_command(make_command(b"HELLO", b"\4user\4word"))

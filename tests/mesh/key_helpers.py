@@ -60,7 +60,7 @@ class Club:
     def __init__(self, folder: Path, mesh: str = "lab") -> None:
         self.folder = folder
         self.mesh = mesh
-        self.issuer = Issuer.found(folder / f"authority of {mesh}", mesh, None)
+        self.issuer = Issuer.create(folder / f"authority of {mesh}", mesh, None)
 
     def member(
         self, name: str, permissions: Permissions = UNRESTRICTED, *, seconds: float = 3600.0

@@ -85,7 +85,7 @@ def test_keys_that_do_not_belong_together_are_not_shown() -> None:
 
 def test_passphrases_are_not_shown(tmp_path: Path) -> None:
     save_keys(CurveKeys.generate(), tmp_path / "key", {}, passphrase=b"correct horse", cost=CHEAP)
-    Issuer.found(tmp_path / "authority", "lab", b"correct horse", CHEAP)
+    Issuer.create(tmp_path / "authority", "lab", b"correct horse", CHEAP)
     errors = []
     with pytest.raises(CoveyError) as caught:
         CurveKeys.load(tmp_path / "key", lambda _: b"battery staple")

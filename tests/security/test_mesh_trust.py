@@ -70,7 +70,7 @@ def test_members_use_only_noise() -> None:
 
 def test_noise_accepts_only_the_expected_server() -> None:
     alice, bob, carol = member(), member(), member()
-    with pytest.raises(HandshakeFailed, match="another key than expected"):
+    with pytest.raises(HandshakeFailed, match="a different key than expected"):
         meet(alice.client_security(carol.keys.public_bytes), bob.server_security())
 
 

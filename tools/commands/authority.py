@@ -74,7 +74,7 @@ def new(
     if os.path.lexists(os.path.join(place, SIGNING_KEY_FILE)):
         raise click.UsageError(f"{place} is an authority already, and was not overwritten")
     passphrase = None if no_passphrase else passphrases(f"the authority of {mesh}", is_new=True)
-    issuer = Issuer.found(place, mesh, passphrase)
+    issuer = Issuer.create(place, mesh, passphrase)
     if not no_passphrase and not passphrases.is_typed:
         passphrases.tell_locked(place)
     fields = {"authority": place, "mesh": mesh, **fingerprint_fields(issuer.fingerprint)}

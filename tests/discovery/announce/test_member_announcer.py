@@ -157,7 +157,7 @@ def test_a_member_that_has_not_heard_of_the_newest_list_is_connected_to(air: Air
     assert air.settle() == 0  # it could read no question
     assert met == [(away.uuid, True)]
     away.member.epochs.learn(top)
-    away.member.epochs.spoken = 1
+    away.member.epochs.sealing_number = 1
     air.announce(away)
     air.settle()
     assert met[1:] == [(away.uuid, False)]

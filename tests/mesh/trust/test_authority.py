@@ -150,9 +150,9 @@ async def test_announcements_are_sealed_for_the_current_list_despite_a_later_sto
     for _ in range(5):
         stolen.confirm(int(time.time()))
     assert trust.apply_list(stolen.revocations().encode())
-    await run_until(trust, lambda _: trust._epochs.spoken == 5, new_secret=0.0)
+    await run_until(trust, lambda _: trust._epochs.sealing_number == 5, new_secret=0.0)
     assert trust.apply_list(club.issuer.rotate(None, int(time.time())).encode(), club.issuer.rotation_data)
-    await run_until(trust, lambda _: trust._epochs.spoken == 1, new_secret=0.0)
+    await run_until(trust, lambda _: trust._epochs.sealing_number == 1, new_secret=0.0)
 
 
 async def test_a_certificate_that_expires_soon_is_reported_once(

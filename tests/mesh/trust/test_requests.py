@@ -59,7 +59,7 @@ def test_hubs_refuse_revoked_members_and_accept_returning_ones(tmp_path: Path) -
     was_away, former, other = (club.member(name) for name in ("was away", "former", "other"))
     away, out, hub = (AuthorityTrust(one, "lab") for one in (was_away, former, other))
     hub.apply_list(club.revoke(former))
-    hub._epochs.spoken = hub._epochs.newest  # as it does after a few seconds
+    hub._epochs.sealing_number = hub._epochs.newest  # as it does after a few seconds
     with pytest.raises(ProtocolError):
         decode(encode(Wait(out.new_id(), 5), out.requests()), hub.requests())
     message = Wait(hub.new_id(), 5)

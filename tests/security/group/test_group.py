@@ -14,10 +14,10 @@ from covey.errors import CoveyError, OptionError, ProtocolError
 from covey.security.group.generation import HEADER
 from covey.security.group.messages import Have, Key, Want, decode, encode, group_of, pack, packed_size, unpack
 from covey.security.group.receiver import (
+    KEY_TIMEOUT,
     LOOK_AHEAD,
     MAX_WAITING,
     PREVIOUS_EPOCH_GRACE,
-    WAITING_TIME,
     WINDOW,
     ReplayWindow,
 )
@@ -75,7 +75,7 @@ def test_an_outsider_sees_neither_group_nor_content_nor_sender() -> None:
     assert records[0][HEADER.size :] != records[1][HEADER.size :]
     outsider = SealedGroup("lab")
     assert hear(outsider, records[0]) is None
-    assert outsider.receiver.give_up(WAITING_TIME) == 1
+    assert outsider.receiver.drop_expired(KEY_TIMEOUT) == 1
     assert outsider.counts().unknown == 1
 
 
@@ -219,7 +219,7 @@ def test_records_wait_for_their_key_until_a_timeout() -> None:
     for _ in range(MAX_WAITING + 5):
         hear(listener, say(SealedGroup("other")) if _ < 3 else b"\x11" * 40, 1.0)
     assert listener.counts().unknown >= 5
-    assert listener.receiver.give_up(1.0 + WAITING_TIME)
+    assert listener.receiver.drop_expired(1.0 + KEY_TIMEOUT)
     assert not listener.receiver.waits
 
 

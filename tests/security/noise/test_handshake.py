@@ -365,7 +365,7 @@ def test_a_server_without_the_psk_gets_no_session() -> None:
 
 def test_a_psk_does_not_bypass_the_server_key_check() -> None:
     client = NoiseClient(CLIENT, CurveKeys.generate().public, psk=PSK)
-    with pytest.raises(HandshakeFailed, match="another key than expected"):
+    with pytest.raises(HandshakeFailed, match="a different key than expected"):
         converse(client.new_mechanism(DEALER), NoiseServer(SERVER, psk=PSK).new_mechanism(ROUTER))
 
 

@@ -40,7 +40,7 @@ def test_vector(vector: dict[str, Any]) -> None:
     ends = [state(vector, "init"), state(vector, "resp")]
     messages = [(bytes.fromhex(m["payload"]), bytes.fromhex(m["ciphertext"])) for m in vector["messages"]]
     number = 0
-    while not ends[0].is_over:
+    while not ends[0].is_complete:
         payload, ciphertext = messages[number]
         assert ends[number % 2].write_message(payload) == ciphertext
         assert ends[(number + 1) % 2].read_message(ciphertext) == payload

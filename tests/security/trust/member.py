@@ -6,7 +6,7 @@ from covey.security.curve.keys import CurveKeys
 from covey.security.trust.announcement_secrets import EpochKeys, EpochSecret
 from covey.security.trust.certificate import RevocationList
 from covey.security.trust.permissions import UNRESTRICTED, Permissions
-from covey.security.trust.roll import MemberRegistry, Objection
+from covey.security.trust.roll import MemberRegistry, Rejection
 from covey.security.trust.signed_seal import MemberAnnouncements, SignedSealer, short_id
 from covey.security.trust.signing import Signer
 from tests.security.trust.helpers import AUTHORITY, NOW, certificate_for
@@ -33,7 +33,7 @@ class Member:
         if certificate is None:
             return "a revoked key" if self.roll.revocations.names(public_key) else ""
         found = self.roll.examine(certificate, public_key, self.now)
-        return found.refusal.value if isinstance(found, Objection) else ""
+        return found.refusal.value if isinstance(found, Rejection) else ""
 
     def is_member(self, public_key: bytes) -> bool:
         return self.roll.certificate_of(public_key, self.now) is not None

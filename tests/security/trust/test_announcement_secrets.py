@@ -30,26 +30,26 @@ def keys(number: int) -> EpochKeys:
 def test_a_later_secret_derives_earlier_ones_but_not_vice_versa() -> None:
     old, new = keys(2), keys(5)
     for _ in range(20):
-        nonce, key = old.own(os.urandom)
+        nonce, key = old.sealing_key(os.urandom)
         assert len(nonce) == 24
-        assert new.opening(nonce) == old.opening(nonce) == key
+        assert new.opening_key(nonce) == old.opening_key(nonce) == key
         assert (new.is_behind(nonce), old.is_behind(nonce)) == (True, False)
-        nonce, key = new.own(os.urandom)
-        assert new.opening(nonce) == key
-        assert old.opening(nonce) is None
+        nonce, key = new.sealing_key(os.urandom)
+        assert new.opening_key(nonce) == key
+        assert old.opening_key(nonce) is None
         assert not old.is_behind(nonce)
 
 
 def test_a_new_secret_opens_immediately_and_seals_only_when_selected() -> None:
     late, new = keys(2), keys(5)
-    nonce, key = new.own(os.urandom)
+    nonce, key = new.sealing_key(os.urandom)
     assert late.learn(TOP.at(5))
     assert not late.learn(TOP.at(5))
     assert not late.learn(TOP.at(3))
-    assert late.opening(nonce) == key
-    assert new.is_behind(late.own(os.urandom)[0])
-    late.spoken = late.newest
-    assert not new.is_behind(late.own(os.urandom)[0])
+    assert late.opening_key(nonce) == key
+    assert new.is_behind(late.sealing_key(os.urandom)[0])
+    late.sealing_number = late.newest
+    assert not new.is_behind(late.sealing_key(os.urandom)[0])
 
 
 def test_a_secret_of_another_chain_is_not_accepted() -> None:
@@ -60,7 +60,7 @@ def test_a_secret_of_another_chain_is_not_accepted() -> None:
 
 def test_the_list_number_is_masked() -> None:
     member = keys(0)
-    begins = [member.own(os.urandom)[0][:2] for _ in range(1000)]
+    begins = [member.sealing_key(os.urandom)[0][:2] for _ in range(1000)]
     assert len(set(begins)) > 900
     assert sum(byte.bit_count() for begin in begins for byte in begin) / 16_000 == pytest.approx(
         0.5, abs=0.05
@@ -69,9 +69,9 @@ def test_the_list_number_is_masked() -> None:
 
 def test_vectors_of_the_documentation() -> None:
     first = "cf67242b20fae7c2e6d5a583203cca8647d19b960d14cba4cab474cfba22e714"
-    assert EpochSecret(2, bytes(32)).at(0).octets.hex() == first
+    assert EpochSecret(2, bytes(32)).at(0).value.hex() == first
     member = EpochKeys(EpochSecret(0, bytes(32)), "lab", MemberRegistry(AUTHORITY.public_bytes, "lab", EMPTY))
-    assert member.own(bytes)[0] == bytes.fromhex("cbc8") + bytes(22)
+    assert member.sealing_key(bytes)[0] == bytes.fromhex("cbc8") + bytes(22)
 
 
 def test_a_secret_does_not_show_in_a_repr() -> None:
@@ -112,14 +112,14 @@ def test_a_missed_list_is_inferred_from_announcements() -> None:
     outsider.first = Secret(b"S" * 32)
     outsider._mask_key = outsider.first.derive("epoch", "lab")
     for _ in range(500):  # names a list at random
-        revoked.opening(outsider.own(os.urandom)[0])
+        revoked.opening_key(outsider.sealing_key(os.urandom)[0])
         assert revoked.missing() == 0
-    nonce = member.own(os.urandom)[0]
+    nonce = member.sealing_key(os.urandom)[0]
     for _ in range(5):  # the same datagram over several routes
-        revoked.opening(nonce)
+        revoked.opening_key(nonce)
     assert revoked.missing() == 0
     for _ in range(2):
-        revoked.opening(member.own(os.urandom)[0])
+        revoked.opening_key(member.sealing_key(os.urandom)[0])
     assert revoked.missing() == 5
     assert revoked.learn(TOP.at(5))
     assert revoked.missing() == 0

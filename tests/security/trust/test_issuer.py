@@ -26,7 +26,7 @@ NONE = Permissions(NOTHING, NOTHING, NOTHING, NOTHING, NOTHING)
 
 
 def found(folder: Path, passphrase: bytes | None = None) -> Issuer:
-    return Issuer.found(folder / "authority", "lab", passphrase, CHEAP)
+    return Issuer.create(folder / "authority", "lab", passphrase, CHEAP)
 
 
 def test_an_authority_approves_finds_and_revokes(tmp_path: Path) -> None:

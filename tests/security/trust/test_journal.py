@@ -32,7 +32,7 @@ issuer.revoke([bytes.fromhex(sys.argv[2])], int(sys.argv[3]))
 
 @pytest.fixture
 def issuer(tmp_path: Path) -> Issuer:
-    return Issuer.found(tmp_path / "authority", "lab", None)
+    return Issuer.create(tmp_path / "authority", "lab", None)
 
 
 def again(issuer: Issuer) -> Issuer:

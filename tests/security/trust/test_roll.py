@@ -7,7 +7,7 @@ import pytest
 from covey.errors import ProtocolError
 from covey.security.trust import roll as roll_module
 from covey.security.trust.certificate import Certificate, RevocationList
-from covey.security.trust.roll import MemberRegistry, Objection, Refusal
+from covey.security.trust.roll import MemberRegistry, Refusal, Rejection
 from covey.security.trust.signing import Signer
 from tests.security.trust.helpers import AUTHORITY, NOW, certificate_for, keys_of, next_list
 
@@ -21,7 +21,7 @@ def new_roll() -> MemberRegistry:
 
 def refusal(roll: MemberRegistry, data: bytes, now: float = NOW) -> Refusal:
     verdict = roll.examine(data, KEYS.public_bytes, now)
-    assert isinstance(verdict, Objection)
+    assert isinstance(verdict, Rejection)
     return verdict.refusal
 
 

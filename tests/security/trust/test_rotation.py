@@ -15,7 +15,7 @@ from covey.security.trust.certificate import Certificate, Rotation
 from covey.security.trust.issuer import Issuer
 from covey.security.trust.patterns import NOTHING
 from covey.security.trust.permissions import Permissions
-from covey.security.trust.roll import MemberRegistry, Objection, Refusal
+from covey.security.trust.roll import MemberRegistry, Refusal, Rejection
 from covey.security.trust.signing import Signer
 from tests.security.trust.helpers import NOW, certificate_for, keys_of
 
@@ -24,7 +24,7 @@ CHEAP = Cost(1, 8)
 
 @pytest.fixture
 def issuer(tmp_path: Path) -> Issuer:
-    return Issuer.found(tmp_path / "authority", "lab", None)
+    return Issuer.create(tmp_path / "authority", "lab", None)
 
 
 def test_old_certificates_stay_valid_and_a_stolen_old_key_certifies_nobody(issuer: Issuer) -> None:
@@ -43,7 +43,7 @@ def test_old_certificates_stay_valid_and_a_stolen_old_key_certifies_nobody(issue
     assert isinstance(member.examine(certificates[0].encode(), kept.public_bytes, NOW), Certificate)
     forged = certificate_for(late, authority=former)
     refused = member.examine(forged.encode(), late.public_bytes, NOW)
-    assert isinstance(refused, Objection)
+    assert isinstance(refused, Rejection)
     assert refused.refusal is Refusal.FORGED
     fresh = issuer.certify(certificate_for(late))
     assert fresh.is_issued_by(issuer.public_key)
@@ -115,7 +115,7 @@ def test_an_interrupted_rotation_is_atomic(issuer: Issuer, monkeypatch: pytest.M
 
 
 def test_the_new_key_has_its_passphrase(tmp_path: Path) -> None:
-    issuer = Issuer.found(tmp_path / "authority", "lab", b"correct horse", CHEAP)
+    issuer = Issuer.create(tmp_path / "authority", "lab", b"correct horse", CHEAP)
     issuer.rotate(b"correct horse", NOW, CHEAP)
     assert Issuer.load(issuer.folder, lambda _: b"correct horse").public_key == issuer.public_key
     with pytest.raises(WrongPassphrase):

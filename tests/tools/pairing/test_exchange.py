@@ -71,7 +71,7 @@ def joiner(**options):
 
 
 def authority(folder, mesh="lab"):
-    Issuer.found(folder, mesh, None)
+    Issuer.create(folder, mesh, None)
     options = {**dict.fromkeys(invite._AUTHORITY_OPTIONS, ()), "valid": 3600}
     return invite._Approval(str(folder), Passphrases(), options)
 
