@@ -5,25 +5,19 @@ from __future__ import annotations
 import asyncio
 import json
 import os
-import signal
-import subprocess
 import sys
-from asyncio.subprocess import DEVNULL, PIPE, Process
-from contextlib import suppress
+from asyncio.subprocess import PIPE, Process
 from pathlib import Path
 from typing import Any
 
 import covey
 from covey.errors import CoveyError
+from covey.system.processes import APART
+from covey.system.processes import end as end
+from covey.system.processes import end_gently as end_gently
 
-_KILL: signal.Signals = getattr(signal, "SIGKILL", signal.SIGTERM)  # SIGTERM kills at once on Windows
-_NEW_GROUP: int = getattr(subprocess, "CREATE_NEW_PROCESS_GROUP", 0)
-APART: dict[str, Any] = {"creationflags": _NEW_GROUP} if _NEW_GROUP else {"start_new_session": True}
-"""Keeps Ctrl-C on the terminal from ending the child; this process ends it."""
 IS_FROZEN: bool = getattr(sys, "frozen", False)
 """Whether this program has no Python beside it, as PyInstaller makes them. The `covey` command then runs modules."""
-_PIPES_CLOSED = 2.0
-"""Seconds to wait for the pipes of a killed child: a daemon that left the group may keep them open."""
 LINE_LIMIT = 1 << 20
 """Longest line that a child may print, in bytes."""
 
@@ -69,45 +63,6 @@ async def hear(process: Process, key: str) -> dict[str, Any]:
     if key not in words:
         raise ChildFailed(f"it printed {words} instead of {key!r}")
     return words
-
-
-async def end(process: Process) -> None:
-    """Kill the child if it still runs, and wait for its end."""
-    _signal(process, _KILL)
-    await process.wait()
-
-
-async def kill_group(process: Process) -> None:
-    """Kill a child that was started with `APART` and all processes that it started, even if it has exited itself."""
-    if sys.platform == "win32":
-        command = ("taskkill", "/F", "/T", "/PID", str(process.pid))
-        with suppress(OSError):
-            await (await asyncio.create_subprocess_exec(*command, stdout=DEVNULL, stderr=DEVNULL)).wait()
-    else:
-        with suppress(ProcessLookupError, PermissionError):
-            os.killpg(process.pid, _KILL)
-    with suppress(TimeoutError):
-        async with asyncio.timeout(_PIPES_CLOSED):
-            await end(process)
-
-
-async def end_gently(process: Process, seconds: float) -> None:
-    """Ask the child to end, and kill it if it does not in that time."""
-    _signal(process, signal.SIGTERM)
-    try:
-        with suppress(TimeoutError):
-            async with asyncio.timeout(seconds):
-                await process.wait()
-    finally:
-        await end(process)
-
-
-def _signal(process: Process, number: signal.Signals) -> None:
-    if process.returncode is None:
-        with suppress(ProcessLookupError, PermissionError):
-            # Windows gives the second error if it has just ended.
-            # Not `send_signal`: that may reap the child before the loop's own watcher, which then logs a warning.
-            os.kill(process.pid, number)
 
 
 def _environment() -> dict[str, str]:

@@ -13,10 +13,10 @@ import click
 
 from covey.errors import ServiceError
 from covey.mesh.services.server import Call, Handler
+from covey.system.processes import kill_group, start_apart
 from covey.system.threads import run_in_thread
 from covey.tools import nodes
 from covey.tools.advice import printable
-from covey.tools.children import APART, kill_group
 from covey.tools.options import MeshCommand, MeshOptions, json_option, mesh_options
 from covey.tools.output import data_fields, data_text, write_json, write_line
 from covey.tools.signals import run_interruptible
@@ -130,19 +130,8 @@ async def run(program: tuple[str, ...], call: Call, *, newline: bool = False) ->
 
 
 async def _start(program: tuple[str, ...], call: Call, stderr: int) -> Process:
-    """Start a program. If asyncio itself were cancelled meanwhile, it would kill only the first process."""
     caller = {"COVEY_CALLER": call.peer.name.replace("\0", ""), "COVEY_CALLER_UUID": str(call.peer.uuid)}
-    starting = asyncio.ensure_future(
-        asyncio.create_subprocess_exec(
-            *program, stdin=PIPE, stdout=PIPE, stderr=stderr, env=os.environ | caller, **APART
-        )
-    )
-    try:
-        return await asyncio.shield(starting)
-    except asyncio.CancelledError:
-        with suppress(OSError):
-            await kill_group(await starting)
-        raise
+    return await start_apart(program, stdin=PIPE, stdout=PIPE, stderr=stderr, env=os.environ | caller)
 
 
 def _copy_stderr(descriptor: int, tail: bytearray) -> None:
