@@ -14,6 +14,10 @@ HEADER_HUB = "X-COVEY-HUB"
 """Announcement header: the TCP port on which the sender acts as a seed or gossip hub."""
 HEADER_MQTT = "X-COVEY-MQTT"
 """HELLO header: the TCP port of the sender's MQTT broker."""
+HEADER_HOST = "X-COVEY-HOST"
+"""HELLO header: the sender stands for its machine in the catalog, and this is the machine's host name."""
+HEADER_ADDRESS = "X-COVEY-ADDRESS"
+"""HELLO header: the machine's IP address, for peers that know only its link-local or loopback address."""
 
 MAX_FRAME_SIZE = 256 << 20
 """Maximum frame size in bytes. A node closes a connection that sends a larger frame."""

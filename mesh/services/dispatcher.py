@@ -25,6 +25,10 @@ class ServiceDispatcher:
     Args:
         permits: returns whether a peer may send a kind of message about a service; a refusal is reported.
         may_offer: returns whether a peer may offer a service; a refusal is not reported.
+        authorize: raises PermissionDenied unless this node may offer a service.
+
+    Attributes:
+        observers: functions to call when this node's own services have changed.
     """
 
     def __init__(
@@ -34,7 +38,9 @@ class ServiceDispatcher:
         hub: EventHub,
         permits: Callable[[Peer, type, str], bool] = lambda _peer, _request, _service: True,
         may_offer: Callable[[Peer, str], bool] = lambda _peer, _service: True,
+        authorize: Callable[[str], object] = lambda _service: None,
     ) -> None:
+        self.observers: set[Callable[[], None]] = set()
         self._links = links
         self._tasks = tasks
         self._hub = hub
@@ -46,6 +52,7 @@ class ServiceDispatcher:
             post,
             self._spawn,
             lambda peer, service: permits(peer, Question, service),
+            authorize,
             self._changed,
             self._send_offers,
         )
@@ -134,6 +141,8 @@ class ServiceDispatcher:
         """Send this node's present services to connected peers, and announce them to the others."""
         self._links.announce(services=self.provider.offers.services)
         self._send_offers()
+        for callback in self.observers:
+            callback()
 
     def _send_offers(self) -> None:
         if self._links.is_open:

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterable, Iterable, Mapping
+from collections.abc import AsyncIterable, Awaitable, Callable, Collection, Iterable, Mapping
 from typing import Any, TypeVar
 from uuid import UUID
 
-from covey.errors import NoRoute, OptionError
+from covey.errors import NoRoute, NoService, OptionError
 
 from ..config import checked_timeout, content
 from ..links.links import Links
@@ -14,6 +14,7 @@ from ..peer import Peer
 from ..streams import EventHub
 from ..topics.values import decode_value, encode_value
 from .dispatcher import ServiceDispatcher
+from .fan_out import Answers, addressees
 from .jobs import DEFAULT_ATTEMPTS, Jobs
 from .server import Handler, Serving
 
@@ -65,6 +66,33 @@ class Services:
         elif attempts < 1:
             raise OptionError("attempts", f"must be at least 1; got {attempts}")
         return Jobs(self._dispatcher, self._hub, service, jobs, attempts=attempts, timeout=timeout, kind=kind)
+
+    def call_all(
+        self,
+        service: str,
+        data: object,
+        tags: Collection[str],
+        timeout: float | None,
+        kind: Any,
+        wait_settled: Callable[[], Awaitable[None]],
+    ) -> Answers[Any]:
+        """Implement `Node.call_all`."""
+        checked_timeout(timeout)
+        encoding, encoded = encode_value(data)
+        request = content(encoded)
+
+        async def choose() -> list[Peer]:
+            await wait_settled()
+            peers, providers = self._links.peers(), set(self._dispatcher.providers(service))
+            if not (chosen := addressees(peers, [one for one in peers if one in providers], tags)):
+                raise NoService(service)
+            return chosen
+
+        async def call(peer: Peer) -> Any:
+            answer = await self._dispatcher.call(service, request, peer, timeout, encoding)
+            return decode_value(answer.encoding, answer.data, kind)
+
+        return Answers(data, choose, call)
 
     def providers_by_service(self) -> Mapping[str, tuple[Peer, ...]]:
         """Implement `Node.services`."""

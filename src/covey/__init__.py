@@ -76,6 +76,8 @@ if TYPE_CHECKING:
         Whisper as Whisper,
         Withdrew as Withdrew,
     )
+    from covey.mesh.catalog.instance import Instance as Instance
+    from covey.mesh.catalog.offer import Offer as Offer
     from covey.mesh.node import Node as Node
     from covey.mesh.services.jobs import JobResult as JobResult, Jobs as Jobs
     from covey.mesh.services.server import Call as Call, Serving as Serving
@@ -138,6 +140,8 @@ else:
                 "Entered Evasive Exited Joined Left LinkDown LinkUp Missed NodeDown "
                 "NodeUp Offered Refused Shout Whisper Withdrew"
             ),
+            ".mesh.catalog.instance": "Instance",
+            ".mesh.catalog.offer": "Offer",
             ".mesh.node": "Node",
             ".mesh.services.jobs": "JobResult Jobs",
             ".mesh.services.server": "Call Serving",

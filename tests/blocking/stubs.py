@@ -33,13 +33,14 @@ from typing import Any, Generic, Self, overload
 
 from typing_extensions import TypeVar
 '''
-_RETURNED = {"Jobs", "Keeper", "Serving", "Subscription", "TrafficWatch"}
+_RETURNED = {"Jobs", "Keeper", "Offer", "Serving", "Subscription", "TrafficWatch"}
 """Public classes whose objects only a node creates."""
 _INTERNAL = {
-    "DropQueue": "clear end get_nowait put wait widen",
+    "DropQueue": "clear end get_nowait put set_max_bytes wait",
     "EventStream": "end has_reader put",
     "Keeper": "deliver_to find forget",
-    "Serving": "capacity end is_full run",
+    "Offer": "reconfigure stop_checks",
+    "Serving": "capacity end is_full run start",
     "Subscription": "end has_ended has_spare_room is_crowded is_full lose narrow_gap put put_many put_replayed "
     "put_stored read_position stir take_all",
     "TrafficWatch": "forget_publisher handle_report",

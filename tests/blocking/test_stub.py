@@ -161,8 +161,30 @@ def tour_services(a, b):
         with b.map("double", [1, 1, 1]) as jobs:
             assert (next(iter(jobs)).value, jobs.next(**T).value) == (2, 2)
             jobs.aclose(**T)
+        with b.call_all("double", 3) as answers:
+            assert next(iter(answers)).value == 6
+            with pytest.raises(StopIteration):
+                answers.next(**T)
+            answers.aclose(**T)
+    with a.serve("old", print) as serving:
+        serving.rename("new")
+        assert (serving.is_offered, a.own_services) == (True, {"new"})
+    tour_catalog(a, b)
+    reopen(lambda: b.call_all("double"))
     reopen(lambda: a.serve("other", print))
     reopen(lambda: b.map("double", []))
+
+
+def tour_catalog(a, b):
+    b.wait_settled(**T)
+    with a.offer("web", 8080, check="none") as offer:
+        assert b.find("web", count=1, **T) == b.instances()
+        changes = b.follow("web")
+        assert next(iter(changes))[0].port == 8080
+        offer.set_tags(["v=2"], **T)
+        assert "v=2" in changes.next(**T)[0].tags
+        assert offer.tags == ("v=2",)
+    reopen(lambda: a.offer("web", 8080, check="none"))
 
 
 def tour_keeper_and_traffic(a, b, folder):

@@ -1,0 +1,100 @@
+"""The instances of a mesh by name. It does no I/O; an update costs as much as the instances of one node."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Collection, Iterable
+from typing import get_args
+from uuid import UUID
+
+from msgspec.structs import replace
+
+from covey.bounded import BoundedTable
+
+from .instance import Instance, State
+
+KEEP_LOST = 600.0
+"""Seconds for which a lost port stays listed, so that monitoring raises an alert instead of forgetting it."""
+MAX_LOST = 4096
+_MAX_LOST_TAGS = 16
+"""Tags that are kept of a lost port. With `MAX_LOST`, this bounds their memory to about 20 MB."""
+_RANKS = {state: rank for rank, state in enumerate(get_args(State))}
+
+
+class InstanceIndex:
+    """Holds the instances of all nodes. Machines are listed under the empty name."""
+
+    def __init__(self) -> None:
+        self._by_node: dict[UUID, frozenset[Instance]] = {}
+        self._by_name: dict[str, set[Instance]] = {}
+        self._addresses: Counter[str] = Counter()
+        self._lost: BoundedTable[tuple[str, str, int], tuple[Instance, float]] = BoundedTable(MAX_LOST)
+        """Each with its expiry time, the earliest first."""
+
+    def update(self, node: UUID, instances: Iterable[Instance]) -> set[str]:
+        """Replace the instances of a node; return the names that changed."""
+        old, new = self._by_node.pop(node, frozenset()), frozenset(instances)
+        if new:
+            self._by_node[node] = new
+        removed, added = old - new, new - old
+        for one in added:
+            self._by_name.setdefault(one.name, set()).add(one)
+            self._addresses[one.address] += 1
+            self._lost.pop((one.name, one.address, one.port), None)
+        for one in removed:
+            self._remove(one)
+        return {one.name for one in removed | added}
+
+    def _remove(self, instance: Instance) -> None:
+        self._by_name[instance.name].remove(instance)
+        if not self._by_name[instance.name]:
+            del self._by_name[instance.name]
+        self._addresses[instance.address] -= 1
+        if not self._addresses[instance.address]:
+            del self._addresses[instance.address]
+
+    def remember_lost(self, node: UUID, now: float) -> None:
+        """Keep listing the ports of a node as lost after `update` has removed them."""
+        for one in self._by_node.get(node, ()):
+            if one.port and not self._is_also_offered(one):
+                lost = replace(one, state="lost", tags=one.tags[:_MAX_LOST_TAGS])
+                self._lost[one.name, one.address, one.port] = lost, now + KEEP_LOST
+
+    def _is_also_offered(self, instance: Instance) -> bool:
+        place = instance.address, instance.port
+        return any(
+            one.node != instance.node and (one.address, one.port) == place
+            for one in self._by_name[instance.name]
+        )
+
+    def expire(self, now: float) -> None:
+        """Forget the ports that were lost long ago."""
+        while self._lost and next(iter(self._lost.values()))[1] <= now:
+            self._lost.popitem(last=False)
+
+    def named(self, name: str, tags: Collection[str] = (), *, lost: bool = False) -> list[Instance]:
+        """Return the instances of a name that have all the tags, sorted by machine, address and port."""
+        found = list(self._by_name.get(name, ()))
+        if lost:
+            found += [one for one, _ in self._lost.values() if one.name == name]
+        return [one for one in _merged(found) if all(tag in one.tags for tag in tags)]
+
+    def ports(self) -> list[Instance]:
+        """Return the ports of all names in any state."""
+        live = (one for instances in self._by_name.values() for one in instances if one.port)
+        return _merged([*live, *(one for one, _ in self._lost.values())])
+
+    def has_address(self, address: str) -> bool:
+        """Whether any instance has this address."""
+        return address in self._addresses
+
+
+def _merged(instances: Iterable[Instance]) -> list[Instance]:
+    """Sort instances, and merge those that several nodes of one machine report; the best state counts."""
+    merged: dict[tuple[str, str, str, int], Instance] = {}
+    for one in sorted(instances, key=lambda one: (_RANKS[one.state], one.node.int, one.tags)):
+        key = one.name, one.machine, one.address, one.port
+        first = merged.setdefault(key, one)
+        if first is not one and first.state == one.state:
+            merged[key] = replace(first, tags=tuple(sorted({*first.tags, *one.tags})))
+    return [merged[key] for key in sorted(merged)]

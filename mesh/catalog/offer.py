@@ -1,0 +1,312 @@
+"""Offers a port, and announces the results of its health check."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import warnings
+from collections.abc import Callable, Iterable, Sequence
+from math import inf
+from typing import Any, Self
+
+from msgspec.structs import asdict, replace
+
+from covey.endpoint import TcpAddress
+from covey.errors import OptionError, ServiceError, StateError
+from covey.unexpected import keep_running, stop_task
+from covey.values import Value
+
+from ..services.dispatcher import ServiceDispatcher
+from ..services.server import Call, Serving
+from . import wire
+from .catalog import Catalog
+from .checks import Check, Checker, CheckFailed, checked_check
+from .instance import checked_tags
+
+_log = logging.getLogger(__name__)
+CHECK_INTERVAL = 1.0
+CHECK_TIMEOUT = 1.5
+"""Seconds. With the interval, a frozen server is reported within 2.5 s."""
+_MIN_INTERVAL = 0.1
+_THRESHOLD = 2
+"""Consecutive results that change the state. The first success and a conclusive failure count at once."""
+
+
+class OfferSettings(Value):
+    """The validated arguments of `Node.offer`."""
+
+    name: str
+    port: int
+    tags: tuple[str, ...]
+    address: str
+    check: Check
+    check_tags: tuple[str, ...]
+    check_interval: float
+    check_timeout: float
+
+    @property
+    def key(self) -> tuple[str, str, int]:
+        """What distinguishes the offers of one node."""
+        return self.name, self.address, self.port
+
+    def arguments(self) -> dict[str, Any]:
+        """Return the arguments for `Node.offer`."""
+        return asdict(self)
+
+    def service(self, *, is_up: bool) -> str:
+        """Return the name of the service that announces this offer. Raises OptionError if it is too long."""
+        return wire.encode(wire.OfferedPort(self.name, self.port, is_up, self.tags, self.address))
+
+
+def offer_settings(
+    name: str,
+    port: int,
+    *,
+    tags: str | Iterable[str] = (),
+    address: str | None = None,
+    check: str | Sequence[str] = "listens",
+    check_tags: str | Iterable[str] = (),
+    check_interval: float = CHECK_INTERVAL,
+    check_timeout: float = CHECK_TIMEOUT,
+) -> OfferSettings:
+    """Validate the arguments of `Node.offer`. Raises OptionError with the name of the invalid one."""
+    if isinstance(port, bool) or not isinstance(port, int) or not 0 < port < 65536:
+        raise OptionError("port", f"must be a number from 1 to 65535; got {port!r:.40}")
+    if address and not wire.host_address(address):
+        raise OptionError("address", f"must be the IP address of one host; got {address!r:.60}")
+    if not _MIN_INTERVAL <= check_interval < inf:
+        raise OptionError("check_interval", f"must be at least {_MIN_INTERVAL} seconds; got {check_interval}")
+    if not 0 < check_timeout < inf:
+        raise OptionError("check_timeout", f"must be more than 0 seconds; got {check_timeout}")
+    keys = (check_tags,) if isinstance(check_tags, str) else tuple(check_tags)
+    if keys and isinstance(check, str):
+        raise OptionError("check_tags", "needs a program as the check, which prints the tags")
+    if any(not key or "=" in key for key in keys):
+        raise OptionError("check_tags", "takes the keys of tags, such as 'role' for 'role=primary'")
+    settings = OfferSettings(
+        wire.checked_name(name),
+        port,
+        checked_tags(tags),
+        wire.host_address(address or ""),
+        checked_check(check),
+        keys,
+        check_interval,
+        check_timeout,
+    )
+    settings.service(is_up=False)
+    return settings
+
+
+class OwnOffers:
+    """What the offers of one node share.
+
+    Args:
+        demand: takes an action and its subject, and raises PermissionDenied unless this node's certificate permits it.
+            None in an open mesh.
+    """
+
+    def __init__(
+        self,
+        catalog: Catalog,
+        services: ServiceDispatcher,
+        tasks: asyncio.TaskGroup,
+        demand: Callable[[str, str], object] | None,
+    ) -> None:
+        self.catalog = catalog
+        self.services = services
+        self.tasks = tasks
+        self.checker = Checker()
+        self.active: dict[tuple[str, str, int], Offer] = {}
+        self._demand = demand
+
+    def create(self, name: str, port: int, **options: Any) -> Offer:
+        """Implement `Node.offer`."""
+        return Offer(self, offer_settings(name, port, **options))
+
+    def authorize(self, settings: OfferSettings) -> OfferSettings:
+        """Return the settings. Raises PermissionDenied unless the certificate permits the port and its tags."""
+        if self._demand is not None:
+            self._demand("service", settings.service(is_up=True))
+            for tag in settings.tags:
+                self._demand("group", tag)
+        return settings
+
+    async def close(self) -> None:
+        """Stop all checks."""
+        for offer in list(self.active.values()):
+            await offer.stop_checks()
+
+
+class Offer:
+    """A port, which is offered and checked inside its `async with`.
+
+    Attributes:
+        is_healthy: whether the port is up.
+        problem: why it is down; empty while it is up.
+    """
+
+    is_healthy: bool
+    problem: str
+    _was_entered = True  # `__del__` runs even if `__init__` raised.
+
+    def __init__(self, offers: OwnOffers, settings: OfferSettings) -> None:
+        self.is_healthy, self.problem = False, ""
+        self._offers = offers
+        self._settings = offers.authorize(settings)
+        self._reported_tags: tuple[str, ...] = ()
+        """The tags that the check printed."""
+        self._streak = 0
+        """Consecutive results that contradict the state."""
+        self._was_healthy = False
+        self._announced: tuple[object, ...] = ()
+        self._serving: Serving | None = None
+        self._task: asyncio.Task[None] | None = None
+        self._was_entered = False
+
+    @property
+    def tags(self) -> tuple[str, ...]:
+        """The port's own tags, including those that its check has set."""
+        return self._all_tags(self._reported_tags)
+
+    async def set_tags(self, tags: str | Iterable[str]) -> None:
+        """Replace the port's own tags in one step. Those that its check sets remain.
+
+        Raises:
+            OptionError: a tag is invalid, or they are too long.
+            PermissionDenied: the node's certificate does not permit one.
+        """
+        self.reconfigure(replace(self._settings, tags=checked_tags(tags)))
+
+    def reconfigure(self, settings: OfferSettings) -> None:
+        """Change the tags and the check, but keep the state; the name, address and port must be the same."""
+        kept = tuple(tag for tag in self._reported_tags if tag.partition("=")[0] in settings.check_tags)
+        replace(settings, tags=(*settings.tags, *kept)).service(is_up=False)
+        self._settings, self._reported_tags = self._offers.authorize(settings), kept
+        if self._task is not None:
+            self._announce()
+
+    async def __aenter__(self) -> Self:
+        """Check the port once, and offer it with that result.
+
+        Raises:
+            StateError: this node offers the port under this name already.
+            OptionError: the node has the maximum number of services.
+        """
+        self._was_entered, self._was_healthy = True, False
+        active, settings = self._offers.active, self._settings
+        if settings.key in active:
+            raise StateError(f"this node already offers port {settings.port} as {settings.name!r}")
+        active[settings.key] = self
+        try:
+            await self._check()
+            self._announce()
+        except BaseException:
+            del active[settings.key]
+            raise
+        checking = keep_running("a health check", self._check_periodically)
+        self._task = self._offers.tasks.create_task(checking, name=f"health check of {settings.name}")
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        """Withdraw the port."""
+        self._offers.active.pop(self._settings.key, None)
+        self.is_healthy = False
+        self._withdraw()
+        await self.stop_checks()
+
+    async def stop_checks(self) -> None:
+        """Stop checking, and end a check program that is running."""
+        task, self._task = self._task, None
+        if task is not None:
+            await stop_task(task)
+
+    def __del__(self, warn: Callable[..., None] = warnings.warn) -> None:
+        """Warn if `async with` was forgotten, as Python warns of a forgotten `await`."""
+        if not self._was_entered:
+            text = f"port {self._settings.name!r} was never offered: write `async with node.offer(...)`"
+            warn(text, RuntimeWarning, stacklevel=2)
+
+    # -- checks
+
+    async def _check_periodically(self) -> None:
+        clock = asyncio.get_running_loop().time
+        while True:
+            # All offers wake up together, so that they share one reading of the listening ports.
+            interval = self._settings.check_interval
+            await asyncio.sleep(interval - clock() % interval)
+            await self._check()
+            self._announce()
+
+    async def _check(self) -> None:
+        settings, offers = self._settings, self._offers
+        # Not the loopback, because a server that listens only there is of no use to other machines.
+        target = TcpAddress(settings.address or offers.catalog.address, settings.port)
+        try:
+            output = await offers.checker.run(
+                settings.check, target, settings.check_timeout, is_local=target.host == offers.catalog.address
+            )
+            if self._settings.check_tags:
+                self._reported_tags = self._tags_in(output)
+        except CheckFailed as failure:
+            self._count(str(failure), is_conclusive=failure.is_conclusive)
+        else:
+            self._count("", is_conclusive=not self._was_healthy)
+
+    def _tags_in(self, output: str) -> tuple[str, ...]:
+        """Return the tags that a check printed. Raises CheckFailed if they cannot be announced."""
+        lines = map(str.strip, output.splitlines())
+        try:
+            tags = checked_tags(line for line in lines if line.partition("=")[0] in self._settings.check_tags)
+            service = self._service(self._all_tags(tags))
+        except OptionError as error:
+            raise CheckFailed(f"its check printed invalid tags: {error.reason}", is_conclusive=True) from None
+        if not self._offers.catalog.permits(service, tags):
+            raise CheckFailed(f"this node may not have the tags {', '.join(tags)}", is_conclusive=True)
+        return tags
+
+    def _count(self, problem: str, *, is_conclusive: bool) -> None:
+        """Count the result of a check, and change the state if it is confirmed."""
+        self._streak = self._streak + 1 if bool(problem) == self.is_healthy else 0
+        if self._streak >= (1 if is_conclusive else _THRESHOLD):
+            self.is_healthy, self._was_healthy, self._streak = not problem, True, 0
+        problem = "" if self.is_healthy else problem or self.problem
+        if problem != self.problem:
+            self.problem, settings = problem, self._settings
+            state = f"down: {problem}" if problem else "up"
+            _log.warning("%s (port %d) is %s", settings.name, settings.port, state)
+
+    # -- announcements
+
+    def _all_tags(self, reported: tuple[str, ...]) -> tuple[str, ...]:
+        return tuple(sorted({*self._settings.tags, *reported}))
+
+    def _service(self, tags: tuple[str, ...]) -> str:
+        # By IPv6, peers know only the link-local address of this node, which other programs cannot use.
+        settings, own = self._settings, self._offers.catalog.address
+        address = settings.address or (wire.host_address(own) if ":" in own else "")
+        return replace(settings, tags=tags, address=address).service(is_up=self.is_healthy)
+
+    def _announce(self) -> None:
+        """Announce the current state if it has changed, or if a new certificate has withdrawn the service."""
+        catalog, serving = self._offers.catalog, self._serving
+        is_offered = serving is not None and serving.is_offered
+        state = self._settings, self._reported_tags, self.is_healthy, catalog.address
+        if is_offered and state == self._announced:
+            return
+        service = self._service(self.tags)
+        if not catalog.permits(service, ()):
+            self._withdraw()
+        elif serving is not None and is_offered:
+            serving.rename(service)
+        else:
+            self._serving = self._offers.services.serve(service, _explain, 1)
+            self._serving.start()
+        self._announced = state
+
+    def _withdraw(self) -> None:
+        if self._serving is not None:
+            self._offers.services.provider.withdraw(self._serving)
+
+
+def _explain(_call: Call) -> bytes:
+    raise ServiceError("this is a port of another program; `covey find` prints its address")

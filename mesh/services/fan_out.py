@@ -1,0 +1,100 @@
+"""Calls every provider of a service once, for `Node.call_all`."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Collection, Sequence
+from types import GenericAlias
+from typing import Any, Generic, Self, TypeVar
+
+from covey.errors import CoveyError
+
+from ..headers import HEADER_HOST
+from ..peer import Peer
+from .jobs import JobResult
+
+R = TypeVar("R")
+
+
+def addressees(peers: Sequence[Peer], providers: Collection[Peer], tags: Collection[str]) -> list[Peer]:
+    """Return the peers to call: all providers, or with tags all peers that have them, even without the service.
+
+    The tags of an agent also apply to the other providers on its machine, such as `covey serve`, which then answer in
+    its place.
+    """
+    wanted = frozenset(tags)
+    if not wanted:
+        return list(providers)
+    chosen: dict[Peer, None] = {}
+    for peer in peers:
+        if wanted <= peer.groups:
+            beside = [one for one in providers if _is_beside_agent(one, peer)]
+            chosen |= dict.fromkeys(beside if beside and peer not in providers else [peer, *beside])
+    return list(chosen)
+
+
+def _is_beside_agent(provider: Peer, agent: Peer) -> bool:
+    if HEADER_HOST not in agent.headers or HEADER_HOST in provider.headers or agent.relay or provider.relay:
+        return False  # Relayed peers in different networks may have the same private address.
+    return provider.endpoint.rpartition(":")[0] == agent.endpoint.rpartition(":")[0]
+
+
+class Answers(Generic[R]):
+    """The results of `Node.call_all` as they come: `async for result in node.call_all(...)`.
+
+    The calls start with the first request for a result. Leaving its `async with` cancels those that are running.
+    """
+
+    __class_getitem__ = classmethod(GenericAlias)  # type: ignore[var-annotated]
+
+    def __init__(
+        self,
+        request: object,
+        choose: Callable[[], Awaitable[list[Peer]]],
+        call: Callable[[Peer], Awaitable[R]],
+    ) -> None:
+        self._request = request
+        self._choose = choose
+        self._call = call
+        self._is_started = False
+        self._calls: set[asyncio.Task[JobResult[Any, R]]] = set()
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> JobResult[Any, R]:
+        """Return the next result. Cancel: no result is lost.
+
+        Raises:
+            NoService: there is no peer to call.
+        """
+        if not self._is_started:
+            peers = await self._choose()
+            if not self._is_started:  # Another task may have started or closed it meanwhile.
+                self._is_started = True
+                self._calls = {asyncio.create_task(self._result(peer), name="a call") for peer in peers}
+        while self._calls:
+            done, _ = await asyncio.wait(self._calls, return_when=asyncio.FIRST_COMPLETED)
+            if unread := done & self._calls:
+                self._calls.remove(call := unread.pop())
+                return call.result()
+        raise StopAsyncIteration
+
+    async def _result(self, peer: Peer) -> JobResult[Any, R]:
+        try:
+            return JobResult(self._request, await self._call(peer), worker=peer.name)
+        except CoveyError as error:
+            return JobResult(self._request, error=error, worker=peer.name)
+
+    async def aclose(self) -> None:
+        """Cancel the calls that are still running, and end the iteration."""
+        self._is_started, calls, self._calls = True, self._calls, set()
+        for call in calls:
+            call.cancel()
+        await asyncio.gather(*calls, return_exceptions=True)
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.aclose()
