@@ -1,18 +1,19 @@
-"""Reads lines from standard input of any kind, without blocking the event loop."""
+"""Reads what users provide: lines of standard input, text files from any system, and names of programs."""
 
 from __future__ import annotations
 
 import asyncio
 import codecs
 import re
+import shutil
 import threading
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import suppress
 from io import RawIOBase
 from itertools import chain
 from typing import TextIO
 
-from covey.errors import MessageTooLarge
+from covey.errors import MessageTooLarge, OptionError
 from covey.system.terminal import unbuffered
 
 _CHUNK_SIZE = 1 << 18
@@ -53,6 +54,20 @@ async def lines_from(stream: TextIO) -> AsyncIterator[bytes]:
             if len(line) > _MAX_LINE_BYTES:
                 raise MessageTooLarge(len(line), _MAX_LINE_BYTES, "a line")
             yield line
+
+
+def as_utf_8(data: bytes) -> bytes:
+    """Return the content of a text file with LF as line ending, converted as by `lines_from`."""
+    return b"\n".join(chain.from_iterable(_split_lines(_as_utf_8(iter([data])))))
+
+
+def found_program(program: Sequence[str]) -> tuple[str, ...]:
+    """Return a command with the path of its program, which Windows needs. Raises OptionError if there is none."""
+    if not program or any("\0" in word for word in program):
+        raise OptionError("command", 'must be a program with its arguments, such as ["uptime", "-p"]')
+    if (path := shutil.which(program[0])) is None:
+        raise OptionError("command", f"program {program[0]!r} was not found, or is not executable")
+    return (path, *program[1:])
 
 
 def _read(

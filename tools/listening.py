@@ -1,4 +1,4 @@
-"""Makes the listeners of commands honor `--interface`."""
+"""Where the listeners of commands listen: on the loopback by default, and as `--interface` says."""
 
 from __future__ import annotations
 
@@ -8,12 +8,23 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
 
 from covey.discovery.interfaces import routable_addresses
+from covey.endpoint import TcpAddress, parse_tcp
 from covey.errors import ResourceError
 from covey.unexpected import keep_running, stop_task
 
 _log = logging.getLogger(__name__)
 _POLL_INTERVAL = 2.0
 _LOOPBACK = "127.0.0.1"
+
+
+def where_to_serve(place: str) -> TcpAddress:
+    """Parse `[ADDRESS:]PORT`; the default address is this machine's loopback.
+
+    Raises:
+        EndpointError: the text is invalid.
+    """
+    place = place if ":" in place else f"{_LOOPBACK}:{place}"
+    return parse_tcp(f"tcp://{place}", for_bind=True)
 
 
 @asynccontextmanager

@@ -40,6 +40,10 @@ OVERVIEW = {
         "serve": "Offer a service that a program answers.",
         "mqtt": "Let MQTT clients publish and subscribe in the mesh.",
     },
+    "Find other programs": {
+        "offer": "Offer a port by name while it is healthy.",
+        "find": "Print where a port is offered.",
+    },
     "Control who is in a mesh": {
         "secret": "Create the secret file that the nodes of a mesh share.",
         "keys": "Create, show and replace key pairs, and remove trusted keys.",
@@ -153,14 +157,14 @@ def numbers_last(ctx: click.Context, command: click.Command, words: list[str]) -
     rest = iter(words)
     for word in rest:
         if word == "--":
-            arguments += rest
-        elif word.startswith("-") and word != "-" and not _NEGATIVE.match(word):
+            break
+        if word.startswith("-") and word != "-" and not _NEGATIVE.match(word):
             given.append(word)
             if word in with_value:
                 given += [value for value in (next(rest, None),) if value is not None]
         else:
             arguments.append(word)
-    return [*given, "--", *arguments] if any(map(_NEGATIVE.match, arguments)) else words
+    return [*given, "--", *arguments, *rest] if any(map(_NEGATIVE.match, arguments)) else words
 
 
 def _show_version(ctx: click.Context, _parameter: click.Parameter, asked: bool) -> None:  # noqa: FBT001

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import re
+import socket
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from time import monotonic
@@ -13,6 +14,7 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from uuid import UUID
 
+    from covey.mesh.catalog.catalog import Catalog
     from covey.mesh.node import Node
     from covey.security.secret import Secret
 
@@ -39,6 +41,24 @@ def open_node(
     if explains_itself:
         logging.getLogger("covey.mesh.diagnosis").disabled = True
     return Node(**options.node_arguments(), headers=headers)
+
+
+def machine_headers(options: MeshOptions) -> dict[str, str]:
+    """Return the headers with which a node stands for this machine in the catalog.
+
+    Raises:
+        InterfaceError: an interface is unknown or unusable.
+    """
+    from covey.discovery.reach import own_address
+    from covey.mesh.headers import HEADER_ADDRESS, HEADER_HOST
+
+    host = socket.gethostname().partition(".")[0]
+    return {HEADER_HOST: host, HEADER_ADDRESS: own_address(options.interfaces)}
+
+
+def catalog_of(node: Node) -> Catalog:
+    """Return the catalog of a running node, for readers that cannot wait."""
+    return node._running.catalog
 
 
 def secret_of(node: Node) -> Secret | None:

@@ -10,6 +10,7 @@ from typing import Self
 from uuid import UUID
 
 from covey.errors import NoService
+from covey.mesh.catalog.instance import Instance
 from covey.mesh.events import Event
 from covey.mesh.peer import Peer
 from covey.mesh.services.server import Handler
@@ -75,6 +76,7 @@ class FakeNode:
         self.published: list[tuple[str, bytes]] = []
         self.patterns: list[str] = []
         self.groups: list[str] = []
+        self.offered: list[Instance] = []
         self.is_entered = False
         self.changed = asyncio.Event()
         self._peers = list(peers)
@@ -99,6 +101,9 @@ class FakeNode:
 
     def peers(self) -> tuple[Peer, ...]:
         return tuple(self._peers)
+
+    def instances(self) -> list[Instance]:
+        return self.offered
 
     def certificate_of(self, peer: Peer | None = None) -> None:
         return None

@@ -1,4 +1,4 @@
-"""`covey agent`: run a node and report events."""
+"""`covey agent`: run a node, report events, and offer and resolve ports by name."""
 
 from __future__ import annotations
 
@@ -14,9 +14,16 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from covey.errors import OptionError
+from covey.mesh.catalog.offer import OfferSettings, offer_settings
+from covey.mesh.config import checked_group
 from covey.mesh.headers import HEADER_MQTT
+from covey.tools.catalog.config_file import AgentConfig
+from covey.tools.catalog.configured import Configured
+from covey.tools.catalog.domain import domain_of
 from covey.tools.commands.mqtt import PORT, TLS_PORT, access_options
-from covey.tools.nodes import open_node
+from covey.tools.commands.serve import run as run_program
+from covey.tools.listening import where_to_serve
+from covey.tools.nodes import catalog_of, machine_headers, open_node
 from covey.tools.options import MeshCommand, MeshOptions, json_option, mesh_options
 from covey.tools.output import LineWriter, json_line, on_terminal, write_notice
 from covey.tools.reports import (
@@ -33,20 +40,55 @@ from covey.values import Value
 
 if TYPE_CHECKING:
     from covey.mesh.node import Node
+    from covey.tools.catalog.dns_server import DnsServer
     from covey.tools.mqtt_serving import Tls
     from covey.tools.web.server import StatusPage
 
 
 @click.command(cls=MeshCommand, short_help="Run a node and report what happens in its mesh.")
 @mesh_options
-@click.option("--group", "groups", multiple=True, metavar="GROUP", help="Join this group; repeatable.")
+@click.option(
+    "--tag",
+    "--group",
+    "groups",
+    multiple=True,
+    metavar="TAG",
+    help="Tag this machine and its ports, such as gpu=a100; repeatable. A tag is a group, whose messages are reported.",
+)
+@click.option(
+    "--offer",
+    "offers",
+    multiple=True,
+    metavar="NAME=PORT",
+    help="Offer this port by name while a program listens on it; repeatable.",
+)
+@click.option(
+    "--config",
+    "file",
+    metavar="FILE",
+    envvar="COVEY_CONFIG",
+    show_envvar=True,
+    help="A TOML file with tags, offers with their checks, and services. It is reloaded when it changes.",
+)
+@click.option(
+    "--dns",
+    metavar="[ADDRESS:]PORT",
+    envvar="COVEY_DNS",
+    show_envvar=True,
+    help="Answer DNS queries for offered ports and for machines. Without ADDRESS only this machine can ask."
+    " Needs covey[agent].",
+)
+@click.option(
+    "--dns-domain", metavar="DOMAIN", help="With --dns: the domain of all names. Default: MESH.internal."
+)
 @click.option(
     "--http",
     metavar="[ADDRESS:]PORT",
     envvar="COVEY_HTTP",
     show_envvar=True,
-    help="Show this node on a web page at this port, with metrics for Prometheus under /metrics. Without ADDRESS only"
-    " this machine can open it; with one, anybody who reaches it can see the nodes of the mesh. Needs covey[agent].",
+    help="Show this node on a web page at this port, with /metrics and /prometheus/NAME for Prometheus. Without"
+    " ADDRESS only this machine can open it; with one, anybody who reaches it can see the nodes of the mesh."
+    " Needs covey[agent].",
 )
 @click.option(
     "--show-values",
@@ -81,27 +123,45 @@ if TYPE_CHECKING:
 )
 @access_options
 @json_option
-def command(options: MeshOptions, groups: tuple[str, ...], *, as_json: bool, **given: Any) -> int:
+def command(
+    options: MeshOptions,
+    groups: tuple[str, ...],
+    offers: tuple[str, ...],
+    file: str | None,
+    *,
+    as_json: bool,
+    **given: Any,
+) -> int:
     """Run a node until Ctrl-C or SIGTERM, and report which nodes join, leave and send messages.
 
     The report begins with this node's name and endpoint, the network interfaces it uses, and the state of TIPC.
 
     On a terminal it is a live table: type to filter it, and scroll with the arrow keys. Elsewhere each event is one
     line, or with --json one object.
+
+    The agent also makes this machine and its ports known to `covey find`, DNS, Prometheus and Ansible.
+
+    Example: covey agent --tag gpu=a100 --offer postgres=5432 --dns 8653
     """
     servers = _ServerOptions(**given)
     servers.check()
-    node = open_node(options, headers={HEADER_MQTT: str(PORT)} if servers.mqtt else None)
+    fixed = AgentConfig(tuple(map(checked_group, groups)), tuple(map(_parse_offer, offers)))
+    mqtt = {HEADER_MQTT: str(PORT)} if servers.mqtt else {}
+    node = open_node(options, headers=machine_headers(options) | mqtt)
+    dns = None if servers.dns is None else _dns_server(node.mesh, servers)
     report = choose_report(as_json=as_json)
     tipc = tipc_status()
     tls = servers.load_tls(options)
-    page = None if servers.http is None else _status_page(node, options, servers, tls)
+    page = None if servers.http is None else _status_page(node, options, servers, tls, dns)
 
     async def stay() -> int:
         async with AsyncExitStack() as stack:
             await stack.enter_async_context(node)
-            for group in groups:
-                await node.join(group)
+            # The agent's own ports come first, so that no answer lacks them.
+            await stack.enter_async_context(Configured(node, fixed, file, run_program))
+            if dns is not None:
+                place = await stack.enter_async_context(dns.serving(catalog_of(node), options.interfaces))
+                write_notice(f"answering DNS for {dns.domain} at {place}")
             if servers.mqtt or servers.api:
                 await _start_broker(stack, node, options, servers, tls, page)
             if page is not None:
@@ -116,9 +176,22 @@ def command(options: MeshOptions, groups: tuple[str, ...], *, as_json: bool, **g
     return run_interruptible(stay, stopped=0)
 
 
-class _ServerOptions(Value):
-    """The options for the page, the HTTP API and the MQTT broker."""
+def _parse_offer(text: str) -> OfferSettings:
+    """Parse NAME=PORT. Raises OptionError if it is invalid."""
+    name, _, port = text.partition("=")
+    if not re.fullmatch(r"[0-9]{1,5}", port):
+        raise OptionError("offer", f"takes NAME=PORT, such as postgres=5432; got {text!r}")
+    try:
+        return offer_settings(name, int(port))
+    except OptionError as error:
+        raise OptionError("offer", f"{error.name}: {error.reason}") from None
 
+
+class _ServerOptions(Value):
+    """The options for DNS, the page, the HTTP API and the MQTT broker."""
+
+    dns: str | None
+    dns_domain: str | None
     http: str | None
     show_values: bool
     mqtt: bool
@@ -134,6 +207,7 @@ class _ServerOptions(Value):
         """Raise OptionError for an option that is invalid, or lacks another one."""
         has_page, has_clients = self.http is not None, self.mqtt or self.api
         for name, is_given, is_usable, need in (
+            ("dns-domain", self.dns_domain, self.dns, "--dns PORT"),
             ("show-values", self.show_values, has_page, "--http, as it is about the web page"),
             ("api", self.api, has_page, "--http PORT, the port at which it is offered"),
             ("allow-origin", self.origins, self.api, "--api"),
@@ -272,7 +346,23 @@ def tipc_status() -> tuple[dict[str, object], str]:
     }, found.describe()
 
 
-def _status_page(node: Node, options: MeshOptions, servers: _ServerOptions, tls: Tls | None) -> StatusPage:
+def _dns_server(mesh: str, servers: _ServerOptions) -> DnsServer:
+    """Return the DNS server, not yet listening.
+
+    Raises:
+        OptionError: dnspython is not installed, or the domain is invalid.
+        EndpointError: the address is invalid.
+    """
+    try:
+        from covey.tools.catalog.dns_server import DnsServer
+    except ModuleNotFoundError:
+        raise OptionError("dns", "needs dnspython: pip install 'covey[agent]'") from None
+    return DnsServer(where_to_serve(servers.dns or ""), domain_of(mesh, servers.dns_domain))
+
+
+def _status_page(
+    node: Node, options: MeshOptions, servers: _ServerOptions, tls: Tls | None, dns: DnsServer | None
+) -> StatusPage:
     """Return the page, not yet served.
 
     Raises:
@@ -280,12 +370,14 @@ def _status_page(node: Node, options: MeshOptions, servers: _ServerOptions, tls:
         EndpointError: the address is invalid.
     """
     try:
-        from covey.tools.web.server import StatusPage, where_to_serve
+        from covey.tools.web.server import StatusPage
     except ModuleNotFoundError as error:
         raise OptionError("http", f"needs {error.name}: pip install 'covey[agent]'") from None
     from covey.tools.web.status import Status
 
-    status = Status(node, options.trust.chosen_mode(), options.interfaces)
+    status = Status(
+        node, options.trust.chosen_mode(), options.interfaces, None if dns is None else dns.counters
+    )
     return StatusPage(
         node,
         status,

@@ -5,12 +5,14 @@ from __future__ import annotations
 import asyncio
 import json
 import sys
+from collections.abc import Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
 import click
 
-from covey.errors import CallFailed, InvalidValue, NoRoute
+from covey.errors import CallFailed, InvalidValue, NoRoute, NoService
+from covey.tools.advice import printable
 from covey.tools.input import messages_from
 from covey.tools.nodes import alone_text, find_peer, open_node
 from covey.tools.options import MeshCommand, MeshOptions, json_option, mesh_options, wait_option
@@ -33,6 +35,19 @@ if TYPE_CHECKING:
     help="Call this node, by name or uuid; `cellar` finds `cellar-1234`. Default: all that offer it, in turn.",
 )
 @click.option(
+    "--all",
+    "calls_all",
+    is_flag=True,
+    help="Call every node that offers it, and print each name with its answer.",
+)
+@click.option(
+    "--tag",
+    "tags",
+    multiple=True,
+    metavar="TAG",
+    help="With --all: call the nodes with this tag; one that lacks the service is a failure. Repeatable.",
+)
+@click.option(
     "--timeout",
     type=click.FloatRange(min=0, min_open=True),
     default=30.0,
@@ -47,9 +62,11 @@ def command(
     data: str,
     options: MeshOptions,
     peer: str | None,
+    tags: tuple[str, ...],
     timeout: float,
     wait: float,
     *,
+    calls_all: bool,
     as_json: bool,
 ) -> int:
     r"""Call SERVICE with DATA and print the answer.
@@ -59,6 +76,10 @@ def command(
     if it is not UTF-8; numbers, lists and dicts are also in `value`. The exit status is 1 if a call failed; standard
     error says why.
     """
+    if tags and not calls_all:
+        raise click.UsageError("--tag needs --all")
+    if calls_all and peer is not None:
+        raise click.UsageError("use either --all or --peer")
     node = open_node(options, explains_itself=True)
 
     async def call() -> int:
@@ -70,8 +91,11 @@ def command(
                 report_failure(service, error, str(error), as_json=as_json)
                 return 1
             async for one in messages_from(data, sys.stdin):
-                if not await call_once(node, service, one, target, timeout, as_json=as_json):
-                    status = 1
+                if calls_all:
+                    has_succeeded = await call_all(node, service, one, tags, timeout, as_json=as_json)
+                else:
+                    has_succeeded = await call_once(node, service, one, target, timeout, as_json=as_json)
+                status |= not has_succeeded
         return status
 
     return run_interruptible(call)
@@ -100,25 +124,56 @@ async def call_once(
     node: Node, service: str, data: bytes, peer: UUID | None, timeout: float, *, as_json: bool
 ) -> bool:
     """Call once, print the answer or the error, and return whether there was an answer."""
-    from covey.mesh.topics.json_values import value_payload
-
     try:
         answer = await node.call(service, data, peer=peer, timeout=timeout)
     except (CallFailed, InvalidValue, NoRoute) as error:
         report_failure(service, error, alone_text(node) or str(error), as_json=as_json)
         return False
-    payload = value_payload(answer)
-    if as_json:
-        value = {} if isinstance(answer, bytes | str) else {"value": json.loads(payload)}
-        write_json({"service": service, **value, **data_fields(payload)})
-    else:
-        write_line(data_text(payload))
+    report_answer(service, answer, as_json=as_json)
     return True
 
 
-def report_failure(service: str, error: Exception, reason: str, *, as_json: bool) -> None:
+async def call_all(
+    node: Node, service: str, data: bytes, tags: Sequence[str], timeout: float, *, as_json: bool
+) -> bool:
+    """Call every provider, print each answer or error as it comes, and return whether all have answered."""
+    has_succeeded = True
+    try:
+        async with node.call_all(service, data, tags=tags, timeout=timeout) as results:
+            async for result in results:
+                if result.error is None:
+                    report_answer(service, result.value, result.worker, as_json=as_json)
+                else:
+                    report_failure(service, result.error, str(result.error), result.worker, as_json=as_json)
+                    has_succeeded = False
+    except NoService as error:
+        reason = f"no node has the tag {' and '.join(tags)}" if tags else str(error)
+        report_failure(service, error, alone_text(node) or reason, as_json=as_json)
+        return False
+    return has_succeeded
+
+
+def report_answer(service: str, answer: object, provider: str | None = None, *, as_json: bool) -> None:
+    """Print an answer, after the name of its provider if that is given."""
+    from covey.mesh.topics.json_values import value_payload
+
+    payload = value_payload(answer)
+    if as_json:
+        value = {} if isinstance(answer, bytes | str) else {"value": json.loads(payload)}
+        write_json({**_origin(service, provider), **value, **data_fields(payload)})
+    else:
+        write_line(("" if provider is None else f"{printable(provider)}\t") + data_text(payload))
+
+
+def report_failure(
+    service: str, error: Exception, reason: str, provider: str | None = None, *, as_json: bool
+) -> None:
     """Print why a call was not answered."""
     if as_json:
         name = "NoRoute" if isinstance(error, LookupError) else type(error).__name__
-        write_json({"service": service, "error": name, "reason": reason})
-    write_notice(reason)
+        write_json({**_origin(service, provider), "error": name, "reason": reason})
+    write_notice(reason if provider is None else f"{provider}: {reason}")
+
+
+def _origin(service: str, provider: str | None) -> dict[str, str]:
+    return {"service": service} if provider is None else {"service": service, "name": provider}

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 
 from prometheus_client import CollectorRegistry
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
@@ -33,13 +33,20 @@ COUNTERS = {
     "served_refused": "Calls that were refused.",
 }
 """The counters of `NodeStatistics`, exported as `covey_NAME_total`, and their meaning."""
+DNS_COUNTERS = {
+    "dns_queries": "DNS queries that were answered.",
+    "dns_malformed": "Malformed DNS messages, which were dropped.",
+    "dns_refused": "DNS connections that were closed because there were too many.",
+}
+"""The same for an agent that answers DNS."""
 
 
 class _NodeCollector(Collector):
     """Reads the counters for each request of Prometheus."""
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: Node, dns_counters: Mapping[str, int]) -> None:
         self._node = node
+        self._dns_counters = dns_counters
 
     def collect(self) -> Iterator[Metric]:
         """Yield all metrics of the node."""
@@ -61,6 +68,8 @@ class _NodeCollector(Collector):
         yield peers
         for name, meaning in COUNTERS.items():
             yield CounterMetricFamily(f"covey_{name}", meaning, value=getattr(counters, name))
+        for name, value in self._dns_counters.items():
+            yield CounterMetricFamily(f"covey_{name}", DNS_COUNTERS[name], value=value)
         labels = ("offence", "source", "reason")
         refusals = CounterMetricFamily(
             "covey_refusals", "Refusals by kind, source and reason.", labels=labels
@@ -70,8 +79,8 @@ class _NodeCollector(Collector):
         yield refusals
 
 
-def registry_of(node: Node) -> CollectorRegistry:
+def registry_of(node: Node, dns_counters: Mapping[str, int]) -> CollectorRegistry:
     """Return the registry with the metrics of a node."""
     registry = CollectorRegistry(auto_describe=False)
-    registry.register(_NodeCollector(node))
+    registry.register(_NodeCollector(node, dns_counters))
     return registry

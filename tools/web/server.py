@@ -1,4 +1,4 @@
-"""Serves the status of a node and its mesh over HTTP: the page `/`, `/status.json`, and `/metrics` for Prometheus."""
+"""Serves the status of a node and its mesh over HTTP: the page `/`, `/status.json`, and data for Prometheus."""
 
 from __future__ import annotations
 
@@ -14,9 +14,11 @@ import msgspec
 from aiohttp import web
 from prometheus_client.exposition import choose_encoder
 
-from covey.endpoint import TcpAddress, parse_tcp
+from covey.endpoint import TcpAddress
+from covey.errors import OptionError
 from covey.mesh.node import Node
 from covey.mqtt.http_listener import HttpListener, admit
+from covey.tools.catalog.formats import prometheus_targets
 from covey.tools.listening import listening
 
 from .feed import LINGER, Feed
@@ -36,16 +38,6 @@ _HEADERS = {
     "Referrer-Policy": "no-referrer",
     "Cache-Control": "no-store",
 }
-
-
-def where_to_serve(place: str) -> TcpAddress:
-    """Parse `[ADDRESS:]PORT`; the default address is this machine's loopback.
-
-    Raises:
-        EndpointError: the text is invalid.
-    """
-    place = place if ":" in place else f"127.0.0.1:{place}"
-    return parse_tcp(f"tcp://{place}", for_bind=True)
 
 
 class StatusPage:
@@ -76,12 +68,13 @@ class StatusPage:
         tls: ssl.SSLContext | None = None,
         linger: float = LINGER,
     ) -> None:
+        self._node = node
         self._status = status
         self._feed = Feed(node, status, show_values=show_values, linger=linger)
         self._place = place
         self._interfaces = interfaces
         self._stack = AsyncExitStack()
-        self._registry = registry_of(node)
+        self._registry = registry_of(node, status.dns_counters)
         self._application = web.Application(
             middlewares=[PageConnections(place.host, origins, host_names).admit]
         )
@@ -90,6 +83,7 @@ class StatusPage:
         routes = self._application.router
         routes.add_get("/status.json", self._send_status)
         routes.add_get("/metrics", self._send_metrics)
+        routes.add_get("/prometheus/{name}", self._send_targets)
         routes.add_get("/changes", self._send_changes)
         if show_values:
             routes.add_get("/topic", self._send_topic)
@@ -135,6 +129,15 @@ class StatusPage:
 
     async def _send_status(self, _request: web.Request) -> web.Response:
         return web.json_response(self._status.fields())
+
+    async def _send_targets(self, request: web.Request) -> web.Response:
+        """Send the ports of a name in all states, so that Prometheus reports the dead ones with `up == 0`."""
+        name, tags = request.match_info["name"], request.query.getall("tag", [])
+        try:
+            instances = await self._node.find(name, tags=tags, unhealthy=True)
+        except OptionError as error:
+            raise web.HTTPBadRequest(text=f"{error.reason}\n") from None
+        return web.json_response(prometheus_targets(instances))
 
     async def _send_changes(self, request: web.Request) -> web.StreamResponse:
         return await self._stream(request, self._feed.changes())

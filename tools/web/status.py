@@ -10,9 +10,10 @@ from itertools import count
 from covey.mesh.events import Entered, Exited, Refused, Shout, Whisper
 from covey.mesh.node import Node
 from covey.mesh.peer import Peer
+from covey.tools.catalog.formats import instance_fields
 from covey.tools.reports import ORDERLY, candidate_fields, event_fields, judged_interfaces, peer_fields
 
-from .metrics import COUNTERS
+from .metrics import COUNTERS, DNS_COUNTERS
 
 _RECENT = 200
 """Number of latest events to keep for the page."""
@@ -27,12 +28,16 @@ class Status:
         node: the running node.
         trust: the name of its security mode.
         interfaces: the interfaces that the user chose; empty for every usable one.
+        dns_counters: the live counters of the DNS server, if there is one.
 
     Attributes:
         events: the latest events by number, without shouts and whispers.
     """
 
-    def __init__(self, node: Node, trust: str, interfaces: Sequence[str]) -> None:
+    def __init__(
+        self, node: Node, trust: str, interfaces: Sequence[str], dns_counters: Mapping[str, int] | None = None
+    ) -> None:
+        self.dns_counters = dns_counters or {}
         self._node = node
         self._trust = trust
         self._pins = interfaces
@@ -103,10 +108,15 @@ class Status:
             "node": self.node_fields(),
             "time": time.time(),
             "peers": [peer_fields(peer) for peer in peers],
+            "offers": [instance_fields(one) for one in self._node.instances()],
             "interfaces": self.interfaces(),
             "counters": [
                 {"name": name, "meaning": meaning, "value": getattr(counters, name)}
                 for name, meaning in COUNTERS.items()
+            ]
+            + [
+                {"name": name, "meaning": DNS_COUNTERS[name], "value": value}
+                for name, value in self.dns_counters.items()
             ],
             "refusals": self.refusals(),
             "events": [event for _, event in self._recent],

@@ -17,8 +17,9 @@ from covey.endpoint import TcpAddress
 from covey.errors import EndpointError
 from covey.mesh.events import Entered, Exited, Whisper
 from covey.mesh.statistics import NodeStatistics
+from covey.tools.listening import where_to_serve
 from covey.tools.web.metrics import COUNTERS
-from covey.tools.web.server import StatusPage, where_to_serve
+from covey.tools.web.server import StatusPage
 from covey.tools.web.status import Status
 from tests.tools.cli import run_covey
 from tests.tools.fakes import FakeNode, peer

@@ -1,0 +1,163 @@
+"""Reads the agent's TOML file. Every error names its line."""
+
+from __future__ import annotations
+
+import re
+import tomllib
+from bisect import bisect_left
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from typing import Any, Final
+
+import msgspec
+
+from covey.errors import OptionError, PermissionDenied, UsageError
+from covey.mesh.catalog.instance import checked_tags
+from covey.mesh.catalog.offer import OfferSettings, offer_settings
+from covey.mesh.config import checked_service
+from covey.security.trust.permissions import UNRESTRICTED, Action, Permissions
+from covey.tools.input import as_utf_8, found_program
+from covey.values import Value
+
+Path = tuple[str, ...]
+"""The keys that lead to a value."""
+MAX_FILE_SIZE = 1 << 20
+_SECTIONS: Final = {"tags": tuple[str, ...], "offer": dict[str, Any], "serve": dict[str, Any]}
+_OFFER_KEYS: Final = {
+    "port": int,
+    "tags": tuple[str, ...],
+    "address": str,
+    "check": str | tuple[str, ...],
+    "check_tags": tuple[str, ...],
+    "check_interval": float,
+    "check_timeout": float,
+}
+_POSITION = re.compile(r" \(at (?:line (\d+), column \d+|end of document)\)$")
+
+
+class ConfigError(UsageError):
+    """An invalid configuration file."""
+
+    def __init__(self, file: str, line: int, reason: str) -> None:
+        super().__init__(f"{file}, line {line}: {reason}")
+        self.line = line
+
+
+class AgentConfig(Value):
+    """What an agent offers."""
+
+    tags: tuple[str, ...] = ()
+    offers: tuple[OfferSettings, ...] = ()
+    programs: Mapping[str, tuple[str, ...]] = msgspec.field(default_factory=dict)
+    """The program that answers each service."""
+
+
+class _Invalid(Exception):
+    """An error at a key whose line is not known yet."""
+
+    def __init__(self, path: Path, reason: str) -> None:
+        super().__init__(f"{'.'.join(path)}: {reason}")
+        self.path = path
+
+
+def parse_config(file: str, data: bytes, permissions: Permissions = UNRESTRICTED) -> AgentConfig:
+    """Return the configuration in the content of a file. It blocks while it looks for the programs.
+
+    Raises:
+        ConfigError: it is invalid, names a missing program, or needs more than these permissions.
+    """
+    if len(data) > MAX_FILE_SIZE:
+        raise ConfigError(file, 1, f"the file has more than {MAX_FILE_SIZE} bytes")
+    data = as_utf_8(data)
+    try:
+        text = data.decode()
+        return _config(tomllib.loads(text), permissions)
+    except UnicodeDecodeError as error:
+        raise ConfigError(file, data.count(b"\n", 0, error.start) + 1, "save the file as UTF-8") from None
+    except tomllib.TOMLDecodeError as error:
+        position = _POSITION.search(str(error))
+        line = int(position[1]) if position and position[1] else text.rstrip().count("\n") + 1
+        raise ConfigError(file, line, _POSITION.sub("", str(error))) from None
+    except RecursionError:
+        raise ConfigError(file, 1, "its values are nested too deeply") from None
+    except _Invalid as error:
+        raise ConfigError(file, _line_of(error.path, text.split("\n")), str(error)) from None
+
+
+def _config(document: Mapping[str, Any], permissions: Permissions) -> AgentConfig:
+    sections = _typed((), document, _SECTIONS)
+    with _at("tags"):
+        tags = checked_tags(sections.get("tags", ()))
+        _demand(permissions, Action.GROUP, tags)
+    offers = tuple(_offer(name, table, permissions) for name, table in sections.get("offer", {}).items())
+    programs = {}
+    for name, program in sections.get("serve", {}).items():
+        with _at("serve", name):
+            _demand(permissions, Action.OFFER, [checked_service(name)])
+            programs[name] = found_program(msgspec.convert(program, tuple[str, ...]))
+    return AgentConfig(tags, offers, programs)
+
+
+def _offer(name: str, table: object, permissions: Permissions) -> OfferSettings:
+    path = "offer", name
+    if not isinstance(table, dict):
+        raise _Invalid(path, f"must be a table: write [offer.{name}], and below it port = NUMBER")
+    values = _typed(path, table, _OFFER_KEYS)
+    if "port" not in values:
+        raise _Invalid(path, "needs a port, such as port = 5432")
+    if isinstance(values.get("check"), tuple):
+        with _at(*path, "check"):
+            values["check"] = found_program(values["check"])
+    try:
+        settings = offer_settings(name, **values)
+    except OptionError as error:
+        raise _Invalid((*path, error.name) if error.name in values else path, error.reason) from None
+    with _at(*path, "tags"):
+        _demand(permissions, Action.GROUP, settings.tags)
+    with _at(*path):
+        _demand(permissions, Action.OFFER, [settings.service(is_up=True)])
+    return settings
+
+
+def _typed(path: Path, table: Mapping[str, Any], types: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the values of a table, converted to the types of their keys."""
+    values = {}
+    for key, value in table.items():
+        if key not in types:
+            raise _Invalid((*path, key), f"unknown key; the keys here are {', '.join(types)}")
+        with _at(*path, key):
+            values[key] = msgspec.convert(value, types[key])
+    return values
+
+
+def _demand(permissions: Permissions, action: Action, subjects: Sequence[str]) -> None:
+    for subject in subjects:
+        if not permissions.allow(action, subject):
+            verb = "have the tag" if action is Action.GROUP else "offer"
+            raise PermissionDenied(verb, subject, str(permissions.of(action)))
+
+
+@contextmanager
+def _at(*path: str) -> Iterator[None]:
+    try:
+        yield
+    except OptionError as error:
+        raise _Invalid(path, error.reason) from None
+    except (msgspec.ValidationError, PermissionDenied) as error:
+        raise _Invalid(path, str(error)) from None
+
+
+def _line_of(path: Path, lines: Sequence[str]) -> int:
+    """Return the line that defines a key. tomllib keeps no positions, so this bisects the file."""
+
+    def is_defined_by(count: int) -> bool:
+        for end in range(count, len(lines) + 1):  # A value may continue on the next lines.
+            with suppress(tomllib.TOMLDecodeError):
+                return _has(tomllib.loads("\n".join(lines[:end])), path)
+        return True
+
+    return bisect_left(range(len(lines)), True, key=is_defined_by)
+
+
+def _has(table: object, path: Path) -> bool:
+    return not path or (isinstance(table, dict) and path[0] in table and _has(table[path[0]], path[1:]))

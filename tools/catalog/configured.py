@@ -1,0 +1,152 @@
+"""Keeps an agent's tags, ports and services equal to its command line and its file."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable
+from typing import TYPE_CHECKING, Self
+
+from covey.errors import CoveyError, OptionError, ResourceError
+from covey.mesh.catalog.offer import Offer, OfferSettings
+from covey.mesh.headers import MAX_GROUPS
+from covey.mesh.services.messages import MAX_SERVICES
+from covey.mesh.services.server import Call, Serving
+from covey.security.trust.permissions import UNRESTRICTED
+from covey.unexpected import keep_running, stop_task
+
+from .config_file import MAX_FILE_SIZE, AgentConfig, parse_config
+
+if TYPE_CHECKING:
+    from covey.mesh.node import Node
+
+_log = logging.getLogger(__name__)
+POLL_INTERVAL = 0.5
+"""Seconds between two readings of the file. It is applied when two agree, as an editor may be half way through."""
+
+
+class Configured:
+    """Applies the configuration inside its `async with`. A change of the file touches only what differs.
+
+    Args:
+        fixed: the command line, which wins where the file offers the same port.
+        file: the path of the file, or None.
+        answer: runs a program for a call, and returns its output.
+    """
+
+    def __init__(
+        self,
+        node: Node,
+        fixed: AgentConfig,
+        file: str | None,
+        answer: Callable[[tuple[str, ...], Call], Awaitable[bytes]],
+        *,
+        interval: float = POLL_INTERVAL,
+    ) -> None:
+        self._node = node
+        self._fixed = fixed
+        self._file = file
+        self._answer = answer
+        self._interval = interval
+        self._applied = AgentConfig()
+        self._offers: dict[tuple[str, str, int], Offer] = {}
+        self._servings: dict[str, Serving] = {}
+        self._task: asyncio.Task[None] | None = None
+
+    async def __aenter__(self) -> Self:
+        """Apply the configuration.
+
+        Raises:
+            ConfigError: the file is invalid.
+            ResourceError: it cannot be read.
+            PermissionDenied: the node's certificate does not permit what the command line asks for.
+        """
+        if (file := self._file) is None:
+            await self._apply(AgentConfig())
+            return self
+        content = await asyncio.to_thread(_read, file)
+        await self._load(file, content)
+        watching = keep_running("the configuration file", lambda: self._watch(file, content))
+        self._task = asyncio.create_task(watching, name="the configuration file")
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        """Stop watching the file. The offers end with the node, in one step."""
+        if self._task is not None:
+            await stop_task(self._task)
+
+    async def _watch(self, file: str, content: bytes) -> None:
+        handled: bytes | str = content
+        previous = handled
+        while True:
+            await asyncio.sleep(self._interval)
+            try:
+                current: bytes | str = await asyncio.to_thread(_read, file)
+            except ResourceError as error:
+                current = str(error)
+            if current == previous != handled:
+                handled = current
+                await self._reload(file, current)
+            previous = current
+
+    async def _reload(self, file: str, content: bytes | str) -> None:
+        """Apply new content, or report the reason why there is none."""
+        if isinstance(content, bytes):
+            try:
+                await self._load(file, content)
+            except CoveyError as error:
+                content = str(error)
+            else:
+                _log.warning("%s was reloaded", file)
+                return
+        _log.warning("%s; the previous configuration stays in effect", content)
+
+    async def _load(self, file: str, content: bytes) -> None:
+        certificate = self._node.certificate_of()
+        permissions = UNRESTRICTED if certificate is None else certificate.permissions
+        await self._apply(await asyncio.to_thread(parse_config, file, content, permissions))
+
+    async def _apply(self, config: AgentConfig) -> None:
+        node, tags = self._node, {*self._fixed.tags, *config.tags}
+        offers = {one.key: one for one in (*config.offers, *self._fixed.offers)}
+        others = len(node.own_services) - len(self._offers) - len(self._servings)
+        if others + len(offers) + len(config.programs) > MAX_SERVICES or len(tags) > MAX_GROUPS:
+            limits = f"{MAX_SERVICES} ports and services, and {MAX_GROUPS} tags"
+            raise OptionError("config", f"an agent can have at most {limits}")
+        for tag in sorted(tags):
+            await node.join(tag)
+        for tag in set(self._applied.tags) - tags:
+            await node.leave(tag)
+        self._applied = AgentConfig(tuple(tags), tuple(offers.values()), config.programs)
+        for name in self._servings.keys() - config.programs.keys():
+            await self._servings.pop(name).__aexit__()
+        await self._apply_offers(offers)
+        for name in config.programs.keys() - self._servings.keys():
+            self._servings[name] = await node.serve(name, self._handle).__aenter__()
+
+    async def _apply_offers(self, wanted: dict[tuple[str, str, int], OfferSettings]) -> None:
+        added = [one for key, one in wanted.items() if key not in self._offers]
+        # A port that moves is withdrawn after its successor is offered, so that its name is never empty.
+        has_room = len(self._node.own_services) + len(added) <= MAX_SERVICES
+        moving = {one.name for one in added if has_room}
+        for key in [key for key in self._offers if key not in wanted and key[0] not in moving]:
+            await self._offers.pop(key).__aexit__()
+        for key in self._offers.keys() & wanted.keys():
+            self._offers[key].reconfigure(wanted[key])
+        await asyncio.gather(*map(self._add, added))
+        for key in self._offers.keys() - wanted.keys():
+            await self._offers.pop(key).__aexit__()
+
+    async def _add(self, settings: OfferSettings) -> None:
+        self._offers[settings.key] = await self._node.offer(**settings.arguments()).__aenter__()
+
+    async def _handle(self, call: Call) -> bytes:
+        return await self._answer(self._applied.programs[call.service], call)
+
+
+def _read(file: str) -> bytes:
+    try:
+        with open(file, "rb") as stream:
+            return stream.read(MAX_FILE_SIZE + 1)
+    except OSError as error:
+        raise ResourceError.of(file, error) from error

@@ -1,0 +1,171 @@
+"""Serves a zone over UDP and TCP. TCP connections have the limits of covey's other unauthenticated ones."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import socket
+from collections.abc import AsyncIterator, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from typing import Any
+
+from covey.endpoint import TcpAddress
+from covey.errors import ResourceError
+from covey.mesh.catalog.catalog import Catalog
+from covey.messaging.admission import HalfOpen
+from covey.tools.listening import listening
+from covey.unexpected import contained
+
+from .dns_zone import MAX_QUERY, Zone
+
+_log = logging.getLogger(__name__)
+QUERY_TIMEOUT = 10.0
+"""Seconds in which a TCP client must send its next query and read the response."""
+
+
+class DnsServer:
+    """Answers queries inside the `async with` of `serving`.
+
+    Args:
+        place: where to listen; the host `*` stands for all addresses.
+
+    Attributes:
+        counters: answered queries, malformed messages, and connections that were evicted.
+    """
+
+    _zone: Zone
+
+    def __init__(self, place: TcpAddress, domain: str, *, timeout: float = QUERY_TIMEOUT) -> None:
+        self.domain = domain
+        self.counters = {"dns_queries": 0, "dns_malformed": 0, "dns_refused": 0}
+        self._place = place
+        self._timeout = timeout
+        self._contained = contained("a DNS query")
+        self._listeners: list[asyncio.Server | asyncio.DatagramTransport] = []
+        self._connections: HalfOpen[asyncio.StreamWriter, asyncio.StreamWriter] = HalfOpen()
+        self._tasks: set[asyncio.Task[None]] = set()
+
+    @asynccontextmanager
+    async def serving(self, catalog: Catalog, interfaces: Sequence[str] = ()) -> AsyncIterator[TcpAddress]:
+        """Listen, and yield the address with the port's number. `interfaces` restricts the host `*`.
+
+        Raises:
+            ResourceError: the port is in use, or the address is not this machine's.
+        """
+        self._zone, host, port = Zone(catalog, self.domain), self._place.host, self._place.port
+        async with AsyncExitStack() as stack:
+            stack.push_async_callback(self._close)
+            if host == "*":
+                port = await stack.enter_async_context(listening(self._listen, interfaces, port))
+            else:
+                port = await self._listen(host, port)
+            yield TcpAddress(host, port)
+
+    async def _listen(self, host: str | None, port: int) -> int:
+        loop = asyncio.get_running_loop()
+        try:
+            server = await asyncio.start_server(self._accept, host, port, limit=MAX_QUERY)
+            self._listeners.append(server)
+            for stream in server.sockets:
+                sock = _udp_socket(stream.family, stream.getsockname())
+                transport, _ = await loop.create_datagram_endpoint(lambda: _Datagrams(self), sock=sock)
+                self._listeners.append(transport)
+        except OSError as error:
+            raise ResourceError.of(f"DNS port {port}", error) from error
+        return int(server.sockets[0].getsockname()[1])
+
+    async def _close(self) -> None:
+        for listener in self._listeners:
+            listener.close()
+        for writer in list(self._connections):
+            writer.transport.abort()
+        await asyncio.gather(*self._tasks, asyncio.sleep(0), return_exceptions=True)
+
+    def respond(self, query: bytes, source: str, *, is_datagram: bool) -> bytes | None:
+        """Return the response to a message; None if it is dropped."""
+        with self._contained:
+            response = self._zone.respond(query, is_datagram=is_datagram)
+            if response is None:
+                self._count_malformed(source)
+            else:
+                self.counters["dns_queries"] += 1
+            return response
+        return None
+
+    def _count_malformed(self, source: str) -> None:
+        count = self.counters["dns_malformed"] = self.counters["dns_malformed"] + 1
+        if count.bit_count() == 1:  # Only at powers of two, so that nobody can fill the log.
+            _log.warning("dropped a malformed DNS message from %s; %d so far", source, count)
+
+    def _accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        if (evicted := self._connections.surplus()) is not None:
+            self.counters["dns_refused"] += 1
+            self._connections.pop(evicted)
+            evicted.transport.abort()
+        source = (writer.get_extra_info("peername") or ("",))[0]
+        self._connections.add(writer, writer, source)
+        task = asyncio.create_task(self._serve(reader, writer, source), name="a DNS connection")
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+
+    async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, source: str) -> None:
+        writer.transport.set_write_buffer_limits(0)  # Each response is sent before the next query is read.
+        try:
+            with suppress(OSError):  # This includes the timeout.
+                while await self._answer(reader, writer, source):
+                    pass
+        finally:
+            self._connections.pop(writer)
+            writer.transport.abort()
+
+    async def _answer(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, source: str) -> bool:
+        """Answer one query; return whether to wait for another."""
+        async with asyncio.timeout(self._timeout):
+            size = None
+            try:
+                size = int.from_bytes(await reader.readexactly(2))
+                query = await reader.readexactly(size) if size <= MAX_QUERY else b""
+            except asyncio.IncompleteReadError as end:
+                if size is not None or end.partial:
+                    self._count_malformed(source)
+                return False
+            if (response := self.respond(query, source, is_datagram=False)) is None:
+                return False
+            writer.write(len(response).to_bytes(2) + response)
+            await writer.drain()
+        await asyncio.sleep(0)  # A client that pipelines its queries must not starve the node.
+        return True
+
+
+def _udp_socket(family: int, address: tuple[Any, ...]) -> socket.socket:
+    sock = socket.socket(family, socket.SOCK_DGRAM)
+    try:
+        if family == socket.AF_INET6:
+            sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
+        sock.bind(address)
+    except OSError:
+        sock.close()
+        raise
+    return sock
+
+
+class _Datagrams(asyncio.DatagramProtocol):
+    """Answers datagrams. While the socket is full, queries are ignored and their clients retry."""
+
+    def __init__(self, server: DnsServer) -> None:
+        self._server = server
+        self._transport: Any = None
+        self._is_full = False
+
+    def connection_made(self, transport: Any) -> None:
+        self._transport = transport
+
+    def datagram_received(self, data: bytes, addr: tuple[str | Any, int]) -> None:
+        if not self._is_full and (response := self._server.respond(data, addr[0], is_datagram=True)):
+            self._transport.sendto(response, addr)
+
+    def pause_writing(self) -> None:
+        self._is_full = True
+
+    def resume_writing(self) -> None:
+        self._is_full = False

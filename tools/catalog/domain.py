@@ -1,0 +1,23 @@
+"""The DNS domain of a mesh. This module needs no dnspython."""
+
+from __future__ import annotations
+
+from covey.errors import OptionError
+from covey.mesh.catalog.instance import dns_label
+
+DNS_PORT = 8653
+"""The port that the manual suggests, and that `covey doctor` tries."""
+SELF = "self.addr"
+"""The name, below the domain, of the answering agent's own address."""
+_MAX_DOMAIN = 120
+"""Characters that leave room for two more labels."""
+
+
+def domain_of(mesh: str, chosen: str | None) -> str:
+    """Return the chosen domain, or by default `MESH.internal`. Raises OptionError if it is invalid."""
+    if chosen is None:
+        return f"{dns_label(mesh) or 'covey'}.internal"
+    domain = chosen.lower().removesuffix(".")
+    if len(domain) > _MAX_DOMAIN or not all(one and dns_label(one) == one for one in domain.split(".")):
+        raise OptionError("dns-domain", f"must be a domain such as lab.internal; got {chosen!r:.80}")
+    return domain
