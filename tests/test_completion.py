@@ -18,7 +18,7 @@ def offered(value: object) -> set[str]:
 
 
 @pytest.mark.parametrize("name", ["Push", "Sub", "Router", "Peer", "Dish", "Dgram"])
-async def test_a_socket_offers_its_options_and_what_the_documentation_calls(name: str) -> None:
+async def test_dir_of_a_socket_lists_its_options_and_documented_methods(name: str) -> None:
     async with getattr(covey, name)() as socket:
         names = offered(socket)
         assert {option.name for option in socket.declared_options()} | {
@@ -30,7 +30,7 @@ async def test_a_socket_offers_its_options_and_what_the_documentation_calls(name
 
 
 @pytest.mark.integration
-def test_modules_are_there_after_importing_covey_alone() -> None:
+def test_submodules_are_accessible_after_importing_covey() -> None:
     code = "import covey; print(covey.errors.Tampered.__name__, covey.mesh.Peer.__name__, hasattr(covey, 'nothing'))"
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
     assert done.stdout == "Tampered Peer False\n"

@@ -28,7 +28,7 @@ async def start(name: str, *arguments: str) -> Program:
 
 
 @pytest.mark.integration
-async def test_the_broker_takes_questions_to_workers_and_answers_back(tmp_path: Path) -> None:
+async def test_the_broker_forwards_requests_and_replies(tmp_path: Path) -> None:
     clients, workers = f"ipc://{tmp_path}/clients", f"ipc://{tmp_path}/workers"
     broker = await start("broker.py", clients, workers)
     assert await broker.readline() == f"clients at {clients}"

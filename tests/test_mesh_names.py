@@ -36,7 +36,7 @@ async def mesh() -> AsyncIterator[Mesh]:
         yield Mesh(stack)
 
 
-async def test_a_message_sent_before_anybody_is_bound_arrives(mesh: Mesh) -> None:
+async def test_a_message_sent_before_any_socket_is_bound_arrives(mesh: Mesh) -> None:
     here, there = await mesh.node("here"), await mesh.node("there")
     async with covey.Push(node=here) as push, covey.Pull(node=there) as pull:
         await push.connect("mesh://jobs")
@@ -47,7 +47,7 @@ async def test_a_message_sent_before_anybody_is_bound_arrives(mesh: Mesh) -> Non
         assert connection.endpoint == "mesh://jobs"
 
 
-async def test_sockets_of_one_node_meet(mesh: Mesh) -> None:
+async def test_sockets_of_one_node_connect_to_each_other(mesh: Mesh) -> None:
     node = await mesh.node("only")
     async with covey.Pub(node=node) as pub, covey.Sub(node=node) as sub:
         sub.subscribe(b"price")
@@ -76,7 +76,7 @@ async def test_several_sockets_may_be_bound_and_share_the_work(mesh: Mesh) -> No
                 await pull.recv()
 
 
-async def test_what_waited_for_a_socket_that_left_goes_to_another(mesh: Mesh) -> None:
+async def test_messages_queued_for_a_departed_socket_go_to_another(mesh: Mesh) -> None:
     here, there = await mesh.node("here"), await mesh.node("there")
     async with covey.Push(node=here) as push, covey.Pull(node=there) as stays:
         leaves = covey.Pull(node=there, rcvhwm=1)
@@ -108,7 +108,7 @@ async def test_a_restarted_service_is_found_again(mesh: Mesh) -> None:
                 assert await ask.recv() == answer
 
 
-async def test_types_that_do_not_fit_are_left_alone(mesh: Mesh) -> None:
+async def test_incompatible_socket_types_are_skipped(mesh: Mesh) -> None:
     node = await mesh.node("only")
     async with covey.Pub(node=node) as pub, covey.Pull(node=node) as pull, covey.Push(node=node) as push:
         await pub.bind("mesh://things")
@@ -120,7 +120,7 @@ async def test_types_that_do_not_fit_are_left_alone(mesh: Mesh) -> None:
         assert pub.statistics().handshakes_failed == 0
 
 
-async def test_nobody_is_found_in_a_mesh_with_another_secret(mesh: Mesh) -> None:
+async def test_sockets_in_a_mesh_with_another_secret_are_not_found(mesh: Mesh) -> None:
     here = await mesh.node("here")
     stranger = await mesh.node("stranger", secret=covey.Secret.generate())
     friend = await mesh.node("friend")
@@ -138,7 +138,7 @@ async def test_nobody_is_found_in_a_mesh_with_another_secret(mesh: Mesh) -> None
         assert other.connected_count() == 0
 
 
-async def test_a_stranger_who_finds_the_port_is_refused(mesh: Mesh) -> None:
+async def test_a_non_member_that_finds_the_port_is_refused(mesh: Mesh) -> None:
     node = await mesh.node("here")
     async with covey.Pull(node=node) as pull, covey.Push() as stranger:
         await pull.bind("mesh://jobs")
@@ -188,7 +188,7 @@ async def unbound_and_bound_again(covey: Any, secret: Any) -> None:
 
 
 @pytest.mark.parametrize("run", [on_asyncio, on_blocking])
-def test_both_apis_have_names(run: Any) -> None:
+def test_both_apis_support_mesh_names(run: Any) -> None:
     run(unbound_and_bound_again, covey.Secret.generate())
 
 

@@ -24,23 +24,23 @@ WRONG = cast("Any", b"octets")
         lambda: fits("group", WRONG),
     ],
 )
-def test_octets_in_place_of_text_are_named(mistake: Callable[[], object]) -> None:
+def test_bytes_in_place_of_a_string_raise_type_error(mistake: Callable[[], object]) -> None:
     with pytest.raises(TypeError, match="takes a str, not bytes"):
         mistake()
 
 
-def test_the_name_of_a_file_is_no_secret() -> None:
+def test_a_file_name_is_rejected_as_a_secret() -> None:
     with pytest.raises(OptionError, match=r"covey\.Secret\.load"):
         covey.Node(secret=cast("Any", "lab.secret"))
 
 
-def test_an_etcd_is_named_by_its_endpoints_or_as_a_store() -> None:
+def test_etcd_is_given_as_endpoints_or_as_a_store() -> None:
     store = EtcdStore(("http://10.0.0.1:2379",))
     assert etcd_store("10.0.0.1") == etcd_store(["http://10.0.0.1:2379"]) == etcd_store(store) == store
     assert etcd_store(None) is None
 
 
-async def test_what_cannot_be_published_is_told(loopback: str) -> None:
+async def test_invalid_publish_arguments_raise_clear_errors(loopback: str) -> None:
     async with covey.Node("a", mesh="lab", interface=loopback) as node:
         with pytest.raises(TypeError, match="topic: takes a str, not bytes"):
             await node.publish(WRONG, 1)
@@ -56,7 +56,7 @@ async def test_what_cannot_be_published_is_told(loopback: str) -> None:
             node.subscribe("t", type=cast("Any", "int"))
 
 
-async def test_who_knows_mqtt_is_told_the_pattern_that_fits(
+async def test_an_mqtt_filter_logs_the_equivalent_pattern(
     loopback: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     async with covey.Node(mesh="lab", interface=loopback) as node:

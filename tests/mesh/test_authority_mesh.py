@@ -60,7 +60,9 @@ async def meet(*nodes: Node) -> None:
     await asyncio.gather(*(node.wait_for_peers(len(nodes) - 1, timeout=60) for node in nodes))
 
 
-async def test_certified_members_meet_and_talk(club: Club, enter: Factory) -> None:
+async def test_certified_members_discover_each_other_and_exchange_messages(
+    club: Club, enter: Factory
+) -> None:
     a, b = await enter(club.member("a")), await enter(club.member("b"))
     await meet(a, b)
     assert a.mesh == "lab"

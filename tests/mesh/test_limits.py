@@ -15,18 +15,18 @@ from covey.mesh import Node
     ("headers", "limit"),
     [({str(number): "" for number in range(241)}, "240"), ({"large": "x" * (1 << 19)}, "524288")],
 )
-async def test_headers_that_nobody_would_read_are_refused(headers: dict[str, str], limit: str) -> None:
+async def test_headers_that_peers_would_reject_are_refused(headers: dict[str, str], limit: str) -> None:
     with pytest.raises(OptionError, match=limit):
         Node("a", headers=headers)
 
 
-async def test_the_name_of_a_mesh_has_an_end() -> None:
+async def test_the_mesh_name_length_is_limited() -> None:
     with pytest.raises(OptionError, match="4096"):
         Node("a", mesh="m" * 4097)
 
 
 @pytest.mark.integration
-async def test_with_all_groups_and_headers_that_are_allowed_a_node_is_met(enter: Callable[..., Any]) -> None:
+async def test_a_node_with_the_maximum_groups_and_headers_is_discovered(enter: Callable[..., Any]) -> None:
     headers = {f"{number:0255}": "x" * 1900 for number in range(240)}
     a = await enter("a", headers=headers)
     groups = [f"{number:0255}" for number in range(1024)]

@@ -9,7 +9,7 @@ from covey.mesh.config import MAX_FRAME_SIZE, content, frames
 
 
 @pytest.mark.integration
-def test_names_the_limit_of_a_frame() -> None:
+def test_an_oversized_frame_error_names_the_limit() -> None:
     too_large = bytes(MAX_FRAME_SIZE + 1)
     for check in (content, frames, lambda data: frames([b"small", data])):
         with pytest.raises(covey.MessageTooLarge, match=str(MAX_FRAME_SIZE)):

@@ -30,7 +30,7 @@ async def take(subscription: Subscription, count: int = 1) -> list[TopicMessage]
         return [await anext(subscription) for _ in range(count)]
 
 
-async def test_two_nodes_meet_talk_and_part(enter: Factory) -> None:
+async def test_two_nodes_connect_exchange_messages_and_leave(enter: Factory) -> None:
     a = await enter("a", headers={"role": "sensor"})
     b = await enter("b")
     await asyncio.gather(a.wait_for_peers(1, timeout=60), b.wait_for_peers(1, timeout=60))
@@ -70,7 +70,7 @@ async def test_a_published_message_reaches_the_subscribers_of_its_topic(enter: F
 
 
 @pytest.mark.usefixtures("unhurried")
-async def test_what_a_new_node_publishes_first_is_not_lost(enter: Factory) -> None:
+async def test_the_first_messages_of_a_new_node_are_not_lost(enter: Factory) -> None:
     a = await enter("a")
     async with a.subscribe("") as everything:
         b = await enter("b")
@@ -97,7 +97,7 @@ async def test_the_last_message_before_leaving_is_not_lost(enter: Factory) -> No
 
 @pytest.mark.usefixtures("unhurried")
 @pytest.mark.parametrize("kind", [Whisper, Shout])
-async def test_a_node_that_says_one_thing_and_leaves_is_heard(enter: Factory, kind: type[Event]) -> None:
+async def test_a_message_sent_just_before_leaving_is_received(enter: Factory, kind: type[Event]) -> None:
     a = await enter("a")
     await a.join("g")
     events = a.events()
@@ -110,7 +110,7 @@ async def test_a_node_that_says_one_thing_and_leaves_is_heard(enter: Factory, ki
 
 @pytest.mark.integration
 @pytest.mark.usefixtures("unhurried")
-async def test_all_that_is_whispered_before_leaving_arrives(enter: Factory) -> None:
+async def test_all_whispers_sent_before_leaving_arrive(enter: Factory) -> None:
     a = await enter("a")
     events = a.events()
     b = await enter("b")
@@ -125,7 +125,7 @@ async def test_all_that_is_whispered_before_leaving_arrives(enter: Factory) -> N
     assert (await event_of(events, Exited)).reason == "goodbye"
 
 
-async def test_own_messages_are_heard_only_on_request(enter: Factory) -> None:
+async def test_own_messages_are_received_only_on_request(enter: Factory) -> None:
     a = await enter("a", settle=0.0)
     async with a.subscribe("t", own=True) as own, a.subscribe("t") as others:
         assert await a.publish("t", b"x") == 0
@@ -135,7 +135,7 @@ async def test_own_messages_are_heard_only_on_request(enter: Factory) -> None:
         assert [one async for one in others] == []
 
 
-async def test_a_buffer_may_be_used_again_once_it_was_published(enter: Factory) -> None:
+async def test_a_buffer_may_be_reused_after_publishing(enter: Factory) -> None:
     a = await enter("a", settle=0.0)
     async with a.subscribe("t", own=True) as own:
         buffer = bytearray(b"1")
@@ -146,13 +146,13 @@ async def test_a_buffer_may_be_used_again_once_it_was_published(enter: Factory) 
 
 
 @pytest.mark.parametrize("nonsense", [None, 5, "text", [], [5]])
-async def test_what_is_no_message_is_refused_in_words(enter: Factory, nonsense: Any) -> None:
+async def test_invalid_message_data_raises_a_clear_error(enter: Factory, nonsense: Any) -> None:
     a = await enter("a")
     with pytest.raises(TypeError, match="must be bytes-like, or a non-empty sequence"):
         await a.shout("g", nonsense)
 
 
-async def test_a_node_that_is_left_ends_its_iterators(enter: Factory) -> None:
+async def test_leaving_ends_the_iterators_of_a_node(enter: Factory) -> None:
     a = await enter("a")
     events, subscription = a.events(), a.subscribe("")
     reading = [asyncio.create_task(anext(iterator, None)) for iterator in (events, subscription)]
@@ -162,7 +162,7 @@ async def test_a_node_that_is_left_ends_its_iterators(enter: Factory) -> None:
         assert await asyncio.gather(*reading) == [None, None]
 
 
-async def test_forever_lasts_until_the_node_is_left(enter: Factory) -> None:
+async def test_forever_returns_when_the_node_leaves(enter: Factory) -> None:
     a, b = await enter("a"), await enter("b")
     lasting = asyncio.create_task(a.forever())
     await a.wait_for_peers(1, timeout=60)
@@ -174,7 +174,7 @@ async def test_forever_lasts_until_the_node_is_left(enter: Factory) -> None:
         await a.forever()
 
 
-async def test_a_later_reader_of_events_begins_with_who_is_there(enter: Factory) -> None:
+async def test_a_late_event_reader_starts_with_the_current_peers(enter: Factory) -> None:
     a, b = await enter("a"), await enter("b")
     await b.join("g")
     first = a.events()
@@ -186,14 +186,14 @@ async def test_a_later_reader_of_events_begins_with_who_is_there(enter: Factory)
     assert [event async for event in later] == []
 
 
-async def test_whispers_to_nobody_have_no_route(enter: Factory) -> None:
+async def test_whispering_to_an_unknown_peer_raises_no_route(enter: Factory) -> None:
     a = await enter("a")
     for peer in (uuid4(), "nobody"):
         with pytest.raises(NoRoute):
             await a.whisper(peer, b"?")
 
 
-async def test_a_name_that_two_peers_have_is_no_address(enter: Factory) -> None:
+async def test_an_ambiguous_peer_name_has_no_route(enter: Factory) -> None:
     a, _twin, other = await enter("a"), await enter("twin"), await enter("twin")
     await a.wait_for_peers(2, timeout=60)
     with pytest.raises(NoRoute):
@@ -213,7 +213,7 @@ async def test_ten_nodes_form_a_full_mesh(enter: Factory) -> None:
 
 
 @pytest.mark.integration
-async def test_a_burst_of_whispers_arrives_in_order_and_whole(enter: Factory) -> None:
+async def test_a_burst_of_whispers_arrives_complete_and_in_order(enter: Factory) -> None:
     a, b = await enter("a"), await enter("b")
     await a.wait_for_peers(1, timeout=60)
     events = b.events()
@@ -229,7 +229,7 @@ async def _whisper_numbers(node: Node, count: int) -> None:
         await node.whisper(peer, str(number).encode())
 
 
-async def test_waiting_for_peers_that_do_not_come_times_out(enter: Factory) -> None:
+async def test_waiting_for_missing_peers_times_out(enter: Factory) -> None:
     a = await enter("a")
     with pytest.raises(TimeoutError):
         await a.wait_for_peers(1, timeout=0.05)
@@ -237,7 +237,7 @@ async def test_waiting_for_peers_that_do_not_come_times_out(enter: Factory) -> N
         await a.wait_subscribed("t", timeout=0.05)
 
 
-async def test_bad_groups_are_refused(enter: Factory) -> None:
+async def test_invalid_group_names_are_refused(enter: Factory) -> None:
     a = await enter("a")
     for group in ("", "g" * 256):
         with pytest.raises(OptionError):
@@ -290,7 +290,7 @@ async def test_a_plain_sub_is_refused_by_a_secret_mesh(loopback: str) -> None:
         await until(lambda: a.statistics().refused)
 
 
-async def test_a_member_cannot_speak_as_another(loopback: str) -> None:
+async def test_a_member_cannot_impersonate_another(loopback: str) -> None:
     secret = Secret.generate()
     options: dict[str, Any] = {"mesh": "lab", "secret": secret, "interface": loopback}
     async with Node("a", **options) as a, Node("b", **options) as b:
@@ -320,7 +320,7 @@ async def test_a_member_cannot_speak_as_another(loopback: str) -> None:
         assert (await event_of(events, Whisper)).data == b"b itself"
 
 
-async def test_garbage_and_half_open_connections_disturb_nobody(enter: Factory) -> None:
+async def test_garbage_and_half_open_connections_do_not_affect_peers(enter: Factory) -> None:
     a, b = await enter("a"), await enter("b")
     await asyncio.gather(a.wait_for_peers(1, timeout=60), b.wait_for_peers(1, timeout=60))
     (target,) = b.peers()
@@ -345,14 +345,14 @@ async def test_garbage_and_half_open_connections_disturb_nobody(enter: Factory) 
     assert [peer.name for peer in a.peers()] == ["b"]
 
 
-async def test_an_open_mesh_says_so_once(loopback: str, caplog: pytest.LogCaptureFixture) -> None:
+async def test_an_open_mesh_logs_one_warning(loopback: str, caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.WARNING)
     async with Node("a", mesh="lab", interface=loopback):
         pass
     assert [record.levelname for record in caplog.records if "unprotected" in record.message] == ["WARNING"]
 
 
-async def test_a_secret_mesh_has_nothing_to_warn_of(loopback: str, caplog: pytest.LogCaptureFixture) -> None:
+async def test_a_secret_mesh_logs_no_warning(loopback: str, caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.WARNING)
     async with Node("a", mesh="lab", secret=Secret.generate(), interface=loopback):
         pass
@@ -367,7 +367,9 @@ async def test_an_unknown_interface_is_refused_and_leaves_nothing_open() -> None
         node.peers()
 
 
-async def test_nodes_of_a_machine_without_network_meet(caplog: pytest.LogCaptureFixture) -> None:
+async def test_nodes_discover_each_other_on_a_machine_without_a_network(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
     caplog.set_level(logging.INFO)
     async with Node("a") as one, Node("b"):
         await one.wait_for_peers(1, timeout=60)
@@ -375,7 +377,7 @@ async def test_nodes_of_a_machine_without_network_meet(caplog: pytest.LogCapture
     assert "no usable network interface" in caplog.text
 
 
-async def test_what_the_application_raises_goes_on_as_it_is(loopback: str) -> None:
+async def test_application_errors_propagate_unchanged(loopback: str) -> None:
     with pytest.raises(TimeoutError, match="0 of 1 peers"):
         async with Node("a", interface=loopback) as node:
             await node.wait_for_peers(1, timeout=0.01)
@@ -399,7 +401,7 @@ async def test_a_node_that_is_cancelled_closes(loopback: str) -> None:
         await task
 
 
-async def test_a_node_is_entered_once(loopback: str) -> None:
+async def test_a_node_can_be_entered_only_once(loopback: str) -> None:
     node = Node("a", interface=loopback)
     with pytest.raises(StateError):
         node.peers()
@@ -408,7 +410,7 @@ async def test_a_node_is_entered_once(loopback: str) -> None:
             await node.__aenter__()
 
 
-def test_what_zre_cannot_carry_is_refused() -> None:
+def test_values_beyond_the_limits_of_zre_are_refused() -> None:
     with pytest.raises(OptionError, match="name"):
         Node("n" * 256)
     with pytest.raises(OptionError, match="headers"):
@@ -419,7 +421,7 @@ def test_what_zre_cannot_carry_is_refused() -> None:
         Node("n", evasive=5, expired=1)
 
 
-def test_a_node_without_a_name_takes_the_hosts() -> None:
+def test_the_default_name_contains_the_host_name() -> None:
     assert Node().name
     assert "open mesh 'covey'" in repr(Node())
 
@@ -444,7 +446,7 @@ async def test_cancelling_the_body_leaves_the_node_and_says_goodbye(loopback: st
         assert (await event_of(a.events(), Exited)).reason == "goodbye"
 
 
-async def test_whoever_sets_the_wall_clock_changes_no_verdict(
+async def test_wall_clock_changes_do_not_affect_liveness(
     enter: Factory, loopback: str, secret: Secret | None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     a = await enter("a", evasive=0.4, expired=4.0)
@@ -468,7 +470,7 @@ async def test_whoever_sets_the_wall_clock_changes_no_verdict(
     assert [peer.name for peer in b.peers()] == ["a"]
 
 
-async def test_whoever_waits_for_others_is_told_that_the_node_was_left(loopback: str) -> None:
+async def test_waiting_calls_raise_when_the_node_leaves(loopback: str) -> None:
     async with Node("a", mesh="lab", interface=loopback) as node:
         waiting = [
             asyncio.create_task(node.wait_for_peers()),
@@ -479,7 +481,7 @@ async def test_whoever_waits_for_others_is_told_that_the_node_was_left(loopback:
     assert [type(task.exception()) for task in ended] == [StateError, StateError]
 
 
-async def test_a_name_that_two_peers_have_is_said_to_be_no_address(enter: Factory) -> None:
+async def test_the_error_for_an_ambiguous_name_explains_it(enter: Factory) -> None:
     a, _, _ = await enter("a"), await enter("twin"), await enter("twin")
     await a.wait_for_peers(2, timeout=60)
     with pytest.raises(NoRoute, match="or several have"):
@@ -487,7 +489,7 @@ async def test_a_name_that_two_peers_have_is_said_to_be_no_address(enter: Factor
 
 
 @pytest.mark.parametrize("count", [1, 100])
-async def test_leaving_waits_for_nobody_who_has_left(enter: Factory, count: int) -> None:
+async def test_leaving_does_not_wait_for_departed_peers(enter: Factory, count: int) -> None:
     a = await enter("a")
     async with a.subscribe("t") as messages:
         b = await enter("b")
@@ -515,7 +517,7 @@ async def test_leaving_waits_for_nobody_who_has_left(enter: Factory, count: int)
 
 
 @pytest.mark.integration
-async def test_the_counters_of_a_node_stay_when_it_was_left(enter: Factory) -> None:
+async def test_statistics_remain_available_after_leaving(enter: Factory) -> None:
     a, b = await enter("a", relay=False), await enter("b")
     await b.wait_for_peers(1, timeout=60)
     b._running.links.table.records[a.uuid].state = PeerState.EVASIVE

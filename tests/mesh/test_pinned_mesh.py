@@ -47,7 +47,7 @@ async def enter(loopback: str, timings: dict[str, float]) -> AsyncIterator[Facto
         yield enter_one
 
 
-async def test_pinned_members_meet_and_talk(pins: Pins, enter: Factory) -> None:
+async def test_pinned_members_discover_each_other_and_exchange_messages(pins: Pins, enter: Factory) -> None:
     a, b = await enter("a", pins.member("a")), await enter("b", pins.member("b"))
     await asyncio.gather(a.wait_for_peers(1, timeout=60), b.wait_for_peers(1, timeout=60))
     async with a.subscribe("") as everything:
@@ -152,7 +152,7 @@ def test_a_distributed_secret_key_is_reported(pins: Pins) -> None:
 
 
 @pytest.mark.integration
-async def test_a_directory_that_vanishes_pins_nobody(pins: Pins, enter: Factory) -> None:
+async def test_a_deleted_directory_pins_no_keys(pins: Pins, enter: Factory) -> None:
     a, b = await enter("a", pins.member("a")), await enter("b", pins.member("b"))
     await a.wait_for_peers(1, timeout=60)
     events = a.events()

@@ -50,7 +50,7 @@ _CONNECTING = (
         ("secret", _CONNECTING),
     ],
 )
-async def test_nodes_meet_before_anything_that_connects_is_loaded(
+async def test_discovery_works_before_connection_modules_are_imported(
     loopback: str, protection: str, heavy: tuple[str, ...]
 ) -> None:
     program = await asyncio.create_subprocess_exec(
@@ -100,7 +100,7 @@ asyncio.run(main())
 """
 
 
-def test_a_node_that_is_cancelled_again_while_it_leaves_ends() -> None:
+def test_a_second_cancellation_while_leaving_ends_the_node() -> None:
     """As `timeout covey agent` does it, and Ctrl-C twice; in a program of its own, because nothing stops a loop."""
     done = subprocess.run(
         [sys.executable, "-W", "ignore", "-c", _LEAVE_TWICE], env=environment(), timeout=60, check=False

@@ -15,7 +15,7 @@ from covey.mesh.streams import EVENTS_LIMIT, EventHub
 PEER = Peer(UUID(int=1), "a", "tcp://10.0.0.1:1")
 
 
-async def test_the_first_reader_gets_what_happened_before_it_came() -> None:
+async def test_the_first_reader_gets_earlier_events() -> None:
     hub = EventHub()
     hub.emit(Entered(PEER))
     first, second = hub.open([]), hub.open([Entered(PEER)])

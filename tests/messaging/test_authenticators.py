@@ -76,7 +76,7 @@ async def _later(request: AuthenticationRequest) -> str:
         (lambda _: 1 / 0, "refused: NULL: refused, 500 the authenticator failed"),
     ],
 )
-async def test_a_function_decides(function: Callable[..., Any], expected: str) -> None:
+async def test_a_function_can_act_as_authenticator(function: Callable[..., Any], expected: str) -> None:
     async with bound(Null(Asking(function)), zap_domain="lab") as pull:
         assert await outcome(pull, None) == expected
 

@@ -31,7 +31,7 @@ async def test_an_empty_queue_accepts_any_message() -> None:
 
 
 @pytest.mark.parametrize("options", [{"sndhwm": 0}, {"sndhwm_bytes": 0}])
-async def test_a_zero_mark_means_no_limit(options: dict[str, int]) -> None:
+async def test_a_zero_high_water_mark_means_no_limit(options: dict[str, int]) -> None:
     async with Push(linger=0, **options) as push:
         await push.connect("tcp://127.0.0.1:9")
         large = bytes(10 * MIB)

@@ -45,7 +45,7 @@ async def test_mandatory_raises_for_an_unroutable_message() -> None:
             await router.send_multipart([b"nobody", b"x"])
 
 
-async def test_mandatory_waits_at_the_mark() -> None:
+async def test_mandatory_waits_at_the_high_water_mark() -> None:
     router = Router(router_mandatory=True, sndhwm=2, sndbuf=4096)
     async with connected(router, Dealer(routing_id=b"a", rcvhwm=2, rcvbuf=4096)) as (_, dealer):
         sent = 0

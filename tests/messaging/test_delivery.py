@@ -47,14 +47,14 @@ async def test_sealed_messages_are_delivered_as_reliably() -> None:
         await Delivery(push, pull, 30_000, random.Random(3), push, where).run()
 
 
-async def test_low_marks_change_nothing() -> None:
+async def test_low_high_water_marks_do_not_affect_delivery() -> None:
     options: dict[str, Any] = {"sndbuf": 4096, "rcvbuf": 4096}
     async with Push(sndhwm=3, **options) as push, Pull(rcvhwm=2, **options) as pull:
         where = await pull.bind("tcp://127.0.0.1:*")
         await Delivery(push, pull, 10_000, random.Random(4), push, where).run()
 
 
-async def test_a_cut_loses_only_messages_in_flight_and_duplicates_none() -> None:
+async def test_a_disconnect_loses_only_messages_in_flight_and_duplicates_none() -> None:
     count, cuts = 40_000, 8
     options: dict[str, Any] = {"sndbuf": 4096, "rcvbuf": 4096}
     async with (

@@ -55,7 +55,7 @@ async def test_subscriptions_apply_even_if_the_application_never_reads_them() ->
         assert [await soon(pub.recv()) for _ in range(100)][-1] == b"\x0199;"
 
 
-async def test_upstream_messages_respect_the_mark() -> None:
+async def test_upstream_messages_respect_the_high_water_mark() -> None:
     async with connected(XPub(rcvhwm=10), XSub(sndhwm=0)) as (pub, sub):
         for number in range(1000):
             await sub.send(b"%d" % number)
@@ -71,7 +71,7 @@ async def test_an_xsub_receives_topics_that_it_did_not_subscribe_to() -> None:
 
 
 @pytest.mark.parametrize("correlate", [False, True])
-async def test_an_answer_in_another_reqs_envelope_is_skipped(*, correlate: bool) -> None:
+async def test_a_reply_with_another_reqs_envelope_is_skipped(*, correlate: bool) -> None:
     async with connected(Router(), Req(req_correlate=correlate)) as (router, req):
         await req.send(b"question")
         who, *envelope, _ = await soon(router.recv_multipart())
@@ -84,7 +84,7 @@ async def test_an_answer_in_another_reqs_envelope_is_skipped(*, correlate: bool)
 
 
 @pytest.mark.parametrize("kind", [Sub, Dealer, Pub, Req])
-async def test_connecting_twice_is_connecting_once(kind: type[Sub | Dealer | Pub | Req]) -> None:
+async def test_a_duplicate_connect_is_ignored(kind: type[Sub | Dealer | Pub | Req]) -> None:
     async with kind(linger=0) as one, Push(linger=0) as other:
         for _ in range(2):
             await one.connect("tcp://127.0.0.1:9")

@@ -58,7 +58,7 @@ async def test_conflating_returns_the_newest_of_each_publisher() -> None:
             assert first.endswith(b"%d" % number)
 
 
-async def test_greetings_come_before_what_was_queued() -> None:
+async def test_hello_messages_precede_queued_messages() -> None:
     async with Router(linger=0) as router, Dealer(hello_msg=b"hello", probe_router=True) as dealer:
         endpoint = f"tcp://127.0.0.1:{free_port()}"
         await dealer.connect(endpoint)
@@ -94,7 +94,7 @@ async def test_an_event_reports_an_abandoned_endpoint(options: dict[str, int]) -
         assert isinstance(await soon(events.__anext__()), GivenUp)
 
 
-async def test_nothing_that_was_unsubscribed_is_received() -> None:
+async def test_queued_messages_are_dropped_after_unsubscribing() -> None:
     async with connected(Pub(), Sub()) as (pub, sub):
         for topic in (b"a", b"b"):
             sub.subscribe(topic)
@@ -109,7 +109,7 @@ async def test_nothing_that_was_unsubscribed_is_received() -> None:
         assert not sub._refill()
 
 
-async def test_nothing_of_a_group_that_was_left_is_received() -> None:
+async def test_queued_messages_are_dropped_after_leaving_a_group() -> None:
     async with connected(Radio(), Dish()) as (radio, dish):
         for group in ("a", "b"):
             dish.join(group)

@@ -109,7 +109,7 @@ async def test_closing_flushes_the_queue_and_keeps_the_link_counters(endpoint: s
         assert source.packets > 1000
 
 
-async def test_an_endpoint_can_be_left_again(endpoint: str) -> None:
+async def test_a_multicast_endpoint_can_be_disconnected(endpoint: str) -> None:
     async with Sub() as sub, Pub() as pub:
         await sub.bind(endpoint)
         await sub.unbind(endpoint)

@@ -15,12 +15,12 @@ from tests.conftest import require_package
 PAGE = Path(__file__).parents[2] / "docs" / "options.md"
 
 
-def test_the_page_is_current() -> None:
+def test_the_options_page_is_up_to_date() -> None:
     assert PAGE.read_text() == render(), "run python -m docs.option_table > docs/options.md"
 
 
 @pytest.mark.integration
-def test_every_option_of_libzmq_is_there_or_explained() -> None:
+def test_every_libzmq_option_is_supported_or_explained() -> None:
     zmq = require_package("zmq")
     ours = {option.name for option, _ in all_options()}
     explained = [pattern.strip() for names in UNSUPPORTED_OPTIONS for pattern in names.split(",")]
@@ -36,7 +36,7 @@ def test_every_option_of_libzmq_is_there_or_explained() -> None:
 
 
 @pytest.mark.integration
-def test_numbers_are_libzmqs() -> None:
+def test_option_numbers_match_libzmq() -> None:
     zmq = require_package("zmq")
     for option, _ in all_options():
         theirs = getattr(zmq.SocketOption, option.name.upper(), None)

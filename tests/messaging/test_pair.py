@@ -27,7 +27,7 @@ async def _until_only(third: Pair, one: Pair) -> None:
                 return
 
 
-async def test_a_third_is_refused_until_the_second_is_gone() -> None:
+async def test_a_third_socket_is_refused_until_the_second_disconnects() -> None:
     async with connected(Pair(), Pair()) as (one, two):
         third = Pair(reconnect_ivl=5, linger=0)
         events = one.events()

@@ -182,7 +182,7 @@ async def test_room_made_by_a_lost_link_wakes_waiters() -> None:
     assert host.heard[-2:] == ["writable", "lost"]
 
 
-async def test_raising_the_mark_makes_room() -> None:
+async def test_raising_the_high_water_mark_makes_room() -> None:
     link = FakeLink(accepts=0)
     pipe, _ = ready_pipe(link, Limits(4, 4))
     for number in range(4):

@@ -68,7 +68,7 @@ async def test_messages_of_all_kinds_keep_their_order() -> None:
         assert got == sent
 
 
-async def test_without_a_mark_sending_yields_to_the_event_loop() -> None:
+async def test_without_a_high_water_mark_sending_yields_to_the_event_loop() -> None:
     async with connected(Pull(rcvhwm=0), Push(sndhwm=0)) as (pull, push):
         receiving = asyncio.create_task(pull.recv())
         for _ in range(5000):
@@ -89,7 +89,7 @@ async def test_a_new_peer_joins_the_rotation() -> None:
 
 
 @pytest.mark.integration
-async def test_send_waits_at_the_mark_and_resumes_when_there_is_room() -> None:
+async def test_send_waits_at_the_high_water_mark_and_resumes_when_there_is_room() -> None:
     async with connected(Pull(rcvhwm=10, rcvbuf=4096), Push(sndhwm=10, sndbuf=4096)) as (pull, push):
         sent = 0
 
@@ -109,7 +109,7 @@ async def test_send_waits_at_the_mark_and_resumes_when_there_is_room() -> None:
         await soon(task)
 
 
-async def test_send_nowait_raises_at_the_mark() -> None:
+async def test_send_nowait_raises_at_the_high_water_mark() -> None:
     async with Push(sndhwm=3, linger=0) as push:
         await push.connect("tcp://127.0.0.1:9")
         for _ in range(3):
@@ -124,7 +124,7 @@ async def test_send_nowait_without_a_peer_raises() -> None:
             push.send_nowait(b"x")
 
 
-async def test_recv_nowait_raises_when_nothing_is_there() -> None:
+async def test_recv_nowait_raises_when_no_message_is_queued() -> None:
     async with Pull() as pull:
         with pytest.raises(WouldBlock):
             pull.recv_nowait()

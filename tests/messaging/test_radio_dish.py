@@ -95,7 +95,7 @@ async def test_a_dish_rejoins_after_reconnecting() -> None:
             assert await soon(dish.recv()) == b"again"
 
 
-async def test_the_bytes_of_a_radio_are_those_of_libzmq() -> None:
+async def test_radio_wire_format_matches_libzmq() -> None:
     async with Radio() as radio:
         where = await radio.bind("tcp://127.0.0.1:*")
         reader, writer = await asyncio.open_connection("127.0.0.1", int(where.rpartition(":")[2]))
@@ -113,7 +113,7 @@ async def test_the_bytes_of_a_radio_are_those_of_libzmq() -> None:
         writer.close()
 
 
-async def test_the_bytes_of_a_dish_are_those_of_libzmq() -> None:
+async def test_dish_wire_format_matches_libzmq() -> None:
     async with Dish() as dish:
         where = await dish.bind("tcp://127.0.0.1:*")
         dish.join("grp")

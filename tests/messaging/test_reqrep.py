@@ -47,7 +47,7 @@ async def test_the_wrong_order_is_an_error_and_changes_nothing() -> None:
         assert await soon(req.recv()) == b"!"
 
 
-async def test_a_cancelled_recv_leaves_req_waiting_for_its_answer() -> None:
+async def test_a_cancelled_recv_leaves_req_waiting_for_its_reply() -> None:
     async with connected(Rep(), Req()) as (rep, req):
         await req.send(b"?")
         with pytest.raises(TimeoutError):
@@ -99,7 +99,7 @@ async def test_a_request_without_delimiter_is_skipped_and_counted() -> None:
         assert rep.statistics().dropped == 1
 
 
-async def test_an_answer_without_delimiter_ends_the_connection() -> None:
+async def test_a_reply_without_delimiter_ends_the_connection() -> None:
     async with connected(Router(), Req(reconnect_ivl=1)) as (router, req):
         await req.send(b"?")
         who, *_ = await soon(router.recv_multipart())

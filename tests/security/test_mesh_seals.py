@@ -166,7 +166,7 @@ def record_sealer(mesh: str = "lab", purpose: str = "etcd") -> RecordSealer:
     return RecordSealer(SECRET, mesh, purpose, bytes)
 
 
-def test_a_record_opens_only_for_its_mesh_place_and_purpose() -> None:
+def test_a_record_opens_only_for_its_mesh_location_and_purpose() -> None:
     record = record_sealer().seal(b"content", b"place")
     assert len(record) == 7 + SEAL_OVERHEAD
     assert record_sealer().open(record, b"place") == b"content"

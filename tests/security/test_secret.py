@@ -30,14 +30,14 @@ def test_two_secrets_differ() -> None:
     assert Secret(bytes(32)) != bytes(32)
 
 
-def test_comes_back_from_its_file(tmp_path: Path) -> None:
+def test_a_secret_round_trips_through_its_file(tmp_path: Path) -> None:
     secret = Secret.generate()
     secret.save(tmp_path / "lab.secret")
     assert Secret.load(tmp_path / "lab.secret") == secret
     assert Secret.load(str(tmp_path / "lab.secret")) == secret
 
 
-def test_its_file_is_for_its_owner_alone(tmp_path: Path) -> None:
+def test_the_secret_file_is_readable_only_by_its_owner(tmp_path: Path) -> None:
     before = os.umask(0)
     try:
         FIXED.save(tmp_path / "lab.secret")
@@ -47,7 +47,7 @@ def test_its_file_is_for_its_owner_alone(tmp_path: Path) -> None:
     assert (tmp_path / "lab.secret").read_text().splitlines()[1] == LINE
 
 
-def test_does_not_overwrite_unless_told(tmp_path: Path) -> None:
+def test_does_not_overwrite_by_default(tmp_path: Path) -> None:
     path = tmp_path / "lab.secret"
     FIXED.save(path)
     with pytest.raises(KeyFileError, match="exists"):
@@ -67,7 +67,7 @@ def test_does_not_write_through_a_link(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("mode", [0o640, 0o604, 0o666, 0o620])
-def test_a_file_that_others_can_reach_is_refused_with_the_remedy(tmp_path: Path, mode: int) -> None:
+def test_a_file_accessible_to_others_is_refused_with_the_remedy(tmp_path: Path, mode: int) -> None:
     path = written(tmp_path / "lab.secret", LINE, mode)
     with pytest.raises(KeyFileError, match=f"chmod 600 {path}") as caught:
         Secret.load(path)
@@ -81,7 +81,7 @@ def test_a_missing_file_is_named(tmp_path: Path) -> None:
         FIXED.save(tmp_path / "missing" / "lab.secret")
 
 
-def test_what_is_no_file_is_refused_at_once(tmp_path: Path) -> None:
+def test_a_path_that_is_not_a_file_is_refused_immediately(tmp_path: Path) -> None:
     os.mkfifo(tmp_path / "fifo", 0o600)
     for path in (tmp_path / "fifo", tmp_path):
         with pytest.raises(KeyFileError, match=r"regular file|directory"):
@@ -121,7 +121,7 @@ def test_any_file_loads_or_raises_key_file_error(
         pass
 
 
-def test_shows_itself_nowhere() -> None:
+def test_the_secret_is_never_printed() -> None:
     assert repr(FIXED) == "Secret(...)" == str(FIXED)
     assert "Secret" in f"{FIXED}"
     with pytest.raises(TypeError):
@@ -152,7 +152,7 @@ def test_a_derived_key_never_changes() -> None:
     assert FIXED.derive("beacon", "lab").hex() == DERIVED
 
 
-def test_any_name_that_a_command_line_can_hold_will_do() -> None:
+def test_any_mesh_name_from_a_command_line_is_accepted() -> None:
     assert FIXED.derive("beacon", "lab\udcff") != FIXED.derive("beacon", "lab")
     with pytest.raises(OptionError):
         FIXED.derive("p" * 256, "lab")
@@ -172,7 +172,7 @@ YEAR = 366 * 86_400
         (2**64 - 1, 2**64 - 1),
     ],
 )
-def test_no_member_can_put_off_the_next_secret(tmp_path: Path, begins: int, ends: int) -> None:
+def test_no_member_can_postpone_the_next_secret(tmp_path: Path, begins: int, ends: int) -> None:
     """It would take precedence over all that begin earlier, and last for as long as it likes."""
     cheat, honest = Secret(bytes(32)), Secret(bytes(32))
     cheat.successor = Successor(b"X" * 32, begins, ends)
@@ -190,7 +190,7 @@ def test_no_member_can_put_off_the_next_secret(tmp_path: Path, begins: int, ends
 
 
 @pytest.mark.parametrize("times", ["1 " + "9" * 5000, "-5 7", "1.5 2", "x y", "1"])
-def test_a_next_secret_with_times_that_are_none_is_a_comment(tmp_path: Path, times: str) -> None:
+def test_a_next_secret_with_invalid_times_is_treated_as_a_comment(tmp_path: Path, times: str) -> None:
     path = written(tmp_path / "s", f"{LINE}\n# next {LINE} {times}\n")
     assert Secret.load(path).successor is None
 

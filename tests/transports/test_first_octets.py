@@ -43,7 +43,7 @@ async def test_a_connection_accepted_just_before_closing_is_closed(port):
     assert accepted.fileno() == -1
 
 
-async def test_first_bytes_that_come_late_and_in_pieces_still_decide(port):
+async def test_first_bytes_that_arrive_late_and_fragmented_select_the_handler(port):
     (late, first), (zmtp, second) = port.connect(), port.connect()
     for piece in (b"CV", b"L\1 and more"):
         await asyncio.sleep(0.06)
@@ -54,13 +54,13 @@ async def test_first_bytes_that_come_late_and_in_pieces_still_decide(port):
     assert first.recv(100) == b"CVL\1 and more"
 
 
-async def test_a_client_that_stays_silent_is_a_usual_one(port, monkeypatch):
+async def test_a_silent_client_goes_to_the_default_handler(port, monkeypatch):
     monkeypatch.setattr(first_octets, "_SILENCE_TIMEOUT", 0.01)
     _, accepted = port.connect()
     assert await until(lambda: port.usual) == [accepted]
 
 
-async def test_only_a_few_silent_clients_wait(port):
+async def test_the_number_of_silent_clients_is_bounded(port):
     accepted = [port.connect()[1] for _ in range(first_octets._MAX_UNDECIDED + 3)]
     await until(lambda: len(port.usual) == 3)
     assert set(port.usual) == set(accepted[:3])

@@ -99,7 +99,7 @@ BAD_STARTS = {
 
 
 @pytest.mark.parametrize("start", BAD_STARTS.values(), ids=BAD_STARTS.keys())
-async def test_a_bad_start_is_refused_and_reported(pull: Pull, start: bytes) -> None:
+async def test_an_invalid_greeting_is_refused_and_reported(pull: Pull, start: bytes) -> None:
     events = pull.events()
     raw = await Raw.open(where(pull))
     await raw.send(start)

@@ -18,13 +18,13 @@ from tests.messaging.helpers import connected, soon
 
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "lo", "localhost", "*"])
-async def test_a_bound_endpoint_is_one_to_connect_to(host: str) -> None:
+async def test_the_resolved_endpoint_can_be_connected_to(host: str) -> None:
     async with connected(Pull(), Push(), endpoint=f"tcp://{host}:*") as (pull, push):
         await push.send(b"x")
         assert await soon(pull.recv()) == b"x"
 
 
-async def test_ipv6_wildcards_take_both_families() -> None:
+async def test_ipv6_wildcards_accept_both_families() -> None:
     async with Pull(ipv6=True) as pull, Push() as push:
         port = (await pull.bind("tcp://*:*")).rpartition(":")[2]
         await push.connect(f"tcp://127.0.0.1:{port}")
@@ -51,14 +51,14 @@ async def test_an_endpoint_that_cannot_be_read_is_refused(endpoint: str) -> None
 
 
 @pytest.mark.parametrize("where", ["tcp://127.0.0.1:*", "tcp://[::1]:*", "tcp://*:*"])
-async def test_a_type_of_service_suits_either_family(where: str) -> None:
+async def test_tos_applies_to_both_families(where: str) -> None:
     async with Pull(tos=0x28, ipv6=True) as pull, Push(tos=0x28, ipv6=True) as push:
         await push.connect((await pull.bind(where)).replace("[::]", "[::1]"))
         await push.send(b"x")
         assert await soon(pull.recv()) == b"x"
 
 
-async def test_a_port_in_use_says_so() -> None:
+async def test_a_port_in_use_raises_a_clear_error() -> None:
     async with Pull() as one, Pull() as two:
         where = await one.bind("tcp://127.0.0.1:*")
         with pytest.raises(ResourceError, match="in use"):
@@ -81,13 +81,13 @@ async def test_a_listening_socket_passed_in_is_used() -> None:
         assert await soon(pull.recv()) == b"x"
 
 
-async def test_a_descriptor_that_is_no_socket_is_refused() -> None:
+async def test_a_descriptor_that_is_not_a_socket_is_refused() -> None:
     async with Pull(use_fd=1_000_000) as pull:
         with pytest.raises(ResourceError, match="descriptor"):
             await pull.bind("tcp://127.0.0.1:*")
 
 
-async def test_an_address_that_answers_wins_over_one_that_does_not(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_first_address_to_respond_wins(monkeypatch: pytest.MonkeyPatch) -> None:
     server = socket.create_server(("127.0.0.1", 0))
     good = server.getsockname()
     real = tcp._connect
@@ -211,7 +211,7 @@ async def test_a_source_that_this_machine_does_not_have_is_reported() -> None:
         assert "eth7" in event.reason
 
 
-async def test_a_closed_socket_delivers_all_where_the_system_does_not_count_what_was_taken(
+async def test_closing_delivers_everything_where_the_system_does_not_count_unacknowledged_bytes(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(stream, "unacknowledged", lambda _: 1)

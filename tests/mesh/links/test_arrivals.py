@@ -13,7 +13,7 @@ from covey.mesh.links import arrivals as module
 from covey.mesh.links.arrivals import Arrivals
 
 
-async def test_a_wait_lasts_until_the_seed_has_answered_and_its_nodes_are_settled():
+async def test_a_wait_lasts_until_the_seed_has_answered_and_its_nodes_have_entered():
     arrivals, answered, node = Arrivals(), asyncio.get_running_loop().create_future(), new_uuid(os.urandom)
     arrivals.expect_seeds([answered])
     waiting = asyncio.create_task(arrivals.wait())
@@ -27,7 +27,7 @@ async def test_a_wait_lasts_until_the_seed_has_answered_and_its_nodes_are_settle
     assert not arrivals
 
 
-async def test_nobody_waits_for_a_plain_zre_node_or_for_a_second_attempt():
+async def test_plain_zre_nodes_and_second_attempts_are_not_waited_for():
     arrivals, node = Arrivals(), new_uuid(os.urandom)
     arrivals.announced(node)
     arrivals.resolve(node)
@@ -37,7 +37,7 @@ async def test_nobody_waits_for_a_plain_zre_node_or_for_a_second_attempt():
     assert not arrivals
 
 
-async def test_a_node_that_makes_no_progress_is_given_up(monkeypatch):
+async def test_a_node_that_makes_no_progress_times_out(monkeypatch):
     monkeypatch.setattr(module, "_TIMEOUT", 0.01)
     arrivals = Arrivals()
     arrivals.announced(new_uuid(os.urandom))
@@ -45,7 +45,7 @@ async def test_a_node_that_makes_no_progress_is_given_up(monkeypatch):
     assert arrivals.expected() == []
 
 
-async def test_a_node_that_connects_again_and_again_without_entering_is_not_expected_again(monkeypatch):
+async def test_a_node_that_keeps_reconnecting_without_entering_is_not_expected_again(monkeypatch):
     monkeypatch.setattr(module, "_TIMEOUT", 0.01)
     arrivals, node = Arrivals(), new_uuid(os.urandom)
     arrivals.announced(node)

@@ -95,7 +95,7 @@ async def test_both_nodes_send_first_simultaneously(enter: Factory) -> None:
         assert events[-1].data == said
 
 
-async def test_a_shout_connects_to_the_members_alone(enter: Factory) -> None:
+async def test_a_shout_connects_only_to_group_members(enter: Factory) -> None:
     a, b, c = [await enter(name) for name in "abc"]
     await meet(a, b, c)
     stream = b.events()
@@ -111,7 +111,7 @@ async def test_a_shout_connects_to_the_members_alone(enter: Factory) -> None:
 
 
 @pytest.mark.integration
-async def test_a_peer_that_leaves_is_gone_at_once_connected_or_not(
+async def test_a_peer_that_leaves_exits_immediately_whether_connected_or_not(
     enter: Factory, loopback: str, secret: Secret | None
 ) -> None:
     a = await enter("a")

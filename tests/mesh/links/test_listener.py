@@ -10,7 +10,7 @@ from covey.mesh.links.ports import Ports
 from covey.messaging import XPub
 
 
-async def test_serves_the_ports_that_were_taken() -> None:
+async def test_listens_on_the_reserved_ports() -> None:
     ports = Ports(["127.0.0.1"])
     numbers = ports.port, ports.topics_port
     listener = PeerListener(UUID(int=1), None, XPub())

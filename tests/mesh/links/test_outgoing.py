@@ -43,7 +43,7 @@ def connection_to(endpoint: str, link: Link, **options: float) -> OutgoingConnec
     return OutgoingConnection(b"\x01me", None, endpoint, link.on_up, link.on_lost, **options)
 
 
-async def test_what_was_posted_before_the_connection_arrives_first(router: tuple[Router, str]) -> None:
+async def test_messages_queued_before_connecting_arrive_first(router: tuple[Router, str]) -> None:
     socket, endpoint = router
     connection = connection_to(endpoint, Link())
     for number in range(3):
@@ -59,7 +59,7 @@ async def test_what_was_posted_before_the_connection_arrives_first(router: tuple
         assert await socket.recv_multipart() == [b"\x01me", b"last words"]
 
 
-async def test_a_mailbox_that_never_connected_takes_its_messages_elsewhere(
+async def test_queued_messages_follow_a_redirect_to_another_endpoint(
     router: tuple[Router, str],
 ) -> None:
     socket, endpoint = router
@@ -74,7 +74,7 @@ async def test_a_mailbox_that_never_connected_takes_its_messages_elsewhere(
     await running
 
 
-async def test_says_when_the_connection_breaks_and_comes_back() -> None:
+async def test_disconnects_and_reconnects_are_reported() -> None:
     link = Link()
     async with Router(linger=0) as first:
         endpoint = await first.bind("tcp://127.0.0.1:*")
@@ -95,7 +95,7 @@ async def test_says_when_the_connection_breaks_and_comes_back() -> None:
         await running
 
 
-async def test_a_new_connection_begins_with_all_that_was_said_since_hello(router: tuple[Router, str]) -> None:
+async def test_a_new_connection_retransmits_everything_since_hello(router: tuple[Router, str]) -> None:
     socket, endpoint = router
     connection = connection_to(endpoint, Link())
     running = asyncio.create_task(connection.run())
@@ -112,7 +112,7 @@ async def test_a_new_connection_begins_with_all_that_was_said_since_hello(router
     await running
 
 
-async def test_of_much_that_was_said_the_latest_is_kept(router: tuple[Router, str]) -> None:
+async def test_the_retransmission_buffer_keeps_the_latest_messages(router: tuple[Router, str]) -> None:
     socket, endpoint = router
     connection = connection_to(endpoint, Link())
     running = asyncio.create_task(connection.run())
@@ -127,7 +127,7 @@ async def test_of_much_that_was_said_the_latest_is_kept(router: tuple[Router, st
     await running
 
 
-async def test_a_peer_that_reads_nothing_is_first_waited_for_and_then_given_up() -> None:
+async def test_a_peer_that_stops_reading_causes_backpressure_and_is_then_dropped() -> None:
     connection = connection_to("tcp://127.0.0.1:1", Link())
     for _ in range(QUEUE_LIMIT):
         assert connection.post([b""])
@@ -155,7 +155,7 @@ async def test_cancelling_closes_at_once(router: tuple[Router, str]) -> None:
 
 
 @pytest.mark.integration
-async def test_it_is_told_that_messages_wait_for_somebody_who_takes_no_connections(
+async def test_a_warning_is_logged_when_a_peer_accepts_no_connections(
     router: tuple[Router, str], caplog: pytest.LogCaptureFixture
 ) -> None:
     for endpoint, told in ((router[1], 0), ("tcp://127.0.0.1:1", 1)):
@@ -189,7 +189,7 @@ async def test_a_node_whose_loop_was_blocked_does_not_blame_its_peer(
     assert not caplog.records
 
 
-async def test_a_peer_whose_loop_is_blocked_is_not_taken_for_a_firewall(caplog) -> None:
+async def test_a_peer_whose_loop_is_blocked_is_not_mistaken_for_a_firewall(caplog) -> None:
     connection = connection_to("tcp://127.0.0.1:1", Link(), silent_for=lambda: 60.0)
     connection.post([b"hello", b"content"])
     connection._warn()
@@ -225,7 +225,7 @@ async def test_connects_sends_redirects_and_disconnects() -> None:
     assert changes.empty()
 
 
-async def test_reports_a_peer_that_takes_nothing() -> None:
+async def test_a_peer_that_stops_reading_is_reported() -> None:
     stuck: list[UUID] = []
     async with asyncio.TaskGroup() as tasks:
         outgoing = board(tasks, asyncio.Queue(), stuck)
@@ -236,7 +236,7 @@ async def test_reports_a_peer_that_takes_nothing() -> None:
     assert stuck == [PEER]
 
 
-async def test_leaving_waits_for_who_is_there_and_counts_what_could_not_be_sent() -> None:
+async def test_leaving_waits_for_live_peers_and_counts_unsent_messages() -> None:
     async with asyncio.TaskGroup() as tasks, asyncio.timeout(60):
         outgoing = board(tasks, asyncio.Queue(), [])
         outgoing.do(Connect(PEER, "tcp://127.0.0.1:1", None))
@@ -250,7 +250,7 @@ async def test_leaving_waits_for_who_is_there_and_counts_what_could_not_be_sent(
     assert outgoing.undelivered == 1
 
 
-async def test_closing_counts_what_a_peer_that_reads_nothing_did_not_take() -> None:
+async def test_closing_counts_the_messages_that_a_stalled_peer_did_not_read() -> None:
     changes: asyncio.Queue[bool] = asyncio.Queue()
     async with Router(linger=0, rcvhwm=1) as router, asyncio.TaskGroup() as tasks, asyncio.timeout(60):
         endpoint = await router.bind("tcp://127.0.0.1:*")
@@ -263,7 +263,7 @@ async def test_closing_counts_what_a_peer_that_reads_nothing_did_not_take() -> N
         assert 50 < outgoing.undelivered <= 100
 
 
-async def test_what_a_lost_peer_did_not_confirm_counts_as_undelivered() -> None:
+async def test_messages_unconfirmed_by_a_lost_peer_count_as_undelivered() -> None:
     async with asyncio.TaskGroup() as tasks:
         outgoing = board(tasks, asyncio.Queue(), [])
         outgoing.do(Connect(PEER, "tcp://127.0.0.1:1", None))
@@ -272,7 +272,7 @@ async def test_what_a_lost_peer_did_not_confirm_counts_as_undelivered() -> None:
     assert outgoing.undelivered == 7
 
 
-async def test_closing_gets_the_last_words_out() -> None:
+async def test_closing_flushes_queued_messages() -> None:
     changes: asyncio.Queue[bool] = asyncio.Queue()
     async with Router(linger=0) as router, asyncio.TaskGroup() as tasks, asyncio.timeout(60):
         endpoint = await router.bind("tcp://127.0.0.1:*")

@@ -37,7 +37,7 @@ async def test_only_a_relayed_peer_names_its_hub(pair, path):
 
 
 @pytest.mark.parametrize("path", ["called back", "relayed"])
-async def test_an_indirect_connection_has_no_delay_and_keepalive(pair):
+async def test_an_indirect_connection_sets_nodelay_and_keepalive(pair):
     first, second = await pair()
     sock = first._running.links.outgoing._connections[second.uuid]._dealer.pipe.link._sock
     assert sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY)
@@ -54,7 +54,7 @@ async def test_a_publisher_waits_only_for_peers_that_subscribe(pair):
 
 @pytest.mark.parametrize("secret", [None])
 @pytest.mark.parametrize("path", ["relayed"])
-async def test_a_short_program_waits_for_a_member_that_takes_long_to_reach(
+async def test_a_short_lived_program_waits_for_a_member_that_is_slow_to_reach(
     firewall, enter, loopback, monkeypatch
 ):
     monkeypatch.setattr(arrivals, "_TIMEOUT", 60)
@@ -101,7 +101,7 @@ async def test_messages_flow_again_when_the_hub_acknowledges_data_but_forwards_n
 
 
 @pytest.mark.parametrize("path", ["relayed"])
-async def test_a_visit_to_a_hub_leaves_the_registration_there_alone(pair, monkeypatch):
+async def test_probing_a_hub_does_not_affect_the_registration_there(pair, monkeypatch):
     connections, connect = [], HubConnections._connect
     monkeypatch.setattr(
         HubConnections,

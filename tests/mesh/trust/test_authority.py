@@ -94,7 +94,7 @@ def test_a_list_of_an_old_key_never_replaces_one_of_the_new_key(club: Club) -> N
     assert robot.read().revocations == newest
 
 
-async def test_setting_the_clock_back_revives_nobody(club: Club) -> None:
+async def test_setting_the_clock_back_does_not_revive_expired_certificates(club: Club) -> None:
     """The authority signed something after the certificate had run out, so it is later than any clock says."""
     robot, guest = club.member("robot"), club.member("guest", seconds=60)
     shown = {CERTIFICATE_PROPERTY: guest.papers.membership.certificate.encode()}
@@ -180,7 +180,7 @@ def test_an_expired_certificate_is_reported_with_the_current_time(club: Club) ->
     assert trust.beacons() is not None  # `covey doctor`, which checks clocks, needs them
 
 
-def test_a_list_that_was_signed_by_a_wrong_clock_counts_until_the_next_one(club: Club) -> None:
+def test_a_list_signed_with_a_wrong_clock_applies_until_the_next_one(club: Club) -> None:
     trust = AuthorityTrust(club.member("robot"), "lab")
     assert trust.apply_list(club.issuer.confirm(int(time.time()) + 3650 * DAY).encode())
     assert "expired" in trust.lapse()

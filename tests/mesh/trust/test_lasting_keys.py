@@ -17,7 +17,7 @@ from tests.mesh.key_helpers import Pins
 from tests.security.helpers import are_ready, converse
 
 
-def test_curve_is_for_guests_alone(tmp_path: Path) -> None:
+def test_curve_is_accepted_only_from_guests(tmp_path: Path) -> None:
     pins, guest = Pins(tmp_path), CurveKeys.generate()
     home, away = pins.member("a"), pins.member("b")
     trust = PinnedTrust(home, "lab")

@@ -70,7 +70,7 @@ def logged(text: str) -> Iterator[asyncio.Event]:
         log.setLevel(level)
 
 
-async def test_a_narrower_certificate_ends_what_it_does_not_permit(
+async def test_a_narrower_certificate_ends_what_it_no_longer_permits(
     club: Club, enter: Callable[..., Any]
 ) -> None:
     a, b = await enter("a"), await enter("b")

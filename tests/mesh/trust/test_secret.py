@@ -121,7 +121,7 @@ async def test_a_new_secret_spreads_and_takes_effect_without_exits(tmp_path: Pat
         assert seen == {(Entered, "a"), (Entered, "c"), (Entered, "d")}
 
 
-def test_the_old_secret_ends() -> None:
+def test_the_old_secret_expires() -> None:
     old, new = Secret(bytes(32)), Secret(bytes(range(32)))
     old.succeed(Successor(bytes(range(32)), 100, 200), 50)
     for now, used in ((50, [old, new]), (150, [new, old]), (250, [new])):

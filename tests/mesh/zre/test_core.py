@@ -74,7 +74,7 @@ def drain(node: SimNode) -> list[object]:
     return actions
 
 
-def test_a_sighting_connects_and_says_hello_first() -> None:
+def test_a_sighting_connects_and_sends_hello_first() -> None:
     a, b, net = two()
     a.core.join("g")
     net.sight(a, b)
@@ -90,7 +90,7 @@ def test_a_sighting_connects_and_says_hello_first() -> None:
 
 
 @pytest.mark.parametrize("both", [True, False], ids=["both see", "one sees"])
-def test_two_nodes_enter_however_many_see(both: bool) -> None:
+def test_two_nodes_enter_whichever_discovers_the_other(both: bool) -> None:
     a, b, net = two()
     net.sight(a, b)
     if both:
@@ -134,7 +134,7 @@ def test_status_counts_joins_and_leaves_modulo_256() -> None:
     assert statuses == [number % 256 for number in range(1, 261)]
 
 
-def test_whispers_reach_one_and_shouts_the_group() -> None:
+def test_whispers_reach_one_peer_and_shouts_reach_the_group() -> None:
     nodes = [SimNode(number, f"n{number}") for number in range(1, 5)]
     net = Network(*nodes)
     net.sight_all()
@@ -185,7 +185,7 @@ def test_ping_is_answered() -> None:
     assert decode(answer.frames) == (PingOk(), 2)
 
 
-def test_a_gap_ends_a_peer_and_its_next_sighting_brings_it_back() -> None:
+def test_a_sequence_gap_drops_a_peer_until_its_next_sighting() -> None:
     a, b, net = met()
     net.lose = 1
     a.core.whisper(b.uuid, [b"lost"])
@@ -249,7 +249,7 @@ def test_malformed_messages_are_counted_and_do_nothing(frames: list[bytes]) -> N
 
 
 @pytest.mark.parametrize("endpoint", ["tcp://10.0.0.1:0", "tipc://{7000, 2}@1.1.2"])
-def test_a_sighting_that_nobody_can_connect_to_is_counted(endpoint: str) -> None:
+def test_a_sighting_with_an_unusable_endpoint_is_counted(endpoint: str) -> None:
     a, b, net = two()
     a.core.sighting(b.sighting(endpoint=endpoint), net.now)
     assert (a.core.malformed, drain(a)) == (1, [])
@@ -272,7 +272,7 @@ def test_after_a_departure_late_beacons_are_ignored() -> None:
     assert len(drain(a)) == 2
 
 
-def test_a_cluster_out_of_reach_ends_those_who_were_reached_through_it() -> None:
+def test_an_unreachable_cluster_drops_the_peers_reached_through_it() -> None:
     a, b = (SimNode(number, "ab"[number - 1], cluster=in_cluster(number)) for number in (1, 2))
     net = Network(a, b)
     a.core.sighting(b.sighting(endpoint=in_cluster(2).mailbox, via="tipc"), net.now)
@@ -289,7 +289,7 @@ def test_a_cluster_out_of_reach_ends_those_who_were_reached_through_it() -> None
     assert a.names() == {"b"}
 
 
-def test_a_withdrawn_service_ends_its_peer_at_once() -> None:
+def test_a_withdrawn_service_drops_its_peer_immediately() -> None:
     a, b, net = met()
     a.core.sighting(Sighting(b.uuid, "tipc", None), net.now)
     net.settle()
@@ -316,7 +316,7 @@ def test_goodbye_is_sent_only_to_peers_that_support_it() -> None:
     assert [action.uuid for action in drain(a) if isinstance(action, Send)] == [UUID(int=10)]
 
 
-def test_a_node_that_leaves_before_it_was_answered_is_no_ghost() -> None:
+def test_a_node_that_leaves_before_our_hello_leaves_no_record() -> None:
     a, b, net = two()
     net.sight(b, a)
     b.core.say_goodbye()
@@ -325,7 +325,7 @@ def test_a_node_that_leaves_before_it_was_answered_is_no_ghost() -> None:
     assert a.names() == set()
 
 
-def test_a_one_shot_node_is_heard_even_if_it_left_before_it_was_reached() -> None:
+def test_messages_of_a_short_lived_node_are_delivered_even_if_it_left_before_it_was_reached() -> None:
     a, b, net = two()
     said = [Hello(b.endpoint, name="b"), Join("g", 1), WhisperMessage((b"x",)), Goodbye()]
     for number, message in enumerate(said, 1):
@@ -348,7 +348,7 @@ def test_messages_of_a_node_that_is_not_reached_are_held_up_to_a_limit() -> None
     assert told(events_of(a)) == [("Entered", "b"), *[("Whisper", "b")] * 16]
 
 
-def test_messages_of_a_node_that_is_being_reached_follow_its_entering() -> None:
+def test_buffered_messages_are_delivered_after_the_entered_event() -> None:
     a, b, net = two()
     for number, message in enumerate([Hello(b.endpoint, name="b"), WhisperMessage((b"x",))], 1):
         a.core.receive([b"\x01" + b.uuid.bytes, *encode(message, number)], net.now)
@@ -368,7 +368,7 @@ def test_a_peer_that_stops_reading_is_dropped() -> None:
 
 
 @pytest.mark.parametrize("speaks", [True, False])
-def test_a_node_that_spoke_but_cannot_be_reached_is_no_peer(speaks: bool) -> None:
+def test_a_node_that_sent_hello_but_is_unreachable_does_not_enter(speaks: bool) -> None:
     a, _b, net = two()
     ghost = b"\x01" + UUID(int=9).bytes
     a.core.receive([ghost, *encode(Hello("tcp://10.0.0.99:1", name="ghost"), 1)], net.now)
@@ -415,7 +415,7 @@ def test_a_silent_plain_zre_peer_is_pinged_suspected_and_dropped() -> None:
     assert exited.peer.liveness is Liveness.GONE
 
 
-def test_peers_without_beacons_keep_each_other_by_ping() -> None:
+def test_pings_keep_peers_alive_without_beacons() -> None:
     a, b, net = met()
     net.pass_time(60, beacons=False)
     assert a.take() == b.take() == []
@@ -510,7 +510,7 @@ def test_twenty_nodes_form_a_full_mesh_whatever_the_order(seed: int) -> None:
         assert [kind for kind, *_ in told(node.events)].count("Exited") == 0
 
 
-def test_a_plain_zre_peer_that_starts_over_exits_and_enters_again() -> None:
+def test_a_plain_zre_peer_that_restarts_exits_and_reenters() -> None:
     a, b, net = two()
     for name in ("b", "b2"):
         a.core.receive([b"\x01" + b.uuid.bytes, *encode(Hello(b.endpoint, name=name), 1)], net.now)
@@ -558,7 +558,7 @@ def test_a_secret_hello_must_name_the_key_that_was_proven() -> None:
     assert (a.core.malformed, drain(a)) == (2, [])
 
 
-def test_messages_of_zyre_that_we_take_no_part_in_are_accepted() -> None:
+def test_unsupported_zyre_messages_are_ignored() -> None:
     a, b, net = met()
     a.core.receive([b"\x01" + b.uuid.bytes, *encode(Join("g", 1), 2)], net.now)
     a.core.receive([b"\x01" + b.uuid.bytes, b"\xaa\xa1\x08\x02\x00\x03\x01g\x01x"], net.now)
@@ -578,7 +578,7 @@ def test_a_forged_goodbye_does_not_remove_a_peer_that_answers() -> None:
     assert a.names() == {"b"}
 
 
-def test_a_goodbye_that_nobody_answers_is_believed() -> None:
+def test_an_unauthenticated_goodbye_applies_if_the_peer_stays_silent() -> None:
     a, b, net = met()
     a.core.sighting(b.sighting(endpoint=None), net.now)
     net.now += 1.0
@@ -587,7 +587,7 @@ def test_a_goodbye_that_nobody_answers_is_believed() -> None:
     assert told(a.take()) == [("Exited", "b", "goodbye")]
 
 
-def test_a_goodbye_whose_connection_breaks_is_believed_after_the_last_words() -> None:
+def test_a_goodbye_followed_by_a_disconnect_applies_after_the_last_messages() -> None:
     a, b, net = met()
     a.core.sighting(b.sighting(endpoint=None), net.now)
     a.core.link_lost(b.uuid, net.now)
@@ -612,14 +612,14 @@ def dead(a: SimNode, b: SimNode, net: Network, seconds: float, *, beacons: bool 
         a.events.append(event)
 
 
-def test_a_connection_is_not_blamed_for_the_silence_of_its_peer() -> None:
+def test_a_silent_peer_does_not_cause_a_reconnect() -> None:
     a, b, net = met()
     dead(a, b, net, 14.0)
     dead(a, b, net, 40.0, beacons=False)
     assert ("Exited", "b", "link lost") not in told(a.take())
 
 
-def test_an_address_that_is_gone_costs_a_plain_zre_peer_its_connection() -> None:
+def test_losing_a_local_address_drops_the_connection_to_a_plain_zre_peer() -> None:
     a, b, net = two()
     a.core.receive([b"\x01" + b.uuid.bytes, *encode(Hello(b.endpoint, name="b"), 1)], net.now)
     a.core.link_up(b.uuid, net.now)

@@ -59,7 +59,7 @@ class Plain:
 
 @pytest.mark.integration
 @pytest.mark.parametrize(("modulus", "losses"), [(65535, 1), (65536, 0)])
-def test_whispers_arrive_beyond_the_last_number(modulus: int, losses: int) -> None:
+def test_whispers_arrive_across_sequence_wraparound(modulus: int, losses: int) -> None:
     node = SimNode(1, "a")
     plain = Plain(node, modulus)
     for number in range(140_000):

@@ -61,7 +61,7 @@ def test_a_flood_of_claims_evicts_the_least_recently_used() -> None:
     assert claims.get(UUID(int=5)) is None
 
 
-def test_holds_until_the_time_is_over() -> None:
+def test_quarantine_lasts_until_it_expires() -> None:
     quarantine = Quarantine(10)
     quarantine[UUID(int=1)] = 5.0
     assert quarantine.holds(UUID(int=1), 4.9)
@@ -70,7 +70,7 @@ def test_holds_until_the_time_is_over() -> None:
     assert not quarantine.holds(UUID(int=2), 0.0)
 
 
-def test_can_be_released_early() -> None:
+def test_quarantine_can_be_lifted_early() -> None:
     quarantine = Quarantine(10)
     quarantine[UUID(int=1)] = 5.0
     quarantine.pop(UUID(int=1))
@@ -78,7 +78,7 @@ def test_can_be_released_early() -> None:
     assert not quarantine.holds(UUID(int=1), 0.0)
 
 
-def test_a_flood_forgets_the_oldest() -> None:
+def test_a_flood_evicts_the_oldest_quarantined_node() -> None:
     quarantine = Quarantine(100)
     for number in range(1000):
         quarantine[UUID(int=number)] = 5.0
@@ -89,12 +89,12 @@ def test_a_flood_forgets_the_oldest() -> None:
 @pytest.mark.parametrize(
     "endpoint", ["tcp://10.0.0.1:1", "tcp://[fe80::1%eth0]:65535", "tcp://host.local:80"]
 )
-def test_tcp_with_host_and_port(endpoint: str) -> None:
+def test_tcp_endpoints_with_host_and_port_are_reachable(endpoint: str) -> None:
     assert is_reachable(endpoint)
 
 
 @pytest.mark.parametrize("endpoint", ["tipc://{1073741825, 7}@1.1.2", "tipc://<1.1.2:77>"])
-def test_tipc_services_and_sockets(endpoint: str) -> None:
+def test_tipc_services_and_sockets_are_reachable(endpoint: str) -> None:
     assert is_reachable(endpoint)
 
 
@@ -116,7 +116,7 @@ def test_tipc_services_and_sockets(endpoint: str) -> None:
         "tcp://\x00:80",
     ],
 )
-def test_nothing_else(endpoint: str) -> None:
+def test_other_endpoints_are_unreachable(endpoint: str) -> None:
     assert not is_reachable(endpoint)
 
 

@@ -65,7 +65,7 @@ def test_hello_has_the_bytes_of_the_specification() -> None:
     ]
 
 
-def test_a_session_comes_after_all_that_the_specification_has() -> None:
+def test_the_session_follows_the_fields_of_the_specification() -> None:
     plain, ours = Hello("", ("G",)), Hello("", ("G",), session=3, heard=2)
     assert encode(ours, 1) == [encode(plain, 1)[0] + b"\0\0\0\x03\0\0\0\x02"]
 

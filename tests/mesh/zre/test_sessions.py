@@ -74,7 +74,7 @@ def test_a_silent_peer_that_greets_new_connections_is_reconnected() -> None:
     assert said(b) == [b"there?"]
 
 
-def test_a_peer_in_two_places_stays_connected_where_it_answers() -> None:
+def test_a_multihomed_peer_stays_connected_at_the_address_that_responds() -> None:
     a, b, net = met()
     a.core.moved(b.uuid, "tcp://10.0.0.9:7000", net.now)
     announced(net, 4.0)
@@ -139,7 +139,7 @@ def test_messages_from_before_a_peer_was_dropped_are_not_duplicated() -> None:
     assert said(b, "not responding") == [b"once"]
 
 
-def test_what_a_former_connection_delivers_late_harms_no_new_session() -> None:
+def test_late_messages_from_an_old_connection_do_not_affect_a_new_session() -> None:
     a, b, net = met()
     a.core.whisper(b.uuid, [b"delayed"])
     late = []
@@ -157,7 +157,7 @@ def test_what_a_former_connection_delivers_late_harms_no_new_session() -> None:
     assert said(b, "not responding") == [b"in time"]
 
 
-def test_the_reply_to_an_old_ping_does_not_settle_a_new_one() -> None:
+def test_the_reply_to_an_old_ping_does_not_acknowledge_a_new_one() -> None:
     a, b, net = met()
     net.dead_lines.add((b.uuid, a.uuid))
     a.core.relocated(net.now)
@@ -193,7 +193,7 @@ def test_nodes_that_dropped_each_other_simultaneously_converge() -> None:
 
 
 @pytest.mark.parametrize(("reason", "unconfirmed"), [("expired", 2), ("link lost", 2), ("goodbye", 0)])
-def test_what_a_lost_peer_did_not_confirm_is_counted(reason: ExitReason, unconfirmed: int) -> None:
+def test_messages_unconfirmed_by_a_lost_peer_are_counted(reason: ExitReason, unconfirmed: int) -> None:
     a, b, net = met()
     a.core.whisper(b.uuid, [b"1"])
     net.settle()

@@ -51,7 +51,7 @@ def field_bytes(vector: dict[str, str], *names: str) -> bytes:
 
 @pytest.mark.parametrize("kind", [Aegis, BoundAegis])
 @pytest.mark.parametrize("vector", VECTORS, ids=lambda vector: vector["name"])
-def test_vector(vector: dict[str, str], kind: type[Aegis | BoundAegis]) -> None:
+def test_aegis_matches_the_test_vector(vector: dict[str, str], kind: type[Aegis | BoundAegis]) -> None:
     aead, nonce, associated = (
         kind(field_bytes(vector, "key")),
         field_bytes(vector, "nonce"),

@@ -36,7 +36,7 @@ def test_all_twelve_vectors_are_present() -> None:
 
 
 @pytest.mark.parametrize("vector", VECTORS, ids=lambda vector: vector["protocol_name"])
-def test_vector(vector: dict[str, Any]) -> None:
+def test_the_handshake_matches_the_test_vector(vector: dict[str, Any]) -> None:
     ends = [state(vector, "init"), state(vector, "resp")]
     messages = [(bytes.fromhex(m["payload"]), bytes.fromhex(m["ciphertext"])) for m in vector["messages"]]
     number = 0

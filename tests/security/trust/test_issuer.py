@@ -114,7 +114,7 @@ def test_remaining_members_get_a_new_secret_with_each_list(tmp_path: Path) -> No
     assert joined.announcement_secret(newcomer) == second
 
 
-def test_nobody_gets_a_certificate_for_a_members_key(tmp_path: Path) -> None:
+def test_another_members_key_cannot_be_certified(tmp_path: Path) -> None:
     """A request proves its signing key alone, and the newest certificate of a key counts, whoever asked for it."""
     issuer, thief = found(tmp_path), Signer.of_member(keys_of(2))
     issuer.issue(certificate_for(KEYS))

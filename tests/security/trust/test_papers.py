@@ -87,7 +87,7 @@ def test_random_input_is_refused_cleanly(
             continue
 
 
-def test_a_certificate_says_who_may_do_what() -> None:
+def test_a_certificate_carries_its_permissions() -> None:
     read = Certificate.decode(CERTIFICATE.encode())
     assert read == CERTIFICATE
     assert read.permissions == RESTRICTED

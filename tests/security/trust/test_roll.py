@@ -25,7 +25,7 @@ def refusal(roll: MemberRegistry, data: bytes, now: float = NOW) -> Refusal:
     return verdict.refusal
 
 
-def test_a_good_certificate_makes_a_member() -> None:
+def test_a_valid_certificate_admits_a_member() -> None:
     roll = new_roll()
     assert roll.certificate_of(KEYS.public_bytes, NOW) is None
     certificate = certificate_for(KEYS)
@@ -34,7 +34,7 @@ def test_a_good_certificate_makes_a_member() -> None:
     assert roll.certificate_of(KEYS.public_bytes, NOW) == certificate
 
 
-def test_everything_else_is_refused_and_says_why() -> None:
+def test_invalid_certificates_are_refused_with_a_reason() -> None:
     roll = new_roll()
     assert refusal(roll, b"") is Refusal.MISSING
     assert refusal(roll, b"noise") is Refusal.MALFORMED

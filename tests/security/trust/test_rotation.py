@@ -27,7 +27,7 @@ def issuer(tmp_path: Path) -> Issuer:
     return Issuer.create(tmp_path / "authority", "lab", None)
 
 
-def test_old_certificates_stay_valid_and_a_stolen_old_key_certifies_nobody(issuer: Issuer) -> None:
+def test_old_certificates_stay_valid_and_a_stolen_old_key_cannot_certify(issuer: Issuer) -> None:
     kept, revoked, late = keys_of(1), keys_of(2), keys_of(3)
     certificates = [issuer.certify(certificate_for(keys)) for keys in (kept, revoked)]
     first, former = issuer.public_key, issuer._signer
@@ -71,7 +71,7 @@ def test_keys_can_change_again_and_members_that_missed_one_follow(issuer: Issuer
     assert isinstance(member.examine(certificate.encode(), keys_of(1).public_bytes, NOW), Certificate)
 
 
-def test_nobody_else_can_change_the_key(issuer: Issuer) -> None:
+def test_only_the_authority_can_rotate_its_key(issuer: Issuer) -> None:
     issuer.rotate(None, NOW)
     member = MemberRegistry(issuer.public_key, "lab", issuer.revocations())
     thief = Signer(b"T" * 32)
@@ -133,7 +133,7 @@ def stolen(issuer: Issuer, tmp_path: Path) -> Issuer:
 
 
 @pytest.mark.integration
-def test_merging_a_copy_brings_nothing_back_that_an_old_key_signed(issuer: Issuer, stolen: Issuer) -> None:
+def test_merging_a_copy_ignores_what_an_old_key_signed(issuer: Issuer, stolen: Issuer) -> None:
     stolen.issue(certificate_for(keys_of(3), name="evil"))
     narrow = certificate_for(keys_of(1), name="m1", permissions=Permissions(publish=NOTHING))
     stolen.issue(replace(narrow, not_before=NOW - 5))
