@@ -83,6 +83,7 @@ def pytest_configure(config: pytest.Config) -> None:
     # Without cached bytecode, every program that a test starts would compile covey again.
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
     sys.dont_write_bytecode = False
+    config.option.rerun_show_tracebacks = True  # A retry must not hide why the first attempt failed.
     config.stash[_stderr] = os.dup(2)  # pytest captures descriptor 2 while tests run.
     # Shells make background jobs ignore Ctrl-C.
     signal.signal(signal.SIGINT, signal.default_int_handler)

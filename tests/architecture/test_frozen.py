@@ -29,7 +29,9 @@ UNUSED = (
     "tkinter",
     "tornado",
 )
-"""What this machine has for other tests, and would only be copied."""
+"""Packages that other tests need, and that PyInstaller would only copy."""
+FREEZE_TIMEOUT = 1200
+"""Seconds. PyInstaller's analysis is CPU-bound, so it takes several minutes on a busy machine."""
 
 
 @pytest.mark.skipif((SOURCE / "mesh").is_file(), reason="freezing from a checkout needs its symbolic links")
@@ -62,6 +64,7 @@ def run(*command: str) -> str:
 
 @pytest.mark.slow
 @pytest.mark.interop
+@pytest.mark.timeout(FREEZE_TIMEOUT)
 def test_a_frozen_command_starts_its_helpers(tmp_path: Path) -> None:
     command = freeze(COMMAND, tmp_path)
     assert "0 lost" in run(command, "demo", "--nodes", "2", "--seconds", "0.5")
@@ -71,6 +74,7 @@ def test_a_frozen_command_starts_its_helpers(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 @pytest.mark.interop
+@pytest.mark.timeout(FREEZE_TIMEOUT)
 def test_a_frozen_program_has_all_its_modules(tmp_path: Path) -> None:
     assert run(freeze(PROGRAM, tmp_path)).splitlines() == [
         "received 21.5",

@@ -59,7 +59,8 @@ def test_circus_starts_and_controls_processes(tmp_path: Path) -> None:
     (tmp_path / "circus.ini").write_text("[watcher:sleeper]\ncmd = sleep 1000\nnumprocesses = 2\n")
     program = """
         circusd circus.ini 2> log &
-        circusctl --timeout 60 status sleeper
+        while status=$(circusctl --timeout 60 status sleeper); [ "$status" != active ]; do sleep 0.1; done
+        echo $status
         circusctl --timeout 60 quit
         wait
     """
