@@ -1,4 +1,4 @@
-"""Nodes in this process, and in processes of their own, ended when the test is over."""
+"""Fixtures that start nodes in this process or in subprocesses, and stop them after the test."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.mesh.timings import with_timings
 __all__: list[str] = []
 
 RemoteFactory = Callable[..., Awaitable[RemoteNode]]
-"""`await remote("name", host, "mesh=lab", "secret=FILE")` starts a node and waits until it is out there."""
+"""`await remote("name", host, "mesh=lab", "secret=FILE")` starts a node and waits until it is running."""
 
 
 @pytest.fixture(params=["open", "secret"])
@@ -32,7 +32,7 @@ def timings() -> dict[str, float]:
 
 @pytest.fixture
 def unhurried(timings: dict[str, float]) -> None:
-    """Let nodes that leave take as long as a busy machine needs for their last messages."""
+    """Give leaving nodes enough time to send their last messages on a busy machine."""
     timings.update(leaving=60, last_messages=60)
 
 
@@ -40,7 +40,7 @@ def unhurried(timings: dict[str, float]) -> None:
 async def enter(
     loopback: str, secret: Secret | None, timings: dict[str, float]
 ) -> AsyncIterator[Callable[..., Any]]:
-    """Enter nodes of one mesh on loopback; they are left in reverse order."""
+    """Start nodes of one mesh on loopback; they are stopped in reverse order."""
     async with AsyncExitStack() as stack:
 
         async def enter_one(name: str, **options: Any) -> Node:
@@ -52,7 +52,7 @@ async def enter(
 
 @pytest.fixture
 async def remote() -> AsyncIterator[RemoteFactory]:
-    """Start covey nodes."""
+    """Start covey nodes in subprocesses."""
     launched: list[RemoteNode] = []
 
     async def launch(*arguments: object, **options: object) -> RemoteNode:

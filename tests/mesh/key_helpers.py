@@ -1,4 +1,4 @@
-"""Meshes whose members have lasting keys, for tests."""
+"""Test helpers for meshes whose members have long-term keys."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ __all__ = ["Club", "Pins"]
 
 
 class Pins:
-    """One directory of pinned keys that all nodes of a test use, and their pairs."""
+    """A directory of pinned keys that all nodes of a test share, and their key pairs."""
 
     def __init__(self, folder: Path) -> None:
         self.keys = folder / "keys"
@@ -29,7 +29,7 @@ class Pins:
         self.pinned.mkdir()
 
     def member(self, name: str, *, pin: bool = True) -> Pinned:
-        """Make a member, pinned or not yet."""
+        """Create a member, and optionally pin its key."""
         keys = CurveKeys.generate()
         metadata = {"name": name, "covey-sign": Signer.of_member(keys).public_bytes.hex()}
         save_keys(keys, self.keys / name, metadata)
@@ -38,18 +38,18 @@ class Pins:
         return Pinned(self.pinned, keys)
 
     def pin(self, name: str) -> None:
-        """Put a member's certificate into the directory, in one step."""
+        """Atomically add a member's certificate to the directory."""
         copy = self.keys / f"{name}.copy"
         copy.write_text((self.keys / name).read_text())
         os.rename(copy, self.pinned / name)
 
     def unpin(self, name: str) -> None:
-        """Take it out."""
+        """Remove a member's certificate from the directory."""
         os.unlink(self.pinned / name)
 
 
-def let_pass(seconds: float, *nodes: Node) -> None:
-    """Have the clocks by which nodes judge certificates show a later time."""
+def advance_clocks(seconds: float, *nodes: Node) -> None:
+    """Advance the clocks against which the nodes check certificates."""
     for node in nodes:
         node._config.trust._clock = lambda: time.time() + seconds
 
@@ -65,7 +65,7 @@ class Club:
     def member(
         self, name: str, permissions: Permissions = UNRESTRICTED, *, seconds: float = 3600.0
     ) -> Authority:
-        """Certify a new member for so many seconds."""
+        """Certify a new member for the given number of seconds."""
         folder = self.folder / name
         folder.mkdir()
         keys = CurveKeys.generate()
@@ -81,7 +81,7 @@ class Club:
         seconds: float = 3600.0,
         ago: float = 10.0,
     ) -> None:
-        """Write a membership for the keys in a member's folder, valid from `ago` seconds ago for so many from now."""
+        """Write a membership into a member's folder, valid from `ago` seconds ago until `seconds` from now."""
         keys = CurveKeys.load(self.folder / name / KEY_FILE)
         now = int(time.time())
         certificate = Certificate(
@@ -103,5 +103,5 @@ class Club:
         os.rename(copy, self.folder / name / MEMBERSHIP_FILE)
 
     def revoke(self, member: Authority) -> bytes:
-        """Withdraw a member's key and return the list."""
+        """Revoke a member's key and return the new list."""
         return self.issuer.revoke([member.keys.public_bytes], int(time.time())).encode()

@@ -1,4 +1,4 @@
-"""A program whose node lives through all that peers do, while something is missing: `long_running.py MODE SECRET`.
+"""Runs a node through all kinds of peer traffic while a resource is missing: `long_running.py MODE SECRET`.
 
 MODE says what is missing: `files` (every import fails) or `descriptors` (none is free while the first peer comes).
 """
@@ -47,7 +47,7 @@ class NoFiles:
 
 
 def take_descriptors() -> list[int]:
-    """Leave no descriptor free."""
+    """Use up all file descriptors."""
     resource.setrlimit(resource.RLIMIT_NOFILE, (96, resource.getrlimit(resource.RLIMIT_NOFILE)[1]))
     taken = []
     while True:

@@ -39,7 +39,7 @@ __all__: list[str] = []
 Request = dict[str, Any]
 
 
-def say(**line: Any) -> None:
+def emit(**line: Any) -> None:
     sys.stdout.write(json.dumps(line) + "\n")
     sys.stdout.flush()
 
@@ -48,11 +48,11 @@ def text(frames: tuple[bytes, ...]) -> list[str]:
     return [frame.decode("latin-1") for frame in frames]
 
 
-def octets(frames: list[str]) -> list[bytes]:
+def to_bytes(frames: list[str]) -> list[bytes]:
     return [frame.encode("latin-1") for frame in frames]
 
 
-def shown(peer: mesh.Peer) -> dict[str, Any]:
+def describe_peer(peer: mesh.Peer) -> dict[str, Any]:
     return {
         "uuid": peer.uuid.hex,
         "name": peer.name,
@@ -64,25 +64,25 @@ def shown(peer: mesh.Peer) -> dict[str, Any]:
     }
 
 
-class Clinging(covey.SealedGroup):
-    """Forgets no key, and goes on with its own, whoever is gone."""
+class KeyHoarder(covey.SealedGroup):
+    """A malicious member that keeps all keys, and keeps using its own after it is removed."""
 
     def dismiss(self, member: str, now: float) -> list[KeyDelivery]:
         return []
 
 
 class SealedMember:
-    """In the group, and at a multicast address, from `enter` until its process ends."""
+    """A member of a sealed multicast group, from `enter` until the process ends."""
 
     def __init__(self, node: mesh.Node, heard: Callable[[bytes], None]) -> None:
         self._node = node
         self._heard = heard
 
     async def enter(self, tasks: asyncio.TaskGroup, name: str, address: str, *, clings: bool) -> None:
-        """Join, and listen; `clings` makes it a thief of keys."""
+        """Join, and listen; with `clings`, it keeps its keys after removal."""
         self._group = group = self._node.sealed_group(name)
         if clings:
-            group.keys = Clinging(name)
+            group.keys = KeyHoarder(name)
         await group.__aenter__()
         self._radio = covey.Radio(security=group.keys, multicast_loop=False)
         dish = covey.Dish(security=group.keys)
@@ -96,11 +96,11 @@ class SealedMember:
             self._heard(await dish.recv())
 
     async def wait_members(self, count: int) -> None:
-        """Wait until so many others can read us and be read."""
+        """Wait until `count` other members have exchanged keys with us."""
         await self._group.wait_members(count, timeout=60)
 
     async def wait_gone(self, uuid: str) -> None:
-        """Wait until somebody is not to read us any more, and what is sent is sealed with keys it never had."""
+        """Wait until a member is removed, and new records are sealed with keys that it never had."""
         keys = self._group.keys
         async with asyncio.timeout(60):
             while str(UUID(uuid)) in keys.members or keys.sender.is_renewing:
@@ -111,7 +111,7 @@ class SealedMember:
         await self._radio.send(data, group="g")
 
     def counts(self) -> dict[str, Any]:
-        """Return what became of the records that came, and whether one waits for its key."""
+        """Return the counters of received records, and whether one is waiting for its key."""
         counts = self._group.keys.counts()
         return {name: getattr(counts, name) for name in ("opened", "replayed", "forged", "unknown")} | {
             "waits": self._group.keys.receiver.waits
@@ -122,13 +122,13 @@ class Program:
     def __init__(self, node: mesh.Node, tasks: asyncio.TaskGroup) -> None:
         self.node = node
         self.tasks = tasks
-        self.sealed = SealedMember(node, lambda data: say(event="sealed", data=data.decode("latin-1")))
+        self.sealed = SealedMember(node, lambda data: emit(event="sealed", data=data.decode("latin-1")))
 
     async def events(self) -> None:
         async for event in self.node.events():
             line: dict[str, Any] = {"event": type(event).__name__, "at": time.time()}
             if not isinstance(event, mesh.Missed | mesh.ClusterEvent | mesh.Refused):
-                line |= shown(event.peer)
+                line |= describe_peer(event.peer)
             keys = (
                 "node",
                 "identity",
@@ -148,12 +148,12 @@ class Program:
                 line["offence"] = event.offence.value
             if isinstance(event, (mesh.Whisper, mesh.Shout)):
                 line["frames"] = text(event.frames)
-            say(**line)
+            emit(**line)
 
     async def messages(self, subscription: mesh.Subscription) -> None:
         async for message in subscription:
             data = message.data.decode("latin-1")
-            say(event="message", topic=message.topic, data=data, sender=message.sender.name)
+            emit(event="message", topic=message.topic, data=data, sender=message.sender.name)
 
     async def do_join(self, request: Request) -> None:
         await self.node.join(request["group"])
@@ -162,10 +162,10 @@ class Program:
         await self.node.leave(request["group"])
 
     async def do_shout(self, request: Request) -> int:
-        return await self.node.shout(request["group"], octets(request["frames"]))
+        return await self.node.shout(request["group"], to_bytes(request["frames"]))
 
     async def do_whisper(self, request: Request) -> None:
-        await self.node.whisper(request["uuid"], octets(request["frames"]))
+        await self.node.whisper(request["uuid"], to_bytes(request["frames"]))
 
     async def do_publish(self, request: Request) -> int:
         return await self.node.publish(request["topic"], request["data"].encode("latin-1"))
@@ -183,7 +183,7 @@ class Program:
 
     async def echo(self, call: mesh.Call) -> bytes:
         if call.data == b"never":
-            say(event="called", service=call.service)
+            emit(event="called", service=call.service)
             await asyncio.Event().wait()
         return self.node.name.encode() + b" " + call.data
 
@@ -220,7 +220,7 @@ class Program:
         return self.sealed.counts()
 
     async def do_peers(self, request: Request) -> list[dict[str, Any]]:
-        return [shown(peer) for peer in self.node.peers()]
+        return [describe_peer(peer) for peer in self.node.peers()]
 
     async def do_unreached(self, request: Request) -> dict[str, str]:
         return self.node.unreached()
@@ -240,7 +240,7 @@ async def serve(node: mesh.Node) -> None:
     lines = lines_from(sys.stdin)
     async with node, asyncio.TaskGroup() as tasks:
         program = Program(node, tasks)
-        say(event="ready", uuid=node.uuid.hex, topics_port=node.topics_port)
+        emit(event="ready", uuid=node.uuid.hex, topics_port=node.topics_port)
         work = [
             tasks.create_task(program.events()),
             tasks.create_task(answer(program, lines, stop)),
@@ -257,9 +257,9 @@ async def answer(program: Program, lines: AsyncIterator[bytes], stop: asyncio.Ev
         try:
             done = await getattr(program, f"do_{request['op']}")(request)
         except CoveyError as error:
-            say(id=request["id"], error=f"{type(error).__name__}: {error}", errno=None)
+            emit(id=request["id"], error=f"{type(error).__name__}: {error}", errno=None)
         else:
-            say(id=request["id"], ok=done)
+            emit(id=request["id"], ok=done)
     stop.set()
 
 

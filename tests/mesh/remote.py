@@ -1,4 +1,4 @@
-"""A covey node in a process of its own, as tests drive it."""
+"""Controls a covey node that runs in a subprocess."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ _PROGRAM = Path(__file__).with_name("node_process.py")
 
 
 class RemoteNode:
-    """Made by `launch`; `uuid` are 32 hex digits."""
+    """A node created by `launch`; its `uuid` is 32 hex digits."""
 
     def __init__(self, driver: Driver, uuid: str, topics_port: int) -> None:
         self.driver = driver
@@ -34,14 +34,14 @@ class RemoteNode:
         patience: float = 60,
         python: Sequence[str] = (sys.executable,),
     ) -> RemoteNode:
-        """Start a node on a host of a LAN, or beside the test, and wait until it is on the network."""
+        """Start a node on a LAN host or next to the test, and wait until it is running."""
         driver = await Driver.launch([*python, str(_PROGRAM), name, *options], host)
         async with asyncio.timeout(patience):
             ready = await driver.events.get()
         return cls(driver, ready["uuid"], ready["topics_port"])
 
     async def ask(self, op: str, **members: Any) -> Any:
-        """Have something done."""
+        """Send a request to the node and return its reply."""
         return await self.driver.ask(op, **members)
 
     async def wait_event(self, event: str, timeout: float = 60, **wanted: object) -> dict[str, Any]:

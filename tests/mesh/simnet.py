@@ -1,4 +1,4 @@
-"""A network of ZRE cores without sockets: a clock by hand, messages in queues, links that can be cut."""
+"""A simulated network of ZRE cores, with a manual clock, queued messages and links that can be cut."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ __all__ = ["Network", "SimNode", "next_event"]
 
 
 def next_event(core: ZreCore) -> Event | None:
-    """What happened next."""
+    """Return the next event."""
     return core.table.events.popleft() if core.table.events else None
 
 
@@ -50,7 +50,7 @@ class SimNode:
         self.mailboxes: dict[UUID, str] = {}
         self.waiting: dict[UUID, deque[list[bytes]]] = defaultdict(deque)
         self.said: dict[UUID, list[list[bytes]]] = defaultdict(list)
-        """What mailboxes passed on since HELLO, and say again on a new connection."""
+        """The messages sent since HELLO, which are retransmitted on a new connection."""
         self.up: set[UUID] = set()
         self.events: list[Event] = []
 
@@ -69,7 +69,7 @@ class SimNode:
         return [record.uuid for record in self.core.table.ready() if group in record.groups]
 
     def take(self) -> list[Event]:
-        """What happened since the last call."""
+        """Return the events since the last call."""
         taken, self.events = self.events, []
         return taken
 
@@ -84,7 +84,7 @@ class Network:
         self.lose = 0
         """How many of the next messages vanish."""
         self.dead_lines: set[tuple[UUID, UUID]] = set()
-        """Connections, as (from, to), that look as if they stood and carry nothing; a new one does."""
+        """Connections, as (from, to), that look established but drop all messages; a new one works."""
 
     def at(self, endpoint: str) -> SimNode | None:
         for node in self.nodes.values():
@@ -146,7 +146,7 @@ class Network:
         return busy
 
     def settle(self, *, rng: random.Random | None = None) -> None:
-        """Carry messages until nobody has anything to say; `rng` shuffles who goes first."""
+        """Deliver messages until none are left; `rng` shuffles the order of the nodes."""
         for _ in range(1000):
             nodes = [node for node in self.nodes.values() if node.uuid not in self.dead]
             if rng is not None:
@@ -155,7 +155,7 @@ class Network:
             delivered = [self._deliver(node) for node in nodes]
             if not any(acted) and not any(delivered):
                 return
-        raise AssertionError("the nodes never fall silent")
+        raise AssertionError("the nodes never stop sending")
 
     def sight(self, seer: SimNode, seen: SimNode) -> None:
         seer.core.sighting(seen.sighting(), self.now)
@@ -181,6 +181,6 @@ class Network:
             self.settle()
 
     def kill(self, node: SimNode) -> None:
-        """As SIGKILL does: no word, and connections break."""
+        """Kill a node like SIGKILL: it sends no goodbye, and its connections break."""
         self.dead.add(node.uuid)
         self.settle()

@@ -1,4 +1,4 @@
-"""What applications give a node by mistake is told as what it is."""
+"""Invalid arguments of a node raise errors that name the mistake."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from covey.discovery.etcd import EtcdStore
 from covey.errors import OptionError
 from covey.mesh.config import encode_text, etcd_store, fits
 
-WRONG = cast("Any", b"octets")
+WRONG = cast("Any", b"bytes")
 
 
 @pytest.mark.parametrize(

@@ -1,4 +1,4 @@
-"""Nodes that trust whom an authority certified."""
+"""Meshes whose members are certified by an authority."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from covey.security.trust.issuer import REVOCATIONS_TITLE
 from covey.security.trust.patterns import NOTHING, Patterns
 from covey.security.trust.permissions import Permissions
 from covey.security.trust.signing import enarmor
-from tests.mesh.key_helpers import Club, let_pass
+from tests.mesh.key_helpers import Club, advance_clocks
 from tests.mesh.test_node import take
 from tests.mesh.timings import with_timings
 from tests.security.trust.helpers import next_list
@@ -203,7 +203,7 @@ async def test_certificates_expire_while_nodes_are_running(club: Club, enter: Fa
     await meet(a, b)
     async with a.sealed_group("weather") as first, b.sealed_group("weather"):
         await first.wait_members(timeout=60)
-        let_pass(1000, a, b)
+        advance_clocks(1000, a, b)
         gone = await event_of(a.events(), Exited)
         assert (gone.reason, gone.peer.name) == ("certificate expired", "b")
         assert first.keys.members == first.keys.senders == ()
@@ -214,7 +214,7 @@ async def test_a_renewed_certificate_is_loaded_from_the_folder(club: Club, enter
     a, b = await enter(club.member("a")), await enter(club.member("b", seconds=600))
     await meet(a, b)
     events = a.events()
-    let_pass(1000, a, b)
+    advance_clocks(1000, a, b)
     assert (await event_of(events, Exited)).reason == "certificate expired"
     refused = await event_of(events, Refused, offence=Offence.EXPIRED)
     assert "an expired certificate of b" in refused.reason
@@ -244,7 +244,7 @@ async def test_permissions_are_enforced_by_peers(
     a = await enter(club.member("a"))
     cheat = await enter(club.member("cheat", SENSOR))
     await meet(a, cheat)
-    # A member that does not hold itself back: its own checks are taken away.
+    # Disable this member's own checks, so that only its peers enforce its certificate.
     monkeypatch.setattr(cheat, "_authorize", lambda action, subject: cheat._runtime)
     events = a.events()
     await a.join("admins")
@@ -448,7 +448,7 @@ async def test_service_permissions_are_enforced_by_peers(
 ) -> None:
     a, cook = await enter(club.member("a")), await enter(club.member("cook", COOK))
     await meet(a, cook)
-    # A member that does not hold itself back: its own checks are taken away.
+    # Disable this member's own checks, so that only its peers enforce its certificate.
     monkeypatch.setattr(cook, "_authorize", lambda action, subject: cook._runtime)
     called: list[Call] = []
     events = a.events()

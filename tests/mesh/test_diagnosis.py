@@ -1,4 +1,4 @@
-"""A node without peers says why, as far as it knows."""
+"""A node without peers explains the likely reason."""
 
 from __future__ import annotations
 
@@ -19,8 +19,8 @@ from tests.waiting import until
 OURS, THEIRS = Secret(b"a" * 32), Secret(b"b" * 32)
 
 
-async def told_by(first: Node, *others: Node) -> str:
-    """Return what the first of some nodes says once it heard the others."""
+async def diagnosis_of(first: Node, *others: Node) -> str:
+    """Return the diagnosis of the first node once it has heard the others."""
     async with AsyncExitStack() as stack:
         for node in (first, *others):
             await stack.enter_async_context(node)
@@ -43,7 +43,7 @@ async def test_a_node_reports_nearby_meshes(
     loopback: str, ours: dict[str, Any], theirs: dict[str, Any], words: str
 ) -> None:
     first, second = (Node(name, interface=loopback, **given) for name, given in (("a", ours), ("b", theirs)))
-    assert words in await told_by(first, second)
+    assert words in await diagnosis_of(first, second)
 
 
 @pytest.mark.integration

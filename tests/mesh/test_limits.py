@@ -1,4 +1,4 @@
-"""What others would not take is refused by the node that would say it, with an error that names the limit."""
+"""A node refuses values that its peers would reject, with an error that names the limit."""
 
 from __future__ import annotations
 

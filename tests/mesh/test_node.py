@@ -1,4 +1,4 @@
-"""Nodes on the loopback of a network of their own."""
+"""Nodes on the loopback interface of an isolated network."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Values that tell of peers."""
+"""`Peer` snapshots and events."""
 
 from __future__ import annotations
 

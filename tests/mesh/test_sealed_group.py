@@ -1,4 +1,4 @@
-"""Nodes that hand each other the keys of a multicast group."""
+"""Nodes exchange the keys of a sealed multicast group."""
 
 from __future__ import annotations
 

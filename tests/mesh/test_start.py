@@ -1,4 +1,4 @@
-"""What a node loads before it has anything to say."""
+"""A node imports only what discovery needs until it first connects."""
 
 from __future__ import annotations
 

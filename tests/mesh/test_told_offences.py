@@ -1,4 +1,4 @@
-"""What a node tells of those who pose as others: by announcements played back, or where a member was announced."""
+"""A node reports impersonation: replayed announcements, and impostors at a member's endpoint."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Strangers whom a node's sockets close at accept are in its account of what was refused."""
+"""Connections that are closed on accept appear in the node's refusal counters."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a member can do that ignores the limits of its own certificate: each request is checked by who receives it.
+"""Receivers enforce the permissions of a member that ignores its own certificate.
 
 Requests that other files test are listed in `docs/promises.md`.
 """

@@ -1,4 +1,4 @@
-"""What a publisher can do that ignores the limits of its own certificate."""
+"""Subscribers enforce the permissions of a publisher that ignores its own certificate."""
 
 from __future__ import annotations
 

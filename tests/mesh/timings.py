@@ -1,4 +1,4 @@
-"""Nodes with other time limits than users can set."""
+"""Sets timeouts that are not exposed to users."""
 
 from __future__ import annotations
 

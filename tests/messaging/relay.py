@@ -9,7 +9,7 @@ from contextlib import asynccontextmanager
 
 __all__ = ["Relay", "relay"]
 
-_HOLDS = 8192
+_BUFFER_SIZE = 8192
 """Size of each of the relay's buffers, kept small so that little data is in flight."""
 
 
@@ -39,14 +39,14 @@ class Relay:
     async def _pass_on(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         far = _small(socket.socket())
         await asyncio.get_running_loop().sock_connect(far, ("127.0.0.1", self._port))
-        far_reader, far_writer = await asyncio.open_connection(sock=far, limit=_HOLDS)
+        far_reader, far_writer = await asyncio.open_connection(sock=far, limit=_BUFFER_SIZE)
         self._writers += [writer, far_writer]
         await asyncio.gather(self._pump(reader, far_writer), self._pump(far_reader, writer))
 
     async def _pump(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        writer.transport.set_write_buffer_limits(_HOLDS)
+        writer.transport.set_write_buffer_limits(_BUFFER_SIZE)
         try:
-            while piece := await reader.read(_HOLDS):
+            while piece := await reader.read(_BUFFER_SIZE):
                 writer.write(piece * 2 if self.repeats else piece)
                 await writer.drain()
         except OSError:
@@ -63,7 +63,7 @@ class Relay:
 def _small(sock: socket.socket) -> socket.socket:
     sock.setblocking(False)
     for option in (socket.SO_SNDBUF, socket.SO_RCVBUF):
-        sock.setsockopt(socket.SOL_SOCKET, option, _HOLDS)
+        sock.setsockopt(socket.SOL_SOCKET, option, _BUFFER_SIZE)
     return sock
 
 
@@ -73,7 +73,7 @@ async def relay(endpoint: str) -> AsyncIterator[Relay]:
     made = Relay(int(endpoint.rpartition(":")[2]))
     listening = _small(socket.socket())
     listening.bind(("127.0.0.1", 0))
-    server = await asyncio.start_server(made.accept, sock=listening, limit=_HOLDS)
+    server = await asyncio.start_server(made.accept, sock=listening, limit=_BUFFER_SIZE)
     made.endpoint = f"tcp://127.0.0.1:{listening.getsockname()[1]}"
     try:
         yield made

@@ -21,7 +21,7 @@ ZAP = "inproc://zeromq.zap.01"
 
 
 async def settled() -> None:
-    """Let what was sent on the loopback arrive."""
+    """Give messages on loopback time to arrive."""
     await asyncio.sleep(0.05)
 
 

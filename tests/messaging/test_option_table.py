@@ -1,4 +1,4 @@
-"""The table of options: current, complete, and helpful about mistakes."""
+"""The option table is up to date and complete, and mistakes get helpful errors."""
 
 from __future__ import annotations
 

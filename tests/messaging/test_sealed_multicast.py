@@ -14,8 +14,8 @@ from covey.transports.sealed_group_link import SealedStatistics
 UDP = "udp://127.0.0.1:*"
 
 
-def company(*, sign: bool = False) -> tuple[SealedGroup, SealedGroup]:
-    """Two processes of which the second reads the first."""
+def make_members(*, sign: bool = False) -> tuple[SealedGroup, SealedGroup]:
+    """Return two group members, the second of which can read the first."""
     speaker, listener = SealedGroup("lab", sign=sign), SealedGroup("lab")
     listener.welcome("speaker")
     for _, message in speaker.welcome("listener"):
@@ -25,7 +25,7 @@ def company(*, sign: bool = False) -> tuple[SealedGroup, SealedGroup]:
 
 @pytest.mark.parametrize("sign", [False, True])
 async def test_messages_are_delivered_over_udp(sign: bool) -> None:
-    speaker, listener = company(sign=sign)
+    speaker, listener = make_members(sign=sign)
     async with (
         asyncio.timeout(60),
         covey.Radio(security=speaker) as radio,
@@ -49,7 +49,7 @@ async def test_messages_are_delivered_over_udp(sign: bool) -> None:
 
 @pytest.mark.integration
 async def test_messages_are_delivered_over_pgm() -> None:
-    speaker, listener = company()
+    speaker, listener = make_members()
     endpoint = "epgm://127.0.0.1;239.192.7.7:17171"
     async with (
         asyncio.timeout(60),
@@ -67,7 +67,7 @@ async def test_messages_are_delivered_over_pgm() -> None:
 
 @pytest.mark.integration
 async def test_an_outsider_receives_nothing_and_its_messages_are_reported() -> None:
-    speaker, listener = company()
+    speaker, listener = make_members()
     async with (
         asyncio.timeout(60),
         covey.Radio(security=speaker) as radio,

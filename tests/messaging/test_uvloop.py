@@ -1,4 +1,4 @@
-"""Sockets work under uvloop, for those who install it."""
+"""Sockets work under uvloop."""
 
 from __future__ import annotations
 

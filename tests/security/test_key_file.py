@@ -1,4 +1,4 @@
-"""Who can read or change key files, where secrets come from, and how people save them."""
+"""Permissions, sources and encodings of key files."""
 
 from __future__ import annotations
 

@@ -23,7 +23,7 @@ def member(mesh: str = "lab", secret: Secret = SECRET) -> MeshTrust:
 
 
 def speaking(security: Security, name: str, metadata: dict[str, bytes]) -> Mechanism:
-    """Return the mechanism `name` of a security."""
+    """Return the mechanism `name` that a `Security` creates."""
     chosen = security.new_mechanism(metadata).for_peer(name)
     assert chosen is not None
     return chosen

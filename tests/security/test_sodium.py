@@ -15,14 +15,14 @@ KEY, NONCE = bytes(range(32)), bytes(range(24))
 
 
 @pytest.fixture(params=["directly", "by the bindings"])
-def way(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
+def implementation(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
     if request.param == "directly":
         assert sodium._bound is not None
     else:
         monkeypatch.setattr(sodium, "_bound", None)
 
 
-@pytest.mark.usefixtures("way")
+@pytest.mark.usefixtures("implementation")
 @pytest.mark.parametrize("size", [0, 1, 64, 1300])
 def test_sealing_matches_the_bindings(size: int) -> None:
     content = os.urandom(size)
@@ -31,7 +31,7 @@ def test_sealing_matches_the_bindings(size: int) -> None:
     assert AeadKey(KEY).open(sealed, b"context", NONCE) == content
 
 
-@pytest.mark.usefixtures("way")
+@pytest.mark.usefixtures("implementation")
 def test_modified_input_fails_authentication() -> None:
     sealed = AeadKey(KEY).seal(b"content", b"context", NONCE)
     assert AeadKey(KEY).open(sealed, b"another", NONCE) is None
@@ -41,7 +41,7 @@ def test_modified_input_fails_authentication() -> None:
         assert AeadKey(KEY).open(sealed[:end], b"context", NONCE) is None
 
 
-@pytest.mark.usefixtures("way")
+@pytest.mark.usefixtures("implementation")
 def test_halves_of_a_pair_belong_together() -> None:
     public, secret = new_key_pair()
     assert public_key_of(secret) == public == bindings.crypto_scalarmult_base(secret)

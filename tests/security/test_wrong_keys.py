@@ -21,7 +21,7 @@ def test_the_name_of_a_key_file_is_not_a_key_pair(mechanism: Any) -> None:
         mechanism("server.key", *others)
 
 
-def second_name(public: bytes) -> bytes:
+def other_encoding(public: bytes) -> bytes:
     """Return another encoding of the same key: X25519 ignores the highest bit."""
     return public[:31] + bytes((public[31] ^ 0x80,))
 
@@ -29,7 +29,7 @@ def second_name(public: bytes) -> bytes:
 def test_a_public_key_has_one_encoding() -> None:
     public = CurveKeys.generate().public_bytes
     assert is_canonical_key(public)
-    assert not is_canonical_key(second_name(public))
+    assert not is_canonical_key(other_encoding(public))
     assert is_canonical_key((2**255 - 20).to_bytes(32, "little"))
     assert not is_canonical_key((2**255 - 19).to_bytes(32, "little"))
     assert not is_canonical_key(public[:31])
@@ -38,13 +38,13 @@ def test_a_public_key_has_one_encoding() -> None:
 @pytest.mark.parametrize("mechanism", [CurveClient, NoiseClient])
 def test_a_servers_key_in_another_encoding_is_refused(mechanism: Any) -> None:
     with pytest.raises(OptionError, match="encoding"):
-        mechanism(CurveKeys.generate(), second_name(CurveKeys.generate().public_bytes))
+        mechanism(CurveKeys.generate(), other_encoding(CurveKeys.generate().public_bytes))
 
 
 @pytest.mark.parametrize(("mechanism", "accepts"), [(CurveClient, CurveServer), (NoiseClient, NoiseServer)])
 def test_a_client_cannot_present_one_key_in_two_encodings(mechanism: Any, accepts: Any) -> None:
     keys, server = CurveKeys.generate(), CurveKeys.generate()
-    keys.public_bytes = second_name(keys.public_bytes)
+    keys.public_bytes = other_encoding(keys.public_bytes)
     security = mechanism(keys, server.public_bytes)
     if mechanism is NoiseClient:
         security._plan.static.public = keys.public_bytes

@@ -1,4 +1,4 @@
-"""tcp: addresses, names, proxies, sockets made by others."""
+"""tcp: addresses, host names, proxies and inherited sockets."""
 
 from __future__ import annotations
 
@@ -112,7 +112,7 @@ _proxied: set[asyncio.Task[None]] = set()
 
 
 async def _proxy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-    """A SOCKS5 proxy that wants user and password, and takes names."""
+    """Run a SOCKS5 proxy that requires a password and resolves host names."""
     _proxied.add(cast("asyncio.Task[None]", asyncio.current_task()))
     _, count = await reader.readexactly(2)
     method = (await reader.readexactly(count))[0]
@@ -156,7 +156,7 @@ async def test_connections_go_through_a_socks5_proxy(host: str, options: dict[st
 
 
 async def _both_families(host: str, port: int, **_options: int) -> list[tuple[int, tuple[object, ...]]]:
-    """Answer as resolvers do where the hosts file has localhost for IPv6, too."""
+    """Resolve like a system whose hosts file lists localhost for IPv4 and IPv6."""
     if host == "localhost":
         return [(socket.AF_INET6, ("::1", port, 0, 0)), (socket.AF_INET, ("127.0.0.1", port))]
     return [(socket.AF_INET, (host, port))]

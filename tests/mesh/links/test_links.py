@@ -1,4 +1,4 @@
-"""Nodes that know each other without a connection, and how they come to have one."""
+"""Nodes discover each other without a connection, and connect on demand."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a node serves its ports with."""
+"""The listening sockets of a node."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Trouble on a member's path is not reported as an offence."""
+"""Network trouble between members is not reported as refused access."""
 
 from __future__ import annotations
 

@@ -17,7 +17,7 @@ PEER = UUID(int=1)
 
 
 class Link:
-    """Notes when a connection is established or lost."""
+    """Records when a connection is established or lost."""
 
     def __init__(self) -> None:
         self.up = asyncio.Event()

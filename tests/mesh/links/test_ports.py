@@ -1,4 +1,4 @@
-"""Where a node listens."""
+"""The listening ports of a node."""
 
 from __future__ import annotations
 

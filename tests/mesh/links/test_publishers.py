@@ -1,4 +1,4 @@
-"""To which peers a node connects to read their topics."""
+"""Choosing the peers whose topics a node reads."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ TALKING, SILENT = UUID(int=1), UUID(int=2)
 
 
 class Reader:
-    """Notes the peers that it is told to connect to."""
+    """Records the peers that it is asked to connect to."""
 
     def __init__(self) -> None:
         self.connected: set[UUID] = set()

@@ -1,4 +1,4 @@
-"""Counting what was refused, and telling it now and then."""
+"""Counting refusals, and rate-limiting their reports."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a member knows after a restart, and of the time."""
+"""A member's state across restarts and clock changes."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def club(tmp_path: Path) -> Club:
 async def run_until(
     trust: AuthorityTrust, condition: Callable[[list[bytes]], object], **seconds: float
 ) -> None:
-    """Let a member follow what changes, for a moment at least, until something is true of the keys that it expels."""
+    """Run a member's watcher briefly, and until the keys that it has expelled satisfy a condition."""
     expelled: list[bytes] = []
     task = asyncio.create_task(trust.watch(lambda key, _reason: expelled.append(key), Timings(**seconds)))
     await asyncio.sleep(0.1)

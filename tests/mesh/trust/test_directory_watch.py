@@ -1,4 +1,4 @@
-"""Being told of changes behind symbolic links, of which the kernel says nothing. All others: test_pinned_mesh.py."""
+"""Changes behind symbolic links, which inotify does not report. `test_pinned_mesh.py` covers other changes."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from covey.mesh.trust.directory_watch import DirectoryWatch
 
 
 def deploy(folder: Path, name: str) -> None:
-    """Put another directory in the place of `current`, all at once."""
+    """Atomically replace `current` by another directory."""
     (folder / name).mkdir()
     os.symlink(name, folder / "next")
     os.replace(folder / "next", folder / "current")

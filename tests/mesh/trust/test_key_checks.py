@@ -36,14 +36,14 @@ def test_processes_on_one_machine_and_restarts_are_not_copies(
 ) -> None:
     peers: list[Peer] = []
     duplicates = DuplicateKeyCheck(OURS, "c", lambda: peers, lambda _: "robot")
-    for looks in range(12):
+    for checks in range(12):
         peers[:] = [
             peer(1, OURS, "c"),
             peer(2, THEIRS, "a"),
             peer(3, THEIRS, "a"),
             peer(4, THEIRS, None),
         ]
-        if looks % 3 < 2:  # known twice for two looks
+        if checks % 3 < 2:  # seen on two machines for two checks
             peers.append(peer(5, THEIRS, "b"))
         duplicates.check()
     assert caplog.text == ""

@@ -1,4 +1,4 @@
-"""Who may connect by which mechanism to members with lasting keys."""
+"""The mechanisms that members with long-term keys accept from each kind of client."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What members say to hubs, and hubs to them, in every mode of trust: each in its own name alone."""
+"""Messages between members and hubs cannot be forged, in any security mode."""
 
 from __future__ import annotations
 

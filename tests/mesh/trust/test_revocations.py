@@ -1,4 +1,4 @@
-"""Certificates that are replaced while their holders are connected: what stands goes by the newest."""
+"""When a connected member's certificate is replaced, the new one applies to existing state."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from covey.security.trust.issuer import REVOCATIONS_TITLE
 from covey.security.trust.patterns import NOTHING, Patterns
 from covey.security.trust.permissions import Permissions
 from covey.security.trust.signing import enarmor
-from tests.mesh.key_helpers import Club, let_pass
+from tests.mesh.key_helpers import Club, advance_clocks
 from tests.mesh.test_node import take
 from tests.waiting import event_of
 
@@ -51,15 +51,15 @@ async def enter(loopback: str, club: Club) -> AsyncIterator[Callable[..., Any]]:
 
 @contextmanager
 def logged(text: str) -> Iterator[asyncio.Event]:
-    """Give an event that is set when a mode of trust logs something with `text` in it."""
+    """Yield an event that is set when a security mode logs a message containing `text`."""
     found = asyncio.Event()
 
-    class Ear(logging.Handler):
+    class LogWatcher(logging.Handler):
         def emit(self, record: logging.LogRecord) -> None:
             if text in record.getMessage():
                 found.set()
 
-    log, ear = logging.getLogger("covey.mesh.trust.authority"), Ear()
+    log, ear = logging.getLogger("covey.mesh.trust.authority"), LogWatcher()
     level = log.level
     log.setLevel(logging.INFO)
     log.addHandler(ear)
@@ -139,9 +139,9 @@ async def test_an_expired_certificate_is_named_as_the_reason_for_denial(
 ) -> None:
     a = await enter("a")
     await a.join("g")
-    with logged("certificate has expired") as ran_out:
-        let_pass(7200, a)
-        await ran_out.wait()
+    with logged("certificate has expired") as expired:
+        advance_clocks(7200, a)
+        await expired.wait()
     with pytest.raises(PermissionDenied, match="because it is an expired certificate"):
         await a.publish("t", b"")
     with logged("certificate renewed") as renewed:
@@ -160,7 +160,7 @@ async def test_a_superseded_certificate_permits_nothing(
     await cheat.join("admins")
     await event_of(events, Joined)
     monkeypatch.setattr(cheat._config.trust, "_reload", partial(asyncio.sleep, 0))
-    club.certify("cheat", NARROW)  # which it does not take
+    club.certify("cheat", NARROW)  # which it does not load
     (club.folder / "a" / REVOCATIONS_FILE).write_text(
         enarmor(REVOCATIONS_TITLE, club.issuer.revocations().encode())
     )
@@ -193,8 +193,8 @@ async def test_a_receive_only_member_cannot_send_to_groups(
     assert (refused.who, refused.reason) == ("listener", "may not speak in groups 'g'")
 
 
-async def until_so(group: NodeGroup, holds: Callable[[], object]) -> None:
-    """Look again whenever something changes in a sealed group."""
+async def until_true(group: NodeGroup, holds: Callable[[], object]) -> None:
+    """Wait for a condition, checking it whenever a sealed group changes."""
     while not holds():
         await group.wait_change()
 
@@ -221,15 +221,15 @@ async def test_a_receive_only_member_of_a_sealed_group_has_no_sending_keys(
         for group in (first, second, third):
             await group.wait_members(2)
         for group in (first, second):
-            await until_so(group, lambda group=group: group.keys.sender.signs)  # type: ignore[misc]
+            await until_true(group, lambda group=group: group.keys.sender.signs)  # type: ignore[misc]
         for group in (second, third):
-            await until_so(group, lambda group=group: hear(group, say(first, b"1")))  # type: ignore[misc]
+            await until_true(group, lambda group=group: hear(group, say(first, b"1")))  # type: ignore[misc]
         lies = say(third, b"lies")
         assert hear(first, lies) is hear(second, lies) is None
         club.certify("listener")
-        await until_so(first, lambda: len(first.keys.senders) == 2)
+        await until_true(first, lambda: len(first.keys.senders) == 2)
         assert hear(first, say(third, b"2")) == [[b"w", b"2"]]
         club.certify("listener", Permissions(groups=NOTHING))
-        await until_so(third, lambda: not third.keys.members)
-        await until_so(first, lambda: len(first.keys.members) == 1)
+        await until_true(third, lambda: not third.keys.members)
+        await until_true(first, lambda: len(first.keys.members) == 1)
         assert hear(first, say(third, b"3")) is None

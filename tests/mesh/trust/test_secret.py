@@ -1,4 +1,4 @@
-"""Who is let in, and as whom."""
+"""Admission and identity in a mesh with a shared secret."""
 
 from __future__ import annotations
 

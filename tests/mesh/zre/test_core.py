@@ -31,7 +31,7 @@ def in_cluster(number: int) -> ClusterEndpoints:
     return ClusterEndpoints(f"tipc://{{7000, {number}}}@1.1.1", f"tipc://{{7001, {number}}}@1.1.1")
 
 
-def told(events: list[Event]) -> list[tuple[str, ...]]:
+def summarize(events: list[Event]) -> list[tuple[str, ...]]:
     """Events as (kind, name, detail ...)."""
     short: list[tuple[str, ...]] = []
     for event in events:
@@ -96,8 +96,8 @@ def test_two_nodes_enter_whichever_discovers_the_other(both: bool) -> None:
     if both:
         net.sight(b, a)
     net.settle()
-    assert told(a.events) == [("Entered", "b")]
-    assert told(b.events) == [("Entered", "a")]
+    assert summarize(a.events) == [("Entered", "b")]
+    assert summarize(b.events) == [("Entered", "a")]
     assert b.core.peers()[0].via == ("beacon" if both else "hello")
 
 
@@ -111,7 +111,7 @@ def test_groups_are_sent_in_hello_and_afterwards() -> None:
     assert not a.core.join("late")
     assert not a.core.leave("never")
     net.settle()
-    assert told(b.events) == [
+    assert summarize(b.events) == [
         ("Entered", "a"),
         ("Joined", "a", "early"),
         ("Joined", "a", "late"),
@@ -155,7 +155,7 @@ def test_whispers_reach_one_peer_and_shouts_reach_the_group() -> None:
     assert (whisper.frames, whisper.data, whisper.peer.name) == ((b"x", b"y"), b"xy", "n1")
     assert isinstance(shout, Shout)
     assert (shout.group, shout.data) == ("g", b"z")
-    assert told(nodes[2].take()) == [("Shout", "n1")]
+    assert summarize(nodes[2].take()) == [("Shout", "n1")]
     assert nodes[3].take() == []
 
 
@@ -166,7 +166,7 @@ def test_a_shout_to_a_group_that_we_left_is_not_reported() -> None:
     a.core.shout("g", [b"late"], to=[b.uuid])
     b.core.leave("g")
     net.settle()
-    assert told(b.take()) == []
+    assert summarize(b.take()) == []
 
 
 def test_commands_before_hello_are_ignored() -> None:
@@ -191,15 +191,15 @@ def test_a_sequence_gap_drops_a_peer_until_its_next_sighting() -> None:
     a.core.whisper(b.uuid, [b"lost"])
     a.core.whisper(b.uuid, [b"out of order"])
     net.settle()
-    assert told(b.take()) == [("Exited", "a", "messages lost")]
+    assert summarize(b.take()) == [("Exited", "a", "messages lost")]
     assert b.core.malformed == 1
     net.sight_all()
     net.settle()
-    assert told(b.take()) == [("Entered", "a")]
-    assert told(a.take()) == [("Exited", "b", "restarted"), ("Entered", "b")]
+    assert summarize(b.take()) == [("Entered", "a")]
+    assert summarize(a.take()) == [("Exited", "b", "restarted"), ("Entered", "b")]
     a.core.whisper(b.uuid, [b"heard"])
     net.settle()
-    assert told(b.take()) == [("Whisper", "a")]
+    assert summarize(b.take()) == [("Whisper", "a")]
 
 
 def test_a_peer_whose_hello_was_lost_is_greeted_again() -> None:
@@ -263,7 +263,7 @@ def test_after_a_departure_late_beacons_are_ignored() -> None:
     net.now += 0.25
     a.core.handle_timeout(net.now)
     net.settle()
-    assert told(a.take()) == [("Exited", "b", "goodbye")]
+    assert summarize(a.take()) == [("Exited", "b", "goodbye")]
     net.sight(a, b)
     assert drain(a) == []
     net.dead.clear()
@@ -277,10 +277,10 @@ def test_an_unreachable_cluster_drops_the_peers_reached_through_it() -> None:
     net = Network(a, b)
     a.core.sighting(b.sighting(endpoint=in_cluster(2).mailbox, via="tipc"), net.now)
     net.settle()
-    assert told(a.take()) == [("Entered", "b")]
+    assert summarize(a.take()) == [("Entered", "b")]
     a.core.sighting(Sighting(b.uuid, "tipc", None, out_of_reach=True), net.now)
     net.settle()
-    assert told(a.take()) == [("Exited", "b", "out of reach")]
+    assert summarize(a.take()) == [("Exited", "b", "out of reach")]
     net.sight(a, b)
     net.settle()
     assert a.core.peers()[0].endpoint == b.endpoint
@@ -293,14 +293,14 @@ def test_a_withdrawn_service_drops_its_peer_immediately() -> None:
     a, b, net = met()
     a.core.sighting(Sighting(b.uuid, "tipc", None), net.now)
     net.settle()
-    assert told(a.take()) == [("Exited", "b", "withdrawn")]
+    assert summarize(a.take()) == [("Exited", "b", "withdrawn")]
 
 
 def test_goodbye_exits_at_once() -> None:
     a, b, net = met()
     b.core.say_goodbye()
     net.settle()
-    assert told(a.take()) == [("Exited", "b", "goodbye")]
+    assert summarize(a.take()) == [("Exited", "b", "goodbye")]
     assert a.take() == []
 
 
@@ -321,7 +321,7 @@ def test_a_node_that_leaves_before_our_hello_leaves_no_record() -> None:
     net.sight(b, a)
     b.core.say_goodbye()
     net.settle()
-    assert told(a.take()) == []
+    assert summarize(a.take()) == []
     assert a.names() == set()
 
 
@@ -330,7 +330,7 @@ def test_messages_of_a_short_lived_node_are_delivered_even_if_it_left_before_it_
     said = [Hello(b.endpoint, name="b"), Join("g", 1), WhisperMessage((b"x",)), Goodbye()]
     for number, message in enumerate(said, 1):
         a.core.receive([b"\x01" + b.uuid.bytes, *encode(message, number)], net.now)
-    assert told(events_of(a)) == [
+    assert summarize(events_of(a)) == [
         ("Entered", "b"),
         ("Joined", "b", "g"),
         ("Whisper", "b"),
@@ -345,7 +345,7 @@ def test_messages_of_a_node_that_is_not_reached_are_held_up_to_a_limit() -> None
         assert a.names() == set()
         whisper = encode(WhisperMessage((bytes(1 << 20),)), number + 2)
         a.core.receive([b"\x01" + b.uuid.bytes, *whisper], net.now)
-    assert told(events_of(a)) == [("Entered", "b"), *[("Whisper", "b")] * 16]
+    assert summarize(events_of(a)) == [("Entered", "b"), *[("Whisper", "b")] * 16]
 
 
 def test_buffered_messages_are_delivered_after_the_entered_event() -> None:
@@ -354,7 +354,7 @@ def test_buffered_messages_are_delivered_after_the_entered_event() -> None:
         a.core.receive([b"\x01" + b.uuid.bytes, *encode(message, number)], net.now)
     assert (events_of(a), a.core.whisper(b.uuid, [b"y"])) == ([], False)
     a.core.link_up(b.uuid, net.now)
-    assert told(events_of(a)) == [("Entered", "b"), ("Whisper", "b")]
+    assert summarize(events_of(a)) == [("Entered", "b"), ("Whisper", "b")]
     assert a.core.whisper(b.uuid, [b"y"])
 
 
@@ -364,7 +364,7 @@ def test_a_peer_that_stops_reading_is_dropped() -> None:
     a.core.abandon(b.uuid)
     assert Disconnect(b.uuid) in drain(a)
     net.settle()
-    assert told(a.take()) == [("Exited", "b", "not responding")]
+    assert summarize(a.take()) == [("Exited", "b", "not responding")]
 
 
 @pytest.mark.parametrize("speaks", [True, False])
@@ -376,21 +376,21 @@ def test_a_node_that_sent_hello_but_is_unreachable_does_not_enter(speaks: bool) 
         if speaks:
             a.core.receive([ghost, *encode(WhisperMessage((b"x",)), number + 2)], net.now)
         net.pass_time(0.5, beacons=False)
-    assert told(a.take()) == []
+    assert summarize(a.take()) == []
     net.pass_time(1, beacons=False)
     last = [("Entered", "ghost"), *[("Whisper", "ghost")] * 19, ("Exited", "ghost", "expired")]
-    assert told(a.take()) == (last if speaks else [])
+    assert summarize(a.take()) == (last if speaks else [])
 
 
 def test_a_killed_peer_is_evasive_at_once_and_then_gone() -> None:
     a, b, net = met()
     net.kill(b)
-    assert told(a.take()) == [("Evasive", "b")]
+    assert summarize(a.take()) == [("Evasive", "b")]
     assert a.core.peers()[0].liveness is Liveness.EVASIVE
     net.pass_time(4)
     assert a.take() == []
     net.pass_time(1)
-    assert told(a.take()) == [("Exited", "b", "link lost")]
+    assert summarize(a.take()) == [("Exited", "b", "link lost")]
 
 
 def test_a_silent_plain_zre_peer_is_pinged_suspected_and_dropped() -> None:
@@ -456,7 +456,7 @@ def test_a_newcomer_at_a_dead_peers_endpoint_replaces_it() -> None:
     net.nodes[heir.uuid] = heir
     net.sight(a, heir)
     net.settle()
-    assert told(a.take()) == [("Exited", "b", "replaced"), ("Entered", "heir")]
+    assert summarize(a.take()) == [("Exited", "b", "replaced"), ("Entered", "heir")]
 
 
 def test_other_meshes_are_ignored_and_plain_zre_is_not() -> None:
@@ -507,7 +507,7 @@ def test_twenty_nodes_form_a_full_mesh_whatever_the_order(seed: int) -> None:
     net.settle(rng=rng)
     for node in nodes:
         assert len(node.core.peers()) == 19
-        assert [kind for kind, *_ in told(node.events)].count("Exited") == 0
+        assert [kind for kind, *_ in summarize(node.events)].count("Exited") == 0
 
 
 def test_a_plain_zre_peer_that_restarts_exits_and_reenters() -> None:
@@ -516,7 +516,7 @@ def test_a_plain_zre_peer_that_restarts_exits_and_reenters() -> None:
         a.core.receive([b"\x01" + b.uuid.bytes, *encode(Hello(b.endpoint, name=name), 1)], net.now)
         a.core.link_up(b.uuid, net.now)
     dead(a, b, net, 0.0)
-    assert told(a.take()) == [("Entered", "b"), ("Exited", "b", "restarted"), ("Entered", "b2")]
+    assert summarize(a.take()) == [("Entered", "b"), ("Exited", "b", "restarted"), ("Entered", "b2")]
 
 
 def test_secret_nodes_meet_with_proven_keys() -> None:
@@ -565,7 +565,7 @@ def test_unsupported_zyre_messages_are_ignored() -> None:
     a.core.receive([b"\x01" + b.uuid.bytes, *encode(ShoutMessage("other", (b"",)), 4)], net.now)
     a.core.receive([b"\x01" + b.uuid.bytes, *encode(Goodbye(), 5)], net.now)
     net.settle()
-    assert told(a.take()) == [("Joined", "b", "g"), ("Exited", "b", "goodbye")]
+    assert summarize(a.take()) == [("Joined", "b", "g"), ("Exited", "b", "goodbye")]
 
 
 def test_a_forged_goodbye_does_not_remove_a_peer_that_answers() -> None:
@@ -584,7 +584,7 @@ def test_an_unauthenticated_goodbye_applies_if_the_peer_stays_silent() -> None:
     net.now += 1.0
     a.core.handle_timeout(net.now)
     net.settle()
-    assert told(a.take()) == [("Exited", "b", "goodbye")]
+    assert summarize(a.take()) == [("Exited", "b", "goodbye")]
 
 
 def test_a_goodbye_followed_by_a_disconnect_applies_after_the_last_messages() -> None:
@@ -592,15 +592,15 @@ def test_a_goodbye_followed_by_a_disconnect_applies_after_the_last_messages() ->
     a.core.sighting(b.sighting(endpoint=None), net.now)
     a.core.link_lost(b.uuid, net.now)
     net.kill(b)
-    assert told(a.take()) == []
+    assert summarize(a.take()) == []
     net.now += 0.25
     a.core.handle_timeout(net.now)
     net.settle()
-    assert told(a.take()) == [("Exited", "b", "goodbye")]
+    assert summarize(a.take()) == [("Exited", "b", "goodbye")]
 
 
 def dead(a: SimNode, b: SimNode, net: Network, seconds: float, *, beacons: bool = True) -> None:
-    """Let time pass for one node, to which nothing comes over the connection."""
+    """Advance the time for one node that receives nothing over its connection."""
     end = net.now + seconds
     while net.now < end:
         net.now += 0.5
@@ -616,7 +616,7 @@ def test_a_silent_peer_does_not_cause_a_reconnect() -> None:
     a, b, net = met()
     dead(a, b, net, 14.0)
     dead(a, b, net, 40.0, beacons=False)
-    assert ("Exited", "b", "link lost") not in told(a.take())
+    assert ("Exited", "b", "link lost") not in summarize(a.take())
 
 
 def test_losing_a_local_address_drops_the_connection_to_a_plain_zre_peer() -> None:
@@ -625,7 +625,7 @@ def test_losing_a_local_address_drops_the_connection_to_a_plain_zre_peer() -> No
     a.core.link_up(b.uuid, net.now)
     a.core.relocated(net.now)
     dead(a, b, net, 2.5)
-    assert told(a.take()) == [("Entered", "b"), ("Exited", "b", "link lost")]
+    assert summarize(a.take()) == [("Entered", "b"), ("Exited", "b", "link lost")]
 
 
 def test_connections_to_unknown_nodes_are_rate_limited_per_address() -> None:

@@ -1,4 +1,4 @@
-"""pyre counts messages modulo 65535, everybody else modulo 65536; nothing is lost with either."""
+"""pyre's sequence numbers wrap at 65535 and all others at 65536; no message is lost with either."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def sent(node: SimNode) -> Iterator[tuple[Message, int]]:
 
 
 class Plain:
-    """A plain ZRE node, which forgets us when a number is not the one that is due."""
+    """A plain ZRE node, which drops us on an unexpected sequence number."""
 
     def __init__(self, node: SimNode, modulus: int) -> None:
         self.node = node

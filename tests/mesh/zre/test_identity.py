@@ -1,4 +1,4 @@
-"""What a node says of itself."""
+"""A node's ZRE identity, and validation of other nodes' identities."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Conversations of two covey nodes outlive their connections, in a simulated network."""
+"""Sessions between two covey nodes outlive their connections, in a simulated network."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def met() -> tuple[SimNode, SimNode, Network]:
 
 
 def announced(net: Network, seconds: float) -> None:
-    """Let time pass in which everybody hears everybody's announcements, which nobody can forge."""
+    """Advance the time while all nodes receive each other's authenticated announcements."""
     for _ in range(round(2 * seconds)):
         for seer in net.nodes.values():
             for seen in net.nodes.values():
@@ -34,8 +34,8 @@ def announced(net: Network, seconds: float) -> None:
         net.pass_time(0.5, beacons=False)
 
 
-def said(node: SimNode, *exits: str) -> list[bytes]:
-    """Return what was whispered to a node, to which no peer was lost but for these reasons."""
+def whispers_to(node: SimNode, *exits: str) -> list[bytes]:
+    """Return the whispers that a node received, and assert that peers exited only for the given reasons."""
     events = node.take()
     assert [event.reason for event in events if isinstance(event, Exited)] == list(exits)
     return [event.frames[0] for event in events if isinstance(event, Whisper)]
@@ -60,7 +60,7 @@ def test_messages_lost_on_a_dead_connection_are_retransmitted(why: str) -> None:
     announced(net, 25.0)
     a.core.whisper(b.uuid, [b"4"])
     net.settle()
-    assert (said(a), said(b)) == ([b"2", b"3"], [b"1", b"2", b"3", b"4"])
+    assert (whispers_to(a), whispers_to(b)) == ([b"2", b"3"], [b"1", b"2", b"3", b"4"])
 
 
 def test_a_silent_peer_that_greets_new_connections_is_reconnected() -> None:
@@ -71,7 +71,7 @@ def test_a_silent_peer_that_greets_new_connections_is_reconnected() -> None:
         net.pass_time(0.5, beacons=False)
     a.core.evidence(b.uuid, Evidence.GREETS, net.now)
     net.settle()
-    assert said(b) == [b"there?"]
+    assert whispers_to(b) == [b"there?"]
 
 
 def test_a_multihomed_peer_stays_connected_at_the_address_that_responds() -> None:
@@ -79,7 +79,7 @@ def test_a_multihomed_peer_stays_connected_at_the_address_that_responds() -> Non
     a.core.moved(b.uuid, "tcp://10.0.0.9:7000", net.now)
     announced(net, 4.0)
     assert a.mailboxes[b.uuid] == b.endpoint
-    assert said(a) == []
+    assert whispers_to(a) == []
 
 
 def test_proof_that_a_peer_moved_does_not_wait_for_a_pending_check() -> None:
@@ -109,10 +109,10 @@ def test_an_idle_peer_that_dropped_us_resumes_without_events() -> None:
     b.core.abandon(a.uuid)
     net.sight(b, a)
     announced(net, 1.0)
-    assert said(a) == []
+    assert whispers_to(a) == []
     a.core.whisper(b.uuid, [b"there?"])
     net.settle()
-    assert said(b, "not responding") == [b"there?"]
+    assert whispers_to(b, "not responding") == [b"there?"]
 
 
 def test_a_peer_that_may_have_missed_messages_exits_and_reenters() -> None:
@@ -123,10 +123,10 @@ def test_a_peer_that_may_have_missed_messages_exits_and_reenters() -> None:
     net.settle()
     net.sight(b, a)
     net.settle()
-    assert said(a, "restarted") == []
+    assert whispers_to(a, "restarted") == []
     a.core.whisper(b.uuid, [b"heard"])
     net.settle()
-    assert said(b, "not responding") == [b"heard"]
+    assert whispers_to(b, "not responding") == [b"heard"]
 
 
 def test_messages_from_before_a_peer_was_dropped_are_not_duplicated() -> None:
@@ -136,7 +136,7 @@ def test_messages_from_before_a_peer_was_dropped_are_not_duplicated() -> None:
     b.core.abandon(a.uuid)
     a.core.link_lost(b.uuid, net.now)
     net.settle()
-    assert said(b, "not responding") == [b"once"]
+    assert whispers_to(b, "not responding") == [b"once"]
 
 
 def test_late_messages_from_an_old_connection_do_not_affect_a_new_session() -> None:
@@ -154,7 +154,7 @@ def test_late_messages_from_an_old_connection_do_not_affect_a_new_session() -> N
         b.core.receive(frames, net.now)
     a.core.whisper(b.uuid, [b"in time"])
     net.settle()
-    assert said(b, "not responding") == [b"in time"]
+    assert whispers_to(b, "not responding") == [b"in time"]
 
 
 def test_the_reply_to_an_old_ping_does_not_acknowledge_a_new_one() -> None:
@@ -189,7 +189,7 @@ def test_nodes_that_dropped_each_other_simultaneously_converge() -> None:
     a.core.whisper(b.uuid, [b"still here"])
     b.core.whisper(a.uuid, [b"so am I"])
     net.settle()
-    assert (said(a), said(b)) == ([b"so am I"], [b"still here"])
+    assert (whispers_to(a), whispers_to(b)) == ([b"so am I"], [b"still here"])
 
 
 @pytest.mark.parametrize(("reason", "unconfirmed"), [("expired", 2), ("link lost", 2), ("goodbye", 0)])

@@ -27,7 +27,7 @@ from covey.security.sealed_group import SealedGroup
 MESSAGE = [b"weather", b"sunny"]
 
 
-def carry(home: str, told: list[tuple[str, bytes]], members: dict[str, SealedGroup]) -> None:
+def deliver_keys(home: str, told: list[tuple[str, bytes]], members: dict[str, SealedGroup]) -> None:
     """Deliver key messages between members until none are left."""
     queue = [(home, to, what) for to, what in told]
     while queue:
@@ -36,78 +36,78 @@ def carry(home: str, told: list[tuple[str, bytes]], members: dict[str, SealedGro
             queue += [(to, one, said) for one, said in members[to].take(speaker, what)]
 
 
-def company(*names: str, **options: object) -> dict[str, SealedGroup]:
+def make_members(*names: str, **options: object) -> dict[str, SealedGroup]:
     members = {name: SealedGroup("lab", **options) for name in names}  # type: ignore[arg-type]
     for name, group in members.items():
         for other in members:
             if other != name:
-                carry(name, group.welcome(other), members)
+                deliver_keys(name, group.welcome(other), members)
     return members
 
 
-def say(group: SealedGroup, body: bytes = b"sunny", now: float = 0.0) -> bytes:
+def seal(group: SealedGroup, body: bytes = b"sunny", now: float = 0.0) -> bytes:
     return group.sender.seal(pack([[b"weather", body]]), now)
 
 
-def hear(group: SealedGroup, record: bytes, now: float = 0.0) -> list[list[bytes]] | None:
+def open_record(group: SealedGroup, record: bytes, now: float = 0.0) -> list[list[bytes]] | None:
     return group.receiver.open(record, now)
 
 
 @pytest.mark.parametrize("options", [{}, {"sign": True}, {"cipher": "ChaChaPoly"}, {"cipher": "AESGCM"}])
 def test_members_read_each_other(options: dict[str, object]) -> None:
-    members = company("a", "b", "c", **options)
+    members = make_members("a", "b", "c", **options)
     for number in range(3):
         for name, group in members.items():
-            record = say(group, bytes((number,)))
+            record = seal(group, bytes((number,)))
             for other, listener in members.items():
                 if other != name:
-                    assert hear(listener, record) == [[b"weather", bytes((number,))]]
+                    assert open_record(listener, record) == [[b"weather", bytes((number,))]]
     assert members["a"].members == ("b", "c")
     assert set(members["a"].senders) == {"b", "c"}
 
 
 def test_an_outsider_sees_neither_group_nor_content_nor_sender() -> None:
-    members = company("a", "b")
-    records = [say(members["a"], b"secret content") for _ in range(2)]
+    members = make_members("a", "b")
+    records = [seal(members["a"], b"secret content") for _ in range(2)]
     for record in records:
         for clear in (b"weather", b"secret", b"lab", b"a" * 3):
             assert clear not in record
     assert records[0][HEADER.size :] != records[1][HEADER.size :]
     outsider = SealedGroup("lab")
-    assert hear(outsider, records[0]) is None
+    assert open_record(outsider, records[0]) is None
     assert outsider.receiver.drop_expired(KEY_TIMEOUT) == 1
     assert outsider.counts().unknown == 1
 
 
 def test_keys_differ_between_processes_epochs_and_groups() -> None:
-    ids = {HEADER.unpack_from(say(SealedGroup("lab")))[2] for _ in range(5)}
+    ids = {HEADER.unpack_from(seal(SealedGroup("lab")))[2] for _ in range(5)}
     assert len(ids) == 5
     group = SealedGroup("lab")
-    before = say(group)
+    before = seal(group)
     group.sender.renew(0.0)
-    assert say(group)[2:10] != before[2:10]
+    assert seal(group)[2:10] != before[2:10]
 
 
 def test_every_flipped_byte_and_truncation_is_refused_and_counted() -> None:
-    members = company("a", "b", sign=True)
-    record = say(members["a"])
+    members = make_members("a", "b", sign=True)
+    record = seal(members["a"])
     listener = members["b"]
     for position in range(len(record)):
         forged = bytearray(record)
         forged[position] ^= 1
-        assert not hear(listener, bytes(forged))
+        assert not open_record(listener, bytes(forged))
     for cut in range(len(record)):
-        assert not hear(listener, record[:cut])
-    assert hear(listener, record) == [MESSAGE]
+        assert not open_record(listener, record[:cut])
+    assert open_record(listener, record) == [MESSAGE]
 
 
 def test_replays_are_refused_and_reordering_is_not() -> None:
-    members = company("a", "b")
-    records = [say(members["a"], bytes((number,))) for number in range(20)]
+    members = make_members("a", "b")
+    records = [seal(members["a"], bytes((number,))) for number in range(20)]
     for record in reversed(records):
-        assert hear(members["b"], record)
+        assert open_record(members["b"], record)
     for record in records:
-        assert hear(members["b"], record) == []
+        assert open_record(members["b"], record) == []
     assert members["b"].counts().replayed == 20
 
 
@@ -125,63 +125,63 @@ def test_the_window_accepts_each_number_once(numbers: list[int]) -> None:
 
 
 def test_a_late_joiner_cannot_read_earlier_records() -> None:
-    members = company("a", "b")
-    before = say(members["a"], b"before")
+    members = make_members("a", "b")
+    before = seal(members["a"], b"before")
     members["late"] = SealedGroup("lab")
     members["late"].welcome("a")
-    carry("a", members["a"].welcome("late"), members)
-    after = say(members["a"], b"after")
-    assert not hear(members["late"], before)
-    assert hear(members["late"], after) == [[b"weather", b"after"]]
-    assert hear(members["b"], before)
-    assert hear(members["b"], after) == [[b"weather", b"after"]]
+    deliver_keys("a", members["a"].welcome("late"), members)
+    after = seal(members["a"], b"after")
+    assert not open_record(members["late"], before)
+    assert open_record(members["late"], after) == [[b"weather", b"after"]]
+    assert open_record(members["b"], before)
+    assert open_record(members["b"], after) == [[b"weather", b"after"]]
 
 
 def test_a_removed_member_cannot_read_later_records() -> None:
-    members = company("a", "b", "gone")
-    carry("a", members["a"].dismiss("gone", 10.0), members)
-    record = say(members["a"], b"among us", 10.0)
-    assert hear(members["b"], record) == [[b"weather", b"among us"]]
-    assert hear(members["gone"], record, 10.0) is None
-    assert hear(members["a"], say(members["gone"], now=10.0), 10.0) is None
+    members = make_members("a", "b", "gone")
+    deliver_keys("a", members["a"].dismiss("gone", 10.0), members)
+    record = seal(members["a"], b"among us", 10.0)
+    assert open_record(members["b"], record) == [[b"weather", b"among us"]]
+    assert open_record(members["gone"], record, 10.0) is None
+    assert open_record(members["a"], seal(members["gone"], now=10.0), 10.0) is None
 
 
 def test_a_silent_member_delays_a_new_epoch_by_a_second_at_most() -> None:
-    members = company("a", "silent", "gone")
+    members = make_members("a", "silent", "gone")
     told = members["a"].dismiss("gone", 10.0)
     assert [name for name, _ in told] == ["silent"]
-    assert hear(members["gone"], say(members["a"], now=10.0))
-    assert hear(members["gone"], say(members["a"], now=10.0 + SWITCH_AFTER)) is None
+    assert open_record(members["gone"], seal(members["a"], now=10.0))
+    assert open_record(members["gone"], seal(members["a"], now=10.0 + SWITCH_AFTER)) is None
 
 
 def test_membership_churn_does_not_delay_a_removal() -> None:
-    members = company("a", "b", "left", "restless")
+    members = make_members("a", "b", "left", "restless")
     first = members["a"]
     first.dismiss("left", 0.0)
     for tenth in range(1, 10):
         first.welcome("restless")
         first.dismiss("restless", tenth / 10)
     assert first.sender.is_renewing
-    record = say(first, now=SWITCH_AFTER)
+    record = seal(first, now=SWITCH_AFTER)
     assert not first.sender.is_renewing
-    assert hear(members["left"], record) is hear(members["restless"], record) is None
+    assert open_record(members["left"], record) is open_record(members["restless"], record) is None
 
 
 def test_consecutive_departures_cause_no_loss_for_remaining_members() -> None:
-    members = company("a", "b", "silent", *map(str, range(9)))
-    assert hear(members["b"], say(members["a"])) == [MESSAGE]
+    members = make_members("a", "b", "silent", *map(str, range(9)))
+    assert open_record(members["b"], seal(members["a"])) == [MESSAGE]
     for number in range(9):
         for to, message in members["a"].dismiss(str(number), number / 10):
             if to == "b":
                 members[to].take("a", message, number / 10)
     assert members["a"].sender.is_renewing
     for now in (0.9, SWITCH_AFTER):
-        assert hear(members["b"], say(members["a"], now=now), now) == [MESSAGE]
+        assert open_record(members["b"], seal(members["a"], now=now), now) == [MESSAGE]
     assert not members["a"].sender.is_renewing
 
 
 def test_requesting_keys_does_not_confer_membership() -> None:
-    members = company("a", "b")
+    members = make_members("a", "b")
     assert members["a"].take("outsider", members["b"].asking()) == []
     assert [name for name, _ in members["a"].take("b", members["b"].asking())] == ["b"]
 
@@ -190,21 +190,21 @@ def test_age_and_volume_begin_a_new_epoch(monkeypatch: pytest.MonkeyPatch) -> No
     monkeypatch.setattr("covey.security.group.sender.EPOCH_RECORDS", 5)
     group = SealedGroup("lab")
     group.sender._renew_at_number = 5
-    ids = [say(group, now=0.0)[2:10] for _ in range(11)]
+    ids = [seal(group, now=0.0)[2:10] for _ in range(11)]
     assert [len(set(ids[:5])), len(set(ids[5:10])), len(set(ids))] == [1, 1, 3]
-    later = say(group, now=EPOCH_LIFETIME)[2:10]
+    later = seal(group, now=EPOCH_LIFETIME)[2:10]
     assert later not in ids
     assert group.sender.next_timeout() is not None
 
 
 def test_record_numbers_never_repeat_under_one_key() -> None:
-    members, seen = company("a", "b"), set[bytes]()
+    members, seen = make_members("a", "b"), set[bytes]()
     for number in range(60):
-        seen.add(say(members["a"], now=float(number))[: HEADER.size])
+        seen.add(seal(members["a"], now=float(number))[: HEADER.size])
         if number % 7 == 0:
-            carry("a", members["a"].welcome(f"m{number}"), members)
+            deliver_keys("a", members["a"].welcome(f"m{number}"), members)
         if number % 11 == 0:
-            carry("a", members["a"].dismiss(f"m{number - 4}", float(number)), members)
+            deliver_keys("a", members["a"].dismiss(f"m{number - 4}", float(number)), members)
     assert len(seen) == 60
 
 
@@ -212,35 +212,35 @@ def test_records_wait_for_their_key_until_a_timeout() -> None:
     sender, listener = SealedGroup("lab"), SealedGroup("lab")
     listener.welcome("a")
     told = sender.welcome("b")
-    early = say(sender)
-    assert hear(listener, early, 0.0) is None
-    carry("a", told, {"a": sender, "b": listener})
+    early = seal(sender)
+    assert open_record(listener, early, 0.0) is None
+    deliver_keys("a", told, {"a": sender, "b": listener})
     assert listener.receiver.retry(1.0) == [MESSAGE]
     for _ in range(MAX_WAITING + 5):
-        hear(listener, say(SealedGroup("other")) if _ < 3 else b"\x11" * 40, 1.0)
+        open_record(listener, seal(SealedGroup("other")) if _ < 3 else b"\x11" * 40, 1.0)
     assert listener.counts().unknown >= 5
     assert listener.receiver.drop_expired(1.0 + KEY_TIMEOUT)
     assert not listener.receiver.waits
 
 
 def test_missed_generations_are_recovered() -> None:
-    members = company("a", "b")
+    members = make_members("a", "b")
     for number in range(LOOK_AHEAD * 4):
-        say(members["a"])
+        seal(members["a"])
         members["a"].welcome(f"m{number}")
         if number % LOOK_AHEAD == LOOK_AHEAD - 1:
-            assert hear(members["b"], say(members["a"]))
+            assert open_record(members["b"], seal(members["a"]))
 
 
 def test_a_member_cannot_sign_for_another() -> None:
-    members = company("a", "b", "c", sign=True)
+    members = make_members("a", "b", "c", sign=True)
     thief = members["b"].receiver._epochs["a"][-1]
     generation = next(iter(thief.ids.values()))
     header = generation.header(7, is_signed=True)
     forged = generation.seal(header, 7, pack([MESSAGE]) + bytes(64))
-    assert hear(members["c"], forged) == []
+    assert open_record(members["c"], forged) == []
     unsigned = generation.seal(generation.header(8, is_signed=False), 8, pack([MESSAGE]))
-    assert hear(members["c"], unsigned) == []
+    assert open_record(members["c"], unsigned) == []
     assert members["c"].counts().forged == 2
 
 
@@ -263,7 +263,7 @@ def test_any_content_is_read_or_refused(data: bytes) -> None:
 def test_any_record_and_any_key_message_is_read_or_refused(data: bytes) -> None:
     listener = SealedGroup("lab")
     for prefix in (b"", b"CVG\x01", b"CVG\x01\x01\x03lab", b"\x11\x00"):
-        assert not hear(listener, prefix + data)
+        assert not open_record(listener, prefix + data)
         try:
             listener.take("x", prefix + data)
         except CoveyError:
@@ -294,28 +294,28 @@ def test_invalid_arguments_are_refused() -> None:
 
 
 def test_a_key_message_for_another_group_is_a_protocol_error() -> None:
-    members = company("a", "b")
+    members = make_members("a", "b")
     for message in (SealedGroup("else").asking(), SealedGroup("else").welcome("b")[0][1], b"", b"\x01"):
         with pytest.raises(ProtocolError):
             members["b"].take("a", message)
-    assert hear(members["b"], say(members["a"])) == [MESSAGE]
+    assert open_record(members["b"], seal(members["a"])) == [MESSAGE]
 
 
 @pytest.mark.parametrize("speaks", [True, False])
 def test_a_removed_member_cannot_send_with_keys_that_it_retained(speaks: bool) -> None:
-    members = company("a", "b", "gone")
-    assert hear(members["b"], say(members["a"]), 10.0)
+    members = make_members("a", "b", "gone")
+    assert open_record(members["b"], seal(members["a"]), 10.0)
     stolen = members["gone"].receiver._epochs["a"][-1].ids
     for to, message in members["a"].dismiss("gone", 10.0):
         members[to].take("a", message, None if speaks else 10.0)
-    late = say(members["a"], b"late", 10.0)
-    assert hear(members["b"], late, 10.5) == [[b"weather", b"late"]]
+    late = seal(members["a"], b"late", 10.0)
+    assert open_record(members["b"], late, 10.5) == [[b"weather", b"late"]]
     if speaks:
         members["b"].take("a", members["a"].welcome("b")[0][1])
-        assert hear(members["b"], say(members["a"], now=11.0), 11.0)
+        assert open_record(members["b"], seal(members["a"], now=11.0), 11.0)
     generation = next(iter(stolen.values()))
     forged = generation.seal(generation.header(99, is_signed=False), 99, pack([MESSAGE]))
-    assert hear(members["b"], forged, 11.0 + PREVIOUS_EPOCH_GRACE) == []
+    assert open_record(members["b"], forged, 11.0 + PREVIOUS_EPOCH_GRACE) == []
 
 
 @pytest.mark.parametrize("sign", [False, True])
@@ -333,11 +333,11 @@ def test_a_member_cannot_silence_another_by_distributing_its_keys(sign: bool, is
     hand_overs = [("a", handed), ("b", encode(b"lab", stolen))]
     for sender, message in reversed(hand_overs) if is_first else hand_overs:
         c.take(sender, message)
-    record = say(a)
-    assert hear(c, record) == [[b"weather", b"sunny"]]
-    assert hear(c, record) == []
+    record = seal(a)
+    assert open_record(c, record) == [[b"weather", b"sunny"]]
+    assert open_record(c, record) == []
     c.dismiss("b", 0.0)
-    assert hear(c, say(a)) == [[b"weather", b"sunny"]]
+    assert open_record(c, seal(a)) == [[b"weather", b"sunny"]]
 
 
 @pytest.mark.parametrize("sign", [False, True])
@@ -353,36 +353,36 @@ def test_keys_distributed_by_two_members_open_a_record_once(sign: bool) -> None:
         ("b", encode(b"lab", Key(key.cipher, b"of the b", 0, key.chain, key.verifying_key))),
     ):
         c.take(sender, message)
-    record = say(a)
-    assert hear(c, record) == [[b"weather", b"sunny"]]
-    assert hear(c, record) == []
+    record = seal(a)
+    assert open_record(c, record) == [[b"weather", b"sunny"]]
+    assert open_record(c, record) == []
 
 
 def test_records_from_non_members_are_rejected() -> None:
-    members, outsider = company("a", "b"), SealedGroup("lab")
+    members, outsider = make_members("a", "b"), SealedGroup("lab")
     ((_, handed),) = outsider.welcome("b")
     members["b"].take("outsider", handed)
-    assert hear(members["b"], say(outsider)) == []
+    assert open_record(members["b"], seal(outsider)) == []
     assert members["b"].senders == ("a",)
     assert members["b"].counts().unknown == 1
     members["b"].welcome("outsider")
-    assert hear(members["b"], say(outsider)) == [MESSAGE]
+    assert open_record(members["b"], seal(outsider)) == [MESSAGE]
 
 
 @pytest.mark.parametrize("way", ["asks", "is welcomed again"])
 def test_a_restarted_member_rejects_replays(way: str) -> None:
-    members = company("a", "b")
-    recorded = [say(members["a"]) for _ in range(3)]
-    assert all(hear(members["b"], record) for record in recorded)
+    members = make_members("a", "b")
+    recorded = [seal(members["a"]) for _ in range(3)]
+    assert all(open_record(members["b"], record) for record in recorded)
     members["b"] = SealedGroup("lab")
     members["b"].welcome("a")
     if way == "asks":
-        carry("b", [("a", members["b"].asking())], members)
+        deliver_keys("b", [("a", members["b"].asking())], members)
     else:
-        carry("a", members["a"].welcome("b"), members)
-    assert [hear(members["b"], record) for record in recorded] == [[], [], []]
+        deliver_keys("a", members["a"].welcome("b"), members)
+    assert [open_record(members["b"], record) for record in recorded] == [[], [], []]
     assert members["b"].counts().replayed == 3
-    assert hear(members["b"], say(members["a"])) == [MESSAGE]
+    assert open_record(members["b"], seal(members["a"])) == [MESSAGE]
 
 
 def _names(record: bytes) -> bytes:
@@ -392,13 +392,13 @@ def _names(record: bytes) -> bytes:
 
 @pytest.mark.integration
 def test_a_forked_process_uses_its_own_keys() -> None:
-    members = company("a", "b")
-    say(members["a"])
+    members = make_members("a", "b")
+    seal(members["a"])
     reading, writing = os.pipe()
     child = os.fork()
     if not child:
         try:
-            record = say(members["a"], b"from the child")
+            record = seal(members["a"], b"from the child")
             ((to, handed),) = members["a"].outgoing()
             os.write(writing, len(handed).to_bytes(2, "big") + handed + record + to.encode())
         finally:
@@ -409,23 +409,23 @@ def test_a_forked_process_uses_its_own_keys() -> None:
     os.close(writing)
     end = 2 + int.from_bytes(said[:2], "big")
     assert said.endswith(b"b")
-    own = say(members["a"])
+    own = seal(members["a"])
     assert _names(own)[:8] != _names(said[end:])[:8]
-    assert hear(members["b"], own) == [MESSAGE]
+    assert open_record(members["b"], own) == [MESSAGE]
     members["b"].welcome("child")
     members["b"].take("child", said[2:end])
-    assert hear(members["b"], said[end:-1]) == [[b"weather", b"from the child"]]
+    assert open_record(members["b"], said[end:-1]) == [[b"weather", b"from the child"]]
 
 
 @pytest.mark.parametrize("copied", [copy.copy, copy.deepcopy])
 def test_a_copy_uses_its_own_keys(copied: Callable[[GroupSender], GroupSender]) -> None:
-    members = company("a", "b")
-    say(members["a"])
+    members = make_members("a", "b")
+    seal(members["a"])
     original = members["a"].sender
     twin = copied(original)
     content = pack([MESSAGE])
     records = [sender.seal(content, 0.0) for sender in (original, twin, original, twin)]
     assert len({_names(record)[:8] for record in records}) == 2
-    assert [hear(members["b"], record) for record in records] == [[MESSAGE], None, [MESSAGE], None]
+    assert [open_record(members["b"], record) for record in records] == [[MESSAGE], None, [MESSAGE], None]
     whole = copy.deepcopy(members["a"])
-    assert _names(say(whole))[:8] != _names(say(members["a"]))[:8]
+    assert _names(seal(whole))[:8] != _names(seal(members["a"]))[:8]

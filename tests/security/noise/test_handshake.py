@@ -271,7 +271,7 @@ def test_failing_the_gate_costs_no_key_exchange(monkeypatch: pytest.MonkeyPatch)
     mechanisms = [one.new_mechanism(ROUTER) for one in servers]
 
     def curve(*arguments: object, **options: object) -> None:
-        pytest.fail("work for a stranger")
+        pytest.fail("a key exchange for an unauthenticated client")
 
     monkeypatch.setattr("covey.security.noise.mechanism.HandshakeState", curve)
     for mechanism, hello in zip(mechanisms, hellos, strict=True):
@@ -319,7 +319,7 @@ def test_under_load_a_recorded_hello_costs_no_key_exchange(monkeypatch: pytest.M
     answered = drain(one)[0]  # with a cookie that is valid only for this connection
 
     def curve(*arguments: object, **options: object) -> None:
-        pytest.fail("work for a recording")
+        pytest.fail("a key exchange for a replayed HELLO")
 
     monkeypatch.setattr("covey.security.noise.mechanism.HandshakeState", curve)
     for again in (recorded, answered):

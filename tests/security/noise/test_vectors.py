@@ -1,4 +1,4 @@
-"""The public vectors of Noise, each byte of them."""
+"""The public Noise test vectors."""
 
 from __future__ import annotations
 

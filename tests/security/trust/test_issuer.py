@@ -25,12 +25,12 @@ KEYS = keys_of(1)
 NONE = Permissions(NOTHING, NOTHING, NOTHING, NOTHING, NOTHING)
 
 
-def found(folder: Path, passphrase: bytes | None = None) -> Issuer:
+def create_authority(folder: Path, passphrase: bytes | None = None) -> Issuer:
     return Issuer.create(folder / "authority", "lab", passphrase, CHEAP)
 
 
 def test_an_authority_approves_finds_and_revokes(tmp_path: Path) -> None:
-    found(tmp_path)
+    create_authority(tmp_path)
     issuer = Issuer.load(tmp_path / "authority", None)
     membership = Membership.decode(issuer.issue(certificate_for(KEYS)))
     assert membership.authority == issuer.public_key
@@ -46,7 +46,7 @@ def test_an_authority_approves_finds_and_revokes(tmp_path: Path) -> None:
 
 
 def test_its_secret_is_readable_only_by_the_owner(tmp_path: Path) -> None:
-    issuer = found(tmp_path)
+    issuer = create_authority(tmp_path)
     secret = tmp_path / "authority" / "authority_secret"
     assert stat.S_IMODE(os.stat(secret).st_mode) == 0o600
     assert stat.S_IMODE(os.stat(tmp_path / "authority" / "members").st_mode) == 0o700
@@ -57,7 +57,7 @@ def test_its_secret_is_readable_only_by_the_owner(tmp_path: Path) -> None:
 
 
 def test_a_protected_authority_requires_its_passphrase(tmp_path: Path) -> None:
-    issuer = found(tmp_path, b"correct horse")
+    issuer = create_authority(tmp_path, b"correct horse")
     folder = tmp_path / "authority"
     assert Issuer.load(folder, lambda _: b"correct horse").public_key == issuer.public_key
     with pytest.raises(WrongPassphrase):
@@ -67,14 +67,14 @@ def test_a_protected_authority_requires_its_passphrase(tmp_path: Path) -> None:
 
 
 def test_no_authority_is_overwritten(tmp_path: Path) -> None:
-    found(tmp_path)
+    create_authority(tmp_path)
     with pytest.raises(KeyFileError, match="already exists"):
-        found(tmp_path)
+        create_authority(tmp_path)
 
 
 @pytest.mark.parametrize("damage", ["", "metadata\n    mesh = lab\n", "no zpl at all = ["])
 def test_damaged_files_are_reported(tmp_path: Path, damage: str) -> None:
-    found(tmp_path)
+    create_authority(tmp_path)
     secret = tmp_path / "authority" / "authority_secret"
     secret.write_text(damage)
     with pytest.raises(KeyFileError, match="not the key of an authority"):
@@ -82,7 +82,7 @@ def test_damaged_files_are_reported(tmp_path: Path, damage: str) -> None:
 
 
 def test_foreign_lists_and_members_are_reported(tmp_path: Path) -> None:
-    issuer, other = found(tmp_path), found(tmp_path / "other")
+    issuer, other = create_authority(tmp_path), create_authority(tmp_path / "other")
     other.issue(certificate_for(KEYS))
     other.revoke([KEYS.public_bytes], NOW)
     folder, others = tmp_path / "authority", tmp_path / "other" / "authority"
@@ -97,7 +97,7 @@ def test_foreign_lists_and_members_are_reported(tmp_path: Path) -> None:
 
 @pytest.mark.integration
 def test_remaining_members_get_a_new_secret_with_each_list(tmp_path: Path) -> None:
-    issuer = found(tmp_path)
+    issuer = create_authority(tmp_path)
     staying, stolen, expired, guest = (keys_of(number) for number in (1, 2, 3, 4))
     first = Membership.decode(issuer.issue(certificate_for(staying))).announcement_secret(staying)
     issuer.issue(certificate_for(stolen, name="stolen"))
@@ -116,7 +116,7 @@ def test_remaining_members_get_a_new_secret_with_each_list(tmp_path: Path) -> No
 
 def test_another_members_key_cannot_be_certified(tmp_path: Path) -> None:
     """A request proves its signing key alone, and the newest certificate of a key counts, whoever asked for it."""
-    issuer, thief = found(tmp_path), Signer.of_member(keys_of(2))
+    issuer, thief = create_authority(tmp_path), Signer.of_member(keys_of(2))
     issuer.issue(certificate_for(KEYS))
     stolen = replace(certificate_for(KEYS, name="thief", permissions=NONE), signing_key=thief.public_bytes)
     with pytest.raises(OptionError, match="belongs to thermo-1"):
@@ -126,7 +126,7 @@ def test_another_members_key_cannot_be_certified(tmp_path: Path) -> None:
 
 
 def test_a_name_resembling_another_members_fingerprint_selects_the_named_member(tmp_path: Path) -> None:
-    issuer, victim = found(tmp_path), certificate_for(KEYS)
+    issuer, victim = create_authority(tmp_path), certificate_for(KEYS)
     digits = Fingerprint.of(victim.curve_key, victim.signing_key).digits
     issuer.issue(victim)
     for number, name in enumerate((digits[:4], digits), 2):

@@ -35,7 +35,7 @@ def issuer(tmp_path: Path) -> Issuer:
     return Issuer.create(tmp_path / "authority", "lab", None)
 
 
-def again(issuer: Issuer) -> Issuer:
+def reopen(issuer: Issuer) -> Issuer:
     """Open the authority as the next command does."""
     return Issuer.load(issuer.folder, None)
 
@@ -94,7 +94,7 @@ def test_the_next_command_completes_a_restriction_that_was_interrupted(
             patch.setattr("covey.security.trust.journal.Journal.add", _fail)
         with pytest.raises(KeyFileError, match="no space"):
             issuer.certify(narrow)
-    following = again(issuer)
+    following = reopen(issuer)
     with following.changing():
         pass
     (member,) = following.members()
@@ -114,7 +114,7 @@ def test_the_next_command_completes_a_revocation_that_was_interrupted(
         with pytest.raises(KeyFileError):
             issuer.revoke([keys_of(1).public_bytes], NOW)
     with pytest.raises(OptionError, match="is revoked"):
-        again(issuer).issue(certificate_for(keys_of(1)))
+        reopen(issuer).issue(certificate_for(keys_of(1)))
     assert issuer.revocations().names(keys_of(1).public_bytes)
 
 
@@ -126,7 +126,7 @@ def test_a_line_truncated_by_a_power_failure_is_ignored(issuer: Issuer) -> None:
     line = journal.read_bytes()[len(whole) :]
     journal.write_bytes(whole + line[:-5])
     Path(issuer.folder, ".revocations.0123456789abcdef").write_text("half")
-    again(issuer).revoke([keys_of(2).public_bytes], NOW)
+    reopen(issuer).revoke([keys_of(2).public_bytes], NOW)
     entries, faults = issuer.history()
     assert [one.action for one in entries] == ["began", "approved", "revoked"]
     assert "lacks members or revocations" in faults[0]  # whose line is gone, though the list was written
@@ -138,7 +138,7 @@ def test_a_line_truncated_by_a_power_failure_is_ignored(issuer: Issuer) -> None:
 def test_revoking_twice_changes_nothing(issuer: Issuer) -> None:
     issuer.issue(certificate_for(keys_of(1)))
     first = issuer.revoke([keys_of(1).public_bytes], NOW)
-    assert again(issuer).revoke([keys_of(1).public_bytes], NOW + 5) == first
+    assert reopen(issuer).revoke([keys_of(1).public_bytes], NOW + 5) == first
 
 
 def test_a_clock_that_was_set_back_is_reported(issuer: Issuer) -> None:
@@ -173,7 +173,7 @@ def test_a_lost_revocation_list_is_regenerated(issuer: Issuer) -> None:
     issuer.issue(certificate_for(keys_of(1)))
     issuer.revoke([keys_of(1).public_bytes], NOW)
     os.unlink(issuer.revocations_path)
-    with again(issuer).changing():
+    with reopen(issuer).changing():
         pass
     found = issuer.revocations()
     assert (found.number, found.names(keys_of(1).public_bytes)) == (2, True)
@@ -204,6 +204,6 @@ def test_journal_tampering_is_detected(issuer: Issuer, tamper: Callable[[list[by
     journal = Path(issuer.folder, "journal")
     journal.write_bytes(b"".join(tamper(journal.read_bytes().splitlines(keepends=True))))
     assert issuer.history()[1]
-    again(issuer).revoke([keys_of(2).public_bytes], NOW)  # which must stay possible
+    reopen(issuer).revoke([keys_of(2).public_bytes], NOW)  # which must stay possible
     assert issuer.history()[1]
     assert len(issuer.revocations().revoked) == 2

@@ -36,7 +36,7 @@ class End:
         self.now = now
 
     def take(self, data: bytes) -> None:
-        """Feed bytes, or do nothing when the connection has failed."""
+        """Feed bytes, unless the connection has failed."""
         if self.error is not None:
             return
         try:
