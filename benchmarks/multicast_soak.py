@@ -62,7 +62,7 @@ async def main():
         while True:
             async with asyncio.timeout(20):
                 messages = await sub.recv_many()
-            observer.take(messages)
+            observer.record(messages)
             total += len(messages)
             if time.monotonic() >= due:
                 due += every

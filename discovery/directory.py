@@ -17,7 +17,7 @@ from covey.values import Value
 
 from .sighting import Sighting
 
-_ENDPOINTS_PER_NODE = 8
+_MAX_ENDPOINTS = 8
 """Maximum number of endpoints stored per node; the least recently reported one is evicted."""
 _MAX_KEPT_HEADERS = 4096
 """Maximum length of the headers kept after a node disconnects; longer ones are dropped."""
@@ -58,7 +58,7 @@ class NodeRecord(Value):
 
     uuid: UUID
     whereabouts: tuple[EndpointRecord, ...]
-    """Newest endpoint last."""
+    """The node's endpoints, most recently reported last."""
     public_key: bytes | None
     """The first proven key; later ones do not replace it."""
     claimed_key: bytes | None
@@ -93,9 +93,9 @@ class Directory:
         self._timeout = timeout
         self._connected: dict[UUID, NodeRecord] = {}
         self._others: OrderedDict[UUID, NodeRecord] = OrderedDict()
-        self._holders: dict[str, UUID] = {}
+        self._by_endpoint: dict[str, UUID] = {}
         """The node that was last seen at each endpoint."""
-        self._named: dict[str, set[UUID]] = {}
+        self._by_name: dict[str, set[UUID]] = {}
         """Connected nodes by name."""
         self.refused = 0
         """The number of unknown nodes that were ignored because of the limit."""
@@ -107,11 +107,11 @@ class Directory:
         return uuid in self._connected or uuid in self._others
 
     def get(self, uuid: UUID) -> NodeRecord | None:
-        """Return the record of a node."""
+        """Return a node's record, or None if it is unknown."""
         return self._connected.get(uuid) or self._others.get(uuid)
 
     def records(self) -> list[NodeRecord]:
-        """Return all records."""
+        """Return all records, those of connected nodes first."""
         return [*self._connected.values(), *self._others.values()]
 
     def receive_sighting(self, sighting: Sighting, now: float) -> list[Change]:
@@ -124,19 +124,19 @@ class Directory:
             )
         record = self.get(sighting.uuid)
         if record is None:
-            return self._appear(sighting, endpoint, now)
+            return self._add(sighting, endpoint, now)
         if record.public_key is not None and sighting.public_key not in (None, record.public_key):
             return [Change(ChangeKind.CONFLICT, record)]
-        fresh = self._merged(record, sighting, endpoint, now)
+        updated = self._merged(record, sighting, endpoint, now)
         if record.is_connected:
-            self._connected[record.uuid] = fresh
+            self._connected[record.uuid] = updated
         else:
-            self._others[record.uuid] = fresh
+            self._others[record.uuid] = updated
             self._others.move_to_end(record.uuid)
-        is_there = any(one.endpoint == endpoint for one in record.whereabouts)
-        if is_there and (record.public_key, record.headers) == (fresh.public_key, fresh.headers):
+        is_known = any(one.endpoint == endpoint for one in record.whereabouts)
+        if is_known and (record.public_key, record.headers) == (updated.public_key, updated.headers):
             return []
-        return [*self._settle(sighting.uuid, endpoint), Change(ChangeKind.MOVED, fresh)]
+        return [*self._index_endpoint(sighting.uuid, endpoint), Change(ChangeKind.MOVED, updated)]
 
     def node_connected(self, uuid: UUID, name: str = "") -> list[Change]:
         """Mark a node as connected, with its name; unknown nodes are ignored."""
@@ -146,9 +146,9 @@ class Directory:
         self._connected[uuid] = record = replace(record, is_connected=True, name=name)
         if not name:
             return []
-        bearers = self._named.setdefault(name, set())
-        bearers.add(uuid)
-        return [Change(ChangeKind.NAMESAKE, record)] if len(bearers) > 1 else []
+        uuids = self._by_name.setdefault(name, set())
+        uuids.add(uuid)
+        return [Change(ChangeKind.NAMESAKE, record)] if len(uuids) > 1 else []
 
     def has_namesake(self, uuid: UUID) -> bool:
         """Whether another connected node has the name of this connected one, but a different key.
@@ -158,7 +158,7 @@ class Directory:
         record = self._connected.get(uuid)
         if record is None:
             return False
-        others = [self._connected[one] for one in self._named.get(record.name, ()) if one != uuid]
+        others = [self._connected[one] for one in self._by_name.get(record.name, ()) if one != uuid]
         return any(one.public_key is None or one.public_key != record.public_key for one in others)
 
     def node_disconnected(self, uuid: UUID, now: float) -> None:
@@ -176,46 +176,46 @@ class Directory:
         if record is None:
             return []
         self._unindex_name(record)
-        self._release(record)
+        self._unindex_endpoints(record)
         return [Change(ChangeKind.DEPARTED, record)]
 
     def handle_timeout(self, now: float) -> list[Change]:
         """Remove nodes that have been silent for too long."""
         changes: list[Change] = []
         while (due := self.next_timeout()) is not None and now > due:
-            changes.append(self._forget_oldest())
+            changes.append(self._evict_oldest())
         return changes
 
     def next_timeout(self) -> float | None:
         """Return when to call `handle_timeout`, in monotonic seconds; None for never."""
         return next(iter(self._others.values())).last_seen + self._timeout if self._others else None
 
-    def _forget_oldest(self) -> Change:
+    def _evict_oldest(self) -> Change:
         _, record = self._others.popitem(last=False)
-        self._release(record)
+        self._unindex_endpoints(record)
         return Change(ChangeKind.FORGOTTEN, record)
 
-    def _appear(self, sighting: Sighting, endpoint: str, now: float) -> list[Change]:
+    def _add(self, sighting: Sighting, endpoint: str, now: float) -> list[Change]:
         """Create a record; evict another if the directory is full."""
         changes: list[Change] = []
         if len(self) >= self._limit:
             if not self._others:
                 self.refused += 1
                 return []
-            changes.append(self._forget_oldest())
+            changes.append(self._evict_oldest())
         empty = NodeRecord(sighting.uuid, (), None, None, {}, (), now, now, is_connected=False)
         self._others[sighting.uuid] = record = self._merged(empty, sighting, endpoint, now)
-        return [*changes, *self._settle(sighting.uuid, endpoint), Change(ChangeKind.APPEARED, record)]
+        return [*changes, *self._index_endpoint(sighting.uuid, endpoint), Change(ChangeKind.APPEARED, record)]
 
     def _merged(self, record: NodeRecord, sighting: Sighting, endpoint: str, now: float) -> NodeRecord:
         """Return the record, updated from a sighting."""
         others = (one for one in record.whereabouts if one.endpoint != endpoint)
-        places = (*others, EndpointRecord(endpoint, sighting.via, sighting.interface, now))
-        if len(places) > _ENDPOINTS_PER_NODE:
-            self._vacate(record.uuid, places[0].endpoint)
+        endpoints = (*others, EndpointRecord(endpoint, sighting.via, sighting.interface, now))
+        if len(endpoints) > _MAX_ENDPOINTS:
+            self._unindex_endpoint(record.uuid, endpoints[0].endpoint)
         return replace(
             record,
-            whereabouts=places[-_ENDPOINTS_PER_NODE:],
+            whereabouts=endpoints[-_MAX_ENDPOINTS:],
             public_key=record.public_key or sighting.public_key,
             claimed_key=record.claimed_key or sighting.claimed_key,
             headers=dict(sighting.headers) or record.headers,
@@ -223,32 +223,32 @@ class Directory:
             last_seen=now,
         )
 
-    def _settle(self, uuid: UUID, endpoint: str) -> list[Change]:
+    def _index_endpoint(self, uuid: UUID, endpoint: str) -> list[Change]:
         """Record which node uses an endpoint now; remove an unconnected node that had no other endpoint."""
-        previous = self._others.get(self._holders.get(endpoint, uuid))
-        self._holders[endpoint] = uuid
+        previous = self._others.get(self._by_endpoint.get(endpoint, uuid))
+        self._by_endpoint[endpoint] = uuid
         if previous is None or previous.uuid == uuid:
             return []
-        left = tuple(one for one in previous.whereabouts if one.endpoint != endpoint)
-        self._others[previous.uuid] = previous = replace(previous, whereabouts=left)
-        if left:
+        remaining = tuple(one for one in previous.whereabouts if one.endpoint != endpoint)
+        self._others[previous.uuid] = previous = replace(previous, whereabouts=remaining)
+        if remaining:
             return []
         del self._others[previous.uuid]
         return [Change(ChangeKind.SUPERSEDED, previous)]
 
     def _unindex_name(self, record: NodeRecord) -> None:
         """Remove a node from the index of connected nodes by name."""
-        bearers = self._named.get(record.name)
-        if bearers is not None:
-            bearers.discard(record.uuid)
-            if not bearers:
-                del self._named[record.name]
+        uuids = self._by_name.get(record.name)
+        if uuids is not None:
+            uuids.discard(record.uuid)
+            if not uuids:
+                del self._by_name[record.name]
 
-    def _release(self, record: NodeRecord) -> None:
+    def _unindex_endpoints(self, record: NodeRecord) -> None:
         """Remove a node from the index of endpoints."""
-        for place in record.whereabouts:
-            self._vacate(record.uuid, place.endpoint)
+        for entry in record.whereabouts:
+            self._unindex_endpoint(record.uuid, entry.endpoint)
 
-    def _vacate(self, uuid: UUID, endpoint: str) -> None:
-        if self._holders.get(endpoint) == uuid:
-            del self._holders[endpoint]
+    def _unindex_endpoint(self, uuid: UUID, endpoint: str) -> None:
+        if self._by_endpoint.get(endpoint) == uuid:
+            del self._by_endpoint[endpoint]

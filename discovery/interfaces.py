@@ -19,10 +19,10 @@ INNER = "belongs to containers or virtual machines"
 """The reason given for skipping a container or VM interface."""
 _LOOPBACK = "127.0.0.1"
 _DOWN, _NO_ADDRESS = _TEMPORARY = "is down", "has no IPv4 address"
-"""Reasons that may go away."""
+"""Reasons that may be temporary."""
 MUTE = "cannot multicast"
 """Reason for not using an IPv6 address."""
-_INNER_NAME = re.compile(
+_VIRTUAL_NAME = re.compile(
     r"docker|br-|veth|virbr|vmnet|vboxnet|lxc|lxd|incusbr|cni|podman|flannel|cali|cilium|kube-|nodelocaldns|weave|"
     r"ovs-|genev_|dummy|tap|(?:vnet|cbr|ifb)\d+$|"
     r"vEthernet|VirtualBox Host-Only|VMware (?:Network|Virtual Ethernet) Adapter|Hyper-V Virtual Ethernet"
@@ -37,7 +37,7 @@ _TUNNEL_LINK = re.compile(
     r"tun|wireguard|ovpn(-dco)?|ppp|xfrm|vxlan|geneve|gtp|l2tp|(ip6)?(gre|gretap|erspan)|ipip|ip6tnl|sit|vti6?"
 )
 """Kinds of interfaces that are tunnels."""
-_GROUPS = frozenset({"bridge", "bond", "team", "openvswitch"})
+_AGGREGATES = frozenset({"bridge", "bond", "team", "openvswitch"})
 _TUNNEL_KINDS = frozenset(
     {
         Hardware.PPP,
@@ -112,14 +112,14 @@ def routable_addresses(pins: Sequence[str] = ()) -> tuple[list[str], list[str]]:
     Args:
         pins: names or addresses of interfaces to choose from; empty for all.
     """
-    usual: list[str] = []
+    preferred: list[str] = []
     others: list[str] = []
     for row in sorted(list_interfaces(), key=lambda row: row.family):
         if not _is_pinned(row, pins) or not row.address or not row.has(Flag.UP) or row.is_link_local:
             continue
         if pins or not row.has(Flag.LOOPBACK):
-            (others if not pins and _why_skipped(row) else usual).append(row.address)
-    return usual, others
+            (others if not pins and _why_skipped(row) else preferred).append(row.address)
+    return preferred, others
 
 
 def choose(
@@ -137,8 +137,8 @@ def choose(
 
             # An address may be assigned later, by DHCP for example; an unknown name is a typo.
             kind = InterfaceUnavailable if numeric_family(pin) else InterfaceError
-            raise kind(pin, f"no such interface or address here; there are {_known(rows)}")
-        if not any(candidate.is_used or candidate.reason == _TWIN for candidate in matches):
+            raise kind(pin, f"no such interface or address; available: {_describe_all(rows)}")
+        if not any(candidate.is_used or candidate.reason == _DUPLICATE for candidate in matches):
             kind = (
                 InterfaceUnavailable if any(one.reason in _TEMPORARY for one in matches) else InterfaceError
             )
@@ -156,7 +156,7 @@ def _on_link(pin: str, rows: Iterable[Interface]) -> str:
     return pin
 
 
-_TWIN = "has another address in the same network, which is used"
+_DUPLICATE = "has another address in the same network, which is used"
 
 
 def _without_duplicates(candidates: Iterable[Candidate]) -> list[Candidate]:
@@ -168,35 +168,35 @@ def _without_duplicates(candidates: Iterable[Candidate]) -> list[Candidate]:
         if candidate.is_used and interface.family == 4:
             key = (interface.index, interface.network)
             if key in seen:
-                candidate = Candidate(interface, is_used=False, reason=_TWIN)
+                candidate = Candidate(interface, is_used=False, reason=_DUPLICATE)
             seen.add(key)
         kept.append(candidate)
     return kept
 
 
 def _with_ipv6(candidates: Iterable[Candidate], *, ipv6: bool | None) -> list[Candidate]:
-    """Exclude IPv6 if it is switched off, or not needed alongside IPv4."""
-    judged = list(candidates)
-    has_ipv4 = {one.interface.index for one in judged if one.is_used and one.interface.family == 4}
-    for position, candidate in enumerate(judged):
+    """Exclude IPv6 if it is disabled, or not needed alongside IPv4."""
+    result = list(candidates)
+    has_ipv4 = {one.interface.index for one in result if one.is_used and one.interface.family == 4}
+    for position, candidate in enumerate(result):
         interface = candidate.interface
         if not candidate.is_used or interface.family == 4 or ipv6:
             continue
         if ipv6 is False or interface.index in has_ipv4:
-            reason = "is switched off" if ipv6 is False else "is not needed beside IPv4"
-            judged[position] = Candidate(interface, is_used=False, reason=reason)
-    return judged
+            reason = "is disabled" if ipv6 is False else "is not needed alongside IPv4"
+            result[position] = Candidate(interface, is_used=False, reason=reason)
+    return result
 
 
 def _classify(interface: Interface, pins: Sequence[str]) -> Candidate:
     """Decide whether to use one row, and give the reason."""
     if not _is_pinned(interface, pins):
         return Candidate(interface, is_used=False, reason="was not selected")
-    obstacle = _why_unusable(interface)
-    if not obstacle and not pins:
-        obstacle = _has_no_broadcast(interface) or _why_skipped(interface)
-    if obstacle:
-        return Candidate(interface, is_used=False, reason=obstacle)
+    problem = _why_unusable(interface)
+    if not problem and not pins:
+        problem = _has_no_broadcast(interface) or _why_skipped(interface)
+    if problem:
+        return Candidate(interface, is_used=False, reason=problem)
     reason = "is up and can broadcast" if interface.family == 4 else "is up and can multicast"
     return Candidate(interface, is_used=True, reason="was selected" if pins else reason)
 
@@ -205,7 +205,7 @@ def _why_unusable(interface: Interface) -> str:
     """Return why the interface can never be used, even if selected, or an empty string."""
     if not interface.has(Flag.UP):
         return _DOWN
-    if interface.part_of in _GROUPS:
+    if interface.part_of in _AGGREGATES:
         return f"is part of a {interface.part_of}"
     if not interface.address:
         return _NO_ADDRESS
@@ -241,11 +241,11 @@ def _why_skipped(interface: Interface) -> str:
         return "is a tunnel"
     if interface.kind == "dummy":
         return "is a dummy interface"
-    if interface.name.startswith(_REAL_BRIDGE) or not all(map(_INNER_NAME.match, interface.ports)):
+    if interface.name.startswith(_REAL_BRIDGE) or not all(map(_VIRTUAL_NAME.match, interface.ports)):
         return ""
     if interface.has_gateway:
         return ""  # Hyper-V's external switches, through which Windows itself reaches the network
-    if _INNER_NAME.match(interface.name) or _INNER_NAME.match(interface.label) or interface.ports:
+    if _VIRTUAL_NAME.match(interface.name) or _VIRTUAL_NAME.match(interface.label) or interface.ports:
         return INNER
     return "is a bridge without ports" if interface.kind == "bridge" else ""
 
@@ -261,7 +261,7 @@ def _is_named(interface: Interface, pin: str) -> bool:
     return pin in names and pin != ""
 
 
-def _known(interfaces: Iterable[Interface]) -> str:
+def _describe_all(interfaces: Iterable[Interface]) -> str:
     """Return the names of the interfaces, each with its addresses."""
     addresses: dict[str, list[str]] = {}
     for interface in interfaces:

@@ -15,7 +15,7 @@ from .interfaces import routable_addresses
 
 _LOOPBACK = "127.0.0.1"
 _LIMITED_BROADCAST = IPv4Address("255.255.255.255")
-_ELSEWHERE: tuple[SocketAddress, ...] = (
+_DEFAULT_ROUTE_TARGETS: tuple[SocketAddress, ...] = (
     (socket.AF_INET, ("192.0.2.1", 9)),
     (socket.AF_INET6, ("2001:db8::1", 9, 0, 0)),
 )
@@ -42,12 +42,12 @@ def own_address(pins: Sequence[str] = (), towards: Iterable[SocketAddress] = ())
         pins: names or addresses of interfaces to choose from; empty for all.
         towards: addresses of nodes that must reach us, the most important first; if empty, the default route decides.
     """
-    usual, others = routable_addresses(pins)
-    for allowed, targets in (((*usual, *others), towards), (usual or others, _ELSEWHERE)):
+    preferred, others = routable_addresses(pins)
+    for allowed, targets in (((*preferred, *others), towards), (preferred or others, _DEFAULT_ROUTE_TARGETS)):
         for target in targets:
             if (source := source_towards(target)) in allowed:
                 return source
-    return next(iter((*usual, *others)), _LOOPBACK)
+    return next(iter((*preferred, *others)), _LOOPBACK)
 
 
 def source_towards(target: SocketAddress) -> str:

@@ -1,10 +1,10 @@
-"""A broker: it passes each client's question to a free worker.
+"""A broker: it passes each client's request to an idle worker.
 
     python examples/broker.py [CLIENTS WORKERS]      endpoints, by default tcp://127.0.0.1:5555 and :5556
     python examples/broker_worker.py [WORKERS]       as many as you like, before or after the broker
-    python examples/broker_client.py [CLIENTS] [QUESTION]
+    python examples/broker_client.py [CLIENTS] [REQUEST]
 
-docs/sockets/router.md explains it line by line.
+docs/sockets/router.md explains it.
 """
 
 import asyncio
@@ -13,31 +13,31 @@ import sys
 import covey
 
 
-async def broker(clients_at: str, workers_at: str) -> None:
+async def broker(client_endpoint: str, worker_endpoint: str) -> None:
     async with covey.Router() as clients, covey.Router(router_mandatory=True) as workers:
-        print("clients at", await clients.bind(clients_at), flush=True)
-        print("workers at", await workers.bind(workers_at), flush=True)
+        print("clients at", await clients.bind(client_endpoint), flush=True)
+        print("workers at", await workers.bind(worker_endpoint), flush=True)
         free: asyncio.Queue[bytes] = asyncio.Queue()
 
-        async def hand_out() -> None:
-            async for client, *question in clients:
+        async def forward_requests() -> None:
+            async for client, *request in clients:
                 while True:
                     worker = await free.get()
                     try:
-                        await workers.send_multipart([worker, client, *question])
+                        await workers.send_multipart([worker, client, *request])
                         break
                     except covey.NoRoute:
                         print(worker, "has left", flush=True)
 
-        async def bring_back() -> None:
+        async def forward_replies() -> None:
             async for worker, *frames in workers:
                 if frames != [b"ready"]:
                     await clients.send_multipart(frames)
                 free.put_nowait(worker)
 
         async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(hand_out())
-            tasks.create_task(bring_back())
+            tasks.create_task(forward_requests())
+            tasks.create_task(forward_replies())
 
 
 if __name__ == "__main__":

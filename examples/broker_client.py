@@ -1,21 +1,21 @@
-"""A client for `broker.py`: it sends one question, repeats it if no answer comes, and prints the answer."""
+"""A client for `broker.py`: it sends one request, retries if there is no reply, and prints the reply."""
 
 import asyncio
 import sys
 
 import covey
 
-PATIENCE = 2.0  # seconds
+TIMEOUT = 2.0  # seconds
 
 
-async def ask(broker: str, question: str) -> str:
-    # If a worker dies, its question is lost: ask again, and do not mistake a late answer for the new one.
+async def ask(broker: str, request: str) -> str:
+    # If a worker dies, its request is lost: retry, and do not mistake a late reply for the new one.
     async with covey.Req(req_relaxed=True, req_correlate=True, linger=0) as client:
         await client.connect(broker)
         while True:
-            await client.send(question.encode())
+            await client.send(request.encode())
             try:
-                async with asyncio.timeout(PATIENCE):
+                async with asyncio.timeout(TIMEOUT):
                     return (await client.recv()).decode()
             except TimeoutError:
                 print("no answer yet, asking again", file=sys.stderr)

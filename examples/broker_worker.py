@@ -1,4 +1,4 @@
-"""A worker for `broker.py`: it reports that it is ready, then answers each question in capitals."""
+"""A worker for `broker.py`: it reports that it is ready, then returns each request in upper case."""
 
 import sys
 
@@ -6,12 +6,13 @@ import covey
 
 
 async def work(broker: str) -> None:
-    async with covey.Dealer(linger=1000) as worker:  # Ctrl-C waits a second at most for a broker that is away
+    # With this linger, Ctrl-C waits at most a second for a broker that is down.
+    async with covey.Dealer(linger=1000) as worker:
         await worker.connect(broker)
         await worker.send(b"ready")
-        async for *envelope, question in worker:
-            print("asked:", question.decode(), flush=True)
-            await worker.send_multipart([*envelope, question.upper()])
+        async for *envelope, request in worker:
+            print("asked:", request.decode(), flush=True)
+            await worker.send_multipart([*envelope, request.upper()])
 
 
 if __name__ == "__main__":

@@ -54,9 +54,9 @@ async def say(node: covey.Node, line: str) -> None:
     if not line.startswith("@"):
         await node.shout("room", line.encode())
         return
-    whom, _, text = line[1:].partition(" ")
+    recipient, _, text = line[1:].partition(" ")
     try:
-        await node.whisper(whom, text.encode())
+        await node.whisper(recipient, text.encode())
     except covey.NoRoute as error:
         print(f"* {error}", flush=True)
 

@@ -15,20 +15,22 @@ import covey
 COUNT = 20
 
 
-async def deal(tasks: covey.Push, workers: int) -> None:
+async def distribute(tasks: covey.Push, workers: int) -> None:
     await tasks.wait_connected(workers)  # workers that connect later get only later tasks
     for number in range(COUNT):
         await tasks.send(str(number).encode())
 
 
 async def master(
-    workers: str = "1", tasks_at: str = "tcp://127.0.0.1:5557", results_at: str = "tcp://127.0.0.1:5558"
+    workers: str = "1",
+    task_endpoint: str = "tcp://127.0.0.1:5557",
+    result_endpoint: str = "tcp://127.0.0.1:5558",
 ) -> None:
     async with covey.Push() as tasks, covey.Pull() as results:
-        await tasks.bind(tasks_at)
-        await results.bind(results_at)
+        await tasks.bind(task_endpoint)
+        await results.bind(result_endpoint)
         async with asyncio.TaskGroup() as group:
-            group.create_task(deal(tasks, int(workers)))
+            group.create_task(distribute(tasks, int(workers)))
             for _ in range(COUNT):
                 number, square, worker = await results.recv_multipart()
                 print(f"{worker.decode()}: {number.decode()} squared is {square.decode()}", flush=True)

@@ -69,7 +69,7 @@ async def test_the_broker_in_the_help_of_router_runs(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize(
     ("program", "function", "page"),
-    [("broker.py", "broker", "router.md"), ("queue_master.py", "deal", "router.md")],
+    [("broker.py", "broker", "router.md"), ("queue_master.py", "distribute", "router.md")],
 )
 def test_the_page_shows_the_program(program: str, function: str, page: str) -> None:
     source = (EXAMPLES / program).read_text(encoding="utf-8")

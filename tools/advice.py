@@ -20,9 +20,9 @@ REMEDIES = {
     errno.ENOTDIR: "check the path",
     errno.EISDIR: "check the path",
     errno.ENAMETOOLONG: "choose a shorter name",
-    errno.ENOSPC: "free some space, or choose another place",
-    errno.EDQUOT: "free some space, or choose another place",
-    errno.EROFS: "choose a place where you can write",
+    errno.ENOSPC: "free some space, or choose another location",
+    errno.EDQUOT: "free some space, or choose another location",
+    errno.EROFS: "choose a writable location",
     errno.EIO: "check the disk",
 }
 
@@ -71,7 +71,7 @@ def _remedy(error: BaseException) -> str:
     if isinstance(error, KeyFileError):
         return _key_file_remedy(error)
     if isinstance(error, ResourceError) and error.advice:
-        return ""  # its message contains that
+        return ""  # The message already includes the advice.
     if isinstance(error, ResourceError | OSError):
         number = error.errno
         if number is None and isinstance(error.__cause__, OSError):
@@ -81,7 +81,7 @@ def _remedy(error: BaseException) -> str:
 
 
 def _key_file_remedy(error: KeyFileError) -> str:
-    """Return advice for a key file error, by its cause in the system."""
+    """Return advice for a key file error, based on the underlying OS error."""
     cause = error.__cause__
     if isinstance(cause, FileExistsError):
         return "choose another name"

@@ -36,7 +36,7 @@ STANDARD_INPUT = "-"
 _PERMISSIONS = {
     "publish": "topics that it may publish on",
     "subscribe": "topics that it may subscribe to",
-    "group": "groups that it may be in (hear:PATTERN: only to receive there)",
+    "group": "groups that it may join (hear:PATTERN to receive only)",
     "service": "services that it may offer",
     "call": "services that it may call",
     "whisper": "members that it may whisper to",
@@ -84,7 +84,7 @@ def write_document(title: str, data: bytes, path: str, rotation: bytes = b"") ->
         write_key_file(path, text, secret=False, overwrite=True)
 
 
-def put_list(data: bytes, folder: str, rotation: bytes = b"") -> None:
+def save_revocation_list(data: bytes, folder: str, rotation: bytes = b"") -> None:
     """Write a revocation list and the authority's key rotation proof to a member's folder.
 
     Raises:
@@ -93,10 +93,10 @@ def put_list(data: bytes, folder: str, rotation: bytes = b"") -> None:
     """
     path, text = os.path.join(folder, REVOCATIONS_FILE), document_text(REVOCATIONS_TITLE, data, rotation)
     with locked(folder):  # a running node may write an older list
-        present = newer_list(folder, "the new revocation list", text)
-        if present is not None:
+        existing = newer_list(folder, "the new revocation list", text)
+        if existing is not None:
             raise click.UsageError(
-                f"list {RevocationList.decode(data).number} would be ignored: {path} is list {present.number}; the "
+                f"list {RevocationList.decode(data).number} would be ignored: {path} is list {existing.number}; the "
                 f"authority's folder is an old or a different copy: run covey authority merge {in_shell(path)}, "
                 "then try again"
             )
@@ -243,7 +243,7 @@ def certificate_fields(certificate: Certificate) -> dict[str, Any]:
     }
 
 
-def tell_unlimited(certificate: Certificate) -> None:
+def report_unlimited(certificate: Certificate) -> None:
     """Print which permissions of a member are unlimited, until when, and how to restrict them."""
     unlimited = [one.value for one in Action if certificate.permissions.of(one).is_everything]
     if not unlimited:
@@ -255,21 +255,21 @@ def tell_unlimited(certificate: Certificate) -> None:
     )
 
 
-def tell_namesakes(issuer: Issuer, certificate: Certificate) -> None:
+def report_namesakes(issuer: Issuer, certificate: Certificate) -> None:
     """Report other members with the same name, which may be the same machine with its previous keys."""
     for one in issuer.members_with_same_name(certificate):
         fingerprint = certificate_fields(one)["fingerprint"]
         write_notice(
-            f"there is another {printable(one.name)}, {fingerprint}; if that is this machine's former key, "
+            f"there is another {printable(one.name)}, {fingerprint}; if that is this machine's previous key, "
             f"revoke it: {in_shell('covey', 'authority', 'revoke', fingerprint)}"
         )
 
 
-def tell_withdrawn(issuer: Issuer) -> None:
+def report_withdrawn(issuer: Issuer) -> None:
     """Explain when a certificate with narrower permissions than its predecessor takes effect."""
     if issuer.has_withdrawn:
         write_notice(
-            "the former certificate permitted more, or longer, or had more roles or another name, and is "
+            "the previous certificate had more permissions or roles, a later expiry or another name, so it is "
             "withdrawn; this takes effect when the machine "
             f"uses the new one, or when any running member has {in_shell(issuer.revocations_path)} in its folder"
         )

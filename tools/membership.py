@@ -41,7 +41,7 @@ class OtherAuthority(click.UsageError):
 def member_keys(
     folder: str, name: str, passphrases: Passphrases, *, new: bool, locked: bool, keyring: bool
 ) -> CurveKeys:
-    """Return the keys of this machine in `folder`, which are made if they are missing or `new` is set."""
+    """Return the keys of this machine in `folder`, creating them if they are missing or `new` is set."""
     path = os.path.join(folder, KEY_FILE)
     passphrase = (
         passphrases(path, is_new=True) if locked and (new or not os.path.lexists(path + "_secret")) else None
@@ -51,9 +51,9 @@ def member_keys(
     except OSError as error:
         raise KeyFileError(folder, (error.strerror or str(error)).lower()) from error
     with locked_folder(folder):
-        former = describe(path) if os.path.lexists(path + "_secret") else None
-        if former is not None and not new:
-            if keyring and former.protection is not Protection.KEY_STORE:
+        previous = describe(path) if os.path.lexists(path + "_secret") else None
+        if previous is not None and not new:
+            if keyring and previous.protection is not Protection.KEY_STORE:
                 raise click.UsageError(
                     f"the secret of {path} is not in the key store; to store one there, create new keys: --new-keys"
                 )
@@ -62,23 +62,23 @@ def member_keys(
         metadata = {"name": name, "covey-sign": Signer.of_member(keys).public_bytes.hex()}
         save_keys(keys, path, metadata, passphrase=passphrase, in_key_store=keyring, overwrite=True)
         if passphrase is not None:
-            passphrases.tell_locked(path)
-        if former is not None and former.protection is Protection.KEY_STORE:
-            delete_secret(encode_z85(former.public_key))
+            passphrases.report_locked(path)
+        if previous is not None and previous.protection is Protection.KEY_STORE:
+            delete_secret(encode_z85(previous.public_key))
         return keys
 
 
-def certificate_for(mesh: str, asked: JoinRequest, given: dict[str, Any], now: int) -> Certificate:
-    """Return the certificate for a request, as the options of `covey join approve` say."""
+def certificate_for(mesh: str, request: JoinRequest, given: dict[str, Any], now: int) -> Certificate:
+    """Return the certificate for a request, according to the options of `covey join approve`."""
     roles: Sequence[str] = given["roles"]
     return Certificate(
         mesh,
-        given["name"] or asked.name,
+        given["name"] or request.name,
         os.urandom(8),
         now - CLOCK_SKEW,
         now + given["valid"],
-        asked.curve_key,
-        asked.signing_key,
+        request.curve_key,
+        request.signing_key,
         tuple(roles),
         permissions_of(given),
     )
@@ -88,13 +88,13 @@ def save_membership(text: str, source: str, folder: str | None) -> tuple[Members
     """Save a membership in this machine's folder; return it with the folder.
 
     Args:
-        text: of the membership's file.
+        text: the contents of the membership file.
         source: its path or another name, for errors.
         folder: where the request was made; default: that of the mesh.
 
     Raises:
-        KeyFileError: it is no membership, or cannot be written.
-        click.UsageError: it is for another machine, or older than the present one.
+        KeyFileError: it is not a membership, or cannot be written.
+        click.UsageError: it is for another machine, or older than the stored one.
     """
     data, rotation = document_in(MEMBERSHIP_TITLE, text, source)
     try:
@@ -102,49 +102,51 @@ def save_membership(text: str, source: str, folder: str | None) -> tuple[Members
     except ProtocolError as error:
         raise KeyFileError(source, str(error)) from error
     certificate = membership.certificate
-    place = folder or member_folder(certificate.mesh)
-    if not os.path.lexists(os.path.join(place, KEY_FILE)):
+    directory = folder or member_folder(certificate.mesh)
+    if not os.path.lexists(os.path.join(directory, KEY_FILE)):
         mesh = in_shell(certificate.mesh)
         raise click.UsageError(
-            f"no request was made in {place}, so this membership is for another machine or folder "
+            f"no request was made in {directory}, so this membership is for another machine or folder "
             f"(--dir); to add this machine, begin with: covey join request --mesh {mesh}"
         )
-    if describe(os.path.join(place, KEY_FILE)).public_key != certificate.curve_key:
+    if describe(os.path.join(directory, KEY_FILE)).public_key != certificate.curve_key:
         raise click.UsageError(
-            f"{source} is for other keys than those in {place}: another machine's, or older ones; "
-            "get the present request approved"
+            f"{source} is for other keys than those in {directory}: another machine's, or older ones; "
+            "get the current request approved"
         )
-    with locked_folder(place):
-        _check_present(source, text, membership, place)
-        remember_authority(place, membership.authority)
-        write_document(MEMBERSHIP_TITLE, data, os.path.join(place, MEMBERSHIP_FILE), rotation)
-    return membership, place
+    with locked_folder(directory):
+        _check_against_existing(source, text, membership, directory)
+        remember_authority(directory, membership.authority)
+        write_document(MEMBERSHIP_TITLE, data, os.path.join(directory, MEMBERSHIP_FILE), rotation)
+    return membership, directory
 
 
-def _check_present(file: str, text: str, membership: Membership, place: str) -> None:
-    """Refuse a membership that is older than the present one in `place`, and so invalid, or of another authority.
+def _check_against_existing(file: str, text: str, membership: Membership, directory: str) -> None:
+    """Refuse a membership that is older than the stored one in `directory`, or that comes from another authority.
 
-    `text` is that of the file, which may also have changes of the authority's key.
+    `text` is the file's contents, which may include rotations of the authority's key.
     """
-    target = os.path.join(place, MEMBERSHIP_FILE)
+    target = os.path.join(directory, MEMBERSHIP_FILE)
     try:
-        present = Membership.decode(read_document(MEMBERSHIP_TITLE, target))
+        existing = Membership.decode(read_document(MEMBERSHIP_TITLE, target))
     except (KeyFileError, ProtocolError):
         return
-    change = rotation_in({file: text, **texts_of(target, os.path.join(place, REVOCATIONS_FILE))}, membership)
+    change = rotation_in(
+        {file: text, **texts_of(target, os.path.join(directory, REVOCATIONS_FILE))}, membership
+    )
     if change is not None and not counts(membership.certificate, change.keys[-1], change):
         raise click.UsageError(
             f"{file} was signed with a key that the authority has replaced; nothing was changed. Ask its owner for a "
             "new membership"
         )
-    if present.authority not in (membership.authority, *(change.keys if change is not None else ())):
-        former, other = (Fingerprint.of(one.authority).words for one in (present, membership))
+    if existing.authority not in (membership.authority, *(change.keys if change is not None else ())):
+        previous, other = (Fingerprint.of(one.authority).words for one in (existing, membership))
         raise OtherAuthority(
-            f"{file} is of another authority ({other}) than {target} ({former}); "
+            f"{file} is from another authority ({other}) than {target} ({previous}); "
             "if the mesh has a new authority, remove the latter first"
         )
-    if present.certificate.replaces(membership.certificate):
-        until = date(present.certificate.not_after)
+    if existing.certificate.replaces(membership.certificate):
+        until = date(existing.certificate.not_after)
         raise click.UsageError(
             f"{file} is older than {target}, which is valid until {until}; nothing was changed"
         )

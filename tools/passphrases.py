@@ -32,7 +32,7 @@ class Passphrases(Value):
         """Whether the passphrase is available without prompting."""
         return self.file is not None or self.descriptor is not None
 
-    def tell_locked(self, path: str) -> None:
+    def report_locked(self, path: str) -> None:
         """Report that new keys are locked, in case COVEY_PASSPHRASE_FILE was meant only for other commands."""
         if self.is_given:
             where = self.file if self.file is not None else f"file descriptor {self.descriptor}"
@@ -50,7 +50,7 @@ class Passphrases(Value):
         """
         if self.is_given:
             return self._given()
-        return _ask(f"{'New passphrase for' if is_new else 'Passphrase of'} {what}", confirm=is_new).encode()
+        return _ask(f"{'New passphrase for' if is_new else 'Passphrase for'} {what}", confirm=is_new).encode()
 
     def _given(self) -> bytes:
         from covey.security.passphrase import first_line, read_passphrase

@@ -1,6 +1,6 @@
-"""The view of a playback on a terminal: its progress, and keys to pause it.
+"""The terminal view of `covey play`: a progress bar, and keys to pause and step.
 
-It imports the renderer, so only code that draws on a terminal may import it.
+This module imports rich, so import it only when drawing on a terminal.
 """
 
 from __future__ import annotations
@@ -18,8 +18,8 @@ from covey.recording.player import Player
 from covey.tools.advice import printable
 from covey.tools.screen import full_screen, line_of
 
-_REDRAW = 0.1
-"""Seconds between two drawings."""
+_REDRAW_INTERVAL = 0.1
+"""Seconds between redraws."""
 
 
 @asynccontextmanager
@@ -37,7 +37,7 @@ async def play_view(player: Player, title: str) -> AsyncIterator[None]:
     async def draw() -> None:
         while True:
             live.update(render(player, title, notes[-5:]), refresh=True)
-            await asyncio.sleep(_REDRAW)
+            await asyncio.sleep(_REDRAW_INTERVAL)
 
     with full_screen(press, notes.append) as live:
         drawing = asyncio.create_task(draw(), name="view of the playback")
@@ -48,11 +48,11 @@ async def play_view(player: Player, title: str) -> AsyncIterator[None]:
 
 
 def render(player: Player, title: str, notes: list[str]) -> Group:
-    """Return the view."""
+    """Render the title, progress bar, state and recent log lines."""
     clock = player.clock
     position = min(clock.position, player.length or inf)
     state = "paused" if clock.is_paused else f"{clock.rate:g} times as fast" if clock.rate != 1 else "playing"
-    bar = Table.grid()  # adds the line end that the bar alone lacks
+    bar = Table.grid()  # The bar alone has no trailing newline.
     bar.add_row(ProgressBar(total=player.length or None, completed=position))
     length = f" of {player.length:.1f}" if player.length else ""
     return Group(

@@ -33,20 +33,20 @@ def run_interruptible(
     numbers += [number for number in closing if signal.getsignal(number) is not signal.SIG_IGN]
     # Install the handlers before the loop exists. Its add_signal_handler would import `inspect` at every
     # startup.
-    former = {
+    previous = {
         number: signal.signal(number, stop)
         for number in numbers
         if signal.getsignal(number) is not signal.SIG_IGN
     }
     when_closed(lambda: stop(signal.SIGTERM, None))
     try:
-        return asyncio.run(_watched(main, stopped, stop))
+        return asyncio.run(_run_main(main, stopped, stop))
     finally:
-        for number, handler in former.items():
+        for number, handler in previous.items():
             signal.signal(number, handler)
 
 
-async def _watched(main: Callable[[], Coroutine[Any, Any, int]], stopped: int | None, stop: _Stop) -> int:
+async def _run_main(main: Callable[[], Coroutine[Any, Any, int]], stopped: int | None, stop: _Stop) -> int:
     loop = asyncio.get_running_loop()
     task = loop.create_task(main(), name="main")
     stop.attach(loop, task)

@@ -1,4 +1,4 @@
-"""Reports services of the LAN that appear, change or disappear."""
+"""Reports services on the LAN that appear, change or disappear."""
 
 from __future__ import annotations
 
@@ -21,8 +21,8 @@ if TYPE_CHECKING:
     from zeroconf import ServiceStateChange, Zeroconf
     from zeroconf.asyncio import AsyncServiceBrowser, AsyncServiceInfo
 
-_POINTER, _INTERNET = 12, 1
-"""The type PTR and the class IN of DNS (RFC 1035, section 3.2)."""
+_TYPE_PTR, _CLASS_IN = 12, 1
+"""From RFC 1035, section 3.2."""
 _MAX_EVENTS = 4096
 """Maximum number of queued events. If they are not consumed, the oldest are dropped, but `services` stays correct."""
 _MAX_SERVICES = 4096
@@ -101,14 +101,14 @@ class Browser:
     async def __anext__(self) -> ServiceEvent:
         """Return the next event; the iteration ends when the context is left.
 
-        Cancel: nothing is lost.
+        Cancelling this call loses no event.
 
         Raises:
             StateError: the context was not entered.
         """
         if self._is_open is None:
             raise StateError(
-                "not browsing yet: `async with covey.browse(...) as events`; `with` in covey.blocking"
+                "not browsing yet: use `async with covey.browse(...) as events`, or `with` in covey.blocking"
             )
         while not self._events:
             if not self._is_open:
@@ -150,7 +150,7 @@ class ServiceWatcher:
 
     def __init__(self, zone: Zone, types: tuple[str, str], on_event: Callable[[ServiceEvent], None]) -> None:
         self._zone = zone
-        self._query_type, self._full = types
+        self._query_type, self._full_type = types
         self._on_event = on_event
         self._known: dict[str, Service] = {}
         self._resolving: dict[str, asyncio.Task[None]] = {}
@@ -171,13 +171,13 @@ class ServiceWatcher:
 
     async def __aenter__(self) -> Self:
         await self._query()
-        self._zone.moved = self._query
+        self._zone.on_interfaces_changed = self._query
         if not self._query_type.startswith("_"):
             self._watch_subtype()
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        self._zone.moved = None
+        self._zone.on_interfaces_changed = None
         if self._browser is not None:
             await self._browser.async_cancel()
         tasks = list(self._resolving.values())
@@ -191,7 +191,9 @@ class ServiceWatcher:
 
         if self._browser is not None:
             await self._browser.async_cancel()
-        self._browser = AsyncServiceBrowser(self._zone.zeroconf, self._query_type, handlers=[self._changed])
+        self._browser = AsyncServiceBrowser(
+            self._zone.zeroconf, self._query_type, handlers=[self._handle_change]
+        )
 
     def _watch_subtype(self) -> None:
         """Handle the records of a subtype without underscore, which zeroconf queries but does not report."""
@@ -203,18 +205,20 @@ class ServiceWatcher:
         class Listener(RecordUpdateListener):
             def async_update_records(self, zc: Zeroconf, now: float, records: list[RecordUpdate]) -> None:
                 for update in records:
-                    record, asked = update.new, watcher._query_type
-                    if not isinstance(record, DNSPointer) or record.key != asked.lower():
+                    record, query_type = update.new, watcher._query_type
+                    if not isinstance(record, DNSPointer) or record.key != query_type.lower():
                         continue
                     is_gone = record.is_expired(now)
-                    watcher._changed(zc, asked, record.alias, Change.Removed if is_gone else Change.Added)
+                    watcher._handle_change(
+                        zc, query_type, record.alias, Change.Removed if is_gone else Change.Added
+                    )
                     if not is_gone and watcher._browser is not None:
                         watcher._browser.query_scheduler.reschedule_ptr_first_refresh(record)
 
-        question = DNSQuestion(self._query_type, _POINTER, _INTERNET)
+        question = DNSQuestion(self._query_type, _TYPE_PTR, _CLASS_IN)
         self._zone.zeroconf.async_add_listener(Listener(), [question])
 
-    def _changed(
+    def _handle_change(
         self, zeroconf: Zeroconf, service_type: str, name: str, state_change: ServiceStateChange
     ) -> None:
         """Handle a callback from zeroconf, which passes these arguments by name."""
@@ -232,9 +236,9 @@ class ServiceWatcher:
                 self._resolve(zeroconf, name), name=f"resolve {name}"
             )
             self._resolving[name] = task
-            task.add_done_callback(lambda done: self._resolved(name, done))
+            task.add_done_callback(lambda done: self._resolve_done(name, done))
 
-    def _resolved(self, name: str, task: asyncio.Task[None]) -> None:
+    def _resolve_done(self, name: str, task: asyncio.Task[None]) -> None:
         if self._resolving.get(name) is task:
             del self._resolving[name]
             self._changed_again.discard(name)
@@ -249,7 +253,7 @@ class ServiceWatcher:
         rechecks = list(_RECHECK_DELAYS) if name in self._known else []
         while True:
             try:
-                info = AsyncServiceInfo(self._full, name)
+                info = AsyncServiceInfo(self._full_type, name)
             except BadTypeInNameException:
                 return  # for example control characters, which names must not contain (RFC 6763, section 4.1.1)
             self._changed_again.discard(name)
@@ -258,7 +262,7 @@ class ServiceWatcher:
                 if info.server and not info.addresses:  # Avahi reports IPv4 addresses only over IPv4
                     await AddressResolverIPv4(info.server).async_request(zeroconf, _IPV4_TIMEOUT_MS)
                     info.load_from_cache(zeroconf)
-            self._update_service(name, _service(info, name, self._full))
+            self._update_service(name, _to_service(info, name, self._full_type))
             if rechecks:
                 await asyncio.sleep(rechecks.pop(0))
             elif name not in self._changed_again:
@@ -273,7 +277,7 @@ class ServiceWatcher:
         self._on_event(ServiceEvent(kind, service))
 
 
-def _service(info: AsyncServiceInfo, name: str, full: str) -> Service | None:
+def _to_service(info: AsyncServiceInfo, name: str, full: str) -> Service | None:
     """Convert zeroconf's description; return None if it has no port, or values that DNS-SD does not permit."""
     if info.port is None:
         return None
@@ -286,14 +290,14 @@ def _service(info: AsyncServiceInfo, name: str, full: str) -> Service | None:
             type=short_type(full),
             port=info.port,
             host=info.server or "",
-            addresses=tuple(map(_named_zone, info.parsed_scoped_addresses())),
+            addresses=tuple(map(_with_zone_name, info.parsed_scoped_addresses())),
             properties=properties,
         )
     except OptionError:
         return None
 
 
-def _named_zone(address: str) -> str:
+def _with_zone_name(address: str) -> str:
     """Return `fe80::1%eth0` for `fe80::1%2`, as in all other backends."""
     host, _, zone = address.partition("%")
     return f"{host}%{zone_of(int(zone))}" if zone.isdecimal() else address

@@ -1,4 +1,4 @@
-"""Services as in DNS-SD, and their events."""
+"""DNS-SD services and their events."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ _MAX_TXT_SIZE = 8000
 _DOMAIN = "local."
 _TYPE = re.compile(r"_(?=[A-Za-z0-9-]*[A-Za-z])[A-Za-z0-9](?:[A-Za-z0-9-]{0,13}[A-Za-z0-9])?\._(?:tcp|udp)")
 """Types that may be announced (RFC 6335, section 5.1)."""
-_SEEN_TYPE = re.compile(
+_LENIENT_TYPE = re.compile(
     r"_(?!-|[^.]*--|[^.]*-\.)(?=[A-Za-z0-9_-]*[A-Za-z])[A-Za-z0-9_-]{1,62}\._(?:tcp|udp)", re.IGNORECASE
 )
 """The looser syntax of the types that real devices announce."""
@@ -52,7 +52,7 @@ class Service(Value):
         ):
             raise OptionError("name", f"must have 1 to {MAX_INSTANCE_LENGTH} bytes and no control characters")
         if not 0 <= self.port <= 65535:
-            raise OptionError("port", "must be within 0 to 65535")
+            raise OptionError("port", "must be from 0 to 65535")
         total = 0
         for key, value in self.properties.items():
             size = len(key.encode()) + (len(value) + 1 if value else 0)
@@ -63,7 +63,7 @@ class Service(Value):
                 )
             total += 1 + size
         if total > _MAX_TXT_SIZE:
-            raise OptionError("properties", f"must have at most {_MAX_TXT_SIZE} bytes together; got {total}")
+            raise OptionError("properties", f"must have at most {_MAX_TXT_SIZE} bytes in total; got {total}")
 
 
 class ServiceEventKind(enum.Enum):
@@ -76,7 +76,7 @@ class ServiceEventKind(enum.Enum):
 
 
 class ServiceEvent(Value):
-    """An event of one service."""
+    """A change to one service."""
 
     kind: ServiceEventKind
     service: Service
@@ -91,7 +91,7 @@ def full_type(service_type: str) -> str:
     """
     short = service_type.removesuffix(".").removesuffix(".local")
     if not _TYPE.fullmatch(short):
-        reason = f"{service_type!r} is not like _http._tcp, with 1 to 15 letters, digits and hyphens"
+        reason = f"{service_type!r} must look like _http._tcp, with 1 to 15 letters, digits and hyphens"
         raise OptionError("service type", reason)
     return f"{short}.{_DOMAIN}"
 
@@ -104,11 +104,11 @@ def browsed_type(service_type: str) -> tuple[str, str]:
     """
     subtype, mark, main = service_type.rpartition(_SUBTYPE)
     short = main.removesuffix(".").removesuffix(".local")
-    if not _SEEN_TYPE.fullmatch(short):
-        raise OptionError("service type", f"{service_type!r} is not like _http._tcp")
+    if not _LENIENT_TYPE.fullmatch(short):
+        raise OptionError("service type", f"{service_type!r} must look like _http._tcp")
     full = f"{short}.{_DOMAIN}"
     if mark and (not 0 < len(subtype.encode()) <= MAX_INSTANCE_LENGTH or "." in subtype):
-        raise OptionError("service type", f"{service_type!r} is not like _printer._sub._http._tcp")
+        raise OptionError("service type", f"{service_type!r} must look like _printer._sub._http._tcp")
     return f"{subtype}{mark}{full}", full
 
 

@@ -96,14 +96,14 @@ MdnsCodec = OpenText | SealedText
 
 
 SERVICE_TYPE = "_covey._tcp"
-_SIGHTINGS_PER_SERVICE = 4
+_MAX_SIGHTINGS = 4
 """Maximum number of addresses reported for one record."""
 _MAX_SENDERS = 4096
 _INTERFACE_RETRY = 5.0
 """Seconds between checks of whether our interfaces are back."""
 _MAX_NAME_LENGTH = 50
 _UUID_DIGITS = 6
-_RANDOM_NAME = 6
+_RANDOM_NAME_BYTES = 6
 
 _logger = logging.getLogger(__name__)
 
@@ -144,7 +144,9 @@ class MdnsSource:
         self._sink = sink
         self._codec = codec or OpenText()
         self.name = (
-            os.urandom(_RANDOM_NAME).hex() if self._codec.hides_names else _instance(name, announcement.uuid)
+            os.urandom(_RANDOM_NAME_BYTES).hex()
+            if self._codec.hides_names
+            else _instance_name(name, announcement.uuid)
         )
         self._pins = tuple(interfaces)
         self._replay = ReplayGuard(_MAX_SENDERS)
@@ -178,7 +180,7 @@ class MdnsSource:
         try:
             while True:
                 try:
-                    await self._work()
+                    await self._run_until_flooded()
                 except InterfaceUnavailable:  # the node itself reports this if it finds no peers
                     await asyncio.sleep(_INTERFACE_RETRY)
                     continue
@@ -192,12 +194,12 @@ class MdnsSource:
             self.is_running = False
             self._started.set()
 
-    async def _work(self) -> None:
+    async def _run_until_flooded(self) -> None:
         """Register and browse until mDNS is flooded."""
         self._zone = Zone(self._pins, ipv6=False)
-        self._zone.renew = lambda: self._codec.encode(self._announcement)[1]
+        self._zone.refresh_properties = lambda: self._codec.encode(self._announcement)[1]
         async with self._zone as zone:
-            zone.watch_packets(self._heard)
+            zone.watch_packets(self._count_records)
             async with ServiceWatcher(zone, browsed_type(SERVICE_TYPE), self._on_event):
                 port, properties = self._codec.encode(self._announcement)
                 service = Service(self.name, SERVICE_TYPE, port, properties=properties)
@@ -207,8 +209,7 @@ class MdnsSource:
                 await self._flooded.wait()
                 self.is_running = False
 
-    def _heard(self, records: int) -> None:
-        """Count received records."""
+    def _count_records(self, records: int) -> None:
         if not self._token_bucket.take(asyncio.get_running_loop().time(), records):
             self._flooded.set()
 
@@ -240,9 +241,10 @@ class MdnsSource:
             self._sink(Sighting(beacon.uuid, "mdns", endpoint, key, source=address))
 
 
-def _instance(name: str, uuid: UUID) -> str:
-    """Return a unique name, because the check for a taken name is unreliable: nodes of one host share mDNS's port, and
-    each unicast answer reaches only one of them.
+def _instance_name(name: str, uuid: UUID) -> str:
+    """Return a name that is unique without probing.
+
+    Probing is unreliable: nodes on one host share the mDNS port, and a unicast answer reaches only one of them.
     """
     printable = "".join(character for character in name if character.isprintable())
     start = without_dots(printable).encode()[:_MAX_NAME_LENGTH].decode("utf-8", "ignore") or "covey"
@@ -251,11 +253,11 @@ def _instance(name: str, uuid: UUID) -> str:
 
 def _nearest(addresses: Sequence[str], interfaces: Sequence[Interface]) -> list[str]:
     """Return the addresses to try: those in our own networks, else the first ones."""
-    near = [
+    on_link = [
         address
         for address in addresses
         if ":" not in address and any(one.reaches(address) for one in interfaces if one.family == 4)
     ]
-    # a link-local address cannot be connected to without its zone
-    whole = [address for address in addresses if not address.lower().startswith("fe80:") or "%" in address]
-    return (near or whole)[:_SIGHTINGS_PER_SERVICE]
+    # A link-local address is unusable without its zone.
+    usable = [address for address in addresses if not address.lower().startswith("fe80:") or "%" in address]
+    return (on_link or usable)[:_MAX_SIGHTINGS]

@@ -29,11 +29,11 @@ _PROBE_TIMEOUT_MS = 1200
 """Milliseconds to wait when probing whether a name is taken. Responders delay repeated answers by a second."""
 _HOST_PREFIX = "covey-"
 """Prefix of the host names of our services."""
-_TRIES = 100
-_SETTLE = 0.4
-"""Seconds until programs that checked the same name at the same time have announced it, too."""
-_OUTDATED = 1.1
-"""Seconds after which an announcement replaces earlier ones of others (RFC 6762, section 10.2)."""
+_MAX_NAME_ATTEMPTS = 100
+_CONFLICT_WINDOW = 0.4
+"""Seconds to wait for announcements from programs that probed the same name simultaneously."""
+_CACHE_FLUSH_DELAY = 1.1
+"""Seconds after which an announcement flushes other hosts' records from caches (RFC 6762, section 10.2)."""
 
 
 class Zone:
@@ -45,8 +45,8 @@ class Zone:
 
     Attributes:
         interfaces: one row for each address in use.
-        moved: called when the interfaces in use change, or None.
-        renew: returns the properties to announce after such a change; None to keep them.
+        on_interfaces_changed: called when the interfaces in use change, or None.
+        refresh_properties: returns the properties to announce after such a change; None to keep them.
 
     Raises:
         InterfaceError: on entry, if the interface does not exist or is down.
@@ -60,27 +60,27 @@ class Zone:
         self._service: Service | None = None
         self._task: asyncio.Task[None] | None = None
         self.interfaces: tuple[Interface, ...] = ()
-        self.moved: Callable[[], Awaitable[None]] | None = None
-        self.renew: Callable[[], Mapping[str, bytes]] | None = None
+        self.on_interfaces_changed: Callable[[], Awaitable[None]] | None = None
+        self.refresh_properties: Callable[[], Mapping[str, bytes]] | None = None
 
     async def __aenter__(self) -> Self:
         current = current_interfaces(self._pins, ipv6=self._ipv6)
         self.interfaces = tuple(current or usable_interfaces(self._pins))
-        await asyncio.to_thread(_load)
+        await asyncio.to_thread(_import_zeroconf)
         from zeroconf.asyncio import AsyncZeroconf
 
         try:
             try:
-                self.responder = AsyncZeroconf(**self._sockets())
+                self.responder = AsyncZeroconf(**self._socket_arguments())
             except OSError:
                 # For IPv6, zeroconf lists the interfaces over netlink, which a sandbox may forbid.
                 self._ipv6, self.interfaces = False, tuple(one for one in self.interfaces if one.family == 4)
                 if not self.interfaces:
                     raise
-                self.responder = AsyncZeroconf(**self._sockets())
+                self.responder = AsyncZeroconf(**self._socket_arguments())
         except OSError as error:
             raise ResourceError.of("mDNS (UDP port 5353)", error) from error
-        self._task = asyncio.create_task(self._follow(), name="mdns interfaces")
+        self._task = asyncio.create_task(self._watch_interfaces(), name="mdns interfaces")
         return self
 
     async def __aexit__(self, *_: object) -> None:
@@ -94,13 +94,13 @@ class Zone:
         """The responder's `Zeroconf` object, with its cache and listeners."""
         return self.responder.zeroconf
 
-    def watch_packets(self, heard: Callable[[int], None]) -> None:
-        """Call `heard` with the number of records in each received packet."""
+    def watch_packets(self, on_packet: Callable[[int], None]) -> None:
+        """Call `on_packet` with the number of records in each received packet."""
         from zeroconf import RecordUpdate, RecordUpdateListener
 
         class Listener(RecordUpdateListener):
             def async_update_records(self, zc: Zeroconf, now: float, records: list[RecordUpdate]) -> None:
-                heard(len(records))
+                on_packet(len(records))
 
         self.zeroconf.async_add_listener(Listener(), None)
 
@@ -131,19 +131,17 @@ class Zone:
                 raise OptionError("name", reason) from error
             self._service = named  # from now on it is updated when interfaces change
             await sent
-            is_ours = None if is_unique else await self._keeps_name(named, full)
-            if is_ours is False:
+            has_won = None if is_unique else await self._wins_conflict(named, full)
+            if has_won is False:
                 self._service = None
                 # No goodbye is sent, because it would also remove the other service.
                 self.zeroconf.registry.async_remove(info)
                 continue
-            if is_ours:
-                await asyncio.sleep(_OUTDATED)
+            if has_won:
+                await asyncio.sleep(_CACHE_FLUSH_DELAY)
                 await (await self.responder.async_update_service(_info(self._service, weight=1)))
             return self._service
-        raise OptionError(
-            "name", f"{service.name!r} is taken, also with all numbers that were tried after it"
-        )
+        raise OptionError("name", f"{service.name!r} is taken, and so are all numbered variants")
 
     async def _is_taken(self, name: str, full: str) -> bool:
         """Query by multicast whether a name is taken, so that the answer is multicast, too.
@@ -154,24 +152,24 @@ class Zone:
         from zeroconf import DNSQuestionType
         from zeroconf.asyncio import AsyncServiceInfo
 
-        asked = AsyncServiceInfo(full, f"{name}.{full}")
-        if await asked.async_request(self.zeroconf, _PROBE_TIMEOUT_MS, DNSQuestionType.QM):
+        query = AsyncServiceInfo(full, f"{name}.{full}")
+        if await query.async_request(self.zeroconf, _PROBE_TIMEOUT_MS, DNSQuestionType.QM):
             return True
         return bool(self.zeroconf.cache.async_entries_with_name(f"{name}.{full}".lower()))
 
-    async def _keeps_name(self, service: Service, full: str) -> bool | None:
+    async def _wins_conflict(self, service: Service, full: str) -> bool | None:
         """Return whether we keep a name that was just announced; None if there is no other claim.
 
         If several programs claim it simultaneously, a non-covey program wins, or else the one whose host name sorts
         first.
         """
-        await asyncio.sleep(_SETTLE)
+        await asyncio.sleep(_CONFLICT_WINDOW)
         records = self.zeroconf.cache.async_entries_with_name(f"{service.name}.{full}".lower())
         hosts = {server.lower() for record in records if (server := getattr(record, "server", ""))}
         others = hosts - {service.host.lower()}
         return _rank(service.host.lower()) < min(map(_rank, others)) if others else None
 
-    async def _follow(self) -> None:
+    async def _watch_interfaces(self) -> None:
         """Adapt to changes of interfaces and addresses."""
         changed = asyncio.Event()
         async with InterfaceWatch(changed.set):
@@ -179,9 +177,9 @@ class Zone:
                 await changed.wait()
                 changed.clear()
                 with contained("mDNS on changed interfaces"):
-                    await self._move()
+                    await self._update_interfaces()
 
-    async def _move(self) -> None:
+    async def _update_interfaces(self) -> None:
         try:
             interfaces = tuple(usable_interfaces(self._pins, ipv6=self._ipv6))
         except InterfaceError:
@@ -190,14 +188,14 @@ class Zone:
         if is_same and (self._service is None or self._service.addresses == self._addresses()):
             return
         if (service := self._service) is not None:
-            properties = service.properties if self.renew is None else self.renew()
+            properties = service.properties if self.refresh_properties is None else self.refresh_properties()
             self._service = service = replace(service, addresses=self._addresses(), properties=properties)
             self.zeroconf.registry.async_update(_info(service))
-        await self.responder.async_update_interfaces(**self._sockets())
+        await self.responder.async_update_interfaces(**self._socket_arguments())
         if service is not None:
             await (await self.responder.async_update_service(_info(service)))
-        if self.moved is not None:
-            await self.moved()
+        if self.on_interfaces_changed is not None:
+            await self.on_interfaces_changed()
 
     def _addresses(self) -> tuple[str, ...]:
         """Return the addresses of our services: those of the interfaces in use."""
@@ -206,7 +204,7 @@ class Zone:
         found += [row.address for row in list_interfaces() if row.family == 6 and row.name in with_ipv6]
         return tuple(dict.fromkeys(found))
 
-    def _sockets(self) -> dict[str, Any]:
+    def _socket_arguments(self) -> dict[str, Any]:
         """Return the interfaces for zeroconf: addresses for IPv4, indexes for IPv6."""
         from zeroconf import IPVersion
 
@@ -235,8 +233,8 @@ def advertise(
         properties: the content of the TXT record.
         interfaces: name or address, or several; empty for all suitable ones.
 
-        Raises:
-            OptionError: a value is not valid in DNS-SD.
+    Raises:
+        OptionError: a value is not valid in DNS-SD.
     """
     full_type(service_type)
     values = {
@@ -257,7 +255,6 @@ class AdvertisedService:
     def __init__(self, service: Service, interfaces: str | Sequence[str] = ()) -> None:
         self._zone = Zone(as_pins(interfaces))
         self._service = service
-        """The announced service, with its final name."""
 
     @property
     def service(self) -> Service:
@@ -287,12 +284,12 @@ def without_dots(name: str) -> str:
 
 
 def names_for(name: str) -> Iterator[str]:
-    """Yield the name, then the name with numeric suffixes, shortened to fit: a hundred in all."""
-    wanted = without_dots(name)
-    yield wanted
-    for number in range(2, _TRIES + 1):
-        end = f"-{number}"
-        yield wanted.encode()[: MAX_INSTANCE_LENGTH - len(end)].decode("utf-8", "ignore") + end
+    """Yield the name, then the name with numeric suffixes, shortened to fit: `_MAX_NAME_ATTEMPTS` in total."""
+    base = without_dots(name)
+    yield base
+    for number in range(2, _MAX_NAME_ATTEMPTS + 1):
+        suffix = f"-{number}"
+        yield base.encode()[: MAX_INSTANCE_LENGTH - len(suffix)].decode("utf-8", "ignore") + suffix
 
 
 def _own_host_name() -> str:
@@ -324,6 +321,6 @@ def _info(service: Service, *, weight: int = 0) -> AsyncServiceInfo:
     )
 
 
-def _load() -> None:
+def _import_zeroconf() -> None:
     """Import the package outside of the event loop's thread, as it takes tens of milliseconds."""
     import zeroconf.asyncio  # noqa: F401

@@ -46,7 +46,7 @@ class ServiceNames(Value):
     ::
 
         type      socket             purpose
-        base      SOCK_RDM           discovery: is published while the node lives, takes introductions
+        base      SOCK_RDM           discovery: published while the node runs; receives introductions
         base + 1  SOCK_STREAM, ZMTP  the mailbox (ROUTER)
         base + 2  SOCK_STREAM, ZMTP  topics (XPUB)
         base + 3                     reserved
@@ -125,7 +125,7 @@ class TipcCore:
         self._names = names
         self._own: SocketAddress | None = None
         self._neighbours: dict[SocketAddress, _Neighbour] = {}
-        self._silent: dict[SocketAddress, None] = {}  # those without an introduction, oldest first
+        self._unintroduced: dict[SocketAddress, None] = {}  # those without an introduction, oldest first
         self._early: BoundedTable[SocketAddress, Beacon] = BoundedTable(MAX_EARLY)
         self._sockets: dict[UUID, set[SocketAddress]] = {}
         self._down: BoundedTable[int, None] = BoundedTable(MAX_DOWN)
@@ -150,22 +150,22 @@ class TipcCore:
             return
         if len(self._neighbours) >= MAX_KNOWN:
             self.counts["refused"] += 1
-            if not self._silent:
+            if not self._unintroduced:
                 return
-            self.withdrawn(next(iter(self._silent)))
+            self.withdrawn(next(iter(self._unintroduced)))
         self.counts["published"] += 1
         neighbour = self._neighbours[sender] = _Neighbour(instance)
-        self._silent[sender] = None
-        self._introduce(sender, neighbour, now)
+        self._unintroduced[sender] = None
+        self._send_introduction(sender, neighbour, now)
         beacon = self._early.pop(sender, None)
         if beacon is not None:
-            self._introduced(sender, neighbour, beacon, now)
+            self._handle_introduction(sender, neighbour, beacon, now)
 
     def withdrawn(self, sender: SocketAddress) -> None:
         """Record that a socket is no longer bound."""
         neighbour = self._neighbours.pop(sender, None)
         self._early.pop(sender, None)
-        self._silent.pop(sender, None)
+        self._unintroduced.pop(sender, None)
         if neighbour is None:
             return
         self.counts["withdrawn"] += 1
@@ -195,7 +195,7 @@ class TipcCore:
             return
         neighbour = self._neighbours.get(sender)
         if neighbour is not None:
-            self._introduced(sender, neighbour, beacon, now)
+            self._handle_introduction(sender, neighbour, beacon, now)
         else:
             self._early[sender] = beacon
 
@@ -203,10 +203,10 @@ class TipcCore:
         """Retry unanswered introductions, and repeat sightings."""
         if now >= self._retry_at:
             self._retry_at = inf
-            for sender in self._silent:
+            for sender in self._unintroduced:
                 neighbour = self._neighbours[sender]
                 if now >= neighbour.retry_at:
-                    self._introduce(sender, neighbour, now)
+                    self._send_introduction(sender, neighbour, now)
                 self._retry_at = min(self._retry_at, neighbour.retry_at)
         if now >= self._repeat_at:
             self._repeat_at = now + self._interval()
@@ -228,15 +228,17 @@ class TipcCore:
 
     # -- internals
 
-    def _introduced(self, sender: SocketAddress, neighbour: _Neighbour, beacon: Beacon, now: float) -> None:
+    def _handle_introduction(
+        self, sender: SocketAddress, neighbour: _Neighbour, beacon: Beacon, now: float
+    ) -> None:
         if self._names.instance(beacon.uuid) != neighbour.instance or beacon.uuid == self._announcement.uuid:
             self.counts["foreign"] += 1
             return
         self.counts["introduced"] += 1
-        self._silent.pop(sender, None)
+        self._unintroduced.pop(sender, None)
         if neighbour.sighting is not None:
             if neighbour.sighting.uuid == beacon.uuid and now >= neighbour.sent_at + ANSWER_GAP:
-                self._introduce(sender, neighbour, now)
+                self._send_introduction(sender, neighbour, now)
             return
         is_sealed = beacon.sequence is not None
         neighbour.sighting = Sighting(
@@ -251,7 +253,7 @@ class TipcCore:
         self._sightings.append(neighbour.sighting)
         self._repeat_at = min(self._repeat_at, now + self._interval())
 
-    def _introduce(self, sender: SocketAddress, neighbour: _Neighbour, now: float) -> None:
+    def _send_introduction(self, sender: SocketAddress, neighbour: _Neighbour, now: float) -> None:
         datagram = self._codec.encode(self._announcement, departing=False)
         self._outgoing.append((datagram, sender))
         self.counts["sent"] += 1

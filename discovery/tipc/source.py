@@ -63,7 +63,7 @@ class TipcSource:
         self._watch = watch
         self._core = TipcCore(announcement, codec or OpenBeacons(), names)
         self._contained = contained("tipc")
-        self._topology = TopologyClient(self._happened, self._lost)
+        self._topology = TopologyClient(self._handle_event, self._handle_topology_error)
         self._socket: socket.socket | None = None
         self._timer: asyncio.TimerHandle | None = None
 
@@ -106,7 +106,7 @@ class TipcSource:
             self._socket.close()
             self._socket = None
 
-    def _happened(self, event: TopologyEvent) -> None:
+    def _handle_event(self, event: TopologyEvent) -> None:
         with self._contained:
             match event:
                 case ServicePublished(lower=instance, socket=sender):
@@ -128,8 +128,8 @@ class TipcSource:
         if self._watch is not None:
             self._watch(event)
 
-    def _lost(self, error: OSError) -> None:
-        _logger.warning("tipc: the topology service stopped, so TIPC finds no nodes any more: %s", error)
+    def _handle_topology_error(self, error: OSError) -> None:
+        _logger.warning("tipc: the topology service stopped, so discovery over TIPC has ended: %s", error)
 
     def _read(self) -> None:
         for _ in range(_MAX_READS_PER_ITERATION):
@@ -156,7 +156,7 @@ class TipcSource:
             # Receiver gone, or congestion: the core repeats introductions that are not answered.
             _logger.debug("tipc: introduction to %s: %s", receiver, error)
 
-    def _due(self) -> None:
+    def _handle_timeout(self) -> None:
         self._timer = None
         with self._contained:
             self._core.handle_timeout(self._loop.time())
@@ -174,4 +174,4 @@ class TipcSource:
             self._timer = None
         deadline = self._core.next_timeout()
         if deadline < inf and self._socket is not None:
-            self._timer = self._loop.call_at(deadline, self._due)
+            self._timer = self._loop.call_at(deadline, self._handle_timeout)

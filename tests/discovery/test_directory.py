@@ -84,7 +84,7 @@ def test_forged_nodes_evict_each_other_but_never_connected_ones() -> None:
     for number in range(5000):
         directory.receive_sighting(seen(UUID(int=100 + number), f"tcp://10.0.0.2:{number}"), 1.0)
     assert len(directory) == 100
-    assert len(directory._holders) <= 100
+    assert len(directory._by_endpoint) <= 100
     assert A in directory
 
 
@@ -161,9 +161,9 @@ def test_endpoints_are_forgotten_with_their_nodes() -> None:
     directory = Directory(timeout=60.0)
     for port in range(1, 30):
         directory.receive_sighting(seen(A, f"tcp://10.0.0.1:{port}"), 0.0)
-    assert len(directory._holders) == 8
+    assert len(directory._by_endpoint) == 8
     directory.handle_timeout(100.0)
-    assert directory._holders == {}
+    assert directory._by_endpoint == {}
 
 
 def test_two_nodes_with_one_name_are_both_kept_and_reported() -> None:
@@ -177,7 +177,7 @@ def test_two_nodes_with_one_name_are_both_kept_and_reported() -> None:
     directory.node_departed(B)
     assert directory.receive_sighting(seen(A, "tcp://10.0.0.0:1"), 2.0) == []
     assert directory.node_connected(A, "robot") == []
-    assert directory._named == {"robot": {A}}
+    assert directory._by_name == {"robot": {A}}
 
 
 def test_programs_of_one_member_are_not_namesakes() -> None:

@@ -54,7 +54,7 @@ def test_skips_windows_networks_of_virtual_machines(name: str, description: str)
     assert verdict(row(name, "172.17.0.1", label=description), name).is_used
 
 
-def test_uses_the_switch_by_which_windows_itself_reaches_the_network() -> None:
+def test_uses_the_external_hyper_v_switch() -> None:
     description = "Hyper-V Virtual Ethernet Adapter"
     assert verdict(row("vEthernet (Office)", "10.0.0.1", label=description, has_gateway=True)).is_used
 
@@ -84,7 +84,7 @@ def test_skips_tunnels_by_kind() -> None:
         ({"kind": "veth"}, "is up and can broadcast"),
     ],
 )
-def test_a_link_of_any_name_is_known_by_its_kind_and_ports(details: dict[str, Any], reason: str) -> None:
+def test_a_link_of_any_name_is_classified_by_its_kind_and_ports(details: dict[str, Any], reason: str) -> None:
     assert verdict(row("office", "10.8.0.1", **details)).reason == reason
 
 
@@ -106,7 +106,7 @@ def test_a_port_of_a_bridge_cannot_be_used_even_when_pinned() -> None:
         (row("eth0"), "has no IPv4 address"),
     ],
 )
-def test_says_why_an_interface_cannot_be_used_even_when_pinned(interface: Interface, reason: str) -> None:
+def test_explains_why_an_interface_cannot_be_used_even_when_pinned(interface: Interface, reason: str) -> None:
     assert verdict(interface).reason == reason
     with pytest.raises(InterfaceError, match="cannot be used") as caught:
         verdict(interface, interface.name)
@@ -191,7 +191,7 @@ def test_computes_the_directed_broadcast_address(address: str, prefix: int, broa
     assert row("eth0", address, prefix).broadcast == broadcast
 
 
-def test_knows_link_local_addresses_of_ipv6() -> None:
+def test_recognizes_ipv6_link_local_addresses() -> None:
     assert row("eth0", "fe80::1", 64, family=6).is_link_local
     assert not row("eth0", "fd00::1", 64, family=6).is_link_local
     assert row("eth0", "fe80::1", 64, family=6).broadcast == ""
@@ -209,7 +209,7 @@ def test_ipv6_is_used_only_where_ipv4_is_missing_unless_requested() -> None:
     assert not choose([LINK_LOCAL], ipv6=False)[0].is_used
 
 
-def test_a_global_address_of_ipv6_stands_for_the_link_local_one_of_its_interface() -> None:
+def test_a_global_ipv6_address_selects_the_link_local_one_of_its_interface() -> None:
     rows = [LINK_LOCAL, row("eth0", "fd00::1", 64, family=6), row("eth1", "fe80::1", 64, family=6, index=8)]
     assert [one.is_used for one in choose(rows, ["fd00::1"])] == [True, False, False]
     assert [one.is_used for one in choose(rows, ["fe80::1%eth1"])] == [False, False, True]

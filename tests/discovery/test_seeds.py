@@ -24,7 +24,7 @@ from covey.errors import EndpointError
         ("[fd00::1]:7000", "tcp://[fd00::1]:7000"),
     ],
 )
-def test_seeds_may_be_written_in_any_usual_way(written: str, endpoint: str) -> None:
+def test_seeds_accept_the_usual_notations(written: str, endpoint: str) -> None:
     assert seed_endpoint(written) == endpoint
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from contextlib import suppress
 
-from covey.tools.bench.multicast.segment import NoNetworks as LanError
+from covey.tools.bench.multicast.segment import NamespaceError as LanError
 from covey.tools.bench.multicast.segment import Shell
 
 __all__ = ["Holder", "LanError"]

@@ -20,7 +20,7 @@ pytestmark = pytest.mark.lan
 GUIDE = Path(__file__).parents[2] / "docs" / "authority.md"
 _LINE = re.compile(r"^(owner|kitchen|cellar)\$ (.+)$", re.M)
 TYPIST = Path(__file__).parent / "programs" / "typist.py"
-_PASSPHRASE = ("Passphrase of", "correct horse")
+_PASSPHRASE = ("Passphrase for", "correct horse")
 PROMPTS = {
     "authority new": ("New passphrase for", "correct horse", "Repeat for confirmation", "correct horse"),
     "join approve": ("Does the machine show the same words?", "y", *_PASSPHRASE),

@@ -1,6 +1,6 @@
 """The benchmark cases: which sockets each of the two processes opens, and which one measures.
 
-`home` binds and starts first, `away` connects. Blocking implementations run the same code without `async` and
+`server` binds and starts first, `client` connects. Blocking implementations run the same code without `async` and
 `await` (`sockets.without_await`), so measured loops must not use any other asyncio feature.
 """
 
@@ -16,10 +16,10 @@ from typing import Any
 from covey.system.limits import allow_many_files, resident_memory
 
 from . import mesh
-from .spec import Talk, ThroughputMeter, WorkerSpec, percentile
+from .spec import Reporter, ThroughputMeter, WorkerSpec, percentile
 
 LOOPBACK = "tcp://127.0.0.1:*"
-Role = Callable[[Any, WorkerSpec, Talk], Any]
+Role = Callable[[Any, WorkerSpec, Reporter], Any]
 """The function that one process runs; it receives an adapter that opens sockets."""
 
 
@@ -29,8 +29,8 @@ class Case:
 
     title: str
     unit: str
-    home: Role
-    away: Role | None = None
+    server: Role
+    client: Role | None = None
     """None if there is only one process."""
     more_is_better: bool = True
     size: int = 32
@@ -44,7 +44,7 @@ class Case:
     """Whether the report also shows throughput in bytes."""
     sizes: tuple[int, ...] = ()
     """Payload sizes in bytes to measure in sequence, instead of `size`."""
-    line_up: tuple[str, ...] = ()
+    variants: tuple[str, ...] = ()
     """Variants to measure instead of the usual implementations; the first is compared with the others."""
 
 
@@ -92,17 +92,17 @@ async def drain(sock: Any, spec: WorkerSpec) -> float:
     return meter.rate
 
 
-async def pull(adapter: Any, spec: WorkerSpec, talk: Talk) -> None:
+async def pull(adapter: Any, spec: WorkerSpec, reporter: Reporter) -> None:
     sock = adapter.open("pull")
     endpoint = "tipc://<*>" if spec.case == "tipc" else LOOPBACK
-    talk.met(endpoint=await adapter.bind(sock, endpoint))
-    talk.result(await drain(sock, spec))
+    reporter.ready(endpoint=await adapter.bind(sock, endpoint))
+    reporter.result(await drain(sock, spec))
 
 
-async def push(adapter: Any, spec: WorkerSpec, _talk: Talk) -> None:
+async def push(adapter: Any, spec: WorkerSpec, _reporter: Reporter) -> None:
     socks = [adapter.open("push") for _ in range(spec.peers)]
     for sock in socks:
-        await adapter.connect(sock, spec.meeting["endpoint"])
+        await adapter.connect(sock, spec.rendezvous["endpoint"])
     await flood(socks, spec)
 
 
@@ -110,27 +110,27 @@ def mechanism(spec: WorkerSpec) -> str:
     return {"plain": "", "noise": "noise"}.get(spec.implementation, "curve")
 
 
-async def pull_secure(adapter: Any, spec: WorkerSpec, talk: Talk) -> None:
+async def pull_secure(adapter: Any, spec: WorkerSpec, reporter: Reporter) -> None:
     keys = adapter.new_keys()
     sock = adapter.open_secure("pull", mechanism(spec), keys)
-    talk.met(endpoint=await adapter.bind(sock, LOOPBACK), server_key=keys[0])
-    talk.result(await drain(sock, spec))
+    reporter.ready(endpoint=await adapter.bind(sock, LOOPBACK), server_key=keys[0])
+    reporter.result(await drain(sock, spec))
 
 
-async def push_secure(adapter: Any, spec: WorkerSpec, _talk: Talk) -> None:
-    sock = adapter.open_secure("push", mechanism(spec), adapter.new_keys(), spec.meeting["server_key"])
-    await adapter.connect(sock, spec.meeting["endpoint"])
+async def push_secure(adapter: Any, spec: WorkerSpec, _reporter: Reporter) -> None:
+    sock = adapter.open_secure("push", mechanism(spec), adapter.new_keys(), spec.rendezvous["server_key"])
+    await adapter.connect(sock, spec.rendezvous["endpoint"])
     await flood([sock], spec)
 
 
 INPROC = "inproc://covey-bench"
 
 
-async def pull_inproc(adapter: Any, spec: WorkerSpec, talk: Talk) -> None:
+async def pull_inproc(adapter: Any, spec: WorkerSpec, reporter: Reporter) -> None:
     sock = adapter.open("pull")
     await adapter.bind(sock, INPROC)
-    adapter.beside(push_inproc, adapter, spec)
-    talk.result(await drain(sock, spec))
+    adapter.run_concurrently(push_inproc, adapter, spec)
+    reporter.result(await drain(sock, spec))
 
 
 async def push_inproc(adapter: Any, spec: WorkerSpec) -> None:
@@ -144,29 +144,29 @@ async def push_inproc(adapter: Any, spec: WorkerSpec) -> None:
 GROUP = "bench"
 
 
-async def dish(adapter: Any, spec: WorkerSpec, talk: Talk) -> None:
+async def dish(adapter: Any, spec: WorkerSpec, reporter: Reporter) -> None:
     """Get the sender's keys, receive and measure."""
     keys = sealed_group(spec)
     # Use a different port in each process, so that concurrent runs rarely collide.
-    where = f"epgm://127.0.0.1;239.192.77.77:{20_000 + os.getpid() % 10_000}"
-    sock, mail = adapter.open("dish", security=keys), adapter.open("pull")
+    group_endpoint = f"epgm://127.0.0.1;239.192.77.77:{20_000 + os.getpid() % 10_000}"
+    sock, key_socket = adapter.open("dish", security=keys), adapter.open("pull")
     sock.join(GROUP)
-    await adapter.connect(sock, where)
-    talk.met(endpoint=where, mail=await adapter.bind(mail, LOOPBACK))
-    key_message = await mail.recv()
+    await adapter.connect(sock, group_endpoint)
+    reporter.ready(endpoint=group_endpoint, keys=await adapter.bind(key_socket, LOOPBACK))
+    key_message = await key_socket.recv()
     if keys is not None:
         keys.welcome("radio")
         keys.take("radio", key_message)
-    talk.result(await drain(sock, spec))
+    reporter.result(await drain(sock, spec))
 
 
-async def radio(adapter: Any, spec: WorkerSpec, _talk: Talk) -> None:
+async def radio(adapter: Any, spec: WorkerSpec, _reporter: Reporter) -> None:
     """Hand the keys to the receiver, then send."""
-    keys, mail = sealed_group(spec), adapter.open("push")
-    await adapter.connect(mail, spec.meeting["mail"])
-    await mail.send(keys.welcome("dish")[0][1] if keys is not None else b"clear")
+    keys, key_socket = sealed_group(spec), adapter.open("push")
+    await adapter.connect(key_socket, spec.rendezvous["keys"])
+    await key_socket.send(keys.welcome("dish")[0][1] if keys is not None else b"clear")
     sock = adapter.open("radio", security=keys, rate=-1, xpub_nodrop=True)
-    await adapter.connect(sock, spec.meeting["endpoint"])
+    await adapter.connect(sock, spec.rendezvous["endpoint"])
     batch = payloads(spec)
     while True:
         for payload in batch:
@@ -193,12 +193,12 @@ SYNC, GO = b"sync", b"go"
 SYNC_SECONDS = 0.02
 
 
-async def publish(adapter: Any, spec: WorkerSpec, talk: Talk) -> None:
+async def publish(adapter: Any, spec: WorkerSpec, reporter: Reporter) -> None:
     pub, acks = adapter.open_unlimited("pub"), adapter.open("pull")
     endpoint = await adapter.bind(pub, LOOPBACK)
-    talk.met(endpoint=endpoint, acks=await adapter.bind(acks, LOOPBACK))
+    reporter.ready(endpoint=endpoint, acks=await adapter.bind(acks, LOOPBACK))
     await pub.send(SYNC)
-    while not await adapter.hears(acks, SYNC_SECONDS):
+    while not await adapter.try_receive(acks, SYNC_SECONDS):
         await pub.send(SYNC)
     await pub.send(GO)
     payload, credit, send = bytes(spec.size), 2 * ThroughputMeter(spec).burst, pub.send
@@ -208,12 +208,12 @@ async def publish(adapter: Any, spec: WorkerSpec, talk: Talk) -> None:
         credit = int(await acks.recv())
 
 
-async def subscribe(adapter: Any, spec: WorkerSpec, talk: Talk) -> None:
+async def subscribe(adapter: Any, spec: WorkerSpec, reporter: Reporter) -> None:
     acks, subs = adapter.open("push"), [adapter.open_unlimited("sub") for _ in range(spec.peers)]
-    await adapter.connect(acks, spec.meeting["acks"])
+    await adapter.connect(acks, spec.rendezvous["acks"])
     for sub in subs:
         adapter.subscribe(sub, b"")
-        await adapter.connect(sub, spec.meeting["endpoint"])
+        await adapter.connect(sub, spec.rendezvous["endpoint"])
     for sub in subs:
         await sub.recv()
     await acks.send(b"ready")
@@ -227,7 +227,7 @@ async def subscribe(adapter: Any, spec: WorkerSpec, talk: Talk) -> None:
             for _ in range(burst):
                 await receive()
         await acks.send(b"%d" % burst)
-    talk.result(meter.rate * len(subs))
+    reporter.result(meter.rate * len(subs))
 
 
 # -- requests and replies
@@ -236,26 +236,26 @@ IN_FLIGHT = 100
 """Requests that a DEALER keeps in flight."""
 
 
-async def reply(adapter: Any, _spec: WorkerSpec, talk: Talk) -> None:
+async def reply(adapter: Any, _spec: WorkerSpec, reporter: Reporter) -> None:
     """Echo each request until killed."""
     sock = adapter.open("rep")
-    talk.met(endpoint=await adapter.bind(sock, LOOPBACK))
+    reporter.ready(endpoint=await adapter.bind(sock, LOOPBACK))
     while True:
         await sock.send(await sock.recv())
 
 
-async def route(adapter: Any, _spec: WorkerSpec, talk: Talk) -> None:
+async def route(adapter: Any, _spec: WorkerSpec, reporter: Reporter) -> None:
     """Echo each message until killed."""
     sock = adapter.open("router")
-    talk.met(endpoint=await adapter.bind(sock, LOOPBACK))
+    reporter.ready(endpoint=await adapter.bind(sock, LOOPBACK))
     while True:
         await sock.send_multipart(await sock.recv_multipart())
 
 
-async def request(adapter: Any, spec: WorkerSpec, talk: Talk) -> None:
+async def request(adapter: Any, spec: WorkerSpec, reporter: Reporter) -> None:
     """Send one request at a time; the result is the median round trip after the warm-up."""
     sock = adapter.open("req")
-    await adapter.connect(sock, spec.meeting["endpoint"])
+    await adapter.connect(sock, spec.rendezvous["endpoint"])
     payload, samples, clock = bytes(spec.size), list[float](), time.perf_counter
     await sock.send(payload)
     await sock.recv()
@@ -267,13 +267,13 @@ async def request(adapter: Any, spec: WorkerSpec, talk: Talk) -> None:
             await sock.recv()
             samples.append(clock() - started)
     median, slow = (percentile(samples[-meter.measured :], percent) * 1e6 for percent in (50, 99))
-    talk.result(median, p99_microseconds=slow, per_second=meter.rate)
+    reporter.result(median, p99_microseconds=slow, per_second=meter.rate)
 
 
-async def deal(adapter: Any, spec: WorkerSpec, talk: Talk) -> None:
+async def deal(adapter: Any, spec: WorkerSpec, reporter: Reporter) -> None:
     """Keep many requests in flight, and count the replies."""
     sock = adapter.open("dealer")
-    await adapter.connect(sock, spec.meeting["endpoint"])
+    await adapter.connect(sock, spec.rendezvous["endpoint"])
     payload = bytes(spec.size)
     for _ in range(IN_FLIGHT):
         await sock.send(payload)
@@ -283,7 +283,7 @@ async def deal(adapter: Any, spec: WorkerSpec, talk: Talk) -> None:
         for _ in range(burst):
             await sock.send(payload)
             await sock.recv()
-    talk.result(meter.rate)
+    reporter.result(meter.rate)
 
 
 # -- the cost of many subscriptions, relative to a few
@@ -294,18 +294,18 @@ async def deal(adapter: Any, spec: WorkerSpec, talk: Talk) -> None:
 FEW, TOPICS = 10, 1000
 
 
-async def publish_unmatched(adapter: Any, spec: WorkerSpec, talk: Talk) -> None:
+async def publish_unmatched(adapter: Any, spec: WorkerSpec, reporter: Reporter) -> None:
     """Measure an XPUB with few subscriptions and one with many."""
     few, many = adapter.open_unlimited("xpub"), adapter.open_unlimited("xpub")
     endpoint = await adapter.bind(few, LOOPBACK)
-    talk.met(few=endpoint, many=await adapter.bind(many, LOOPBACK))
+    reporter.ready(few=endpoint, many=await adapter.bind(many, LOOPBACK))
     for sock, count in ((few, FEW), (many, spec.peers)):
         for _ in range(count):
             await sock.recv()
     await cost(few, FEW, spec)  # a warm-up
     few_cost = await cost(few, FEW, spec)
     many_cost = await cost(many, spec.peers, spec)
-    talk.result(many_cost / few_cost, few_nanoseconds=few_cost * 1e9, many_nanoseconds=many_cost * 1e9)
+    reporter.result(many_cost / few_cost, few_nanoseconds=few_cost * 1e9, many_nanoseconds=many_cost * 1e9)
 
 
 async def cost(sock: Any, count: int, spec: WorkerSpec) -> float:
@@ -320,13 +320,13 @@ async def cost(sock: Any, count: int, spec: WorkerSpec) -> float:
     return (time.perf_counter() - started) / sent
 
 
-async def subscribe_many(adapter: Any, spec: WorkerSpec, _talk: Talk) -> None:
+async def subscribe_many(adapter: Any, spec: WorkerSpec, _reporter: Reporter) -> None:
     """Subscribe one SUB to few prefixes and one to many: to even numbers, while odd ones are published."""
     few, many = adapter.open_unlimited("sub"), adapter.open_unlimited("sub")
     for name, sock, count in (("few", few, FEW), ("many", many, spec.peers)):
         for number in range(count):
             adapter.subscribe(sock, b"sensor/%08d/" % (2 * number))
-        await adapter.connect(sock, spec.meeting[name])
+        await adapter.connect(sock, spec.rendezvous[name])
     await few.recv()
 
 
@@ -344,12 +344,12 @@ def resident() -> int:
     return resident_memory()
 
 
-async def accept(adapter: Any, spec: WorkerSpec, talk: Talk) -> None:
+async def accept(adapter: Any, spec: WorkerSpec, reporter: Reporter) -> None:
     """Accept connections, and receive one message on each."""
     allow_many_files()
     sock, signal = adapter.open("pull"), adapter.open("push")
     endpoint = await adapter.bind(sock, LOOPBACK)
-    talk.met(endpoint=endpoint, signal=await adapter.bind(signal, LOOPBACK))
+    reporter.ready(endpoint=endpoint, signal=await adapter.bind(signal, LOOPBACK))
     for _ in range(WARM_UP_CONNECTIONS):
         await sock.recv()
     before = resident()
@@ -357,19 +357,19 @@ async def accept(adapter: Any, spec: WorkerSpec, talk: Talk) -> None:
         if number % CONNECT_BATCH == 0:
             await signal.send(b"go on")
         await sock.recv()
-    talk.result((resident() - before) / spec.peers / 1024)
+    reporter.result((resident() - before) / spec.peers / 1024)
 
 
-async def connect(adapter: Any, spec: WorkerSpec, _talk: Talk) -> None:
+async def connect(adapter: Any, spec: WorkerSpec, _reporter: Reporter) -> None:
     """Connect many PUSH sockets, send one message on each, and keep them open."""
     allow_many_files()
     signal = adapter.open("pull")
-    await adapter.connect(signal, spec.meeting["signal"])
+    await adapter.connect(signal, spec.rendezvous["signal"])
     socks = [adapter.open("push") for _ in range(WARM_UP_CONNECTIONS + spec.peers)]
     for number, sock in enumerate(socks):
         if number % CONNECT_BATCH == WARM_UP_CONNECTIONS:
             await signal.recv()
-        await adapter.connect(sock, spec.meeting["endpoint"])
+        await adapter.connect(sock, spec.rendezvous["endpoint"])
         await sock.send(b"here")
     await signal.recv()
 
@@ -380,7 +380,7 @@ CASES = {
     "push-pull": _PUSH_PULL,
     "pub-sub": _PUB_SUB,
     "req-rep": Case(
-        "REQ to REP and back, median round trip, two processes over TCP",
+        "REQ to REP, median round trip, two processes over TCP",
         "µs",
         reply,
         request,
@@ -394,13 +394,13 @@ CASES = {
     ),
     "fan-out": replace(
         _PUB_SUB,
-        title="One PUB to many SUB sockets of one process over TCP",
+        title="One PUB to many SUB sockets in one process over TCP",
         unit="deliveries/s",
         size=256,
         peers=50,
     ),
     "fan-in": replace(
-        _PUSH_PULL, title="Many PUSH sockets of one process to one PULL over TCP", size=256, peers=50
+        _PUSH_PULL, title="Many PUSH sockets in one process to one PULL over TCP", size=256, peers=50
     ),
     "subscriptions": Case(
         f"Publishing without a matching subscription: cost with many subscriptions, relative to {FEW}",
@@ -423,72 +423,72 @@ CASES = {
     "inproc": replace(
         _PUSH_PULL,
         title="PUSH to PULL inside one process (tasks, or threads for blocking pyzmq)",
-        home=pull_inproc,
-        away=None,
+        server=pull_inproc,
+        client=None,
     ),
     "curve": replace(
         _PUSH_PULL,
         title="PUSH to PULL encrypted by CURVE, two processes over TCP",
-        home=pull_secure,
-        away=push_secure,
+        server=pull_secure,
+        client=push_secure,
         size=1024,
     ),
     "tipc": replace(_PUSH_PULL, title="PUSH to PULL, two processes over TIPC"),
     "secure": replace(
         _PUSH_PULL,
         title="PUSH to PULL with NOISE, unencrypted, and with pyzmq's CURVE, two processes over TCP",
-        home=pull_secure,
-        away=push_secure,
+        server=pull_secure,
+        client=push_secure,
         sizes=(32, 1024, 65_536),
-        line_up=("noise", "plain", "pyzmq-curve"),
+        variants=("noise", "plain", "pyzmq-curve"),
     ),
     "secure-multicast": replace(
         _PUSH_PULL,
         title="RADIO to DISH over PGM on loopback, sealed and unencrypted, two processes",
-        home=dish,
-        away=radio,
+        server=dish,
+        client=radio,
         sizes=(32, 1024),
-        line_up=("sealed", "clear"),
+        variants=("sealed", "clear"),
     ),
 }
 _BLOCKING = ("covey.blocking", "covey.pyzmq", "pyzmq")
 CASES |= {
     "blocking": replace(
-        _PUSH_PULL, title="PUSH to PULL without asyncio, two processes over TCP", line_up=_BLOCKING
+        _PUSH_PULL, title="PUSH to PULL without asyncio, two processes over TCP", variants=_BLOCKING
     ),
     "blocking-req-rep": replace(
         CASES["req-rep"],
-        title="REQ to REP and back without asyncio, median round trip, two processes over TCP",
-        line_up=_BLOCKING,
+        title="REQ to REP without asyncio, median round trip, two processes over TCP",
+        variants=_BLOCKING,
     ),
 }
 _MESH = Case(
     "publish() to `async for` between nodes, compared with zenoh, two processes",
     "msg/s",
-    mesh.hear,
-    mesh.speak,
+    mesh.subscribe,
+    mesh.publish_stream,
     in_bytes=True,
     peers_are="subscribers",
     sizes=(32, 1024, 65_536),
-    line_up=("node", "secret-node", "zenoh"),
+    variants=("node", "secret-node", "zenoh"),
 )
 CASES |= {
     "mesh": _MESH,
     "mesh-round-trip": replace(
         _MESH,
-        title="publish() and the answer published by another node, median round trip, two processes",
+        title="publish() and another node's published reply, median round trip, two processes",
         unit="µs",
-        home=mesh.answer,
-        away=mesh.ask,
+        server=mesh.reply,
+        client=mesh.request,
         more_is_better=False,
         in_bytes=False,
         sizes=(),
     ),
     "mesh-10": replace(
-        _MESH, title="publish() to ten nodes of one process", unit="deliveries/s", peers=10, sizes=()
+        _MESH, title="publish() to ten nodes in one process", unit="deliveries/s", peers=10, sizes=()
     ),
     "mesh-50": replace(
-        _MESH, title="publish() to fifty nodes of one process", unit="deliveries/s", peers=50, sizes=()
+        _MESH, title="publish() to fifty nodes in one process", unit="deliveries/s", peers=50, sizes=()
     ),
 }
 PARTS = {
@@ -497,7 +497,7 @@ PARTS = {
     "secure": ("secure-multicast",),
 }
 """Additional cases that run as part of another."""
-LINE_UPS = tuple(each for case in CASES.values() for each in case.line_up)
-"""The variants of all cases that have their own."""
+VARIANTS = tuple(each for case in CASES.values() for each in case.variants)
+"""The variants of all cases, for `--only`."""
 ON_REQUEST = frozenset({"tipc", *PARTS, *(part for parts in PARTS.values() for part in parts)})
 """Cases that are measured only on request: few machines can run them, or they compare covey with itself."""

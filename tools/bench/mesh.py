@@ -15,7 +15,7 @@ from collections.abc import Callable
 from contextlib import AsyncExitStack
 from typing import TYPE_CHECKING, Any
 
-from .spec import WARM_UP_SECONDS, Talk, ThroughputMeter, WorkerSpec, percentile
+from .spec import WARM_UP_SECONDS, Reporter, ThroughputMeter, WorkerSpec, percentile
 
 if TYPE_CHECKING:
     from covey import Node
@@ -31,7 +31,7 @@ def _new_node(name: str, mesh: str, secret: str) -> Node:
     )
 
 
-def _meeting(spec: WorkerSpec) -> dict[str, str]:
+def _mesh_settings(spec: WorkerSpec) -> dict[str, str]:
     """Return the mesh name and secret that the nodes of a run share."""
     return {
         "mesh": f"bench-{os.getpid()}",
@@ -57,12 +57,12 @@ class _Count:
 # -- a stream, to one or many subscribers
 
 
-async def hear(_adapter: Any, spec: WorkerSpec, talk: Talk) -> None:
+async def subscribe(_adapter: Any, spec: WorkerSpec, reporter: Reporter) -> None:
     """Start the requested number of nodes, and measure the deliveries to all of them."""
     if spec.implementation == "zenoh":
-        await asyncio.to_thread(_hear_zenoh, spec, talk)
+        await asyncio.to_thread(_subscribe_zenoh, spec, reporter)
         return
-    meeting, count = _meeting(spec), _Count()
+    rendezvous, count = _mesh_settings(spec), _Count()
 
     async def listen(node: Node) -> None:
         async with node.subscribe(_STREAM) as messages:
@@ -72,34 +72,34 @@ async def hear(_adapter: Any, spec: WorkerSpec, talk: Talk) -> None:
 
     async with AsyncExitStack() as stack, asyncio.TaskGroup() as tasks:
         for number in range(spec.peers):
-            node = await stack.enter_async_context(_new_node(f"listener-{number}", **meeting))
+            node = await stack.enter_async_context(_new_node(f"listener-{number}", **rendezvous))
             tasks.create_task(listen(node))
-        talk.met(**meeting)
+        reporter.ready(**rendezvous)
         await asyncio.to_thread(_wait_until, lambda: count.messages >= spec.peers)
         await asyncio.sleep(_warm_up(spec))
         before = time.perf_counter(), count.messages
         await asyncio.sleep(spec.seconds)
-        talk.result(count.rate_since(before))
+        reporter.result(count.rate_since(before))
 
 
-async def speak(_adapter: Any, spec: WorkerSpec, _talk: Talk) -> None:
+async def publish_stream(_adapter: Any, spec: WorkerSpec, _reporter: Reporter) -> None:
     """Publish until killed, with one call for each message."""
     payload = bytes(max(1, spec.size))
     if spec.implementation == "zenoh":
         import zenoh
 
-        session = _open_zenoh(spec.meeting["endpoint"])  # closes when garbage collected
+        session = _open_zenoh(spec.rendezvous["endpoint"])  # closes when garbage collected
         publisher = session.declare_publisher(_STREAM, congestion_control=zenoh.CongestionControl.BLOCK)
         while True:
             publisher.put(payload)
-    async with _new_node("speaker", **spec.meeting) as node:
+    async with _new_node("speaker", **spec.rendezvous) as node:
         await node.wait_subscribed(_STREAM, spec.peers, timeout=60)
         publish = node.publish
         while True:
             await publish(_STREAM, payload)
 
 
-def _hear_zenoh(spec: WorkerSpec, talk: Talk) -> None:
+def _subscribe_zenoh(spec: WorkerSpec, reporter: Reporter) -> None:
     count, endpoint = _Count(), _free_endpoint()
 
     def listen(subscriber: Any) -> None:
@@ -111,67 +111,67 @@ def _hear_zenoh(spec: WorkerSpec, talk: Talk) -> None:
     sessions += [_open_zenoh(endpoint) for _ in range(spec.peers - 1)]
     for session in sessions:
         threading.Thread(target=listen, args=(session.declare_subscriber(_STREAM),), daemon=True).start()
-    talk.met(endpoint=endpoint)
+    reporter.ready(endpoint=endpoint)
     _wait_until(lambda: count.messages >= spec.peers)
     time.sleep(_warm_up(spec))
     before = time.perf_counter(), count.messages
     time.sleep(spec.seconds)
-    talk.result(count.rate_since(before))
+    reporter.result(count.rate_since(before))
 
 
 # -- requests and replies
 
 
-async def answer(_adapter: Any, spec: WorkerSpec, talk: Talk) -> None:
+async def reply(_adapter: Any, spec: WorkerSpec, reporter: Reporter) -> None:
     """Echo each request on the reply topic until killed."""
     if spec.implementation == "zenoh":
         session = _open_zenoh(endpoint := _free_endpoint(), listens=True)
-        questions, answers = session.declare_subscriber(_REQUEST), session.declare_publisher(_REPLY)
-        talk.met(endpoint=endpoint)
-        for sample in questions:
-            answers.put(sample.payload.to_bytes())
-    meeting = _meeting(spec)
-    async with _new_node("answers", **meeting) as node, node.subscribe(_REQUEST) as asked:
-        talk.met(**meeting)
-        async for question in asked:
-            await node.publish(_REPLY, question.data)
+        requests, replies = session.declare_subscriber(_REQUEST), session.declare_publisher(_REPLY)
+        reporter.ready(endpoint=endpoint)
+        for sample in requests:
+            replies.put(sample.payload.to_bytes())
+    rendezvous = _mesh_settings(spec)
+    async with _new_node("answers", **rendezvous) as node, node.subscribe(_REQUEST) as requests:
+        reporter.ready(**rendezvous)
+        async for message in requests:
+            await node.publish(_REPLY, message.data)
 
 
-async def ask(_adapter: Any, spec: WorkerSpec, talk: Talk) -> None:
+async def request(_adapter: Any, spec: WorkerSpec, reporter: Reporter) -> None:
     """Publish one request at a time; the result is the median round trip after the warm-up."""
     payload = bytes(max(1, spec.size))
     if spec.implementation == "zenoh":
-        session = _open_zenoh(spec.meeting["endpoint"])
-        answered, questions = session.declare_subscriber(_REPLY), session.declare_publisher(_REQUEST)
-        _wait_until(lambda: questions.matching_status.matching)
-        _measure_round_trips(spec, talk, lambda: (questions.put(payload), answered.recv()))
+        session = _open_zenoh(spec.rendezvous["endpoint"])
+        replies, requests = session.declare_subscriber(_REPLY), session.declare_publisher(_REQUEST)
+        _wait_until(lambda: requests.matching_status.matching)
+        _measure_round_trips(spec, reporter, lambda: (requests.put(payload), replies.recv()))
         return
-    async with _new_node("asks", **spec.meeting) as node, node.subscribe(_REPLY) as answers:
+    async with _new_node("asks", **spec.rendezvous) as node, node.subscribe(_REPLY) as replies:
         await node.wait_subscribed(_REQUEST, timeout=60)
         await node.publish(_REQUEST, payload)
-        await anext(answers)
+        await anext(replies)
         meter, samples, clock = ThroughputMeter(spec), list[float](), time.perf_counter
         while burst := meter.next_burst():
             for _ in range(burst):
                 started = clock()
                 await node.publish(_REQUEST, payload)
-                await anext(answers)
+                await anext(replies)
                 samples.append(clock() - started)
-        _report_round_trips(talk, samples[-meter.measured :])
+        _report_round_trips(reporter, samples[-meter.measured :])
 
 
-def _measure_round_trips(spec: WorkerSpec, talk: Talk, trip: Callable[[], object]) -> None:
+def _measure_round_trips(spec: WorkerSpec, reporter: Reporter, trip: Callable[[], object]) -> None:
     meter, samples, clock = ThroughputMeter(spec), list[float](), time.perf_counter
     while burst := meter.next_burst():
         for _ in range(burst):
             started = clock()
             trip()
             samples.append(clock() - started)
-    _report_round_trips(talk, samples[-meter.measured :])
+    _report_round_trips(reporter, samples[-meter.measured :])
 
 
-def _report_round_trips(talk: Talk, samples: list[float]) -> None:
-    talk.result(percentile(samples, 50) * 1e6, p99_microseconds=percentile(samples, 99) * 1e6)
+def _report_round_trips(reporter: Reporter, samples: list[float]) -> None:
+    reporter.result(percentile(samples, 50) * 1e6, p99_microseconds=percentile(samples, 99) * 1e6)
 
 
 # -- zenoh

@@ -123,7 +123,7 @@ def summarise(plan: Plan, figures: dict[str, list[float]], details: dict[str, di
         peers_are=case.peers_are,
         rounds=plan.rounds,
         rows=tuple(Row(each, tuple(figures[each]), details[each]) for each in plan.implementations),
-        subject=case.line_up[0] if case.line_up else "",
+        subject=case.variants[0] if case.variants else "",
     )
 
 
@@ -193,8 +193,8 @@ def render_svg(summaries: Sequence[Summary]) -> str:
         f'<svg xmlns="http://www.w3.org/2000/svg" width="{WIDTH}" height="{top}" '
         f'viewBox="0 0 {WIDTH} {top}" font-family="sans-serif" font-size="13">'
     )
-    ground = f'<rect width="{WIDTH}" height="{top}" fill="#ffffff"/>'
-    return "\n".join([opening, ground, *parts, "</svg>", ""])
+    background = f'<rect width="{WIDTH}" height="{top}" fill="#ffffff"/>'
+    return "\n".join([opening, background, *parts, "</svg>", ""])
 
 
 def _bar(summary: Summary, row: Row, top: int, scale: float) -> list[str]:

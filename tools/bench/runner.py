@@ -57,18 +57,18 @@ async def run_case(plan: Plan, report: Callable[[str], None]) -> Summary:
     figures: dict[str, list[float]] = {each: [] for each in plan.implementations}
     details: dict[str, dict[str, float]] = {}
     for number in range(plan.rounds):
-        turn = number % len(plan.implementations)
-        for implementation in plan.implementations[turn:] + plan.implementations[:turn]:
+        offset = number % len(plan.implementations)
+        for implementation in plan.implementations[offset:] + plan.implementations[:offset]:
             report(f"{plan.name}: round {number + 1} of {plan.rounds}, {implementation}")
             outcome = await measure(
-                replace(plan.spec, implementation=implementation), has_away=plan.case.away is not None
+                replace(plan.spec, implementation=implementation), has_client=plan.case.client is not None
             )
             figures[implementation].append(outcome["result"])
             details[implementation] = outcome["details"]
     return summarise(plan, figures, details)
 
 
-async def measure(spec: WorkerSpec, *, has_away: bool, timeout_margin: float = 60.0) -> dict[str, Any]:
+async def measure(spec: WorkerSpec, *, has_client: bool, timeout_margin: float = 60.0) -> dict[str, Any]:
     """Start the workers for one run, return the first result, and terminate them.
 
     The run counts as hung `timeout_margin` seconds after the measurement should have ended.
@@ -77,15 +77,15 @@ async def measure(spec: WorkerSpec, *, has_away: bool, timeout_margin: float = 6
     try:
         async with asyncio.timeout(timeout_margin + 4 * spec.seconds), AsyncExitStack() as stack:
             workers.append(await _start(spec, stack))
-            if has_away:
-                meeting = (await children.hear(workers[0], "meeting"))["meeting"]
-                workers.append(await _start(replace(spec, role="away", meeting=meeting), stack))
+            if has_client:
+                rendezvous = (await children.hear(workers[0], "rendezvous"))["rendezvous"]
+                workers.append(await _start(replace(spec, role="client", rendezvous=rendezvous), stack))
             return await _first_result(workers)
     except children.ChildFailed as failure:
         raise BenchFailed(spec, str(failure)) from None
     except TimeoutError:
-        complaints = [complaint for each in workers if (complaint := await children.complaint(each))]
-        raise BenchFailed(spec, "; ".join(["no result in time", *complaints])) from None
+        errors = [error for each in workers if (error := await children.complaint(each))]
+        raise BenchFailed(spec, "; ".join(["no result in time", *errors])) from None
 
 
 async def _start(spec: WorkerSpec, stack: AsyncExitStack) -> Process:

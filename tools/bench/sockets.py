@@ -66,7 +66,7 @@ class CoveySockets:
         """Start connecting."""
         await sock.connect(endpoint)
 
-    async def hears(self, sock: Any, seconds: float) -> bool:
+    async def try_receive(self, sock: Any, seconds: float) -> bool:
         """Receive a message; return whether one arrived in time."""
         try:
             async with asyncio.timeout(seconds):
@@ -75,7 +75,7 @@ class CoveySockets:
             return False
         return True
 
-    def beside(self, function: Callable[..., Any], *arguments: Any) -> None:
+    def run_concurrently(self, function: Callable[..., Any], *arguments: Any) -> None:
         """Run a function concurrently: as a task, or in a thread if calls block."""
         self._task = asyncio.create_task(function(*arguments))
 
@@ -146,10 +146,10 @@ class ZmqSockets:
     def connect(self, sock: Any, endpoint: str) -> Any:
         sock.connect(endpoint)
 
-    def hears(self, sock: Any, seconds: float) -> Any:
+    def try_receive(self, sock: Any, seconds: float) -> Any:
         return bool(sock.poll(seconds * 1000)) and sock.recv() is not None
 
-    def beside(self, function: Callable[..., Any], *arguments: Any) -> None:
+    def run_concurrently(self, function: Callable[..., Any], *arguments: Any) -> None:
         """Run a function in a thread."""
         threading.Thread(target=function, args=arguments, daemon=True).start()
 
@@ -168,10 +168,10 @@ class ZmqAsyncio(ZmqSockets):
     async def connect(self, sock: Any, endpoint: str) -> Any:
         super().connect(sock, endpoint)
 
-    async def hears(self, sock: Any, seconds: float) -> Any:
+    async def try_receive(self, sock: Any, seconds: float) -> Any:
         return bool(await sock.poll(seconds * 1000)) and await sock.recv() is not None
 
-    def beside(self, function: Callable[..., Any], *arguments: Any) -> None:
+    def run_concurrently(self, function: Callable[..., Any], *arguments: Any) -> None:
         self._task = asyncio.create_task(function(*arguments))
 
 
@@ -189,10 +189,10 @@ def sockets_for(spec: WorkerSpec) -> Any:
 def without_await(module: ModuleType) -> ModuleType:
     """Return a copy of a module with blocking functions in place of coroutines."""
     tree = ast.fix_missing_locations(_WithoutAwait().visit(ast.parse(inspect.getsource(module))))
-    made = ModuleType(module.__name__)
-    made.__package__ = module.__package__
-    exec(compile(tree, str(module.__file__), "exec"), vars(made))
-    return made
+    copy = ModuleType(module.__name__)
+    copy.__package__ = module.__package__
+    exec(compile(tree, str(module.__file__), "exec"), vars(copy))
+    return copy
 
 
 class _WithoutAwait(ast.NodeTransformer):

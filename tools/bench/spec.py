@@ -27,7 +27,7 @@ class WorkerSpec:
 
     case: str
     role: str
-    """`home` binds and starts first; `away` gets its endpoint."""
+    """`server` binds and starts first; `client` gets its endpoint."""
     implementation: str
     size: int
     """Payload size in bytes."""
@@ -39,8 +39,8 @@ class WorkerSpec:
     """Whether payloads are of different sizes, `size` on average."""
     peers: int = 1
     """Number of sockets, subscriptions or connections, for cases with many."""
-    meeting: dict[str, str] = field(default_factory=dict)
-    """Rendezvous data from `home` for `away`: endpoints and public keys."""
+    rendezvous: dict[str, str] = field(default_factory=dict)
+    """Rendezvous data from `server` for `client`: endpoints and public keys."""
     profile: str = ""
     """Where to write this worker's profile; empty to disable profiling."""
 
@@ -54,12 +54,12 @@ class WorkerSpec:
         return cls(**json.loads(text))
 
 
-class Talk:
+class Reporter:
     """Sends a worker's messages to the runner as JSON lines."""
 
-    def met(self, **meeting: str) -> None:
+    def ready(self, **rendezvous: str) -> None:
         """Report how to reach this worker, so that the runner can start the other one."""
-        self._write({"meeting": meeting})
+        self._write({"rendezvous": rendezvous})
 
     def result(self, value: float, **details: float) -> None:
         """Report the result, in the case's unit; this ends the run."""

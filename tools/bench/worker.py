@@ -10,7 +10,7 @@ import threading
 
 from covey.tools.bench import cases
 from covey.tools.bench.sockets import sockets_for, without_await
-from covey.tools.bench.spec import BLOCKING, Talk, WorkerSpec
+from covey.tools.bench.spec import BLOCKING, Reporter, WorkerSpec
 
 LIFETIME = 120
 """A worker always exits after this many seconds plus four times the measurement time."""
@@ -40,15 +40,15 @@ def main() -> None:
 def _run_role(spec: WorkerSpec) -> None:
     blocks = spec.implementation in BLOCKING
     case = (without_await(cases) if blocks else cases).CASES[spec.case]
-    part = case.home if spec.role == "home" else case.away
+    role = case.server if spec.role == "server" else case.client
     if blocks:
-        part(sockets_for(spec), spec, Talk())
+        role(sockets_for(spec), spec, Reporter())
     else:
-        asyncio.run(_await(part, spec))
+        asyncio.run(_await(role, spec))
 
 
-async def _await(part: cases.Role, spec: WorkerSpec) -> None:
-    await part(sockets_for(spec), spec, Talk())
+async def _await(role: cases.Role, spec: WorkerSpec) -> None:
+    await role(sockets_for(spec), spec, Reporter())
 
 
 if __name__ == "__main__":

@@ -37,9 +37,9 @@ from covey.tools.certificates import (
     opened_authority,
     permission_options,
     permissions_of,
-    put_list,
     read_text,
-    tell_withdrawn,
+    report_withdrawn,
+    save_revocation_list,
     write_document,
 )
 from covey.tools.durations import Duration
@@ -68,16 +68,16 @@ def new(
 ) -> None:
     """Create the authority of MESH: a folder with a signing key, encrypted by a passphrase."""
     check_name(mesh)
-    place = folder or file_name(mesh + SUFFIX)
+    directory = folder or file_name(mesh + SUFFIX)
     if no_passphrase and passphrases.is_typed:
         raise click.UsageError("give either a passphrase or --no-passphrase")
-    if os.path.lexists(os.path.join(place, SIGNING_KEY_FILE)):
-        raise click.UsageError(f"{place} is an authority already, and was not overwritten")
+    if os.path.lexists(os.path.join(directory, SIGNING_KEY_FILE)):
+        raise click.UsageError(f"{directory} is already an authority, and was not overwritten")
     passphrase = None if no_passphrase else passphrases(f"the authority of {mesh}", is_new=True)
-    issuer = Issuer.create(place, mesh, passphrase)
+    issuer = Issuer.create(directory, mesh, passphrase)
     if not no_passphrase and not passphrases.is_typed:
-        passphrases.tell_locked(place)
-    fields = {"authority": place, "mesh": mesh, **fingerprint_fields(issuer.fingerprint)}
+        passphrases.report_locked(directory)
+    fields = {"authority": directory, "mesh": mesh, **fingerprint_fields(issuer.fingerprint)}
     show_fields(fields, as_json=as_json)
 
 
@@ -86,34 +86,38 @@ def new(
 @click.option(
     "--soon",
     type=Duration(),
-    help="Name members whose certificates expire within this time. Default: in the last tenth of their life.",
+    help="Flag certificates that expire within this time. Default: the last tenth of their lifetime.",
 )
 @passphrase_options
 @json_option
 def list_(authority: str | None, soon: int | None, passphrases: Passphrases, *, as_json: bool) -> None:
-    """List all members that were ever approved, and name those whose certificates expire soon."""
+    """List all members that were ever approved, and flag those whose certificates expire soon."""
     with opened_authority(authority_folder(authority), passphrases) as issuer:
         revocations, now, members = issuer.revocations(), time.time(), issuer.members()
-    ending: list[str] = []
+    expiring: list[str] = []
     for one in members:
         state = issuer.state_of(one, revocations, now)
         ends_soon = state == "valid" and now >= (one.renew_from if soon is None else one.not_after - soon)
         if ends_soon:
-            ending.append(f"{printable(one.name)} ({date(one.not_after)})")
+            expiring.append(f"{printable(one.name)} ({date(one.not_after)})")
         if as_json:
             write_json({**certificate_fields(one), "state": state, "ends_soon": ends_soon})
         else:
             fingerprint = certificate_fields(one)["fingerprint"]
             write_line("\t".join((one.name, state, date(one.not_after), fingerprint, ",".join(one.roles))))
-    if ending:
-        write_notice(f"expire soon: {', '.join(ending)}; renew them: covey authority renew NAME")
+    if expiring:
+        write_notice(f"expiring soon: {', '.join(expiring)}; renew them: covey authority renew NAME")
 
 
 @command.command()
 @click.argument("member")
 @authority_option
-@click.option("--valid", type=Duration(), default="365d", show_default=True, help="For how long from now.")
-@click.option("-o", "--output", metavar="FILE", help="Where the membership goes. Default: MEMBER.membership.")
+@click.option(
+    "--valid", type=Duration(), default="365d", show_default=True, help="Validity period, starting now."
+)
+@click.option(
+    "-o", "--output", metavar="FILE", help="File to write the membership to. Default: MEMBER.membership."
+)
 @passphrase_options
 @json_option
 def renew(
@@ -125,22 +129,22 @@ def renew(
     *,
     as_json: bool,
 ) -> None:
-    """Make a new certificate for MEMBER (a name or fingerprint) with the same permissions.
+    """Issue a new certificate for MEMBER (a name or fingerprint) with the same permissions.
 
-    Copy it to the machine and run `covey join accept`; a running node uses it at once.
+    Copy it to the machine and run `covey join accept`; a running node uses it immediately.
     """
     with opened_authority(authority_folder(authority), passphrases) as issuer:
-        (old,) = _found(issuer, member, most=1)
+        (old,) = _find_members(issuer, member, limit=1)
         now = int(time.time())
-        fresh = replace(old, serial=os.urandom(8), not_before=now - CLOCK_SKEW, not_after=now + valid)
+        renewed = replace(old, serial=os.urandom(8), not_before=now - CLOCK_SKEW, not_after=now + valid)
         target = output or file_name(f"{old.name}.membership")
-        write_document(MEMBERSHIP_TITLE, issuer.issue(fresh, now), target, issuer.rotation_data)
-    fields = {**certificate_fields(fresh), "membership": target}
+        write_document(MEMBERSHIP_TITLE, issuer.issue(renewed, now), target, issuer.rotation_data)
+    fields = {**certificate_fields(renewed), "membership": target}
     if as_json:
         write_json(fields)
     elif target != "-":
         show_fields(fields)
-        tell_withdrawn(issuer)
+        report_withdrawn(issuer)
 
 
 @command.command()
@@ -150,9 +154,11 @@ def renew(
 @click.option(
     "--mqtt", "client", metavar="NAME", help="Admit an MQTT client with this name, and print its password."
 )
-@click.option("--valid", type=Duration(), default="365d", show_default=True, help="For how long from now.")
+@click.option(
+    "--valid", type=Duration(), default="365d", show_default=True, help="Validity period, starting now."
+)
 @permission_options
-@click.option("-o", "--output", metavar="FILE", help="Where the certificate goes. Default: NAME.guest.")
+@click.option("-o", "--output", metavar="FILE", help="File to write the certificate to. Default: NAME.guest.")
 @passphrase_options
 @json_option
 def admit(
@@ -167,7 +173,7 @@ def admit(
 ) -> None:
     """Certify a guest: a program with libzmq, or an MQTT client.
 
-    KEY is the public key (a certificate file of czmq) of a program that connects by CURVE. It also needs the public
+    KEY is the public key (a czmq certificate file) of a program that connects by CURVE. It also needs the public
     keys of the members that it connects to: `key` in their folders.
 
     Copy the resulting file into the folder of each member that the guest connects to.
@@ -186,7 +192,7 @@ def admit(
     with opened_authority(authority_folder(authority), passphrases) as issuer:
         now = int(time.time())
         dates = (now - CLOCK_SKEW, now + given["valid"])
-        # A guest signs nothing, so the authority's own key stands for its signing key.
+        # A guest signs nothing, so the authority's own key fills in as its signing key.
         keys = (key, issuer.public_key)
         certificate = Certificate(
             issuer.mesh, name, os.urandom(8), *dates, *keys, ("guest",), permissions_of(given)
@@ -200,7 +206,7 @@ def admit(
         write_json(fields)
     elif target != "-":
         show_fields(fields)
-        tell_withdrawn(issuer)
+        report_withdrawn(issuer)
 
 
 @command.command()
@@ -209,7 +215,7 @@ def admit(
 @click.option(
     "--through",
     metavar="DIR",
-    help="A member's folder on this machine, whose nodes pass on the revocation at once.",
+    help="A member's folder on this machine, whose nodes distribute the revocation immediately.",
 )
 @passphrase_options
 @json_option
@@ -223,16 +229,16 @@ def revoke(
 ) -> None:
     """Revoke each MEMBER (a name or fingerprint) permanently.
 
-    Then copy the revocation list to any member with a running node, which passes it on: use --through, copy the file as
-    `revocations` into the member's folder, or run `covey authority publish`.
+    Then copy the revocation list to any member with a running node, which distributes it: use --through, copy the
+    file as `revocations` into the member's folder, or run `covey authority publish`.
     """
     if through is not None and not os.path.lexists(os.path.join(through, MEMBERSHIP_FILE)):
         raise click.UsageError(f"{through} is not a member's folder; no member was revoked")
     with opened_authority(authority_folder(authority), passphrases) as issuer:
-        found = [one for member in members for one in _found(issuer, member)]
+        found = [one for member in members for one in _find_members(issuer, member)]
         revocations = issuer.revoke([one.curve_key for one in found], int(time.time()))
         if through is not None and not os.path.samefile(through, issuer.folder):
-            put_list(revocations.encode(), through, issuer.rotation_data)
+            save_revocation_list(revocations.encode(), through, issuer.rotation_data)
     fields: dict[str, Any] = {
         "revoked": [one.name for one in found],
         "list": issuer.revocations_path,
@@ -269,7 +275,7 @@ def merge(other: str, authority: str | None, passphrases: Passphrases, *, as_jso
 @passphrase_options
 @json_option
 def confirm(authority: str | None, passphrases: Passphrases, *, as_json: bool) -> None:
-    """Sign the present revocation list again, with the present time.
+    """Re-sign the current revocation list with the current time.
 
     Members warn if their list is older than 90 days, because they may have missed a revocation. Copy the new list to a
     member as after `revoke`.
@@ -285,16 +291,16 @@ def confirm(authority: str | None, passphrases: Passphrases, *, as_json: bool) -
 def rotate(authority: str | None, passphrases: Passphrases, *, as_json: bool) -> None:
     """Replace the authority's signing key. Existing certificates stay valid.
 
-    Copy the new revocation list to a member as after `revoke`. Members pass it on, and need no new memberships unless
-    they run an older version of covey.
+    Copy the new revocation list to a member as after `revoke`. Members distribute it, and need new memberships only if
+    their version of covey lacks key rotation.
     """
     given: list[bytes] = []
 
-    def asked(what: str) -> bytes:
+    def remember_passphrase(what: str) -> bytes:
         given[:] = [passphrases(what)]
         return given[0]
 
-    with opened_authority(authority_folder(authority), asked) as issuer:
+    with opened_authority(authority_folder(authority), remember_passphrase) as issuer:
         revocations = issuer.rotate(given[0] if given else None, int(time.time()))
         _show_list(issuer, revocations, as_json=as_json)
 
@@ -315,19 +321,19 @@ def _show_list(issuer: Issuer, revocations: RevocationList, *, as_json: bool) ->
 def log(authority: str | None, passphrases: Passphrases, *, as_json: bool) -> int:
     """Show when members were approved and revoked, and detect changes to this journal.
 
-    Exit status 1 means that somebody changed the journal without the authority's key.
+    Exit status 1 means that someone changed the journal without the authority's key.
     """
     with opened_authority(authority_folder(authority), passphrases) as issuer:
-        entries, faults = issuer.history()
+        entries, problems = issuer.history()
     for one in entries:
         names, when = [printable(name) for name in one.names], date(one.time) if one.time else ""
         if as_json:
             write_json({"time": when, "action": one.action, "names": names, "list": one.number})
         else:
             write_line("\t".join((when or "-", one.action, ", ".join(names), f"list {one.number}")))
-    for fault in faults:
-        write_notice(printable(fault))
-    return 1 if faults else 0
+    for problem in problems:
+        write_notice(printable(problem))
+    return 1 if problems else 0
 
 
 @command.command(cls=MeshCommand)
@@ -343,25 +349,25 @@ def publish(file: str, options: MeshOptions, wait: float, *, as_json: bool) -> i
         )
     folder = options.trust.authority or member_folder(options.mesh)
     data, rotation = document_in(REVOCATIONS_TITLE, read_text(file), file)
-    put_list(data, folder, rotation)
+    save_revocation_list(data, folder, rotation)
     node = nodes.open_node(options)
-    told: list[str] = []
+    recipients: list[str] = []
 
-    async def stay() -> int:
+    async def publish_list() -> int:
         async with node:
             await asyncio.sleep(wait)
-            told.extend(sorted(peer.name for peer in node.peers()))
-        return 0 if told else 1
+            recipients.extend(sorted(peer.name for peer in node.peers()))
+        return 0 if recipients else 1
 
-    status = run_interruptible(stay)
-    show_fields({"told": told}, as_json=as_json)
+    status = run_interruptible(publish_list)
+    show_fields({"told": recipients}, as_json=as_json)
     return status
 
 
-def _found(issuer: Issuer, member: str, most: int | None = None) -> list[Certificate]:
+def _find_members(issuer: Issuer, member: str, limit: int | None = None) -> list[Certificate]:
     found = issuer.find(member)
     if not found:
         raise click.UsageError(f"no member has the name {member!r}; see `covey authority list`")
-    if most is not None and len(found) > most:
+    if limit is not None and len(found) > limit:
         raise click.UsageError(f"{len(found)} members have the name {member!r}; give the fingerprint of one")
     return found

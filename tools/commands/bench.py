@@ -9,7 +9,7 @@ from typing import Any
 import click
 
 from covey.tools.advice import one_line
-from covey.tools.bench.cases import CASES, LINE_UPS, ON_REQUEST, PARTS, Case
+from covey.tools.bench.cases import CASES, ON_REQUEST, PARTS, VARIANTS, Case
 from covey.tools.bench.multicast.measure import FAILED, INTERRUPTED, run_multicast
 from covey.tools.bench.multicast.measure import IMPLEMENTATIONS as MULTICAST_IMPLEMENTATIONS
 from covey.tools.bench.multicast.measure import NAMES as MULTICAST
@@ -44,7 +44,7 @@ from covey.tools.signals import run_interruptible
 @click.option("--batch", is_flag=True, help="Also measure send_many and recv_many, where they differ.")
 @click.option(
     "--only",
-    type=click.Choice([*IMPLEMENTATIONS, *MULTICAST_IMPLEMENTATIONS[2:], *LINE_UPS]),
+    type=click.Choice([*IMPLEMENTATIONS, *MULTICAST_IMPLEMENTATIONS[2:], *VARIANTS]),
     multiple=True,
     help="Measure only this implementation; repeatable.",
 )
@@ -117,10 +117,10 @@ async def _measure(plans: list[Plan], show: Callable[[Summary], None]) -> int:
 def _refuse_for_multicast(settings: dict[str, Any]) -> None:
     """Reject options that the multicast cases do not support; their sizes and counts are fixed."""
     if IS_FROZEN:
-        raise click.UsageError("the multicast cases need a covey that Python runs, not a frozen program")
+        raise click.UsageError("the multicast cases do not work in a frozen program")
     for option in ("size", "count", "peers", "mixed", "profile"):
         if settings[option]:
-            raise click.UsageError(f"the multicast cases do not have --{option}")
+            raise click.UsageError(f"the multicast cases do not support --{option}")
 
 
 def _plans(names: list[str], settings: dict[str, Any]) -> list[Plan]:
@@ -147,7 +147,7 @@ def _plan(name: str, case: Case, chosen: tuple[str, ...], size: int, settings: d
     """Return a case's plan, using its defaults for omitted options."""
     spec = WorkerSpec(
         name,
-        "home",
+        "server",
         "",
         size,
         settings["seconds"],
@@ -165,7 +165,7 @@ def _chosen(name: str, case: Case, settings: dict[str, Any]) -> tuple[str, ...]:
     Raises:
         UsageError: there are none.
     """
-    known = case.line_up or IMPLEMENTATIONS
+    known = case.variants or IMPLEMENTATIONS
     wanted = settings["only"] or tuple(each for each in known if each != "covey-batch")
     if settings["batch"]:
         wanted = (*wanted, "covey-batch")

@@ -27,7 +27,7 @@ from covey.tools.signals import run_interruptible
     type=click.FloatRange(min=0.1),
     default=10.0,
     show_default=True,
-    help="How long they publish.",
+    help="How long the nodes publish.",
 )
 @click.option(
     "--rate",
@@ -75,11 +75,11 @@ def command(
         elif on_terminal():
             show = stack.enter_context(live_view())
 
-        async def lead() -> int:
+        async def run_demo() -> int:
             summaries.append(await DemoRunner(plan, show).run())
             return 0 if summaries[0].is_success else 1
 
-        status = run_interruptible(lead)
+        status = run_interruptible(run_demo)
     for summary in summaries:
         if as_json:
             write_json({**dataclasses.asdict(summary), "success": summary.is_success})

@@ -13,11 +13,11 @@ from covey.tools.output import json_line, write_line, write_notice
 from covey.tools.reports import message_fields, message_line
 from covey.tools.signals import run_interruptible
 
-_SETTLE = 0.2
+_QUIET_PERIOD = 0.2
 """Seconds without a new node after which discovery is considered complete."""
 
 
-@click.command(cls=MeshCommand, short_help="Print the values that nodes keep.")
+@click.command(cls=MeshCommand, short_help="Print kept (retained) values.")
 @click.argument("topic", default="")
 @click.option(
     "--since", type=Duration(), help="Print everything that keepers stored in this period, such as 2h or 7d."
@@ -35,15 +35,15 @@ def command(topic: str, options: MeshOptions, since: int | None, wait: float, *,
 
     async def get() -> int:
         async with node:
-            await wait_until_found(node, wait, _SETTLE)
-            begin = None if since is None else time.time() - since
+            await wait_until_found(node, wait, _QUIET_PERIOD)
+            start = None if since is None else time.time() - since
             # History may be large, so there is no timeout: it streams for as long as its keeper is alive.
-            messages = await node.get(topic, since=begin, timeout=max(wait, 0.1) if begin is None else None)
+            messages = await node.get(topic, since=start, timeout=max(wait, 0.1) if start is None else None)
             why = alone_text(node)
         for message in messages:
             write_line(json_line(message_fields(message)) if as_json else message_line(message))
         if not messages:
-            write_notice(why or "no node keeps a value of such a topic")
+            write_notice(why or "no node keeps a value for a matching topic")
         return 0 if messages else 1
 
     return run_interruptible(get)

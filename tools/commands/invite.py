@@ -1,4 +1,4 @@
-"""`covey invite`: let a new machine join a mesh by a short code."""
+"""`covey invite`: let a new machine join a mesh with a short code."""
 
 from __future__ import annotations
 
@@ -25,18 +25,18 @@ from covey.tools.certificates import (
     certificate_fields,
     opened_authority,
     permission_options,
-    tell_namesakes,
-    tell_unlimited,
-    tell_withdrawn,
+    report_namesakes,
+    report_unlimited,
+    report_withdrawn,
 )
 from covey.tools.durations import Duration
 from covey.tools.membership import certificate_for
 from covey.tools.options import DEFAULT_MESH, interface_option, json_option, mesh_argument
 from covey.tools.output import write_json, write_line, write_notice
-from covey.tools.pairing.exchange import MAX_NAME_BYTES, SecretOffer, give
+from covey.tools.pairing.channel import PairingChannel
+from covey.tools.pairing.exchange import MAX_NAME_BYTES, SecretOffer, send_membership
 from covey.tools.pairing.invitation import Invitation, Unconfirmed
-from covey.tools.pairing.line import CodeLine
-from covey.tools.pairing.seeds import SeedSeat
+from covey.tools.pairing.seeds import SeedRendezvous
 from covey.tools.passphrases import Passphrases, passphrase_options
 from covey.tools.signals import run_interruptible
 
@@ -61,7 +61,7 @@ _AUTHORITY_OPTIONS = ("name", "roles", "publish", "subscribe", "group", "service
     metavar="DIR",
     envvar="COVEY_AUTHORITY_DIR",
     show_envvar=True,
-    help="Invite into the mesh of this authority, whose folder you have, instead.",
+    help="Invite into an authority's mesh; DIR is the authority's folder.",
 )
 @click.option(
     "--seed",
@@ -70,7 +70,7 @@ _AUTHORITY_OPTIONS = ("name", "roles", "publish", "subscribe", "group", "service
     multiple=True,
     envvar="COVEY_SEED",
     show_envvar=True,
-    help="A seed at which the new machine can join, too; repeatable. Default: those that this machine was given.",
+    help="A seed through which the new machine can also join; repeatable. Default: this machine's seeds.",
 )
 @interface_option
 @click.option(
@@ -85,7 +85,7 @@ _AUTHORITY_OPTIONS = ("name", "roles", "publish", "subscribe", "group", "service
     "--role", "roles", multiple=True, help="With --authority: a role, for applications; repeatable."
 )
 @click.option(
-    "--valid", type=Duration(), default="365d", show_default=True, help="With --authority: for how long."
+    "--valid", type=Duration(), default="365d", show_default=True, help="With --authority: validity period."
 )
 @permission_options
 @passphrase_options
@@ -123,8 +123,10 @@ def command(
     if approval is None:
         secret = _new_secret(secret_file, mesh) if is_new else _load_secret(secret_file, mesh)
         offer = replace(offer, secret=secret.text())
-    seats = _seats(offer)
-    return run_interruptible(lambda: _invite(offer, approval, interfaces, port, seats, as_json=as_json))
+    rendezvous_points = _rendezvous_points(offer)
+    return run_interruptible(
+        lambda: _invite(offer, approval, interfaces, port, rendezvous_points, as_json=as_json)
+    )
 
 
 def _new_secret(path: str | None, mesh: str) -> Secret:
@@ -152,7 +154,7 @@ def _load_secret(path: str | None, mesh: str) -> Secret:
             )
         others = membership_advice(mesh, for_python=False)
         raise click.UsageError(
-            f"this machine has no secret of the mesh {mesh!r}{others and '; '}{others}. For a new mesh: "
+            f"this machine has no secret for the mesh {mesh!r}{others and '; '}{others}. For a new mesh: "
             f"covey invite --new{mesh_argument(mesh)}; for an existing one: --secret-file FILE, or --authority DIR"
         )
     return Secret.load(path or secret_path(mesh))
@@ -178,14 +180,14 @@ class _Approval:
         self.name = certificate.name
         fingerprint = certificate_fields(certificate)["fingerprint"]
         write_notice(f"issued a certificate under the name {printable(self.name)}, {fingerprint}")
-        tell_unlimited(certificate)
-        tell_withdrawn(issuer)
-        tell_namesakes(issuer, certificate)
+        report_unlimited(certificate)
+        report_withdrawn(issuer)
+        report_namesakes(issuer, certificate)
         return text
 
 
-def _seats(offer: SecretOffer) -> list[SeedSeat]:
-    """Return places at the seeds, which accept only members."""
+def _rendezvous_points(offer: SecretOffer) -> list[SeedRendezvous]:
+    """Return a rendezvous point for each seed; seeds accept invitations only from members."""
     if not offer.seeds:
         return []
     if offer.secret:
@@ -196,11 +198,11 @@ def _seats(offer: SecretOffer) -> list[SeedSeat]:
         )
     else:
         write_notice(
-            f"the code works only nearby: seeds serve members, and this machine has not joined {offer.mesh}"
+            f"the code works only on this LAN: seeds serve members, and this machine has not joined {offer.mesh}"
         )
         return []
     assert trust is not None
-    return [SeedSeat(seed, trust) for seed in offer.seeds]
+    return [SeedRendezvous(seed, trust) for seed in offer.seeds]
 
 
 async def _invite(
@@ -208,32 +210,32 @@ async def _invite(
     approval: _Approval | None,
     interfaces: tuple[str, ...],
     port: int,
-    seats: list[SeedSeat],
+    rendezvous_points: list[SeedRendezvous],
     *,
     as_json: bool,
 ) -> int:
     recipient = ""
 
-    async def welcome(line: CodeLine, first: bytes) -> str:
+    async def welcome(channel: PairingChannel, first: bytes) -> str:
         nonlocal recipient
         name = first[:MAX_NAME_BYTES].decode(errors="replace")
-        recipient = f"{printable(name) or 'a machine without a name'} {line.origin}"
+        recipient = f"{printable(name) or 'a machine without a name'} {channel.origin}"
         # Reported before anything is sent, so that neither the peer nor Ctrl-C can suppress it.
         write_notice(f"sending the secret to {recipient}" if offer.secret else f"{recipient} has the code")
-        await give(line, offer, approval)
+        await send_membership(channel, offer, approval)
         return name if approval is None or approval.name is None else approval.name
 
-    async with Invitation(interfaces, welcome, seats, port=port) as invited:
-        _print_codes(invited, offer.mesh, seats, as_json=as_json)
+    async with Invitation(interfaces, welcome, rendezvous_points, port=port) as invitation:
+        _print_codes(invitation, offer.mesh, rendezvous_points, as_json=as_json)
         try:
             with suppress(TimeoutError):
-                await asyncio.wait_for(invited.joined(), _CODE_LIFETIME)
-            if not invited.is_used:
+                await asyncio.wait_for(invitation.joined(), _CODE_LIFETIME)
+            if not invitation.is_used:
                 write_notice(
                     "no machine has joined within ten minutes; for a new code, run covey invite again, without --new"
                 )
                 return 1
-            name = await invited.joined()
+            name = await invitation.joined()
         except Unconfirmed as error:
             raise Unconfirmed(f"{_unconfirmed_text(recipient, approval)}: {error}") from error
     if as_json:
@@ -243,11 +245,17 @@ async def _invite(
     return 0
 
 
-def _print_codes(invited: Invitation, mesh: str, seats: list[SeedSeat], *, as_json: bool) -> None:
-    for refusal in invited.refusals.values():
+def _print_codes(
+    invitation: Invitation, mesh: str, rendezvous_points: list[SeedRendezvous], *, as_json: bool
+) -> None:
+    for refusal in invitation.refusals.values():
         write_notice(str(refusal))
-    codes = [str(invited.code)]
-    codes += [f"{invited.code}@{seat.seed}" for seat in seats if seat.seed not in invited.refusals]
+    codes = [str(invitation.code)]
+    codes += [
+        f"{invitation.code}@{rendezvous.seed}"
+        for rendezvous in rendezvous_points
+        if rendezvous.seed not in invitation.refusals
+    ]
     if as_json:
         write_json({"mesh": mesh, "codes": codes})
         return

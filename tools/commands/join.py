@@ -33,9 +33,9 @@ from covey.tools.certificates import (
     permission_options,
     read_document,
     read_text,
-    tell_namesakes,
-    tell_unlimited,
-    tell_withdrawn,
+    report_namesakes,
+    report_unlimited,
+    report_withdrawn,
     write_document,
 )
 from covey.tools.durations import Duration
@@ -46,7 +46,7 @@ from covey.tools.pairing.code import Code, normalized
 from covey.tools.passphrases import Passphrases, passphrase_options
 
 
-class _Joining(click.Group):
+class _JoinGroup(click.Group):
     """`covey join` takes a code in place of a command."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
@@ -55,7 +55,7 @@ class _Joining(click.Group):
         return super().parse_args(ctx, ["CODE", *args] if has_code and args[0] not in self.commands else args)
 
 
-@click.group(cls=_Joining, short_help="Make this machine a member of a mesh.")
+@click.group(cls=_JoinGroup, short_help="Make this machine a member of a mesh.")
 def command() -> None:
     """Make this machine a member of a mesh.
 
@@ -81,7 +81,7 @@ def by_code(
     words: tuple[str, ...], name: str | None, interfaces: tuple[str, ...], *, replace: bool, as_json: bool
 ) -> int:
     """Join with the code that `covey invite` printed."""
-    from covey.tools.pairing.exchange import take
+    from covey.tools.pairing.exchange import receive_membership
     from covey.tools.pairing.joining import connected
     from covey.tools.signals import run_interruptible
 
@@ -91,8 +91,10 @@ def by_code(
         interfaces, seed = TEST_INTERFACES, ""
 
     async def join() -> int:
-        async with connected(code, interfaces, seed) as line:
-            joined = await take(line, name or socket.gethostname(), seed=seed, replace=replace)
+        async with connected(code, interfaces, seed) as channel:
+            joined = await receive_membership(
+                channel, name or socket.gethostname(), seed=seed, replace=replace
+            )
         if as_json:
             write_json(asdict(joined))
             return 0
@@ -134,24 +136,24 @@ def request(
     """Create this machine's keys, and a request for the authority's owner.
 
     The request contains no secrets: send it by any channel, and compare the words with those of `covey join approve`.
-    Existing keys are used again.
+    Existing keys are reused.
     """
-    place = folder or member_folder(mesh)
-    wanted = name or socket.gethostname()
+    directory = folder or member_folder(mesh)
+    machine_name = name or socket.gethostname()
     if keyring and (locked or passphrases.is_typed):
         raise click.UsageError("give either --keyring or --passphrase")
     locked = locked or (passphrases.is_given and not keyring)
-    keys = member_keys(place, wanted, passphrases, new=new_keys, locked=locked, keyring=keyring)
-    asked = JoinRequest.make(wanted, keys)
-    path = os.path.join(place, REQUEST_FILE)
-    write_document(REQUEST_TITLE, asked.encode(), path)
-    fields = {"request": path, "name": asked.name, **fingerprint_fields(asked.fingerprint)}
+    keys = member_keys(directory, machine_name, passphrases, new=new_keys, locked=locked, keyring=keyring)
+    join_request = JoinRequest.make(machine_name, keys)
+    path = os.path.join(directory, REQUEST_FILE)
+    write_document(REQUEST_TITLE, join_request.encode(), path)
+    fields = {"request": path, "name": join_request.name, **fingerprint_fields(join_request.fingerprint)}
     if as_json:
         write_json(fields)
         return
-    # On the terminal, even if the request goes into a file: words that are sent with the request would prove nothing.
+    # The words go to standard error, because they would prove nothing if they travelled with the request.
     show_fields(fields, err=True)
-    write_document(REQUEST_TITLE, asked.encode(), STANDARD_INPUT)
+    write_document(REQUEST_TITLE, join_request.encode(), STANDARD_INPUT)
 
 
 @command.command()
@@ -160,14 +162,14 @@ def request(
 @click.option("--name", help="Name of the member. Default: as in the request.")
 @click.option("--role", "roles", multiple=True, help="A role, for applications; repeatable.")
 @click.option(
-    "--valid", type=Duration(), default="365d", show_default=True, help="For how long: 90d, 12h, 30m."
+    "--valid", type=Duration(), default="365d", show_default=True, help="Validity period: 90d, 12h, 30m."
 )
 @permission_options
 @click.option(
     "-o",
     "--output",
     metavar="FILE",
-    help="Where the membership goes. Default: REQUEST.membership, or `membership` beside a REQUEST of that name.",
+    help="File to write. Default: REQUEST.membership, or `membership` if REQUEST is named `request`.",
 )
 @click.option("--yes", is_flag=True, help="Do not ask; the fingerprint was compared.")
 @passphrase_options
@@ -184,20 +186,20 @@ def approve(
 ) -> None:
     """Approve the machine that made REQUEST (a file, or `-`).
 
-    Compare the words with those that `covey join request` showed: they differ if somebody changed the request. In a
+    Compare the words with those that `covey join request` showed: they differ if someone changed the request. In a
     pattern, * matches anything except /, and ** matches anything.
     """
     folder = authority_folder(authority)
     try:
-        asked = JoinRequest.decode(read_document(REQUEST_TITLE, file))
+        join_request = JoinRequest.decode(read_document(REQUEST_TITLE, file))
     except ProtocolError as error:
         raise KeyFileError(file, str(error)) from error
-    show_fields({"request from": asked.name, **fingerprint_fields(asked.fingerprint)}, err=True)
+    show_fields({"request from": join_request.name, **fingerprint_fields(join_request.fingerprint)}, err=True)
     _confirm(file, yes=yes)
-    target = output or _beside(file)
+    target = output or _default_output(file)
     with opened_authority(folder, passphrases) as issuer:
         now = int(time.time())
-        certificate = certificate_for(issuer.mesh, asked, given, now)
+        certificate = certificate_for(issuer.mesh, join_request, given, now)
         write_document(MEMBERSHIP_TITLE, issuer.issue(certificate, now), target, issuer.rotation_data)
     if as_json:
         write_json({**certificate_fields(certificate), "membership": target})
@@ -205,9 +207,9 @@ def approve(
         show_fields({**certificate_fields(certificate), "membership": target})
         hint = f"covey join accept {in_shell(target)}"
         write_notice(f"on that machine: {hint} (the file contains no secrets)")
-        tell_unlimited(certificate)
-        tell_withdrawn(issuer)
-        tell_namesakes(issuer, certificate)
+        report_unlimited(certificate)
+        report_withdrawn(issuer)
+        report_namesakes(issuer, certificate)
 
 
 @command.command()
@@ -218,13 +220,17 @@ def approve(
 @json_option
 def accept(file: str, folder: str | None, *, as_json: bool) -> None:
     """Save MEMBERSHIP (a file, or `-`), which the authority's owner returned, in this machine's folder."""
-    membership, place = save_membership(read_text(file), file, folder)
-    certificate, target = membership.certificate, os.path.join(place, MEMBERSHIP_FILE)
-    of_authority = Fingerprint.of(membership.authority)
-    fields = {**certificate_fields(certificate), "membership": target, "authority": of_authority.words}
+    membership, directory = save_membership(read_text(file), file, folder)
+    certificate, target = membership.certificate, os.path.join(directory, MEMBERSHIP_FILE)
+    authority_fingerprint = Fingerprint.of(membership.authority)
+    fields = {
+        **certificate_fields(certificate),
+        "membership": target,
+        "authority": authority_fingerprint.words,
+    }
     show_fields(fields, as_json=as_json)
     if not as_json:
-        write_line(f"{'enter with':12} covey agent --authority {in_shell(place)}")
+        write_line(f"{'enter with':12} covey agent --authority {in_shell(directory)}")
 
 
 def _confirm(file: str, *, yes: bool) -> None:
@@ -238,7 +244,7 @@ def _confirm(file: str, *, yes: bool) -> None:
         raise click.UsageError("not approved: the words differ, so the request was changed")
 
 
-def _beside(file: str) -> str:
+def _default_output(file: str) -> str:
     if file == STANDARD_INPUT:
         return STANDARD_INPUT
     folder, name = os.path.split(file)

@@ -34,17 +34,17 @@ class _KeyCommand(click.Command):
     """Accepts public keys as arguments, even those that begin with a dash and look like options."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        """Prefix such keys with a space, which `_given` removes."""
+        """Prefix such keys with a space, which `_unescape` removes."""
         return super().parse_args(
             ctx, [f" {one}" if one.startswith("-") and len(one) == _Z85_KEY_LENGTH else one for one in args]
         )
 
 
-def _given(key: str) -> str:
+def _unescape(key: str) -> str:
     return key[1:] if key.startswith(" -") else key
 
 
-@click.group(short_help="Make, show and replace key pairs.")
+@click.group(short_help="Create, show and replace key pairs.")
 def command() -> None:
     """Create, show and replace key pairs, and remove keys from a pinned directory.
 
@@ -68,14 +68,14 @@ def new(
         raise click.UsageError("give either --keyring or --passphrase")
     locked = locked or (passphrases.is_given and not keyring)
     if os.path.lexists(file):
-        raise click.UsageError(f"{file} exists already; not overwritten")
+        raise click.UsageError(f"{file} already exists; not overwritten")
     keys = CurveKeys.generate()
     passphrase = passphrases(file, is_new=True) if locked else None
     metadata = _metadata(name or os.path.basename(file), keys)
     save_keys(keys, file, metadata, passphrase=passphrase, in_key_store=keyring)
     show_fields(_fields(describe(file)), as_json=as_json)
     if locked:
-        passphrases.tell_locked(file)
+        passphrases.report_locked(file)
 
 
 @command.command()
@@ -143,7 +143,7 @@ def revoke(key: str, directory: str) -> None:
     Nodes that use the directory disconnect its holder within a second. In a mesh with an authority, use
     `covey authority revoke`.
     """
-    key = _given(key)
+    key = _unescape(key)
     found = [info for info in _certificates(directory) if _matches(info, key)]
     if not found:
         raise click.UsageError(
@@ -169,7 +169,7 @@ def add(key: str, file: str, name: str | None) -> None:
         raise click.UsageError(
             f"{file} is a directory; add the name of the certificate: {os.path.join(file, 'NAME')}"
         )
-    public = decode_public_key("key", _given(key))
+    public = decode_public_key("key", _unescape(key))
     text = public_text(public, {"name": name or os.path.basename(file)})
     write_key_file(file, text, secret=False, overwrite=False)
     show_fields(_fields(describe(file)))

@@ -1,4 +1,4 @@
-"""`covey map`: let all nodes that offer a service do jobs."""
+"""`covey map`: distribute jobs over the nodes that offer a service."""
 
 from __future__ import annotations
 
@@ -29,14 +29,14 @@ _READ_AHEAD = 16 << 20
 """Bytes of input that are read ahead, so that the progress bar knows the total."""
 _OVERHEAD = 64
 """Approximate memory of a line without its data, in bytes."""
-_REDRAW = 0.1
-"""Seconds between two updates of the progress bar."""
+_REDRAW_INTERVAL = 0.1
+"""Seconds between updates of the progress bar."""
 _PIPE_DELAY = 0.03
 """Seconds that the next program in a pipeline has to print a result before the progress bar is drawn again."""
 _BAR_WIDTH = 20
 
 
-@click.command(cls=MeshCommand, short_help="Let all nodes that offer a service do jobs.")
+@click.command(cls=MeshCommand, short_help="Distribute jobs over the nodes that offer a service.")
 @click.argument("service")
 @mesh_options
 @click.option(
@@ -67,17 +67,17 @@ def command(
     retry: bool,
     as_json: bool,
 ) -> int:
-    """Call SERVICE with each line of standard input, at all nodes that offer it, and print the answers as they come.
+    """Run each line of standard input as a job on any node that offers SERVICE, and print answers as they arrive.
 
     Each line of output has the job and its answer, with a tab between them. Nodes that offer the service later get
     jobs, too. The exit status is 1 if a job failed; standard error says why.
 
-    A worker gets the line without its line end; see `covey serve --newline`.
+    A worker gets the line without its newline; see `covey serve --newline`.
 
     Example: ls *.blend | covey map render
     """
     if attempts is not None and not retry:
-        raise click.UsageError("--attempts and --no-retry exclude each other")
+        raise click.UsageError("--attempts cannot be used with --no-retry")
     node = open_node(options)
 
     async def work() -> int:
@@ -96,7 +96,7 @@ async def run(
     as_json: bool,
     attempts: int | None = None,
 ) -> int:
-    """Do the jobs on standard input; return the exit status."""
+    """Run the jobs from standard input; return the exit status."""
     jobs = _Input(messages_from("-", sys.stdin))
     progress = _Progress(jobs)
     async with (
@@ -223,7 +223,7 @@ class _Progress:
                 if self._is_piped:
                     await asyncio.sleep(_PIPE_DELAY)
                 write_progress(self._text())
-            await asyncio.sleep(_REDRAW)
+            await asyncio.sleep(_REDRAW_INTERVAL)
 
     def _text(self) -> str:
         total = self._jobs.total

@@ -1,4 +1,4 @@
-"""`covey play`: publish the messages of a recording again."""
+"""`covey play`: replay a recording."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
 @click.command(
     cls=MeshCommand,
-    short_help="Publish a recording again.",
+    short_help="Replay a recording.",
     context_settings={"default_map": {"mesh": PLAYBACK_MESH}},  # This takes precedence over COVEY_MESH.
 )
 @click.argument("file", nargs=-1, required=True, type=click.Path(exists=True, path_type=Path))
@@ -37,14 +37,14 @@ if TYPE_CHECKING:
     type=click.FloatRange(min=0, min_open=True, max=1e6),
     default=1.0,
     show_default=True,
-    help="Factor for the speed.",
+    help="Speed factor.",
 )
-@click.option("--loop", is_flag=True, help="Begin again at the end, until Ctrl-C.")
+@click.option("--loop", is_flag=True, help="Repeat until Ctrl-C.")
 @click.option(
-    "--from", "begin", type=click.FloatRange(min=0), default=0.0, metavar="SECONDS", help="Begin there."
+    "--from", "begin", type=click.FloatRange(min=0), default=0.0, metavar="SECONDS", help="Start offset."
 )
-@click.option("--to", "end", type=click.FloatRange(min=0), metavar="SECONDS", help="End there.")
-@click.option("--pause", is_flag=True, help="Begin with a pause; needs a terminal.")
+@click.option("--to", "end", type=click.FloatRange(min=0), metavar="SECONDS", help="End offset.")
+@click.option("--pause", is_flag=True, help="Start paused; needs a terminal.")
 @mesh_options
 @wait_option("How long to wait for nodes to subscribe.")
 def command(
@@ -62,14 +62,14 @@ def command(
 ) -> int:
     """Publish the messages of a recording with their original data and intervals.
 
-    FILE is by `covey record` or another program that writes MCAP, or a bag of ROS 2, which is a folder.
+    FILE is an MCAP file, from `covey record` or another program, or the folder of a ROS 2 bag.
 
-    They go into a mesh of their own, called `playback`, unless --mesh is given here: `covey sub --mesh playback` shows
-    them. On a terminal, space pauses and goes on, and `n` publishes the next message.
+    Messages go to the mesh `playback` unless --mesh is given; `covey sub --mesh playback` shows them. On a terminal,
+    space pauses and resumes, and `n` publishes the next message.
 
-    OLD and NEW of --rename are topics, or their beginnings if both end in a slash.
+    For --rename, OLD and NEW are topics, or prefixes if both end in a slash.
     """
-    rename = _renaming(renamed)
+    rename = _make_renamer(renamed)
     if end is not None and end <= begin:
         raise click.UsageError("--to must be later than --from")
     if pause and not on_terminal():
@@ -85,12 +85,12 @@ def command(
         if first is None:
             raise InvalidValue("the recording has no matching messages")
         async with node:
-            write_notice(f"plays into the mesh {printable(node.mesh)}")
+            write_notice(f"playing into the mesh {printable(node.mesh)}")
             await wait_for_subscribers(node, wait)
             if pause:
                 player.clock.pause()
             has_view = on_terminal()
-            async with _view(player, f"{printable(node.name)} plays into mesh {printable(node.mesh)}"):
+            async with _view(player, f"{printable(node.name)} playing into mesh {printable(node.mesh)}"):
                 await player.play(node)
                 while loop:
                     await player.play(node)
@@ -125,9 +125,9 @@ def _view(player: Player, title: str) -> AbstractAsyncContextManager[None]:
     return play_view(player, title)
 
 
-def _renaming(given: tuple[str, ...]) -> Callable[[str], str]:
+def _make_renamer(given: tuple[str, ...]) -> Callable[[str], str]:
     """Return a function that renames topics."""
-    whole: dict[str, str] = {}
+    exact: dict[str, str] = {}
     prefixes: dict[str, str] = {}
     for one in given:
         old, equals, new = one.partition("=")
@@ -135,11 +135,11 @@ def _renaming(given: tuple[str, ...]) -> Callable[[str], str]:
             raise click.BadParameter(
                 f"{one!r} does not have the form old/topic=new/topic or old/=new/", param_hint="--rename"
             )
-        (prefixes if old.endswith("/") else whole)[old] = new
+        (prefixes if old.endswith("/") else exact)[old] = new
 
     def rename(topic: str) -> str:
-        if topic in whole:
-            return whole[topic]
+        if topic in exact:
+            return exact[topic]
         for old, new in prefixes.items():
             if topic.startswith(old):
                 return new + topic[len(old) :]

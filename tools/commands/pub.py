@@ -77,7 +77,7 @@ def command(topic: str, data: str, options: MeshOptions, wait: float, *, keep: b
             if keep:
                 write_notice("later subscribers get the last value, too; press Ctrl-C to stop")
                 await asyncio.Event().wait()
-            why = "" if receipt.most or not receipt.messages else nobody_text(node, topic)
+            why = "" if receipt.most or not receipt.messages else no_receivers_text(node, topic)
         report(receipt, why, as_json=as_json)
         return 0 if receipt.is_success else 1
 
@@ -120,7 +120,7 @@ async def publish_all(
     return receipt
 
 
-def nobody_text(node: Node, topic: str) -> str:
+def no_receivers_text(node: Node, topic: str) -> str:
     """Return why no node received a message."""
     count = len(node.peers())
     which = "the other node has not" if count == 1 else f"none of the {count} other nodes has"

@@ -29,11 +29,11 @@ if TYPE_CHECKING:
     from covey.recording.recorder import Recent
     from covey.recording.writer import RecordingWriter
 
-_REPORT = 1.0
-"""Seconds between two reports."""
-_LATEST = 5.0
-"""Seconds to wait after Ctrl-C for messages that were published before."""
-_SWITCH = 0.0002
+_REPORT_INTERVAL = 1.0
+"""Seconds between reports."""
+_DRAIN_TIMEOUT = 5.0
+"""Seconds to wait after Ctrl-C for messages that were already published."""
+_SWITCH_INTERVAL = 0.0002
 """Seconds after which the writing thread must let the node receive; with Python's default of 5 ms, fast publishers
 would have to drop messages."""
 
@@ -48,16 +48,14 @@ would have to drop messages."""
     show_default=True,
     help="File to write. It must not exist.",
 )
-@click.option(
-    "--split-size", type=Size(), help="Begin the next file (-2, -3 ...) at this size, such as 500M."
-)
-@click.option("--split-time", type=Duration(), help="Begin the next file after this time, such as 10m.")
+@click.option("--split-size", type=Size(), help="Start a new file (-2, -3 ...) at this size, such as 500M.")
+@click.option("--split-time", type=Duration(), help="Start a new file after this time, such as 10m.")
 @click.option(
     "--last",
     type=Duration(),
-    help="Keep the last messages of this time, such as 60s, in memory, and write them on SIGUSR1 and --trigger.",
+    help="Buffer this much history in memory, such as 60s, and write it on SIGUSR1 or --trigger.",
 )
-@click.option("--trigger", metavar="TOPIC", help="With --last: write when a message comes on this topic.")
+@click.option("--trigger", metavar="TOPIC", help="With --last: write when a message arrives on this topic.")
 @click.option(
     "--memory",
     type=Size(),
@@ -79,17 +77,17 @@ def command(
     *,
     as_json: bool,
 ) -> int:
-    """Record all messages of one or more topics until Ctrl-C: values that are kept first, then new ones.
+    """Record all messages of one or more topics until Ctrl-C: kept (retained) values first, then live ones.
 
-    'robot/**' stands for any number of levels, `robot/` for all topics that begin so, '' for all topics. The file has
-    the format MCAP, which Foxglove and other tools open. `covey play` publishes it again.
+    In a topic, ** matches any number of levels ('robot/**'), a trailing slash matches by prefix (robot/), and ''
+    matches everything. The file is in MCAP format, which Foxglove and other tools can open. `covey play` replays it.
     """
     if trigger is not None and not last:
         raise click.UsageError("--trigger needs --last")
     if last and trigger is None and not hasattr(signal, "SIGUSR1"):
         raise click.UsageError("--last needs --trigger here, because this system has no SIGUSR1")
     if last and (split_size or split_time):
-        raise click.UsageError("--last excludes --split-size and --split-time, as it writes a file each time")
+        raise click.UsageError("--last cannot be used with --split-size or --split-time")
     if not last and os.path.lexists(output):
         raise click.UsageError(f"{output} exists; choose another name, or remove it first")
     try:
@@ -104,11 +102,11 @@ def command(
         )
         return 1 if failed else status
 
-    sys.setswitchinterval(_SWITCH)
+    sys.setswitchinterval(_SWITCH_INTERVAL)
     writer = RecordingWriter(output, split_size=split_size, split_time=split_time, notice=write_notice)
     try:
         status = run_interruptible(
-            lambda: _record(node, topic, writer, as_json=as_json), stopped=0, grace=_LATEST + GRACE
+            lambda: _record(node, topic, writer, as_json=as_json), stopped=0, grace=_DRAIN_TIMEOUT + GRACE
         )
     finally:
         writer.close()
@@ -116,8 +114,8 @@ def command(
             output.unlink()
     _report(writer, as_json=as_json)
     if writer.failure is not None and not status:
-        status = _explain(writer.failure, "recording has ended")
-    return _tell_unwritten(writer) or status
+        status = _report_error(writer.failure, "recording has ended")
+    return _report_unwritten(writer) or status
 
 
 async def _record(node: Node, patterns: tuple[str, ...], writer: RecordingWriter, *, as_json: bool) -> int:
@@ -131,36 +129,36 @@ async def _record(node: Node, patterns: tuple[str, ...], writer: RecordingWriter
             async with Recorder(node, patterns, writer):
                 writer.kept = _kept_topics(node, patterns)
                 try:
-                    await _report_often(writer, as_json=as_json)
+                    await _report_periodically(writer, as_json=as_json)
                 finally:
                     # The answers arrive after all earlier messages.
-                    await node.get(patterns[0], timeout=_LATEST)
+                    await node.get(patterns[0], timeout=_DRAIN_TIMEOUT)
         except* Exception as errors:
-            status = _explain(errors, "recording has ended")
+            status = _report_error(errors, "recording has ended")
     return status
 
 
 def _kept_topics(node: Node, patterns: tuple[str, ...]) -> Callable[[], set[tuple[str, str]] | None]:
-    """Return a function for other threads that returns the topics with a kept value, and who keeps it."""
+    """Return a thread-safe function that lists the topics with a kept value, and their publishers."""
     loop = asyncio.get_running_loop()
 
-    async def ask() -> set[tuple[str, str]]:
+    async def fetch() -> set[tuple[str, str]]:
         return {(one.topic, str(one.sender.uuid)) for one in await _kept(node, patterns)}
 
     def kept() -> set[tuple[str, str]] | None:
-        question = ask()
+        query = fetch()
         try:
-            return asyncio.run_coroutine_threadsafe(question, loop).result(_LATEST)
+            return asyncio.run_coroutine_threadsafe(query, loop).result(_DRAIN_TIMEOUT)
         except Exception:  # for example, the node has left
-            question.close()
+            query.close()
             return None
 
     return kept
 
 
-def _explain(error: BaseException, what: str) -> int:
-    """Say what has happened and why, and return the exit status."""
-    logging.getLogger(__name__).debug("where it happened", exc_info=error)
+def _report_error(error: BaseException, what: str) -> int:
+    """Print what failed and why, and return the exit status."""
+    logging.getLogger(__name__).debug("traceback", exc_info=error)
     while isinstance(error, BaseExceptionGroup):
         error = error.exceptions[0]
     reason = "there is not enough memory" if isinstance(error, MemoryError) else one_line(error)
@@ -168,25 +166,25 @@ def _explain(error: BaseException, what: str) -> int:
     return 1
 
 
-def _tell_unwritten(writer: RecordingWriter) -> int:
-    """Say how many messages are missing at the end of a recording, and return the exit status."""
+def _report_unwritten(writer: RecordingWriter) -> int:
+    """Print how many messages are missing at the end of a recording, and return the exit status."""
     if writer.unwritten:
         write_notice(f"the last {writer.unwritten} messages are missing")
     return 1 if writer.unwritten else 0
 
 
-async def _report_often(writer: RecordingWriter, *, as_json: bool) -> NoReturn:
-    former = (0, 0)
+async def _report_periodically(writer: RecordingWriter, *, as_json: bool) -> NoReturn:
+    previous = (0, 0)
     while True:
-        await asyncio.sleep(_REPORT)
+        await asyncio.sleep(_REPORT_INTERVAL)
         writer.check()
         now = (writer.messages, writer.size)
         if as_json:
             _report(writer, as_json=True)
         else:
-            rates = f"{rate_text(now[0] - former[0])}/s, {size_text(now[1] - former[1])}/s"
+            rates = f"{rate_text(now[0] - previous[0])}/s, {size_text(now[1] - previous[1])}/s"
             write_progress(f"{_line(writer)} ({rates})")
-        former = now
+        previous = now
 
 
 async def _record_last(
@@ -198,40 +196,42 @@ async def _record_last(
     trigger: str | None,
     failed: list[Path],
 ) -> int:
-    """Keep the last messages in memory, and write them on request; add files that are not whole to `failed`."""
+    """Keep the last messages in memory, and write them on request; add incomplete files to `failed`."""
     from covey.recording.recorder import Recent, Recorder
 
     recent = Recent(seconds, memory)
-    is_asked = asyncio.Event()
-    ways = [f"a message on {printable(trigger)}"] if trigger is not None else []
+    triggered = asyncio.Event()
+    triggers_text = [f"a message on {printable(trigger)}"] if trigger is not None else []
     if hasattr(signal, "SIGUSR1"):
-        asyncio.get_running_loop().add_signal_handler(signal.SIGUSR1, is_asked.set)
-        ways.insert(0, f"`kill -USR1 {os.getpid()}`")
+        asyncio.get_running_loop().add_signal_handler(signal.SIGUSR1, triggered.set)
+        triggers_text.insert(0, f"`kill -USR1 {os.getpid()}`")
     status = 0
     async with node:
         try:
             async with Recorder(node, patterns, recent) as recorder, asyncio.TaskGroup() as tasks:
                 if trigger is not None:
-                    tasks.create_task(_watch(node, trigger, is_asked), name="trigger")
-                write_notice(f"keeps the last {seconds} s in memory; {' or '.join(ways)} writes them")
+                    tasks.create_task(_watch(node, trigger, triggered), name="trigger")
+                write_notice(
+                    f"keeping the last {seconds} s in memory; {' or '.join(triggers_text)} writes them"
+                )
                 while True:
-                    await is_asked.wait()
-                    is_asked.clear()
+                    await triggered.wait()
+                    triggered.clear()
                     kept = await _kept(node, patterns)
                     recorder.take_all()  # what was published before these values
                     if not await _save(recent, output, kept):
                         failed.append(output)
         except* Exception as errors:
-            status = _explain(errors, "recording has ended")
+            status = _report_error(errors, "recording has ended")
     return status
 
 
-async def _watch(node: Node, topic: str, is_asked: asyncio.Event) -> None:
+async def _watch(node: Node, topic: str, triggered: asyncio.Event) -> None:
     """Set an event for each message on a topic."""
     async with node.subscribe(topic) as triggers:
         async for message in triggers:
             if not message.kept:
-                is_asked.set()
+                triggered.set()
 
 
 async def _save(recent: Recent, output: Path, kept: list[TopicMessage[Any]]) -> bool:
@@ -240,15 +240,15 @@ async def _save(recent: Recent, output: Path, kept: list[TopicMessage[Any]]) -> 
     try:
         writer = await recent.save(output, kept, write_notice)
     except (OSError, MemoryError) as error:
-        return not _explain(error, problem)
+        return not _report_error(error, problem)
     write_line(_line(writer))
     if writer.failure is not None:
-        _explain(writer.failure, problem)
-    return not _tell_unwritten(writer)
+        _report_error(writer.failure, problem)
+    return not _report_unwritten(writer)
 
 
 async def _kept(node: Node, patterns: tuple[str, ...]) -> list[TopicMessage[Any]]:
-    return [one for pattern in patterns for one in await node.get(pattern, timeout=_REPORT)]
+    return [one for pattern in patterns for one in await node.get(pattern, timeout=_REPORT_INTERVAL)]
 
 
 def _report(writer: RecordingWriter, *, as_json: bool) -> None:

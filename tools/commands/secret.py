@@ -25,7 +25,7 @@ def command() -> None:
 @command.command()
 @click.argument("file", type=click.Path())
 def new(file: str) -> None:
-    """Write a new random secret to FILE, readable by you alone.
+    """Write a new random secret to FILE, readable only by you.
 
     Copy FILE to the other hosts over a channel that you trust. An existing file is never overwritten.
     """
@@ -51,7 +51,7 @@ def rotate(file: str, overlap: int, *, replace: bool) -> None:
     """Replace the secret of a mesh without visiting each machine.
 
     Leave a node running with FILE: it sends the new secret to all others, which add it to their own files. After the
-    overlap all nodes use the new secret. This does not remove any machine, because all present members receive it. To
+    overlap all nodes use the new secret. This does not remove any machine, because all current members receive it. To
     remove a machine, create a new secret and copy it by hand.
     """
     if overlap > MAX_OVERLAP:

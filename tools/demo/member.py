@@ -69,7 +69,7 @@ LATENCIES = 2000
 """The number of most recent latency samples to report."""
 
 
-def say(what: str, **fields: object) -> None:
+def report(what: str, **fields: object) -> None:
     """Report something to the runner."""
     sys.stdout.write(json.dumps({"say": what, **fields}) + "\n")
     sys.stdout.flush()
@@ -105,7 +105,7 @@ class DemoNode:
                     self._publishing = tasks.create_task(self._publish(), name="publish")
                 elif command["do"] == "stop":
                     await self._stop_publishing()
-                    say("sent", uuid=self._uuid, count=self._sent)
+                    report("sent", uuid=self._uuid, count=self._sent)
                 elif command["do"] == "settle":
                     await self._settle(command["sent"])
             await self._stop_publishing()
@@ -154,7 +154,7 @@ class DemoNode:
     async def _tick(self) -> None:
         while True:
             counts = {"heard": len(self._heard), "sent": self._sent, "received": self._received.received}
-            say("progress", peers=len(self._node.peers()), **counts)
+            report("progress", peers=len(self._node.peers()), **counts)
             await asyncio.sleep(TICK_SECONDS)
 
     async def _settle(self, sent: dict[str, int]) -> None:
@@ -165,7 +165,7 @@ class DemoNode:
                 while self._received.missing(sent):
                     self._arrived.clear()
                     await self._arrived.wait()
-        say(
+        report(
             "account",
             received=self._received.received,
             missing=self._received.missing(sent),
@@ -181,7 +181,7 @@ async def _main() -> None:
         role["name"], role["mesh"], TrustOptions("secret", role["secret_file"]), tuple(role["interfaces"])
     )
     async with open_node(options) as node:
-        say("up", uuid=str(node.uuid))
+        report("up", uuid=str(node.uuid))
         await DemoNode(node, role["rate"]).run(commands)
 
 
@@ -193,7 +193,7 @@ def main() -> int:
         error: BaseException = group
         while isinstance(error, BaseExceptionGroup):
             error = error.exceptions[0]
-        say("failed", reason=one_line(error))
+        report("failed", reason=one_line(error))
     return 0
 
 

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 LINE_SECONDS, DRAW_SECONDS = 1.0, 0.1
 """Seconds between progress lines, and between table redraws."""
-HEADINGS = ("knows", "links", "sent/s", "received/s", "sent", "received")
+HEADINGS = ("peers", "links", "sent/s", "received/s", "sent", "received")
 COUNTS = ("peers", "heard", "send_rate", "receive_rate", "sent", "received")
 
 
@@ -40,7 +40,7 @@ class NodeProgress:
     account: dict[str, Any] | None = None
     _reported_at: float = 0.0
 
-    def take(self, report: dict[str, Any], now: float) -> None:
+    def update(self, report: dict[str, Any], now: float) -> None:
         """Handle a report; `now` is monotonic seconds."""
         match report["say"]:
             case "up":

@@ -121,7 +121,7 @@ class DemoRunner:
                 self._processes.append(process)
                 children.tell(process, json.dumps({**asdict(self._plan), "name": member.name}))
                 readers.append(
-                    asyncio.create_task(self._read_reports(process, member), name=f"hear {member.name}")
+                    asyncio.create_task(self._read_reports(process, member), name=f"reports of {member.name}")
                 )
             yield
         finally:
@@ -155,7 +155,7 @@ class DemoRunner:
             report = json.loads(line)
             if report["say"] == "failed":
                 self._failures.append(f"{member.name}: {report['reason']}")
-            member.take(report, time.monotonic())
+            member.update(report, time.monotonic())
             if self.progress.full_mesh_after is None and self.progress.is_over("finding each other"):
                 self.progress.full_mesh_after = time.monotonic() - self._started
             self._changed(self.progress)

@@ -1,4 +1,4 @@
-"""The short code by which a machine joins a mesh: a number that finds the inviter, and two secret words."""
+"""The short code by which a machine joins a mesh: a number that identifies the inviter, and two secret words."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ class Code(Value):
     """A code such as `69-bacon-zenith`. Its words have 16 bits: a guess is right once in 65,536."""
 
     number: str
-    """Two digits, which everybody on the network may see."""
+    """Two digits, which are public."""
     words: str
 
     @classmethod
@@ -49,14 +49,16 @@ class Code(Value):
         """
         number, *words = re.findall(r"[^\W_]+", normalized(text).lower()) or [""]
         if len(words) != 2 or number not in map(str, _NUMBERS):
-            raise OptionError("CODE", f"is a number and two words, like 69-bacon-zenith; got {text[:40]!r}")
+            raise OptionError(
+                "CODE", f"must be a number and two words, like 69-bacon-zenith; got {text[:40]!r}"
+            )
         for word in words:
             if word not in WORDS:
                 import difflib
 
                 close = difflib.get_close_matches(word, WORDS, 1)
                 hint = f"; did you mean {close[0]!r}?" if close else ""
-                raise OptionError("CODE", f"has no word {word[:40]!r}{hint}")
+                raise OptionError("CODE", f"contains the unknown word {word[:40]!r}{hint}")
         return cls(number, "-".join(words))
 
     def __str__(self) -> str:

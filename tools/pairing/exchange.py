@@ -1,4 +1,4 @@
-"""The messages by which an inviting machine hands a membership to a new one, and how that is stored."""
+"""Transfers a membership from the inviting machine to the new one, and stores it."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ from covey.tools.membership import OtherAuthority, member_keys, save_membership
 from covey.tools.passphrases import Passphrases
 from covey.values import Value
 
-from .line import CodeLine, WrongCode
+from .channel import PairingChannel, WrongCode
 
 MAX_NAME_BYTES: Final = 255
 _MAX_SEEDS: Final = 64
@@ -100,33 +100,35 @@ class AlreadyMember(CoveyError):
         )
 
 
-async def give(
-    line: CodeLine, offer: SecretOffer, approve: Callable[[JoinRequest], str] | None = None
+async def send_membership(
+    channel: PairingChannel, offer: SecretOffer, approve: Callable[[JoinRequest], str] | None = None
 ) -> None:
     """Make the new machine a member, and wait for its confirmation.
 
     Args:
-        line: the connection, after its first message.
+        channel: the connection, after its first message.
         approve: returns the text of a membership; required if the offer has no secret.
 
     Raises:
         ProtocolError: the request or the confirmation is malformed.
         CoveyError: the request cannot be approved.
     """
-    await line.send(msgspec.json.encode(offer))
+    await channel.send(msgspec.json.encode(offer))
     if approve is not None:
-        request = JoinRequest.decode(await line.receive())
-        await line.send((await asyncio.to_thread(approve, request)).encode())
-    if await line.receive() != _STORED:
+        request = JoinRequest.decode(await channel.receive())
+        await channel.send((await asyncio.to_thread(approve, request)).encode())
+    if await channel.receive() != _STORED:
         raise ProtocolError("its confirmation is invalid")
 
 
-async def take(line: CodeLine, name: str, *, seed: str = "", replace: bool = False) -> NewMember:
+async def receive_membership(
+    channel: PairingChannel, name: str, *, seed: str = "", replace: bool = False
+) -> NewMember:
     """Receive and store a membership.
 
     Args:
         name: the name of this machine.
-        seed: the seed through which `line` was connected; it is stored with those of the offer.
+        seed: the seed through which `channel` was connected; it is stored with those of the offer.
         replace: whether to replace the membership of a different mesh with the same name.
 
     Raises:
@@ -136,10 +138,10 @@ async def take(line: CodeLine, name: str, *, seed: str = "", replace: bool = Fal
         KeyFileError: the membership cannot be stored.
     """
     try:
-        await line.send(name.encode()[:MAX_NAME_BYTES])
-        message = await line.receive()
+        await channel.send(name.encode()[:MAX_NAME_BYTES])
+        message = await channel.receive()
     except (EOFError, ConnectionError):
-        raise WrongCode("the code is wrong, or was tried before; ask for another one: covey invite") from None
+        raise WrongCode("the code is wrong, or was already used; ask for a new one: covey invite") from None
     try:
         offer = msgspec.json.decode(message, type=SecretOffer)
     except (msgspec.DecodeError, UnicodeError, RecursionError) as error:
@@ -156,10 +158,10 @@ async def take(line: CodeLine, name: str, *, seed: str = "", replace: bool = Fal
             if not replace and "secret" in stored_modes(offer.mesh):
                 raise AlreadyMember(offer.mesh)
             request, folder = await asyncio.to_thread(_request, offer.mesh, name)
-            await line.send(request)
-            text = (await line.receive()).decode(errors="replace")
+            await channel.send(request)
+            text = (await channel.receive()).decode(errors="replace")
             joined = await asyncio.to_thread(_store_membership, offer, text, folder, replace=replace)
-        await line.send(_STORED)
+        await channel.send(_STORED)
     except (EOFError, ConnectionError) as error:
         raise ProtocolError("the inviting machine closed the connection; see its output") from error
     return joined

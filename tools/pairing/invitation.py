@@ -16,20 +16,20 @@ from covey.errors import CoveyError, ProtocolError, ResourceError
 from covey.system.interface import Interface
 from covey.unexpected import stop_task
 
+from .channel import MAX_FIRST_BYTES, PairingChannel, WrongCode
 from .code import Code
-from .line import MAX_FIRST_BYTES, CodeLine, WrongCode
-from .seeds import NumberTaken, SeedRefused, SeedSeat
+from .seeds import NumberTaken, SeedRefused, SeedRendezvous
 
 SERVICE_TYPE = "_covey-join._tcp"
 """Announced by mDNS, under the number of the code."""
 _SEED_RETRY_DELAY = 2.0
 """Seconds until a seed is asked again after its connection broke."""
 _MAX_CONNECTIONS = 8
-"""Connections that are served at a time; each costs some milliseconds."""
+"""Maximum concurrent connections; each costs a few milliseconds of CPU time."""
 
 
 class CodeUsed(CoveyError):
-    """Somebody tried another code, so the code is void."""
+    """Someone tried a wrong code, which invalidates the invitation."""
 
 
 class Unconfirmed(ProtocolError):
@@ -39,13 +39,13 @@ class Unconfirmed(ProtocolError):
 class Invitation:
     """Accepts one machine with the right code while its context is open.
 
-    A machine without the code gets one guess: after a wrong one the code is void. A machine that disconnects before
+    A machine without the code gets one guess: a wrong one invalidates the code. A machine that disconnects before
     its guess has learned nothing.
 
     Args:
         interfaces: names or addresses; empty for all suitable ones.
-        welcome: gives the new machine what it needs, and returns its name. It gets the machine's first message.
-        seats: places at seeds where new machines beyond the local network find this one.
+        welcome: called with the channel and its first message; sends the membership and returns the machine's name.
+        rendezvous_points: seeds through which machines outside the local network can reach this one.
         timeout: seconds for a connection to present its code, and again to complete the exchange.
         port: the TCP port to listen on; 0 for a free one.
 
@@ -58,8 +58,8 @@ class Invitation:
     def __init__(
         self,
         interfaces: tuple[str, ...],
-        welcome: Callable[[CodeLine, bytes], Awaitable[str]],
-        seats: Sequence[SeedSeat] = (),
+        welcome: Callable[[PairingChannel, bytes], Awaitable[str]],
+        rendezvous_points: Sequence[SeedRendezvous] = (),
         timeout: float = 10.0,
         port: int = 0,
     ) -> None:
@@ -69,7 +69,7 @@ class Invitation:
         self.refusals: dict[str, SeedRefused] = {}
         self._interfaces = interfaces
         self._welcome = welcome
-        self._seats = seats
+        self._rendezvous_points = rendezvous_points
         self._stack = AsyncExitStack()
         self._connections = 0
         self.is_used = False
@@ -80,7 +80,7 @@ class Invitation:
 
         Raises:
             InterfaceError: an interface is unknown or unusable.
-            ResourceError: the TCP port is in use, or the port of mDNS cannot be shared.
+            ResourceError: the TCP port is in use, or the mDNS port cannot be shared.
         """
         async with AsyncExitStack() as stack:
             sockets = await asyncio.to_thread(_listen, self._interfaces, self.port)
@@ -99,31 +99,31 @@ class Invitation:
             await attempt.enter_async_context(announced)
             if announced.service.name != self.code.number:
                 return False
-            for seat in self._seats:
+            for rendezvous in self._rendezvous_points:
                 try:
-                    waiting = await seat.offer(int(self.code.number))
+                    waiting = await rendezvous.offer(int(self.code.number))
                 except NumberTaken:
                     return False
                 except SeedRefused as error:
-                    self.refusals[seat.seed] = error
+                    self.refusals[rendezvous.seed] = error
                 else:
                     task = asyncio.create_task(
-                        self._wait_at(seat, waiting), name=f"invitation at {seat.seed}"
+                        self._accept_through(rendezvous, waiting), name=f"invitation at {rendezvous.seed}"
                     )
                     attempt.push_async_callback(stop_task, task)
             await stack.enter_async_context(attempt.pop_all())
         return True
 
-    async def _wait_at(self, seat: SeedSeat, waiting: socket.socket | None) -> None:
+    async def _accept_through(self, rendezvous: SeedRendezvous, waiting: socket.socket | None) -> None:
         """Answer the machines that come through a seed."""
         async with asyncio.TaskGroup() as tasks:
             while True:
                 try:
                     if waiting is None:
-                        waiting = await seat.offer(int(self.code.number))
-                    await seat.joined(waiting)
+                        waiting = await rendezvous.offer(int(self.code.number))
+                    await rendezvous.joined(waiting)
                     reader, writer = await asyncio.open_connection(sock=waiting)
-                    tasks.create_task(self._serve(reader, writer, seat.seed))
+                    tasks.create_task(self._serve(reader, writer, rendezvous.seed))
                     waiting = None
                 except (OSError, EOFError, SeedRefused, NumberTaken):
                     await asyncio.sleep(_SEED_RETRY_DELAY)
@@ -142,7 +142,7 @@ class Invitation:
         """Wait until a machine has joined; return its name.
 
         Raises:
-            CodeUsed: somebody tried a wrong code.
+            CodeUsed: someone tried a wrong code.
             Unconfirmed: a machine had the right code, but the exchange failed afterwards.
         """
         return await asyncio.shield(self._outcome)
@@ -154,13 +154,13 @@ class Invitation:
         try:
             if self._connections <= _MAX_CONNECTIONS:
                 async with asyncio.timeout(self.timeout):
-                    line = await CodeLine.answer(reader, writer, self.code)
-                    guess = await line.sealed(MAX_FIRST_BYTES)
+                    channel = await PairingChannel.answer(reader, writer, self.code)
+                    guess = await channel.sealed(MAX_FIRST_BYTES)
                 if not self.is_used:
                     self.is_used = True
-                    line.origin = f"through {seed}" if seed else f"at {_peer_address(writer)}"
+                    channel.origin = f"through {seed}" if seed else f"at {_peer_address(writer)}"
                     try:
-                        self._outcome.set_result(await self._admit(line, guess))
+                        self._outcome.set_result(await self._admit(channel, guess))
                     except Exception as error:  # `joined` raises it
                         self._outcome.set_exception(error)
         except (OSError, EOFError, ProtocolError):
@@ -171,14 +171,16 @@ class Invitation:
             with suppress(OSError):
                 await writer.wait_closed()
 
-    async def _admit(self, line: CodeLine, guess: bytes) -> str:
+    async def _admit(self, channel: PairingChannel, guess: bytes) -> str:
         try:
-            first = line.open(guess)
+            first = channel.open(guess)
         except WrongCode:
-            raise CodeUsed(f"somebody {line.origin} tried another code, so this one is void") from None
+            raise CodeUsed(
+                f"someone {channel.origin} tried a wrong code, so this one is no longer valid"
+            ) from None
         try:
             async with asyncio.timeout(self.timeout):
-                return await self._welcome(line, first)
+                return await self._welcome(channel, first)
         except TimeoutError as error:
             raise Unconfirmed("it stopped responding") from error
         except (OSError, EOFError) as error:

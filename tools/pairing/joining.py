@@ -1,4 +1,4 @@
-"""Finds the machine that invites by a code, and connects to it."""
+"""Finds the machine that issued a code, and connects to it."""
 
 from __future__ import annotations
 
@@ -10,9 +10,9 @@ from covey.discovery.mdns.browse import browse
 from covey.discovery.mdns.service import Service
 from covey.errors import CoveyError
 
+from .channel import PairingChannel
 from .code import Code
 from .invitation import SERVICE_TYPE
-from .line import CodeLine
 from .seeds import join_at
 
 _CONNECT_TIMEOUT = 2.0
@@ -20,15 +20,15 @@ _CONNECT_TIMEOUT = 2.0
 _EXCHANGE_TIMEOUT = 60.0
 
 
-class NobodyInvites(CoveyError):
-    """No machine that invites by this code could be reached."""
+class InviterUnreachable(CoveyError):
+    """The machine that issued this code could not be reached."""
 
 
 @asynccontextmanager
 async def connected(
     code: Code, interfaces: tuple[str, ...], seed: str = "", timeout: float = 10.0
-) -> AsyncIterator[CodeLine]:
-    """Connect to the machine that invites by a code.
+) -> AsyncIterator[PairingChannel]:
+    """Connect to the machine that issued a code.
 
     Args:
         interfaces: names or addresses; empty for all suitable ones.
@@ -36,33 +36,37 @@ async def connected(
         timeout: seconds to search the local network.
 
     Raises:
-        SeedRefused: nobody waits at the seed by the code's number.
-        NobodyInvites: no machine announces the code's number, or it cannot be reached.
+        SeedRefused: the seed has no invitation with the code's number.
+        InviterUnreachable: no machine announces the code's number, or it cannot be reached.
         InterfaceError: an interface is unknown or unusable.
     """
     if seed:
         reader, writer = await asyncio.open_connection(sock=await join_at(seed, int(code.number)))
     else:
-        reader, writer = await _reach(code.number, interfaces, timeout)
+        reader, writer = await _find_inviter(code.number, interfaces, timeout)
     try:
         async with asyncio.timeout(_EXCHANGE_TIMEOUT):
             yield await _handshake(reader, writer, code)
     except TimeoutError:
-        raise NobodyInvites("the inviting machine stopped responding; see its output") from None
+        raise InviterUnreachable("the inviting machine stopped responding; see its output") from None
     finally:
         writer.close()
         with suppress(OSError):
             await writer.wait_closed()
 
 
-async def _handshake(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, code: Code) -> CodeLine:
+async def _handshake(
+    reader: asyncio.StreamReader, writer: asyncio.StreamWriter, code: Code
+) -> PairingChannel:
     try:
-        return await CodeLine.join(reader, writer, code)
+        return await PairingChannel.join(reader, writer, code)
     except (EOFError, ConnectionError):
-        raise NobodyInvites("the inviting machine closed the connection; try the same code again") from None
+        raise InviterUnreachable(
+            "the inviting machine closed the connection; try the same code again"
+        ) from None
 
 
-async def _reach(
+async def _find_inviter(
     number: str, interfaces: tuple[str, ...], timeout: float
 ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
     unreached = ""
@@ -79,12 +83,12 @@ async def _reach(
     except TimeoutError:
         pass
     if unreached:
-        raise NobodyInvites(
+        raise InviterUnreachable(
             f"the inviting machine cannot be reached: {unreached}; if it has a firewall, open a TCP port there "
             "and run: covey invite --port PORT"
         )
-    raise NobodyInvites(
-        f"nobody in this network invites by a code that begins with {number}; run `covey invite` on a member"
+    raise InviterUnreachable(
+        f"this network has no invitation with a code that begins with {number}; run `covey invite` on a member"
     )
 
 

@@ -22,19 +22,19 @@ if TYPE_CHECKING:
 
 _ANSWER_TIMEOUT = 5.0
 _KEEP_ALIVE = 20
-"""Seconds after which an idle connection to a seed is checked, so that routers do not forget it."""
+"""Seconds after which an idle connection to a seed is checked, which keeps NAT mappings alive."""
 
 
 class NumberTaken(CoveyError):
-    """Another member invites at the seed by a code with the same number."""
+    """The seed already has an invitation with this number."""
 
 
 class SeedRefused(CoveyError):
-    """A seed cannot be reached, or does not pass on invitations."""
+    """A seed cannot be reached, or does not relay invitations."""
 
 
-class SeedSeat:
-    """A place at a seed where a member waits for new machines."""
+class SeedRendezvous:
+    """A member's registration at a seed, through which new machines reach it."""
 
     def __init__(self, seed: str, trust: Trust) -> None:
         self.seed = seed
@@ -42,52 +42,52 @@ class SeedSeat:
         self._sequence = SequenceNumbers()
 
     async def offer(self, number: int) -> socket.socket:
-        """Wait at the seed under a number; return the connection after the seed has accepted that.
+        """Register an invitation's number with the seed, and return the connection.
 
         Raises:
             NumberTaken: choose another one.
             SeedRefused: the seed does not accept it.
         """
-        sock, verdict = await _ask(
+        sock, answer = await _request(
             self.seed,
             lambda nonce: encode(Invite(self._uuid, self._sequence(), number, nonce), self._sealing),
         )
-        if verdict == CallAnswer.WAITING:
+        if answer == CallAnswer.WAITING:
             return sock
         sock.close()
-        if verdict == CallAnswer.BUSY:
-            raise NumberTaken(f"somebody else invites by {number} at {self.seed}")
-        raise SeedRefused(f"{self.seed} does not pass on invitations")
+        if answer == CallAnswer.BUSY:
+            raise NumberTaken(f"{self.seed} already has an invitation with the number {number}")
+        raise SeedRefused(f"{self.seed} does not relay invitations")
 
     async def joined(self, waiting: socket.socket) -> None:
-        """Wait until the seed joins a new machine. Raises EOFError or OSError: the connection ended."""
+        """Wait until the seed connects a new machine. Raises EOFError or OSError if the connection ends."""
         await read_exactly(waiting, 1)
 
 
 async def join_at(seed: str, number: int) -> socket.socket:
-    """Return a connection to the member that invites by a number at a seed.
+    """Return a connection to the member that registered an invitation's number with a seed.
 
     Raises:
-        SeedRefused: nobody does, or the seed cannot be reached.
+        SeedRefused: there is no such invitation, or the seed cannot be reached.
     """
-    sock, verdict = await _ask(seed, lambda _nonce: encode(JoinByCode(number)))
-    if verdict == CallAnswer.JOINED:
+    sock, answer = await _request(seed, lambda _nonce: encode(JoinByCode(number)))
+    if answer == CallAnswer.JOINED:
         return sock
     sock.close()
     raise SeedRefused(
-        f"nobody invites at {seed} by a code that begins with {number}, or it was tried too often"
+        f"{seed} has no invitation with a code that begins with {number}, or it was tried too often"
     )
 
 
-async def _ask(seed: str, request: Callable[[bytes], bytes]) -> tuple[socket.socket, int]:
+async def _request(seed: str, request: Callable[[bytes], bytes]) -> tuple[socket.socket, int]:
     """Send a request to a seed; return the connection, and the answer."""
     address = parse_tcp(seed_endpoint(seed), for_bind=False)
     error: Exception | None = None
     try:
         async with asyncio.timeout(_ANSWER_TIMEOUT):
-            for place in await lookup(address.host, address.port):
+            for target in await lookup(address.host, address.port):
                 try:
-                    sock = await connect(place)
+                    sock = await connect(target)
                 except OSError as failed:
                     error = failed
                     continue
@@ -101,4 +101,4 @@ async def _ask(seed: str, request: Callable[[bytes], bytes]) -> tuple[socket.soc
     except (OSError, EOFError, TimeoutError) as failed:
         error = failed
     reason = os.strerror(error.errno).lower() if isinstance(error, OSError) and error.errno else "no answer"
-    raise SeedRefused(f"{seed} cannot be reached, or does not pass on invitations: {reason}") from error
+    raise SeedRefused(f"{seed} cannot be reached, or does not relay invitations: {reason}") from error

@@ -1,9 +1,9 @@
-"""Tests of programs that use covey.
+"""Helpers for testing programs that use covey.
 
 ::
 
     with covey.testing.network():
-        ...  # nodes of this program and of those that it starts meet each other, and nobody else
+        ...  # nodes of this process and its children discover only each other
 
 For pytest, the fixture `covey_network` does the same for one test. It is available wherever covey is installed.
 """
@@ -31,17 +31,17 @@ def network() -> Iterator[None]:
     This applies to all nodes that are created or entered in the context, also in child processes. They find each other
     within milliseconds, and ignore interfaces, seeds, hubs and etcd, so they cannot reach a real mesh or another test.
     """
-    former, port = os.environ.get(TEST_PORT), _free_port()
+    previous, port = os.environ.get(TEST_PORT), _free_port()
     os.environ[TEST_PORT] = str(port)
     active_test_ports.append(port)
     try:
         yield
     finally:
         active_test_ports.remove(port)
-        if former is None:
+        if previous is None:
             os.environ.pop(TEST_PORT, None)
         else:
-            os.environ[TEST_PORT] = former
+            os.environ[TEST_PORT] = previous
 
 
 def _free_port() -> int:

@@ -7,7 +7,7 @@ from covey.errors import OptionError
 
 
 @pytest.mark.parametrize("written", ["_http._tcp", "_http._tcp.", "_http._tcp.local", "_http._tcp.local."])
-def test_service_types_may_be_written_in_any_usual_way(written: str) -> None:
+def test_service_types_accept_the_usual_notations(written: str) -> None:
     assert full_type(written) == "_http._tcp.local."
     assert short_type(full_type(written)) == "_http._tcp"
 
@@ -17,7 +17,7 @@ def test_service_types_may_be_written_in_any_usual_way(written: str) -> None:
     ["", "http", "_http", "_http._sctp", "_-a._tcp", "_1234._udp", "_a" * 10 + "._tcp", "_http._tcp.org"],
 )
 def test_an_invalid_service_type_is_refused(written: str) -> None:
-    with pytest.raises(OptionError, match="not like _http"):
+    with pytest.raises(OptionError, match="must look like _http"):
         full_type(written)
 
 
@@ -28,7 +28,7 @@ def test_a_subtype_is_queried_and_its_type_answers() -> None:
     )
     assert browsed_type("_http._tcp") == ("_http._tcp.local.",) * 2
     for wrong in ("._sub._http._tcp", "_a._b._sub._http._tcp", "_a._sub.http"):
-        with pytest.raises(OptionError, match="not like"):
+        with pytest.raises(OptionError, match="must look like"):
             browsed_type(wrong)
 
 

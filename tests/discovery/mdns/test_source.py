@@ -100,7 +100,7 @@ async def test_mdns_is_suspended_during_a_flood(loopback: str, caplog: pytest.Lo
     assert "mDNS is flooded" in caplog.text
 
 
-async def test_a_host_without_mdns_gets_a_line_in_the_log(caplog: pytest.LogCaptureFixture) -> None:
+async def test_a_host_without_mdns_logs_a_warning(caplog: pytest.LogCaptureFixture) -> None:
     async with source(Ear(), "nosuch0", uuid4(), 4001) as useless:
         assert not await useless.wait_started()
     assert "mDNS does not work here" in caplog.text

@@ -114,7 +114,7 @@ def pair() -> tuple[Member, Member]:
     return one, other
 
 
-def test_two_nodes_sight_each_other(pair: tuple[Member, Member]) -> None:
+def test_two_nodes_discover_each_other(pair: tuple[Member, Member]) -> None:
     one, other = pair
     (sighting,) = one.sightings()
     assert sighting.uuid == other.uuid
@@ -153,7 +153,7 @@ def test_an_introduction_of_another_secret_is_foreign() -> None:
     assert one.core.counts["foreign"] == 1
 
 
-def test_an_introduction_under_anothers_instance_is_foreign() -> None:
+def test_an_introduction_under_another_nodes_instance_is_foreign() -> None:
     one, other = Member(1), Member(2)
     one.core.published(other.address, other.instance + 1, 0.0)
     other.core.published(one.address, one.instance, 0.0)

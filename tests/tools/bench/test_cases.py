@@ -8,7 +8,7 @@ import pytest
 from covey.tools.bench.cases import payloads
 from covey.tools.bench.spec import ThroughputMeter, WorkerSpec
 
-SPEC = WorkerSpec("push-pull", "away", "covey", 32, 1.0)
+SPEC = WorkerSpec("push-pull", "client", "covey", 32, 1.0)
 
 
 def test_payloads_are_alike_unless_asked_otherwise() -> None:

@@ -15,8 +15,8 @@ from covey.tools.bench.spec import WorkerSpec
 @pytest.mark.needs("zenoh")
 async def test_every_implementation_gives_a_figure(name: str, peers: int) -> None:
     case = CASES[name]
-    spec = WorkerSpec(name, "home", "", 32, 0.05, peers=peers)
-    summary = await run_case(Plan(name, case, case.line_up, 1, spec), lambda _text: None)
+    spec = WorkerSpec(name, "server", "", 32, 0.05, peers=peers)
+    summary = await run_case(Plan(name, case, case.variants, 1, spec), lambda _text: None)
     figures = {row.implementation: row.median for row in summary.rows}
     assert set(figures) == {"node", "secret-node", "zenoh"}
     assert min(figures.values()) > 0

@@ -16,13 +16,13 @@ from covey.tools.bench.spec import WorkerSpec
 
 pytestmark = pytest.mark.needs("zmq")
 
-LINE_UPS = ("secure", "secure-multicast")
+VARIANTS = ("secure", "secure-multicast")
 SMALL = {"fan-out": 3, "fan-in": 3, "subscriptions": 50, "connections": 20}
 
 
 def plan(name: str, *implementations: str, rounds: int = 1) -> Plan:
     case = CASES[name]
-    spec = WorkerSpec(name, "home", implementations[0], case.size, 0.02, 100, peers=SMALL.get(name, 1))
+    spec = WorkerSpec(name, "server", implementations[0], case.size, 0.02, 100, peers=SMALL.get(name, 1))
     return Plan(name, case, implementations, rounds, spec)
 
 
@@ -41,7 +41,7 @@ async def test_batches_give_a_figure(name: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("name", "implementation"), [(name, each) for name in LINE_UPS for each in CASES[name].line_up]
+    ("name", "implementation"), [(name, each) for name in VARIANTS for each in CASES[name].variants]
 )
 async def test_a_case_with_its_own_variants_gives_figures(name: str, implementation: str) -> None:
     summary = await run_case(plan(name, implementation), lambda _text: None)
@@ -58,14 +58,14 @@ async def test_the_order_rotates_each_round() -> None:
 async def test_a_dead_worker_is_reported_as_the_reason() -> None:
     spec = dataclasses.replace(plan("push-pull", "pyzmq").spec, case="nonsense")
     with pytest.raises(BenchFailed, match=r"nonsense with pyzmq: .*nonsense"):
-        await measure(spec, has_away=True)
+        await measure(spec, has_client=True)
 
 
 async def test_a_hung_case_times_out_with_its_workers_errors() -> None:
     spec = plan("push-pull", "pyzmq").spec
-    nothing_to_do = dataclasses.replace(spec, role="away", meeting={"endpoint": "tcp://127.0.0.1:1"})
+    nothing_to_do = dataclasses.replace(spec, role="client", rendezvous={"endpoint": "tcp://127.0.0.1:1"})
     with pytest.raises(BenchFailed, match="no result in time"):
-        await measure(nothing_to_do, has_away=False, timeout_margin=0.3)
+        await measure(nothing_to_do, has_client=False, timeout_margin=0.3)
 
 
 def test_without_pyzmq_only_covey_is_available(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -74,7 +74,7 @@ def test_without_pyzmq_only_covey_is_available(monkeypatch: pytest.MonkeyPatch) 
 
 
 def test_specs_travel_as_json() -> None:
-    spec = WorkerSpec("curve", "away", "covey", 32, 0.5, meeting={"endpoint": "tcp://127.0.0.1:1"})
+    spec = WorkerSpec("curve", "client", "covey", 32, 0.5, rendezvous={"endpoint": "tcp://127.0.0.1:1"})
     assert WorkerSpec.from_json(spec.to_json()) == spec
 
 

@@ -26,7 +26,7 @@ class Clock:
 
 
 def spec(size: int = 32, seconds: float = 1.0, count: int = 0) -> WorkerSpec:
-    return WorkerSpec("push-pull", "home", "covey", size, seconds, count=count)
+    return WorkerSpec("push-pull", "server", "covey", size, seconds, count=count)
 
 
 def test_fixed_count_is_measured_exactly_after_a_warm_up(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -20,7 +20,7 @@ from covey.security.curve.keys import load_public_key
 from covey.security.trust.authority import Authority
 from covey.security.trust.issuer import Issuer
 from covey.security.trust.key_noise import CERTIFICATE_PROPERTY
-from covey.tools.certificates import put_list
+from covey.tools.certificates import save_revocation_list
 from covey.tools.main import run
 
 Covey = Callable[..., "Outcome"]
@@ -156,7 +156,9 @@ def test_permitting_less_withdraws_the_former_certificate(covey: Covey, lab: Pat
         ((), 1),
     ):
         approved = covey("join", "approve", "m/request", "--yes", *options)
-        assert ("former certificate permitted more" in approved.errors) is (options[2:3] == ("--group",))
+        assert ("previous certificate had more permissions" in approved.errors) is (
+            options[2:3] == ("--group",)
+        )
         assert Issuer.load(lab, None).revocations().number == withdrawn
 
 
@@ -535,7 +537,9 @@ def test_only_lists_that_a_members_authority_signed_reach_its_folder(covey: Cove
     covey("authority", "confirm", "--authority", "other")
     refused = covey("authority", "publish", "other/revocations", "--authority", "m", status=2).errors
     assert "a list that this authority did not sign" in refused
-    put_list(Issuer.load(lab, None).revocations().encode(), "m", Issuer.load(lab, None).rotation_data)
+    save_revocation_list(
+        Issuer.load(lab, None).revocations().encode(), "m", Issuer.load(lab, None).rotation_data
+    )
     for _ in range(4):
         covey("authority", "confirm", "--authority", "stolen")
     refused = covey("authority", "revoke", "n", "--through", "m", "--authority", "stolen", status=2).errors
@@ -553,7 +557,7 @@ def test_members_whose_certificates_expire_soon_are_named(
     join(covey, "m", "--valid", "100d")
     join(covey, "n", "--valid", "400d")
     assert covey("authority", "list").errors == ""
-    assert "expire soon: m (20" in covey("authority", "list", "--soon", "101d").errors
+    assert "expiring soon: m (20" in covey("authority", "list", "--soon", "101d").errors
     later = time.time() + 91 * 86_400
     monkeypatch.setattr("time.time", lambda: later)
     listed = covey("authority", "list", "--json")

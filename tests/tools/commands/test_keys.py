@@ -173,7 +173,7 @@ def test_a_passphrase_is_typed_at_the_terminal_though_the_input_is_a_pipe(
         preexec_fn=lambda: fcntl.ioctl(inside, termios.TIOCSCTTY, 0),
     ) as command:
         shown = b""
-        while b"Passphrase of" not in shown:
+        while b"Passphrase for" not in shown:
             shown += os.read(terminal, 1000)
         # Turning the echo off discards what was typed, and some versions of click show the prompt before that.
         blocking_until(lambda: not termios.tcgetattr(inside)[3] & termios.ECHO)

@@ -18,7 +18,7 @@ from covey.tools.demo.progress import (
 def member(name: str, *words: dict[str, Any]) -> NodeProgress:
     made = NodeProgress(name)
     for number, each in enumerate(words):
-        made.take(each, 100.0 + number)
+        made.update(each, 100.0 + number)
     return made
 
 

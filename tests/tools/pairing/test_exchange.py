@@ -18,10 +18,10 @@ from covey.security.trust.issuer import Issuer
 from covey.tools.commands import invite
 from covey.tools.main import run
 from covey.tools.pairing import exchange, invitation
+from covey.tools.pairing.channel import PairingChannel
 from covey.tools.pairing.code import Code
-from covey.tools.pairing.exchange import AlreadyMember, SecretOffer, take
+from covey.tools.pairing.exchange import AlreadyMember, SecretOffer, receive_membership
 from covey.tools.pairing.invitation import Invitation, Unconfirmed
-from covey.tools.pairing.line import CodeLine
 from covey.tools.passphrases import Passphrases
 
 CODE = Code("69", "bacon-zenith")
@@ -50,7 +50,7 @@ def pair(monkeypatch, loopback):
             invited = await started
             reader, writer = await asyncio.open_connection("127.0.0.1", invited.port)
             with contextlib.closing(writer):
-                line = await CodeLine.join(reader, writer, CODE)
+                line = await PairingChannel.join(reader, writer, CODE)
                 line.invitation = invited
                 return await joiner(line)
 
@@ -67,7 +67,7 @@ def store(secret):
 
 
 def joiner(**options):
-    return lambda line: take(line, "cellar", **options)
+    return lambda line: receive_membership(line, "cellar", **options)
 
 
 def authority(folder, mesh="lab"):

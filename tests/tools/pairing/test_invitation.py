@@ -8,7 +8,7 @@ import pytest
 
 from covey.tools.pairing.code import Code
 from covey.tools.pairing.invitation import CodeUsed, Invitation
-from covey.tools.pairing.joining import NobodyInvites, connected
+from covey.tools.pairing.joining import InviterUnreachable, connected
 
 pytestmark = pytest.mark.integration
 
@@ -60,5 +60,5 @@ async def test_connections_that_say_nothing_do_not_keep_others_out(loopback):
 
 
 async def test_a_code_that_nobody_offers_is_explained(loopback):
-    with pytest.raises(NobodyInvites, match="covey invite"):
+    with pytest.raises(InviterUnreachable, match="covey invite"):
         await exchange(Code("10", "acid-acid"), loopback, timeout=0.5)

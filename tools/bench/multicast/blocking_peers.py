@@ -7,7 +7,7 @@ import time
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from .stream import GROUP, MAX_BATCH, PORT, Observer, Pacer, PeerSpec, batches, say, stamped
+from .stream import GROUP, MAX_BATCH, PORT, Observer, Pacer, PeerSpec, batches, print_json, stamped
 
 ZMQ_BUFFER = 4 << 20
 """Receive buffer size; with the default, most of a burst is lost."""
@@ -20,21 +20,21 @@ POLL_MS = 100
 
 def receive(spec: PeerSpec) -> None:
     """Subscribe, and measure the stream."""
-    take = _zmq_receiver(spec) if spec.implementation == "libzmq" else _lcm_receiver()
-    say(ready=True)
+    receive_batch = _zmq_receiver(spec) if spec.implementation == "libzmq" else _lcm_receiver()
+    print_json(ready=True)
     observer = Observer(spec)
     while not observer.is_done:
-        if messages := take():
-            observer.take(messages)
+        if messages := receive_batch():
+            observer.record(messages)
         else:
-            observer.waited()
-    say(result=observer.result())
+            observer.check_stalled()
+    print_json(result=observer.result())
 
 
 def send(spec: PeerSpec) -> None:
     """Publish until killed."""
     emit = _zmq_emitter(spec) if spec.implementation == "libzmq" else _lcm_emitter()
-    say(ready=True)
+    print_json(ready=True)
     sys.stdin.readline()
     if not spec.rate:
         for batch in batches(spec.size):
@@ -54,7 +54,7 @@ def _open_zmq(spec: PeerSpec, kind: str) -> Any:
     sock: Any = zmq.Context.instance().socket(getattr(zmq, kind))
     sock.linger = 0
     sock.setsockopt(zmq.RATE, ZMQ_RATE)
-    sock.setsockopt(zmq.RECOVERY_IVL, 10_000 if spec.loses else 1000)
+    sock.setsockopt(zmq.RECOVERY_IVL, 10_000 if spec.is_lossy else 1000)
     sock.setsockopt(zmq.RCVBUF, ZMQ_BUFFER)
     return sock
 
@@ -68,7 +68,7 @@ def _zmq_receiver(spec: PeerSpec) -> Callable[[], Sequence[bytes]]:
     sock.connect(f"epgm://{spec.address};{GROUP}:{PORT}")
     receive_now = sock.recv
 
-    def take() -> list[bytes]:
+    def receive_batch() -> list[bytes]:
         messages: list[bytes] = []
         if sock.poll(POLL_MS):
             try:
@@ -78,7 +78,7 @@ def _zmq_receiver(spec: PeerSpec) -> Callable[[], Sequence[bytes]]:
                 pass
         return messages
 
-    return take
+    return receive_batch
 
 
 def _zmq_emitter(spec: PeerSpec) -> Callable[[bytes], object]:
@@ -98,12 +98,12 @@ def _lcm_receiver() -> Callable[[], Sequence[bytes]]:
     subscription = link.subscribe(CHANNEL, lambda _channel, data: messages.append(data))
     subscription.set_queue_capacity(0)
 
-    def take() -> list[bytes]:
+    def receive_batch() -> list[bytes]:
         messages.clear()
         link.handle_timeout(POLL_MS)
         return messages
 
-    return take
+    return receive_batch
 
 
 def _lcm_emitter() -> Callable[[bytes], object]:

@@ -10,7 +10,18 @@ from typing import Any
 
 import covey
 
-from .stream import GROUP, MAX_BATCH, PORT, SILENCE, Observer, Pacer, PeerSpec, batches, say, stamped
+from .stream import (
+    GROUP,
+    MAX_BATCH,
+    PORT,
+    STALL_TIMEOUT,
+    Observer,
+    Pacer,
+    PeerSpec,
+    batches,
+    print_json,
+    stamped,
+)
 
 BURST = 1 << 20
 """Maximum bytes between two clock readings."""
@@ -34,16 +45,16 @@ async def _receive(spec: PeerSpec) -> None:
     async with covey.Sub(linger=0, rate=-1) as sub:
         sub.subscribe(b"")
         await sub.connect(_endpoint(spec))
-        say(ready=True)
+        print_json(ready=True)
         observer = Observer(spec)
-        take = _receive_many if spec.implementation == "covey-batch" else _receive_singly
+        receive_batch = _receive_many if spec.implementation == "covey-batch" else _receive_singly
         while not observer.is_done:
             try:
-                async with asyncio.timeout(SILENCE):
-                    observer.take(await take(sub, spec))
+                async with asyncio.timeout(STALL_TIMEOUT):
+                    observer.record(await receive_batch(sub, spec))
             except TimeoutError:
-                observer.waited()
-        say(result=observer.result())
+                observer.check_stalled()
+        print_json(result=observer.result())
 
 
 async def _receive_many(sub: Any, _spec: PeerSpec) -> Sequence[bytes]:
@@ -60,7 +71,7 @@ async def _send(spec: PeerSpec) -> None:
     options: dict[str, Any] = {"parity_group": spec.parity, "parity_packets": 0} if spec.parity else {}
     async with covey.Pub(linger=0, rate=-1, xpub_nodrop=True, **options) as pub:
         await pub.bind(_endpoint(spec))
-        say(ready=True)
+        print_json(ready=True)
         loop = asyncio.get_running_loop()
         go = asyncio.Event()
         loop.add_reader(sys.stdin.fileno(), _on_input, pub, go)
@@ -83,7 +94,7 @@ def _on_input(pub: Any, go: asyncio.Event) -> None:
         return
     go.set()
     counters = pub.statistics().connections[0].multicast
-    say(
+    print_json(
         cpu=time.process_time(),
         at=time.monotonic(),
         octets=counters.octets,

@@ -27,7 +27,7 @@ from covey.tools.bench.report import Row, Summary
 from covey.tools.output import write_notice
 from covey.tools.signals import run_interruptible
 
-from .segment import NoNetworks, Segment
+from .segment import NamespaceError, Segment
 from .stream import PeerSpec
 
 KIB = 1024
@@ -68,13 +68,13 @@ class MulticastRun:
 
 
 SCENARIOS = (
-    MulticastRun("multicast-32", "one sender, one receiver, nothing is lost", 32),
-    MulticastRun("multicast-1k", "one sender, one receiver, nothing is lost", KIB),
-    MulticastRun("multicast-64k", "one sender, one receiver, nothing is lost", 64 * KIB),
+    MulticastRun("multicast-32", "one sender, one receiver, no packet loss", 32),
+    MulticastRun("multicast-1k", "one sender, one receiver, no packet loss", KIB),
+    MulticastRun("multicast-64k", "one sender, one receiver, no packet loss", 64 * KIB),
     *(
         MulticastRun(
             f"multicast-loss-{percent}",
-            f"as fast as possible, {percent} % of the packets are lost",
+            f"as fast as possible, {percent} % packet loss",
             KIB,
             percent,
         )
@@ -83,7 +83,7 @@ SCENARIOS = (
     *(
         MulticastRun(
             f"multicast-delay-{percent}",
-            f"median delay at a steady 5 MB/s, {percent} % of the packets are lost",
+            f"median delay at a steady 5 MB/s, {percent} % packet loss",
             KIB,
             percent,
             PACED_RATE,
@@ -116,7 +116,7 @@ TESTS = {"libzmq": "import zmq; assert zmq.has('pgm')", "lcm": "import lcm"}
 PYTHONS = (sys.executable, "/usr/bin/python3")
 
 
-class PeerFailed(NoNetworks):
+class PeerFailed(NamespaceError):
     """A benchmark process exited early or did not respond."""
 
 
@@ -160,7 +160,7 @@ class MeasuredPeer:
         user, system = fields[11:13]
         return (int(user) + int(system)) / _TICKS
 
-    async def hear(self, key: str) -> dict[str, Any]:
+    async def read_json(self, key: str) -> dict[str, Any]:
         """Return the next object that it prints, which must have this key.
 
         Raises:
@@ -172,7 +172,7 @@ class MeasuredPeer:
             raise PeerFailed(f"{self._name}: {failure}") from None
 
 
-SHOWN = (("lost", "%"), ("sender", "µs/msg"), ("receiver", "µs/msg"))
+EXTRA_COLUMNS = (("lost", "%"), ("sender", "µs/msg"), ("receiver", "µs/msg"))
 """Extra table columns: lost messages, and CPU time per message at each end."""
 TIMEOUT_MARGIN = 30.0
 """Seconds beyond the measurement itself after which a run counts as hung."""
@@ -216,7 +216,7 @@ async def measure_scenario(
         peers_are="receivers",
         rounds=rounds,
         rows=tuple(Row(each, *_figures(scenario, runs[each])) for each in chosen),
-        shown=SHOWN,
+        shown=EXTRA_COLUMNS,
     )
 
 
@@ -263,7 +263,7 @@ class _Run:
         )
         peer = await MeasuredPeer.start(self.segment, host, self.python, role, spec)
         stack.push_async_callback(children.end, peer.process)
-        await peer.hear("ready")
+        await peer.read_json("ready")
         return peer
 
     async def measure(self) -> dict[str, float]:
@@ -282,14 +282,14 @@ class _Run:
             started = [await asyncio.to_thread(each.cpu_time) for each in (source, sinks[0])]
             children.tell(source.process, "go")
             reports_costs = self.implementation in COVEY
-            before = await source.hear("cpu") if reports_costs else {}
-            results = [(await sink.hear("result"))["result"] for sink in sinks]
+            before = await source.read_json("cpu") if reports_costs else {}
+            results = [(await sink.read_json("result"))["result"] for sink in sinks]
             # A receiver reports its own CPU time, because it may exit after printing its result.
             ended = await asyncio.to_thread(source.cpu_time), results[0].pop("used")
             costs: dict[str, float] = {}
             if reports_costs and self.scenario.rate:
                 children.tell(source.process, "how much")
-                costs = _costs(before, await source.hear("cpu"))
+                costs = _costs(before, await source.read_json("cpu"))
             messages = max(results[0].pop("total"), 1.0)
             cpu_per_message = {
                 role: (after - before) / messages * 1e6
@@ -310,10 +310,10 @@ def _worst(results: list[dict[str, float]]) -> dict[str, float]:
 
 def _costs(before: dict[str, float], after: dict[str, float]) -> dict[str, float]:
     """Return the sender's CPU time in milliseconds per MB, and the repairs as a percentage of the data."""
-    octets = after["octets"] - before["octets"]
+    size = after["octets"] - before["octets"]
     return {
-        "cost": (after["cpu"] - before["cpu"]) / octets * 1e9,
-        "repairs": (after["repair_octets"] - before["repair_octets"]) / octets * 100,
+        "cost": (after["cpu"] - before["cpu"]) / size * 1e9,
+        "repairs": (after["repair_octets"] - before["repair_octets"]) / size * 100,
         "naks": after["naks"] - before["naks"],
     }
 
@@ -322,8 +322,8 @@ IMPLEMENTATIONS = ("covey", "covey-batch", "libzmq", "lcm")
 NAMES = ("multicast", *(each.name for each in SCENARIOS))
 """`multicast` selects all the others."""
 MISSING = {
-    "libzmq": "no Python here has a pyzmq with OpenPGM (`apt install python3-zmq`), so libzmq is left out",
-    "lcm": "LCM is not installed, so it is left out (`pip install lcm`)",
+    "libzmq": "no Python here has a pyzmq with OpenPGM (`apt install python3-zmq`), so libzmq is skipped",
+    "lcm": "LCM is not installed, so it is skipped (`pip install lcm`)",
 }
 FAILED = 2
 """Exit status if a case gave no result."""
@@ -345,7 +345,7 @@ def run_multicast(
         only: implementations to measure; empty for all that are installed.
 
     Raises:
-        NoNetworks: this machine cannot create the network.
+        NamespaceError: this machine cannot create the network.
     """
     chosen = [each for each in SCENARIOS if "multicast" in names or each.name in names]
     wanted = tuple(each for each in IMPLEMENTATIONS if not only or each in only)

@@ -14,14 +14,14 @@ from covey.errors import CoveyError
 PROGRAMS = ("bridge", "ip", "nft", "nsenter", "setpriv", "unshare")
 SYSTEM_PATH = ":/usr/local/sbin:/usr/sbin:/sbin"
 """Where some distributions install these programs; often only root has them in its PATH."""
-NEEDS = (
+REQUIREMENTS = (
     "it creates a virtual network, which needs root or user namespaces, and iproute2, nftables and util-linux"
 )
 SAMPLES = 1_000_000
 END = "--end-of-script--"
 
 
-class NoNetworks(CoveyError):
+class NamespaceError(CoveyError):
     """This machine does not permit virtual networks, or lacks the programs for them."""
 
 
@@ -43,7 +43,7 @@ class Shell:
         """Run shell commands, stopping at the first failure; return their output.
 
         Raises:
-            NoNetworks: a command failed; the message is its output.
+            NamespaceError: a command failed; the message is its output.
         """
         self.send(script)
         return self.collect()
@@ -59,7 +59,7 @@ class Shell:
         """Wait for the oldest script that was sent; return its output.
 
         Raises:
-            NoNetworks: a command failed, or the shell is gone.
+            NamespaceError: a command failed, or the shell is gone.
         """
         assert self._process.stdout is not None
         printed: list[str] = []
@@ -69,7 +69,7 @@ class Shell:
                     break
                 return "".join(printed)
             printed.append(line)
-        raise NoNetworks(" ".join("".join(printed).split()) or "the namespace's shell ended")
+        raise NamespaceError(" ".join("".join(printed).split()) or "the namespace's shell ended")
 
     def close(self) -> None:
         """Terminate the shell, which removes the namespaces."""
@@ -85,7 +85,7 @@ class Segment:
     """Hosts with addresses 10.79.0.1 and up on `eth0`, MTU 1500, on one bridge in a separate namespace.
 
     Raises:
-        NoNetworks: on entering, if this machine does not permit virtual networks.
+        NamespaceError: on entering, if this machine does not permit virtual networks.
     """
 
     def __init__(self, hosts: int) -> None:
@@ -96,13 +96,13 @@ class Segment:
 
     def __enter__(self) -> Self:
         os.environ["PATH"] = os.environ.get("PATH", "/usr/bin:/bin") + SYSTEM_PATH
-        if lacking := [each for each in PROGRAMS if shutil.which(each) is None]:
-            raise NoNetworks(f"bench multicast: {', '.join(lacking)} not found; {NEEDS}")
+        if missing := [each for each in PROGRAMS if shutil.which(each) is None]:
+            raise NamespaceError(f"bench multicast: {', '.join(missing)} not found; {REQUIREMENTS}")
         try:
             self._build()
-        except NoNetworks as error:
+        except NamespaceError as error:
             self.close()
-            raise NoNetworks(f"bench multicast: {error}; {NEEDS}") from error
+            raise NamespaceError(f"bench multicast: {error}; {REQUIREMENTS}") from error
         except BaseException:
             self.close()
             raise

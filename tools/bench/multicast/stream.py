@@ -22,9 +22,9 @@ WARM_UP = 0.3
 """Seconds of warm-up, which are not measured."""
 MAX_BATCH = 1024
 MAX_BATCH_BYTES = 1 << 20
-SILENCE = 3.0
+STALL_TIMEOUT = 3.0
 """Seconds without a message after which a stream counts as stuck."""
-HEAD = Struct("!QQ")
+HEADER = Struct("!QQ")
 NUMBER = Struct("!Q")
 
 
@@ -41,7 +41,7 @@ class PeerSpec:
     """How long to measure after the warm-up."""
     rate: float = 0.0
     """Bytes per second to send; 0.0 for as fast as possible."""
-    loses: bool = False
+    is_lossy: bool = False
     """Whether the network loses packets: libzmq then needs a longer history for repairs."""
     tick: float = 0.001
     """Seconds between two bursts of a paced sender."""
@@ -58,7 +58,7 @@ class PeerSpec:
         return cls(**json.loads(text))
 
 
-def say(**fields: object) -> None:
+def print_json(**fields: object) -> None:
     """Print one line of JSON for the process that started this one."""
     sys.stdout.write(json.dumps(fields) + "\n")
     sys.stdout.flush()
@@ -66,18 +66,18 @@ def say(**fields: object) -> None:
 
 def stamped(number: int, size: int) -> bytes:
     """Return message `number`, stamped with the current time."""
-    return HEAD.pack(number % CYCLE, time.monotonic_ns()).ljust(size, b".")
+    return HEADER.pack(number % CYCLE, time.monotonic_ns()).ljust(size, b".")
 
 
 def batches(size: int) -> Iterator[list[bytes]]:
     """Yield bursts of messages forever, without timestamps; the messages are reused where possible, for speed."""
     burst = max(1, min(MAX_BATCH, MAX_BATCH_BYTES // size))
-    cycle = [HEAD.pack(number, 0).ljust(size, b".") for number in range(min(CYCLE, 64 * burst))]
+    cycle = [HEADER.pack(number, 0).ljust(size, b".") for number in range(min(CYCLE, 64 * burst))]
     if len(cycle) < CYCLE:
-        body = bytes(size - HEAD.size)
+        body = bytes(size - HEADER.size)
         while True:
             for first in range(0, CYCLE, burst):
-                yield [HEAD.pack(number, 0) + body for number in range(first, first + burst)]
+                yield [HEADER.pack(number, 0) + body for number in range(first, first + burst)]
     while True:
         for first in range(0, CYCLE, burst):
             yield cycle[first : first + burst]
@@ -102,28 +102,28 @@ class Observer:
     def __init__(self, spec: PeerSpec) -> None:
         self._spec = spec
         self._checks_all = spec.size >= 1024
-        self._times = spec.rate > 0
+        self._measures_delay = spec.rate > 0
         self._expected: int | None = None
-        self._begun = self._start = self._heard = 0.0
+        self._begun = self._start = self._last_received = 0.0
         self.messages = self.missing = self.misplaced = self.total = 0
         self.delays: list[float] = []
         self.is_done = False
 
-    def take(self, messages: Sequence[bytes]) -> None:
+    def record(self, messages: Sequence[bytes]) -> None:
         """Handle the messages received since the last call."""
         now = time.monotonic()
         if not self._begun:
             self._begun = now
             self._start = now + WARM_UP
-        self._heard = now
+        self._last_received = now
         self.total += len(messages)
         self._check(messages)
         if now < self._start:
             return
         self.messages += len(messages)
-        if self._times:
+        if self._measures_delay:
             clock = time.monotonic_ns()
-            self.delays += [(clock - HEAD.unpack_from(message)[1]) / 1e6 for message in messages]
+            self.delays += [(clock - HEADER.unpack_from(message)[1]) / 1e6 for message in messages]
         self.is_done = now >= self._start + self._spec.seconds
 
     def _check(self, messages: Sequence[bytes]) -> None:
@@ -144,9 +144,9 @@ class Observer:
                     continue
             self._expected += ahead + 1
 
-    def waited(self) -> bool:
+    def check_stalled(self) -> bool:
         """Note that no message arrived for a while; return whether the stream is stuck."""
-        if self._begun and time.monotonic() - self._heard > SILENCE:
+        if self._begun and time.monotonic() - self._last_received > STALL_TIMEOUT:
             self.is_done = True
         return self.is_done
 

@@ -9,7 +9,7 @@ import pytest
 
 from covey.tools.bench.multicast import measure, segment
 from covey.tools.bench.multicast.measure import NAMES
-from covey.tools.bench.multicast.segment import NoNetworks, Segment, Shell
+from covey.tools.bench.multicast.segment import NamespaceError, Segment, Shell
 from covey.tools.main import run
 from tests.conftest import missing
 
@@ -74,10 +74,10 @@ def test_a_failing_step_is_reported_in_one_line(monkeypatch: pytest.MonkeyPatch)
     monkeypatch.setattr(segment, "_may_unshare", lambda: True)
 
     def refuse(_argv: object) -> Shell:
-        raise NoNetworks("unshare failed: Operation not permitted")
+        raise NamespaceError("unshare failed: Operation not permitted")
 
     monkeypatch.setattr(segment, "Shell", refuse)
-    with pytest.raises(NoNetworks, match="not permitted; it creates a virtual network"), Segment(2):
+    with pytest.raises(NamespaceError, match="not permitted; it creates a virtual network"), Segment(2):
         pass
 
 
@@ -86,7 +86,7 @@ def test_options_of_other_cases_are_refused(
     option: tuple[str, ...], capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert run(["bench", "multicast", *option]) == 2
-    assert "the multicast cases do not have" in capsys.readouterr().err
+    assert "the multicast cases do not support" in capsys.readouterr().err
 
 
 def test_every_scenario_can_be_named() -> None:

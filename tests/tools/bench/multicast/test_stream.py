@@ -8,8 +8,8 @@ import pytest
 from covey.tools.bench.multicast import stream
 from covey.tools.bench.multicast.stream import (
     CYCLE,
-    HEAD,
-    SILENCE,
+    HEADER,
+    STALL_TIMEOUT,
     WARM_UP,
     Observer,
     Pacer,
@@ -54,52 +54,52 @@ def test_sequence_numbers_continue_across_batches(size: int) -> None:
     numbers = []
     for message in taken:
         assert len(message) == size
-        numbers.append(HEAD.unpack_from(message)[0])
+        numbers.append(HEADER.unpack_from(message)[0])
     assert numbers == [number % CYCLE for number in range(len(numbers))]
 
 
 def test_the_rate_leaves_the_warm_up_out(clock: Clock) -> None:
     observer = Observer(SPEC)
-    observer.take(numbered(0, 1))
+    observer.record(numbered(0, 1))
     clock.now += WARM_UP + 0.5
-    observer.take(numbered(2, 3, 4))
+    observer.record(numbered(2, 3, 4))
     assert not observer.is_done
     clock.now += 0.5
-    observer.take(numbered(5))
+    observer.record(numbered(5))
     assert observer.is_done
     assert observer.result()["rate"] == pytest.approx(4.0)
 
 
 def test_what_is_missing_or_misplaced_is_counted(clock: Clock) -> None:
     observer = Observer(SPEC)
-    observer.take(numbered(CYCLE - 1, 0, 3, 2, 4))
+    observer.record(numbered(CYCLE - 1, 0, 3, 2, 4))
     assert (observer.missing, observer.misplaced) == (2, 1)
     assert observer.result()["lost"] == pytest.approx(100 * 2 / 7)
 
 
 def test_a_loss_of_small_messages_is_detected_at_the_end_of_the_burst(clock: Clock) -> None:
     observer = Observer(dataclasses.replace(SPEC, size=32))
-    observer.take([stamped(number, 32) for number in (0, 1, 2)])
-    observer.take([stamped(number, 32) for number in (3, 5, 6)])
+    observer.record([stamped(number, 32) for number in (0, 1, 2)])
+    observer.record([stamped(number, 32) for number in (3, 5, 6)])
     assert observer.missing == 1
 
 
 def test_latency_is_measured_on_paced_streams(clock: Clock) -> None:
     observer = Observer(dataclasses.replace(SPEC, rate=5e6))
-    observer.take(numbered(0))
+    observer.record(numbered(0))
     clock.now += WARM_UP
     late = numbered(1)
     clock.now += 0.004
-    observer.take(late)
+    observer.record(late)
     assert observer.result()["median"] == pytest.approx(4.0, abs=0.01)
 
 
 def test_a_stream_that_falls_silent_is_stuck(clock: Clock) -> None:
     observer = Observer(SPEC)
-    assert not observer.waited()
-    observer.take(numbered(0))
-    clock.now += SILENCE + 0.1
-    assert observer.waited()
+    assert not observer.check_stalled()
+    observer.record(numbered(0))
+    clock.now += STALL_TIMEOUT + 0.1
+    assert observer.check_stalled()
     assert observer.is_done
 
 

@@ -1,4 +1,4 @@
-"""The encrypted connection between two machines of which one invites the other (`docs/wire/joining.md`)."""
+"""The encrypted connection between an inviting and a joining machine (`docs/wire/joining.md`)."""
 
 from __future__ import annotations
 
@@ -22,11 +22,11 @@ _LENGTH_SIZE = 4
 
 
 class WrongCode(ProtocolError):
-    """The other side has another code."""
+    """The other side has a different code."""
 
 
-class CodeLine:
-    """Messages that only the two sides with the same code can read. Create it with `join` or `answer`.
+class PairingChannel:
+    """A connection that is encrypted with a key derived from the code. Create it with `join` or `answer`.
 
     Every method raises an IncompleteReadError or OSError if the connection ends.
     """
@@ -36,14 +36,14 @@ class CodeLine:
     ) -> None:
         self._reader, self._writer = streams
         keys = AeadKey(key[:32]), AeadKey(key[32:])
-        self._sealing, self._opening = keys if is_initiator else keys[::-1]
+        self._send_key, self._receive_key = keys if is_initiator else keys[::-1]
         self._sent = self._received = 0
         self.origin = ""
         """Where the peer connected from, for messages: `at ADDRESS` or `through SEED`."""
 
     @classmethod
     async def join(cls, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, code: Code) -> Self:
-        """Begin as the new machine.
+        """Perform the handshake as the joining machine.
 
         Raises:
             ProtocolError: the other side does not follow the protocol.
@@ -58,19 +58,19 @@ class CodeLine:
 
     @classmethod
     async def answer(cls, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, code: Code) -> Self:
-        """Begin as the inviting machine.
+        """Perform the handshake as the inviting machine.
 
         Raises:
             ProtocolError: the other side does not follow the protocol.
         """
         hello = await reader.readexactly(len(_MAGIC) + _SESSION_SIZE + SHARE_SIZE)
         if not hello.startswith(_MAGIC):
-            raise ProtocolError("a connection that is no request to join")
+            raise ProtocolError("the connection is not a join request")
         session, share = hello[len(_MAGIC) : -SHARE_SIZE], hello[-SHARE_SIZE:]
         exchange = CodeExchange(str(code).encode(), _MAGIC, session, os.urandom(SHARE_SIZE))
         key = exchange.key(share, is_initiator=False)
         if key is None:
-            raise ProtocolError("a request to join with an invalid share")
+            raise ProtocolError("the join request has an invalid share")
         writer.write(exchange.share)
         return cls((reader, writer), key, is_initiator=False)
 
@@ -80,29 +80,29 @@ class CodeLine:
         Raises:
             ProtocolError: it is too long.
         """
-        sealed = self._sealing.seal(content, _MAGIC, _nonce(self._sent))
+        sealed = self._send_key.seal(content, _MAGIC, _nonce(self._sent))
         if len(sealed) > _MAX_MESSAGE_BYTES:
-            raise ProtocolError(f"a message of {len(content)} bytes is too long for joining by a code")
+            raise ProtocolError(f"a message of {len(content)} bytes is too long for an invitation")
         self._sent += 1
         self._writer.write(len(sealed).to_bytes(_LENGTH_SIZE) + sealed)
         await self._writer.drain()
 
     async def sealed(self, max_size: int = _MAX_MESSAGE_BYTES) -> bytes:
-        """Wait for the next message, and return it unopened. Raises ProtocolError if it is too long."""
+        """Wait for the next message, and return it still encrypted. Raises ProtocolError if it is too long."""
         size = int.from_bytes(await self._reader.readexactly(_LENGTH_SIZE))
         if size > max_size:
-            raise ProtocolError(f"a message of {size} bytes is too long for joining by a code")
+            raise ProtocolError(f"a message of {size} bytes is too long for an invitation")
         return await self._reader.readexactly(size)
 
     def open(self, sealed: bytes) -> bytes:
-        """Return the content of a message.
+        """Decrypt a message.
 
         Raises:
-            WrongCode: the other side has another code, or the message was changed.
+            WrongCode: the other side has a different code, or the message was tampered with.
         """
-        content = self._opening.open(sealed, _MAGIC, _nonce(self._received))
+        content = self._receive_key.open(sealed, _MAGIC, _nonce(self._received))
         if content is None:
-            raise WrongCode("the other side has another code")
+            raise WrongCode("the other side has a different code")
         self._received += 1
         return content
 
