@@ -17,7 +17,7 @@ from covey.system.interfaces import interface_addresses
 from covey.transports.multicast.endpoint import group_endpoint
 from covey.transports.multicast.group import GroupReceiver, GroupSender
 from covey.transports.transport import StreamOptions
-from tests.messaging.test_sealed_multicast import company
+from tests.messaging.test_sealed_multicast import make_members
 from tests.waiting import blocking_until, until
 
 pytestmark = pytest.mark.lan
@@ -65,7 +65,7 @@ class Streams:
 
     def __init__(self, endpoints, interface="eth0", first=0):
         self.endpoints = {kind: text.format(interface=interface) for kind, text in endpoints.items()}
-        self.keys = {kind: company() if "sealed" in kind else (None, None) for kind in endpoints}
+        self.keys = {kind: make_members() if "sealed" in kind else (None, None) for kind in endpoints}
         self.sent = first
         self.received = defaultdict(list)
 
