@@ -140,7 +140,7 @@ class MessageTooLarge(UsageError):
     """A message that its receivers would reject, or that does not fit in a datagram."""
 
     def __init__(self, size: int, limit: int, carrier: str = "a datagram, with the group's name,") -> None:
-        super().__init__(f"{size} bytes exceed the limit of {limit} for {carrier}")
+        super().__init__(f"{size} bytes is too large: {carrier} can have at most {limit}")
         self.size = size
         self.limit = limit
 

@@ -1,0 +1,77 @@
+"""Graceful shutdown: decides how long a leaving node waits for its peers before it says goodbye."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from contextlib import suppress
+from math import inf
+
+from .links import Links
+
+_log = logging.getLogger(__name__)
+_QUIET_PERIOD = 0.1
+"""Seconds without a new peer after which a leaving node stops waiting for further subscribers."""
+_FLUSH_RESERVE = 0.2
+"""Seconds of `Timings.leaving` that are reserved for sending queued messages."""
+
+
+class Shutdown:
+    """Keeps leaving within `timeout` seconds, plus the time for remote subscribers and `wait=True` messages."""
+
+    def __init__(self, timeout: float) -> None:
+        self._timeout = timeout
+        self._loop = asyncio.get_running_loop()
+        self._last_peer_at = 0.0
+        self._is_cancelled = False
+        self._deadline = inf
+
+    @property
+    def has_begun(self) -> bool:
+        """Whether the node is leaving or has left."""
+        return self._deadline < inf
+
+    @property
+    def time_to_close(self) -> float:
+        """Seconds that are left for sending queued messages and closing the connections."""
+        return max(_FLUSH_RESERVE, self._deadline - self._loop.time())
+
+    def peer_entered(self) -> None:
+        """Record that a peer that may subscribe has entered; more may follow."""
+        self._last_peer_at = self._loop.time()
+
+    def begin(self, *, is_cancelled: bool) -> None:
+        """Start the timeout. A cancelled or interrupted program gets no extensions."""
+        self._deadline = self._loop.time() + self._timeout
+        self._is_cancelled = is_cancelled
+
+    async def say_goodbye(self, links: Links, farewell: float) -> None:
+        """Wait for subscribers and queued messages, then send GOODBYE. Reserve `farewell` seconds for discovery."""
+        clock = self._loop.time
+        if not links.is_open:
+            return
+        if not self._is_cancelled and links.topics.counters().published:
+            await self._wait_for_remote_subscribers(links)
+        with suppress(TimeoutError):
+            async with asyncio.timeout_at(self._deadline - _FLUSH_RESERVE - farewell):
+                await links.topics.wait_for_newcomers(
+                    lambda: not self._last_peer_at or clock() < self._last_peer_at + _QUIET_PERIOD
+                )
+                await links.outgoing.wait_reached(links.table.is_alive)
+        if links.topics.counters().published and links.topics.lacks_subscribers():
+            _log.warning("peers that subscribe to topics did not connect in time, and miss the last messages")
+        started_at = clock()
+        try:
+            if not self._is_cancelled:
+                await links.topics.drain()
+                self._deadline += clock() - started_at
+        finally:
+            links.say_goodbye()
+
+    async def _wait_for_remote_subscribers(self, links: Links) -> None:
+        """Wait for nodes that are not reached yet, and for subscribers behind routers, on top of the usual limit."""
+        started_at = self._loop.time()
+        await links.arrivals.wait()
+        if any(record.is_remote for record in links.table.ready()):
+            await links.topics.wait_for_newcomers(lambda: False)
+        self._deadline += self._loop.time() - started_at
