@@ -153,7 +153,7 @@ class Connections:
 
         start: Callable[[system.socket], None] = begin
         if self.socket.shares_port is not None:
-            from covey.transports.first_octets import dispatch_by_prefix
+            from covey.transports.port_sharing import dispatch_by_prefix
 
             start = dispatch_by_prefix(*self.socket.shares_port, begin, self.tasks.spawn)
 

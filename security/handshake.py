@@ -9,7 +9,6 @@ from typing import Final
 from covey.errors import AuthenticationFailed, HandshakeFailed, PeerRefused, ProtocolError, StateError
 
 from .commands import ERROR, HELLO, WELCOME, decode_error, encode_error, printable, split_command
-from .discreet import discreet
 from .mechanism import (
     MAX_COMMAND_SIZE,
     AuthenticationReply,
@@ -17,6 +16,7 @@ from .mechanism import (
     Mechanism,
     MechanismState,
 )
+from .tracebacks import scrub_traceback
 
 ACCEPTED = 200
 """The only status that accepts a peer (RFC 27)."""
@@ -57,7 +57,7 @@ class CommandHandshake(Mechanism):
         """Return the next handshake command body to send, or None."""
         return self._outgoing.pop(0) if self._outgoing else None
 
-    @discreet
+    @scrub_traceback
     def receive_command(self, body: bytes) -> None:
         """Process a handshake command body; see `Mechanism`."""
         try:

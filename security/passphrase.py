@@ -14,7 +14,7 @@ from typing import Final
 from covey.errors import KeyFileError, OptionError, ResourceError
 from covey.values import Value
 
-from .discreet import discreet
+from .tracebacks import scrub_traceback
 
 PassphraseSource = Callable[[str], bytes]
 """Returns the passphrase for the given path. It is called only when a passphrase is needed."""
@@ -52,7 +52,7 @@ def is_locked(text: str) -> bool:
     return text.startswith(f"{_SCHEME}$")
 
 
-@discreet
+@scrub_traceback
 def lock(content: bytes, passphrase: bytes, context: bytes, cost: Cost = DEFAULT_COST) -> str:
     """Return `content` sealed under a passphrase, bound to `context`, which must be given again to open it.
 
@@ -99,7 +99,7 @@ def ask(passphrase: PassphraseSource | None, path: str) -> bytes:
     return given
 
 
-@discreet
+@scrub_traceback
 def unlock(text: str, passphrase: bytes, context: bytes, path: str) -> bytes:
     """Decrypt a locked secret; `path` names its file in error messages.
 

@@ -16,9 +16,9 @@ from typing import ClassVar, NoReturn
 from covey.errors import HandshakeFailed, OptionError
 
 from .commands import HELLO, INITIATE, READY, WELCOME, decode_metadata, encode_metadata, make_command
-from .discreet import discreet
 from .handshake import CommandHandshake
 from .mechanism import Authenticator
+from .tracebacks import scrub_traceback
 
 _MAX_FIELD_LENGTH = 255
 _ERROR_HEAD = b"\x05ERROR"
@@ -42,7 +42,7 @@ class PlainClient:
     as_server: ClassVar[bool] = False
     authenticator: ClassVar[None] = None
 
-    @discreet
+    @scrub_traceback
     def __init__(self, user: str, password: str) -> None:
         self.user = user
         self._hello = make_command(HELLO, _field("user", user) + _field("password", password))

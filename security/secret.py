@@ -11,10 +11,10 @@ from msgspec.structs import replace
 from covey.errors import KeyFileError, OptionError
 from covey.values import Value
 
-from .discreet import discreet
 from .hkdf import expand, extract
 from .key_file import read_key_file, write_key_file
 from .sodium import AeadKey
+from .tracebacks import scrub_traceback
 
 SECRET_SIZE = 32
 """Bytes of a secret."""
@@ -178,7 +178,7 @@ class Secret:
         return cls(os.urandom(SECRET_SIZE))
 
     @classmethod
-    @discreet
+    @scrub_traceback
     def load(cls, path: str | os.PathLike[str]) -> Self:
         """Read a secret from its file.
 
@@ -191,7 +191,7 @@ class Secret:
         return secret
 
     @classmethod
-    @discreet
+    @scrub_traceback
     def read(cls, text: str, source: str) -> Self:
         """Return the secret in the text of a file; `source` is for errors.
 
@@ -220,7 +220,7 @@ class Secret:
             secret.successor = replace(secret.successor, advance=advance)
         return secret
 
-    @discreet
+    @scrub_traceback
     def save(self, path: str | os.PathLike[str], *, overwrite: bool = False) -> None:
         """Write the secret to a new file that only its owner can read.
 

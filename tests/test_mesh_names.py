@@ -122,11 +122,11 @@ async def test_incompatible_socket_types_are_skipped(mesh: Mesh) -> None:
 
 async def test_sockets_in_a_mesh_with_another_secret_are_not_found(mesh: Mesh) -> None:
     here = await mesh.node("here")
-    stranger = await mesh.node("stranger", secret=covey.Secret.generate())
+    outsider = await mesh.node("outsider", secret=covey.Secret.generate())
     friend = await mesh.node("friend")
     async with (
         covey.Push(node=here) as push,
-        covey.Pull(node=stranger) as other,
+        covey.Pull(node=outsider) as other,
         covey.Pull(node=friend) as pull,
     ):
         await other.bind("mesh://jobs")
@@ -140,10 +140,10 @@ async def test_sockets_in_a_mesh_with_another_secret_are_not_found(mesh: Mesh) -
 
 async def test_a_non_member_that_finds_the_port_is_refused(mesh: Mesh) -> None:
     node = await mesh.node("here")
-    async with covey.Pull(node=node) as pull, covey.Push() as stranger:
+    async with covey.Pull(node=node) as pull, covey.Push() as outsider:
         await pull.bind("mesh://jobs")
         (service,) = node._running.start_services().provider.offers.services
-        await stranger.connect(f"tcp://127.0.0.1:{service.rpartition(' ')[2]}")
+        await outsider.connect(f"tcp://127.0.0.1:{service.rpartition(' ')[2]}")
         async for event in pull.events():
             if type(event).__name__ == "HandshakeFailure":
                 break

@@ -63,11 +63,11 @@ async def test_nodes_of_two_networks_do_not_meet():
     with network():
         one, two = covey.Node("one"), covey.Node("two")
     with network():
-        stranger = covey.Node("stranger", interface="no such interface")
-    async with stranger, one, two:
+        outsider = covey.Node("outsider", interface="no such interface")
+    async with outsider, one, two:
         await one.wait_for_peers(1, timeout=30)
         assert [peer.name for peer in one.peers()] == ["two"]
-        assert not stranger.peers()
+        assert not outsider.peers()
 
 
 async def test_a_test_does_not_reach_a_real_node_through_its_seed(loopback, unused_tcp_port):

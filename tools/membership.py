@@ -25,7 +25,7 @@ from covey.security.trust.certificate import Certificate, counts
 from covey.security.trust.fingerprint import Fingerprint
 from covey.security.trust.issuer import MEMBERSHIP_TITLE
 from covey.security.trust.membership import JoinRequest, Membership
-from covey.security.trust.roll import CLOCK_SKEW
+from covey.security.trust.registry import CLOCK_SKEW
 from covey.security.trust.signing import Signer
 from covey.security.z85 import encode_z85
 from covey.system.files import in_shell

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections.abc import Callable
 from contextlib import suppress
 from math import inf
 
@@ -45,15 +46,15 @@ class Shutdown:
         self._deadline = self._loop.time() + self._timeout
         self._is_cancelled = is_cancelled
 
-    async def say_goodbye(self, links: Links, farewell: float) -> None:
-        """Wait for subscribers and queued messages, then send GOODBYE. Reserve `farewell` seconds for discovery."""
+    async def say_goodbye(self, links: Links, farewell: Callable[[], float]) -> None:
+        """Wait for subscribers and queued messages, then send GOODBYE. Reserve `farewell()` seconds for discovery."""
         clock = self._loop.time
         if not links.is_open:
             return
         if not self._is_cancelled and links.topics.counters().published:
             await self._wait_for_remote_subscribers(links)
         with suppress(TimeoutError):
-            async with asyncio.timeout_at(self._deadline - _FLUSH_RESERVE - farewell):
+            async with asyncio.timeout_at(self._deadline - _FLUSH_RESERVE - farewell()):
                 await links.topics.wait_for_newcomers(
                     lambda: not self._last_peer_at or clock() < self._last_peer_at + _QUIET_PERIOD
                 )

@@ -18,7 +18,7 @@ from covey.security.trust.key_noise import CERTIFICATE_PROPERTY
 from covey.security.trust.node_ids import belongs_to
 from covey.security.trust.patterns import NOTHING
 from covey.security.trust.permissions import UNRESTRICTED, Permissions
-from covey.security.trust.roll import (
+from covey.security.trust.registry import (
     CLOCK_SKEW,
     MemberRegistry,
     Refusal,

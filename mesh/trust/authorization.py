@@ -328,7 +328,7 @@ def _is_benign(error: Exception) -> bool:
 
 def _offence_in(verdict: str) -> tuple[Offence, str]:
     """Return the kind of offence for a refused peer, and the name in its certificate."""
-    from covey.security.trust.roll import Refusal, Rejection
+    from covey.security.trust.registry import Refusal, Rejection
 
     if isinstance(verdict, Rejection):
         if verdict.refusal is Refusal.EXPIRED:

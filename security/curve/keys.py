@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, NoReturn, Self
 
 from covey.errors import KeyFileError, OptionError
 
-from ..discreet import discreet
 from ..sodium import new_key_pair, public_key_of
+from ..tracebacks import scrub_traceback
 from ..z85 import encode_z85
 from .certificate import PROTECTED_PATH, SECRET_PATH, decode_key, public_key_in, read_certificate, value_in
 from .certificate import SECRET_SUFFIX as SECRET_SUFFIX
@@ -41,7 +41,7 @@ class CurveKeys:
     secret_bytes: bytes
     """The secret key, 32 bytes."""
 
-    @discreet
+    @scrub_traceback
     def __init__(self, public: str | bytes, secret: str | bytes) -> None:
         self.public_bytes = decode_public_key("public", public)
         self.secret_bytes = decode_key("secret", secret)
@@ -66,7 +66,7 @@ class CurveKeys:
         return encode_z85(self.secret_bytes)
 
     @classmethod
-    @discreet
+    @scrub_traceback
     def load(cls, path: str | os.PathLike[str], passphrase: PassphraseSource | None = None) -> Self:
         """Read a key pair from a czmq certificate.
 
@@ -105,7 +105,7 @@ class CurveKeys:
         """
         return encode_z85(load_public_key(path))
 
-    @discreet
+    @scrub_traceback
     def save(self, path: str | os.PathLike[str], *, overwrite: bool = False) -> None:
         """Write two certificates: the public one to `path`, and `path` + `_secret`, which only the owner can read.
 

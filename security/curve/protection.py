@@ -9,10 +9,10 @@ from collections.abc import Mapping
 from covey.errors import KeyFileError, OptionError
 from covey.values import Value
 
-from ..discreet import discreet
 from ..key_file import write_key_file
 from ..os_key_store import IN_KEY_STORE, fetch_secret, store_secret
 from ..passphrase import DEFAULT_COST, Cost, PassphraseSource, WrongPassphrase, ask, is_locked, lock, unlock
+from ..tracebacks import scrub_traceback
 from ..z85 import encode_z85
 from .certificate import PROTECTED_PATH, SECRET_SUFFIX, KeyPair, public_key_in, read_certificate
 
@@ -44,7 +44,7 @@ class KeyInfo(Value):
     """`name`, `created` and other entries of the certificate."""
 
 
-@discreet
+@scrub_traceback
 def save_keys(
     keys: KeyPair,
     path: str | os.PathLike[str],

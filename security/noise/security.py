@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, ClassVar
 from covey.errors import OptionError
 
 from ..curve.keys import CurveKeys, checked_keys, decode_public_key
-from ..discreet import discreet
+from ..tracebacks import scrub_traceback
 
 if TYPE_CHECKING:
     from ..mechanism import Authenticator
@@ -47,7 +47,7 @@ class NoiseClient:
     as_server: ClassVar[bool] = False
     authenticator: ClassVar[None] = None
 
-    @discreet
+    @scrub_traceback
     def __init__(
         self,
         keys: CurveKeys,
@@ -121,7 +121,7 @@ class NoiseServer:
     mechanism: ClassVar[str] = "NOISE"
     as_server: ClassVar[bool] = True
 
-    @discreet
+    @scrub_traceback
     def __init__(
         self,
         keys: CurveKeys,

@@ -38,7 +38,7 @@ from .certificate import MAX_SHEET, RevocationList
 from .signed_seal import short_id
 
 if TYPE_CHECKING:
-    from .roll import MemberRegistry
+    from .registry import MemberRegistry
 
 _CHAIN_LABEL = b"covey epoch 1\0"
 _MAX_UNREADABLE = 32

@@ -22,10 +22,10 @@ from msgspec.structs import replace
 from covey.errors import KeyFileError, OptionError, ProtocolError
 from covey.system.files import locked
 
-from ..discreet import discreet
 from ..key_file import parse_zpl, read_key_file, remove_leftovers, write_key_file
 from ..passphrase import DEFAULT_COST, Cost, PassphraseSource, ask, is_locked, lock, unlock
 from ..secret import SECRET_SIZE
+from ..tracebacks import scrub_traceback
 from .announcement_secrets import EpochSecret, make_sheet
 from .certificate import (
     MAX_LISTS,
@@ -96,7 +96,7 @@ class Issuer:
     # -- the folder
 
     @classmethod
-    @discreet
+    @scrub_traceback
     def create(
         cls, folder: str | os.PathLike[str], mesh: str, passphrase: bytes | None, cost: Cost = DEFAULT_COST
     ) -> Self:
@@ -120,7 +120,7 @@ class Issuer:
         return issuer
 
     @classmethod
-    @discreet
+    @scrub_traceback
     def load(cls, folder: str | os.PathLike[str], passphrase: PassphraseSource | None) -> Self:
         """Open the authority in a folder. Raises WrongPassphrase if the passphrase is wrong."""
         name = os.fspath(folder)
@@ -156,7 +156,7 @@ class Issuer:
         text = "#   The public key of a covey mesh's authority\n\n" + self._public_text()
         write_key_file(os.path.join(self.folder, _PUBLIC), text, secret=False, overwrite=True)
 
-    @discreet
+    @scrub_traceback
     def rotate(self, passphrase: bytes | None, now: int, cost: Cost = DEFAULT_COST) -> RevocationList:
         """Sign with a new key from now on; return the list that notifies members. Valid certificates stay valid.
 

@@ -66,9 +66,9 @@ async def test_a_group_ends_with_its_node(loopback: str) -> None:
 
 async def test_replayed_and_altered_records_are_reported(loopback: str) -> None:
     options: dict[str, Any] = {"mesh": "lab", "secret": Secret.generate(), "interface": loopback}
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as stranger:
-        stranger.bind(("127.0.0.1", 0))
-        stranger.setblocking(False)
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as outsider:
+        outsider.bind(("127.0.0.1", 0))
+        outsider.setblocking(False)
         async with (
             asyncio.timeout(60),
             Node("a", **options) as a,
@@ -82,12 +82,12 @@ async def test_replayed_and_altered_records_are_reported(loopback: str) -> None:
             await asyncio.gather(first.wait_members(), second.wait_members())
             dish.join("temp")
             heard_at = await dish.bind("udp://127.0.0.1:*")
-            await radio.connect(f"udp://127.0.0.1:{stranger.getsockname()[1]}")
+            await radio.connect(f"udp://127.0.0.1:{outsider.getsockname()[1]}")
             await radio.send(b"21.5", group="temp")
-            record = await asyncio.get_running_loop().sock_recv(stranger, 2000)
+            record = await asyncio.get_running_loop().sock_recv(outsider, 2000)
             altered = record[:-1] + bytes((record[-1] ^ 1,))
             for datagram, offence in ((altered, Offence.TAMPERING), (record, None), (record, Offence.REPLAY)):
-                stranger.sendto(datagram, ("127.0.0.1", int(heard_at.rpartition(":")[2])))
+                outsider.sendto(datagram, ("127.0.0.1", int(heard_at.rpartition(":")[2])))
                 if offence is None:
                     assert await dish.recv() == b"21.5"
                 else:

@@ -98,7 +98,7 @@ class DnsServer:
             _log.warning("dropped a malformed DNS message from %s; %d so far", source, count)
 
     def _accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        if (evicted := self._connections.surplus()) is not None:
+        if (evicted := self._connections.eviction_candidate()) is not None:
             self.counters["dns_refused"] += 1
             self._connections.pop(evicted)
             evicted.transport.abort()

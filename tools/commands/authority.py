@@ -22,7 +22,7 @@ from covey.security.trust.issuer import (
     Issuer,
     check_name,
 )
-from covey.security.trust.roll import CLOCK_SKEW
+from covey.security.trust.registry import CLOCK_SKEW
 from covey.system.file_names import file_name
 from covey.tools import nodes
 from covey.tools.advice import printable

@@ -6,7 +6,7 @@ from covey.security.curve.keys import CurveKeys
 from covey.security.trust.announcement_secrets import EpochKeys, EpochSecret
 from covey.security.trust.certificate import RevocationList
 from covey.security.trust.permissions import UNRESTRICTED, Permissions
-from covey.security.trust.roll import MemberRegistry, Rejection
+from covey.security.trust.registry import MemberRegistry, Rejection
 from covey.security.trust.signed_seal import MemberAnnouncements, SignedSealer, short_id
 from covey.security.trust.signing import Signer
 from tests.security.trust.helpers import AUTHORITY, NOW, certificate_for

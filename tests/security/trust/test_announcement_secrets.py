@@ -15,7 +15,7 @@ from covey.security.secret import Secret
 from covey.security.trust import announcement_secrets as secret_sheet
 from covey.security.trust.announcement_secrets import EpochKeys, EpochSecret, make_sheet, secret_in
 from covey.security.trust.certificate import RevocationList
-from covey.security.trust.roll import MemberRegistry
+from covey.security.trust.registry import MemberRegistry
 from tests.security.trust.helpers import AUTHORITY, keys_of
 
 TOP = EpochSecret(9, b"T" * 32)

@@ -15,7 +15,7 @@ from covey.security.trust.certificate import Certificate, Rotation
 from covey.security.trust.issuer import Issuer
 from covey.security.trust.patterns import NOTHING
 from covey.security.trust.permissions import Permissions
-from covey.security.trust.roll import MemberRegistry, Refusal, Rejection
+from covey.security.trust.registry import MemberRegistry, Refusal, Rejection
 from covey.security.trust.signing import Signer
 from tests.security.trust.helpers import NOW, certificate_for, keys_of
 

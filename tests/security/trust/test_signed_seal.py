@@ -7,7 +7,7 @@ import pytest
 from covey.security.trust import signed_seal
 from covey.security.trust.announcement_secrets import EpochKeys, EpochSecret
 from covey.security.trust.certificate import RevocationList
-from covey.security.trust.roll import MemberRegistry
+from covey.security.trust.registry import MemberRegistry
 from covey.security.trust.signed_seal import SIGNED_OVERHEAD, Opened, SignedSealer, short_id
 from covey.security.trust.signing import Signer, is_signed
 from tests.security.trust.helpers import AUTHORITY, NOW, certificate_for, keys_of

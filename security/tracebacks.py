@@ -15,7 +15,7 @@ P = ParamSpec("P")
 R = TypeVar("R")
 
 
-def discreet(function: Callable[P, R]) -> Callable[P, R]:
+def scrub_traceback(function: Callable[P, R]) -> Callable[P, R]:
     """Decorate `function` so that its exceptions carry neither its arguments nor the locals of deeper frames.
 
     covey's own exceptions lose these frames and their causes, except for an OSError, which reveals only a path. Other

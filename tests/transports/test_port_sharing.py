@@ -8,14 +8,14 @@ import socket
 import pytest
 
 from covey.messaging.waiting import TaskSet
-from covey.transports import first_octets
+from covey.transports import port_sharing
 from tests.waiting import until
 
 
 class Port:
     def __init__(self):
         self.tasks, self.other, self.usual, self.sockets = TaskSet(), [], [], []
-        self._accept = first_octets.dispatch_by_prefix(
+        self._accept = port_sharing.dispatch_by_prefix(
             b"CVL\1", self.other.append, self.usual.append, self.tasks.spawn
         )
 
@@ -29,7 +29,7 @@ class Port:
 
 @pytest.fixture
 async def port(monkeypatch):
-    monkeypatch.setattr(first_octets, "_SILENCE_TIMEOUT", 600)
+    monkeypatch.setattr(port_sharing, "_SILENCE_TIMEOUT", 600)
     port = Port()
     yield port
     await port.tasks.close()
@@ -55,12 +55,12 @@ async def test_first_bytes_that_arrive_late_and_fragmented_select_the_handler(po
 
 
 async def test_a_silent_client_goes_to_the_default_handler(port, monkeypatch):
-    monkeypatch.setattr(first_octets, "_SILENCE_TIMEOUT", 0.01)
+    monkeypatch.setattr(port_sharing, "_SILENCE_TIMEOUT", 0.01)
     _, accepted = port.connect()
     assert await until(lambda: port.usual) == [accepted]
 
 
 async def test_the_number_of_silent_clients_is_bounded(port):
-    accepted = [port.connect()[1] for _ in range(first_octets._MAX_UNDECIDED + 3)]
+    accepted = [port.connect()[1] for _ in range(port_sharing._MAX_UNDECIDED + 3)]
     await until(lambda: len(port.usual) == 3)
     assert set(port.usual) == set(accepted[:3])

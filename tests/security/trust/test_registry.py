@@ -7,7 +7,7 @@ import pytest
 from covey.errors import ProtocolError
 from covey.security.trust import roll as roll_module
 from covey.security.trust.certificate import Certificate, RevocationList
-from covey.security.trust.roll import MemberRegistry, Refusal, Rejection
+from covey.security.trust.registry import MemberRegistry, Refusal, Rejection
 from covey.security.trust.signing import Signer
 from tests.security.trust.helpers import AUTHORITY, NOW, certificate_for, keys_of, next_list
 

@@ -9,7 +9,7 @@ import pytest
 
 from covey.mesh.topics.wire import HEAD, STAMP, Kind
 
-from .test_unruly_member import LIMITED, club, enter, meet
+from .test_misbehaving_member import LIMITED, club, enter, meet
 
 __all__ = ["club", "enter"]
 
