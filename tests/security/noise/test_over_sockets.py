@@ -60,15 +60,15 @@ async def test_subscriptions_are_delivered() -> None:
 
 @pytest.mark.integration
 @pytest.mark.parametrize(
-    "outsider",
+    "security",
     [NoiseClient(CLIENT, psk=bytes(32)), NoiseClient(CLIENT, SERVER.public), None],
     ids=["other psk", "no psk", "NULL"],
 )
-async def test_unauthenticated_clients_are_refused(outsider: Security | None) -> None:
+async def test_unauthenticated_clients_are_refused(security: Security | None) -> None:
     client, server = PAIRS["XXpsk3"]
     async with asyncio.timeout(60), covey.Pull(security=server) as pull, covey.Push(security=client) as push:
         endpoint = await pull.bind("tcp://127.0.0.1:*")
-        outsider = covey.Push(security=outsider) if outsider is not None else covey.Push()
+        outsider = covey.Push(security=security) if security is not None else covey.Push()
         async with outsider:
             await outsider.connect(endpoint)
             await push.connect(endpoint)
