@@ -161,7 +161,9 @@ def command(
             await stack.enter_async_context(Configured(node, fixed, file, run_program))
             if dns is not None:
                 place = await stack.enter_async_context(dns.serving(catalog_of(node), options.interfaces))
-                write_notice(f"answering DNS for {dns.domain} at {place}")
+                write_notice(
+                    f"answering DNS for {dns.domain} at {place}; `covey doctor --dns {place.port}` checks the resolver"
+                )
             if servers.mqtt or servers.api:
                 await _start_broker(stack, node, options, servers, tls, page)
             if page is not None:

@@ -9,6 +9,8 @@ from typing import TYPE_CHECKING
 
 import click
 
+from covey.tools.catalog.domain import DNS_PORT, domain_of
+from covey.tools.listening import where_to_serve
 from covey.tools.options import MeshCommand, MeshOptions, json_option, mesh_options
 from covey.tools.output import write_json, write_line
 from covey.tools.signals import run_interruptible
@@ -34,8 +36,25 @@ _MARKS = ("ok", "note", "warning", "FAULT")
     metavar="SECONDS",
     help="How long to listen for other nodes.",
 )
+@click.option(
+    "--dns",
+    metavar="[ADDRESS:]PORT",
+    envvar="COVEY_DNS",
+    show_envvar=True,
+    help=f"Where `covey agent --dns` answers, to check this machine's resolver. Default: {DNS_PORT}, if it does.",
+)
+@click.option("--dns-domain", metavar="DOMAIN", help="The agent's --dns-domain. Default: MESH.internal.")
 @json_option
-def command(options: MeshOptions, peer: str | None, wait: float, *, answers: bool, as_json: bool) -> int:
+def command(
+    options: MeshOptions,
+    peer: str | None,
+    wait: float,
+    dns: str | None,
+    dns_domain: str | None,
+    *,
+    answers: bool,
+    as_json: bool,
+) -> int:
     """Check this host and its LAN. With PEER, also check the path to another host.
 
     To check the path, run `covey doctor --answer` on the other host first. The exit status is 1 if a fault was found.
@@ -43,6 +62,7 @@ def command(options: MeshOptions, peer: str | None, wait: float, *, answers: boo
     if answers and peer:
         raise click.UsageError("--answer waits for other hosts; use it without PEER")
     from covey.tools.doctor.network import own_mesh
+    from covey.tools.doctor.resolver import check_resolver
 
     if logging.getLogger().level == logging.WARNING:
         logging.getLogger("covey").setLevel(logging.ERROR)  # the findings contain it, and more
@@ -50,9 +70,11 @@ def command(options: MeshOptions, peer: str | None, wait: float, *, answers: boo
     if answers:
         return run_interruptible(lambda: _answer(options, ours), stopped=0)
     findings: list[Finding] = []
+    dns_server, domain = where_to_serve(dns or str(DNS_PORT)), domain_of(ours.mesh, dns_domain)
 
     async def look() -> int:
         findings.extend(await _examine(options, ours, peer, wait))
+        findings.extend(await check_resolver(dns_server, domain, is_expected=bool(dns or dns_domain)))
         return 0
 
     status = run_interruptible(look)

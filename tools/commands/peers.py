@@ -32,6 +32,7 @@ def command(options: MeshOptions, wait: float, *, as_json: bool) -> int:
     """Enter a mesh, look for other nodes for a while, and list them.
 
     If the output is not a terminal, each line has the name, uuid, endpoint, medium, groups and services between tabs.
+    Offered ports are among the services, with their health.
     """
     from covey.mesh.trust.key_checks import exclusion_text
 

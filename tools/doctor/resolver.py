@@ -24,6 +24,8 @@ async def check_resolver(server: TcpAddress, domain: str, *, is_expected: bool) 
     Args:
         is_expected: whether the user named the server. If not, its absence is not worth a finding.
     """
+    if server.host in ("*", "0.0.0.0"):
+        server = TcpAddress("127.0.0.1", server.port)
     name = f"{SELF}.{domain}"
     lines = resolver_lines(await asyncio.to_thread(_resolv_conf), server, domain)
     try:

@@ -3,6 +3,7 @@ from __future__ import annotations
 import json
 
 import pytest
+from msgspec.structs import replace
 
 from covey.tools.commands.peers import show
 from tests.tools.fakes import peer
@@ -22,3 +23,14 @@ def test_a_terminal_gets_a_table(capsys: pytest.CaptureFixture[str], monkeypatch
     monkeypatch.setattr("covey.tools.commands.peers.on_terminal", lambda: True)
     show([peer()], as_json=False)
     assert "last seen" in capsys.readouterr().out
+
+
+def test_offered_ports_are_listed_with_their_health(capsys: pytest.CaptureFixture[str]) -> None:
+    offering = replace(peer(), services=frozenset({"port://web 80 up v=2", "port://db 10.0.0.9:5432 down"}))
+    show([offering], as_json=False)
+    assert capsys.readouterr().out.endswith("\tdb:5432 (down),web:80 (up)\n")
+    show([offering], as_json=True)
+    assert json.loads(capsys.readouterr().out)["offers"] == [
+        {"name": "db", "port": 5432, "state": "down", "tags": [], "address": "10.0.0.9"},
+        {"name": "web", "port": 80, "state": "up", "tags": ["v=2"]},
+    ]

@@ -49,7 +49,7 @@ WILD = (
 )
 NOTHING = "\u2013"
 WIDTHS = (390, 820, 1440)
-VIEWS = ("map", "topics", "nodes", "services", "events", "refusals", "interfaces")
+VIEWS = ("map", "topics", "nodes", "services", "offers", "events", "refusals", "interfaces")
 
 
 @pytest.fixture
@@ -331,3 +331,13 @@ async def test_the_figures_are_what_was_sent(browser: Browser, loopback: str) ->
         assert flows["camera"][0] != NOTHING == flows["camera"][1]
         assert flows["display"][0] == NOTHING != flows["display"][1]
         publishing.cancel()
+
+
+async def test_offers_are_shown_with_the_unhealthy_first(browser: Browser) -> None:
+    async with serve(made_up_mesh(5, 5)) as url:
+        page = await browser.open(f"{url}#offers")
+        await page.until("document.querySelectorAll('#view tbody tr').length === 2")
+        rows = await page.run(
+            "[...document.querySelectorAll('#view tbody tr')].map((row) => row.textContent)"
+        )
+        assert rows == ["webdown[fd00::2]:8080barn", f"webup10.0.0.1:8080attic<img src=x>, {'c' * 250}"]

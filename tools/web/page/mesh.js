@@ -25,7 +25,7 @@ export class Mesh {
     this.tick = 0; // seconds that were shown
     this.now = 0;
     this.shape = 0; // changes when nodes come, go, or move
-    this.tables = { nodes: new Map(), topics: new Map(), links: new Map(), services: new Map(), events: new Map(), refusals: new Map(), interfaces: new Map(), total: new Map() };
+    this.tables = { nodes: new Map(), topics: new Map(), links: new Map(), services: new Map(), offers: new Map(), events: new Map(), refusals: new Map(), interfaces: new Map(), total: new Map() };
     this.history = { bytes: empty(), messages: empty(), lost: empty() };
     this.refused = new Map();
   }
@@ -104,6 +104,7 @@ export class Mesh {
   get nodes() { return [...this.tables.nodes.values(), ...this.refused.values()]; }
   get topics() { return [...this.tables.topics.values()]; }
   get services() { return [...this.tables.services.values()]; }
+  get offers() { return [...this.tables.offers.values()]; }
   get events() { return [...this.tables.events.values()]; }
   get refusals() { return [...this.tables.refusals.values()]; }
   get interfaces() { return [...this.tables.interfaces.values()]; }

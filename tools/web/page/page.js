@@ -75,6 +75,7 @@ const found = {
   nodes: () => mesh.members.filter(page.isFound),
   topics: () => mesh.topics.filter((topic) => page.matches(topic.name, topic.kind ?? "", publisher(topic), mesh.isLate(topic) ? "late" : "", ...mesh.readers(topic).map((node) => node.name))),
   services: () => mesh.services.filter((one) => page.matches(one.name, ...mesh.known(one.by).map((node) => node.name))),
+  offers: () => mesh.offers.filter((one) => page.matches(one.name, one.machine, one.address, one.state, ...one.tags)),
   events: () => mesh.events.filter((event) => page.matches(wordOf(event), whoOf(event), moreOf(event))),
   refusals: () => mesh.refusals.filter((one) => page.matches(one.offence, one.source, one.machine, one.reason)),
   interfaces: () => mesh.interfaces.filter((one) => page.matches(one.name, one.address ?? "", one.reason)),
@@ -84,6 +85,7 @@ page.found = found;
 // ---------------------------------------------------------------- views
 
 const RANKS = { silent: 0, slow: 1, well: 2 };
+const HEALTH_RANKS = { lost: 0, down: 1, silent: 2, up: 3 };
 const quiet = (is) => (is ? "quiet" : "");
 
 function drawLine(topic, path) {
@@ -134,6 +136,16 @@ const views = {
       { label: "Answers in", text: (one) => (one.wait === null ? "–" : `${short(one.wait)} ms`), value: (one) => one.wait, className: "number c2", width: "100px" },
     ],
     rows: found.services, open: page.open, none: "Nobody offers a service.",
+  }) },
+  offers: { label: "Offers", make: () => new Table(page, {
+    columns: [
+      { label: "Name", text: (one) => one.name, value: (one) => one.name },
+      { label: "Health", text: (one) => one.state, value: (one) => HEALTH_RANKS[one.state], mood: (one) => (one.state === "up" ? "well" : "problem"), width: "80px" },
+      { label: "Address", text: (one) => one.address, value: (one) => one.address, width: "30%" },
+      { label: "Machine", text: (one) => one.machine, value: (one) => one.machine, className: "c2", width: "16%" },
+      { label: "Tags", text: (one) => one.tags.map(plain).join(", "), value: (one) => one.tags.join(), className: "c3", width: "24%" },
+    ],
+    rows: found.offers, sort: 1, none: "Nobody offers a port.",
   }) },
   events: { label: "Events", make: () => new Table(page, {
     columns: [
