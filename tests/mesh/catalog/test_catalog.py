@@ -1,0 +1,125 @@
+"""What nodes see of each other's ports and machines."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import AsyncExitStack
+
+import pytest
+
+from covey.errors import PermissionDenied, StateError
+from covey.mesh import Node
+from covey.mesh.headers import HEADER_HOST
+from covey.mesh.trust.revocations import REVOCATIONS_PREFIX
+from covey.security.trust.patterns import Patterns
+from covey.security.trust.permissions import Permissions
+from tests.mesh.key_helpers import Club
+from tests.waiting import until
+
+pytestmark = pytest.mark.integration
+DATABASE = Permissions(groups=Patterns(("rack=*",)), offer=Patterns(("port://postgres **",)))
+
+
+async def test_ports_have_the_tags_of_their_node_and_their_own(enter):
+    server, client = await enter("server", headers={HEADER_HOST: "Kitchen_PC"}), await enter("client")
+    await server.join("gpu=a100")
+    async with (
+        server.offer("postgres", 5432, tags=["role=primary"], check="none"),
+        server.offer("postgres", 5432, address="10.0.0.9", check="none"),
+    ):
+        both = await client.find("postgres", tags="gpu=a100", count=2, timeout=60)
+        assert [(str(one), one.machine, one.node) for one in both] == [
+            ("10.0.0.9:5432", "kitchen-pc", server.uuid),
+            ("127.0.0.1:5432", "kitchen-pc", server.uuid),
+        ]
+        assert await client.find("postgres", tags=["gpu=a100", "role=primary"]) == both[1:]
+        assert await server.find("postgres") == both
+        assert [(str(one), one.tags) for one in await client.find()] == [("127.0.0.1", ("gpu=a100",))]
+        with pytest.raises(TimeoutError, match="2 of 3 are healthy"):
+            await client.find("postgres", count=3, timeout=0)
+
+
+async def test_a_follower_sees_each_change_without_a_gap(enter):
+    server, client = await enter("server"), await enter("client")
+    async with server.offer("web", 80, check="none") as offer:
+        await client.find("web", count=1, timeout=60)
+        for changes in (client.follow("web"), server.follow("web")):
+            assert len(await anext(changes)) == 1
+            for version in ("v=1", "v=2"):
+                await offer.set_tags(version)
+                assert [one.tags for one in await anext(changes)] == [(version,)]
+            await server.join("blue")
+            assert [one.tags for one in await anext(changes)] == [("blue", "v=2")]
+            await server.leave("blue")
+            await until(lambda: client.instances()[0].tags == ("v=2",))
+    assert await anext(changes) == []
+
+
+async def test_a_new_node_finds_offers_that_do_not_fit_into_an_announcement(enter):
+    server = await enter("server")
+    async with AsyncExitStack() as stack:
+        for port in range(1, 101):
+            await stack.enter_async_context(server.offer("worker", port, check="none"))
+        client = await enter("client", settle=2)
+        assert len(await client.find("worker")) == 100
+
+
+async def test_queries_end_with_the_node(loopback):
+    async with Node(interface=loopback) as node:
+        finding = asyncio.create_task(node.find("web", count=1))
+        following = asyncio.create_task(anext(node.follow("web"), "ended"))
+        offer = await node.offer("db", 1).__aenter__()
+    with pytest.raises(StateError):
+        await finding
+    assert await following in ("ended", [])
+    await offer.__aexit__()
+
+
+@pytest.fixture
+async def members(tmp_path, loopback):
+    """An authority with a client, and with a server that may offer only `postgres` and tags like `rack=7`."""
+    club = Club(tmp_path)
+    trusts = club.member("db1", DATABASE), club.member("client")
+    server = Node(trust=trusts[0], interface=loopback, headers={HEADER_HOST: "gateway"})
+    client = Node(trust=trusts[1], interface=loopback)
+    async with server, client:
+        yield club, trusts[0], server, client
+
+
+async def test_a_certificate_limits_names_and_tags_and_names_the_machine(members):
+    _, _, server, client = members
+    for name, tags in (("web", ()), ("postgres", ["role=primary"])):
+        with pytest.raises(PermissionDenied):
+            server.offer(name, 5432, tags=tags)
+    # The reader checks, too, because the name of a service can have any tag.
+    async with server.serve("port://postgres 5432 up rack=7 role=primary", print) as serving:
+        (found,) = await client.find("postgres", count=1, timeout=60)
+        assert (found.machine, found.tags) == ("db1", ("rack=7",))
+        with pytest.raises(PermissionDenied):
+            serving.rename("port://web 80 up")
+
+
+async def test_offers_follow_new_certificates(members):
+    club, _, server, client = members
+    async with server.offer("postgres", 5432, tags="rack=7", check="none", check_interval=0.1):
+        for permissions, expected in (
+            (DATABASE, [("rack=7",)]),
+            (Permissions(groups=Patterns(())), [()]),
+            (Permissions(offer=Patterns(())), []),
+            (DATABASE, [("rack=7",)]),
+        ):
+            club.certify("db1", permissions)
+            await until(lambda expected=expected: [one.tags for one in client.instances()] == expected)
+
+
+async def test_a_revoked_member_is_removed_even_from_monitoring(members, loopback):
+    club, revoked, server, client = members
+    async with (
+        server.offer("postgres", 5432, check="none"),
+        Node(trust=club.member("admin"), interface=loopback) as admin,
+    ):
+        await client.find("postgres", count=1, timeout=60)
+        await until(lambda: client.uuid in [peer.uuid for peer in admin.peers()])
+        await admin.whisper(client.uuid, [REVOCATIONS_PREFIX, club.revoke(revoked)])
+        await until(lambda: not client.instances())
+        assert await client.find("", unhealthy=True) == []

@@ -1,0 +1,60 @@
+from __future__ import annotations
+
+from uuid import UUID
+
+from covey.mesh.catalog.index import KEEP_LOST, MAX_LOST, InstanceIndex
+from covey.mesh.catalog.instance import Instance, healthy
+
+A, B = UUID(int=1), UUID(int=2)
+
+
+def web(node, state="up", *tags, address="10.0.0.1", port=80):
+    return Instance("web", "attic", address, port, state, tags, node)
+
+
+def test_an_update_reports_only_the_names_that_changed():
+    index, database = InstanceIndex(), Instance("db", "attic", "10.0.0.1", 5432, "up", (), A)
+    assert index.update(A, [web(A), database]) == {"web", "db"}
+    assert index.update(A, [web(A), database]) == set()
+    assert index.update(A, [web(A, "down"), database]) == {"web"}
+    assert index.update(A, []) == {"web", "db"}
+    assert (index.ports(), index.has_address("10.0.0.1")) == ([], False)
+
+
+def test_two_nodes_of_a_machine_give_one_instance_with_the_best_state():
+    index = InstanceIndex()
+    index.update(A, [web(A, "silent", "role=primary")])
+    index.update(B, [web(B, "up", "role=replica")])
+    assert index.named("web") == [web(B, "up", "role=replica")]
+    index.update(A, [web(A, "up", "v=2")])
+    assert [one.tags for one in index.named("web", ["v=2"])] == [("role=replica", "v=2")]
+
+
+def test_silent_instances_are_used_only_if_none_is_up():
+    assert healthy([web(A, "silent"), web(B), web(A, "down")]) == [web(B)]
+    assert healthy([web(A, "silent"), web(B, "down"), web(B, "lost")]) == [web(A, "silent")]
+
+
+def lose(index, node, instances):
+    index.update(node, instances)
+    index.remember_lost(node, 0.0)
+    index.update(node, [])
+
+
+def test_a_lost_port_stays_for_monitoring_until_it_expires_or_returns():
+    index = InstanceIndex()
+    lose(index, A, [web(A), web(A, port=81)])
+    index.expire(KEEP_LOST - 1)
+    assert (index.named("web"), len(index.named("web", lost=True))) == ([], 2)
+    index.update(B, [web(B)])
+    index.update(B, [])
+    assert index.ports() == [web(A, "lost", port=81)]
+    index.expire(KEEP_LOST)
+    assert index.ports() == []
+
+
+def test_lost_ports_are_bounded():
+    index = InstanceIndex()
+    for number in range(MAX_LOST + 10):
+        lose(index, A, [web(A, port=number + 1)])
+    assert len(index.ports()) == MAX_LOST

@@ -1,0 +1,175 @@
+"""Offers with their health checks, against servers in this process."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import socket
+import sys
+from contextlib import asynccontextmanager
+
+import pytest
+
+from covey.errors import OptionError, StateError
+from covey.mesh.catalog.checks import Checker, CheckFailed
+from tests.ports import free_port
+from tests.waiting import until
+
+FAST = {"check_interval": 0.1, "check_timeout": 60}
+
+
+@pytest.fixture
+def secret():
+    return None
+
+
+@pytest.fixture
+async def node(enter):
+    return await enter("server")
+
+
+@asynccontextmanager
+async def http_server(port, responses):
+    """Answer with the first response of a list that the test may change; None never answers."""
+    requests, writers = [], []
+
+    async def answer(reader, writer):
+        writers.append(writer)
+        requests.append(await reader.read(1000))
+        if responses[0] is not None:
+            writer.write(responses[0])
+            writer.close()
+
+    server = await asyncio.start_server(answer, "127.0.0.1", port)
+    try:
+        yield requests
+    finally:
+        server.close()
+        for writer in writers:
+            writer.close()
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize("check", ["listens", "tcp", "/health"])
+async def test_a_port_is_up_while_its_server_runs(node, check):
+    async with node.offer("web", port := free_port(), check=check, **FAST) as offer:
+        assert (node.own_services, offer.is_healthy) == ({f"port://web {port} down"}, False)
+        assert "nothing listens" in offer.problem
+        async with http_server(port, [b"HTTP/1.1 204 No Content\r\n\r\n"]) as requests:
+            await until(lambda: offer.is_healthy)
+            assert (node.own_services, offer.problem) == ({f"port://web {port} up"}, "")
+            if check == "listens" and sys.platform == "linux":
+                assert requests == []
+        await until(lambda: not offer.is_healthy)
+    assert node.own_services == set()
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize(
+    ("response", "problem"),
+    [
+        (b"HTTP/1.1 503 Busy\r\n\r\n", "got status 503"),
+        (b"HTTP/1.1 302 Found\r\n\r\n", "got status 302"),
+        (b"SSH-2.0-O200\r\n", "no HTTP response"),
+        (b"x" * 100_000, "no HTTP response"),
+        (None, "no result within 0.2 s"),
+    ],
+    ids=["503", "302", "ssh", "endless", "frozen"],
+)
+async def test_only_a_successful_response_is_healthy(node, response, problem):
+    async with (
+        http_server(port := free_port(), [response]),
+        node.offer("web", port, check="/health", check_timeout=60 if response else 0.2) as offer,
+    ):
+        assert not offer.is_healthy
+        assert problem in offer.problem
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux lists the listening ports")
+async def test_a_server_at_another_address_is_down_with_an_explanation(node):
+    with socket.create_server(("127.0.0.2", 0)) as server:
+        async with node.offer("web", server.getsockname()[1]) as offer:
+            assert offer.problem == "it listens only at 127.0.0.2, but clients connect to 127.0.0.1"
+
+
+@pytest.mark.integration
+async def test_one_odd_result_does_not_change_the_state(node, monkeypatch):
+    results, states = iter("+-+--+-++!"), []
+
+    async def run(*_, **__):
+        if states or offers:
+            states.append(offers[0].is_healthy)
+        if (result := next(results, "!")) != "+":
+            raise CheckFailed("ill", is_conclusive=result == "!")
+        return ""
+
+    monkeypatch.setattr(Checker, "run", run)
+    offers = []
+    async with node.offer("web", 80, **FAST) as offer:
+        offers.append(offer)
+        await until(lambda: len(states) >= 10)
+    assert "".join("u" if is_up else "d" for is_up in states[:10]) == "uuuuddddud"
+
+
+@pytest.mark.integration
+async def test_a_program_sets_only_the_tags_that_it_may(node, tmp_path):
+    def say(text):
+        (tmp_path / "new").write_text(text)
+        (tmp_path / "new").replace(tmp_path / "role")
+
+    say("role=replica\r\nadmin=true\n")
+    check = {"check": ["cat", str(tmp_path / "role")], "check_tags": ["role"], **FAST}
+    async with node.offer("db", 5432, tags="v=16", **check) as offer:
+        assert offer.tags == ("role=replica", "v=16")
+        say("role=primary")
+        await node.find("db", tags="role=primary", count=1, timeout=60)
+        await offer.set_tags(["v=17"])
+        assert node.own_services == {"port://db 5432 up role=primary v=17"}
+        say("role=" + "x" * 240)
+        await until(lambda: "invalid tags" in offer.problem)
+        (tmp_path / "role").unlink()
+        await until(lambda: offer.problem == "cat ended with status 1")
+
+
+@pytest.mark.integration
+async def test_a_check_that_hangs_is_killed(node, tmp_path):
+    check = ["sh", "-c", f"echo $$ >{tmp_path}/pid; exec sleep 600"]
+    entering = asyncio.create_task(node.offer("db", 5432, check=check, check_timeout=600).__aenter__())
+    pid = int(await until(lambda: (tmp_path / "pid").exists() and (tmp_path / "pid").read_text()))
+    entering.cancel()
+    await asyncio.wait([entering])
+    with pytest.raises(ProcessLookupError):
+        os.kill(pid, 0)
+    assert node.own_services == set()
+
+
+@pytest.mark.parametrize(
+    "wrong",
+    [
+        {"name": "My Web"},
+        {"name": "addr"},
+        {"port": 0},
+        {"port": "80"},
+        {"tags": ["a\nb"]},
+        {"tags": ["x" * 250]},
+        {"address": "nas.local"},
+        {"check": "./script"},
+        {"check": "/a b"},
+        {"check": []},
+        {"check_tags": ["role"]},
+        {"check_interval": 0},
+        {"check_timeout": float("nan")},
+    ],
+    ids=str,
+)
+async def test_invalid_arguments_are_named(node, wrong):
+    with pytest.raises(OptionError) as caught:
+        node.offer(**{"name": "web", "port": 80} | wrong)
+    assert caught.value.name in wrong
+
+
+async def test_a_name_may_have_several_ports_but_each_only_once(node):
+    async with node.offer("web", 80, check="none"), node.offer("web", 81, check="none"):
+        with pytest.raises(StateError, match="already offers port 80"):
+            await node.offer("web", 80).__aenter__()
+        assert [one.port for one in node.instances()] == [80, 81]

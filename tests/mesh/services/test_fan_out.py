@@ -1,0 +1,69 @@
+from __future__ import annotations
+
+import asyncio
+from uuid import UUID
+
+import pytest
+
+from covey.errors import NoService, ServiceError
+from covey.mesh import Offered, Peer, Withdrew
+from covey.mesh.headers import HEADER_HOST
+from covey.mesh.services.fan_out import addressees
+from tests.waiting import event_of, until
+
+
+def fail(_call):
+    raise ServiceError("broken")
+
+
+@pytest.mark.integration
+async def test_every_provider_gives_one_result(enter):
+    good, bad, idle, caller = [await enter(name) for name in ("good", "bad", "idle", "caller")]
+    await good.join("gpu")
+    await idle.join("gpu")
+
+    async def results(**options):
+        answers = caller.call_all("double", 2, **options)
+        return {one.worker: one.value or type(one.error) async for one in answers}
+
+    async with good.serve("double", lambda call: 2 * call.value), bad.serve("double", fail):
+        await caller.wait_for_service("double", 2, timeout=60)
+        await until(lambda: sum("gpu" in peer.groups for peer in caller.peers()) == 2)
+        assert await results() == {"good": 4, "bad": ServiceError}
+        assert await results(tags="gpu") == {"good": 4, "idle": NoService}
+        with pytest.raises(NoService):
+            await results(tags=["gpu", "arm"])
+
+
+@pytest.mark.integration
+async def test_leaving_the_loop_cancels_the_other_calls(enter):
+    quick, slow, caller = [await enter(name) for name in ("quick", "slow", "caller")]
+    async with quick.serve("work", lambda _: 1), slow.serve("work", lambda _: asyncio.sleep(600)) as stuck:
+        await caller.wait_for_service("work", 2, timeout=60)
+        async with caller.call_all("work", timeout=None) as results:
+            assert (await anext(results)).worker == "quick"
+            await until(lambda: stuck.tasks)
+        await until(lambda: not stuck.tasks)
+
+
+async def test_a_service_is_renamed_in_one_step(enter):
+    provider, caller = await enter("provider"), await enter("caller")
+    events = caller.events()
+    async with provider.serve("old", lambda call: call.service) as serving:
+        await event_of(events, Offered, service="old")
+        serving.rename("new")
+        assert (await event_of(events, Withdrew, service="old")).peer.services == {"new"}
+        assert (await caller.call("new"), provider.own_services) == ("new", {"new"})
+    assert provider.own_services == set()
+
+
+def test_the_tags_of_an_agent_apply_to_the_other_providers_on_its_machine():
+    def peer(number, host, *groups, is_agent=False):
+        headers = {HEADER_HOST: "any"} if is_agent else {}
+        return Peer(UUID(int=number), "", f"tcp://10.0.0.{host}:{number}", headers, frozenset(groups))
+
+    agent, beside, other_agent = peer(1, 1, "gpu", is_agent=True), peer(2, 1), peer(3, 1, is_agent=True)
+    lonely_agent, elsewhere = peer(4, 2, "gpu", is_agent=True), peer(5, 3)
+    peers = [agent, beside, other_agent, lonely_agent, elsewhere]
+    assert addressees(peers, [beside, other_agent, elsewhere], ["gpu"]) == [beside, lonely_agent]
+    assert addressees(peers, [agent, beside], ["gpu"]) == [agent, beside, lonely_agent]

@@ -1,0 +1,28 @@
+"""A catalog whose content a test sets."""
+
+from __future__ import annotations
+
+from uuid import UUID
+
+from covey.mesh.catalog.index import InstanceIndex
+from covey.mesh.catalog.instance import Instance
+
+
+def instance(name, address, port=0, *tags, machine="attic", state="up"):
+    return Instance(name, machine, address, port, state, tags, UUID(int=1))
+
+
+class FakeCatalog:
+    address = "10.0.0.99"
+
+    def __init__(self, *instances):
+        self.index, self.version = InstanceIndex(), 0
+        self.is_settled = self.is_complete = True
+        self.set(*instances)
+
+    def set(self, *instances):
+        self.index.update(UUID(int=1), instances)
+        self.version += 1
+
+    def can_answer(self, *, is_empty):
+        return self.is_complete if is_empty else self.is_settled

@@ -1,0 +1,45 @@
+from __future__ import annotations
+
+import pytest
+
+from covey.mesh import Node
+from covey.mesh.catalog.offer import offer_settings
+from covey.tools.catalog.config_file import AgentConfig
+from covey.tools.catalog.configured import Configured
+from tests.waiting import until
+
+pytestmark = pytest.mark.integration
+FIXED = AgentConfig(("fixed",), (offer_settings("ssh", 22, check="none"),))
+
+
+async def test_changes_of_the_file_apply_and_invalid_ones_do_not(tmp_path, loopback, caplog):
+    file = tmp_path / "agent.toml"
+
+    def write(text):
+        (tmp_path / "new").write_text(text)
+        (tmp_path / "new").replace(file)
+
+    write('tags = ["a", "fixed"]\noffer.web = {port = 80, check = "none"}\nserve.hi = ["echo"]')
+    async with Node(interface=loopback) as node, Configured(node, FIXED, str(file), print, interval=0.01):
+        first = node.groups, node.own_services
+        assert first == ({"a", "fixed"}, {"port://ssh 22 up", "port://web 80 up", "hi"})
+        changes = node.follow("web")
+        await anext(changes)
+
+        write('tags = ["b"]\noffer.web = {port = 0}')
+        await until(lambda: "agent.toml, line 2: offer.web.port" in caplog.text)
+        write("".join(f"offer.w{port} = {{port = {port}}}\n" for port in range(1, 300)))
+        await until(lambda: "at most 256" in caplog.text)
+        file.unlink()
+        await until(lambda: "No such file" in caplog.text)
+        assert (node.groups, node.own_services) == first
+
+        write('tags = ["b"]\noffer.web = {port = 81, check = "none", tags = ["v=2"]}')
+        while (ports := [one.port for one in await anext(changes)]) != [81]:
+            assert ports
+        assert (node.groups, node.own_services) == (
+            {"b", "fixed"},
+            {"port://ssh 22 up", "port://web 81 up v=2"},
+        )
+        write('offer.web = {port = 81, check = "none", tags = ["v=3"]}')
+        await until(lambda: "port://web 81 up v=3" in node.own_services)

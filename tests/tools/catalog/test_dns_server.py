@@ -1,0 +1,75 @@
+from __future__ import annotations
+
+import asyncio
+import socket
+from contextlib import ExitStack
+
+import dns.asyncquery
+import dns.message
+import pytest
+
+from covey.endpoint import TcpAddress
+from covey.errors import ResourceError
+from covey.messaging.admission import MAX_HALF_OPEN
+from covey.tools.catalog.dns_server import DnsServer
+from covey.tools.listening import where_to_serve
+from tests.ports import free_port
+from tests.tools.catalog.fakes import FakeCatalog, instance
+from tests.waiting import until
+
+QUERY = dns.message.make_query("db.lab.internal", "A")
+CATALOG = FakeCatalog(instance("db", "10.0.0.1", 5432))
+
+
+@pytest.fixture
+def never_blocks():
+    """dnspython imports the module of each record type on first use."""
+
+
+@pytest.fixture
+async def served():
+    server = DnsServer(where_to_serve(str(free_port())), "lab.internal", timeout=600)
+    async with server.serving(CATALOG) as place:
+        yield server, (place.host, place.port)
+
+
+async def is_answered(address):
+    for ask in (dns.asyncquery.udp, dns.asyncquery.tcp):
+        assert str((await ask(QUERY, address[0], 60, address[1])).answer[0][0]) == "10.0.0.1"
+    return True
+
+
+async def test_malformed_messages_are_dropped_and_counted(served):
+    server, address = served
+    assert address[0] == "127.0.0.1"
+    with socket.socket(type=socket.SOCK_DGRAM) as sender:
+        for datagram in (b"x", QUERY.to_wire()[:-1], bytes(5000)):
+            sender.sendto(datagram, address)
+    for data in (b"\x00", b"\x00\x10short", b"\xff\xff", b"\x00\x03bad"):
+        with socket.create_connection(address) as sender:
+            sender.sendall(data)
+    await until(lambda: server.counters["dns_malformed"] == 7)
+    assert await is_answered(address)
+    assert server.counters == {"dns_queries": 2, "dns_malformed": 7, "dns_refused": 0}
+
+
+async def test_idle_connections_cannot_lock_others_out(served):
+    server, address = served
+    with ExitStack() as stack:
+        for _ in range(MAX_HALF_OPEN + 3):
+            stack.enter_context(socket.create_connection(address))
+            await asyncio.sleep(0)
+        await until(lambda: server.counters["dns_refused"] == 3)
+        assert await is_answered(address)
+
+
+async def test_an_idle_connection_is_closed():
+    async with DnsServer(TcpAddress("127.0.0.1", free_port()), "x", timeout=0.01).serving(CATALOG) as place:
+        reader, writer = await asyncio.open_connection(place.host, place.port)
+        assert await reader.read() == b""
+        writer.close()
+
+
+async def test_a_port_in_use_is_reported(served):
+    with pytest.raises(ResourceError, match="DNS port"):
+        await DnsServer(TcpAddress(*served[1]), "x").serving(CATALOG).__aenter__()

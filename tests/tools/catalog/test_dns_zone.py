@@ -1,0 +1,141 @@
+from __future__ import annotations
+
+import dns.edns
+import dns.flags
+import dns.message
+import dns.rcode
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from covey.tools.catalog import dns_zone
+from covey.tools.catalog.dns_zone import Zone
+from tests.tools.catalog.fakes import FakeCatalog, instance
+
+INSTANCES = (
+    instance("", "10.0.0.1", 0, "gpu=A100"),
+    instance("", "fd00::2", machine="barn"),
+    instance("db", "10.0.0.1", 5432, "role=primary"),
+    instance("db", "fd00::2", 5433, "x.tag", machine="barn"),
+    instance("db", "10.0.0.3", 5432, state="silent"),
+    instance("web", "10.0.0.1", 80, state="down"),
+    instance("attic", "10.0.0.4", 22),
+)
+V6_TARGET = "fd00-0000-0000-0000-0000-0000-0000-0002.addr.lab.internal."
+
+
+@pytest.fixture
+def never_blocks():
+    """dnspython imports the module of each record type on first use."""
+
+
+def ask(zone, name, kind="A", *, is_datagram=True, **options):
+    query = dns.message.make_query(name if name.endswith(".") else f"{name}.lab.internal.", kind, **options)
+    response = dns.message.from_wire(zone.respond(query.to_wire(), is_datagram=is_datagram))
+    assert response.id == query.id
+    return response
+
+
+def summary(response):
+    return [
+        dns.rcode.to_text(response.rcode()),
+        *(str(one) for records in response.answer for one in records),
+    ]
+
+
+@pytest.mark.parametrize(
+    ("name", "kind", "expected"),
+    [
+        ("db", "A", ["NOERROR", "10.0.0.1"]),
+        ("DB.Lab.Internal.", "AAAA", ["NOERROR", "fd00::2"]),
+        ("role-primary.db", "SRV", ["NOERROR", "1 1 5432 10-0-0-1.addr.lab.internal."]),
+        ("_db._tcp", "SRV", ["NOERROR", "1 1 5432 10-0-0-1.addr.lab.internal.", f"1 1 5433 {V6_TARGET}"]),
+        ("10-0-0-1.addr", "A", ["NOERROR", "10.0.0.1"]),
+        (V6_TARGET, "AAAA", ["NOERROR", "fd00::2"]),
+        ("self.addr", "ANY", ["NOERROR", "10.0.0.99"]),
+        ("gpu-a100.tag", "A", ["NOERROR", "10.0.0.1"]),
+        ("1.0.0.10.in-addr.arpa.", "PTR", ["NOERROR", "attic.lab.internal."]),
+        ("2" + ".0" * 29 + ".d.f.ip6.arpa.", "PTR", ["NOERROR", "barn.lab.internal."]),
+        # A port cannot take over the name of a machine.
+        ("attic", "A", ["NOERROR", "10.0.0.1"]),
+        # These names exist, but have no such record.
+        *[(name, "A", ["NOERROR"]) for name in ("web", "barn", "tag", "_tcp", "_db._tcp", "lab.internal.")],
+        ("db", "MX", ["NOERROR"]),
+        *[
+            (name, "A", ["NXDOMAIN"])
+            for name in ("mail", "role-replica.db", "x.tag", "8-8-8-8.addr", "_._tcp")
+        ],
+        ("example.org.", "A", ["REFUSED"]),
+        ("9.0.0.10.in-addr.arpa.", "PTR", ["REFUSED"]),
+        ("lab.internal.", "AXFR", ["REFUSED"]),
+    ],
+)
+def test_names_are_answered(name, kind, expected):
+    zone = Zone(FakeCatalog(*INSTANCES), "lab.internal")
+    for _ in ("built", "cached"):
+        response = ask(zone, name, kind)
+        assert summary(response) == expected
+        assert all(records.ttl == 1 for records in (*response.answer, *response.authority))
+        if expected in (["NOERROR"], ["NXDOMAIN"]):
+            assert response.authority[0][0].minimum == 1
+
+
+def test_a_new_agent_denies_nothing():
+    catalog = FakeCatalog(*INSTANCES)
+    zone = Zone(catalog, "lab.internal")
+    for catalog.is_settled, catalog.is_complete, expected in (
+        (False, False, ["SERVFAIL", "SERVFAIL", "SERVFAIL"]),
+        (True, False, ["NOERROR", "SERVFAIL", "SERVFAIL"]),
+        (True, True, ["NOERROR", "NOERROR", "NXDOMAIN"]),
+    ):
+        assert [summary(ask(zone, name))[0] for name in ("db", "web", "mail")] == expected
+
+
+def test_only_responses_that_changed_are_built_again(monkeypatch):
+    catalog, built, parse = FakeCatalog(*INSTANCES), [], dns_zone._parse
+    monkeypatch.setattr(dns_zone, "_parse", lambda wire: built.append(wire) or parse(wire))
+    zone = Zone(catalog, "lab.internal")
+    for number in range(3):
+        cookie = dns.edns.GenericOption(dns.edns.COOKIE, bytes([number]) * 8)
+        assert summary(ask(zone, "db", options=[cookie])) == ["NOERROR", "10.0.0.1"]
+        catalog.set(*INSTANCES, instance("other", "10.0.0.7", number + 1))
+    assert len(built) == 1
+    catalog.set()
+    assert summary(ask(zone, "db", options=[cookie])) == ["NXDOMAIN"]
+
+
+def test_each_address_comes_first_in_turn():
+    zone = Zone(FakeCatalog(*(instance("web", f"10.0.0.{one}", 80) for one in (1, 2, 3))), "lab.internal")
+    assert [summary(ask(zone, "web"))[1][-1] for _ in range(6)] == list("123123")
+
+
+@pytest.mark.parametrize("kind", ["A", "SRV"])
+def test_a_truncated_response_has_as_many_records_as_fit(kind):
+    zone = Zone(FakeCatalog(*(instance("web", f"10.0.0.{one}", 80) for one in range(100))), "lab.internal")
+    short = ask(zone, "web", kind)
+    assert short.flags & dns.flags.TC
+    assert len(summary(short)) > 8
+    assert len(summary(ask(zone, "web", kind, payload=8192))) == 101
+    assert len(summary(ask(zone, "web", kind, is_datagram=False))) == 101
+
+
+def test_the_cache_is_bounded(monkeypatch):
+    monkeypatch.setattr(dns_zone, "MAX_CACHE", 10_000)
+    zone = Zone(FakeCatalog(), "lab.internal")
+    for number in range(30):
+        ask(zone, f"name-{number}")
+    assert len(zone._cache) < 10
+
+
+def test_responses_are_not_answered():
+    zone = Zone(FakeCatalog(*INSTANCES), "lab.internal")
+    assert zone.respond(ask(zone, "db").to_wire(), is_datagram=True) is None
+
+
+@given(st.sampled_from(["db.lab.internal.", "1.0.0.10.in-addr.arpa."]), st.data())
+def test_a_damaged_query_is_answered_or_dropped(name, data):
+    wire = bytearray(dns.message.make_query(name, "SRV", use_edns=0, id=1).to_wire())
+    for _ in range(data.draw(st.integers(1, 3))):
+        wire[data.draw(st.integers(0, len(wire) - 1))] = data.draw(st.integers(0, 255))
+    response = Zone(FakeCatalog(*INSTANCES), "lab.internal").respond(bytes(wire), is_datagram=True)
+    assert response is None or response[:2] == wire[:2]
