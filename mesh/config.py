@@ -85,7 +85,7 @@ class Discover(Value):
     """The etcd through which nodes find each other, with its credentials."""
 
     @property
-    def insists(self) -> bool:
+    def has_explicit_media(self) -> bool:
         """Whether the application chose the backends. If it did not, those that fail to start are skipped."""
         return set(self.media) != set(MEDIA)
 
@@ -98,7 +98,7 @@ class Discover(Value):
     @property
     def wants_hubs(self) -> bool:
         """Whether to ask hubs on the link for nodes beyond it, because no seed or hub was configured."""
-        return not (self.seeds or self.gossip_bind or self.gossip_connect or self.insists)
+        return not (self.seeds or self.gossip_bind or self.gossip_connect or self.has_explicit_media)
 
     @property
     def asks_others(self) -> bool:

@@ -128,15 +128,19 @@ class Diagnosis:
             if now >= self._seen_at[endpoint] + grace:
                 self._log_once(endpoint, f"{endpoint} was announced, but {reason}")
 
-    def _log_once(self, what: str, text: str) -> None:
-        """Log an explanation once."""
-        if what not in self._logged and len(self._logged) < _MAX_LOGGED:
-            self._logged.add(what)
+    def _log_once(self, key: str, text: str) -> None:
+        """Log `text`, unless something was already logged for `key`."""
+        if key not in self._logged and len(self._logged) < _MAX_LOGGED:
+            self._logged.add(key)
             _log.warning("%s", text)
 
     def _own_certificate(self) -> str:
-        lapse = self._trust.lapse() if self._trust is not None else ""
-        return f"this node has {lapse}; ask the mesh's authority for a new certificate" if lapse else ""
+        certificate_problem = self._trust.certificate_problem() if self._trust is not None else ""
+        return (
+            f"this node has {certificate_problem}; ask the mesh's authority for a new certificate"
+            if certificate_problem
+            else ""
+        )
 
     def _network(self) -> str:
         try:

@@ -152,7 +152,7 @@ class Trust(MediaCodecs, ABC):
         """
         return ""
 
-    def lapse(self) -> str:
+    def certificate_problem(self) -> str:
         """Return why this node's certificate is invalid; empty while it is valid."""
         return ""
 

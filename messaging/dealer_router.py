@@ -229,7 +229,7 @@ class Router(Probing, SendsHello, AddressedSender, Receiver[list[bytes]]):
             NoRoute: no peer has this routing id (`router_mandatory`).
         """
         identity, message = self._split_address(frames)
-        if next(self._turns):
+        if next(self._yield_points):
             await asyncio.sleep(0)
         while not self._route(identity, message):
             await self._wait(self._writers)

@@ -88,7 +88,7 @@ class Publisher(AddressedSender):
 
     async def _send_individually(self, message: Message) -> None:
         """Send a message that cannot join the current run; after a full run, let other tasks run first."""
-        if next(self._turns) or self._run.is_exhausted:
+        if next(self._yield_points) or self._run.is_exhausted:
             await asyncio.sleep(0)
         if self._connections.closed:
             self._check_open()

@@ -17,7 +17,7 @@ from covey.transports.link import Message
 from .pipe import Pipe
 from .receiving import Receiver
 from .sending import AddressedSender, Payload, as_payload
-from .waiting import WaitQueue, turns
+from .waiting import WaitQueue, yield_points
 
 if TYPE_CHECKING:
     from typing import Unpack
@@ -129,7 +129,7 @@ class Radio(AddressedSender):
         self._table: GroupTable[Pipe] = GroupTable()
         self._joined = WaitQueue()
         self._max_size = 0
-        self._turns = turns()
+        self._yield_points = yield_points()
 
     async def send(self, data: Payload, group: str | bytes = "") -> None:
         """Send a message to every DISH in `group`.
@@ -145,7 +145,7 @@ class Radio(AddressedSender):
             SocketClosed: the socket was closed.
         """
         message = self._as_message(data, group)
-        if next(self._turns):
+        if next(self._yield_points):
             await asyncio.sleep(0)
         self._check_open()
         while not self._distribute(message):

@@ -13,7 +13,7 @@ from covey.transports.link import Message
 
 from .pipe import LARGE, Pipe, any_large
 from .socket import Socket
-from .waiting import WaitQueue, turns
+from .waiting import WaitQueue, yield_points
 
 if TYPE_CHECKING:
     from typing import Unpack
@@ -64,7 +64,7 @@ class AddressedSender(Socket):
     def __init__(self, **options: Unpack[Arguments]) -> None:
         super().__init__(**options)
         self._writers = WaitQueue()
-        self._turns = turns()
+        self._yield_points = yield_points()
 
     @property
     def can_send(self) -> bool:

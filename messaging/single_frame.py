@@ -161,7 +161,7 @@ class NumberedPeers(SendsHello, AddressedSender, Receiver[tuple[int, bytes]]):
             NoRoute: no peer has that number.
         """
         message = as_payload(data)
-        if next(self._turns):
+        if next(self._yield_points):
             await asyncio.sleep(0)
         while not self._route(routing_id, message):
             await self._wait(self._writers)

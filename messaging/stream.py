@@ -105,7 +105,7 @@ class Stream(AddressedSender, Receiver[list[bytes]]):
         Raises:
             NoRoute: no connection has this routing id.
         """
-        if next(self._turns):
+        if next(self._yield_points):
             await asyncio.sleep(0)
         while not self._route(frames):
             await self._wait(self._writers)

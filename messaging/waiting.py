@@ -12,7 +12,7 @@ from typing import Any, ClassVar
 _YIELD_INTERVAL = 256
 
 
-def turns() -> Iterator[bool]:
+def yield_points() -> Iterator[bool]:
     """Return an endless iterator that is True at every 256th message, when the sender must yield to the event loop.
 
     Otherwise a coroutine that never has to wait would block all other tasks, and the sending of its own messages.

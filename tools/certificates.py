@@ -146,7 +146,7 @@ def opened_authority(folder: str, passphrases: Callable[[str], bytes]) -> Iterat
         yield issuer
         return
     try:
-        with issuer.changing():
+        with issuer.transaction():
             _compare_copies(issuer)
             yield issuer
             _remember_copy(issuer)

@@ -21,7 +21,7 @@ from covey.security.trust.authority import (
     rotation_in,
     texts_of,
 )
-from covey.security.trust.certificate import Certificate, counts
+from covey.security.trust.certificate import Certificate, is_still_trusted
 from covey.security.trust.fingerprint import Fingerprint
 from covey.security.trust.issuer import MEMBERSHIP_TITLE
 from covey.security.trust.membership import JoinRequest, Membership
@@ -134,7 +134,7 @@ def _check_against_existing(file: str, text: str, membership: Membership, direct
     change = rotation_in(
         {file: text, **texts_of(target, os.path.join(directory, REVOCATIONS_FILE))}, membership
     )
-    if change is not None and not counts(membership.certificate, change.keys[-1], change):
+    if change is not None and not is_still_trusted(membership.certificate, change.keys[-1], change):
         raise click.UsageError(
             f"{file} was signed with a key that the authority has replaced; nothing was changed. Ask its owner for a "
             "new membership"

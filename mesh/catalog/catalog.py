@@ -18,7 +18,7 @@ from covey.unexpected import contained, keep_running
 from ..config import NodeConfig
 from ..events import Event, Exited, Shout, Whisper
 from ..headers import HEADER_ADDRESS, HEADER_HOST
-from ..links.addresses import is_here
+from ..links.addresses import is_local_address
 from ..links.links import Links
 from ..peer import Liveness, Peer
 from ..services.dispatcher import ServiceDispatcher
@@ -242,7 +242,7 @@ class Catalog:
             offered = _decode(service)
             if offered is None or not permissions.allow(Action.OFFER, service):
                 continue
-            if _is_loopback(offered.address) and not (address and is_here(address)):
+            if _is_loopback(offered.address) and not (address and is_local_address(address)):
                 continue  # It would send clients to their own machine.
             own_tags = [tag for tag in offered.tags if permissions.allow(Action.GROUP, tag)]
             if place := offered.address or address:

@@ -43,7 +43,7 @@ class OwnAddresses:
             return self._last
 
 
-def is_here(host: str) -> bool:
+def is_local_address(host: str) -> bool:
     """Whether a numeric address belongs to this machine."""
     return host.startswith("127.") or (route_source(host) or "").partition("%")[0] == host.partition("%")[0]
 

@@ -34,7 +34,7 @@ from covey.unexpected import contained
 
 from ..config import NodeConfig
 from ..peers.reach import ReachChecks
-from .addresses import is_here
+from .addresses import is_local_address
 from .links import Links
 
 if TYPE_CHECKING:
@@ -202,7 +202,7 @@ class FoundNodes(AnnouncementListener):
         elif partial:
             links.sighted(where)
         else:
-            is_reached = is_here(place.host)
+            is_reached = is_local_address(place.host)
             if not table.met(uuid, advertisement, place, now, where.via, is_reached=is_reached).is_ready:
                 links.arrivals.announced(uuid)
                 self._reach_checks.check(uuid, place, advertisement.port)

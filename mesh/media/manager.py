@@ -163,7 +163,7 @@ async def _cluster(discover: Discover, context: DiscoveryContext) -> list[Medium
     Raises:
         ResourceError: it is the only backend, and the kernel does not support it.
     """
-    if discover.insists:
+    if discover.has_explicit_media:
         from covey.transports.tipc.availability import probe
 
         found = await asyncio.to_thread(probe)

@@ -54,9 +54,9 @@ class AuthorityTrust(KeyTrust):
             )
         self._authority = authority
         self._clock = clock
-        self._papers = papers = authority.papers
-        self._registry = MemberRegistry(papers.authority, mesh, papers.revocations, papers.rotation)
-        self._epochs = EpochKeys(papers.secret, mesh, self._registry)
+        self._documents = documents = authority.papers
+        self._registry = MemberRegistry(documents.authority, mesh, documents.revocations, documents.rotation)
+        self._epochs = EpochKeys(documents.secret, mesh, self._registry)
         super().__init__(authority, mesh, self._epochs)
         self._expel: Expel = lambda _key, _reason: None
         self._timings = Timings()
@@ -68,18 +68,20 @@ class AuthorityTrust(KeyTrust):
         self._has_new_secret = asyncio.Event()
         self._signed = float("-inf"), 0.0
         """The latest timestamp signed by the authority, and the monotonic time at which it was received."""
-        self._record_signed_time(papers.membership.certificate.not_before)
-        self._registry.examine(self.certificate.encode(), self.keys.public_bytes, self._now())
+        self._record_signed_time(documents.membership.certificate.not_before)
+        self._registry.verify_certificate(self.certificate.encode(), self.keys.public_bytes, self._now())
         self._read_error = ""
         """The last logged error from reading the directory."""
-        self._applied_signatures = {papers.revocations.signature}
+        self._applied_signatures = {documents.revocations.signature}
         """Signatures of every list that has been in effect since startup."""
         self._own = -1, _NO_PERMISSIONS
         """The generation of this node's permissions, and the permissions."""
-        self._load_guests(papers.guests)
+        self._load_guests(documents.guests)
 
     def check(self) -> None:
-        own = self._registry.examine(self.certificate.encode(), self.keys.public_bytes, self._now())
+        own = self._registry.verify_certificate(
+            self.certificate.encode(), self.keys.public_bytes, self._now()
+        )
         if isinstance(own, Rejection):
             directory = self._authority.directory
             text = f"{directory} contains {self._describe_refusal(own.refusal)}; {_remedy(own, self._now())}"
@@ -110,23 +112,23 @@ class AuthorityTrust(KeyTrust):
     @property
     def certificate(self) -> Certificate:
         """The certificate of this node."""
-        return self._papers.membership.certificate
+        return self._documents.membership.certificate
 
     def certificate_of(self, public_key: bytes | None) -> Certificate | None:
         if public_key is None:
-            return None if self.lapse() else self.certificate
+            return None if self.certificate_problem() else self.certificate
         return self._registry.certificate_of(public_key, self._now())
 
     def admits(self, public_key: bytes) -> bool:
         """Whether a key is not revoked, and its certificate, if known, is valid."""
-        if self._registry.revocations.names(public_key):
+        if self._registry.revocations.revokes_key(public_key):
             return False
         known = self._registry.last_known(public_key)
         return known is None or self._registry.certificate_of(public_key, self._now()) is not None
 
     def sighted(self, uuid: UUID, public_key: bytes) -> bool:
         """Whether to connect to a node to get its certificate, which may be a renewed one."""
-        return not self._registry.revocations.names(public_key) and belongs_to(uuid, public_key)
+        return not self._registry.revocations.revokes_key(public_key) and belongs_to(uuid, public_key)
 
     def verdict(self, public_key: bytes, metadata: Mapping[str, bytes]) -> str:
         """Return why the authenticated owner of a key is refused, or an empty string.
@@ -140,7 +142,7 @@ class AuthorityTrust(KeyTrust):
         found = self._verify_certificate(data, public_key, now)
         if isinstance(found, Certificate):
             return ""
-        if self._registry.revocations.names(public_key):
+        if self._registry.revocations.revokes_key(public_key):
             known = self._registry.last_known(public_key)
             return Rejection(Refusal.REVOKED, known.name if known is not None else "")
         return found
@@ -148,7 +150,7 @@ class AuthorityTrust(KeyTrust):
     def _verify_certificate(self, data: bytes, public_key: bytes, now: float) -> Certificate | Rejection:
         """Check a certificate; if it replaces another one, apply its permissions."""
         before = self._registry.last_known(public_key)
-        found = self._registry.examine(data, public_key, now)
+        found = self._registry.verify_certificate(data, public_key, now)
         if isinstance(found, Certificate):
             self.generation += 1
             if before is not None and before != found:
@@ -159,7 +161,7 @@ class AuthorityTrust(KeyTrust):
         """Return why announcements from this key are ignored, or an empty string. Stores a valid certificate."""
         if certificate is None:
             self.record_announcement(public_key)
-        if certificate is None and not self._registry.revocations.names(public_key):
+        if certificate is None and not self._registry.revocations.revokes_key(public_key):
             return ""
         now = self._now()
         known = self._registry.certificate_of(public_key, now)
@@ -202,13 +204,13 @@ class AuthorityTrust(KeyTrust):
             if self._own[0] != self.generation:  # cached, as this is called for every message
                 self._own = (
                     self.generation,
-                    _NO_PERMISSIONS if self.lapse() else _permissions_in(self.certificate),
+                    _NO_PERMISSIONS if self.certificate_problem() else _permissions_in(self.certificate),
                 )
             return self._own[1]
         certificate = self._registry.certificate_of(public_key, self._now())
         return _permissions_in(certificate) if certificate is not None else _NO_PERMISSIONS
 
-    def lapse(self) -> str:
+    def certificate_problem(self) -> str:
         refusal = self._registry.refusal(self.certificate, self._now())
         return self._describe_refusal(refusal) if refusal is not None else ""
 
@@ -257,9 +259,9 @@ class AuthorityTrust(KeyTrust):
         _log.info("revocation list %d of mesh %r is now in effect", self.number, self._mesh)
         self._must_save.set()
         self._add_secret(secret_in(self._registry.revocations, self.keys))
-        if self._registry.revocations.names(self.keys.public_bytes):
+        if self._registry.revocations.revokes_key(self.keys.public_bytes):
             _log.warning("this node's own key was revoked; the members of mesh %r refuse it", self._mesh)
-        elif self._registry.revocations.withdraws(self.certificate):
+        elif self._registry.revocations.revokes_certificate(self.certificate):
             _log.warning(
                 "this node's certificate was replaced; it has no permissions in mesh %r until %s contains the new one: "
                 "covey join accept",
@@ -301,21 +303,23 @@ class AuthorityTrust(KeyTrust):
 
     async def _reload(self) -> None:
         try:
-            papers = await asyncio.to_thread(self._authority.read)
+            documents = await asyncio.to_thread(self._authority.read)
         except (KeyFileError, OptionError) as error:
             if str(error) != self._read_error:  # read twice a second while the folder is missing
                 self._read_error = str(error)
                 _log.warning("%s; covey continues with the files that it read before", error)
             return
         self._read_error = ""
-        self._renew(papers)
-        self._add_secret(papers.secret)
+        self._renew(documents)
+        self._add_secret(documents.secret)
         # Apply the new certificate before the list is sent to others.
         await asyncio.sleep(0)
-        self._load_guests(papers.guests)
-        found = papers.revocations
+        self._load_guests(documents.guests)
+        found = documents.revocations
         try:
-            is_new = self.apply_list(found.encode(), b"" if papers.rotation is None else papers.rotation.data)
+            is_new = self.apply_list(
+                found.encode(), b"" if documents.rotation is None else documents.rotation.data
+            )
         except ProtocolError:  # signed with a retired key, by a stale copy of the authority
             is_new = False
         if is_new:
@@ -350,16 +354,16 @@ class AuthorityTrust(KeyTrust):
             self._registry.forget(key)
             self._expel(key, "no guest any more")
 
-    def _renew(self, papers: MemberDocuments) -> None:
+    def _renew(self, documents: MemberDocuments) -> None:
         """Switch to this node's renewed certificate; if it is not valid yet, retry in a few seconds."""
-        fresh = papers.membership.certificate
+        fresh = documents.membership.certificate
         if fresh == self.certificate:
             return
-        if self._registry.authority not in (papers.authority, papers.membership.authority):
+        if self._registry.authority not in (documents.authority, documents.membership.authority):
             _log.warning("%s is now from another authority; restart the node", self._authority.directory)
             return
         now = self._now()
-        found = self._registry.examine(fresh.encode(), self.keys.public_bytes, now)
+        found = self._registry.verify_certificate(fresh.encode(), self.keys.public_bytes, now)
         if isinstance(found, Rejection) or found != fresh:
             reason = found.refusal.value if isinstance(found, Rejection) else "a replaced certificate"
             text = "%s contains %s; covey continues with the old one"
@@ -367,7 +371,7 @@ class AuthorityTrust(KeyTrust):
             if fresh.not_before - CLOCK_SKEW > now:
                 asyncio.get_running_loop().call_later(self._timings.certificate_check, self._has_changes.set)
             return
-        self._papers = papers
+        self._documents = documents
         self.generation += 1
         self.changed(None)
         _log.info(

@@ -153,8 +153,10 @@ class PermissionChecks:
 
     def _refuse(self, action: str, subject: str, patterns: Patterns) -> NoReturn:
         self._note(Offence.PERMISSION, "self", "", f"{action} {subject!r}")
-        lapse = self.trust.lapse()
-        permitted = f"nothing any more, because it is {lapse}" if lapse else str(patterns)
+        certificate_problem = self.trust.certificate_problem()
+        permitted = (
+            f"nothing any more, because it is {certificate_problem}" if certificate_problem else str(patterns)
+        )
         raise PermissionDenied(action, subject, permitted)
 
     # -- peers: refusals are reported

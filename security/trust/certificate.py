@@ -163,11 +163,11 @@ class RevocationList(Document):
         revoked, sheet = reader.ids(count), reader.take(reader.number(4))
         return cls(mesh, number, issued, revoked, sheet, signature=reader.end()[1])
 
-    def names(self, curve_key: bytes) -> bool:
+    def revokes_key(self, curve_key: bytes) -> bool:
         """Whether a public key is revoked."""
         return key_id(curve_key) in self.revoked
 
-    def withdraws(self, certificate: Certificate) -> bool:
+    def revokes_certificate(self, certificate: Certificate) -> bool:
         """Whether this certificate itself is revoked, apart from its key."""
         return certificate_id(certificate) in self.revoked
 
@@ -247,7 +247,7 @@ def document_text(title: str, data: bytes, rotation: bytes = b"") -> str:
     return enarmor(title, data) + (enarmor(ROTATION_TITLE, rotation) if rotation else "")
 
 
-def counts(certificate: Certificate, authority: bytes, rotation: Rotation | None) -> bool:
+def is_still_trusted(certificate: Certificate, authority: bytes, rotation: Rotation | None) -> bool:
     """Whether a certificate is still trusted: it was signed by the current key, or by an old key before the rotation.
 
     `authority` is the current public key, and `rotation` is the chain that led to it.

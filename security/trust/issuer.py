@@ -34,8 +34,8 @@ from .certificate import (
     RevocationList,
     Rotation,
     certificate_id,
-    counts,
     document_text,
+    is_still_trusted,
     key_id,
 )
 from .fingerprint import Fingerprint
@@ -162,12 +162,12 @@ class Issuer:
 
         The passphrase is for the new key; `now` is in Unix seconds. Raises OptionError if there were too many keys.
         """
-        with self.changing():
+        with self.transaction():
             current, new = self.revocations(), Signer(os.urandom(SEED_SIZE))
             valid = [
                 one
                 for one in self.members()
-                if self.state_of(one, current, now) == "valid" and not current.withdraws(one)
+                if self.state_of(one, current, now) == "valid" and not current.revokes_certificate(one)
             ]
             rotation = Rotation.make(self.mesh, self.rotation, self._signer, new, valid)
             text = enarmor(ROTATION_TITLE, rotation.data)
@@ -190,7 +190,7 @@ class Issuer:
         return b"" if self.rotation is None else self.rotation.data
 
     def _is_ours(self, document: Certificate | RevocationList) -> bool:
-        """Whether any of the authority's keys signed it, including a retired one. Compare `counts`."""
+        """Whether any of the authority's keys signed it, including a retired one. Compare `is_still_trusted`."""
         return any(document.is_issued_by(key) for key in reversed(self._public_keys))
 
     @property
@@ -200,7 +200,7 @@ class Issuer:
     # -- changes
 
     @contextlib.contextmanager
-    def changing(self) -> Iterator[None]:
+    def transaction(self) -> Iterator[None]:
         """Lock the folder against other commands until the block ends, and complete interrupted changes."""
         if self._journal is not None:  # the lock is already held
             yield
@@ -214,13 +214,13 @@ class Issuer:
 
     def has_journal_entry(self, signature: bytes) -> bool:
         """Whether the journal has a line with this signature; false in an older copy of the folder, or another one."""
-        with self.changing():
+        with self.transaction():
             assert self._journal is not None
             return signature in self._journal.signatures
 
     def last_journal_signature(self) -> bytes:
         """Return the signature on the journal's last line."""
-        with self.changing():
+        with self.transaction():
             assert self._journal is not None
             return self._journal.signatures[-1]
 
@@ -294,8 +294,8 @@ class Issuer:
             for one in members.values()
             if one.signing_key not in self._public_keys  # a guest sends no announcements
             and one.not_after >= entry.time
-            and not fresh.names(one.curve_key)
-            and counts(one, self.public_key, self.rotation)
+            and not fresh.revokes_key(one.curve_key)
+            and is_still_trusted(one, self.public_key, self.rotation)
         ]
         sheet = make_sheet(self._secret_of(entry.number), remaining)
         return replace(fresh, sheet=sheet).signed(self._signer)
@@ -316,7 +316,7 @@ class Issuer:
 
     def issue(self, certificate: Certificate, now: int = 0) -> bytes:
         """Certify a member (see `certify`), and return its membership."""
-        with self.changing():
+        with self.transaction():
             signed = self.certify(certificate, now)
             revocations = self.revocations()
             secret = self._secret_of(revocations.number)
@@ -331,9 +331,9 @@ class Issuer:
         """
         if certificate.mesh != self.mesh:
             raise OptionError("mesh", f"this is the authority of {self.mesh!r}")
-        with self.changing():
+        with self.transaction():
             revocations = self.revocations()
-            if revocations.names(certificate.curve_key):
+            if revocations.revokes_key(certificate.curve_key):
                 raise OptionError(
                     "key", "is revoked; make new keys on the member's machine: covey join request --new-keys"
                 )
@@ -374,11 +374,11 @@ class Issuer:
 
     def state_of(self, certificate: Certificate, revocations: RevocationList, now: float) -> str:
         """Return `valid`, `expired`, `revoked`, or `replaced key` if members refuse it because an old key signed it."""
-        if revocations.names(certificate.curve_key):
+        if revocations.revokes_key(certificate.curve_key):
             return "revoked"
         if now > certificate.not_after:
             return "expired"
-        return "valid" if counts(certificate, self.public_key, self.rotation) else "replaced key"
+        return "valid" if is_still_trusted(certificate, self.public_key, self.rotation) else "replaced key"
 
     def _member(self, path: str) -> Certificate:
         certificate = read_document(path, CERTIFICATE_TITLE, Certificate.decode)
@@ -395,7 +395,7 @@ class Issuer:
             if one.name == certificate.name
             and one.curve_key != certificate.curve_key
             and one.not_after >= certificate.not_before
-            and not revocations.names(one.curve_key)
+            and not revocations.revokes_key(one.curve_key)
         ]
 
     def find(self, wanted: str) -> list[Certificate]:
@@ -439,7 +439,7 @@ class Issuer:
 
     def revoke(self, curve_keys: Iterable[bytes], issued: int) -> RevocationList:
         """Revoke public keys permanently; return the new list. Raises OptionError if the list is full."""
-        with self.changing():
+        with self.transaction():
             current = self.revocations()
             ids = frozenset(map(key_id, curve_keys)) - current.revoked
             if ids:
@@ -454,7 +454,7 @@ class Issuer:
         someone else may have that key. Raises OptionError if the merged list would be too long.
         """
         members, lists = self._read_copy(os.fspath(other))
-        with self.changing():
+        with self.transaction():
             current = self.revocations()
             members, lists = self._without_old_keys(members, lists, current)
             theirs = max(lists, key=lambda one: one.number, default=current)
@@ -472,7 +472,7 @@ class Issuer:
         self, members: list[Certificate], lists: list[RevocationList], current: RevocationList
     ) -> tuple[list[Certificate], list[RevocationList]]:
         """Return the documents that are still trusted, and report what the others would have changed."""
-        valid = [one for one in members if counts(one, self.public_key, self.rotation)]
+        valid = [one for one in members if is_still_trusted(one, self.public_key, self.rotation)]
         approved = [one.name for one in members if one not in valid and self._is_newer(one)]
         recent = [one for one in lists if one.is_issued_by(self.public_key)]
         more = (
@@ -535,7 +535,7 @@ class Issuer:
         """Sign the revocation list again, to show members that it is up to date. Raises OptionError after too many
         lists.
         """
-        with self.changing():
+        with self.transaction():
             self._commit(Entry("confirmed", now, number=self.revocations().number + 1))
             return self.revocations()
 
@@ -570,7 +570,7 @@ def _permits_more(previous: Certificate, certificate: Certificate) -> bool:
         previous.not_after > certificate.not_after
         or previous.name != certificate.name
         or not set(previous.roles) <= set(certificate.roles)
-        or not certificate.permissions.include(previous.permissions)
+        or not certificate.permissions.includes(previous.permissions)
     )
 
 

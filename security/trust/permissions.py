@@ -82,7 +82,7 @@ class Permissions(Value):
         prefixed = [one for one in self.groups.given or () if one.startswith(RECEIVE_ONLY)]
         return Patterns(tuple(one.removeprefix(RECEIVE_ONLY) for one in prefixed))
 
-    def include(self, other: Permissions) -> bool:
+    def includes(self, other: Permissions) -> bool:
         """Whether these permissions have all patterns of `other`; patterns are compared literally."""
         return all(
             mine is None or (theirs is not None and set(theirs) <= set(mine))

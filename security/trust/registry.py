@@ -8,7 +8,7 @@ from typing import Self
 
 from covey.errors import ProtocolError
 
-from .certificate import Certificate, RevocationList, Rotation, counts
+from .certificate import Certificate, RevocationList, Rotation, is_still_trusted
 from .signed_seal import short_id
 
 MAX_CERTIFICATES = 16_384
@@ -71,7 +71,7 @@ class MemberRegistry:
         """The latest Unix time that the authority has signed. A clock that shows an earlier time is wrong."""
         return max(self.revocations.issued, self._begun)
 
-    def examine(self, data: bytes, curve_key: bytes, now: float) -> Certificate | Rejection:
+    def verify_certificate(self, data: bytes, curve_key: bytes, now: float) -> Certificate | Rejection:
         """Check a certificate from the authenticated owner of `curve_key`, and return the newest one for this key.
 
         The newest one may have been received earlier than `data`. It is stored if it is valid. `data` is empty if the
@@ -87,7 +87,7 @@ class MemberRegistry:
                 certificate = Certificate.decode(data)
             except ProtocolError:
                 return Rejection(Refusal.MALFORMED)
-            if not counts(certificate, self.authority, self.rotation):
+            if not is_still_trusted(certificate, self.authority, self.rotation):
                 return Rejection(Refusal.FORGED)
         if certificate.mesh != self.mesh:
             return Rejection(Refusal.FOREIGN, certificate.name)
@@ -123,14 +123,16 @@ class MemberRegistry:
             return None
         self.authority, self.rotation, self._is_outdated = rotation.keys[-1], rotation, True
         return tuple(
-            key for key, one in self._certificates.items() if not counts(one, self.authority, rotation)
+            key
+            for key, one in self._certificates.items()
+            if not is_still_trusted(one, self.authority, rotation)
         )
 
     def refusal(self, certificate: Certificate, now: float) -> Refusal | None:
         """Return why a certificate of this authority is invalid at the time `now`, or None if it is valid."""
-        if self.revocations.names(certificate.curve_key):
+        if self.revocations.revokes_key(certificate.curve_key):
             return Refusal.REVOKED
-        if self.revocations.withdraws(certificate):
+        if self.revocations.revokes_certificate(certificate):
             return Refusal.REPLACED
         if now < certificate.not_before - CLOCK_SKEW:
             return Refusal.EARLY
@@ -172,11 +174,13 @@ class MemberRegistry:
         if fresh.mesh != self.mesh or not fresh.is_issued_by(self.authority):
             raise ProtocolError("a revocation list that this authority did not sign")
         self.revocations, self._is_outdated = fresh, False
-        return tuple(key for key in self._certificates if fresh.names(key))
+        return tuple(key for key in self._certificates if fresh.revokes_key(key))
 
     def replaced(self) -> tuple[bytes, ...]:
         """Return the public keys whose newest certificate is revoked."""
-        return tuple(key for key, one in self._certificates.items() if self.revocations.withdraws(one))
+        return tuple(
+            key for key, one in self._certificates.items() if self.revocations.revokes_certificate(one)
+        )
 
     def expired(self, now: float) -> frozenset[bytes]:
         """Return the public keys whose certificates have expired."""

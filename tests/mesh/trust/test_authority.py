@@ -114,7 +114,7 @@ async def test_setting_the_clock_back_does_not_revive_expired_certificates(club:
 
 def test_a_machine_without_a_clock_uses_the_signed_time(club: Club, caplog: pytest.LogCaptureFixture) -> None:
     trust = AuthorityTrust(club.member("robot"), "lab", lambda: 1000.0)
-    assert trust.lapse() == ""
+    assert trust.certificate_problem() == ""
     assert "clock is behind" in caplog.text
 
 
@@ -183,9 +183,9 @@ def test_an_expired_certificate_is_reported_with_the_current_time(club: Club) ->
 def test_a_list_signed_with_a_wrong_clock_applies_until_the_next_one(club: Club) -> None:
     trust = AuthorityTrust(club.member("robot"), "lab")
     assert trust.apply_list(club.issuer.confirm(int(time.time()) + 3650 * DAY).encode())
-    assert "expired" in trust.lapse()
+    assert "expired" in trust.certificate_problem()
     assert trust.apply_list(club.issuer.confirm(int(time.time())).encode())
-    assert trust.lapse() == ""
+    assert trust.certificate_problem() == ""
 
 
 async def test_a_certificate_is_adopted_when_it_becomes_valid(

@@ -31,8 +31,8 @@ class Member:
 
     def refusal_of(self, public_key: bytes, certificate: bytes | None) -> str:
         if certificate is None:
-            return "a revoked key" if self.roll.revocations.names(public_key) else ""
-        found = self.roll.examine(certificate, public_key, self.now)
+            return "a revoked key" if self.roll.revocations.revokes_key(public_key) else ""
+        found = self.roll.verify_certificate(certificate, public_key, self.now)
         return found.refusal.value if isinstance(found, Rejection) else ""
 
     def is_member(self, public_key: bytes) -> bool:

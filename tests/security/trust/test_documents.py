@@ -125,8 +125,8 @@ def test_oversized_fields_are_refused_before_signing() -> None:
 
 def test_a_list_names_keys_and_grows() -> None:
     assert LIST.number == 1
-    assert LIST.names(keys_of(2).public_bytes)
-    assert not LIST.names(KEYS.public_bytes)
+    assert LIST.revokes_key(keys_of(2).public_bytes)
+    assert not LIST.revokes_key(KEYS.public_bytes)
     longer = next_list(LIST, [KEYS.public_bytes], NOW)
     assert (longer.number, len(longer.revoked)) == (2, 3)
     assert not longer.is_issued_by(AUTHORITY.public_bytes)

@@ -38,7 +38,7 @@ def test_an_authority_approves_finds_and_revokes(tmp_path: Path) -> None:
     assert [one.name for one in issuer.find("thermo-1")] == ["thermo-1"]
     assert issuer.find("nobody") == []
     assert issuer.revoke([KEYS.public_bytes], NOW).number == 1
-    assert issuer.revocations().names(KEYS.public_bytes)
+    assert issuer.revocations().revokes_key(KEYS.public_bytes)
     with pytest.raises(OptionError, match="revoked"):
         issuer.issue(certificate_for(KEYS))
     with pytest.raises(OptionError, match="lab"):

@@ -95,14 +95,14 @@ def test_the_next_command_completes_a_restriction_that_was_interrupted(
         with pytest.raises(KeyFileError, match="no space"):
             issuer.certify(narrow)
     following = reopen(issuer)
-    with following.changing():
+    with following.transaction():
         pass
     (member,) = following.members()
     assert member.permissions == (NARROW if at else wide.permissions)
-    assert following.revocations().withdraws(wide) is bool(at)
+    assert following.revocations().revokes_certificate(wide) is bool(at)
     assert len(following.notices) == bool(at)
     following.certify(narrow)
-    assert following.revocations().withdraws(wide)
+    assert following.revocations().revokes_certificate(wide)
 
 
 def test_the_next_command_completes_a_revocation_that_was_interrupted(
@@ -115,7 +115,7 @@ def test_the_next_command_completes_a_revocation_that_was_interrupted(
             issuer.revoke([keys_of(1).public_bytes], NOW)
     with pytest.raises(OptionError, match="is revoked"):
         reopen(issuer).issue(certificate_for(keys_of(1)))
-    assert issuer.revocations().names(keys_of(1).public_bytes)
+    assert issuer.revocations().revokes_key(keys_of(1).public_bytes)
 
 
 def test_a_line_truncated_by_a_power_failure_is_ignored(issuer: Issuer) -> None:
@@ -160,8 +160,8 @@ def test_diverged_copies_are_merged(issuer: Issuer, tmp_path: Path) -> None:
     copy.issue(certificate_for(keys_of(4), name="m4"))
     merged = issuer.merge(tmp_path / "copy", NOW + 10)
     assert merged.number == 3
-    assert all(merged.names(keys_of(number).public_bytes) for number in (1, 2))
-    assert merged.withdraws(wide)
+    assert all(merged.revokes_key(keys_of(number).public_bytes) for number in (1, 2))
+    assert merged.revokes_certificate(wide)
     assert [one.name for one in issuer.members()] == ["m1", "m2", "m3", "m4"]
     assert issuer.members()[2].permissions == NARROW
     assert issuer.merge(tmp_path / "copy", NOW + 20) == merged
@@ -173,10 +173,10 @@ def test_a_lost_revocation_list_is_regenerated(issuer: Issuer) -> None:
     issuer.issue(certificate_for(keys_of(1)))
     issuer.revoke([keys_of(1).public_bytes], NOW)
     os.unlink(issuer.revocations_path)
-    with reopen(issuer).changing():
+    with reopen(issuer).transaction():
         pass
     found = issuer.revocations()
-    assert (found.number, found.names(keys_of(1).public_bytes)) == (2, True)
+    assert (found.number, found.revokes_key(keys_of(1).public_bytes)) == (2, True)
 
 
 def _swap(lines: list[bytes]) -> list[bytes]:

@@ -20,7 +20,7 @@ def new_registry() -> MemberRegistry:
 
 
 def refusal(registry: MemberRegistry, data: bytes, now: float = NOW) -> Refusal:
-    verdict = registry.examine(data, KEYS.public_bytes, now)
+    verdict = registry.verify_certificate(data, KEYS.public_bytes, now)
     assert isinstance(verdict, Rejection)
     return verdict.refusal
 
@@ -30,7 +30,7 @@ def test_a_valid_certificate_admits_a_member() -> None:
     assert registry.certificate_of(KEYS.public_bytes, NOW) is None
     certificate = certificate_for(KEYS)
     for _ in range(2):
-        assert registry.examine(certificate.encode(), KEYS.public_bytes, NOW) == certificate
+        assert registry.verify_certificate(certificate.encode(), KEYS.public_bytes, NOW) == certificate
     assert registry.certificate_of(KEYS.public_bytes, NOW) == certificate
 
 
@@ -47,21 +47,21 @@ def test_invalid_certificates_are_refused_with_a_reason() -> None:
 
 def test_certificates_expire() -> None:
     registry = new_registry()
-    registry.examine(certificate_for(KEYS).encode(), KEYS.public_bytes, NOW)
+    registry.verify_certificate(certificate_for(KEYS).encode(), KEYS.public_bytes, NOW)
     assert registry.expired(NOW + 1000) == frozenset()
     assert registry.expired(NOW + 1001) == {KEYS.public_bytes}
     assert registry.certificate_of(KEYS.public_bytes, NOW + 1001) is None
     renewed = certificate_for(KEYS, not_after=NOW + 9000)
-    registry.examine(renewed.encode(), KEYS.public_bytes, NOW + 1001)
+    registry.verify_certificate(renewed.encode(), KEYS.public_bytes, NOW + 1001)
     assert registry.expired(NOW + 1001) == frozenset()
     old = certificate_for(KEYS)
-    assert isinstance(registry.examine(old.encode(), KEYS.public_bytes, NOW), Certificate)
+    assert isinstance(registry.verify_certificate(old.encode(), KEYS.public_bytes, NOW), Certificate)
     assert registry.certificate_of(KEYS.public_bytes, NOW) == renewed
 
 
 def test_a_newer_list_revokes_members_and_an_older_one_restores_none() -> None:
     registry = new_registry()
-    registry.examine(certificate_for(KEYS).encode(), KEYS.public_bytes, NOW)
+    registry.verify_certificate(certificate_for(KEYS).encode(), KEYS.public_bytes, NOW)
     first = next_list(EMPTY, [OTHER.public_bytes], NOW).signed(AUTHORITY)
     second = next_list(first, [KEYS.public_bytes], NOW).signed(AUTHORITY)
     assert registry.apply_revocations(first.encode()) == ()
@@ -93,6 +93,6 @@ def test_the_number_of_stored_certificates_is_bounded(monkeypatch: pytest.Monkey
     registry = new_registry()
     everybody = [keys_of(number) for number in range(1, 6)]
     for keys in everybody:
-        registry.examine(certificate_for(keys).encode(), keys.public_bytes, NOW)
+        registry.verify_certificate(certificate_for(keys).encode(), keys.public_bytes, NOW)
     known = [registry.last_known(keys.public_bytes) is not None for keys in everybody]
     assert known == [False, False, True, True, True]

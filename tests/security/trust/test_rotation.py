@@ -33,21 +33,25 @@ def test_old_certificates_stay_valid_and_a_stolen_old_key_cannot_certify(issuer:
     first, former = issuer.public_key, issuer._signer
     issuer.revoke([revoked.public_bytes], NOW)
     member = MemberRegistry(first, "lab", issuer.revocations())
-    assert isinstance(member.examine(certificates[0].encode(), kept.public_bytes, NOW), Certificate)
+    assert isinstance(
+        member.verify_certificate(certificates[0].encode(), kept.public_bytes, NOW), Certificate
+    )
     news = issuer.rotate(None, NOW)
     with pytest.raises(ProtocolError):
         member.apply_revocations(news.encode())
     assert member.follow(issuer.rotation_data) == ()
     assert member.follow(issuer.rotation_data) is None
     assert member.apply_revocations(news.encode()) == ()
-    assert isinstance(member.examine(certificates[0].encode(), kept.public_bytes, NOW), Certificate)
+    assert isinstance(
+        member.verify_certificate(certificates[0].encode(), kept.public_bytes, NOW), Certificate
+    )
     forged = certificate_for(late, authority=former)
-    refused = member.examine(forged.encode(), late.public_bytes, NOW)
+    refused = member.verify_certificate(forged.encode(), late.public_bytes, NOW)
     assert isinstance(refused, Rejection)
     assert refused.refusal is Refusal.FORGED
     fresh = issuer.certify(certificate_for(late))
     assert fresh.is_issued_by(issuer.public_key)
-    assert isinstance(member.examine(fresh.encode(), late.public_bytes, NOW), Certificate)
+    assert isinstance(member.verify_certificate(fresh.encode(), late.public_bytes, NOW), Certificate)
 
 
 @pytest.mark.integration
@@ -68,7 +72,9 @@ def test_keys_can_change_again_and_members_that_missed_one_follow(issuer: Issuer
     ]
     assert member.follow(again.rotation_data) == ()
     assert member.authority == again.public_key
-    assert isinstance(member.examine(certificate.encode(), keys_of(1).public_bytes, NOW), Certificate)
+    assert isinstance(
+        member.verify_certificate(certificate.encode(), keys_of(1).public_bytes, NOW), Certificate
+    )
 
 
 def test_only_the_authority_can_rotate_its_key(issuer: Issuer) -> None:

@@ -21,7 +21,7 @@ def member(number: int, *seen: int, secret: EpochSecret = SECRET) -> SignedSeale
     roll = MemberRegistry(AUTHORITY.public_bytes, "lab", RevocationList("lab", 0, 0))
     for one in seen:
         keys = keys_of(one)
-        roll.examine(certificate_for(keys).encode(), keys.public_bytes, NOW)
+        roll.verify_certificate(certificate_for(keys).encode(), keys.public_bytes, NOW)
     keys = keys_of(number)
     return SignedSealer(EpochKeys(secret, "lab", roll), Signer.of_member(keys), short_id(keys.public_bytes))
 
