@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import socket
 import time
 from collections.abc import Awaitable, Callable, Collection
@@ -19,6 +20,9 @@ if TYPE_CHECKING:
     from covey.messaging.events import SocketEvent
     from covey.security.mechanism import Security
     from covey.transports.transport import StreamTransport
+
+_UNKNOWN_SUBSCRIBER_GRACE = 1.0
+"""Seconds for which a peer that does not say whether it subscribes is waited for. A subscriber connects by then."""
 
 
 class NodeTopicHost(TopicHost):
@@ -64,8 +68,12 @@ class NodeTopicHost(TopicHost):
         await self._wait_for_discovery()
 
     def subscribing_peers(self) -> Collection[UUID]:
+        table, cutoff = self._links.table, asyncio.get_running_loop().time() - _UNKNOWN_SUBSCRIBER_GRACE
+        peers = [
+            one for one in table.subscribers() if table.records[one].subscriptions_unknown_since > cutoff
+        ]
         # Nodes that are not reached yet may subscribe, too.
-        return [*self._links.table.subscribers(), *self._links.arrivals.expected()]
+        return [*peers, *self._links.arrivals.expected()]
 
     def announce_publishing(self) -> None:
         self._links.announce(is_silent=False)

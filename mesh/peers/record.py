@@ -85,6 +85,8 @@ class PeerRecord:
         """The sighting with the source of its announcements."""
         self.is_silent = self.has_no_subscriptions = False
         """Whether it announced that it has published nothing so far, and that it subscribes to no topic."""
+        self.subscriptions_unknown_since = inf
+        """When its HELLO arrived, if it says neither there nor in announcements whether it subscribes."""
 
         # the connection
         self.link = LinkState.NONE

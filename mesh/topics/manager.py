@@ -215,7 +215,7 @@ class Topics:
         self.start_publishing()
         try:
             async with asyncio.timeout(timeout):
-                await self.publisher.wait_for_listeners(lambda: len(self._host.subscribing_peers()))
+                await self.publisher.wait_while(lambda: self._count_unconnected() > 0)
         except TimeoutError:
             raise TimeoutError("not all peers that subscribe to topics have connected") from None
 
@@ -233,7 +233,8 @@ class Topics:
 
     def _count_unconnected(self, excused: Iterable[bytes] = ()) -> int:
         """Return the number of peers that announce subscriptions but have none at this node."""
-        subscribed = [one.node for one in self.publisher.table.subscribers.values() if one.patterns]
+        subscribers = self.publisher.table.subscribers.values()
+        subscribed = [one.node for one in subscribers if one.patterns and one.node]
         known = {*subscribed, *excused}
         anonymous = self.publisher.listeners() - len(subscribed)
         return sum(uuid.bytes not in known for uuid in self._host.subscribing_peers()) - anonymous

@@ -441,7 +441,10 @@ class ZreCore:
         record.status = hello.status
         record.told = size
         if record.interval is None:  # Otherwise announcements carry the flag; older nodes send it only there.
-            record.has_no_subscriptions = hello.has_no_subscriptions
+            record.has_no_subscriptions = bool(hello.has_no_subscriptions)
+            record.subscriptions_unknown_since = (
+                record.heard_at if hello.has_no_subscriptions is None else inf
+            )
         record.groups = {group for group in hello.groups if self._permits(record, Join, group)}
 
     def _proven_key(self, uuid: UUID, hello: Hello) -> bytes | None:

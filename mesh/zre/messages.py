@@ -72,7 +72,8 @@ class Hello(Value):
     """A unique number for the session that this HELLO starts; 0 from a plain ZRE node."""
     heard: int = 0
     """Number of the receiver's session, from its HELLO; 0 if the sender has not received that."""
-    has_no_subscriptions: bool = False
+    has_no_subscriptions: bool | None = None
+    """None from a node that does not say."""
 
 
 class WhisperMessage(Value):
@@ -196,7 +197,8 @@ def _encode_hello(hello: Hello) -> bytes:
     parts += [bytes((hello.status,)), _string(hello.name), _U32.pack(len(hello.headers))]
     parts += [_string(name) + _longstr(value) for name, value in hello.headers.items()]
     if hello.session:
-        parts.append(_SESSION.pack(hello.session, hello.heard) + b"\1" * hello.has_no_subscriptions)
+        flag = b"" if hello.has_no_subscriptions is None else bytes((hello.has_no_subscriptions,))
+        parts.append(_SESSION.pack(hello.session, hello.heard) + flag)
     return b"".join(parts)
 
 
@@ -233,7 +235,7 @@ def _decode_hello(fields: Fields) -> Hello:
     status, name = fields.number(1), fields.text()
     headers = {fields.text(): fields.text(4) for _ in range(fields.count(4, MAX_HEADERS))}
     session, heard = (fields.number(4), fields.number(4)) if fields.left >= _SESSION.size else (0, 0)
-    has_no_subscriptions = bool(session and fields.left and fields.number(1) == 1)
+    has_no_subscriptions = fields.number(1) == 1 if session and fields.left else None
     return Hello(endpoint, groups, status, name, headers, session, heard, has_no_subscriptions)
 
 

@@ -6,6 +6,7 @@ import asyncio
 import socket
 
 import pytest
+from msgspec.structs import replace
 
 from covey.discovery.gossip.hubs import HubConnections
 from covey.discovery.relay import hub as hub_module
@@ -13,6 +14,7 @@ from covey.discovery.relay.passing import Passage
 from covey.mesh import Node, Whisper
 from covey.mesh.links import arrivals
 from covey.mesh.peers import connection_checks
+from covey.mesh.zre import messages
 from tests.mesh.paths import firewall, pair, path
 from tests.waiting import event_of, until
 
@@ -50,6 +52,22 @@ async def test_a_publisher_waits_only_for_peers_that_subscribe(pair):
     async with second.subscribe("t"):
         await until(lambda: second.uuid in first._running.links.table.subscribers())
     await until(lambda: second.uuid not in first._running.links.table.subscribers())
+
+
+@pytest.mark.parametrize("secret", [None])
+@pytest.mark.parametrize("path", ["relayed"])
+async def test_a_peer_that_does_not_say_whether_it_subscribes_is_not_waited_for_indefinitely(
+    pair, monkeypatch
+):
+    encode = messages._encode_hello
+    monkeypatch.setattr(
+        messages, "_encode_hello", lambda hello: encode(replace(hello, has_no_subscriptions=None))
+    )
+    first, second = await pair()
+    assert second.uuid in first._running.links.table.subscribers()
+    await first.publish("t", b"")
+    await first.wait_for_listeners(timeout=20)
+    await first.flush(timeout=20)
 
 
 @pytest.mark.parametrize("secret", [None])

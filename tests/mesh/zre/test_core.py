@@ -84,7 +84,14 @@ def test_a_sighting_connects_and_sends_hello_first() -> None:
     hello, sequence = decode(send.frames)
     assert sequence == 1
     assert hello == Hello(
-        a.endpoint, ("g",), 1, "a", {"X-COVEY-MESH": "lab", "X-COVEY-TOPICS": f"tcp://{a.host}:7001"}, 1
+        a.endpoint,
+        ("g",),
+        1,
+        "a",
+        {"X-COVEY-MESH": "lab", "X-COVEY-TOPICS": f"tcp://{a.host}:7001"},
+        1,
+        0,
+        False,
     )
     assert a.core.peers() == ()
 
