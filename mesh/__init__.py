@@ -25,6 +25,7 @@ if TYPE_CHECKING:
         Left as Left,
         Missed as Missed,
         Offered as Offered,
+        Recovered as Recovered,
         Shout as Shout,
         Whisper as Whisper,
         Withdrew as Withdrew,
@@ -44,7 +45,7 @@ else:
             ".services.server": "Call",
             ".events": (
                 "ClusterEvent Entered Evasive Event Exited Joined Left LinkDown LinkUp Missed NodeDown NodeUp Offence "
-                "Offered Refused Shout Whisper Withdrew"
+                "Offered Recovered Refused Shout Whisper Withdrew"
             ),
             ".peer": "Liveness Peer",
             ".node": "Node",

@@ -38,6 +38,12 @@ class Evasive(Value):
     peer: Peer
 
 
+class Recovered(Value):
+    """An evasive peer was heard again."""
+
+    peer: Peer
+
+
 class Joined(Value):
     """A peer joined a group."""
 
@@ -168,7 +174,9 @@ class Refused(Value):
 ClusterEvent: TypeAlias = NodeUp | NodeDown | LinkUp | LinkDown
 """A kernel report on the machines of a TIPC cluster."""
 
-PeerEvent: TypeAlias = "Entered | Exited | Evasive | Joined | Left | Offered | Withdrew | Whisper | Shout"
+PeerEvent: TypeAlias = (
+    "Entered | Exited | Evasive | Recovered | Joined | Left | Offered | Withdrew | Whisper | Shout"
+)
 """An event of one peer."""
 
 Event: TypeAlias = "PeerEvent | Missed | ClusterEvent | Refused"

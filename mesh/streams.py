@@ -10,7 +10,7 @@ from typing import Generic, Self, TypeVar
 
 from covey.errors import StateError
 
-from .events import Entered, Evasive, Event, Exited, Missed, Shout, Whisper
+from .events import Entered, Evasive, Event, Exited, Missed, Recovered, Shout, Whisper
 from .headers import size_of
 
 T = TypeVar("T")
@@ -117,7 +117,9 @@ class EventStream:
         if isinstance(event, (Whisper, Shout)):
             size = sum(map(len, event.frames))
         else:
-            size = size_of(event.peer.headers) if isinstance(event, (Entered, Evasive, Exited)) else 0
+            size = (
+                size_of(event.peer.headers) if isinstance(event, (Entered, Evasive, Recovered, Exited)) else 0
+            )
         before = self._queue.dropped
         self._queue.put(event, size)
         self._hub.missed += self._queue.dropped - before

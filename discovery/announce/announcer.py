@@ -18,7 +18,7 @@ reports a verified one to the `AnnouncementListener`, and `_handle_known` handle
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from math import inf
 from uuid import UUID
 
@@ -28,12 +28,14 @@ from covey.bounded import BoundedTable
 from covey.errors import ProtocolError
 
 from ..sighting import Place, announces
-from .precautions import Asked, DepartedNodes, ProvenNode, RttEstimator, TokenBucket, Tokens
+from .precautions import Asked, DepartedNodes, ProvenNode, Quorum, RttEstimator, TokenBucket, Tokens
 from .wire import (
     ASKS,
+    BRIEF,
     KIND_ADVERTISEMENT,
     KIND_CALL,
     KIND_DOUBT,
+    KIND_REPORT,
     KIND_VOUCH,
     MAX_BODY,
     NO_TOKEN,
@@ -43,14 +45,17 @@ from .wire import (
     Advertisement,
     AnnouncementSealing,
     Notice,
+    Suspicion,
     Word,
     decode_advertisement,
     decode_call,
     decode_notice,
+    decode_report,
     decode_word,
     encode_advertisement,
     encode_call,
     encode_notice,
+    encode_report,
     encode_word,
     present_in,
     repetition,
@@ -64,6 +69,10 @@ _MOVED = 1.0
 """Seconds of silence at a node's address before another of its addresses is considered."""
 _FOREIGN = 30.0
 """Seconds for which a node of another open mesh is ignored."""
+_HANDSHAKE_TIME = 5.0
+"""Seconds after meeting a node in which its challenges may be retries, rather than a sign that it dropped us."""
+_REJOIN_LIMIT = (0.1, 1.0)
+"""Rate per second and burst of `AnnouncementListener.rejoined`."""
 
 
 class AnnouncementListener:
@@ -91,6 +100,12 @@ class AnnouncementListener:
     def vouched(self, witness: UUID, word: Word) -> None:
         """Handle the reply to an indirect probe: when a known node last heard another one."""
 
+    def reported(self, reporter: UUID, uuid: UUID, suspicion: Suspicion) -> None:
+        """Handle a known node's report that another one is suspect."""
+
+    def rejoined(self) -> None:
+        """Handle that several nodes had dropped this one, so it may have missed reports, and others may lack it."""
+
     def called(self, caller: UUID, ticket: bytes, target: int) -> None:
         """Handle a request for a reverse connection from a known node that cannot connect to this one."""
 
@@ -107,6 +122,8 @@ class Announcer:
         is_open: whether the mesh has no secret, and plain beacons are sent too.
         discarded: the number of datagrams that were damaged, foreign, old or unexpected.
         replayed: an optional callback that receives the source of each replayed datagram.
+        on_heal: called with the time when several lost nodes are back, which suggests that a partition has healed.
+        on_off_ring: called with the time when a node is met that is not on the ring.
     """
 
     def __init__(
@@ -124,6 +141,12 @@ class Announcer:
         self.discarded = 0
         self.promptness = RttEstimator()
         self.replayed: Callable[[Place], None] | None = None
+        self.on_heal: Callable[[float], None] = lambda _now: None
+        self.on_off_ring: Callable[[float], None] = lambda _now: None
+        self._returned, self._dropped_by = Quorum(), Quorum()
+        self._rejoin_limit = TokenBucket(*_REJOIN_LIMIT)
+        self._off_ring: set[UUID] = set()
+        self._reports: list[bytes] = []
         self._uuid = uuid
         self._raw = uuid.bytes
         self._sealing = sealing
@@ -153,7 +176,7 @@ class Announcer:
 
     def transmit(self) -> None:
         """Send the datagrams that `ask`, `doubt` and `vouch` queued."""
-        if self._outgoing and self._transmit is not None:
+        if (self._outgoing or self._reports) and self._transmit is not None:
             self._transmit()
 
     def repeat(self) -> None:
@@ -171,6 +194,11 @@ class Announcer:
     def met(self) -> int:
         """The number of nodes that are present."""
         return len(self._known)
+
+    @property
+    def is_all_on_ring(self) -> bool:
+        """Whether this node and all known ones are on the ring, so that none relies on frequent announcements."""
+        return not self._off_ring and self.advertisement is not None and self.advertisement.probe_interval > 0
 
     def knows(self, uuid: UUID, now: float) -> bool:
         """Whether a node is present, or to be ignored for now."""
@@ -224,6 +252,29 @@ class Announcer:
         """Reply to an indirect probe with the time that a node was last heard."""
         self._send_to_known(witness, KIND_VOUCH, encode_word(word), now)
 
+    def report(
+        self, uuid: UUID, suspicion: Suspicion, recipients: Iterable[UUID], now: float, *, broadcast: bool
+    ) -> None:
+        """Report a suspect node to known nodes, and to the whole link if `broadcast` is set."""
+        content = encode_report(uuid, suspicion)
+        for recipient in recipients:
+            self._send_to_known(recipient, KIND_REPORT, content, now)
+        if broadcast:
+            self._reports.append(content)
+
+    def reports_to_broadcast(self, copies: int, now: float) -> list[list[bytes]]:
+        """Return `copies` datagrams for each queued report, and clear the queue. None looks like a replay."""
+        reports, self._reports = self._reports, []
+        return [[self._seal_report(content, now) for _ in range(copies)] for content in reports]
+
+    def _seal_report(self, content: bytes, now: float) -> bytes:
+        return self._sealing.seal(self._body(KIND_REPORT, BRIEF, NO_TOKEN, content, now))
+
+    def returned(self, uuid: UUID, now: float) -> None:
+        """Count a node that is back after it was unreachable, or after it had dropped us."""
+        if self._returned.is_reached(uuid, now):
+            self.on_heal(now)
+
     def call(self, callee: UUID, ticket: bytes, target: int, now: float) -> bool:
         """Ask a known node to connect to this one; return False if it is unknown."""
         return self._send_to_known(callee, KIND_CALL, encode_call(ticket, target), now)
@@ -251,6 +302,7 @@ class Announcer:
         known = self._known.pop(uuid, None)
         self._raw_known.pop(uuid.bytes, None)
         self._asked.pop(uuid, None)
+        self._off_ring.discard(uuid)
         self._departed.add(uuid, known.highest if known is not None else -1, until)
 
     # -- receiving
@@ -317,6 +369,8 @@ class Announcer:
             known.said(notice.sequence, now)
             known.is_beyond = known.is_beyond and not notice.is_for_all
             self._follow(known, notice, place, now, is_proven=is_proven)
+            if is_proven and notice.flags & ASKS and now > known.met_at + _HANDSHAKE_TIME:
+                self._challenged_again(uuid, now)
             self._handle_known(known, notice, now)
         elif self._departed.rests(uuid, now) or notice.kind != KIND_ADVERTISEMENT:
             self.discarded += 1
@@ -324,6 +378,12 @@ class Announcer:
             self._meet(notice, place, now)
         else:
             self._challenge(notice, place, now)
+
+    def _challenged_again(self, uuid: UUID, now: float) -> None:
+        """Handle a challenge from a known node, which shows that it has dropped us."""
+        self.returned(uuid, now)
+        if self._dropped_by.is_reached(uuid, now) and self._rejoin_limit.take(now):
+            self._listener.rejoined()
 
     def _challenge(self, notice: Notice, place: Place, now: float) -> None:
         """Query an unknown node, unless it was just queried."""
@@ -358,6 +418,11 @@ class Announcer:
         if not self._listener.met(uuid, advertisement, place, partial=bool(notice.flags & PARTIAL)):
             self.forget(uuid, now)
             return
+        if self.has_met(uuid):
+            self.returned(uuid, now)
+        if not advertisement.probe_interval:
+            self._off_ring.add(uuid)
+            self.on_off_ring(now)
         if notice.flags & ASKS and (asked is None or asked.echo == NO_TOKEN):
             self._send_advertisement(uuid, place, self._flags, notice.token, now)
 
@@ -389,6 +454,10 @@ class Announcer:
             return
         if notice.kind == KIND_CALL:
             listener.called(uuid, *decode_call(notice.content))
+            return
+        if notice.kind == KIND_REPORT:
+            listener.heard(uuid, None, partial=False)
+            listener.reported(uuid, *decode_report(notice.content))
             return
         word = decode_word(notice.content)
         listener.heard(uuid, None, partial=False)

@@ -193,7 +193,7 @@ class MemberAnnouncer(Announcer):
         super()._follow(known, notice, place, now, is_proven=is_proven and not notice.flags & BRIEF)
 
     def _handle_known(self, known: ProvenNode, notice: Notice, now: float) -> None:
-        if not notice.flags & BRIEF:
+        if not notice.flags & BRIEF or notice.kind != KIND_ADVERTISEMENT:
             super()._handle_known(known, notice, now)
             return
         uuid = notice.uuid

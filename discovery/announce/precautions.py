@@ -25,6 +25,8 @@ _CROSSING_TIME = 0.04
 """Seconds within which a node's query may have crossed ours in transit, and so does not imply a loss."""
 _REORDER_TIME = 5.0
 """Seconds by which datagrams may be reordered, across interfaces or in our receive buffer."""
+_QUORUM, _QUORUM_WINDOW = 3, 10.0
+"""The number of nodes that make a `Quorum`, and the seconds within which they must be counted."""
 _UNLIMITED = (1e9, 1e9)
 """A (rate, burst) that is effectively unlimited."""
 _TOKEN_INTERVAL = 5.0
@@ -119,6 +121,7 @@ class ProvenNode:
         "content",
         "highest",
         "is_beyond",
+        "met_at",
         "place",
         "seen_at",
         "uuid",
@@ -127,7 +130,7 @@ class ProvenNode:
     def __init__(self, uuid: UUID, place: Place, highest: int, content: bytes, now: float) -> None:
         self.uuid = uuid
         self.place = place
-        self.seen_at = now
+        self.met_at = self.seen_at = now
         self.is_beyond = False
         self.highest = highest
         self.content = content
@@ -192,6 +195,23 @@ class Asked:
     def was_just_asked(self, now: float, *, asks: bool) -> bool:
         """Whether it is too early to retry. If the node `asks` us itself, it has missed our earlier query."""
         return self.echo != NO_TOKEN and now < (self.asked_at + _CROSSING_TIME if asks else self._quiet_until)
+
+
+class Quorum:
+    """Detects that an event concerned several different nodes within a short time."""
+
+    __slots__ = ("_events",)
+
+    def __init__(self) -> None:
+        self._events: BoundedTable[UUID, float] = BoundedTable(_QUORUM)
+
+    def is_reached(self, uuid: UUID, now: float) -> bool:
+        """Count an event; return True, and start over, if it completes the quorum."""
+        self._events[uuid] = now
+        if len(self._events) < _QUORUM or now - next(iter(self._events.values())) > _QUORUM_WINDOW:
+            return False
+        self._events.clear()
+        return True
 
 
 class RateLimits:

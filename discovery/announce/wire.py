@@ -15,6 +15,7 @@ values.
 
 from __future__ import annotations
 
+import enum
 from binascii import crc32
 from collections.abc import Mapping
 from struct import Struct
@@ -43,6 +44,7 @@ KIND_ADVERTISEMENT = 1
 KIND_DOUBT = 2
 KIND_VOUCH = 3
 KIND_CALL = 4
+KIND_REPORT = 5
 
 ASKS = 1
 """Flag: the sender wants its token echoed."""
@@ -76,8 +78,8 @@ _NO_HEADERS: Mapping[str, str] = MappingProxyType({})
 _BEACON, _GOODBYE = 22, bytes(2)
 """Bytes of a plain ZRE beacon, and the port that means goodbye."""
 _MAX_INTERVAL = 3600.0
-_SILENT, _NO_SUBSCRIPTIONS = 1, 2
-"""Bits of the last byte of an advertisement."""
+_SILENT, _NO_SUBSCRIPTIONS, _ON_RING = 1, 2, 4
+"""The flags of an advertisement; the probe interval follows if `_ON_RING` is set."""
 _CHECKSUM = 4
 _MAX_DATAGRAM = len(MAGIC) + MAX_BODY + _CHECKSUM
 
@@ -106,6 +108,17 @@ class Advertisement(Value):
     """Whether it has not published anything yet, so that subscribers need not connect."""
     has_no_subscriptions: bool = False
     """Whether it subscribes to no topic, so that no publisher waits for it."""
+    probe_interval: float = 0.0
+    """Seconds between the pings that it exchanges with its ring neighbours; 0 if it is not on the ring."""
+
+
+class Suspicion(enum.Enum):
+    """What a report says about a member."""
+
+    UNREACHABLE = 0
+    """Its port is closed, or its host does not respond."""
+    STALLED = 1
+    """Its host accepts connections, but the process does not respond."""
 
 
 class Notice:
@@ -181,10 +194,17 @@ def encode_advertisement(advertisement: Advertisement, room: int = MAX_BODY) -> 
     parts += map(_text, advertisement.groups)
     parts.append(_SHORT.pack(min(len(advertisement.services), 0xFFFF)))
     parts += map(_text, advertisement.services)
-    if flags := _SILENT * advertisement.is_silent | _NO_SUBSCRIPTIONS * advertisement.has_no_subscriptions:
-        parts.append(bytes((flags,)))
+    parts.append(_encode_flags(advertisement))
     whole = b"".join(parts)
     return whole if len(whole) <= room - _HEAD.size else None
+
+
+def _encode_flags(advertisement: Advertisement) -> bytes:
+    flags = _SILENT * advertisement.is_silent | _NO_SUBSCRIPTIONS * advertisement.has_no_subscriptions
+    if not advertisement.probe_interval:
+        return bytes((flags,)) if flags else b""
+    milliseconds = max(1, round(1000 * min(advertisement.probe_interval, _MAX_INTERVAL)))
+    return bytes((flags | _ON_RING,)) + milliseconds.to_bytes(4, "big")
 
 
 def repetition(body: bytes, content: bytes) -> int:
@@ -215,6 +235,7 @@ def decode_advertisement(content: bytes) -> Advertisement:
     count = fields.count(2, MAX_SERVICES) if fields.left else 0
     services = tuple([fields.text() for _ in range(count)])
     flags = fields.number(1) if fields.left else 0
+    probe_interval = fields.number(4) if flags & _ON_RING else 0
     if not port:
         raise ProtocolError("an advertisement without a port")
     return Advertisement(
@@ -230,6 +251,7 @@ def decode_advertisement(content: bytes) -> Advertisement:
         services,
         bool(flags & _SILENT),
         bool(flags & _NO_SUBSCRIPTIONS),
+        min(probe_interval / 1000, _MAX_INTERVAL),
     )
 
 
@@ -252,6 +274,18 @@ def decode_word(content: bytes) -> Word:
         raise ProtocolError(f"a question about a member has {_WORD.size} bytes, got {len(content)}")
     uuid, age = _WORD.unpack_from(content)
     return Word(UUID(bytes=uuid), age / 1000)
+
+
+def encode_report(uuid: UUID, suspicion: Suspicion) -> bytes:
+    """Encode a report about a member."""
+    return _WORD.pack(uuid.bytes, suspicion.value)
+
+
+def decode_report(content: bytes) -> tuple[UUID, Suspicion]:
+    """Decode a report. Raises ProtocolError if it is too short or its suspicion is unknown."""
+    if len(content) < _WORD.size or (report := _WORD.unpack_from(content))[1] >= len(Suspicion):
+        raise ProtocolError("a report without a member, or with an unknown suspicion")
+    return UUID(bytes=report[0]), Suspicion(report[1])
 
 
 def encode_call(ticket: bytes, target: int) -> bytes:

@@ -76,6 +76,8 @@ class BeaconCore:
         self._codec = codec
         self._settings = settings
         self._pace = Pace(settings, phase_of(announcement.uuid))
+        if self._announcer is not None:
+            self._announcer.on_heal, self._announcer.on_off_ring = self._healed, self._speed_up
         self._replay: ReplayGuard | None = None
         self._audience = Audience(settings.known)
         self._unknown_nodes = RateLimits(
@@ -102,6 +104,11 @@ class BeaconCore:
     def is_stretched(self) -> bool:
         """Whether the interval is longer than usual because of the number of nodes."""
         return self._pace.interval > self._settings.interval
+
+    @property
+    def is_all_on_ring(self) -> bool:
+        """Whether no node relies on our announcements to detect failures."""
+        return self._announcer is not None and self._announcer.is_all_on_ring and not self._audience.total
 
     @property
     def crowd(self) -> int:
@@ -133,9 +140,11 @@ class BeaconCore:
 
     def handle_timeout(self, now: float) -> None:
         """Queue the datagrams that are due: answers in the new node's mode, others rotating through the modes."""
-        if not self._pace.is_due(now):
+        if now < self._pace.next_timeout():
             return
         self._forget_silent(now)
+        if not self._pace.is_due(now):
+            return
         modes = self._unanswered
         self._unanswered = set()
         if self._pace.last_was_answer:
@@ -150,6 +159,13 @@ class BeaconCore:
     def next_timeout(self) -> float:
         """Return when to call `handle_timeout`, in monotonic seconds, or infinity for never."""
         return self._pace.next_timeout()
+
+    def broadcast_reports(self, now: float) -> None:
+        """Queue the announcer's reports on all routes, because some networks drop broadcasts or multicast."""
+        if self._announcer is not None:
+            for copies in self._announcer.reports_to_broadcast(len(self._routes), now):
+                self._outgoing += zip(self._routes, copies, strict=True)
+                self._counts["sent"] += len(copies)
 
     def datagrams_to_send(self) -> list[tuple[Route, bytes]]:
         """Return the queued datagrams with their routes, and clear the queue."""
@@ -225,11 +241,29 @@ class BeaconCore:
         announcer = self._announcer
         if announcer is None or announcer.advertisement is None:
             return
-        if announcer.advertisement.interval != self._pace.interval:
-            announcer.update(replace(announcer.advertisement, interval=self._pace.interval))
+        self._advertise_intervals()
         for route in routes:
             self._outgoing.append((route, announcer.announcement(now)))
             self._counts["sent"] += 1
+
+    def _advertise_intervals(self) -> None:
+        if self._announcer is not None and (current := self._announcer.advertisement) is not None:
+            probe_interval = self._settings.interval if current.probe_interval else 0.0
+            self._announcer.update(
+                replace(current, interval=self._pace.interval, probe_interval=probe_interval)
+            )
+
+    def _healed(self, now: float) -> None:
+        self._count_nodes()
+        self._pace.healed(now)
+
+    def _speed_up(self, now: float) -> None:
+        """Return to frequent announcements, which a node that is not on the ring needs to detect failures."""
+        before = self._pace.interval
+        self._count_nodes()
+        if self._pace.interval < before:
+            self._pace.shorten(now)
+            self._advertise_intervals()
 
     def _announce(self, routes: Iterable[Route], *, departing: bool = False) -> None:
         """Queue one datagram per route; each is sealed separately, so that the second does not look like a replay."""
@@ -277,7 +311,9 @@ class BeaconCore:
 
     def _count_nodes(self) -> None:
         met = self._announcer.met if self._announcer is not None else 0
-        self._pace.nodes_known(self._audience.regular + met, self._audience.total + met)
+        self._pace.nodes_known(
+            self._audience.regular + met, self._audience.total + met, on_ring=self.is_all_on_ring
+        )
 
 
 def _sighting(beacon: Beacon, place: Place) -> Sighting:

@@ -6,6 +6,7 @@ Ancillary data also selects the interface and source address for sending. A filt
 from __future__ import annotations
 
 import logging
+import select
 import socket
 import struct
 import sys
@@ -74,6 +75,12 @@ class LinuxSocket(UdpSocket):
         from .flood_filter import filter_of
 
         attach_filter(self._socket, filter_of(sources, 6 if self._is_ipv6 else 4) if sources else b"")
+
+    def is_congested(self) -> bool:
+        """Whether more than half of the send buffer is in use, which is when Linux calls a socket unwritable."""
+        poller = select.poll()
+        poller.register(self._socket, select.POLLOUT)
+        return not poller.poll(0)
 
     def _membership(self, group: str, interface: Interface) -> bytes:
         """Return `ip_mreqn` or `ipv6_mreq`."""

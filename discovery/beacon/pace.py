@@ -21,6 +21,8 @@ _STEP = 1.1
 """Maximum factor by which the interval grows in one step, since peers must learn of each interval that we announce."""
 _GROWTH = 1.5
 """If the interval grows by this factor, its first period is shortened according to the node's phase."""
+_BACKOFF = 4.0
+"""Growth factor of the pauses after a start or a healed partition, until they reach the interval."""
 _MAX_TRANSIENT_NODES = 1024
 """Maximum number of tracked nodes that were heard only once."""
 _TRANSIENT_LIFETIME = 10.0
@@ -56,6 +58,10 @@ class BeaconSettings(Value):
     """Maximum number of tracked nodes; the longest-silent one is evicted."""
     calm_after: float = 5.0
     """Time without membership changes after which reads are delayed, so that datagrams are read in batches."""
+    ring_rate: float = 2.0
+    """Replaces `segment_rate` in meshes that exceed it, if all nodes are on the ring and so need no announcements to
+    detect failures.
+    """
 
 
 class Pace:
@@ -70,8 +76,10 @@ class Pace:
 
     __slots__ = (
         "_answer",
+        "_backoff",
         "_burst",
         "_heard",
+        "_is_on_ring",
         "_last_answer",
         "_last_pause",
         "_last_sent",
@@ -85,6 +93,8 @@ class Pace:
         self._settings = settings
         self._phase = phase
         self._last_pause = settings.interval
+        self._backoff = inf
+        """The next pause in rounds, a round being the time in which all nodes can answer once."""
         self.nodes_known(0, 0)
         self._last_sent = -inf
         self._last_answer = -inf
@@ -95,6 +105,7 @@ class Pace:
     def start(self, now: float) -> None:
         """Schedule a beacon now, then the burst and the regular ones."""
         self._regular = now
+        self._backoff = _BACKOFF
         self._burst = [now + delay for delay in self._settings.burst]
 
     def stop(self) -> None:
@@ -102,23 +113,42 @@ class Pace:
         self._regular = self._answer = inf
         self._burst = []
 
-    def nodes_known(self, regular: int, total: int) -> None:
-        """Set how many other nodes are heard regularly, and how many in total."""
+    def nodes_known(self, regular: int, total: int, *, on_ring: bool = False) -> None:
+        """Set how many other nodes are heard regularly, how many in total, and whether all are on the ring."""
         self._heard = total
         settings = self._settings
         needed, interval = (regular + 1) / settings.segment_rate, settings.interval
+        self._is_on_ring = on_ring and needed > interval
+        if self._is_on_ring:
+            needed = max(needed, (regular + 1) / settings.ring_rate)
         while interval < min(needed, settings.longest_interval):
             interval *= _STEP
         self.interval = max(settings.interval, min(interval, settings.longest_interval))
 
     def newcomer_heard(self, now: float) -> None:
         """Schedule an answer, unless one is already scheduled."""
-        if self._answer < inf or self._regular == inf:
-            return
+        if self._answer == inf and self._regular < inf:
+            self._answer = self._slot(now, self._last_answer + self._heard / self._settings.answer_rate)
+
+    def healed(self, now: float) -> None:
+        """Bring the next beacons forward, because nodes that this one has not met again may have dropped it."""
+        if self._regular < inf and self.interval > self._settings.interval:
+            self._regular = min(self._regular, self._slot(now, self._last_sent + self._round()))
+            self._backoff = 1.0
+
+    def shorten(self, now: float) -> None:
+        """Apply an interval that has shrunk to the beacon that is already scheduled."""
+        if now + self.interval < self._regular < inf:
+            self._regular = now + self._phase * self.interval
+
+    def _slot(self, now: float, earliest: float) -> float:
+        """Return when this node may send an extra beacon that all others may be sending too."""
         settings = self._settings
-        pause = self._heard / settings.answer_rate
         slot_delay = self._phase * max(0, self._heard - settings.answer_at_once) / settings.answer_rate
-        self._answer = max(now + slot_delay, self._last_sent + settings.answer_gap, self._last_answer + pause)
+        return max(now + slot_delay, self._last_sent + settings.answer_gap, earliest)
+
+    def _round(self) -> float:
+        return max(self._settings.interval, self._heard / self._settings.answer_rate)
 
     def next_timeout(self) -> float:
         """Return when to call `is_due` next."""
@@ -142,10 +172,16 @@ class Pace:
         return self._last_answer == self._last_sent > -inf
 
     def _pause(self) -> float:
-        """Return the time until the next regular beacon: an interval, or a fraction of one just after the interval has
-        grown.
+        """Return the time until the next regular beacon.
+
+        That is an interval, or a fraction of one just after the pause has grown, which spreads the nodes out. The long
+        intervals of a ring are approached gradually, so that a lost beacon is soon made up for.
         """
         interval, previous = self.interval, self._last_pause
+        if self._is_on_ring and (pause := self._backoff * self._round()) * _GROWTH < interval:
+            self._backoff *= 1.0 if self._burst else _BACKOFF
+            self._last_pause = pause
+            return pause * (1 - self._phase / 2)
         self._last_pause = interval
         return interval if interval <= _GROWTH * previous else interval * (1 - self._phase)
 

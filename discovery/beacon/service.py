@@ -57,6 +57,8 @@ _LARGE_MESH, _LARGE_MESH_READ_DELAY = 8, 0.02
 """In meshes of at least this size, reads are always delayed by this many seconds, because nodes that start together
 send several datagrams.
 """
+_MIN_BATCHED_RATE = 10.0
+"""Announcements per second below which delaying reads would cause more wake-ups than it saves."""
 _CHANGE_DEBOUNCE = 0.01
 """Debounce time in seconds for changes to the advertisement."""
 
@@ -313,6 +315,8 @@ class BeaconService:
         if core.crowd != self._crowd:
             self._crowd, self._changed_at = core.crowd, now
         if core.is_stretched and now >= self._changed_at + self._calm_after:
+            if core.crowd < _MIN_BATCHED_RATE * core.interval and core.is_all_on_ring:
+                return 0.0
             return min(_MAX_READ_DELAY_FRACTION * core.interval, _MAX_READ_DELAY)
         return _LARGE_MESH_READ_DELAY if core.crowd >= _LARGE_MESH else 0.0
 
@@ -332,6 +336,7 @@ class BeaconService:
 
     def _transmit(self) -> None:
         """Send the queued datagrams and set the timer."""
+        self._core.broadcast_reports(asyncio.get_running_loop().time())
         for route, datagram in self._core.datagrams_to_send():
             if not self._sockets.send(datagram, route):
                 self._core.send_failed()

@@ -8,6 +8,7 @@ import sys
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
+from covey.bounded import BoundedTable
 from covey.system.interface import Interface
 from covey.system.readers import socket_watcher
 from covey.unexpected import note
@@ -26,6 +27,9 @@ _FULL_WAKEUPS = (20.0, 50.0)
 """Rate per second and burst of full wake-ups (those that hit the read limit) allowed without a pause. The burst drains
 a backlog quickly, before it goes stale.
 """
+_MAX_UNANSWERED = 2
+"""Datagrams that a silent host still gets while the send buffer is congested."""
+_MAX_HOSTS = 4096
 
 _logger = logging.getLogger(__name__)
 
@@ -74,6 +78,8 @@ class BeaconSockets:
         self._lifts: dict[UdpSocket, asyncio.TimerHandle] = {}
         self._full_wakeups = TokenBucket(*full_wakeups)
         self._flood_pause = flood_pause
+        self._unanswered: BoundedTable[str, int] = BoundedTable(_MAX_HOSTS)
+        """The number of datagrams sent to each host since one arrived from it."""
         self._names: dict[int, str] = {}
         self._addresses: dict[str, tuple[str, int]] = {}
         self._interfaces: list[Interface] = []
@@ -149,9 +155,16 @@ class BeaconSockets:
         return True
 
     def answer(self, datagram: bytes, place: Place) -> bool:
-        """Send to one node, and return whether the kernel accepted it."""
+        """Send to one node, and return whether the kernel accepted it.
+
+        Datagrams to a vanished host on the link occupy the send buffer until ARP gives up. While the buffer is half
+        full, silent hosts therefore get no more, which leaves room for the healthy ones.
+        """
         udp = self._own.get(6 if ":" in place.host else 4)
         if udp is None:
+            return False
+        unanswered = self._unanswered[place.host] = self._unanswered.get(place.host, 0) + 1
+        if unanswered > _MAX_UNANSWERED and udp.is_congested():
             return False
         try:
             udp.send_to(datagram, place.host, place.port, self._interface_for(place))
@@ -179,8 +192,8 @@ class BeaconSockets:
         """Read the datagrams that arrived, up to the limit, and decide when to read again."""
         pause = self._flood_pause
         try:
-            if self._read_batch(udp):
-                pause = self._read_delay() if udp in self._shared.values() else 0.0
+            if (count := self._read_batch(udp)) < _DATAGRAMS_PER_WAKEUP:
+                pause = self._read_delay() if count and udp in self._shared.values() else 0.0
             elif self._full_wakeups.take(asyncio.get_running_loop().time()):
                 pause = 0.0
             self._after_batch()
@@ -191,8 +204,8 @@ class BeaconSockets:
                 del self._pauses[udp]
                 self._read(udp)
 
-    def _read_batch(self, udp: UdpSocket) -> bool:
-        """Read datagrams up to the limit; return whether none are left."""
+    def _read_batch(self, udp: UdpSocket) -> int:
+        """Read datagrams up to the limit, and return their number."""
         sources: list[str] = []
         anywhere = self.anywhere and udp in self._own.values()
         for _ in range(_DATAGRAMS_PER_WAKEUP):
@@ -202,8 +215,9 @@ class BeaconSockets:
                 _logger.debug("beacon: receiving: %s", error)
                 continue
             if datagram is None:
-                return True
+                return len(sources)
             sources.append(datagram.source)
+            self._unanswered.pop(datagram.source, None)
             place = self._place(datagram)
             if place is None and anywhere:
                 place = Place(datagram.source, datagram.port, "", 0)
@@ -213,7 +227,7 @@ class BeaconSockets:
                 except Exception as error:
                     note("a datagram", error)
         self._watch_flood(udp, sources)
-        return False
+        return _DATAGRAMS_PER_WAKEUP
 
     def _place(self, datagram: Datagram) -> Place | None:
         """Return the source of a datagram, or None if it arrived on an interface that is not in use."""

@@ -23,6 +23,8 @@ _RECEIVE_BUFFER = 1 << 20
 """Size of the receive buffer in bytes. It is large because hundreds of nodes that start together send beacons within
 milliseconds.
 """
+_SEND_BUFFER = 1 << 20
+"""Size of the send buffer in bytes, which also holds the datagrams that wait for ARP."""
 _SHARING = tuple(getattr(socket, name) for name in ("SO_REUSEADDR", "SO_REUSEPORT") if hasattr(socket, name))
 
 
@@ -68,6 +70,7 @@ def bind_shared(
         for name in (*sharing, socket.SO_BROADCAST):
             udp.setsockopt(socket.SOL_SOCKET, name, 1)
         udp.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, _RECEIVE_BUFFER)
+        udp.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, _SEND_BUFFER)
         if family == socket.AF_INET6:
             udp.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
         for level, name in options:
@@ -121,6 +124,10 @@ class UdpSocket:
 
     def block_sources(self, sources: Sequence[str]) -> None:
         """Drop most datagrams from these addresses, if the system supports it; an empty sequence removes the filter."""
+
+    def is_congested(self) -> bool:
+        """Whether more than half of the send buffer is in use; False if the system does not report it."""
+        return False
 
     def listen(self, routes: Iterable[Route]) -> None:
         """Join the groups of these routes, and leave all others.

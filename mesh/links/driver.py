@@ -13,7 +13,7 @@ from covey.unexpected import contained, note
 
 from ..events import Entered, Event, Whisper, is_application_message
 from ..peer import Timings
-from ..peers.actions import Action, Ask, AskWitness, Probe
+from ..peers.actions import Action, Ask, AskWitness, Probe, SendReport
 from ..peers.table import PeerTable
 
 if TYPE_CHECKING:
@@ -62,7 +62,7 @@ class PeerDriver:
                     self._perform(action)
                 except Exception as error:
                     note("an action for a peer", error)
-                    if not isinstance(action, Ask | AskWitness | Probe):
+                    if not isinstance(action, Ask | AskWitness | Probe | SendReport):
                         self.drop_peer(action.uuid)
             if not self.table.events:
                 break
@@ -97,10 +97,16 @@ class PeerDriver:
 
     def set_timer(self, now: float) -> None:
         """Schedule the next timeout of the failure detector or the ZRE core."""
+        self.timer.set(max(self._next_timeout(), now))
+
+    def move_timer(self) -> None:
+        """Like `set_timer`, but also postpone a timer that has become needless."""
+        self.timer.postpone(self._next_timeout())
+        self.set_timer(self._loop.time())
+
+    def _next_timeout(self) -> float:
         wake_at = self.table.detector.wake_at
-        if self.core is not None:
-            wake_at = self.core.next_timeout() or wake_at
-        self.timer.set(max(wake_at, now))
+        return wake_at if self.core is None else self.core.next_timeout() or wake_at
 
     def _on_timer(self) -> None:
         now = self._loop.time()

@@ -26,7 +26,7 @@ from uuid import UUID
 from msgspec.structs import replace
 
 from covey.discovery.announce.announcer import AnnouncementListener
-from covey.discovery.announce.wire import Advertisement, Word
+from covey.discovery.announce.wire import Advertisement, Suspicion, Word
 from covey.discovery.beacon.pace import phase_of
 from covey.discovery.sighting import Place, Sighting, announces
 from covey.timers import EarliestTimer
@@ -112,7 +112,10 @@ class FoundNodes(AnnouncementListener):
         has_expired = sighting.out_of_reach and sighting.via == "etcd"
         if has_expired or (self._config.trust is None and sighting.via in _FORGEABLE):
             if not is_connected:  # otherwise it is checked over the connection
-                links.table.detector.said_goodbye(uuid, now, ran_out=has_expired)
+                if has_expired:
+                    links.table.detector.reported(uuid, sighting.via, Suspicion.UNREACHABLE, now)
+                else:
+                    links.table.detector.said_goodbye(uuid, now)
                 links.process_actions()
             return is_known
         # A record that was not renewed in time proves nothing.
@@ -208,6 +211,7 @@ class FoundNodes(AnnouncementListener):
                 self._reach_checks.check(uuid, place, advertisement.port)
         if (record := table.records.get(uuid)) is not None:
             record.place = where
+            table.detector.advertised(record, advertisement, now)
         links.process_actions()
         return True
 
@@ -285,6 +289,8 @@ class FoundNodes(AnnouncementListener):
                 links.publishers.not_silent(uuid)
             if not record.is_connected:
                 advertisement = self._permitted(advertisement, where)
+        if record.failed_probes:
+            links.announcer.returned(uuid, now)
         links.table.heard(uuid, advertisement, now)
         links.process_actions_if_needed()
 
@@ -294,11 +300,21 @@ class FoundNodes(AnnouncementListener):
         if record is not None and self._config.relay:
             self.links.open().callbacks.answer(record.endpoint, ticket, target)
 
+    def reported(self, reporter: UUID, uuid: UUID, suspicion: Suspicion) -> None:
+        """Verify another member's report about a peer."""
+        self.links.table.detector.reported(uuid, reporter, suspicion, self._loop.time())
+        self.links.process_actions()
+
+    def rejoined(self) -> None:
+        """Ping all peers, to find those that have dropped this node, and those that failed while it was away."""
+        self.links.table.detector.ping_all(self._loop.time(), on_link=True)
+        self.links.process_actions()
+
     def doubted(self, witness: UUID, word: Word) -> None:
         """Answer an indirect probe with the time at which this node last heard the peer."""
-        heard_at = self.links.table.last_heard(word.uuid)
+        now = self._loop.time()
+        heard_at = self.links.table.detector.confirmed_at(word.uuid, now)
         if heard_at is not None:
-            now = self._loop.time()
             self.links.announcer.vouch(witness, Word(word.uuid, max(0.0, now - heard_at)), now)
             self.links.announcer.transmit()
 

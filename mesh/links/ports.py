@@ -16,8 +16,8 @@ from covey.system.sockets import bind_port, open_socket, reserve_address
 _log = logging.getLogger(__name__)
 _BIND_ATTEMPTS = 16
 """Attempts to find a port that is free on every address."""
-_BACKLOG = 512
-"""Connections that the kernel queues until they are accepted."""
+_BACKLOG = 4096
+"""Connections that the kernel queues until they are accepted. Every member may probe a stopped process."""
 _HANDOVER_DELAY = 0.05
 """Seconds before a silent connection is handed over, because its client may be waiting for our greeting."""
 

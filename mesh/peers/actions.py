@@ -6,6 +6,7 @@ import enum
 from typing import TypeAlias
 from uuid import UUID
 
+from covey.discovery.announce.wire import Suspicion
 from covey.values import Value
 
 
@@ -20,6 +21,16 @@ class AskWitness(Value):
 
     witness: UUID
     uuid: UUID
+
+
+class SendReport(Value):
+    """Tell other members by datagram that a peer is suspect."""
+
+    uuid: UUID
+    suspicion: Suspicion
+    recipients: list[UUID]
+    broadcast: bool = False
+    """Whether to tell all members on the link too."""
 
 
 class Probe(Value):
@@ -88,4 +99,4 @@ class Introduce(Value):
     uuid: UUID
 
 
-Action: TypeAlias = Ask | AskWitness | Probe | Connect | Redial | Disconnect | Send | Introduce
+Action: TypeAlias = Ask | AskWitness | SendReport | Probe | Connect | Redial | Disconnect | Send | Introduce

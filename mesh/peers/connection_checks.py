@@ -16,8 +16,8 @@ from typing import Final, Protocol
 from uuid import UUID
 
 from ..peer import ExitReason, Timings
-from .failure_detector import Peers
 from .record import LinkState, PeerRecord
+from .table import PeerTable
 
 _GOODBYE: Final = "goodbye"
 _MOVED: Final = "moved"
@@ -61,7 +61,7 @@ class ConnectionChecks:
     messages.
     """
 
-    def __init__(self, peers: Peers, links: CheckedLinks, timings: Timings) -> None:
+    def __init__(self, peers: PeerTable, links: CheckedLinks, timings: Timings) -> None:
         self._peers = peers
         self._links = links
         self._timings = timings
@@ -150,3 +150,4 @@ class ConnectionChecks:
         if record.answer_by == inf or is_more_urgent:
             record.checked_at, record.answer_by, record.doubt = now, now + seconds, doubt
             record.question = self._links.ping(record)
+            self._peers.detector.expect_reply(record, now)

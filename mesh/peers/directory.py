@@ -12,6 +12,7 @@ import logging
 from collections.abc import Callable, Mapping, Sequence
 from uuid import UUID
 
+from covey.discovery.beacon.pace import phase_of
 from covey.discovery.directory import Change, ChangeKind, Directory, NodeRecord
 from covey.discovery.sighting import Sighting
 from covey.timers import due_at
@@ -163,7 +164,7 @@ class PeerDirectory:
         record = self.directory.get(uuid)
         if record is None or _repeats(record) or len(self._retries) >= _MAX_RETRIED:
             return
-        self._retries[uuid] = (self._loop.call_later(delay, self._retry, uuid, delay), delay)
+        self._retries[uuid] = (self._loop.call_later(jittered(delay, uuid), self._retry, uuid, delay), delay)
 
     def _retry(self, uuid: UUID, delay: float) -> None:
         del self._retries[uuid]
@@ -171,7 +172,7 @@ class PeerDirectory:
         if record is None or record.is_connected:
             return
         _log.debug("trying %s again", uuid)
-        self._schedule_retry(uuid, min(_BACKOFF * delay, _MAX_RETRY))
+        self._schedule_retry(uuid, next_retry_delay(delay))
         for sighting in _sightings(record):
             self._meet(sighting)
 
@@ -223,6 +224,16 @@ class PeerDirectory:
         if record is not None and self.directory.has_namesake(uuid):
             _log.warning("more than one node has the name %r", record.name)
             self._emit(Change(ChangeKind.NAMESAKE, record))
+
+
+def next_retry_delay(delay: float) -> float:
+    """Return the delay that follows a failed attempt to reach a lost node."""
+    return min(_BACKOFF * delay, _MAX_RETRY)
+
+
+def jittered(delay: float, uuid: UUID) -> float:
+    """Shorten a delay by up to half, so that nodes lost together are retried in turn and a repair is noticed soon."""
+    return delay * (1 - phase_of(uuid) / 2)
 
 
 def _repeats(record: NodeRecord) -> bool:

@@ -1,86 +1,77 @@
-"""The failure detector: decides when a peer is dead.
+"""The failure detector: decides when a peer is dead (`docs/liveness.md`).
 
 ::
 
-    ALIVE ── silent for 1.75 intervals though asked, or connection broken ──► EVASIVE ──► gone
-      ▲                                                                          │
-      └───────────────────────────────── heard ──────────────────────────────────┘
+    ALIVE ── pings unanswered, or connection broken ──► EVASIVE ── port closed, or probes unanswered ──► gone
+      ▲                                                    │
+      └────────────────────── heard ───────────────────────┘
 
-A silent peer is queried: by datagram if it announces itself, and by PING if it is connected. If it stays
-silent, it becomes evasive (suspect). covey then probes its TCP port, and probes it indirectly by asking other
-members whether they have heard it more recently.
+A silent peer is pinged, by datagram or over its connection (`ping_schedule.py` says when). If it stays silent, it
+becomes evasive (suspect). Its TCP port is then probed, and other members are asked whether they still hear it.
+The peer's kernel gives the strongest evidence: it refuses connections if the process is dead, and accepts them
+if the process is merely stopped.
 
-The peer is declared dead when its host refuses connections to the port, or when the host does not respond at
-all: three probes of several connection attempts each and two dozen unanswered queries, which takes 3.55
-intervals. A stopped process gets longer, because its kernel still accepts connections, and unlimited time
-while service calls are pending, because it may be computing. Only unanswered queries remove a peer, never
-elapsed time alone, so a pause in this process causes no false positives.
+Each node monitors only its neighbours on the ring (`ring.py`), and reports their failures to everyone
+(`reporter.py`). A report is never believed. It makes the receiver ping and probe at once, and each of up to two
+independent reporters replaces one of the three probes that must fail.
 
-Plain ZRE nodes neither announce themselves nor answer datagrams, so RFC 36's fixed timeouts apply to them
-(`fixed_times`).
-
-A peer also exits when it says GOODBYE, when another node takes over its endpoint, when it restarts, when its
-key is no longer accepted, and when it loses messages or stops reading. `connection_checks.py` detects dead
-connections to live peers.
-
-`_advance` holds every step from the last sign of life to the exit. Direct and indirect probes only move the
-deadline.
+Only unanswered pings remove a peer, never elapsed time alone, so a pause in this process causes no false
+positives. Plain ZRE nodes have fixed timeouts instead (`fixed_times.py`).
 """
 
 from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
-from itertools import islice
 from math import inf
 from typing import Protocol
 from uuid import UUID
 
 from covey.discovery.announce.precautions import RttEstimator
-from covey.discovery.beacon.pace import phase_of
+from covey.discovery.announce.wire import Advertisement, Suspicion
 from covey.unexpected import note
 
 from ..peer import ExitReason, Timings
 from .actions import Action, Ask, AskWitness, Evidence, Probe
+from .fixed_times import fixed_times, has_fixed_times
+from .ping_schedule import PING_AFTER, RETRY, SUSPECT_AFTER, OwnIntervals, PingSchedule
 from .record import LinkState, PeerRecord, PeerState
+from .reporter import Reporter
+from .ring import Ring
+from .timer_heap import TimerHeap
 
 # fmt: off
-#                          unit         reason
-# Heard: the peer is ALIVE.
-_ASK_FROM = 1.15         # intervals    of silence before a peer is queried; its next announcement may be late
-_ASK_BEYOND_FROM = 0.7   # intervals    the same off-link, where only replies are signs of life. Each pair of
-#                                       nodes picks a time between the two values, so one query serves both
-_ASK_EVERY = 0.05        # intervals    between queries, because datagrams get lost
-_MAX_QUESTIONS = 100     # queries      after which a peer is queried only once per interval, to save work
-# Silent despite queries: the peer is EVASIVE.
-_SILENT = 1.75           # intervals    of silence until a peer is evasive
-_QUESTIONS = 10          # queries      unanswered before that, so that a pause in this process does no harm
-# Then its port is probed, and other members are asked.
-_PROBE = 0.6             # intervals    until a probe times out and is retried
-_WITNESSES = 3           # members      that are asked whether they heard the peer
-_NEWER = 0.1             # intervals    by which their last sign of life must be newer than ours to count
+#                          unit         meaning
+# Pings.
+_SUSPECT_PINGS = 10      # pings        unanswered before a peer is suspect
+_REPORTED_PINGS = 4      # pings        the same, if another member has reported it
+_FIRST_RETRY = 0.15      # intervals    after a routine ping, so that a slow round trip seldom costs a second one
+_REPORTED_RETRY = 0.075  # intervals    between pings to a reported peer, which all nodes send at once
+_MAX_FAST_PINGS = 100    # pings        after which a peer is pinged only once per interval
+_BATCH_SIZE = 25         # peers        that are pinged together when all have to be
+_BATCH_DELAY = 0.05      # seconds      between those batches
+# Probes.
+_PROBE_TIMEOUT = 0.6     # intervals    until a probe fails and is retried
+_PROBES = 3              # probes       that must fail, because a lossy link drops probes too
+_PINGS_PER_PROBE = 8     # pings        that must go unanswered for each of these probes
+_INDIRECT_PINGS = 3      # members      that are asked whether they heard the peer
+_NEWER = 0.1             # intervals    by which they must have heard it later than we did
 _AFTER_GREETING = 2.0    # intervals    until a peer that greeted is probed again, if it stays silent
 _BUSY_PROBE = 30.0       # seconds      at most between two probes of a busy peer with pending calls
-# Dead: its port is closed, or its host does not respond.
-_PROBES = 3              # probes       unanswered, because a lossy link drops probes too
-_ENOUGH = 24             # queries      unanswered before a silent host is declared dead
-_UNPROVEN = 4.5          # seconds      at least, if the connection broke and probes are inconclusive
-_MOVES = 0.3             # intervals    in which a connected peer that moved must announce its new address
+_RECONNECT = 4.5         # seconds      at least, if the connection broke and probes are inconclusive
+_MOVE_GRACE = 0.3        # intervals    in which a connected peer that moved must announce its new address
+# Reports.
+_MAX_REPORTERS = 2       # members      whose reports each replace a probe
+_REPEAT_AFTER = 3.0      # intervals    after a neighbour's exit at which it is reported again
+_LARGE_RING = 25         # members      above which short stalls are not reported, as all would ping the peer
+_STALL_GRACE = 2.0       # intervals    for which a suspect must then stay stalled
 # A goodbye that may be forged.
-_FAREWELL = 0.3          # intervals    in which the peer can refute the goodbye
-_RAN_OUT = 4.0           # seconds      at least, if there was no goodbye, but its record in etcd expired
-_NO_FAREWELL = 1.0       # intervals    after which the goodbye is ignored if the peer's port is still open
+_GOODBYE_TIMEOUT = 0.3   # intervals    in which the peer can refute the goodbye
+_GOODBYE_EXPIRY = 1.0    # intervals    after which the goodbye is ignored if the peer's port is still open
 _CLOSING = 0.1           # intervals    until a port that still greeted is probed again; it may be closing
 _EARLY_GOODBYES = 64     # nodes        whose goodbye came before they entered
-# Peers that do not announce themselves: their interval is estimated.
-_MIN_PAUSE = 0.2         # evasive      is the minimum estimate: one second by default
-_LEARNED = 0.1           # weight       of the newest sample in the moving average
-_OUTLIER = 1.6           # averages     at which a sample is capped, so that one outage cannot add minutes
-# Others.
-_USUAL = 1.0             # seconds      of the normal interval, to which the option `evasive` refers
-_LATE = 0.5              # seconds      of timer lateness after which this process counts as having been paused
-_TOGETHER = 25           # peers        off-link that are notified of a local change in one batch
-_TURN = 0.05             # seconds      between those batches
+# This process.
+_PAUSED = 0.5            # seconds      of timer lateness after which it counts as having been paused
 # fmt: on
 _TIPC = "tipc://"
 
@@ -94,6 +85,9 @@ class Peers(Protocol):
     def suspect(self, record: PeerRecord) -> None:
         """Report a peer as evasive."""
 
+    def recover(self, record: PeerRecord) -> None:
+        """Report that an evasive peer is alive."""
+
     def exit(self, record: PeerRecord, reason: ExitReason) -> None:
         """Remove a peer, and report its exit."""
 
@@ -102,8 +96,9 @@ class FailureDetector:
     """Watches all records of a table. All times are monotonic seconds.
 
     Args:
-        interval: returns our own announcement interval in seconds.
-        promptness: estimates the round-trip time; when replies are slow, all peers get longer.
+        own: this node's UUID, which is its position on the ring.
+        intervals: returns this node's current intervals.
+        rtt: estimates the round-trip time; when replies are slow, all peers get longer.
 
     Attributes:
         wake_at: when `handle_timeout` is due.
@@ -111,46 +106,96 @@ class FailureDetector:
     """
 
     def __init__(
-        self, peers: Peers, timings: Timings, interval: Callable[[], float], promptness: RttEstimator | None
+        self,
+        peers: Peers,
+        own: UUID,
+        timings: Timings,
+        intervals: Callable[[], OwnIntervals],
+        rtt: RttEstimator,
     ) -> None:
         self.wake_at = inf
         self.has_calls: Callable[[UUID], bool] = lambda _uuid: False
+        self.ring = Ring(own)
         self._peers = peers
         self._timings = timings
-        self._own_interval = interval
-        self._promptness = promptness or RttEstimator()
-        self._delay = 0.0
-        self._turn = 0
+        self._rtt = rtt
+        self._schedule = PingSchedule(own, self.ring, timings, intervals, rtt)
+        self._reporter = Reporter(self.ring, peers.records, peers.actions)
+        self._timers = TimerHeap()
+        self._heard_any_at = -inf
+        self._indirect_turn = 0
+        self._lost_neighbours: list[PeerRecord] = []
         self._early_goodbyes: deque[UUID] = deque(maxlen=_EARLY_GOODBYES)
         """Nodes whose goodbye arrived before they entered; the reply that proved their presence may predate it."""
 
-    # -- signs of life
+    # -- membership
 
     def watch(self, record: PeerRecord, now: float) -> None:
         """Start watching a node."""
-        record.heard_at = record.counted_from = record.beat_at = record.asked_at = now
-        record.pause = self._timings.evasive / _SILENT
-        self.plan(record, self._query_at(record))
+        record.heard_at = record.silent_since = now
+        self._schedule.start_estimate(record, now)
+        self._join_ring(record, now)
+        self.plan(record, self._first_ping_at(record))
         if record.uuid in self._early_goodbyes:
             self.said_goodbye(record.uuid, now)
 
+    def advertised(self, record: PeerRecord, advertisement: Advertisement, now: float) -> None:
+        """Adopt a node's intervals; one that has a probe interval joins the ring."""
+        record.interval = advertisement.interval
+        record.probe_interval = advertisement.probe_interval or record.probe_interval
+        self._join_ring(record, now)
+        if record.is_ready:
+            self._plan_by(record, max(now, self._first_ping_at(record)))
+
+    def forget(self, record: PeerRecord) -> None:
+        """Stop watching a node."""
+        self._timers.set(record, inf)
+        if record.is_on_ring:
+            self.ring.remove(record)
+        if record.is_neighbour:
+            self._lost_neighbours.append(record)
+
+    def _join_ring(self, record: PeerRecord, now: float) -> None:
+        if record.probe_interval and record.is_ready and not record.is_on_ring:
+            self.ring.add(record)
+            self._update_neighbours(now)
+
+    def _update_neighbours(self, now: float) -> None:
+        for record in self._lost_neighbours:
+            self._reporter.repeat_at(record.uuid, now + _REPEAT_AFTER * self._schedule.interval(record))
+        self._lost_neighbours.clear()
+        self.wake_at = min(self.wake_at, max(now, self._reporter.next_timeout()))
+        for record in self.ring.update():
+            self._plan_by(record, max(now, self._first_ping_at(record)))
+
+    # -- packets from a peer
+
     def heard(self, record: PeerRecord, now: float) -> None:
-        """Handle a verified sign of life."""
-        if record.asked and not record.is_evasive and not record.is_connected:
-            self._promptness.answered(record.asked_at, now)
-        record.heard_at = record.counted_from = now
-        record.asked = 0
+        """Handle a packet that provably came from a peer just now."""
+        self._heard_any_at = record.heard_at = record.silent_since = now
         record.is_pinged = False
-        record.probe_at = record.leaving_since = inf
+        record.awaited_since = inf
+        if record.is_calm:
+            return
+        if record.pings and not record.is_evasive and not record.is_connected:
+            self._rtt.answered(record.pinged_at, now)
+        record.clear_suspicion()
         if record.is_evasive:
-            record.state = PeerState.ALIVE
-            record.deadline = inf
-            record.silent = 0
+            self._peers.recover(record)
+            self._update_neighbours(now)
+
+    def postpone(self, record: PeerRecord, now: float) -> None:
+        """Move the timer of a peer that was just heard, which saves a needless wake-up."""
+        if self._lost_neighbours:
+            self._update_neighbours(now)
+        if record.is_calm and self.wake_at > now:
+            self._timers.set(record, max(now, self._first_ping_at(record)))
+            self.wake_at = self._next_timeout()
 
     def sighted(self, record: PeerRecord, endpoint: str, now: float, interval: float | None) -> None:
         """Handle a sighting of a connected peer. This never changes the connection's endpoint.
 
-        A sighting with the peer's announcement interval is always a sign of life. Any other may be a replay.
+        A sighting with the peer's announcement interval always proves that it is alive. Any other may be a replay.
         If it names a different endpoint, the peer may have moved and its connection may be dead. If the
         connection is broken, it extends the time allowed for reconnecting, up to a limit.
         """
@@ -164,253 +209,354 @@ class FailureDetector:
         if is_proven:
             record.interval = interval
         else:
-            self._update_interval(record, now)
+            self._schedule.update_estimate(record, now)
         self.heard(record, now)
 
-    def _update_interval(self, record: PeerRecord, now: float) -> None:
-        """Update the estimated interval of a peer that does not announce its own."""
-        pause, record.beat_at = now - record.beat_at, now
-        if pause >= _LEARNED * record.pause:
-            record.pause += _LEARNED * (min(pause, _OUTLIER * record.pause) - record.pause)
-            record.pause = max(record.pause, _MIN_PAUSE * self._timings.evasive)
+    # -- reasons to check a peer
 
-    def inform(self, now: float) -> None:
-        """Notify off-link peers of a local change, through queries that are retried until answered."""
-        beyond = [one for one in self._peers.records.values() if one.is_beyond and not one.is_connected]
-        for number, record in enumerate(beyond):
-            record.has_news = True
-            self.plan(record, min(record.due, now + _TURN * (number // _TOGETHER)))
+    def ping_all(self, now: float, *, on_link: bool = False) -> None:
+        """Ping all unconnected off-link peers until they answer, which also gives them our advertisement.
 
-    def plan(self, record: PeerRecord, at: float) -> None:
-        """Schedule a check of a peer."""
-        record.due = at
-        self.wake_at = min(self.wake_at, at)
+        Args:
+            on_link: include the peers on the link.
+        """
+        chosen = [one for one in self._peers.records.values() if on_link or one.is_beyond]
+        for number, record in enumerate(one for one in chosen if not one.is_connected):
+            record.needs_ping = True
+            self._plan_by(record, now + _BATCH_DELAY * (number // _BATCH_SIZE))
 
-    # -- intervals
-
-    def unit(self, record: PeerRecord) -> float:
-        """Return a peer's expected interval, at least our own: nodes on a link slow down at different times."""
-        if record.interval is None:
-            return record.pause
-        return self._shortened(max(record.interval, self._own_interval()))
-
-    def _shortened(self, interval: float) -> float:
-        return min(interval, self._timings.evasive * interval / (_USUAL * _SILENT))
-
-    def _query_at(self, record: PeerRecord) -> float:
-        """Return when to query a peer if it stays silent."""
-        if _has_fixed_times(record):
-            return min(fixed_times(record, self._timings))
-        if record.is_connected or not record.is_beyond:
-            return record.counted_from + _ASK_FROM * self.unit(record) + self._delay
-        share = _ASK_BEYOND_FROM + (_ASK_FROM - _ASK_BEYOND_FROM) * phase_of(record.uuid)
-        return record.counted_from + share * self.unit(record)
-
-    # -- evidence
-
-    def evidence(self, uuid: UUID, found: Evidence, now: float) -> None:
-        """Handle the result of a probe of a peer that is evasive or said goodbye."""
-        record = self._peers.records.get(uuid)
-        if record is None:
-            return
-        if _has_fixed_times(record):
-            if found is Evidence.REFUSED and record.is_ready and record.link is LinkState.LOST:
-                self._peers.exit(record, "link lost")
-            return
-        is_leaving = record.leaving_since < inf
-        if not record.is_evasive and not is_leaving:
-            return
-        record.probe_at = inf
-        record.is_open = found in (Evidence.ACCEPTS, Evidence.GREETS)
-        if found is Evidence.REFUSED:
-            self._refused(record, now)
-        elif is_leaving:
-            if found is Evidence.GREETS:
-                record.probe_at = now + _CLOSING * self.unit(record)
-        elif found is Evidence.SILENT:
-            self._unanswered(record)
-        else:
-            record.silent = 0
-            if found is Evidence.GREETS:
-                record.suspected_at = now
-                record.probe_at = now + _AFTER_GREETING * self.unit(record)
-            # A stopped process gets this time only once, however often it is probed.
-            record.deadline = max(record.deadline, record.suspected_at + 2 * self._timings.expired)
-
-    def _refused(self, record: PeerRecord, now: float) -> None:
-        """Report an exit. A connected peer that was just heard gets a moment to announce a new address."""
-        if record.leaving_since < inf:
-            self._peers.exit(record, "goodbye" if record.said_goodbye else "link lost")
-        elif record.is_connected and now - record.heard_at < (record.interval or 0.0):
-            record.deadline = min(record.deadline, now + _MOVES * self.unit(record))
-            self.plan(record, min(record.due, record.deadline))
-        else:
-            self._peers.exit(record, "link lost")
-
-    def _unanswered(self, record: PeerRecord) -> None:
-        """Handle an unanswered probe: retry, or report an exit if enough have failed."""
-        record.silent += 1
-        if record.silent >= _PROBES and self._was_queried(record, _ENOUGH):
-            self._peers.exit(record, "link lost" if record.link is LinkState.LOST else "expired")
-        else:
-            self._start_probes(record)
-
-    def vouched(self, uuid: UUID, heard_at: float) -> None:
-        """Extend an evasive peer's deadline if another member has heard it more recently than we have."""
-        record = self._peers.records.get(uuid)
-        if record is None or not record.is_evasive or _has_fixed_times(record):
-            return
-        if heard_at > max(record.heard_at, record.vouched_at) + _NEWER * self.unit(record):
-            record.silent = 0
-            record.vouched_at = heard_at
-            last = record.heard_at + 2 * self._timings.expired
-            record.deadline = max(record.deadline, min(heard_at + self._timings.expired, last))
+    def expect_reply(self, record: PeerRecord, now: float) -> None:
+        """Monitor a peer like a neighbour until it is heard, because its connection is waiting for a reply."""
+        if record.is_on_ring and record.awaited_since == inf:
+            record.awaited_since = now
+            self._plan_by(record, max(now, self._first_ping_at(record)))
 
     def link_lost(self, record: PeerRecord, now: float) -> None:
-        """Handle a broken connection: the peer is evasive until its next sign of life."""
-        if _has_fixed_times(record):
+        """Handle a broken connection: the peer is evasive until it is heard again."""
+        if has_fixed_times(record):
             if not record.is_evasive:
                 self._peers.suspect(record)
             self._peers.actions.append(Probe(record.uuid, record.endpoint))
             self.plan(record, min(fixed_times(record, self._timings)))
         elif record.is_evasive:
-            self._start_probes(record)
+            self._probe(record)
         else:
+            since = now - PING_AFTER * self._schedule.interval(record)
+            record.awaited_since = record.silent_since = max(record.silent_since, since)
             self._suspect(record, now)
 
-    # -- unauthenticated goodbyes
+    def reported(self, uuid: UUID, reporter: UUID | str, suspicion: Suspicion, now: float) -> None:
+        """Verify a report about a peer. The `reporter` is a member, or the name of a discovery backend."""
+        record = self._peers.records.get(uuid)
+        if record is None or has_fixed_times(record) or reporter in record.reporters:
+            return
+        if record.report is None and not self._start_verification(record, suspicion, now):
+            return
+        if suspicion is Suspicion.UNREACHABLE and len(record.reporters) < _MAX_REPORTERS:
+            if not record.reporters:
+                record.report, record.reported_at = suspicion, now
+                self._plan_by(record, now)
+            record.reporters += (reporter,)
 
-    def said_goodbye(self, uuid: UUID, now: float, *, ran_out: bool = False) -> None:
-        """Verify an unauthenticated goodbye: if it is forged, the peer still replies, or its port is open.
+    def _start_verification(self, record: PeerRecord, suspicion: Suspicion, now: float) -> bool:
+        """Start verifying a report, unless the peer has just refuted one; return whether it was started."""
+        if now < record.reported_at + self._schedule.interval(record):
+            return False
+        record.report, record.reported_at = suspicion, now
+        interval = self._schedule.interval(record)
+        if not record.is_evasive:
+            record.silent_since = max(record.silent_since, now - SUSPECT_AFTER * interval)
+            record.probe_at = now + RETRY * interval  # A healthy peer answers the first ping before that.
+        self._plan_by(record, now)
+        return True
 
-        `ran_out`: the peer's record in etcd expired instead, because it died or lost its connection to etcd.
+    def said_goodbye(self, uuid: UUID, now: float) -> None:
+        """Verify an unauthenticated goodbye: if it is forged, the peer still replies, or its port is open."""
+        record = self._peers.records.get(uuid)
+        if record is None:
+            self._early_goodbyes.append(uuid)
+        elif record.leaving_since == inf:
+            record.leaving_since, record.evidence = now, None
+            self.plan(record, now)
+            timeout = _GOODBYE_TIMEOUT * self._schedule.interval(record)
+            self._peers.actions.append(Probe(uuid, record.endpoint, timeout))
+
+    # -- evidence
+
+    def evidence(self, uuid: UUID, found: Evidence, now: float) -> None:
+        """Handle the result of a probe."""
+        record = self._peers.records.get(uuid)
+        if record is None:
+            return
+        if has_fixed_times(record):
+            if found is Evidence.REFUSED and record.is_ready and record.link is LinkState.LOST:
+                self._peers.exit(record, "link lost")
+        elif record.leaving_since < inf:
+            self._goodbye_probed(record, found, now)
+        elif record.is_evasive or record.report is not None:
+            record.evidence, record.probe_at, record.report_stall_at = found, inf, inf
+            if found is Evidence.REFUSED:
+                self._port_closed(record, now)
+            elif found is Evidence.SILENT:
+                self._probe_failed(record, now)
+            else:
+                self._port_open(record, now)
+
+    def _goodbye_probed(self, record: PeerRecord, found: Evidence, now: float) -> None:
+        record.evidence, record.probe_at = found, inf
+        if found is Evidence.REFUSED:
+            self._peers.exit(record, "goodbye")
+        elif found is Evidence.GREETS:
+            record.probe_at = now + _CLOSING * self._schedule.interval(record)
+
+    def _port_closed(self, record: PeerRecord, now: float) -> None:
+        """Remove a peer. A connected one that was heard recently gets a moment to announce a new address."""
+        if not record.is_connected or now - record.heard_at >= (record.interval or 0.0):
+            self._declare_dead(record, now)
+            return
+        if not record.is_evasive:
+            self._suspect(record, now)
+        record.deadline = min(record.deadline, now + _MOVE_GRACE * self._schedule.interval(record))
+        self._plan_by(record, record.deadline)
+
+    def _probe_failed(self, record: PeerRecord, now: float) -> None:
+        record.failed_probes += 1
+        if self._is_unreachable(record, now):
+            self._declare_dead(record, now)
+            return
+        if record.is_neighbour and record.failed_probes == _PROBES - 1:
+            self._report_unreachable(record, now)  # All nodes then make the last probe together.
+        self._probe(record)
+        self._plan_by(record, now + _REPORTED_RETRY * self._schedule.interval(record))
+
+    def _port_open(self, record: PeerRecord, now: float) -> None:
+        record.failed_probes, interval = 0, self._schedule.interval(record)
+        if record.evidence is Evidence.GREETS:
+            record.report, record.reporters = None, ()
+            record.suspected_at, record.probe_at = now, now + _AFTER_GREETING * interval
+        elif record.is_neighbour and record.is_evasive:
+            grace = _STALL_GRACE if len(self.ring.members) > _LARGE_RING else RETRY
+            record.report_stall_at = now + grace * interval
+        if record.is_evasive:
+            # A stopped process gets this time only once, however often it is probed.
+            record.deadline = max(record.deadline, record.suspected_at + 2 * self._timings.expired)
+
+    def confirmed_at(self, uuid: UUID, now: float) -> float | None:
+        """Return when a peer was last known to be alive, for an indirect ack; None if it may be dead.
+
+        An open port counts, because the backlog of a stopped process may have no room for the asker's probe.
         """
         record = self._peers.records.get(uuid)
-        if record is None and not ran_out:
-            self._early_goodbyes.append(uuid)
-        if record is None or (record.leaving_since < inf and (ran_out or record.said_goodbye)):
-            return
-        record.said_goodbye = not ran_out
-        record.leaving_since = now
-        record.is_open = False
-        self.plan(record, now)
-        self._peers.actions.append(Probe(uuid, record.endpoint, _FAREWELL * self.unit(record)))
+        if record is not None and record.is_evasive:
+            return now if record.is_open else None
+        return record.heard_at if record is not None and record.is_ready else None
 
-    def _check_goodbye(self, record: PeerRecord, now: float, unit: float) -> None:
-        """Query a peer that said goodbye, and report its exit if it does not reply."""
-        timeout = _FAREWELL * unit if record.said_goodbye else max(_FAREWELL * unit, _RAN_OUT)
-        if now >= record.leaving_since + timeout and not record.is_open:
-            self._peers.exit(record, "goodbye" if record.said_goodbye else "expired")
+    def vouched(self, uuid: UUID, heard_at: float) -> None:
+        """Give an evasive peer more time if another member heard it during its silence; a closed port overrules."""
+        record = self._peers.records.get(uuid)
+        if record is None or not record.is_evasive or has_fixed_times(record):
             return
-        if now >= record.leaving_since + _NO_FAREWELL * unit:
-            record.leaving_since = inf
-        elif now >= record.probe_at:
-            record.probe_at = inf
-            self._peers.actions.append(Probe(record.uuid, record.endpoint, _FAREWELL * unit))
-        self._query(record, now, unit)
+        known_at = max(record.silent_since, record.vouched_at) + _NEWER * self._schedule.interval(record)
+        if heard_at > known_at and record.evidence is not Evidence.REFUSED:
+            record.failed_probes, record.vouched_at, record.reporters = 0, heard_at, ()
+            last = record.silent_since + 2 * self._timings.expired
+            record.deadline = max(record.deadline, min(heard_at + self._timings.expired, last))
+
+    # -- verdicts
+
+    def _suspect(self, record: PeerRecord, now: float) -> None:
+        interval = self._schedule.interval(record)
+        if record.is_open or self._relies_on_neighbours(record):
+            timeout = 2 * self._timings.expired
+        elif record.link is LinkState.LOST:
+            timeout = max(_RECONNECT, interval)
+        else:
+            timeout = max(self._timings.expired, _PROBES * _PROBE_TIMEOUT * interval)
+        record.suspected_at, record.deadline = now, now + timeout
+        self.plan(record, now + RETRY * interval)
+        self._peers.suspect(record)
+        if record.report is None:
+            self._probe(record)
+        elif not self._relies_on_neighbours(record):
+            self._ping_indirectly(record)  # Its probe has started already.
+        if record.is_neighbour:
+            self._update_neighbours(now)
+
+    def _relies_on_neighbours(self, record: PeerRecord) -> bool:
+        """Whether a peer is reported as stalled, and only its neighbours need to hold connections to its port."""
+        return record.report is Suspicion.STALLED and not record.is_neighbour and not record.is_connected
+
+    def _is_unreachable(self, record: PeerRecord, now: float) -> bool:
+        """Whether enough probes and pings have failed. Only the time since a report counts towards its discount."""
+        if not record.failed_probes:
+            return False
+        needed = _PROBES - len(record.reporters)
+        if now < record.reported_at + needed * _PROBE_TIMEOUT * self._schedule.interval(record):
+            needed = _PROBES
+        return record.failed_probes >= needed and self._schedule.was_pinged(record, needed * _PINGS_PER_PROBE)
+
+    def _handle_deadline(self, record: PeerRecord, now: float) -> None:
+        """Remove an evasive peer, unless it may be computing: its port is open, and calls are pending."""
+        if record.is_open and self.has_calls(record.uuid):
+            record.evidence = None
+            record.deadline = now + min(self._timings.expired, _BUSY_PROBE)
+            self._probe(record)
+            self._ping(record, now)
+        else:
+            self._declare_dead(record, now)
+
+    def _declare_dead(self, record: PeerRecord, now: float) -> None:
+        is_lost = record.link is LinkState.LOST or record.evidence is Evidence.REFUSED
+        self._peers.exit(record, "link lost" if is_lost else "expired")
+        if record.is_neighbour:
+            self._report_unreachable(record, now)
+            self._update_neighbours(now)
+        elif record.is_on_ring and self._may_report(record, now):
+            self._reporter.tell_neighbours(record.uuid)
+
+    def _report_unreachable(self, record: PeerRecord, now: float) -> None:
+        if not record.was_reported_by_us and self._may_report(record, now):
+            record.was_reported_by_us = True
+            self._reporter.tell_everyone(record.uuid, Suspicion.UNREACHABLE)
+
+    def _may_report(self, record: PeerRecord, now: float) -> bool:
+        """Whether this node's own network works; a node that hears nobody is probably the one that failed."""
+        silence = SUSPECT_AFTER * self._schedule.interval(record) + self._schedule.delay
+        return record.evidence is Evidence.REFUSED or now - self._heard_any_at < silence
+
+    # -- pings and probes
+
+    def _ping(self, record: PeerRecord, now: float) -> None:
+        interval, due = self._schedule.interval(record), now + self._schedule.delay
+        if record.is_routine:
+            # Silence does not count while this process was paused, or expected nothing from the peer.
+            record.silent_since = max(record.silent_since, now - PING_AFTER * interval)
+            if not record.needs_ping:
+                due = max(due, record.silent_since + PING_AFTER * interval)
+        record.pings += 1
+        record.pinged_at, record.needs_ping = now, False
+        due = max(due, now + self._retry_delay(record) * interval)
+        self.plan(record, min(due, record.deadline))
+        self._peers.actions.append(Ask(record.uuid))
+
+    def _retry_delay(self, record: PeerRecord) -> float:
+        """Return the intervals until the next ping. A stalled process will answer the pings that it has queued."""
+        is_stalled = record.is_evasive and (record.is_open or self._relies_on_neighbours(record))
+        if is_stalled or record.pings >= _MAX_FAST_PINGS:
+            return 1.0
+        if record.report is not None:
+            return _REPORTED_RETRY
+        return _FIRST_RETRY if record.pings == 1 and record.is_on_ring else RETRY
+
+    def _probe(self, record: PeerRecord) -> None:
+        """Probe a peer's port; if it is suspect, also ask other members about it."""
+        record.probe_at = inf
+        if not record.endpoint.startswith(_TIPC):
+            timeout = max(_PROBE_TIMEOUT * self._schedule.interval(record), self._schedule.delay)
+            self._peers.actions.append(Probe(record.uuid, record.endpoint, timeout))
+        elif record.link is LinkState.UP and record.is_evasive:
+            # In a TIPC cluster, the kernel reports when a peer is gone.
+            record.deadline = max(record.deadline, record.suspected_at + 2 * self._timings.expired)
+        if record.is_evasive:
+            self._ping_indirectly(record)
+
+    def _ping_indirectly(self, record: PeerRecord) -> None:
+        """Ask a few members whether they hear a peer, preferably its neighbours, which monitor it."""
+        around = self.ring.around(record.uuid) if record.is_on_ring else []
+        others = [one for one in around if not one.is_evasive][: _INDIRECT_PINGS + 1]
+        if len(others) < _INDIRECT_PINGS:
+            records = self._peers.records.values()
+            others = [one for one in records if one.state is PeerState.ALIVE and one.speaks_covey]
+        for _ in range(min(_INDIRECT_PINGS, len(others))):
+            self._indirect_turn += 1
+            self._peers.actions.append(
+                AskWitness(others[self._indirect_turn % len(others)].uuid, record.uuid)
+            )
 
     # -- time
 
+    def plan(self, record: PeerRecord, at: float) -> None:
+        """Schedule the next check of a peer."""
+        self._timers.set(record, at)
+        self.wake_at = min(self.wake_at, at)
+
+    def _plan_by(self, record: PeerRecord, at: float) -> None:
+        if at < record.due:
+            self.plan(record, at)
+
+    def _first_ping_at(self, record: PeerRecord) -> float:
+        if has_fixed_times(record):
+            return min(fixed_times(record, self._timings))
+        return self._schedule.first_ping_at(record)
+
+    def _next_timeout(self) -> float:
+        return min(self._timers.next_due(), self._reporter.next_timeout())
+
     def handle_timeout(self, now: float) -> None:
         """Check the peers that are due. Time in which this process was asleep or stopped does not count."""
-        wake_at, soon = inf, now + _ASK_EVERY * self._shortened(self._own_interval())
-        late = now - self.wake_at
-        self._delay = self._promptness.delay(now)
-        if late > _LATE:
+        self._schedule.update_delay(now)
+        if (late := now - self.wake_at) > _PAUSED:
             for record in self._peers.records.values():
                 record.deadline += late
                 record.leaving_since += late
-        for record in list(self._peers.records.values()):
-            if now >= record.due:
-                try:
+        for record in self._timers.pop_due(now):
+            try:
+                if record.state is not PeerState.GONE:
                     self._advance(record, now)
-                except Exception as error:  # an error with one peer must not stop the checks of others
-                    note("the timer of a peer", error)
+            except Exception as error:  # An error with one peer must not stop the checks of others.
+                note("the timer of a peer", error)
+                if record.state is not PeerState.GONE:
                     self._peers.exit(record, "not responding")
-            # Batch the checks of peers that are due soon and have no outstanding query.
-            wake_at = min(wake_at, max(record.due, soon) if record.is_calm else record.due)
-        self.wake_at = wake_at
+        if self._lost_neighbours:
+            self._update_neighbours(now)
+        self._reporter.handle_timeout(now)
+        self.wake_at = self._next_timeout()
 
     def _advance(self, record: PeerRecord, now: float) -> None:
-        """Advance a silent peer by one step, from its last sign of life towards its exit."""
-        if _has_fixed_times(record):
+        """Advance a peer by one step on the way from silence to its exit."""
+        if has_fixed_times(record):
             self._advance_fixed(record, now)
-            return
-        unit, query_at = self.unit(record), self._query_at(record)
-        is_overdue = now >= record.counted_from + _SILENT * unit
-        if record.leaving_since < inf:
-            self._check_goodbye(record, now, unit)
-        # Busy, not dead: its host accepted the last probe, and calls are pending.
-        elif record.is_evasive and now >= record.deadline and record.is_open and self.has_calls(record.uuid):
-            record.is_open = False
-            record.deadline = now + min(self._timings.expired, _BUSY_PROBE)
-            self._start_probes(record)
-        # Dead: no probe, reply or other member extended the deadline.
-        elif record.is_evasive and now >= record.deadline:
-            self._peers.exit(record, "link lost" if record.link is LinkState.LOST else "expired")
-        # Heard a moment ago.
-        elif not record.asked and now < query_at and not record.has_news:
-            record.due = query_at
-        # Silent despite queries.
-        elif not record.is_evasive and is_overdue and self._was_queried(record, _QUESTIONS):
+        elif record.leaving_since < inf:
+            self._advance_goodbye(record, now)
+        elif now >= record.deadline:
+            self._handle_deadline(record, now)
+        elif self._is_unreachable(record, now):
+            self._declare_dead(record, now)
+        elif not record.has_open_ping and now < (due := self._schedule.first_ping_at(record)):
+            self.plan(record, min(due, record.deadline))
+        elif not record.is_evasive and self._is_overdue(record, now):
             self._suspect(record, now)
-        # Silent: keep querying.
         else:
-            if now >= record.probe_at:
-                self._start_probes(record)
-            is_first = record.is_calm
-            self._query(record, now, unit)
-            if is_first:
-                # A peer that is queried early still gets the usual time, because off-link replies may be
-                # slow.
-                record.due = max(record.due, record.counted_from + _ASK_FROM * unit)
+            self._retry(record, now)
 
-    def _was_queried(self, record: PeerRecord, times: int) -> bool:
-        """Whether a peer has been queried often enough; once suffices over a connection, which is reliable."""
-        return record.asked >= (times if record.interval is not None else 1)
+    def _is_overdue(self, record: PeerRecord, now: float) -> bool:
+        if record.report is not None:
+            return record.pings >= _REPORTED_PINGS
+        is_silent = now >= record.silent_since + SUSPECT_AFTER * self._schedule.interval(record)
+        return is_silent and self._schedule.was_pinged(record, _SUSPECT_PINGS)
 
-    def _query(self, record: PeerRecord, now: float, unit: float) -> None:
-        if not record.asked:
-            # Silence while this process was paused does not count, so the peer still gets ten queries first.
-            record.counted_from = max(record.counted_from, now - _ASK_FROM * unit)
-        record.asked += 1
-        record.asked_at = now
-        pause = max(_ASK_EVERY * unit, self._delay) if record.asked < _MAX_QUESTIONS else unit
-        record.due = min(now + pause, record.deadline)
-        record.has_news = False
-        self._peers.actions.append(Ask(record.uuid))
+    def _retry(self, record: PeerRecord, now: float) -> None:
+        if now >= record.probe_at and not self._relies_on_neighbours(record):
+            self._probe(record)
+        if now >= record.report_stall_at:
+            record.report_stall_at = inf
+            self._reporter.tell_everyone(record.uuid, Suspicion.STALLED)
+        self._ping(record, now)
+        self._plan_by(record, record.report_stall_at)
 
-    def _suspect(self, record: PeerRecord, now: float) -> None:
-        unit = self.unit(record)
-        timeout = max(self._timings.expired, _PROBES * _PROBE * unit)
-        record.deadline = now + (max(_UNPROVEN, unit) if record.link is LinkState.LOST else timeout)
-        record.suspected_at = now
-        record.silent = 0
-        record.vouched_at = -inf
-        self.plan(record, now + _ASK_EVERY * unit)
-        self._peers.suspect(record)
-        self._start_probes(record)
-
-    def _start_probes(self, record: PeerRecord) -> None:
-        """Request a probe of a peer's port, and indirect probes through a few members."""
-        record.probe_at = inf
-        if record.endpoint.startswith(_TIPC):
-            # In a TIPC cluster, the kernel reports when a peer is gone.
-            if record.link is LinkState.UP:
-                record.deadline = max(record.deadline, record.suspected_at + 2 * self._timings.expired)
-        else:
-            self._peers.actions.append(Probe(record.uuid, record.endpoint, _PROBE * self.unit(record)))
-        others = [
-            one.uuid
-            for one in self._peers.records.values()
-            if one.state is PeerState.ALIVE and one is not record and one.speaks_covey
-        ]
-        self._turn += 1
-        start = self._turn * _WITNESSES % len(others) if others else 0
-        for witness in islice(others[start:] + others[:start], _WITNESSES):
-            self._peers.actions.append(AskWitness(witness, record.uuid))
-
-    # -- nodes with RFC 36's fixed timeouts
+    def _advance_goodbye(self, record: PeerRecord, now: float) -> None:
+        """Ping a peer that said goodbye, and remove it if it does not reply."""
+        interval = self._schedule.interval(record)
+        timeout = _GOODBYE_TIMEOUT * interval
+        if now >= record.leaving_since + timeout and not record.is_open:
+            self._peers.exit(record, "goodbye")
+            return
+        if now >= record.leaving_since + _GOODBYE_EXPIRY * interval:
+            record.leaving_since = inf
+        elif now >= record.probe_at:
+            record.probe_at = inf
+            self._peers.actions.append(Probe(record.uuid, record.endpoint, timeout))
+        self._ping(record, now)
 
     def _advance_fixed(self, record: PeerRecord, now: float) -> None:
         ping_at, evasive_at, expires_at = fixed_times(record, self._timings)
@@ -423,30 +569,4 @@ class FailureDetector:
         if now >= evasive_at:
             self._peers.suspect(record)
             evasive_at = inf
-        record.due = min(ping_at, evasive_at, expires_at)
-
-
-def _has_fixed_times(record: PeerRecord) -> bool:
-    """Whether only the fixed timeouts apply to a node: it is a plain ZRE peer, or not a peer yet."""
-    return not record.is_ready or not record.speaks_covey
-
-
-def fixed_times(record: PeerRecord, timings: Timings) -> tuple[float, float, float]:
-    """Return when to send PING, when the peer becomes evasive, and when it is dead; infinite for never.
-
-    A peer with a broken connection is dead `evasive` seconds after its last sign of life, and at most
-    `expired` seconds after the break, because beacons may be replayed. A peer that has become unreachable
-    gets twice `evasive` seconds. So does a node that sent HELLO but was never reached, after which its
-    messages are delivered anyway.
-    """
-    heard_at, unreached = record.heard_at, min(2 * timings.evasive, timings.expired)
-    if not record.is_ready:
-        return inf, inf, record.met_at + unreached if record.told else heard_at + timings.expired
-    ping_at = inf if record.is_pinged else heard_at + timings.ping
-    evasive_at = heard_at + timings.evasive if record.state is PeerState.ALIVE else inf
-    if record.link is LinkState.UP:
-        return ping_at, evasive_at, heard_at + timings.expired
-    if record.link is LinkState.CONNECTING:
-        return ping_at, evasive_at, heard_at + unreached
-    silent = max(heard_at, record.link_since) + timings.evasive
-    return ping_at, evasive_at, min(silent, record.link_since + timings.expired)
+        self.plan(record, min(ping_at, evasive_at, expires_at))

@@ -21,8 +21,10 @@ from typing import TYPE_CHECKING
 from uuid import UUID
 
 from ..headers import HEADER_MESH, MAX_GROUPS
+from .actions import Evidence
 
 if TYPE_CHECKING:
+    from covey.discovery.announce.wire import Suspicion
     from covey.discovery.sighting import Sighting
 
     from ..events import Event
@@ -56,73 +58,83 @@ class LinkState(enum.Enum):
 class PeerRecord:
     """The record of one node. All times are monotonic seconds."""
 
+    # Identity and advertised state.
+    public_key: bytes | None = None
+    name = ""
+    headers: Mapping[str, str] = MappingProxyType({})
+    services: frozenset[str] = frozenset()
+    status = 0
+    state = PeerState.SIGHTED
+    told = 0
+    """The size of its HELLO in bytes; 0 until that arrives."""
+    early_bytes = 0
+
+    # Announcements.
+    interval: float | None = None
+    """Seconds between its announcements; None if it does not announce itself."""
+    probe_interval = 0.0
+    """Seconds between the pings that it exchanges with its ring neighbours; 0 if it is not on the ring."""
+    place: Sighting | None = None
+    """The sighting with the source of its announcements."""
+    is_silent = has_no_subscriptions = False
+    """Whether it announced that it has published nothing so far, and that it subscribes to no topic."""
+    subscriptions_unknown_since = inf
+    """When its HELLO arrived, if it says neither there nor in announcements whether it subscribes."""
+
+    # The connection.
     session: PeerSession
     """The message counters; set as soon as there is a connection."""
+    link = LinkState.NONE
+    is_remote = False
+    """Whether a router or firewall is in between, which may drop the connection silently."""
+    awaits_hello = False
+    """Whether it was a peer before it was connected, and its HELLO has not arrived yet."""
+    is_pinged = False
+    """Whether PING was sent since it was last heard."""
+    answer_by = checked_at = inf
+    """The deadline for the reply to PING, after which the suspicion in `doubt` is confirmed, and when it was sent."""
+    question = 0
+    doubt: ExitReason | None = None
+    elsewhere = ""
+
+    # Monitoring.
+    is_on_ring = is_neighbour = False
+    estimated_interval = sighted_at = 0.0
+    """The mean interval and the time of the last sighting, for a peer that does not announce itself."""
+    due = inf
+    """When the failure detector checks it next."""
+    awaited_since = inf
+    """Since when its connection has been waiting for a reply."""
+    needs_ping = False
+    """Whether to ping it even if it is not silent."""
+    pinged_at = suspected_at = reported_at = -inf
+
+    # The current suspicion, which `clear_suspicion` resets.
+    pings = failed_probes = 0
+    """Unanswered pings, and consecutive unanswered probes."""
+    evidence: Evidence | None = None
+    """The result of the last probe."""
+    report: Suspicion | None = None
+    """What other members have reported about it."""
+    reporters: tuple[UUID | str, ...] = ()
+    was_reported_by_us = False
+    deadline = probe_at = report_stall_at = leaving_since = inf
+    vouched_at = -inf
 
     def __init__(self, uuid: UUID, endpoint: str, now: float, via: str = "hello") -> None:
         self.uuid = uuid
         self.endpoints = [endpoint]
         """Possible endpoints; the first is used."""
-        self.public_key: bytes | None = None
+        self.tried: set[str] = set()
         self.via = via
-        self.name = ""
-        self.headers: Mapping[str, str] = MappingProxyType({})
         self.groups: set[str] = set()
-        self.services: frozenset[str] = frozenset()
-        self.status = 0
-        self.told = 0
-        """The size of its HELLO in bytes; 0 until that arrives."""
         self.early: list[Event] = []
         """Messages received since its HELLO, buffered until this node can reach it."""
-        self.early_bytes = 0
-        self.state = PeerState.SIGHTED
-        self.met_at = self.heard_at = now
-
-        # announcements
-        self.interval: float | None = None
-        """Seconds between its announcements; None if it does not announce itself."""
-        self.place: Sighting | None = None
-        """The sighting with the source of its announcements."""
-        self.is_silent = self.has_no_subscriptions = False
-        """Whether it announced that it has published nothing so far, and that it subscribes to no topic."""
-        self.subscriptions_unknown_since = inf
-        """When its HELLO arrived, if it says neither there nor in announcements whether it subscribes."""
-
-        # the connection
-        self.link = LinkState.NONE
-        self.link_since = now
-        self.is_remote = False
-        """Whether a router or firewall is in between, which may drop the connection silently."""
-        self.tried: set[str] = set()
-        self.awaits_hello = False
-        """Whether it was a peer before it was connected, and its HELLO has not arrived yet."""
-        self.is_pinged = False
-        """Whether PING was sent since its last sign of life."""
+        self.met_at = self.heard_at = self.link_since = now
         self.message_at = now
         """When its connection last delivered something or was checked."""
-        self.answer_by = inf
-        """Deadline for the reply to PING, after which the suspicion in `doubt` is confirmed."""
-        self.checked_at = inf
-        self.question = 0
-        self.doubt: ExitReason | None = None
-        self.elsewhere = ""
-
-        # silence, for the failure detector
-        self.pause = 0.0
-        """Average seconds between the signs of life of a peer that does not announce itself."""
-        self.beat_at = self.counted_from = self.asked_at = now
-        """The last regular sign of life; the start of its silence, which is later if this process could not listen."""
-        self.asked = 0
-        """Queries sent since its last sign of life."""
-        self.has_news = False
-        """Whether to query it even if it is not silent, because the query carries our changed advertisement."""
-        self.silent = 0
-        """Consecutive unanswered probes."""
-        self.is_open = False
-        """Whether its port was open at the last probe."""
-        self.said_goodbye = False
-        self.suspected_at = self.due = self.deadline = self.probe_at = self.leaving_since = inf
-        self.vouched_at = -inf
+        self.silent_since = now
+        """The start of its silence, which is later than `heard_at` if this node was not listening for it."""
 
     @property
     def endpoint(self) -> str:
@@ -154,10 +166,35 @@ class PeerRecord:
         """Whether it is off-link, so that neither node receives the other's broadcasts."""
         return self.interval is not None and self.via != "beacon"
 
+    # -- suspicion
+
     @property
     def is_calm(self) -> bool:
-        """Whether it has no outstanding query, suspicion or goodbye."""
-        return not (self.asked or self.has_news or self.is_evasive or self.leaving_since < inf)
+        """Whether it has no outstanding ping, suspicion or goodbye."""
+        return not self.needs_ping and self.is_routine and self.state is not PeerState.EVASIVE
+
+    @property
+    def is_routine(self) -> bool:
+        """Whether the next ping is the first, and no report or goodbye prompted it."""
+        return not self.pings and self.report is None and self.leaving_since == inf
+
+    @property
+    def has_open_ping(self) -> bool:
+        """Whether it has to be pinged regardless of how long it has been silent."""
+        return self.needs_ping or not self.is_routine
+
+    @property
+    def is_open(self) -> bool:
+        """Whether its port was open at the last probe."""
+        return self.evidence is Evidence.ACCEPTS or self.evidence is Evidence.GREETS
+
+    def clear_suspicion(self) -> None:
+        """Forget all pings, probes and reports, because it was heard."""
+        self.pings = self.failed_probes = 0
+        self.evidence = self.report = None
+        self.reporters, self.was_reported_by_us = (), False
+        self.deadline = self.probe_at = self.report_stall_at = self.leaving_since = inf
+        self.vouched_at = -inf
 
     # -- groups
 

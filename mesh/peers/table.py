@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Collection, Iterator, Mapping
-from math import inf
 from types import MappingProxyType
 from typing import TYPE_CHECKING
 from uuid import UUID
@@ -18,11 +17,12 @@ from covey.discovery.announce.precautions import RttEstimator
 from covey.discovery.announce.wire import Advertisement
 from covey.discovery.sighting import Place
 
-from ..events import Entered, Evasive, Event, Exited, Joined, Left, Offered, Withdrew
+from ..events import Entered, Evasive, Event, Exited, Joined, Left, Offered, Recovered, Withdrew
 from ..headers import HEADER_KEY, HEADER_MESH, HEADER_TOPICS, key_text
 from ..peer import ExitReason, Liveness, Peer, Timings
 from .actions import Action, Disconnect
 from .failure_detector import FailureDetector
+from .ping_schedule import OwnIntervals
 from .record import LinkState, PeerRecord, PeerState
 
 if TYPE_CHECKING:
@@ -45,8 +45,9 @@ class PeerTable:
     """The records of peers. Changes add to `events` and `actions`, which the caller handles after each call.
 
     Args:
-        interval: returns our own announcement interval in seconds.
+        intervals: returns this node's current intervals.
         wall_offset: Unix time minus the clock of `now` in seconds, for converting times for users.
+        own: this node's UUID, which is its position on the ring.
 
     Attributes:
         former_sessions: sessions of peers that are gone.
@@ -56,16 +57,18 @@ class PeerTable:
         self,
         mesh: str,
         timings: Timings,
-        interval: Callable[[], float] = lambda: 1.0,
+        intervals: Callable[[], OwnIntervals] = OwnIntervals,
         wall_offset: float = 0.0,
-        promptness: RttEstimator | None = None,
+        rtt: RttEstimator | None = None,
+        *,
+        own: UUID = _NOBODY,
     ) -> None:
         self.records: dict[UUID, PeerRecord] = {}
         self.events: deque[Event] = deque()
         self.actions: deque[Action] = deque()
         self.former_sessions: BoundedTable[UUID, PeerSession] = BoundedTable(_MAX_FORMER)
         self.count = 0
-        self.detector = FailureDetector(self, timings, interval, promptness)
+        self.detector = FailureDetector(self, own, timings, intervals, rtt or RttEstimator())
         self._mesh = mesh
         self._wall_offset = wall_offset
         self._at: dict[str, UUID] = {}
@@ -149,11 +152,16 @@ class PeerTable:
         record.state = PeerState.EVASIVE
         self.events.append(Evasive(self.value(record)))
 
+    def recover(self, record: PeerRecord) -> None:
+        """Report that an evasive peer is alive."""
+        record.state = PeerState.ALIVE
+        self.events.append(Recovered(self.value(record)))
+
     def drop(self, record: PeerRecord, unconfirmed: int = 0) -> None:
         """Remove a record without an event; `unconfirmed` messages may not have reached it."""
         self.count -= record.is_ready
         record.state = PeerState.GONE
-        record.due = inf
+        self.detector.forget(record)
         del self.records[record.uuid]
         if self._at.get(record.endpoint) == record.uuid:
             del self._at[record.endpoint]
@@ -236,7 +244,8 @@ class PeerTable:
         record.public_key = advertisement.public_key
         record.headers = self._headers(advertisement, place)
         record.groups, record.services = set(advertisement.groups), frozenset(advertisement.services)
-        record.status, record.interval = advertisement.status, advertisement.interval
+        record.status = advertisement.status
+        self.detector.advertised(record, advertisement, now)
         record.is_silent = advertisement.is_silent
         record.has_no_subscriptions = advertisement.has_no_subscriptions
         record.awaits_hello = record.is_connected
@@ -253,10 +262,11 @@ class PeerTable:
             return
         self.detector.heard(record, now)
         if advertisement is not None:
-            record.interval = advertisement.interval
+            self.detector.advertised(record, advertisement, now)
             if not record.is_connected:  # otherwise it reports changes over the connection
                 record.status = advertisement.status
                 self.restate(record, advertisement.groups, advertisement.services)
+        self.detector.postpone(record, now)
 
     def moved(self, uuid: UUID, advertisement: Advertisement, place: Place) -> None:
         """Set the new address of a peer that is not connected."""

@@ -27,7 +27,7 @@ from covey.system.threads import ThreadedIterator
 from covey.values import Value
 
 from ..config import content
-from ..events import Evasive, Event, Exited, Offered, Withdrew
+from ..events import Evasive, Event, Exited, Offered, Recovered, Withdrew
 from ..peer import Liveness, Peer
 from ..streams import EventHub
 from ..topics.values import decode_value, encode_value
@@ -319,7 +319,7 @@ class Jobs(Generic[J, R]):
     # -- scheduling
 
     def _handle_event(self, event: Event) -> bool:
-        if isinstance(event, Offered | Withdrew | Evasive | Exited):
+        if isinstance(event, Offered | Withdrew | Evasive | Recovered | Exited):
             self._schedule()
         return False
 

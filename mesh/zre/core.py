@@ -122,7 +122,8 @@ class ZreCore:
                 record = records.get(action.uuid)
                 if record is None:
                     continue
-                if record.is_connected and not record.is_pinged:
+                is_routine = record.is_on_ring and record.pings == 1  # The datagram usually suffices.
+                if record.is_connected and not record.is_pinged and not is_routine:
                     self._outbound.ping(record)
                 if record.interval is None:
                     continue
@@ -486,7 +487,7 @@ class ZreCore:
                 if record.session.answered() >= record.question:
                     record.answer_by = inf
             case Doubt(uuid=uuid):
-                if (heard_at := self.table.last_heard(uuid)) is not None:
+                if (heard_at := self.table.detector.confirmed_at(uuid, now)) is not None:
                     self._outbound.send(record, Vouch(uuid, max(0.0, now - heard_at)))
             case Vouch(uuid=uuid, age=age):
                 self.table.detector.vouched(uuid, now - age)

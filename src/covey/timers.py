@@ -38,6 +38,17 @@ class EarliestTimer:
         if self.handle is None and due < inf:
             self.handle = self._loop.call_at(due, self._expire)
 
+    def postpone(self, due: float) -> None:
+        """Move the callback to a later loop time, unless it is due already or was cancelled."""
+        if (
+            self.handle is not None
+            and not self.handle.cancelled()
+            and self._loop.time() < due_at(self.handle) < due
+        ):
+            self.handle.cancel()
+            self.handle = None
+            self.set(due)
+
     def cancel(self) -> None:
         """Cancel the pending callback."""
         if self.handle is not None:

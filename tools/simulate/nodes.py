@@ -30,6 +30,7 @@ from covey.discovery.sighting import Place, Sighting
 from covey.mesh.events import Entered, Event, Exited
 from covey.mesh.peer import Timings
 from covey.mesh.peers.actions import Action, Ask, AskWitness, Evidence, Probe
+from covey.mesh.peers.ping_schedule import OwnIntervals
 from covey.mesh.peers.table import PeerTable
 from covey.system.interface import Flag, Hardware, Interface
 
@@ -76,7 +77,7 @@ class SimulatedListener(AnnouncementListener):
         self.announcer.update(Advertisement("", PORT, 0, "simulated"))
         self.core = BeaconCore(Announcement(uuid, PORT, announcer=self.announcer), OpenBeacons(), settings)
         self.directory = Directory()
-        self.table = PeerTable("simulated", _TIMINGS, lambda: self.core.interval)
+        self.table = PeerTable("simulated", _TIMINGS, lambda: OwnIntervals(self.core.interval))
         self._detector = self.table.detector
         self.view: set[UUID] = set()
         self.overrun = 0

@@ -9,11 +9,12 @@ from uuid import UUID
 import pytest
 from msgspec.structs import replace
 
-from covey.discovery.announce.wire import Advertisement
+from covey.discovery.announce.wire import Advertisement, Suspicion
 from covey.discovery.sighting import Place
 from covey.mesh.headers import key_text
 from covey.mesh.peer import Liveness, Timings
 from covey.mesh.peers.actions import AskWitness, Evidence, Probe
+from covey.mesh.peers.ping_schedule import OwnIntervals
 from covey.mesh.peers.table import PeerTable
 
 ADVERTISEMENT = Advertisement("peer", 7000, 7001, interval=1.0)
@@ -26,7 +27,7 @@ class Watch:
 
     def __init__(self, *, evasive: float = 5.0, interval: float = 1.0) -> None:
         self.now = 100.0
-        self.table = PeerTable("lab", Timings(evasive=evasive), lambda: interval)
+        self.table = PeerTable("lab", Timings(evasive=evasive), lambda: OwnIntervals(interval))
         self.detector = self.table.detector
         self.asked = 0
         self.machine: tuple[Evidence, float] | None = None
@@ -171,7 +172,7 @@ def test_a_stopped_peer_has_time_and_comes_back() -> None:
     peer = watch.table.peer(ONE)
     assert peer is not None
     assert peer.liveness is Liveness.ALIVE
-    assert watch.names() == ["Entered", "Evasive"]
+    assert watch.names() == ["Entered", "Evasive", "Recovered"]
 
 
 @pytest.mark.parametrize("end", ["the calls end", "its machine goes"])
@@ -288,7 +289,7 @@ def test_a_peer_suspected_before_a_local_pause_is_not_dropped_for_it(sleep: floa
     peer = watch.table.peer(ONE)
     assert peer is not None
     assert peer.liveness is Liveness.ALIVE
-    assert watch.names() == ["Entered", "Evasive"]
+    assert watch.names() == ["Entered", "Evasive", "Recovered"]
 
 
 def test_a_tenth_of_the_interval_finds_a_dead_peer_in_a_tenth_of_the_time() -> None:
@@ -347,7 +348,7 @@ def test_a_peer_that_moved_is_found_there() -> None:
     assert watch.names() == ["Entered", "Exited goodbye"]
 
 
-def test_checks_of_many_peers_are_batched() -> None:
+def test_peers_that_are_heard_in_time_cause_no_wake_ups() -> None:
     watch = Watch(interval=8.0)
     for number in range(1, 201):
         watch.meet(UUID(int=number), replace(ADVERTISEMENT, interval=8.0))
@@ -362,7 +363,7 @@ def test_checks_of_many_peers_are_batched() -> None:
 
     watch.detector.handle_timeout = counted  # type: ignore[method-assign]
     watch.pass_time(16.0)
-    assert 8 <= looks <= 41
+    assert looks == 0
     assert watch.asked == 0
 
 
@@ -467,7 +468,7 @@ def test_changes_are_sent_to_off_link_peers_in_batches_until_answered() -> None:
     for uuid in far:
         watch.meet(uuid, replace(ADVERTISEMENT, interval=40.0), via="etcd")
     watch.meet(UUID(int=101), replace(ADVERTISEMENT, interval=40.0))
-    watch.detector.inform(watch.now)
+    watch.detector.ping_all(watch.now)
     watch.now -= 0.02
     for told in (25, 50, 75, 100):
         watch.pass_time(0.05)
@@ -487,7 +488,7 @@ def test_changes_are_sent_to_off_link_peers_in_batches_until_answered() -> None:
 def test_an_expired_record_triggers_a_check(found: Evidence, end: str) -> None:
     watch = Watch(interval=40.0)
     watch.meet(ONE, replace(ADVERTISEMENT, interval=40.0), via="etcd")
-    watch.detector.said_goodbye(ONE, watch.now, ran_out=True)
+    watch.detector.reported(ONE, "etcd", Suspicion.UNREACHABLE, watch.now)
     watch.machine = (found, 0.01)
     watch.drain()
     watch.pass_time(20.0, answers=lambda: found is Evidence.GREETS)
@@ -497,17 +498,10 @@ def test_an_expired_record_triggers_a_check(found: Evidence, end: str) -> None:
 def test_an_unresponsive_peer_with_an_expired_record_exits_early() -> None:
     watch = Watch(interval=40.0)
     watch.meet(ONE, replace(ADVERTISEMENT, interval=40.0), via="etcd")
-    watch.detector.said_goodbye(ONE, watch.now, ran_out=True)
-    watch.pass_time(15.0)
-    assert watch.names() == ["Entered", "Exited expired"]
-
-
-def test_an_expired_record_does_not_hasten_the_verdict_in_a_small_mesh() -> None:
-    watch = Watch()
-    watch.meet(ONE, via="etcd")
-    watch.detector.said_goodbye(ONE, watch.now, ran_out=True)
-    watch.pass_time(1.0)
-    assert watch.names() == ["Entered"]
+    watch.detector.reported(ONE, "etcd", Suspicion.UNREACHABLE, watch.now)
+    watch.machine = (Evidence.SILENT, inf)
+    watch.pass_time(1.5)
+    assert watch.names() == ["Entered", "Evasive", "Exited expired"]
 
 
 def test_a_peer_that_is_heard_after_all_is_not_asked_any_more() -> None:
@@ -525,7 +519,7 @@ def test_a_peer_that_is_heard_after_all_is_not_asked_any_more() -> None:
 def test_queries_slow_down_when_replies_take_seconds() -> None:
     watch = Watch()
     for _ in range(16):
-        watch.detector._promptness.answered(watch.now, watch.now + 1.0)
+        watch.detector._rtt.answered(watch.now, watch.now + 1.0)
     watch.meet(ONE)
     watch.pass_time(3.0)
     assert watch.asked == 0

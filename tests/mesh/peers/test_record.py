@@ -10,7 +10,7 @@ import pytest
 from covey.errors import ProtocolError
 from covey.mesh.headers import MAX_GROUPS
 from covey.mesh.peer import Liveness, Timings
-from covey.mesh.peers.failure_detector import fixed_times
+from covey.mesh.peers.fixed_times import fixed_times
 from covey.mesh.peers.record import MAX_ENDPOINTS, LinkState, PeerRecord, PeerState
 from covey.mesh.peers.session import PeerSession
 from covey.mesh.peers.table import PeerTable

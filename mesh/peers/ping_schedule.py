@@ -1,0 +1,128 @@
+"""Decides when a peer is pinged, and how long each step of failure detection takes.
+
+Only ring neighbours are expected to be heard every probe interval. One ping and its ack serve both nodes, so the
+node that is behind on the ring sends the ping. Any other peer is pinged as a last resort: on the link when its
+announcement is overdue, and beyond it in a slow round of one ping per probe interval.
+
+Routine pings are aligned to one tick per probe interval, because waking the process costs more than a datagram.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from math import ceil, floor
+from typing import NamedTuple
+from uuid import UUID
+
+from covey.discovery.announce.precautions import RttEstimator
+from covey.discovery.beacon.pace import phase_of
+
+from ..peer import Timings
+from .record import PeerRecord
+from .ring import Ring
+
+# fmt: off
+#                          unit         meaning
+PING_AFTER = 1.15        # intervals    of silence before a peer is pinged; its next packet may be late
+SUSPECT_AFTER = 1.75     # intervals    of silence before a peer is suspect
+RETRY = 0.05             # intervals    between pings, because datagrams get lost
+_LATEST_TICK = 1.1       # intervals    of silence by which the tick must have pinged a neighbour
+_EARLIEST_IN_ROUND = 0.7 # rounds       of silence before an off-link peer is pinged. The two nodes of a pair
+#                                       pick different times up to PING_AFTER, so one ping serves both
+_MIN_PING_SHARE = 1 / 3  # share        of the usual pings that suffices when slow round trips space them out
+# Peers that do not announce themselves: their interval is estimated.
+_MIN_ESTIMATE = 0.2      # evasive      is the minimum estimate: one second by default
+_SMOOTHING = 0.1         # weight       of the newest sample in the moving average
+_MAX_SAMPLE = 1.6        # averages     at which a sample is capped, so that one outage cannot add minutes
+# fmt: on
+
+
+class OwnIntervals(NamedTuple):
+    """This node's current intervals, in seconds."""
+
+    announcement: float = 1.0
+    probe: float = 1.0
+
+
+class PingSchedule:
+    """Computes the times for one node's failure detector. All times are monotonic seconds.
+
+    Attributes:
+        delay: the extra seconds that replies currently get because round trips are slow.
+    """
+
+    def __init__(
+        self,
+        own: UUID,
+        ring: Ring,
+        timings: Timings,
+        intervals: Callable[[], OwnIntervals],
+        rtt: RttEstimator,
+    ) -> None:
+        self.delay = 0.0
+        self._phase = phase_of(own)
+        self._ring = ring
+        self._timings = timings
+        self._own = intervals
+        self._rtt = rtt
+        self._scale = min(1.0, timings.evasive / SUSPECT_AFTER)
+        """A short `evasive` scales all intervals down."""
+
+    def update_delay(self, now: float) -> None:
+        """Adapt to the current round-trip time."""
+        self.delay = self._rtt.delay(now)
+
+    def interval(self, record: PeerRecord) -> float:
+        """Return the interval in which the steps from silence to a verdict are measured for a peer."""
+        if record.is_on_ring or record.report is not None:
+            return self._scale * max(record.probe_interval, self._own().probe)
+        return self._announcement_interval(record)
+
+    def _announcement_interval(self, record: PeerRecord) -> float:
+        """Return a peer's interval, at least our own, because nodes on a link slow down at different times."""
+        if record.interval is None:
+            return record.estimated_interval
+        return self._scale * max(record.interval, self._own().announcement)
+
+    def first_ping_at(self, record: PeerRecord) -> float:
+        """Return when to ping a peer if it stays silent."""
+        interval, since = self.interval(record), record.silent_since
+        if record.is_on_ring and record.is_beyond:
+            period = interval * len(self._ring.members)
+        else:
+            period = self._announcement_interval(record)
+        if record.is_neighbour and (record.is_beyond or period > interval):
+            if self._ring.is_ahead(record):
+                return self._tick(since + _LATEST_TICK * interval, interval, floor)
+            return since + PING_AFTER * interval + self.delay
+        if record.is_beyond and (record.is_on_ring or not record.is_connected):
+            spread = (phase_of(record.uuid) - self._phase) % 1
+            due = since + period * (_EARLIEST_IN_ROUND + (PING_AFTER - _EARLIEST_IN_ROUND) * spread)
+        else:
+            due = since + PING_AFTER * period + self.delay
+        due = self._tick(due, interval if period > interval else RETRY * interval, ceil)
+        return min(due, record.awaited_since + PING_AFTER * interval + self.delay)
+
+    def _tick(self, time: float, step: float, rounded: Callable[[float], int]) -> float:
+        return (rounded(time / step - self._phase) + self._phase) * step
+
+    def was_pinged(self, record: PeerRecord, times: int) -> bool:
+        """Whether a peer has ignored enough pings; one suffices over a connection, which is reliable."""
+        if record.interval is None and record.report is None:
+            return record.pings > 0
+        share = 1.0
+        if self.delay and record.is_on_ring:
+            share = min(max(RETRY * self.interval(record) / self.delay, _MIN_PING_SHARE), 1.0)
+        return record.pings >= share * times
+
+    def start_estimate(self, record: PeerRecord, now: float) -> None:
+        """Assume the interval at which a peer becomes suspect after `evasive` seconds."""
+        record.sighted_at, record.estimated_interval = now, self._timings.evasive / SUSPECT_AFTER
+
+    def update_estimate(self, record: PeerRecord, now: float) -> None:
+        """Learn from a sighting of a peer that does not announce its interval."""
+        sample, record.sighted_at = now - record.sighted_at, now
+        estimate = record.estimated_interval
+        if sample >= _SMOOTHING * estimate:
+            estimate += _SMOOTHING * (min(sample, _MAX_SAMPLE * estimate) - estimate)
+            record.estimated_interval = max(estimate, _MIN_ESTIMATE * self._timings.evasive)

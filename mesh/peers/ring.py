@@ -1,0 +1,86 @@
+"""The ring: peers sorted by UUID. Each node monitors its neighbours there on behalf of the whole mesh.
+
+UUIDs begin with random bytes in every trust mode, so a node's neighbours seldom share its machine. Views of the
+ring need not agree, because every node answers every ping.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Iterable, Iterator
+from itertools import islice
+from uuid import UUID
+
+from .record import PeerRecord
+
+_NEIGHBOURS_PER_SIDE = 2
+_MAX_PER_SIDE = 32
+"""Maximum neighbours on each side while some are suspect."""
+_POSITIONS = 1 << 128
+
+
+class Ring:
+    """The peers that take part in ring monitoring, as seen by the node `own`.
+
+    Attributes:
+        members: the peers, sorted by UUID.
+        neighbours: the members that this node monitors, as of the last `update`.
+    """
+
+    def __init__(self, own: UUID) -> None:
+        self.members: list[PeerRecord] = []
+        self.neighbours: list[PeerRecord] = []
+        self._own = own
+        self._positions: list[int] = []
+
+    def add(self, record: PeerRecord) -> None:
+        """Add a peer that is not a member yet."""
+        index = bisect_left(self._positions, record.uuid.int)
+        self._positions.insert(index, record.uuid.int)
+        self.members.insert(index, record)
+        record.is_on_ring = True
+
+    def remove(self, record: PeerRecord) -> None:
+        """Remove a member."""
+        index = bisect_left(self._positions, record.uuid.int)
+        del self._positions[index], self.members[index]
+
+    def update(self) -> list[PeerRecord]:
+        """Choose this node's neighbours, and return the new ones.
+
+        A neighbour with unanswered pings stays one, because the node that displaced it may never have met it.
+        """
+        chosen = self.around(self._own)
+        added = [record for record in chosen if not record.is_neighbour]
+        chosen += [one for one in self.neighbours if one.pings and one.is_ready and one not in chosen]
+        for record in self.neighbours:
+            record.is_neighbour = False
+        for record in chosen:
+            record.is_neighbour = True
+        self.neighbours = chosen
+        return added
+
+    def around(self, uuid: UUID) -> list[PeerRecord]:
+        """Return the neighbours of a node."""
+        start, size = bisect_left(self._positions, uuid.int), len(self.members)
+        after = self._side(uuid, range(start - size, start))
+        before = self._side(uuid, range(start - 1, start - 1 - size, -1))
+        return list(dict.fromkeys((*after, *before)))
+
+    def _side(self, uuid: UUID, indexes: Iterable[int]) -> Iterator[PeerRecord]:
+        """Yield the neighbours on one side.
+
+        Two more step in for each suspect one, so a long run of failed nodes is covered in logarithmic time.
+        """
+        wanted = _NEIGHBOURS_PER_SIDE
+        for index in islice(indexes, _MAX_PER_SIDE):
+            record = self.members[index]
+            if record.uuid.int != uuid.int:
+                yield record
+                wanted += 1 if record.is_evasive else -1
+                if not wanted:
+                    return
+
+    def is_ahead(self, record: PeerRecord) -> bool:
+        """Whether a peer is in the half of the ring that follows this node; that holds for one node of each pair."""
+        return (record.uuid.int - self._own.int) % _POSITIONS < _POSITIONS // 2
