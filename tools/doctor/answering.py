@@ -7,6 +7,7 @@ import os
 import socket
 import time
 from collections.abc import Callable
+from contextlib import closing
 from typing import Any
 
 from covey.discovery.beacon.routes import Mode
@@ -15,6 +16,7 @@ from covey.messaging import Rep
 
 from .beacon_listener import BeaconListener
 from .link_layer import own_link_addresses
+from .multicast import MulticastResponder
 from .protocol import (
     MAX_COUNT,
     MAX_MESSAGE,
@@ -52,10 +54,10 @@ async def answer(listener: BeaconListener, key: bytes | None, on_ready: Callable
             await rep.bind(f"tcp://*:{PORT}")
             echoes = Echoes(udp)
             tasks.create_task(echoes.answer(), name="echoes")
-            answering = Answering(listener, key, echoes, free_port)
-            on_ready()
-            while True:
-                await rep.send(encode(await answering.reply(await rep.recv_multipart())))
+            with closing(Answering(listener, key, echoes, free_port)) as answering:
+                on_ready()
+                while True:
+                    await rep.send(encode(await answering.reply(await rep.recv_multipart())))
 
 
 class Answering:
@@ -66,6 +68,11 @@ class Answering:
         self._key = key
         self._echoes = echoes
         self._free_port = free_port
+        self._multicast = MulticastResponder(listener.interfaces)
+
+    def close(self) -> None:
+        """End a test that is still running."""
+        self._multicast.close()
 
     async def reply(self, frames: list[bytes]) -> dict[str, Any]:
         """Return the reply to a request."""
@@ -82,6 +89,8 @@ class Answering:
                     return {"heard": [self._listener.heard[uuid] for uuid in uuids_in(question)]}
                 case "send":
                     return await self._send(question)
+                case "join" | "multicast" | "leave":
+                    return await self._multicast.reply(question)
                 case "echoed":
                     return {"arrived": self._echoes.arrived[bytes.fromhex(str(question.get("series")))]}
         except (ProtocolError, ValueError, TypeError, OverflowError) as error:

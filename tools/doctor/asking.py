@@ -6,6 +6,7 @@ import asyncio
 import os
 import time
 from collections.abc import Iterable, Mapping, Sequence
+from functools import partial
 from ipaddress import ip_address, ip_interface
 from typing import Any
 from uuid import uuid4
@@ -17,12 +18,13 @@ from covey.discovery.strangers import Stranger
 from covey.endpoint import TcpAddress
 from covey.errors import CoveyError, ProtocolError
 from covey.messaging import Req
-from covey.system.interface import Hardware, Interface
+from covey.system.interface import Flag, Hardware, Interface
 from covey.system.interfaces import zone_of
 
 from .beacon_listener import BeaconListener
 from .facts import PathFacts, Series
 from .link_layer import known_link_address, link_addresses, ping
+from .multicast import examine_multicast
 from .probe_host import look_up
 from .protocol import (
     MAX_MESSAGE,
@@ -183,9 +185,17 @@ async def _ask(facts: PathFacts, endpoint: str, listener: BeaconListener, key: b
             networks=(facts.networks[0], theirs),
         )
         try:
-            return await _compare(facts, req, listener, int(hello["door"]))
+            facts = await _compare(facts, req, listener, int(hello["door"]))
+            return await _with_multicast(facts, req, listener.interfaces)
         except _BAD_REPLY:
             return facts
+
+
+async def _with_multicast(facts: PathFacts, req: Req, interfaces: Sequence[Interface]) -> PathFacts:
+    link = next((one for one in interfaces if _is_on_link(facts.target, one)), None)
+    if link is None or facts.leaves_by == "lo" or not link.has(Flag.MULTICAST):
+        return facts
+    return replace(facts, multicast=await examine_multicast(partial(_request, req), link, facts.target))
 
 
 async def _compare(facts: PathFacts, req: Req, listener: BeaconListener, free_port: int) -> PathFacts:

@@ -211,6 +211,19 @@ class Series(Value):
     """Round-trip times, seconds."""
 
 
+class MulticastFacts(Value):
+    """What became of datagrams like those of topics between this host and another one."""
+
+    outbound: Series = Series()
+    inbound: Series = Series()
+    is_flooded: bool | None = None
+    """Whether a host got a group that it had not joined; None if neither host can see that."""
+    is_wireless: bool = False
+    """Whether either host uses Wi-Fi."""
+    error: str = ""
+    """Why the test could not run; empty if it ran."""
+
+
 class PathFacts(Value):
     """The path between this host and another one; what was not tested keeps its default."""
 
@@ -271,3 +284,5 @@ class PathFacts(Value):
     """The peer's clock minus ours, in seconds."""
     beacons: Mapping[str, tuple[Series, Series]] | None = None
     """Beacons to the peer and from it, by mode; None if they were not tested."""
+    multicast: MulticastFacts | None = None
+    """None if the peer is not on this host's link."""

@@ -7,6 +7,7 @@ from ipaddress import ip_interface
 
 from .facts import Finding, PathFacts, Series, Verdict, fault, note, ok, warning
 from .judge_host import around_vpn
+from .judge_multicast import judge_multicast
 from .protocol import PORT
 
 _SKEW = 5.0
@@ -32,6 +33,8 @@ def judge_path(facts: PathFacts) -> list[Finding]:
     findings += _udp(facts)
     if facts.handshake:
         findings += [*_secret(facts), *_free_ports(facts), *_size(facts), _clock(facts), *_beacons(facts)]
+    if facts.multicast is not None:
+        findings += judge_multicast(facts.multicast, facts.peer)
     return findings
 
 

@@ -1,4 +1,4 @@
-"""Tests that need raw sockets: ARP (RFC 826, 5227), ICMP echoes (RFC 792), IGMP queries, and frames with our own MAC.
+"""Tests that need raw sockets: ARP (RFC 826, 5227), ICMP echoes (RFC 792), IGMP queries, cloned MACs and flooding.
 
 ::
 
@@ -21,10 +21,12 @@ import struct
 import time
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
+from ipaddress import ip_address
 from pathlib import Path
+from typing import NamedTuple
 
-from covey.system.datagrams import allow_fragments
+from covey.system.datagrams import allow_fragments, set_receive_buffer
 from covey.system.interface import Hardware, Interface
 from covey.system.interfaces import list_interfaces
 from covey.system.readers import socket_watcher
@@ -285,10 +287,70 @@ def _filter_by_mac(link: socket.socket, mac: bytes) -> None:
         (_RETURN, 0, 0, 64),
         (_RETURN, 0, 0, 0),
     ]
+    _attach_filter(link, program)
+
+
+def _attach_filter(link: socket.socket, program: list[tuple[int, int, int, int]]) -> None:
     code = ctypes.create_string_buffer(b"".join(_INSTRUCTION.pack(*each) for each in program))
     link.setsockopt(
         socket.SOL_SOCKET, _ATTACH_FILTER, struct.pack("HL", len(program), ctypes.addressof(code))
     )
+
+
+class _IpLayout(NamedTuple):
+    """The EtherType of an IP version, and offsets in its packets."""
+
+    ether_type: int
+    protocol: int
+    destination: slice
+    udp_port: int
+
+
+_IP_LAYOUTS = {4: _IpLayout(_IPV4, 9, slice(16, 20), 22), 6: _IpLayout(0x86DD, 6, slice(24, 40), 42)}
+_LOAD_BYTE = 0x30
+_SOL_PACKET, _ADD_MEMBERSHIP, _ALL_MULTICAST, _MULTICAST_FRAME = 263, 1, 2, 2
+_MAX_SNIFFED = 2000
+
+
+@contextmanager
+def multicast_sniffer(interface: Interface, port: int) -> Iterator[socket.socket | None]:
+    """Buffer the multicast for a UDP port that reaches an interface, without joining any group.
+
+    Yields a socket for `sniffed_groups`, or None if that is not permitted.
+    """
+    layout = _IP_LAYOUTS[interface.family]
+    program = [
+        (_LOAD_BYTE, 0, 0, layout.protocol),
+        (_JUMP_EQUAL, 0, 3, socket.IPPROTO_UDP),
+        (_LOAD_HALF, 0, 0, layout.udp_port),
+        (_JUMP_EQUAL, 0, 1, port),
+        (_RETURN, 0, 0, 64),
+        (_RETURN, 0, 0, 0),
+    ]
+    with ExitStack() as stack:
+        try:
+            link = stack.enter_context(packet_socket())
+            _attach_filter(link, program)
+            set_receive_buffer(link, 4 << 20)
+            # A network card drops the frames of other groups unless it is told to pass all multicast.
+            membership = struct.pack("iHH8x", interface.index, _ALL_MULTICAST, 0)
+            link.setsockopt(_SOL_PACKET, _ADD_MEMBERSHIP, membership)
+            link.bind((interface.name, layout.ether_type))
+        except OSError:
+            yield None
+        else:
+            yield link
+
+
+def sniffed_groups(link: socket.socket) -> Counter[str]:
+    """Return the number of packets that a sniffer has buffered for each group."""
+    groups: Counter[str] = Counter()
+    with suppress(OSError):
+        for _ in range(_MAX_SNIFFED):
+            packet, (_, ether_type, kind, *_) = link.recvfrom(64)
+            if kind == _MULTICAST_FRAME:
+                groups[str(ip_address(packet[_IP_LAYOUTS[4 if ether_type == _IPV4 else 6].destination]))] += 1
+    return groups
 
 
 IGMP_QUERY = 0x11

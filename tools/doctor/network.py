@@ -16,9 +16,11 @@ from .asking import examine_path, visit
 from .beacon_listener import BeaconListener
 from .facts import Finding, HostFacts, LanFacts
 from .judge_lan import judge_lan, judge_neighbours
+from .judge_multicast import judge_unwanted
 from .judge_path import judge_path, judge_visits
 from .link_layer import IGMP_QUERY, igmp_messages, others_with, own_mac_frames
 from .membership import judge_membership
+from .multicast import unwanted_topics
 from .routes import known_answers, silent_hosts, strays
 
 
@@ -64,10 +66,12 @@ async def examine_network(
     """Return the findings."""
     used = host.used
     async with BeaconListener(used, ours.codec) as listener:
-        facts = await _listen(listener, wait, has_peer=peer is not None)
+        with unwanted_topics(used) as unwanted:
+            facts = await _listen(listener, wait, has_peer=peer is not None)
         findings = judge_lan(facts, {row.interface.address for row in host.candidates})
         is_open = ours.codec is None
         findings += judge_neighbours(facts, host, ours.mesh, is_open=is_open, has_keys=ours.has_keys)
+        findings += judge_unwanted(unwanted, suggests_test=peer is None and bool(facts.strangers))
         others = facts.strangers or silent_hosts(used, facts.known_answers)
         if peer is not None:
             path = await examine_path(peer, listener, used, ours.key, dict(host.mtus), others)

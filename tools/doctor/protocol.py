@@ -8,6 +8,9 @@
     {"do": "heard", "uuids": [HEX, ...]}   -> {"heard": [N, ...]}
     {"do": "send", "uuids": {MODE: HEX, ...}, "count": N}  -> {"sent": {MODE: N, ...}}    after they were sent
     {"do": "echoed", "series": HEX}        -> {"arrived": N}
+    {"do": "join", "address": ADDRESS, "groups": [N, N, N]}  -> {"wireless": BOOL or null}    see `multicast`
+    {"do": "multicast"}                    -> {}          after the datagrams were sent
+    {"do": "leave"}                        -> {"arrived": N, "flooded": N or null}
 
 The proof is an HMAC-SHA256 of the role and nonce, under the mesh's key for the purpose `doctor`; it is empty
 without a secret. Echo datagrams begin with `MAGIC` and eight bytes that identify their series. They are
