@@ -1,0 +1,1 @@
+"""Measures one publisher with many subscribers; see `__main__`."""
