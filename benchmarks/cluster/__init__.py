@@ -1,0 +1,1 @@
+"""Compares cluster membership in covey and Serf; see `python -m benchmarks.cluster --help`."""
