@@ -8,13 +8,14 @@ import os
 import click
 
 from covey.errors import InterfaceError, KeyFileError, ResourceError
+from covey.system.limits import FILE_LIMIT_REMEDY
 
 REMEDIES = {
     errno.EADDRINUSE: "another program uses it; stop that program or choose another one",
     errno.EACCES: "run this as a user with permission, for example root",
     errno.EPERM: "run this as a user with permission, for example root",
     errno.EADDRNOTAVAIL: "no interface of this host has that address; see `covey interfaces`",
-    errno.EMFILE: "raise the limit on open files (`ulimit -n`)",
+    errno.EMFILE: FILE_LIMIT_REMEDY,
     errno.ENFILE: "raise the system's limit on open files",
     errno.ENOENT: "check the path",
     errno.ENOTDIR: "check the path",

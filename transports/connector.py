@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import socket
 from collections.abc import Callable
 
@@ -45,9 +46,8 @@ class Backoff:
 
 def jitter() -> float:
     """Return a random number in [0, 1)."""
-    import random  # the import takes a millisecond, and is not needed if the first attempt succeeds
-
-    return random.random()
+    # Importing `random` takes a millisecond, and fails when the process has no free descriptors.
+    return int.from_bytes(os.urandom(4)) / (1 << 32)
 
 
 class Connector:

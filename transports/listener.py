@@ -3,21 +3,19 @@
 from __future__ import annotations
 
 import asyncio
-import errno
 import socket
 from collections.abc import Callable
 
 from covey.forked import close_in_children
+from covey.system.descriptors import ACCEPT_PAUSE, OUT_OF_RESOURCES, accept_socket
 from covey.system.readers import socket_watcher
 from covey.unexpected import note
 
 from .transport import ListeningSocket
 
 _ACCEPTS_PER_WAKE = 16
-_ACCEPT_RETRY_DELAY = 0.5  # seconds to stop accepting after running out of descriptors
 _MAX_REFUSALS = 8
 """Accepting pauses once this many connections are refused in one event loop iteration."""
-_OUT_OF_RESOURCES = frozenset((errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM))
 
 
 class Listener:
@@ -53,13 +51,13 @@ class Listener:
         refused = 0
         for _ in range(_ACCEPTS_PER_WAKE):
             try:
-                sock, _ = self._sock.accept()
+                sock, _ = accept_socket(self._sock)
             except (BlockingIOError, InterruptedError, ConnectionAbortedError):
                 break
             except OSError as error:
                 self._failed(error)
-                if error.errno in _OUT_OF_RESOURCES:
-                    self._pause(_ACCEPT_RETRY_DELAY)
+                if error.errno in OUT_OF_RESOURCES:
+                    self._pause(ACCEPT_PAUSE)
                 return
             try:
                 sock.setblocking(False)

@@ -55,7 +55,7 @@ class TupleStore:
     def __len__(self) -> int:
         return len(self._entries)
 
-    def __contains__(self, key: str) -> bool:
+    def __contains__(self, key: object) -> bool:
         return key in self._entries
 
     def accept(self, received: Publish, now: float) -> TupleChange:

@@ -10,6 +10,7 @@ from collections.abc import Callable, Sequence
 
 from covey.errors import InterfaceError, ResourceError
 from covey.forked import close_in_children
+from covey.system.descriptors import ACCEPT_PAUSE, OUT_OF_RESOURCES, accept_socket
 from covey.system.readers import socket_watcher
 from covey.system.sockets import bind_port, open_socket, reserve_address
 
@@ -46,6 +47,7 @@ class Ports:
         self.topics: list[socket.socket] = []
         self._pending: dict[socket.socket, asyncio.TimerHandle] = {}
         """Accepted connections that have sent nothing yet, each with its timer."""
+        self._resume: asyncio.TimerHandle | None = None
         try:
             self.mailbox = listen(addresses)
             self.topics = listen(addresses)
@@ -83,8 +85,11 @@ class Ports:
         """Accept a connection, and hand it over once it sends something or has been silent for a moment."""
         loop, is_for_topics = asyncio.get_running_loop(), listening in self.topics
         try:
-            sock, where = listening.accept()
-        except OSError:
+            sock, where = accept_socket(listening)
+        except OSError as error:
+            if error.errno in OUT_OF_RESOURCES:
+                self.stop_accepting()
+                self._resume = loop.call_later(ACCEPT_PAUSE, self.start_accepting, adopt)
             return
         sock.setblocking(False)
 
@@ -103,6 +108,8 @@ class Ports:
 
     def stop_accepting(self) -> None:
         """Stop accepting connections."""
+        if self._resume is not None:
+            self._resume.cancel()
         watcher = socket_watcher(asyncio.get_running_loop())
         for one in self.sockets:
             watcher.remove_reader(one.fileno())

@@ -48,7 +48,7 @@ class NoFiles:
 
 def take_descriptors() -> list[int]:
     """Use up all file descriptors."""
-    resource.setrlimit(resource.RLIMIT_NOFILE, (96, resource.getrlimit(resource.RLIMIT_NOFILE)[1]))
+    resource.setrlimit(resource.RLIMIT_NOFILE, (96, 96))
     taken = []
     while True:
         try:

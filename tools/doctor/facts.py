@@ -163,6 +163,8 @@ class HostFacts(Value):
     """Bridges of this host that snoop IGMP but are not queriers."""
     now: float = 0.0
     """Unix seconds."""
+    file_limit: int | None = None
+    """How many files a process may open; None if there is no limit."""
     tipc: str = ""
     tipc_available: bool = False
 

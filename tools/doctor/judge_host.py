@@ -8,12 +8,15 @@ from ipaddress import IPv4Network
 from covey.discovery.beacon.codec import MULTICAST_V4
 from covey.discovery.interfaces import INNER, MUTE, Candidate
 from covey.system.interface import Flag, Hardware, Interface
+from covey.system.limits import FILE_LIMIT_REMEDY
 
 from .facts import Detour, Finding, HostFacts, Queue, Verdict, fault, note, ok, warning
 from .firewall import judge_firewall
 
 _MIN_MTU = 1280
 """The minimum that IPv6 requires (RFC 8200, section 5)."""
+_MIN_FILES = 4096
+"""Enough descriptors for a mesh of 1000 nodes that all publish and subscribe."""
 _MIN_PLAUSIBLE_TIME = 1_735_689_600.0
 """The start of 2025; an earlier clock was never set."""
 _SIBLINGS = ("macvlan", "ipvlan")
@@ -41,6 +44,7 @@ def judge_host(facts: HostFacts) -> list[Finding]:
         *judge_firewall(facts.firewall, facts.port),
         *_names(facts),
         *_clock(facts),
+        *_files(facts),
         *_bridges(facts),
         Finding("tipc", Verdict(not facts.tipc_available), facts.tipc or "TIPC: unknown"),
     ]
@@ -329,6 +333,15 @@ def _names(facts: HostFacts) -> Iterator[Finding]:
 
 def _is_loopback(address: str) -> bool:
     return address.startswith("127.") or address == "::1"
+
+
+def _files(facts: HostFacts) -> Iterator[Finding]:
+    if facts.file_limit is not None and facts.file_limit < _MIN_FILES:
+        text = (
+            f"a process may open only {facts.file_limit} files, "
+            f"so a node can exchange topics with fewer than {facts.file_limit // 2} peers"
+        )
+        yield warning("open files", text, FILE_LIMIT_REMEDY)
 
 
 def _clock(facts: HostFacts) -> Iterator[Finding]:

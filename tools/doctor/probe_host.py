@@ -18,6 +18,7 @@ from covey.errors import InterfaceError, ResourceError
 from covey.system.datagrams import join_group
 from covey.system.interface import Flag, Interface
 from covey.system.interfaces import list_interfaces, zone_of
+from covey.system.limits import file_limit
 from covey.transports.lookup import lookup
 from covey.transports.tipc.availability import probe as probe_tipc
 
@@ -64,6 +65,7 @@ def inspect_host(pins: Sequence[str]) -> HostFacts:
         detours=detours(used),
         snooping_bridges=_snooping_bridges(),
         now=time.time(),
+        file_limit=file_limit(),  # The command line has raised it as far as a node could.
         tipc=tipc.describe(),
         tipc_available=tipc.available,
     )

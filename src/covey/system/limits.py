@@ -6,18 +6,31 @@ import sys
 from contextlib import suppress
 from typing import Final
 
+if sys.platform != "win32":
+    import resource  # A later import could fail for lack of a descriptor.
+
+FILE_LIMIT_REMEDY: Final = (
+    "raise the hard limit: `ulimit -n 65536` as root, LimitNOFILE=65536 in a systemd unit, "
+    "or `--ulimit nofile=65536` for a container"
+)
 _MAX_FILES: Final = 10_240 if sys.platform == "darwin" else 65_536
 """The open-file limit to request. macOS allows no more (OPEN_MAX), even where its hard limit is infinite. Some programs
 that covey starts close every descriptor up to the limit, which takes minutes where it is a billion.
 """
 
 
+def file_limit() -> int | None:
+    """Return how many files this process may open; None if there is no limit."""
+    if sys.platform == "win32":
+        return None
+    soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+    return None if soft == resource.RLIM_INFINITY else soft
+
+
 def allow_many_files() -> None:
     """Raise the open-file limit if it is low and the OS allows it. The default on macOS is 256."""
     if sys.platform == "win32":
         return  # this system has no such limit
-    import resource
-
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     wanted = _MAX_FILES if hard == resource.RLIM_INFINITY else min(hard, _MAX_FILES)
     if soft != resource.RLIM_INFINITY and soft < wanted:
@@ -29,8 +42,6 @@ def resident_memory() -> int:
     """Return this process's resident memory in bytes, or its peak on macOS."""
     if sys.platform == "win32":
         return _working_set()
-    import resource
-
     try:
         with open("/proc/self/statm", encoding="ascii") as file:
             return int(file.read().split()[1]) * resource.getpagesize()

@@ -11,6 +11,8 @@ from contextlib import suppress
 from functools import cache
 from typing import TYPE_CHECKING, Any, Final
 
+from .descriptors import create_socket
+
 if TYPE_CHECKING:
     Buffer = bytes | bytearray | memoryview
 
@@ -40,7 +42,7 @@ COUNTS_UNACKNOWLEDGED: Final = sys.platform != "win32"
 
 def open_socket(family: int, kind: int, protocol: int = 0) -> socket.socket:
     """Return a new non-blocking socket."""
-    sock = socket.socket(family, kind, protocol)
+    sock = create_socket(family, kind, protocol)
     sock.setblocking(False)  # gevent's sockets ignore SOCK_NONBLOCK
     return sock
 

@@ -59,9 +59,10 @@ def test_each_fact_has_its_finding() -> None:
         host_addresses=(),
         snooping_bridges=("br0",),
         now=0.5,
+        file_limit=1024,
     )
     findings = judge_host(ill)
-    for check in ("mtu", "multicast route", "names", "igmp"):
+    for check in ("mtu", "multicast route", "names", "igmp", "open files"):
         found = of(check, findings)
         assert (found.verdict, bool(found.remedy)) == (Verdict.WARNING, True), check
     assert of("clock", findings).verdict is Verdict.FAULT

@@ -1,0 +1,113 @@
+"""Keeps a process from running out of file descriptors, and reports it when that happens.
+
+A large mesh needs more than the usual soft limit of 1024. That limit exists for programs that use select(), which
+cannot handle higher numbers, and child processes inherit it. So covey raises it only when it is nearly reached, and
+then moves its own sockets above 1024, which leaves the remaining low numbers to the application.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import logging
+import selectors
+import socket
+import sys
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any, Final, TypeVar
+
+from .limits import FILE_LIMIT_REMEDY, allow_many_files, file_limit
+
+if sys.platform != "win32":
+    import fcntl  # A later import could fail for lack of a descriptor.
+
+T = TypeVar("T")
+
+OUT_OF_RESOURCES: Final = frozenset((errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM))
+"""Errors of accept() that leave the listening socket readable."""
+ACCEPT_PAUSE: Final = 0.5
+"""Seconds to stop accepting after such an error, because the event loop would otherwise spin."""
+
+_FD_SETSIZE: Final = 1024
+_HIGH_WATER: Final = 0.75
+"""The fraction of a limit that covey's sockets may use before it makes room."""
+
+_log = logging.getLogger(__name__)
+_reported: set[int] = set()
+
+
+def create_socket(family: int, kind: int, protocol: int = 0) -> socket.socket:
+    """Return a new socket, raising the open-file limit if necessary."""
+    return _make_room(_allocate(lambda: socket.socket(family, kind, protocol)))
+
+
+def accept_socket(listening: socket.socket) -> tuple[socket.socket, Any]:
+    """Return an incoming connection and its address, raising the open-file limit if necessary."""
+    sock, address = _allocate(listening.accept)
+    return _make_room(sock), address
+
+
+def _allocate(call: Callable[[], T]) -> T:
+    """Make a call that needs a descriptor, again if raising the limit provides one."""
+    try:
+        return call()
+    except OSError as error:
+        if error.errno != errno.EMFILE or not _raise_limit():
+            _report(error)
+            raise
+    return _allocate(call)
+
+
+def _make_room(sock: socket.socket) -> socket.socket:
+    """Act before the application's own calls fail. Descriptors are assigned lowest first, so a number is a count."""
+    limit = file_limit()
+    if limit is not None and sock.fileno() >= _HIGH_WATER * limit:
+        _raise_limit()
+    if _HIGH_WATER * _FD_SETSIZE <= sock.fileno() < _FD_SETSIZE and not _loop_uses_select():
+        return _move_up(sock)
+    return sock
+
+
+def _raise_limit() -> bool:
+    """Raise the soft limit; return whether it changed."""
+    before = file_limit()
+    if not _loop_uses_select():
+        allow_many_files()
+    return file_limit() != before
+
+
+def _loop_uses_select() -> bool:
+    """Whether a descriptor above 1023 would crash the running event loop."""
+    try:
+        return isinstance(getattr(asyncio.get_running_loop(), "_selector", None), selectors.SelectSelector)
+    except RuntimeError:
+        return False
+
+
+def _move_up(sock: socket.socket) -> socket.socket:
+    """Return the socket with a descriptor beyond the range of select(), if one is free."""
+    if sys.platform != "win32":
+        with suppress(OSError):
+            number = fcntl.fcntl(sock.fileno(), fcntl.F_DUPFD_CLOEXEC, _FD_SETSIZE)
+            with sock:
+                return type(sock)(sock.family, sock.type, sock.proto, number)
+    return sock
+
+
+def _report(error: OSError) -> None:
+    """Log a lack of descriptors with its remedy, once per process."""
+    if error.errno not in (errno.EMFILE, errno.ENFILE) or error.errno in _reported:
+        return
+    _reported.add(error.errno)
+    if error.errno == errno.ENFILE:
+        reason, remedy = (
+            "the system has too many open files",
+            "raise its limit (on Linux, sysctl fs.file-max)",
+        )
+    else:
+        reason = f"this process has reached its limit of {file_limit()} open files"
+        remedy = (
+            "use an event loop that is not based on select()" if _loop_uses_select() else FILE_LIMIT_REMEDY
+        )
+    _log.error("%s, so covey cannot open or accept connections; %s", reason, remedy)
