@@ -15,13 +15,13 @@ from ..medium import Announcement
 from ..record import Discard, Record
 from ..sighting import Sighting
 from .records import RecordCodec
-from .wire import RECORDS, REPEAT, KeyValue, RecordChange
+from .wire import MAX_RECORDS, REPEAT_INTERVAL, KeyValue, RecordChange
 
 
 class EtcdCore:
     """The records of one mesh in one store. Each call returns the sightings that result from it."""
 
-    def __init__(self, announcement: Announcement, codec: RecordCodec, *, limit: int = RECORDS) -> None:
+    def __init__(self, announcement: Announcement, codec: RecordCodec, *, limit: int = MAX_RECORDS) -> None:
         self._announcement = announcement
         self._codec = codec
         self.limit = limit
@@ -44,16 +44,16 @@ class EtcdCore:
         sightings = []
         for entry in entries:
             vanished.discard(entry.key)
-            sightings += self._stored(entry.key, entry.value, now)
+            sightings += self._handle_put(entry.key, entry.value, now)
         for key in vanished:
-            self._removed(key)
+            self._handle_delete(key)
         return sightings
 
     def apply(self, change: RecordChange, now: float) -> list[Sighting]:
         """Handle one change."""
         if change.value is None:
-            return self._removed(change.key)
-        return self._stored(change.key, change.value, now)
+            return self._handle_delete(change.key)
+        return self._handle_put(change.key, change.value, now)
 
     def handle_timeout(self, now: float) -> list[Sighting]:
         """Return the sightings that are due to be repeated."""
@@ -62,7 +62,7 @@ class EtcdCore:
             key, (sighting, repeat_at) = next(iter(self.known.items()))
             if repeat_at > now:
                 break
-            self.known[key] = (sighting, now + REPEAT)
+            self.known[key] = (sighting, now + REPEAT_INTERVAL)
             self.known.move_to_end(key)
             due.append(sighting)
         return due
@@ -71,7 +71,7 @@ class EtcdCore:
         """Return when to call `handle_timeout`, in monotonic seconds, or infinity for never."""
         return next(iter(self.known.values()))[1] if self.known else inf
 
-    def _stored(self, key: bytes, value: bytes, now: float) -> list[Sighting]:
+    def _handle_put(self, key: bytes, value: bytes, now: float) -> list[Sighting]:
         record = self._codec.decode(key, value)
         if isinstance(record, Discard):
             self.counts[record.value] += 1
@@ -96,11 +96,11 @@ class EtcdCore:
             self.counts["overflow"] += 1
             return []
         self.counts["found"] += key not in self.known
-        self.known[key] = (sighting, now + REPEAT)
+        self.known[key] = (sighting, now + REPEAT_INTERVAL)
         self.known.move_to_end(key)
         return [sighting]
 
-    def _removed(self, key: bytes) -> list[Sighting]:
+    def _handle_delete(self, key: bytes) -> list[Sighting]:
         known = self.known.pop(key, None)
         if known is None:
             return []

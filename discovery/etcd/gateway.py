@@ -60,7 +60,7 @@ class EtcdStore(Value):
     """Seconds after which the record of a dead node expires."""
 
     def __post_init__(self) -> None:
-        if isinstance(self.endpoints, str):  # as `Node` accepts it
+        if isinstance(self.endpoints, str):
             force_setattr(self, "endpoints", (self.endpoints,))
         written = [each for several in self.endpoints for each in several.split(",") if each.strip()]
         if not written:
@@ -97,7 +97,7 @@ def _url(text: str, *, tls: bool) -> str:
     return f"{parts.scheme}://{f'[{host}]' if ':' in host else host}:{port}"
 
 
-_OTHER_NAME, _OUT_OF_DATE = (62, 63, 64), (9, 10)
+_NAME_MISMATCH, _NOT_VALID_NOW = (62, 63, 64), (9, 10)
 """OpenSSL's codes for certificates of another host, e-mail or IP address, and for those that are expired or not yet
 valid.
 """
@@ -115,7 +115,7 @@ detect that the server's machine is gone."""
 
 
 class ResponseTooLarge(ProtocolError):
-    """An answer, or one line of it, exceeds our limit or the gateway's."""
+    """A response, or one line of it, exceeds our limit or the gateway's."""
 
 
 class NotPermitted(AuthenticationFailed):
@@ -138,7 +138,7 @@ class Gateway:
             expired.
         OptionError: on entry, if a certificate file is missing or not in PEM format.
         ResourceError: the server cannot be reached, or its certificate is not trusted.
-        ProtocolError: the answer is not from etcd.
+        ProtocolError: the response is not from etcd.
         PeerRefused: the server refuses a call.
     """
 
@@ -148,7 +148,7 @@ class Gateway:
         self._session: ClientSession | None = None
 
     async def __aenter__(self) -> Self:
-        context = await asyncio.to_thread(_prepare, self._store, tls=self.url.startswith("https:"))
+        context = await asyncio.to_thread(_load_client, self._store, tls=self.url.startswith("https:"))
         import aiohttp
 
         timeout = aiohttp.ClientTimeout(total=None, sock_connect=_REQUEST_TIMEOUT)
@@ -167,13 +167,13 @@ class Gateway:
             await self._session.close()
 
     async def call(self, path: str, request: Mapping[str, object]) -> dict[str, Any]:
-        """Return the answer to a request, or its first line if there are several; log in again if necessary."""
+        """Return the response to a request, or its first line if there are several; log in again if necessary."""
         try:
             return await self._call(path, request)
         except AuthenticationFailed as error:
             if not self._store.user or path == AUTHENTICATE or isinstance(error, NotPermitted):
                 raise
-        await self._authenticate()  # tokens expire, by default after five minutes
+        await self._authenticate()  # Tokens expire, by default after five minutes.
         return await self._call(path, request)
 
     async def _call(self, path: str, request: Mapping[str, object]) -> dict[str, Any]:
@@ -182,12 +182,12 @@ class Gateway:
                 async for line in lines:
                     return decode_object(line)
         except TimeoutError:
-            raise ResourceError(self.url, f"no answer within {_REQUEST_TIMEOUT:.0f} s") from None
-        raise ProtocolError(f"etcd: empty answer to {path}")
+            raise ResourceError(self.url, f"no response within {_REQUEST_TIMEOUT:.0f} s") from None
+        raise ProtocolError(f"etcd: empty response to {path}")
 
     @asynccontextmanager
     async def stream(self, path: str, request: Mapping[str, object]) -> AsyncIterator[AsyncIterator[bytes]]:
-        """Send a request, and yield the lines of the answer as they arrive."""
+        """Send a request, and yield the lines of the response as they arrive."""
         import aiohttp
 
         assert self._session is not None, "the gateway must be entered first"
@@ -197,7 +197,7 @@ class Gateway:
             ) as response:
                 _keep_alive(response)
                 if response.status != 200:
-                    raise _refusal(await response.content.read(4096), response.status)
+                    raise _error_of(await response.content.read(4096), response.status)
                 async with aclosing(_lines(response)) as lines:
                     yield lines
         except aiohttp.ClientConnectorCertificateError as error:
@@ -215,9 +215,9 @@ class Gateway:
         """Return the error for a server's certificate that fails verification."""
         reason = getattr(error, "verify_message", "") or str(error)
         code = getattr(error, "verify_code", 0)
-        if code in _OTHER_NAME:
+        if code in _NAME_MISMATCH:
             what, advice = "is for another name", "use a name or address that it contains"
-        elif code in _OUT_OF_DATE:
+        elif code in _NOT_VALID_NOW:
             what, advice = "is out of date", "renew it, or set this machine's clock"
         else:
             trusted = self._store.ca_file or "the system's certificates"
@@ -228,7 +228,7 @@ class Gateway:
     async def _authenticate(self) -> None:
         assert self._session is not None
         name = {"name": self._store.user, "password": self._store.password}
-        self._session.headers.pop("Authorization", None)  # with an expired token, even a login is refused
+        self._session.headers.pop("Authorization", None)  # An expired token would make the login fail.
         try:
             token = (await self.call(AUTHENTICATE, name)).get("token")
         except PeerRefused as error:
@@ -236,7 +236,7 @@ class Gateway:
                 return
             raise AuthenticationFailed(f"{self.url}: {error.reason}") from error
         if not isinstance(token, str) or not token.isprintable():
-            raise ProtocolError("etcd: the answer to the login has no token")
+            raise ProtocolError("etcd: the response to the login has no token")
         self._session.headers["Authorization"] = token
 
 
@@ -275,7 +275,7 @@ async def _lines(response: ClientResponse) -> AsyncGenerator[bytes, None]:
             if line.strip():
                 yield line
         if len(buffer) > MAX_RESPONSE_SIZE:
-            raise ResponseTooLarge(f"etcd: an answer of more than {MAX_RESPONSE_SIZE} bytes")
+            raise ResponseTooLarge(f"etcd: a response of more than {MAX_RESPONSE_SIZE} bytes")
     if buffer.strip():
         yield bytes(buffer)
 
@@ -289,29 +289,29 @@ def _keep_alive(response: ClientResponse) -> None:
         keep_alive(sock, **_KEEPALIVE)
 
 
-def _refusal(body: bytes, status: int) -> PeerRefused | AuthenticationFailed | ProtocolError:
-    """Return the error for an answer with a status other than 200."""
+def _error_of(body: bytes, status: int) -> PeerRefused | AuthenticationFailed | ProtocolError:
+    """Return the error for a response with a status other than 200."""
     try:
-        answer = decode_object(body)
+        response = decode_object(body)
     except ProtocolError:
         if status == 404:
             return ProtocolError("etcd: its JSON gateway is off; start it with --enable-grpc-gateway=true")
         return ProtocolError(
             f"etcd: unexpected HTTP status {status}; is this the address of etcd's JSON gateway?"
         )
-    reason = str(answer.get("message") or answer.get("error"))[:200]
-    if answer.get("code") == _DENIED:
+    reason = str(response.get("message") or response.get("error"))[:200]
+    if response.get("code") == _DENIED:
         return NotPermitted(f"etcd: {reason}")
-    if answer.get("code") == _UNAUTHENTICATED or "user name is empty" in reason:
+    if response.get("code") == _UNAUTHENTICATED or "user name is empty" in reason:
         return AuthenticationFailed(f"etcd: {reason}")
     if "has been compacted" in reason:
         return HistoryLost(reason)
     if "message larger than max" in reason:
         return ResponseTooLarge(f"etcd: {reason}")
-    return (StoreFull if answer.get("code") == _EXHAUSTED else PeerRefused)(reason)
+    return (StoreFull if response.get("code") == _EXHAUSTED else PeerRefused)(reason)
 
 
-def _prepare(store: EtcdStore, *, tls: bool) -> ssl.SSLContext | None:
+def _load_client(store: EtcdStore, *, tls: bool) -> ssl.SSLContext | None:
     """Import the client and read certificates, outside of the event loop's thread."""
     import aiohttp  # noqa: F401
 

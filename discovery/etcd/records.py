@@ -109,7 +109,7 @@ class SealedRecords:
 
 
 def read_content(content: bytes) -> Record | Discard:
-    """Return the record in a decrypted content."""
+    """Parse the plaintext of a sealed record."""
     try:
         uuid, public_key, sequence, port, length = _CONTENT.unpack_from(content)
         host = content[_CONTENT.size : _CONTENT.size + length].decode()
@@ -125,7 +125,7 @@ RecordCodec = OpenRecords | SealedRecords
 
 
 class SignedRecords(SealedRecords):
-    """As `SealedRecords`."""
+    """Sealed records that are also signed, for meshes with pinned keys or an authority."""
 
     def __init__(self, sealer: SignedSealer, tag: bytes, name: bytes, first_sequence: int) -> None:
         super().__init__(sealer, tag, name, first_sequence)

@@ -25,7 +25,7 @@ from .wire import (
     GRANT,
     KEEPALIVE,
     MAX_VALUE_SIZE,
-    PAGE,
+    PAGE_SIZE,
     PUT,
     RANGE,
     REVOKE,
@@ -90,10 +90,10 @@ class EtcdSource:
         self._store = store
         self._codec = codec or OpenRecords("covey")
         self.core = EtcdCore(announcement, self._codec)
-        self.core.stale = self._stale
+        self.core.stale = self._report_replay
         self.replayed: Callable[[str], None] | None = None
         """Called with the store's URL when a record was replaced by an older one."""
-        self._pins = interfaces
+        self._interfaces = interfaces
         self._host = host
         self._stack = AsyncExitStack()
         self._gateway: Gateway | None = None
@@ -128,8 +128,8 @@ class EtcdSource:
         try:
             if self._gateway is not None and self.registered.is_set():
                 async with asyncio.timeout(self._farewell):
-                    await self._say_goodbye(self._gateway)
-        except Exception as failure:  # an error of the store must not keep the node from leaving
+                    await self._deregister(self._gateway)
+        except Exception as failure:  # An error from the store must not keep the node from leaving.
             _logger.info(
                 "etcd: could not remove this node's record; it remains until its lease expires: %s", failure
             )
@@ -152,28 +152,30 @@ class EtcdSource:
     async def _run(self) -> None:
         """Try the cluster's servers round-robin until cancelled."""
         async with asyncio.TaskGroup() as tasks, InterfaceWatch(self._interfaces_changed.set):
-            tasks.create_task(self._repeat(), name="etcd repeats")
+            tasks.create_task(self._repeat_sightings(), name="etcd repeats")
             for url in cycle(self._store.endpoints):
-                began = self._now()
-                await self._try(url)
-                if self._now() - began > _MAX_RETRY_DELAY:
+                started = self._now()
+                await self._use_server(url)
+                if self._now() - started > _MAX_RETRY_DELAY:
                     self._failures = 0
-                await asyncio.sleep(_pause(self._failures, _MAX_RETRY_DELAY))
+                await asyncio.sleep(_backoff(self._failures, _MAX_RETRY_DELAY))
                 self._failures += 1
 
-    async def _try(self, url: str) -> None:
+    async def _use_server(self, url: str) -> None:
         """Use one server until it fails."""
         try:
             self._gateway = await self._stack.enter_async_context(Gateway(self._store, url))
             self._announced = ""
-            await run_until_one_ends(self._stay_registered(self._gateway), self._follow(self._gateway))
+            await run_until_one_ends(
+                self._stay_registered(self._gateway), self._read_and_watch(self._gateway)
+            )
         except Exception as failure:
             if isinstance(failure, CoveyError):
                 self._log_failure(url, failure)
             else:
                 with self._contained:
                     raise
-            self._gateway = None  # no goodbye is possible during the pause
+            self._gateway = None  # No goodbye can be sent until the next attempt.
             await self._stack.aclose()
         finally:
             self.following.clear()
@@ -195,17 +197,17 @@ class EtcdSource:
         refusals = 0
         while True:
             self._interfaces_changed.clear()
-            pause = self._store.ttl / 3
+            delay = self._store.ttl / 3
             try:
                 await self._register(gateway)
                 refusals = 0
             except (PeerRefused, NotPermitted) as error:
                 self.registered.clear()
                 self._log_failure(gateway.url, error, ", so others do not find this node there")
-                pause = _pause(refusals, _MAX_REGISTER_DELAY, pause)
+                delay = _backoff(refusals, _MAX_REGISTER_DELAY, delay)
                 refusals += 1
             with suppress(TimeoutError):
-                async with asyncio.timeout(pause):
+                async with asyncio.timeout(delay):
                     await self._interfaces_changed.wait()
 
     async def _register(self, gateway: Gateway) -> None:
@@ -221,7 +223,7 @@ class EtcdSource:
             self._announced = host
             self.registered.set()
 
-    async def _say_goodbye(self, gateway: Gateway) -> None:
+    async def _deregister(self, gateway: Gateway) -> None:
         value = self._codec.encode(self._announcement, "")
         await gateway.call(PUT, put_request(self._codec.key_of(self._announcement), value, self._lease))
         await gateway.call(REVOKE, {"ID": str(self._lease)})
@@ -232,19 +234,19 @@ class EtcdSource:
             return self._host
         try:
             async with asyncio.timeout(_LOOKUP_TIMEOUT):
-                return await address_towards(f"tcp://{url.partition('://')[2]}", self._pins)
+                return await address_towards(f"tcp://{url.partition('://')[2]}", self._interfaces)
         except TimeoutError:
-            return self._announced or own_address(self._pins)
+            return self._announced or own_address(self._interfaces)
 
     # -- other nodes
 
-    async def _follow(self, gateway: Gateway) -> None:
+    async def _read_and_watch(self, gateway: Gateway) -> None:
         """Read all records, then watch for changes; start again if the store no longer has all changes."""
         while True:
             try:
                 revision = await self._read_all(gateway)
             except HistoryLost:
-                # the store compacted the revision between two pages: read the current one
+                # The store compacted this revision between two pages, so start again with the current one.
                 await asyncio.sleep(_MIN_RETRY_DELAY)
                 continue
             self.sessions += 1
@@ -255,14 +257,14 @@ class EtcdSource:
         """Read all records of one revision; return its number."""
         start, end = self._codec.prefix, end_of_prefix(self._codec.prefix)
         entries: list[KeyValue] = []
-        revision, limit = 0, PAGE
+        revision, limit = 0, PAGE_SIZE
         while True:
             try:
                 page = decode_page(await gateway.call(RANGE, range_request(start, end, limit, revision)))
             except ResponseTooLarge:
                 if limit == 1:
                     raise
-                limit = max(1, limit // 8)  # another program stored long values under our prefix
+                limit = max(1, limit // 8)  # Another program stored long values under our prefix.
                 continue
             revision = revision or page.header.revision
             entries += [KeyValue(one.key, one.value[: MAX_VALUE_SIZE + 1]) for one in page.entries]
@@ -289,11 +291,11 @@ class EtcdSource:
                     self._warned.clear()
         raise CoveyError("the watch ended")
 
-    def _stale(self) -> None:
+    def _report_replay(self) -> None:
         if self.replayed is not None:
             self.replayed(self._gateway.url if self._gateway is not None else "etcd")
 
-    async def _repeat(self) -> None:
+    async def _repeat_sightings(self) -> None:
         """Repeat the sightings of all nodes periodically."""
         while True:
             due = self.core.next_timeout()
@@ -302,7 +304,7 @@ class EtcdSource:
             if self.core.is_full and not self._is_full:
                 self._is_full = True
                 _logger.warning(
-                    "etcd: more than %d records: some nodes are not found this way", self.core.limit
+                    "etcd: more than %d records; further nodes are not discovered", self.core.limit
                 )
 
     def _report(self, sightings: list[Sighting]) -> None:
@@ -314,6 +316,6 @@ class EtcdSource:
         return asyncio.get_running_loop().time()
 
 
-def _pause(failures: int, maximum: float, minimum: float = _MIN_RETRY_DELAY) -> float:
+def _backoff(failures: int, maximum: float, minimum: float = _MIN_RETRY_DELAY) -> float:
     """Return the seconds until the next attempt, doubled with each failure, with jitter."""
     return min(minimum * 2 ** min(failures, 16), maximum) * (0.5 + random.random() / 2)

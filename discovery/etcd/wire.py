@@ -1,7 +1,7 @@
 """Encodes requests to etcd's JSON gateway and decodes its responses.
 
 Keys and values are base64 in JSON, 64-bit numbers are decimal strings, and zero or empty fields are left
-out (proto3's mapping to JSON). Streams answer with a line per message, `{"result": ...}` or `{"error": ...}`.
+out (proto3's mapping to JSON). Streams respond with a line per message, `{"result": ...}` or `{"error": ...}`.
 """
 
 from __future__ import annotations
@@ -30,18 +30,18 @@ PREFIX = "/covey/1/"
 """Prefix of all keys, followed by the mesh and the node."""
 DEFAULT_TTL = 15
 """Seconds after which the record of a dead node expires."""
-PAGE = 500
+PAGE_SIZE = 500
 """Records per request."""
-RECORDS = 20_000
+MAX_RECORDS = 20_000
 """Maximum number of stored records; further ones are counted and ignored."""
 MAX_VALUE_SIZE = 4096
 """Maximum size of a record in bytes; longer ones are ignored."""
 MAX_RESPONSE_SIZE = 16 << 20
 """Maximum size in bytes of a response, or of one line of a watch."""
-REPEAT = 30.0
+REPEAT_INTERVAL = 30.0
 """Seconds after which the sighting of a node is repeated, as it may be reachable by now."""
 
-_Answer = TypeVar("_Answer")
+_Response = TypeVar("_Response")
 
 
 class KeyValue(Value):
@@ -53,7 +53,7 @@ class KeyValue(Value):
 
 class _Header(Value):
     revision: int = 0
-    """The store's revision when it answered."""
+    """The store's revision when it responded."""
 
 
 class RecordPage(Value):
@@ -134,7 +134,7 @@ def dry_run_request(key: bytes) -> dict[str, object]:
 
 
 def decode_object(text: bytes) -> dict[str, Any]:
-    """Return the JSON object in an answer. The functions below raise the same error.
+    """Return the JSON object in a response. The functions below raise the same error.
 
     Raises:
         ProtocolError: it is not a JSON object.
@@ -142,15 +142,15 @@ def decode_object(text: bytes) -> dict[str, Any]:
     try:
         value = json.loads(text)
     except (ValueError, RecursionError):
-        raise ProtocolError(f"etcd: the answer is not JSON: {text[:40]!r}") from None
+        raise ProtocolError(f"etcd: the response is not JSON: {text[:40]!r}") from None
     if not isinstance(value, dict):
-        raise ProtocolError(f"etcd: the answer is not a JSON object: {text[:40]!r}")
+        raise ProtocolError(f"etcd: the response is not a JSON object: {text[:40]!r}")
     return value
 
 
-def decode_page(answer: Mapping[str, Any]) -> RecordPage:
-    """Return the entries in the answer to a range request."""
-    return _read(answer, RecordPage)
+def decode_page(response: Mapping[str, Any]) -> RecordPage:
+    """Return the entries in the response to a range request."""
+    return _read(response, RecordPage)
 
 
 def decode_watch_message(line: Mapping[str, Any]) -> WatchMessage:
@@ -160,11 +160,11 @@ def decode_watch_message(line: Mapping[str, Any]) -> WatchMessage:
     return _read(line["result"], WatchMessage)
 
 
-def decode_lease(answer: Mapping[str, Any]) -> int:
-    """Return the id of the lease that was granted."""
-    lease = _read(answer, _Lease).ID
+def decode_lease(response: Mapping[str, Any]) -> int:
+    """Return the ID of the lease that was granted."""
+    lease = _read(response, _Lease).ID
     if not lease:
-        raise ProtocolError("etcd: the answer to a lease request has no lease")
+        raise ProtocolError("etcd: the response to a lease request has no lease")
     return lease
 
 
@@ -175,17 +175,17 @@ def decode_ttl(line: Mapping[str, Any]) -> int:
     return _read(line["result"], _Lease).TTL
 
 
-def _read(answer: object, kind: type[_Answer]) -> _Answer:
+def _read(response: object, kind: type[_Response]) -> _Response:
     try:
-        return msgspec.convert(answer, kind, strict=False)
+        return msgspec.convert(response, kind, strict=False)
     except msgspec.ValidationError as error:
-        raise ProtocolError(f"etcd: the answer has an invalid field: {error}") from None
+        raise ProtocolError(f"etcd: the response has an invalid field: {error}") from None
 
 
 def _reason(line: Mapping[str, Any]) -> str:
     error = line.get("error")
     text = error.get("message") if isinstance(error, dict) else error
-    return str(text or "an answer without result")[:200]
+    return str(text or "a response without result")[:200]
 
 
 def _base64(raw: bytes) -> str:

@@ -351,7 +351,7 @@ class GossipSource:
         if self._core.store.displaced and not self._is_full:
             self._is_full = True
             _logger.warning(
-                "gossip: more than %d tuples, or 8 MiB of them: some nodes are not found this way",
+                "gossip: more than %d tuples or 8 MiB; some nodes are not discovered",
                 _MAX_TUPLES,
             )
         self._flush()

@@ -21,7 +21,7 @@ from ..medium import DiscoveryContext, Medium
 from ..peer import Peer
 
 _log = logging.getLogger(__name__)
-_TAG = 8
+_TAG_SIZE = 8
 """Number of random bytes that replace the UUID in sealed tuples."""
 _REGISTRATION_GRACE = 1.0
 """Seconds that a peer has to register with a hub itself, before this node does so for it."""
@@ -34,14 +34,14 @@ def gossip(context: DiscoveryContext, bind: str, connect: Sequence[str]) -> Medi
     return _medium(context, GossipNetwork(tuple(connect), bind), "gossip")
 
 
-def seeds(context: DiscoveryContext, places: Sequence[str]) -> Medium:
+def seeds(context: DiscoveryContext, hubs: Sequence[str]) -> Medium:
     """Return the seed backend. The node becomes a seed itself if the port is free."""
-    return _medium(context, GossipNetwork(tuple(places), f"tcp://*:{SEED_PORT}", must_bind=False), "seed")
+    return _medium(context, GossipNetwork(tuple(hubs), f"tcp://*:{SEED_PORT}", must_bind=False), "seed")
 
 
-def asked(context: DiscoveryContext, place: str) -> Medium:
-    """Return a backend for a single seed or hub. Raises EndpointError if `place` is invalid."""
-    return _medium(context, GossipNetwork((seed_endpoint(place),)), "manual")
+def single_seed(context: DiscoveryContext, address: str) -> Medium:
+    """Return a backend for a single seed or hub. Raises EndpointError if `address` is invalid."""
+    return _medium(context, GossipNetwork((seed_endpoint(address),)), "manual")
 
 
 def _medium(context: DiscoveryContext, network: GossipNetwork, via: str) -> Medium:
@@ -49,7 +49,7 @@ def _medium(context: DiscoveryContext, network: GossipNetwork, via: str) -> Medi
 
     def make(announcement: Announcement, sink: SightingSink) -> DiscoverySource:
         sealing = context.sealing
-        codec = SealedTuples(sealing.beacons(), os.urandom(_TAG).hex()) if sealing else OpenTuples()
+        codec = SealedTuples(sealing.beacons(), os.urandom(_TAG_SIZE).hex()) if sealing else OpenTuples()
         return GossipSource(announcement, sink, network, codec=codec, via=via, relays=context.relays())
 
     return make
@@ -65,18 +65,18 @@ class PeerExchange:
     def __init__(
         self, context: DiscoveryContext, announcement: Announcement, sighted: SightingSink, *, asks_hubs: bool
     ) -> None:
-        self._around = context
+        self._context = context
         self._announcement = replace(announcement, announcer=None)
         self._sighted = sighted
         self._asks_hubs = asks_hubs
         self._sources: list[GossipSource] = []
         self._peers: set[UUID] = set()
-        self._planned: dict[UUID, asyncio.TimerHandle] = {}
-        self._near: dict[UUID, str] = {}
+        self._share_timers: dict[UUID, asyncio.TimerHandle] = {}
+        self._on_link_hubs: dict[UUID, str] = {}
         """Hubs on the same link; if there are any, only these are asked."""
-        self._far: dict[UUID, str] = {}
-        self._asked: dict[UUID, asyncio.Task[None]] = {}
-        self._running: set[asyncio.Task[None]] = set()
+        self._off_link_hubs: dict[UUID, str] = {}
+        self._queries: dict[UUID, asyncio.Task[None]] = {}
+        self._tasks: set[asyncio.Task[None]] = set()
 
     def use(self, source: GossipSource) -> None:
         """Publish peers through a source from now on, and let it report the other nodes again."""
@@ -87,44 +87,44 @@ class PeerExchange:
         """Publish a peer unless it soon registers itself; ask it for others if it is a hub."""
         self._peers.add(peer.uuid)
         if self._asks_hubs and HEADER_HUB in peer.headers:
-            places = self._near if peer.via == "beacon" else self._far
-            places[peer.uuid] = f"{peer.endpoint.rpartition(':')[0]}:{peer.headers[HEADER_HUB]}"
-            self._ask_hubs()
-        if self._sources and _is_portable(peer.endpoint):
-            self._cancel(peer.uuid)
-            self._planned[peer.uuid] = asyncio.get_running_loop().call_later(
+            hubs = self._on_link_hubs if peer.via == "beacon" else self._off_link_hubs
+            hubs[peer.uuid] = f"{peer.endpoint.rpartition(':')[0]}:{peer.headers[HEADER_HUB]}"
+            self._query_hubs()
+        if self._sources and _is_routable(peer.endpoint):
+            self._cancel_share(peer.uuid)
+            self._share_timers[peer.uuid] = asyncio.get_running_loop().call_later(
                 _REGISTRATION_GRACE, self._share, peer
             )
 
     def exited(self, uuid: UUID) -> None:
-        """Stop publishing a peer, and ask another hub in its place."""
+        """Stop publishing a peer, and ask another hub in its address."""
         self._peers.discard(uuid)
-        self._cancel(uuid)
+        self._cancel_share(uuid)
         for source in self._sources:
             source.unshare(uuid)
-        self._near.pop(uuid, None)
-        self._far.pop(uuid, None)
-        if (task := self._asked.pop(uuid, None)) is not None:
+        self._on_link_hubs.pop(uuid, None)
+        self._off_link_hubs.pop(uuid, None)
+        if (task := self._queries.pop(uuid, None)) is not None:
             task.cancel()
-            self._ask_hubs()
+            self._query_hubs()
 
     async def close(self) -> None:
-        """Stop."""
-        for handle in self._planned.values():
+        """Stop publishing peers and querying hubs."""
+        for handle in self._share_timers.values():
             handle.cancel()
-        self._planned.clear()
+        self._share_timers.clear()
         self._sources.clear()
-        for task in self._running:
+        for task in self._tasks:
             task.cancel()
-        if self._running:
-            await asyncio.wait(self._running)
+        if self._tasks:
+            await asyncio.wait(self._tasks)
 
-    def _cancel(self, uuid: UUID) -> None:
-        if (handle := self._planned.pop(uuid, None)) is not None:
+    def _cancel_share(self, uuid: UUID) -> None:
+        if (handle := self._share_timers.pop(uuid, None)) is not None:
             handle.cancel()
 
     def _share(self, peer: Peer) -> None:
-        del self._planned[peer.uuid]
+        del self._share_timers[peer.uuid]
         for source in self._sources:
             try:
                 if not source.reporter.has_seen(peer.uuid):
@@ -132,22 +132,22 @@ class PeerExchange:
             except EndpointError as error:
                 _log.debug("%s is not published: %s", peer.name, error)
 
-    def _ask_hubs(self) -> None:
-        for uuid, place in (self._near or self._far).items():
-            if len(self._asked) >= _MAX_PEER_HUBS:
+    def _query_hubs(self) -> None:
+        for uuid, address in (self._on_link_hubs or self._off_link_hubs).items():
+            if len(self._queries) >= _MAX_PEER_HUBS:
                 break
-            if uuid not in self._asked:
-                work = self._ask(place, is_near=uuid in self._near)
-                task = asyncio.create_task(work, name=f"hub of a member at {place}")
-                self._asked[uuid] = task
-                self._running.add(task)
-                task.add_done_callback(self._running.discard)
+            if uuid not in self._queries:
+                work = self._query(address, is_on_link=uuid in self._on_link_hubs)
+                task = asyncio.create_task(work, name=f"hub of a member at {address}")
+                self._queries[uuid] = task
+                self._tasks.add(task)
+                task.add_done_callback(self._tasks.discard)
 
-    async def _ask(self, place: str, *, is_near: bool) -> None:
+    async def _query(self, address: str, *, is_on_link: bool) -> None:
         """Query a hub until cancelled. An on-link hub finds its neighbours itself, so we publish none to it."""
         try:
-            async with asked(self._around, place)(self._announcement, self._sighted) as source:
-                if is_near or not isinstance(source, GossipSource):
+            async with single_seed(self._context, address)(self._announcement, self._sighted) as source:
+                if is_on_link or not isinstance(source, GossipSource):
                     await asyncio.Event().wait()
                     return
                 self.use(source)
@@ -156,9 +156,9 @@ class PeerExchange:
                 finally:
                     self._sources = [one for one in self._sources if one is not source]
         except CoveyError as error:
-            _log.info("the hub at %s: %s", place, error)
+            _log.info("cannot query the hub at %s: %s", address, error)
 
 
-def _is_portable(endpoint: str) -> bool:
+def _is_routable(endpoint: str) -> bool:
     """Whether an endpoint is valid on every machine: not TIPC, link-local or loopback."""
     return endpoint.startswith("tcp://") and "%" not in endpoint and not endpoint.startswith("tcp://127.")

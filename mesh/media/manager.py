@@ -26,13 +26,13 @@ if TYPE_CHECKING:
 
 _log = logging.getLogger(__name__)
 _PROTOCOLS = "/proc/net/protocols"
-_MDNS_AFTER = 5.0
+_MDNS_DELAY = 5.0
 """Seconds after startup before mDNS is imported and started; the other backends go first."""
-_MDNS_FAREWELL = 0.3
+_MDNS_GOODBYE_TIME = 0.3
 """Seconds that mDNS takes for its goodbye."""
-_SPREAD, _MAX_SPREAD = 0.05, 1800.0
-"""mDNS starts after a random delay of up to `_SPREAD` seconds times the number of peers squared, because
-every node answers every other. `_MAX_SPREAD` caps the delay."""
+_JITTER, _MAX_JITTER = 0.05, 1800.0
+"""mDNS starts after a random delay of up to `_JITTER` seconds times the number of peers squared, because
+every node answers every other. `_MAX_JITTER` caps the delay."""
 
 
 class Sources:
@@ -40,17 +40,17 @@ class Sources:
 
     def __init__(self, config: NodeConfig, context: DiscoveryContext, sighted: SightingSink) -> None:
         self._config = config
-        self._around = context
+        self._context = context
         self._sighted = sighted
-        self._asked: set[str] = set()
+        self._added_seeds: set[str] = set()
         self._announcement: Announcement | None = None
         self._exchange: PeerExchange | None = None
-        self._in_use: list[Any] = []
+        self._running: list[Any] = []
 
     async def choose(self) -> tuple[Medium, ...]:
         """Return the backends to use."""
         config = self._config
-        return config.media if config.media is not None else await usual_media(config.discover, self._around)
+        return config.media if config.media is not None else await usual_media(config.discover, self._context)
 
     async def announce(
         self, stack: AsyncExitStack, announcement: Announcement, media: Sequence[Medium]
@@ -63,30 +63,30 @@ class Sources:
             try:
                 source = await stack.enter_async_context(medium(announcement, self._sighted))
                 self._use(source)
-                working += not isinstance(source, DelayedMdns)  # which may still fail
+                working += not isinstance(source, DelayedMdns)  # It may still fail later.
             except InterfaceError as error:
                 failure = failure or error
         if failure is not None:
             if not working:
                 raise failure
-            _log.warning("%s; only the other media find nodes", failure)
+            _log.warning("%s; using only the other discovery backends", failure)
 
-    async def ask(self, stack: AsyncExitStack, announcement: Announcement, place: str) -> None:
+    async def ask(self, stack: AsyncExitStack, announcement: Announcement, address: str) -> None:
         """Start querying a hub or seed for other nodes. Calling this again for the same one does nothing.
 
         Raises:
             EndpointError: its address is invalid.
         """
-        from .gossip import asked
+        from .gossip import single_seed
 
-        if place not in self._asked:
-            source = asked(self._around, place)(announcement, self._sighted)
+        if address not in self._added_seeds:
+            source = single_seed(self._context, address)(announcement, self._sighted)
             self._use(await stack.enter_async_context(source))
-            self._asked.add(place)
+            self._added_seeds.add(address)
 
     def _use(self, source: Any) -> None:
         """Register a source, and publish the node's peers through it if it supports that."""
-        self._in_use.append(source)
+        self._running.append(source)
         if hasattr(source, "unshare"):
             self._exchange_peers().use(source)
 
@@ -95,7 +95,7 @@ class Sources:
             from .gossip import PeerExchange
 
             assert self._announcement is not None, "media are entered first"
-            given = (self._around, self._announcement, self._sighted)
+            given = (self._context, self._announcement, self._sighted)
             self._exchange = PeerExchange(*given, asks_hubs=self._wants_hubs)
         return self._exchange
 
@@ -116,13 +116,13 @@ class Sources:
 
     def unanswered_seeds(self) -> list[asyncio.Future[None]]:
         """Return a future for each backend that is still waiting for the first nodes from its seeds or hubs."""
-        futures = (getattr(source, "synced", None) for source in self._in_use)
+        futures = (getattr(source, "synced", None) for source in self._running)
         return [one for one in futures if one is not None and not one.done()]
 
     @property
     def farewell(self) -> float:
         """Seconds that a goodbye would currently take."""
-        return float(sum(getattr(source, "farewell", 0.0) for source in self._in_use))
+        return float(sum(getattr(source, "farewell", 0.0) for source in self._running))
 
     @property
     def _wants_hubs(self) -> bool:
@@ -139,7 +139,7 @@ async def usual_media(discover: Discover, context: DiscoveryContext) -> tuple[Me
     if "beacon" in discover.media:
         media.append(beacons(context, is_only_backend=not discover.asks_others))
     if "tipc" in discover.media:
-        media += await _cluster(discover, context)
+        media += await _tipc_media(discover, context)
     if discover.seeds or discover.gossip_bind or discover.gossip_connect:
         from .gossip import gossip, seeds
 
@@ -157,7 +157,7 @@ async def usual_media(discover: Discover, context: DiscoveryContext) -> tuple[Me
     return tuple(media)
 
 
-async def _cluster(discover: Discover, context: DiscoveryContext) -> list[Medium]:
+async def _tipc_media(discover: Discover, context: DiscoveryContext) -> list[Medium]:
     """Return the TIPC backend if this machine is in a cluster, or if it was explicitly selected and works.
 
     Raises:
@@ -170,7 +170,7 @@ async def _cluster(discover: Discover, context: DiscoveryContext) -> list[Medium
         if not found.available:
             if discover.has_only_tipc:
                 raise ResourceError("TIPC", found.reason)
-            _log.warning("%s; only the other media find nodes", found.reason)
+            _log.warning("%s; using only the other discovery backends", found.reason)
             return []
     # Few machines have TIPC. This check takes microseconds; starting a thread pool takes milliseconds.
     elif not knows_tipc() or not await asyncio.to_thread(is_in_cluster):
@@ -190,7 +190,7 @@ class DelayedMdns:
     def __init__(self, announcement: Announcement, sink: SightingSink, context: DiscoveryContext) -> None:
         self._announcement = announcement
         self._sink = sink
-        self._around = context
+        self._context = context
         self.has_started = False
 
     async def __aenter__(self) -> Self:
@@ -204,31 +204,31 @@ class DelayedMdns:
     @property
     def farewell(self) -> float:
         """Seconds that a goodbye would currently take."""
-        return _MDNS_FAREWELL if self.has_started else 0.0
+        return _MDNS_GOODBYE_TIME if self.has_started else 0.0
 
     async def _run(self) -> None:
-        await asyncio.sleep(_MDNS_AFTER)
-        await self._wait_for_turn()
+        await asyncio.sleep(_MDNS_DELAY)
+        await self._wait_jitter()
         from covey.discovery.mdns import MdnsSource, OpenText, SealedText
 
-        context = self._around
+        context = self._context
         codec = SealedText(context.sealing.beacons()) if context.sealing else OpenText(context.mesh)
         ours, names = self._announcement, context.interfaces
         self.has_started = True
         async with MdnsSource(ours, self._sink, codec=codec, name=context.name, interfaces=names):
             await asyncio.Event().wait()
 
-    async def _wait_for_turn(self) -> None:
+    async def _wait_jitter(self) -> None:
         """Wait for a random delay whose range grows with the number of peers."""
         import random
 
-        share, loop = random.random(), asyncio.get_running_loop()
-        began = loop.time()
-        while (left := began + share * self._spread() - loop.time()) > 0:  # noqa: ASYNC110 - a time, no event
-            await asyncio.sleep(left)
+        fraction, loop = random.random(), asyncio.get_running_loop()
+        started = loop.time()
+        while (remaining := started + fraction * self._max_jitter() - loop.time()) > 0:  # noqa: ASYNC110 - there is no event to wait for
+            await asyncio.sleep(remaining)
 
-    def _spread(self) -> float:
-        return min(_SPREAD * self._around.crowd() ** 2, _MAX_SPREAD)
+    def _max_jitter(self) -> float:
+        return min(_JITTER * self._context.crowd() ** 2, _MAX_JITTER)
 
 
 def knows_tipc() -> bool:
@@ -239,8 +239,8 @@ def knows_tipc() -> bool:
     try:
         descriptor = os.open(_PROTOCOLS, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
         try:
-            while piece := os.read(descriptor, 1 << 16):
-                content += piece
+            while chunk := os.read(descriptor, 1 << 16):
+                content += chunk
         finally:
             os.close(descriptor)
     except OSError:

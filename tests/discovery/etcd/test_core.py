@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from covey.discovery.etcd.core import EtcdCore
 from covey.discovery.etcd.records import OpenRecords, SealedRecords
-from covey.discovery.etcd.wire import REPEAT, KeyValue, RecordChange
+from covey.discovery.etcd.wire import REPEAT_INTERVAL, KeyValue, RecordChange
 from covey.discovery.medium import Announcement
 from covey.discovery.record import Discard
 from covey.security.mesh_seals import RecordSealer
@@ -53,10 +53,10 @@ def test_a_goodbye_is_a_departure_and_an_expired_record_means_unreachable() -> N
 def test_sightings_of_current_records_are_repeated() -> None:
     one, uuid = core(), uuid4()
     one.replace_all([entry(uuid)], 5.0)
-    assert one.next_timeout() == 5.0 + REPEAT
+    assert one.next_timeout() == 5.0 + REPEAT_INTERVAL
     assert one.handle_timeout(5.0) == []
-    assert [each.uuid for each in one.handle_timeout(5.0 + REPEAT)] == [uuid]
-    assert one.next_timeout() == 5.0 + 2 * REPEAT
+    assert [each.uuid for each in one.handle_timeout(5.0 + REPEAT_INTERVAL)] == [uuid]
+    assert one.next_timeout() == 5.0 + 2 * REPEAT_INTERVAL
 
 
 def test_records_deleted_during_an_outage_are_forgotten() -> None:

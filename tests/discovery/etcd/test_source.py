@@ -192,7 +192,7 @@ async def test_recovers_from_compacted_history(server: EtcdServer) -> None:
 
 @pytest.mark.interop
 async def test_many_records_come_in_pages(server: EtcdServer, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("covey.discovery.etcd.source.PAGE", 3)
+    monkeypatch.setattr("covey.discovery.etcd.source.PAGE_SIZE", 3)
     nodes = [uuid4() for _ in range(8)]
     for each in nodes:
         record = json.dumps({"uuid": each.hex, "endpoint": "tcp://10.9.9.9:1"})
@@ -254,7 +254,7 @@ async def test_an_oversized_answer_is_requested_in_parts(
 async def test_recovers_from_compaction_between_two_pages(
     server: EtcdServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("covey.discovery.etcd.source.PAGE", 2)
+    monkeypatch.setattr("covey.discovery.etcd.source.PAGE_SIZE", 2)
     ear, nodes = Ear(), [uuid4() for _ in range(5)]
     pages, call = 0, Gateway.call
 

@@ -121,7 +121,7 @@ async def test_mdns_waits_longer_when_more_peers_arrive(monkeypatch: pytest.Monk
     late = DelayedMdns(
         Announcement(uuid4(), 4000), seen_by_nobody, DiscoveryContext((), None, "lab", crowd=crowd)
     )
-    await late._wait_for_turn()
+    await late._wait_jitter()
     assert now == pytest.approx(100 + 0.5 * 0.05 * 3**2)
 
 
