@@ -64,7 +64,7 @@ def _parse(argv: Sequence[str] | None) -> argparse.Namespace:
         default=3,
         help="of tag, kill and cable; the median counts (default: %(default)s)",
     )
-    add("--settle", type=float, default=10, help="seconds before the first step (default: %(default)s)")
+    add("--settle", type=float, default=25, help="seconds before the first step (default: %(default)s)")
     add("--rest", type=float, default=20, help="seconds of the step rest (default: %(default)s)")
     add("--split", type=float, default=30, help="seconds of the split (default: %(default)s)")
     add("--minutes", type=float, default=60, help="of churn (default: %(default)s)")
