@@ -48,13 +48,13 @@ def main() -> int:
     parser.add_argument("--curve", action="store_true")
     arguments = parser.parse_args()
     isolate()
-    begun = time.perf_counter()
+    started = time.perf_counter()
     try:
         delivery = asyncio.run(_deliver(arguments))
-    except ExceptionGroup as wrong:
-        print(*wrong.exceptions, sep="\n", file=sys.stderr)
+    except ExceptionGroup as errors:
+        print(*errors.exceptions, sep="\n", file=sys.stderr)
         return 1
-    seconds = time.perf_counter() - begun
+    seconds = time.perf_counter() - started
     print(
         f"{delivery.expected} messages in order in {seconds:.1f} s; "
         f"{delivery.cancelled} calls were cancelled, the idle link reconnected {delivery.redials} times"

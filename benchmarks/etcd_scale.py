@@ -39,9 +39,9 @@ class Follower:
 
     def __init__(self, store: EtcdStore) -> None:
         self.reported = 0
-        self.source = EtcdSource(Announcement(uuid4(), 4000), self._sighted, store, host="10.0.0.1")
+        self.source = EtcdSource(Announcement(uuid4(), 4000), self._count_sighting, store, host="10.0.0.1")
 
-    def _sighted(self, _: Sighting) -> None:
+    def _count_sighting(self, _: Sighting) -> None:
         self.reported += 1
 
     async def until(self, condition: Callable[[EtcdSource], bool]) -> float:
@@ -86,10 +86,10 @@ async def measure(records: int, changes: int) -> dict[str, float]:
             await write(store, uuids, 4001)
             row = {"records": float(records), "written": time.monotonic() - start}
             follower = Follower(store)
-            memory, processor = _memory(), _cpu_seconds()
+            memory, cpu_before = _memory(), _cpu_seconds()
             async with follower.source:
-                row["taken_in"] = await follower.until(lambda now: now.following.is_set())
-                row["processor"] = _cpu_seconds() - processor
+                row["taken_in"] = await follower.until(lambda source: source.following.is_set())
+                row["processor"] = _cpu_seconds() - cpu_before
                 row["memory_mib"] = _memory() - memory
                 assert len(follower.source.core.known) == records
                 follower.reported = 0
@@ -97,9 +97,9 @@ async def measure(records: int, changes: int) -> dict[str, float]:
                 row["changes"] = await follower.until(lambda _: follower.reported >= changes)
                 await writing
                 await server.kill()
-                await follower.until(lambda now: not now.following.is_set())
+                await follower.until(lambda source: not source.following.is_set())
                 await server.start()
-                row["found_again"] = await follower.until(lambda now: now.sessions == 2)
+                row["found_again"] = await follower.until(lambda source: source.sessions == 2)
                 row["records_then"] = float(len(follower.source.core.known))
     return {name: round(value, 3) for name, value in row.items()}
 

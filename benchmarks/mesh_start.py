@@ -117,7 +117,7 @@ class Round:
     """The result of one round: seconds until full discovery, and the nodes' mean CPU time up to then."""
 
     seconds: float
-    processor: float
+    cpu_time: float
 
 
 class Bench:
@@ -151,9 +151,9 @@ class Bench:
                 start = time.monotonic()
                 for program in programs:
                     await program.write("go\n")
-            ends = await asyncio.gather(*(complete(kind, program, count) for program in programs))
-            processor = statistics.mean(cpu_seconds(program.pid) for program in programs)
-            return Round(max(ends) - start, processor)
+            ends = await asyncio.gather(*(wait_discovered(kind, program, count) for program in programs))
+            cpu_time = statistics.mean(cpu_seconds(program.pid) for program in programs)
+            return Round(max(ends) - start, cpu_time)
         finally:
             for program in programs:
                 await program.close()
@@ -168,7 +168,7 @@ def command(kind: Kind, name: str, count: int, secret_file: str, *, waits: bool)
     return [sys.executable, "-c", kind.code, name, str(count), secret, "wait" if waits else "go"]
 
 
-async def complete(kind: Kind, program: Program, count: int) -> float:
+async def wait_discovered(kind: Kind, program: Program, count: int) -> float:
     """Return the monotonic time at which a node had found all others."""
     if kind.code is not None:
         return float(await program.readline(_TIMEOUT))
@@ -215,7 +215,7 @@ def _rows(count: int, rounds: dict[str, list[Round]]) -> list[dict[str, object]]
             "seconds": round(medians[name], 3),
             "best": round(min(one.seconds for one in done), 3),
             "worst": round(max(one.seconds for one in done), 3),
-            "processor_ms": round(1000 * statistics.median(one.processor for one in done), 1),
+            "processor_ms": round(1000 * statistics.median(one.cpu_time for one in done), 1),
             "to_pyre": round(medians[name] / medians["pyre"], 2) if "pyre" in medians else None,
         }
         for name, done in rounds.items()

@@ -1,7 +1,6 @@
 """Checks that a multicast stream over a lossy network delivers everything in constant memory.
 
-    python -m benchmarks.multicast_soak [MINUTES] [--loss PERCENT] [--rate MB/s] [--size BYTES] [--every
-    SECONDS]
+    python -m benchmarks.multicast_soak [MINUTES] [--loss PERCENT] [--rate MB/s] [--size BYTES] [--every SECONDS]
 
 A PUB on one host sends to a SUB on another over epgm, with random loss of packets in both directions. Every `--every`
 seconds, a line reports both processes' resident memory and the messages so far; the last line is a summary. The exit
@@ -25,7 +24,7 @@ from covey.tools.bench.multicast.stream import GROUP, PORT
 
 _MAX_GROWTH = 20.0
 """Maximum growth in MB after the first quarter; a process keeps up to 16 MiB after a burst for reuse."""
-_FILLING = 0.25
+_WARM_UP_MINUTES = 0.25
 """Minutes before growth starts to count, by which time the sender's ten-second window is full."""
 
 _SENDER = """
@@ -94,27 +93,27 @@ def main() -> int:
     parser.add_argument("--rate", type=float, default=2.0)
     parser.add_argument("--size", type=int, default=1024)
     parser.add_argument("--every", type=float, default=10.0)
-    wanted = parser.parse_args()
+    options = parser.parse_args()
     with Segment(2) as segment:
-        segment.set_loss(wanted.loss)
-        return soak(segment, wanted)
+        segment.set_loss(options.loss)
+        return soak(segment, options)
 
 
-def soak(segment: Segment, wanted: argparse.Namespace) -> int:
+def soak(segment: Segment, options: argparse.Namespace) -> int:
     """Run both programs for the requested time, and report the results."""
     spec = json.dumps(
         {
             "implementation": "covey",
             "address": "",
-            "size": wanted.size,
+            "size": options.size,
             "seconds": 0.0,
-            "rate": wanted.rate * 1e6,
+            "rate": options.rate * 1e6,
         }
     )
-    receiver = _start(segment, 2, _RECEIVER, spec, str(wanted.every))
+    receiver = _start(segment, 2, _RECEIVER, spec, str(options.every))
     sender = _start(segment, 1, _SENDER, spec)
     started = time.monotonic()
-    seen: list[dict[str, Any]] = []
+    samples: list[dict[str, Any]] = []
     try:
         assert receiver.stdout is not None
         for line in receiver.stdout:
@@ -125,15 +124,15 @@ def soak(segment: Segment, wanted: argparse.Namespace) -> int:
                 "sender": _memory(sender),
                 "receiver": _memory(receiver),
             }
-            seen.append(sample)
+            samples.append(sample)
             print(_LINE.format(**sample), flush=True)
-            if minutes >= wanted.minutes:
+            if minutes >= options.minutes:
                 break
     finally:
         for process in (sender, receiver):
             process.kill()
             process.wait()
-    return _summarize(seen, wanted.minutes)
+    return _summarize(samples, options.minutes)
 
 
 def _start(segment: Segment, host: int, program: str, *arguments: str) -> subprocess.Popen[str]:
@@ -151,14 +150,14 @@ def _memory(process: subprocess.Popen[str]) -> float:
     return (resident - shared) * 4096 / 1e6
 
 
-def _summarize(seen: list[dict[str, Any]], minutes: float) -> int:
-    if not seen:
+def _summarize(samples: list[dict[str, Any]], minutes: float) -> int:
+    if not samples:
         print("nothing was received")
         return 1
-    filled = max(seen[-1]["minutes"] / 4, _FILLING)
-    settled = [each for each in seen if each["minutes"] >= filled] or seen[-1:]
-    growth = {who: settled[-1][who] - settled[0][who] for who in ("sender", "receiver")}
-    last = seen[-1]
+    filled = max(samples[-1]["minutes"] / 4, _WARM_UP_MINUTES)
+    settled = [each for each in samples if each["minutes"] >= filled] or samples[-1:]
+    growth = {role: settled[-1][role] - settled[0][role] for role in ("sender", "receiver")}
+    last = samples[-1]
     print(
         f"{last['messages']:,} messages, {last['repairs']:,} packets repaired, {last['missing']} messages missing, "
         f"{last['lost']} packets lost; memory since the first quarter: PUB {growth['sender']:+.1f} MB, "

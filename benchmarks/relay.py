@@ -52,19 +52,19 @@ async def _receive(seed: str, seconds: float) -> None:
         print(received / seconds, int(any(peer.relay for peer in node.peers())))
 
 
-async def _measure(wanted: argparse.Namespace) -> dict[bool, list[tuple[float, float]]]:
+async def _measure(options: argparse.Namespace) -> dict[bool, list[tuple[float, float]]]:
     found: dict[bool, list[tuple[float, float]]] = {True: [], False: []}
     async with Lan(["seed", "one", "other"]) as lan:
         seed, one, other = lan.hosts
         program = [sys.executable, "-m", "benchmarks.relay", "--as"]
-        for number in range(2 * wanted.rounds):
+        for number in range(2 * options.rounds):
             is_relayed = number % 2 == 0
             for host in (one, other):
                 state = "on" if is_relayed else "off"
                 lan.yard.run(f"bridge link set dev {host.links['eth0'].port} isolated {state}")
             serving = await seed.start([*program, "seed"])
-            sending = await one.start([*program, f"send {seed.address} {wanted.size}"])
-            done = await other.run([*program, f"receive {seed.address} {wanted.seconds}"], timeout=60)
+            sending = await one.start([*program, f"send {seed.address} {options.size}"])
+            done = await other.run([*program, f"receive {seed.address} {options.seconds}"], timeout=60)
             share = await serving.finish(30, "\n")
             await sending.close()
             rate, relay = done.output.split()
@@ -80,9 +80,9 @@ def main(argv: Sequence[str] | None = None) -> int:
     parser.add_argument("--size", type=int, default=65_536)
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--as", dest="part", help=argparse.SUPPRESS)
-    wanted = parser.parse_args(argv)
-    if wanted.part:
-        name, *rest = wanted.part.split()
+    options = parser.parse_args(argv)
+    if options.part:
+        name, *rest = options.part.split()
         if name == "seed":
             asyncio.run(_seed())
         elif name == "send":
@@ -91,7 +91,7 @@ def main(argv: Sequence[str] | None = None) -> int:
             asyncio.run(_receive(rest[0], float(rest[1])))
         return 0
     isolate()
-    for is_relayed, rounds in asyncio.run(_measure(wanted)).items():
+    for is_relayed, rounds in asyncio.run(_measure(options)).items():
         rate, share = (statistics.median(column) for column in zip(*rounds, strict=True))
         print(
             f"{'relayed' if is_relayed else 'direct':8} {rate / 1e6:7.1f} MB/s   seed {share:5.2f} of a core"

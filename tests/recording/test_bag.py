@@ -99,7 +99,7 @@ def test_what_is_left_of_a_bag_is_read(tmp_path: Path) -> None:
 @pytest.mark.parametrize("begin", [b"SQLite format 3\0", b"#ROSBAG V2.0\n"])
 def test_recordings_with_other_formats_are_called_that(begin: bytes, tmp_path: Path) -> None:
     (tmp_path / "run").write_bytes(begin + bytes(100))
-    with pytest.raises(InvalidValue, match="convert` makes"):
+    with pytest.raises(InvalidValue, match="convert` converts"):
         values(tmp_path / "run")
 
 

@@ -13,7 +13,7 @@ from hypothesis import strategies as some
 from mcap.opcode import Opcode
 from mcap.writer import CompressionType, IndexType, Writer
 
-from covey.recording.mcap_reader import Damage, McapReader
+from covey.recording.mcap_reader import CorruptFile, McapReader
 from tests.recording.messages import message, write
 
 Message = tuple[int, int, str, bytes]
@@ -64,7 +64,7 @@ def read(content: bytes, begin: int = 0, end: int = 2 * BEGIN) -> tuple[list[Mes
     try:
         for one in McapReader(BytesIO(content), lambda channel: channel.topic).messages(begin, end):
             found.append(one)  # noqa: PERF402 - those before an error count
-    except Damage as damage:
+    except CorruptFile as damage:
         return found, str(damage)
     return found, ""
 
@@ -115,7 +115,7 @@ def test_what_is_left_of_a_chunk_is_read() -> None:
     content = sample("covey")
     found, problem = read(content[: len(content) // 2])
     assert 50 < len(found) < 300
-    assert problem == "the record at byte 30 is not whole"
+    assert problem == "the record at byte 30 is truncated"
 
 
 @pytest.mark.integration
@@ -133,4 +133,4 @@ def test_a_chunk_that_claims_to_be_huge_is_refused() -> None:
     content = bytearray(sample("zstd"))
     at = content.index(b"zstd") - 16  # the size of the first chunk without compression
     content[at : at + 8] = (1 << 40).to_bytes(8, "little")
-    assert read(bytes(content)) == ([], f"the record at byte {at - 25} has more than 1024 MiB")
+    assert read(bytes(content)) == ([], f"the record at byte {at - 25} exceeds 1024 MiB")

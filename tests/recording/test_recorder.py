@@ -10,12 +10,12 @@ import pytest
 import covey
 from covey.mesh.topics.subscription import Subscription
 from covey.recording.clock import steady_time
-from covey.recording.recorder import Recent, Recorder
+from covey.recording.recorder import Recorder, RingBuffer
 from tests.recording.messages import message
 
 
 async def test_the_last_messages_come_after_the_values_that_are_kept(tmp_path: Path) -> None:
-    recent = Recent(60, 1 << 20)
+    recent = RingBuffer(60, 1 << 20)
     now = steady_time()
     recent.put([message("map", 1), message("old", 1)], now - 90 * 10**9)
     newest = {"shift": now - 10_000_007, "published": 7}
@@ -29,7 +29,7 @@ async def test_the_last_messages_come_after_the_values_that_are_kept(tmp_path: P
 async def test_the_last_messages_are_there_after_the_clock_was_set(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    recent = Recent(60, 1 << 20)
+    recent = RingBuffer(60, 1 << 20)
     recent.put([message("pose", 1)], steady_time())
     year = 365 * 86400 * 10**9
     now = time.time_ns()
@@ -46,7 +46,7 @@ async def test_the_last_messages_are_there_after_the_clock_was_set(
 async def test_a_time_that_mcap_cannot_hold_does_not_stop_the_recording(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, sent: int
 ) -> None:
-    recent = Recent(60, 1 << 20)
+    recent = RingBuffer(60, 1 << 20)
     recent.put([message("pose", 1, shift=sent * 10**9), message("pose", 2, shift=10**9)], steady_time())
     monkeypatch.setattr(time, "time_ns", lambda: 2 * 10**9)
     writer = await recent.save(tmp_path / "run.mcap", [message("map", 0, shift=sent * 10**9)], print)

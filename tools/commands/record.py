@@ -26,7 +26,7 @@ from .keep import Size
 if TYPE_CHECKING:
     from covey.mesh.node import Node
     from covey.mesh.topics.message import TopicMessage
-    from covey.recording.recorder import Recent
+    from covey.recording.recorder import RingBuffer
     from covey.recording.writer import RecordingWriter
 
 _REPORT_INTERVAL = 1.0
@@ -197,9 +197,9 @@ async def _record_last(
     failed: list[Path],
 ) -> int:
     """Keep the last messages in memory, and write them on request; add incomplete files to `failed`."""
-    from covey.recording.recorder import Recent, Recorder
+    from covey.recording.recorder import Recorder, RingBuffer
 
-    recent = Recent(seconds, memory)
+    buffer = RingBuffer(seconds, memory)
     triggered = asyncio.Event()
     triggers_text = [f"a message on {printable(trigger)}"] if trigger is not None else []
     if hasattr(signal, "SIGUSR1"):
@@ -208,7 +208,7 @@ async def _record_last(
     status = 0
     async with node:
         try:
-            async with Recorder(node, patterns, recent) as recorder, asyncio.TaskGroup() as tasks:
+            async with Recorder(node, patterns, buffer) as recorder, asyncio.TaskGroup() as tasks:
                 if trigger is not None:
                     tasks.create_task(_watch(node, trigger, triggered), name="trigger")
                 write_notice(
@@ -219,7 +219,7 @@ async def _record_last(
                     triggered.clear()
                     kept = await _kept(node, patterns)
                     recorder.take_all()  # what was published before these values
-                    if not await _save(recent, output, kept):
+                    if not await _save(buffer, output, kept):
                         failed.append(output)
         except* Exception as errors:
             status = _report_error(errors, "recording has ended")
@@ -234,11 +234,11 @@ async def _watch(node: Node, topic: str, triggered: asyncio.Event) -> None:
                 triggered.set()
 
 
-async def _save(recent: Recent, output: Path, kept: list[TopicMessage[Any]]) -> bool:
+async def _save(buffer: RingBuffer, output: Path, kept: list[TopicMessage[Any]]) -> bool:
     """Write the last messages; return whether the file has all of them."""
     problem = f"cannot write {printable(str(output))}"
     try:
-        writer = await recent.save(output, kept, write_notice)
+        writer = await buffer.save(output, kept, write_notice)
     except (OSError, MemoryError) as error:
         return not _report_error(error, problem)
     write_line(_line(writer))

@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 
 if not hasattr(select, "poll"):
     raise ImportError(
-        "covey.pyzmq does not work on Windows: use pyzmq without it, which brings libzmq, or covey.blocking"
+        "covey.pyzmq does not work on Windows: use pyzmq with its bundled libzmq, or covey.blocking"
     )
 
 __getattr__, __dir__, _names = lazy_names(

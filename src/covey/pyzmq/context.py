@@ -21,7 +21,7 @@ _IPV6, _BLOCKY = 42, 70
 class ContextSocket(Protocol):
     """The interface through which a context sees its sockets."""
 
-    def end_context(self) -> None:
+    def interrupt_for_termination(self) -> None:
         """Interrupt all blocked calls, because the context is terminating."""
 
     def local(self, endpoint: str) -> str:
@@ -33,8 +33,8 @@ class ContextState:
 
     Attributes:
         number: identifies the context, as an address does in C.
-        is_ending: whether `term` was called.
-        is_over: whether `term` has returned.
+        is_terminating: whether `term` was called.
+        is_terminated: whether `term` has returned.
         sockets: the sockets that are open or still have messages to send.
         bound: the sockets that are bound to `inproc://` endpoints of this context.
     """
@@ -53,7 +53,7 @@ class ContextState:
             _IPV6: 0,
             _BLOCKY: 1,
         }
-        self.is_ending = self.is_over = False
+        self.is_terminating = self.is_terminated = False
         self.sockets: set[ContextSocket] = set()
         self.bound: dict[str, ContextSocket] = {}
         self._changed = threading.Condition()
@@ -65,27 +65,27 @@ class ContextState:
         Raises:
             ZMQError: the context has too many sockets.
         """
-        if self.is_ending:
+        if self.is_terminating:
             raise ContextTerminated
         if len(self.sockets) >= self.options[ContextOption.MAX_SOCKETS]:
             raise ZMQError(errno.EMFILE)
         self.sockets.add(socket)
 
-    def ended(self, socket: ContextSocket) -> None:
+    def remove(self, socket: ContextSocket) -> None:
         """Remove a socket that is closed and has sent its messages."""
         with self._changed:
             self.sockets.discard(socket)
             self._changed.notify_all()
 
-    def end(self) -> None:
+    def terminate(self) -> None:
         """Interrupt all blocked calls, and wait until all sockets are closed."""
-        self.is_ending = True
+        self.is_terminating = True
         for socket in [*self.sockets]:
-            socket.end_context()
+            socket.interrupt_for_termination()
         with self._changed:
             while self.sockets:
                 self._changed.wait()
-        self.is_over = True
+        self.is_terminated = True
         self.all.pop(self.number, None)
 
 
@@ -93,7 +93,7 @@ class Context:
     """The base of pyzmq's `Context`."""
 
     closed: bool = True
-    place: ContextState | None = None
+    context_state: ContextState | None = None
     _shadow: bool = False
 
     def __init__(self, io_threads: int = 1, shadow: int = 0) -> None:
@@ -102,37 +102,37 @@ class Context:
         if shadow and shadow not in ContextState.all:
             raise ZMQError(errno.EFAULT)
         self._shadow = bool(shadow)
-        self.place = ContextState.all[shadow] if shadow else ContextState(io_threads)
+        self.context_state = ContextState.all[shadow] if shadow else ContextState(io_threads)
         self.closed = False
 
     @property
     def underlying(self) -> int:
         """The context's handle, for `Context.shadow`."""
-        return self.place.number if self.place is not None else 0
+        return self.context_state.number if self.context_state is not None else 0
 
     def term(self) -> None:
         """Interrupt all sockets, wait until they are closed, and close the context."""
-        if self.place is not None and not self.closed and self.place.process == os.getpid():
-            self.place.end()
+        if self.context_state is not None and not self.closed and self.context_state.process == os.getpid():
+            self.context_state.terminate()
         self.closed = True
 
     def set(self, option: int, optval: int) -> None:
         """Set an option."""
-        place = self._open()
+        context_state = self._open()
         if not isinstance(optval, int):
             raise TypeError(f"expected int, got: {optval!r}")
-        if option not in place.options or option in _READ_ONLY or optval < 0:
+        if option not in context_state.options or option in _READ_ONLY or optval < 0:
             raise ZMQError(errno.EINVAL)
-        place.options[option] = optval
+        context_state.options[option] = optval
 
     def get(self, option: int) -> int:
         """Return an option."""
-        place = self._open()
-        if option not in place.options:
+        context_state = self._open()
+        if option not in context_state.options:
             raise ZMQError(errno.EINVAL)
-        return place.options[option]
+        return context_state.options[option]
 
     def _open(self) -> ContextState:
-        if self.closed or self.place is None:
+        if self.closed or self.context_state is None:
             raise RuntimeError("Context has been destroyed")
-        return self.place
+        return self.context_state

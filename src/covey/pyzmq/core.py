@@ -67,31 +67,31 @@ class Core(BlockingSocket[Any]):
         credentials: its options for CURVE and PLAIN.
         peer: properties of the last message's sender, if an authenticator is in use.
         parts: for each thread, the frames of its incomplete message to send.
-        rest: frames of the last received message that the program has not read yet.
-        remembered: values of options that covey does not use.
+        unread_frames: frames of the last received message that the program has not read yet.
+        ignored_options: values of options that covey does not use.
         last_endpoint: the last endpoint that was bound or connected.
         receive_timeout, send_timeout: in milliseconds; -1 for no limit.
     """
 
     all: ClassVar[dict[int, Core]] = {}
 
-    def __init__(self, place: ContextState, kind: int) -> None:
+    def __init__(self, context_state: ContextState, kind: int) -> None:
         if kind not in _CLASSES:
             raise ZMQError(errno.EINVAL)
-        place.add(self)
+        context_state.add(self)
         try:
             node = sys.modules[__package__].mesh_node
             super().__init__(Loop(), _CLASSES[SocketType(kind)], reconnect_ivl_max=0, node=node)
         except OSError as error:
-            place.ended(self)
+            context_state.remove(self)
             raise ZMQError(error.errno) from None
         self.socket.warns_of_unsent = False  # as with libzmq
-        self.place = place
+        self.context_state = context_state
         self.kind = kind
         self.number = next(_numbers)
-        self.credentials = Credentials(place)
-        self.rest: deque[bytes] = deque()
-        self.remembered: dict[int, Any] = {}
+        self.credentials = Credentials(context_state)
+        self.unread_frames: deque[bytes] = deque()
+        self.ignored_options: dict[int, Any] = {}
         self.last_endpoint = ""
         self.receive_timeout = self.send_timeout = -1
         self.is_closed = False
@@ -132,10 +132,10 @@ class Core(BlockingSocket[Any]):
 
     def receive_frame(self, flags: int) -> bytes:
         """Return the next frame, which may be part of a multipart message."""
-        if self.rest:
-            return self.rest.popleft()
+        if self.unread_frames:
+            return self.unread_frames.popleft()
         frames = self.receive_frames(flags)
-        self.rest.extend(frames[1:])
+        self.unread_frames.extend(frames[1:])
         return frames[0]
 
     def receive_frames(self, flags: int) -> list[bytes]:
@@ -155,7 +155,7 @@ class Core(BlockingSocket[Any]):
         event = Event()
 
         async def wait() -> None:
-            while self.unsent:  # noqa: ASYNC110 (sockets tell nobody)
+            while self.unsent:  # noqa: ASYNC110 (sockets have no event for this)
                 await asyncio.sleep(_TRACKER_POLL_INTERVAL)
             event.set()
 
@@ -172,7 +172,7 @@ class Core(BlockingSocket[Any]):
     @property
     def state(self) -> int:
         """Whether the socket is ready to send or receive, as flags of `zmq.EVENTS`."""
-        return super().state | bool(self.rest)
+        return super().state | bool(self.unread_frames)
 
     # -- endpoints ----------------------------------------------------------------------------------------
 
@@ -185,16 +185,16 @@ class Core(BlockingSocket[Any]):
             return _resolve_host(endpoint) if is_replaced and endpoint.startswith("tcp://") else endpoint
         self._is_local = True
         name = hashlib.sha256(endpoint.encode()).hexdigest()[:32]
-        return private_endpoint(f"covey-{os.getpid()}-{self.place.number}-{name}")
+        return private_endpoint(f"covey-{os.getpid()}-{self.context_state.number}-{name}")
 
     def bind(self, endpoint: str) -> None:
         """Listen on an endpoint."""
         self._prepare(endpoint)
-        if endpoint.startswith(_INPROC) and endpoint in self.place.bound:
+        if endpoint.startswith(_INPROC) and endpoint in self.context_state.bound:
             raise ZMQError(errno.EADDRINUSE)
         found = self.run(lambda: self.socket.bind(self.local(endpoint)))
         if endpoint.startswith(_INPROC):
-            self.place.bound[endpoint] = self
+            self.context_state.bound[endpoint] = self
             self._resolved[endpoint] = found
             found = endpoint
         else:
@@ -206,26 +206,26 @@ class Core(BlockingSocket[Any]):
         self._prepare(endpoint)
         before = self.socket.connected_count()
         self.run(lambda: self.socket.connect(self.local(endpoint)))
-        if endpoint in self.place.bound:
+        if endpoint in self.context_state.bound:
             self.loop.wait(lambda: self.socket.connected_count() > before, _INPROC_CONNECT_TIMEOUT)
         self.last_endpoint = endpoint
 
     def unbind(self, endpoint: str) -> None:
         """Stop listening on an endpoint."""
-        self._give_up(endpoint)
+        self._release_inproc(endpoint)
         self.run(lambda: self.socket.unbind(self._resolved.pop(endpoint, self.local(endpoint))))
 
     def disconnect(self, endpoint: str) -> None:
         """Disconnect from an endpoint."""
         self.run(lambda: self.socket.disconnect(self.local(endpoint)))
 
-    def _give_up(self, endpoint: str) -> None:
-        if self.place.bound.get(endpoint) is self:
-            del self.place.bound[endpoint]
+    def _release_inproc(self, endpoint: str) -> None:
+        if self.context_state.bound.get(endpoint) is self:
+            del self.context_state.bound[endpoint]
 
     def _prepare(self, endpoint: str) -> None:
         self.check()
-        is_inproc = endpoint.startswith(_INPROC)  # which libzmq does not protect, whatever the options say
+        is_inproc = endpoint.startswith(_INPROC)  # libzmq ignores security options there.
         security = Null() if is_inproc else self.credentials.security(self.socket)
         self.socket.use_security(security)
         if security.authenticator is not None:
@@ -240,7 +240,7 @@ class Core(BlockingSocket[Any]):
             errno.ENOTSOCK, "this socket belongs to the parent of this forked process; create a new one"
         )
 
-    def end_context(self) -> None:
+    def interrupt_for_termination(self) -> None:
         """Interrupt all blocked calls, because the context is terminating."""
         if not self.is_closed:
             self.interrupt(ContextTerminated)
@@ -255,10 +255,10 @@ class Core(BlockingSocket[Any]):
             self.interruption = partial(ZMQError, errno.ENOTSOCK)
         self.is_streaming = False
         self.received.clear()
-        for endpoint in [*self.place.bound]:
-            self._give_up(endpoint)
+        for endpoint in [*self.context_state.bound]:
+            self._release_inproc(endpoint)
         self.all.pop(self.number, None)
-        self.close(linger, lambda: self.place.ended(self))
+        self.close(linger, lambda: self.context_state.remove(self))
 
 
 def _properties(peer: PeerProperties) -> dict[str, str]:
@@ -273,8 +273,9 @@ def _properties(peer: PeerProperties) -> dict[str, str]:
 
 
 def _resolve_host(endpoint: str) -> str:
-    """Resolve a host name to its address here. The event loop cannot, because gevent's threads would wait for this
-    one.
+    """Resolve a host name in the calling thread.
+
+    The event loop cannot do it, because gevent's threads would wait for this one.
     """
     address = parse_tcp(endpoint, for_bind=True)
     if address.is_numeric or address.host == "*":
@@ -291,7 +292,9 @@ def _seconds(milliseconds: int) -> float | None:
 
 def _flush_at_exit() -> None:
     """At program exit, flush everything that may linger, since the program may not have closed its sockets."""
-    sockets = [socket for place in [*ContextState.all.values()] for socket in [*place.sockets]]
+    sockets = [
+        socket for context_state in [*ContextState.all.values()] for socket in [*context_state.sockets]
+    ]
     cores = [
         one for one in sockets if isinstance(one, Core) and one.socket.linger and not one.loop.is_foreign
     ]

@@ -38,7 +38,7 @@ def _forward(
     control: Any = None,
     prefixes: tuple[list[bytes], list[bytes]] = ([], []),
 ) -> int:
-    swaps = bool(prefixes[0]) and front.type == back.type == zmq.ROUTER
+    swaps_ids = bool(prefixes[0]) and front.type == back.type == zmq.ROUTER
     routes = {front: (back, prefixes[0])}
     if back is not front:
         routes[back] = (front, prefixes[1])
@@ -49,16 +49,16 @@ def _forward(
             [(each, zmq.POLLIN) for each in [*sources, *([control] if control else [])]]
         ):
             if source is control:
-                word = control.recv()
+                command = control.recv()
                 if control.type == zmq.REP:
                     control.send(b"")
-                if word == b"TERMINATE":
+                if command == b"TERMINATE":
                     return 0
-                is_paused = word == b"PAUSE" or (is_paused and word != b"RESUME")
+                is_paused = command == b"PAUSE" or (is_paused and command != b"RESUME")
                 continue
             target, prefix = routes[source]
             frames = source.recv_multipart()
-            if swaps:  # the target ROUTER expects its own peer's address first
+            if swaps_ids:  # the target ROUTER expects its own peer's address first
                 frames[:2] = frames[1::-1]
             if capture is not None:
                 capture.send_multipart([*prefix, *frames])

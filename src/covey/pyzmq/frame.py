@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
 
-class _Share:
+class _ContentRef:
     """Referenced by all users of a frame's content; sets its event when the last reference is gone."""
 
     def __init__(self) -> None:
@@ -39,7 +39,7 @@ class Frame(bytearray):
     more: bool = False
     tracker: Any = None
     properties: Mapping[str, str] = {}
-    _share: _Share | None = None
+    _content_ref: _ContentRef | None = None
     _bytes: bytes | None = None
     _buffer: Any = None
 
@@ -62,8 +62,8 @@ class Frame(bytearray):
         if copy or (copy is None and view.nbytes < threshold):
             self.tracker = zmq._FINISHED_TRACKER
         else:
-            self._share = _Share()
-            self.tracker = zmq.MessageTracker(self._share.event)
+            self._content_ref = _ContentRef()
+            self.tracker = zmq.MessageTracker(self._content_ref.event)
 
     __eq__ = object.__eq__
     __hash__ = object.__hash__  # type: ignore[assignment]
@@ -88,9 +88,9 @@ class Frame(bytearray):
     def fast_copy(self) -> Self:
         """Return a frame with the same content."""
         new = type(self)(self)
-        new.tracker, new._share, new.more, new.properties = (
+        new.tracker, new._content_ref, new.more, new.properties = (
             self.tracker,
-            self._share,
+            self._content_ref,
             self.more,
             self.properties,
         )

@@ -15,12 +15,12 @@ from covey.messaging import events
 if TYPE_CHECKING:
     from .core import Core
 
-_HEAD = Struct("=HI")
+_EVENT_HEADER = Struct("=HI")
 _MAX_EVENTS = 1000
 """Maximum number of events queued for a reader."""
 _LAST_EVENT_TIMEOUT = 0.2
 """Seconds for which the last event waits for a reader."""
-_NUMBERS: Final = {
+_EVENT_NUMBERS: Final = {
     events.Bound: Event.LISTENING,
     events.Accepted: Event.ACCEPTED,
     events.AcceptFailed: Event.ACCEPT_FAILED,
@@ -36,34 +36,34 @@ _NUMBERS: Final = {
 class Monitor:
     """Sends the events of a socket, including earlier ones, to the PAIR that connects to an endpoint."""
 
-    _of: Final[WeakKeyDictionary[Core, Monitor]] = WeakKeyDictionary()
+    _by_core: Final[WeakKeyDictionary[Core, Monitor]] = WeakKeyDictionary()
 
     def __init__(self, core: Core, endpoint: str, wanted: int) -> None:
         self._wanted = wanted
-        self._pair = type(core)(core.place, SocketType.PAIR)
+        self._pair = type(core)(core.context_state, SocketType.PAIR)
         self._pair.bind(endpoint)
         self._queue: asyncio.Queue[list[bytes]] = asyncio.Queue(_MAX_EVENTS)
         with self._pair.loop:
             self._sending = self._pair.loop.create_task(self._send())
-        self._of[core] = self
+        self._by_core[core] = self
         core.socket.report_to(self._on_event)
 
     @classmethod
     def stop(cls, core: Core) -> None:
         """Send the last event, if there is a monitor."""
-        monitor = cls._of.pop(core, None)
+        monitor = cls._by_core.pop(core, None)
         if monitor is not None:
             monitor._report(Event.MONITOR_STOPPED, 0, "")
             monitor._wanted = 0
 
     def _on_event(self, event: events.SocketEvent) -> None:
-        number = _NUMBERS.get(type(event), 0)
+        number = _EVENT_NUMBERS.get(type(event), 0)
         if number & self._wanted:
             value = round(1000 * event.delay) if isinstance(event, events.Retried) else 0
             self._report(number, value, event.endpoint)
 
     def _report(self, number: int, value: int, endpoint: str) -> None:
-        message = [_HEAD.pack(number, value), endpoint.encode()]
+        message = [_EVENT_HEADER.pack(number, value), endpoint.encode()]
         self._pair.loop.call_soon_threadsafe(self._put, message)
 
     def _put(self, message: list[bytes]) -> None:
@@ -74,7 +74,7 @@ class Monitor:
         number = 0
         while number != Event.MONITOR_STOPPED:
             message = await self._queue.get()
-            number, _ = _HEAD.unpack(message[0])
+            number, _ = _EVENT_HEADER.unpack(message[0])
             try:
                 async with asyncio.timeout(_LAST_EVENT_TIMEOUT if number == Event.MONITOR_STOPPED else None):
                     await self._pair.socket.send_multipart(message)

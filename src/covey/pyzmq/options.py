@@ -15,7 +15,7 @@ from covey.options import Option, OptionHolder
 
 from .core import Core
 
-_REMEMBERED: Final[dict[int, Any]] = {
+_IGNORED_OPTIONS: Final[dict[int, Any]] = {
     SocketOption.AFFINITY: 0,
     SocketOption.TCP_ACCEPT_FILTER: b"",
     SocketOption.IPC_FILTER_PID: 0,
@@ -61,8 +61,8 @@ def set_option(core: Core, number: int, value: Any) -> None:
             core.credentials[number] = value
         except ValueError:
             raise ZMQError(errno.EINVAL) from None
-    elif number in _REMEMBERED:
-        core.remembered[number] = value
+    elif number in _IGNORED_OPTIONS:
+        core.ignored_options[number] = value
     else:
         _set_declared(core, number, value)
 
@@ -110,17 +110,17 @@ def get_option(core: Core, number: int) -> Any:
         ZMQError: the option does not exist, or can only be set.
     """
     if number == SocketOption.RCVMORE:
-        return int(bool(core.rest))
+        return int(bool(core.unread_frames))
     if number == SocketOption.TYPE:
         return core.kind
-    if core.place.is_ending:
+    if core.context_state.is_terminating:
         raise ContextTerminated
     if number in _COMPUTED:
         return _COMPUTED[number](core)
     if number in core.credentials:
         return core.credentials[number]
-    if number in _REMEMBERED:
-        return core.remembered.get(number, _REMEMBERED[number])
+    if number in _IGNORED_OPTIONS:
+        return core.ignored_options.get(number, _IGNORED_OPTIONS[number])
     option = _declared(cast("Any", type(core.socket))).get(number)
     if option is None:
         raise ZMQError(errno.EINVAL)

@@ -15,13 +15,13 @@ from .socket import Socket
 
 
 def zmq_poll(sockets: Sequence[tuple[Any, int]], timeout: int = -1) -> list[tuple[Any, int]]:
-    """Wait, and return the ready ones of `sockets`, each with its events.
+    """Wait until some sockets are ready, and return them with their events.
 
     Args:
         sockets: sockets, descriptors, and objects with a descriptor, each with events.
         timeout: in milliseconds; negative for no limit.
     """
-    if len(sockets) == 1 and isinstance(sockets[0][0], Socket):  # the usual case, in half the time
+    if len(sockets) == 1 and isinstance(sockets[0][0], Socket):  # fast path for the usual case
         only, events = sockets[0]
         with translated:
             ready = only._open().wait(int(events), None if timeout < 0 else timeout / 1000)

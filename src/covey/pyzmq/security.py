@@ -37,8 +37,8 @@ class Credentials:
         mechanism: the current value of `zmq.MECHANISM`.
     """
 
-    def __init__(self, place: ContextState) -> None:
-        self._place = place
+    def __init__(self, context_state: ContextState) -> None:
+        self._context_state = context_state
         self._values = dict(_DEFAULTS)
         self.mechanism = SecurityMechanism.NULL
 
@@ -71,7 +71,7 @@ class Credentials:
             secret = decode_z85(values[SocketOption.CURVE_SECRETKEY])
             keys = CurveKeys(public_key_of(secret), secret)
             if values[SocketOption.CURVE_SERVER]:
-                return covey.CurveServer(keys, authenticator=self._decide)
+                return covey.CurveServer(keys, authenticator=self._authenticate)
             server_key = values[SocketOption.CURVE_SERVERKEY].decode()
             try:
                 return covey.CurveClient(keys, server_key)
@@ -79,19 +79,19 @@ class Credentials:
                 return covey.CurveClient(keys, CurveKeys.generate().public)
         if self.mechanism == SecurityMechanism.PLAIN:
             if values[SocketOption.PLAIN_SERVER]:
-                return covey.PlainServer(authenticator=self._decide)
+                return covey.PlainServer(authenticator=self._authenticate)
             user, password = values[SocketOption.PLAIN_USERNAME], values[SocketOption.PLAIN_PASSWORD]
             return covey.PlainClient(user.decode(), password.decode())
-        return with_authenticator(Null(), self._decide) if socket.zap_domain else Null()
+        return with_authenticator(Null(), self._authenticate) if socket.zap_domain else Null()
 
-    async def _decide(self, request: AuthenticationRequest) -> AuthenticationReply:
+    async def _authenticate(self, request: AuthenticationRequest) -> AuthenticationReply:
         """Consult the context's ZAP handler; without one, accept every peer."""
-        handler = self._place.bound.get(ZAP_ENDPOINT)
+        handler = self._context_state.bound.get(ZAP_ENDPOINT)
         if handler is None:
             return AuthenticationReply(200)
-        async with covey.Req(linger=0) as ask:
-            await ask.connect(handler.local(ZAP_ENDPOINT))
-            await ask.send_multipart(
+        async with covey.Req(linger=0) as req:
+            await req.connect(handler.local(ZAP_ENDPOINT))
+            await req.send_multipart(
                 [
                     b"1.0",
                     b"1",
@@ -102,7 +102,7 @@ class Credentials:
                     *request.credentials,
                 ]
             )
-            return _read_reply([b"", *await ask.recv_multipart()])
+            return _read_reply([b"", *await req.recv_multipart()])
 
 
 def _key_text(key: bytes) -> bytes:

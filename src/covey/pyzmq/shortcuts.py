@@ -24,7 +24,7 @@ from covey.errors import WouldBlock
 from .errors import translated
 
 _SNDMORE = int(Flag.SNDMORE)
-_ALMOST = GATHERED - 1
+_BATCH_LIMIT = GATHERED - 1
 
 
 def add_shortcuts(sock: Any) -> None:
@@ -44,7 +44,7 @@ def add_shortcuts(sock: Any) -> None:
             sock.__dict__["recv_multipart"] = _fast_recv_multipart(sock)
 
 
-def _alive(owner: ref[Any]) -> Any:
+def _dereference(owner: ref[Any]) -> Any:
     sock = owner()
     if sock is None:
         raise ZMQError(ENOTSOCK, "the socket was closed, because it is no longer referenced")
@@ -52,7 +52,7 @@ def _alive(owner: ref[Any]) -> Any:
 
 
 def _fast_send(sock: Any) -> Any:
-    core, gathered, usual, owner = sock.core, sock.core.gathered, type(sock).send, ref(sock)
+    core, gathered, fallback, owner = sock.core, sock.core.gathered, type(sock).send, ref(sock)
     append = gathered.append
 
     def send(
@@ -65,7 +65,7 @@ def _fast_send(sock: Any) -> Any:
     ) -> Any:
         """Send a frame; see pyzmq's documentation."""
         if core.is_streaming and type(data) is bytes and not (flags or core.parts):
-            if len(data) < SMALL and len(gathered) < _ALMOST:
+            if len(data) < SMALL and len(gathered) < _BATCH_LIMIT:
                 append(data)
                 if not core.is_streaming:
                     core.begin_stream()
@@ -73,16 +73,21 @@ def _fast_send(sock: Any) -> Any:
             if len(data) <= LARGE:
                 with translated:
                     return core.put(data, core.send_timeout_seconds)
-        is_whole = type(data) is bytes and not (flags or core.parts)
-        if core.takes_turns and is_whole and core.exchange_send(data):
+        is_single_frame = type(data) is bytes and not (flags or core.parts)
+        if core.takes_turns and is_single_frame and core.exchange_send(data):
             return None
-        return usual(_alive(owner), data, flags, copy, track, routing_id, group)
+        return fallback(_dereference(owner), data, flags, copy, track, routing_id, group)
 
     return send
 
 
 def _fast_recv(sock: Any) -> Any:
-    received, rest, usual, owner = sock.core.received, sock.core.rest, type(sock).recv, ref(sock)
+    received, unread_frames, fallback, owner = (
+        sock.core.received,
+        sock.core.unread_frames,
+        type(sock).recv,
+        ref(sock),
+    )
     core, takes_turns = sock.core, sock.core.takes_turns
 
     def recv(flags: int = 0, copy: bool = True, track: bool = False) -> Any:
@@ -90,37 +95,37 @@ def _fast_recv(sock: Any) -> Any:
         if (
             takes_turns
             and copy
-            and not (flags or received or rest or core.is_closed)
+            and not (flags or received or unread_frames or core.is_closed)
             and core.receive_timeout < 0
         ):
             body = core.exchange_receive()
             if body is not None:
                 return body
-        if received and copy and not rest:
+        if received and copy and not unread_frames:
             try:
                 message = received.popleft()
             except IndexError:  # another thread took the message
                 return recv(flags, copy, track)
             if type(message) is bytes:
                 return message
-            rest.extend(message[1:])
+            unread_frames.extend(message[1:])
             return message[0]
-        return usual(_alive(owner), flags, copy, track)
+        return fallback(_dereference(owner), flags, copy, track)
 
     return recv
 
 
 def _fast_send_multipart(sock: Any) -> Any:
-    core, usual, owner = sock.core, type(sock).send_multipart, ref(sock)
+    core, fallback, owner = sock.core, type(sock).send_multipart, ref(sock)
 
     def send_multipart(
-        msg_parts: Sequence[Any], flags: int = 0, copy: bool = True, track: bool = False, **more: Any
+        msg_parts: Sequence[Any], flags: int = 0, copy: bool = True, track: bool = False, **kwargs: Any
     ) -> Any:
         """Send a message; see pyzmq's documentation."""
         frames = list(msg_parts)
-        is_unusual = not copy or track or more or flags & _SNDMORE or core.parts or core.is_closed
+        is_unusual = not copy or track or kwargs or flags & _SNDMORE or core.parts or core.is_closed
         if is_unusual or {*map(type, frames)} != {bytes}:
-            return usual(_alive(owner), frames, flags, copy, track, **more)
+            return fallback(_dereference(owner), frames, flags, copy, track, **kwargs)
         with translated:
             core.send_frames(frames, flags)
         return None
@@ -129,12 +134,12 @@ def _fast_send_multipart(sock: Any) -> Any:
 
 
 def _fast_recv_multipart(sock: Any) -> Any:
-    core, usual, owner = sock.core, type(sock).recv_multipart, ref(sock)
+    core, fallback, owner = sock.core, type(sock).recv_multipart, ref(sock)
 
     def recv_multipart(flags: int = 0, copy: bool = True, track: bool = False) -> Any:
         """Receive a message; see pyzmq's documentation."""
-        if not copy or core.rest or core.is_closed:
-            return usual(_alive(owner), flags, copy, track)
+        if not copy or core.unread_frames or core.is_closed:
+            return fallback(_dereference(owner), flags, copy, track)
         with translated:
             return core.receive_frames(flags)
 
@@ -142,23 +147,23 @@ def _fast_recv_multipart(sock: Any) -> Any:
 
 
 def _async_send(sock: Any) -> Any:
-    core, gathered, usual, owner = sock.core, sock.core.gathered, type(sock).send, ref(sock)
+    core, gathered, fallback, owner = sock.core, sock.core.gathered, type(sock).send, ref(sock)
 
-    def send(data: Any, flags: int = 0, copy: bool = True, track: bool = False, **more: Any) -> Any:
+    def send(data: Any, flags: int = 0, copy: bool = True, track: bool = False, **kwargs: Any) -> Any:
         """Send a frame; see pyzmq's documentation."""
-        is_whole = type(data) is bytes and not (flags or core.parts)
-        if core.takes_turns and is_whole and core.exchange_send(data):
+        is_single_frame = type(data) is bytes and not (flags or core.parts)
+        if core.takes_turns and is_single_frame and core.exchange_send(data):
             sent = get_running_loop().create_future()
             sent.set_result(None)
             return sent
-        is_simple = core.can_gather and is_whole and copy and not more
-        if is_simple and len(data) < SMALL and core.socket.can_send and not _alive(owner)._send_futures:
+        is_simple = core.can_gather and is_single_frame and copy and not kwargs
+        if is_simple and len(data) < SMALL and core.socket.can_send and not _dereference(owner)._send_futures:
             loop = get_running_loop()
             if not gathered:
                 loop.call_soon(core.send_gathered)
             sent = loop.create_future()
             sent.set_result(None)
-            if len(gathered) < _ALMOST:
+            if len(gathered) < _BATCH_LIMIT:
                 gathered.append(data)
                 if not core.is_streaming:
                     core.begin_stream()
@@ -168,20 +173,31 @@ def _async_send(sock: Any) -> Any:
                 return sent
             except WouldBlock:
                 pass  # pyzmq's method waits for room
-        return usual(_alive(owner), data, flags, copy, track, **more)
+        return fallback(_dereference(owner), data, flags, copy, track, **kwargs)
 
     return send
 
 
 def _async_recv(sock: Any) -> Any:
-    received, rest, usual, owner = sock.core.received, sock.core.rest, type(sock).recv, ref(sock)
+    received, unread_frames, fallback, owner = (
+        sock.core.received,
+        sock.core.unread_frames,
+        type(sock).recv,
+        ref(sock),
+    )
 
     def recv(flags: int = 0, copy: bool = True, track: bool = False) -> Any:
         """Receive a frame; see pyzmq's documentation."""
-        if received and copy and not rest and type(received[0]) is bytes and not _alive(owner)._recv_futures:
+        if (
+            received
+            and copy
+            and not unread_frames
+            and type(received[0]) is bytes
+            and not _dereference(owner)._recv_futures
+        ):
             message = get_running_loop().create_future()
             message.set_result(received.popleft())
             return message
-        return usual(_alive(owner), flags, copy, track)
+        return fallback(_dereference(owner), flags, copy, track)
 
     return recv

@@ -49,10 +49,10 @@ class Socket:
                 raise TypeError("context must be specified")
             if socket_type < 0:
                 raise TypeError("socket_type must be specified")
-            if context.place is None or context.closed or context.place.is_over:
+            if context.context_state is None or context.closed or context.context_state.is_terminated:
                 raise ZMQError(errno.EFAULT)
             with translated:
-                self.core = Core(context.place, int(socket_type))
+                self.core = Core(context.context_state, int(socket_type))
         self._closed = False
         add_shortcuts(self)
 
@@ -158,7 +158,7 @@ class Socket:
         if copy:
             return data
         frame = zmq.Frame(data, track=track)
-        frame.more = bool(core.rest)
+        frame.more = bool(core.unread_frames)
         frame.properties = core.peer
         return frame
 

@@ -1,4 +1,4 @@
-"""ROS 2's bags: folders of MCAP files, with a description that names them in order."""
+"""ROS 2 bags: folders of MCAP files, with a metadata file that lists them in order."""
 
 from __future__ import annotations
 
@@ -9,11 +9,11 @@ from typing import NamedTuple
 
 from covey.errors import InvalidValue
 
-_DESCRIPTION = "metadata.yaml"
-_LARGEST = 16 << 20
-"""Maximum number of bytes of a description that are read."""
+_METADATA_FILE = "metadata.yaml"
+_MAX_METADATA_SIZE = 16 << 20
+"""Bytes."""
 _PATHS = re.compile(r"^( *)relative_file_paths:[ \t]*\n((?:\1 *- .*(?:\n|\Z))+)", re.M)
-"""The list of files, in the form in which ROS 2 and most libraries for YAML write it."""
+"""The list of files, in the form in which ROS 2 and most YAML libraries write it."""
 _MESSAGES_ARE_COMPRESSED = re.compile(r"^ *compression_mode: *['\"]?MESSAGE\b", re.M | re.I)
 _SQLITE = re.compile(r"^ *storage_identifier: *['\"]?sqlite", re.M)
 _MCAP = re.compile(r"(.*)\.mcap(?:\.zstd?)?")
@@ -24,13 +24,13 @@ class RecordedFile(NamedTuple):
 
     path: str
     has_compressed_messages: bool = False
-    """Whether each message is compressed by itself."""
+    """Whether each message is compressed individually."""
     is_listed: bool = False
-    """Whether a bag names it; others of its files may be there."""
+    """Whether a bag lists it, in which case the bag's other files can be read if it is missing."""
 
 
 def files_of(path: str | os.PathLike[str]) -> list[RecordedFile]:
-    """Return the file at a path, or those of a folder in their order.
+    """Return the file at a path, or a folder's files in order.
 
     Raises:
         InvalidValue: the folder has no MCAP files.
@@ -39,27 +39,25 @@ def files_of(path: str | os.PathLike[str]) -> list[RecordedFile]:
     if not os.path.isdir(path):
         return [RecordedFile(os.fspath(path))]
     try:
-        with open(os.path.join(path, _DESCRIPTION), encoding="utf-8", errors="replace") as file:
-            description = file.read(_LARGEST)
+        with open(os.path.join(path, _METADATA_FILE), encoding="utf-8", errors="replace") as file:
+            metadata = file.read(_MAX_METADATA_SIZE)
     except FileNotFoundError:  # the recorder was killed, or never made one
-        description = ""
-    if _SQLITE.search(description):
-        raise InvalidValue(
-            f"{os.fspath(path)} has files of SQLite; `ros2 bag convert` makes MCAP files of them"
-        )
-    listed = _PATHS.search(description)
+        metadata = ""
+    if _SQLITE.search(metadata):
+        raise InvalidValue(f"{os.fspath(path)} is in SQLite format; `ros2 bag convert` converts it to MCAP")
+    listed = _PATHS.search(metadata)
     if listed:
         names = [_unquoted(line.partition("- ")[2].strip()) for line in listed[2].splitlines()]
     else:
-        names = sorted(filter(_MCAP.fullmatch, os.listdir(path)), key=_place)
+        names = sorted(filter(_MCAP.fullmatch, os.listdir(path)), key=_natural_sort_key)
     if not names:
         raise InvalidValue(f"{os.fspath(path)} has no MCAP files")
-    has_compressed_messages = bool(_MESSAGES_ARE_COMPRESSED.search(description))
+    has_compressed_messages = bool(_MESSAGES_ARE_COMPRESSED.search(metadata))
     return [RecordedFile(_find(path, name), has_compressed_messages, is_listed=True) for name in names]
 
 
 def _unquoted(text: str) -> str:
-    """Return a text of YAML without its quotes."""
+    """Remove the quotes from a YAML string."""
     if text[:1] == text[-1:] == "'":
         return text[1:-1].replace("''", "'")
     if text[:1] == text[-1:] == '"':
@@ -70,7 +68,7 @@ def _unquoted(text: str) -> str:
     return text
 
 
-def _place(name: str) -> list[str | int]:
+def _natural_sort_key(name: str) -> list[str | int]:
     """Return the key that sorts `run`, `run-2` and `run-10`."""
     found = _MCAP.fullmatch(name)
     parts = re.split(r"(\d+)", found[1] if found else name)
@@ -78,6 +76,6 @@ def _place(name: str) -> list[str | int]:
 
 
 def _find(folder: str | os.PathLike[str], name: str) -> str:
-    """Return the path of a listed file; early versions of ROS 2 put the name of the folder in front."""
+    """Return the path of a listed file; early versions of ROS 2 prefix it with the folder's name."""
     path = os.path.join(folder, name)
     return path if os.path.exists(path) else os.path.join(folder, os.path.basename(name))

@@ -27,12 +27,12 @@ if TYPE_CHECKING:
 
 _MAX_CHANNELS = 60_000
 """Maximum number of channels in one file; the format allows 65,535."""
-_SMALL = 500
-"""MessagePack of fewer bytes is always converted to JSON."""
+_MAX_ALWAYS_CONVERTED = 500
+"""MessagePack values below this size in bytes are always converted to JSON."""
 _UNKNOWN_TIME, _MAX_TIME = 0, (1 << 64) - 1
 """Times in MCAP are unsigned nanoseconds."""
 _ANY = int(Encoding.ANY)
-_MESSAGE_HEAD = MESSAGE.size - RECORD.size
+_MESSAGE_HEADER_SIZE = MESSAGE.size - RECORD.size
 _CHUNK = Struct("<BQQQQIIQ")
 _INDEX = Struct("<BQHI")
 
@@ -79,7 +79,8 @@ def chunk_of(records: bytes, indexes: dict[int, array[int]]) -> Chunk:
 def message_record(channel: int, received: int, published: int, content: bytes) -> bytes:
     """Return the record of a message."""
     return (
-        MESSAGE.pack(Opcode.MESSAGE, len(content) + _MESSAGE_HEAD, channel, 0, received, published) + content
+        MESSAGE.pack(Opcode.MESSAGE, len(content) + _MESSAGE_HEADER_SIZE, channel, 0, received, published)
+        + content
     )
 
 
@@ -99,12 +100,12 @@ def merge(chunks: Sequence[Chunk]) -> Chunk:
 class Channels:
     """The channels of a recording. A channel has the messages of one sender, topic and form.
 
-    Their numbers are the same in consecutive files, each of which defines only those that it has.
+    Channel numbers are stable across consecutive files, and each file defines only those that it uses.
     """
 
     def __init__(self) -> None:
         self._channels: list[tuple[Channel, bytes]] = []
-        """Each with the content of its schema."""
+        """Each channel with its schema."""
         self._numbers: dict[tuple[object, ...], int] = {}
         """Numbers of schemas and channels by their properties."""
         self._lock = Lock()
@@ -129,7 +130,7 @@ class Channels:
             return number
 
     def add_kept(self, others: Channels, number: int) -> int:
-        """Return the number of a channel like one of others, for values that are kept."""
+        """Copy a channel from `others`, mark it as holding kept values, and return its number."""
         channel, schema = others._channels[number - 1]
         metadata = {**channel.metadata, KEPT: "true"}
         return self.add(channel.topic, channel.message_encoding, schema, metadata)
@@ -137,12 +138,12 @@ class Channels:
     def define(self, number: int) -> tuple[int, bytes, bytes]:
         """Return the number of a channel's schema, the schema's record, and the channel's."""
         channel, schema = self._channels[number - 1]
-        about = Schema(id=channel.schema_id, data=schema, encoding="jsonschema", name=channel.topic)
-        return channel.schema_id, encode(about) if schema else b"", encode(channel)
+        schema_record = Schema(id=channel.schema_id, data=schema, encoding="jsonschema", name=channel.topic)
+        return channel.schema_id, encode(schema_record) if schema else b"", encode(channel)
 
 
 def encode(*records: McapRecord) -> bytes:
-    """Return records in the format of the file."""
+    """Serialize MCAP records."""
     builder: Any = RecordBuilder()
     for record in records:
         record.write(builder)
@@ -177,7 +178,7 @@ class ChunkBuilder:
             messages: the messages; remaining ones belong to the next chunk.
             received: arrival time of the first message, in Unix nanoseconds; increased by 1 for every message.
             limit: size of a chunk in bytes.
-            until: monotonic time after which larger MessagePack is stored unchanged, as conversion takes long.
+            until: monotonic time after which larger MessagePack is stored unchanged, because conversion is slow.
 
         Returns:
             The time for the next message.
@@ -188,7 +189,9 @@ class ChunkBuilder:
             if encoding == _ANY:
                 encoding = Encoding[text_encoding(data).upper()]
             form = RAW
-            if encoding and (encoding != Encoding.MSGPACK or len(data) < _SMALL or monotonic() < until):
+            if encoding and (
+                encoding != Encoding.MSGPACK or len(data) < _MAX_ALWAYS_CONVERTED or monotonic() < until
+            ):
                 form, data = pack(encoding, data)
             key = (
                 message.topic, sender.uuid.int, encoding, form,
@@ -201,12 +204,11 @@ class ChunkBuilder:
                     self.miss(message.missed, received, message.topic, sender.name)
                 size = self.size
                 if number is None:
-                    number = self._open(key, message, encoding, form, data)
-            length = len(data) + _MESSAGE_HEAD
+                    number = self._add_channel(key, message, encoding, form, data)
+            length = len(data) + _MESSAGE_HEADER_SIZE
             published = int(message.sent * 1e9)
-            if (
-                not 0 <= published <= _MAX_TIME
-            ):  # For example a kept value, while this machine's clock is in 1970.
+            if not 0 <= published <= _MAX_TIME:
+                # This happens to kept values while this machine's clock is still in 1970.
                 published = _UNKNOWN_TIME
             parts.append(MESSAGE.pack(5, length, number, 0, received, published))
             parts.append(data)
@@ -235,7 +237,7 @@ class ChunkBuilder:
         self._parts.append(record)
         self.size += len(record)
 
-    def _open(
+    def _add_channel(
         self, key: tuple[object, ...], message: TopicMessage[Any], encoding: int, form: str, content: bytes
     ) -> int:
         """Add a channel for a message, and return its number."""

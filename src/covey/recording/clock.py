@@ -1,4 +1,4 @@
-"""The time at which messages arrive, which corrections of the machine's clock do not change."""
+"""A clock for arrival times that is unaffected by changes to the system clock."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import time
 
 
 def _elapsed() -> int:
-    """Return nanoseconds that pass also while the machine is suspended."""
+    """Return monotonic nanoseconds, including time spent suspended."""
     if sys.platform != "win32":
         for name in ("CLOCK_BOOTTIME", "CLOCK_MONOTONIC_RAW"):  # Linux, macOS
             if hasattr(time, name):
@@ -15,9 +15,9 @@ def _elapsed() -> int:
     return time.monotonic_ns()
 
 
-_BEGIN = time.time_ns() - _elapsed()
+_OFFSET = time.time_ns() - _elapsed()
 
 
 def steady_time() -> int:
-    """Return Unix nanoseconds, by the machine's clock at the start of the program."""
-    return _BEGIN + _elapsed()
+    """Return Unix time in nanoseconds, anchored to the system clock at program start."""
+    return _OFFSET + _elapsed()

@@ -1,4 +1,4 @@
-"""Decompression of chunks, messages and files. The package mcap brings the libraries for it."""
+"""Decompression of chunks, messages and files. The `mcap` package depends on the libraries for it."""
 
 from __future__ import annotations
 
@@ -6,10 +6,10 @@ from collections.abc import Callable
 from io import BufferedReader
 from typing import Any, BinaryIO, cast
 
-LARGEST = 1 << 30
-"""Maximum number of bytes of a chunk or of a message."""
+MAX_RECORD_SIZE = 1 << 30
+"""Maximum size of a chunk or message in bytes."""
 ZSTD_MAGIC = b"\x28\xb5\x2f\xfd"
-"""How a file begins that is compressed as a whole."""
+"""The first bytes of a file that is compressed as a whole."""
 
 
 def _uncompressed(data: bytes, _size: int) -> bytes:
@@ -29,39 +29,39 @@ def _lz4(data: bytes, size: int) -> bytes:
     return cast("bytes", LZ4FrameDecompressor().decompress(data, max_length=size))
 
 
-_WAYS: dict[str, Callable[[bytes, int], bytes]] = {"": _uncompressed, "zstd": _zstd, "lz4": _lz4}
+_DECOMPRESSORS: dict[str, Callable[[bytes, int], bytes]] = {"": _uncompressed, "zstd": _zstd, "lz4": _lz4}
 
 
 def decompress(name: str, data: bytes, size: int) -> bytes:
-    """Return `size` bytes; fewer if there are not so many.
+    """Return `size` bytes; fewer if the data is truncated.
 
     Args:
-        name: of the compression, as in MCAP files.
+        name: the compression's name in MCAP.
         data: the compressed data, or its beginning.
-        size: of the result. If `data` is not compressed, it is returned as it is.
+        size: the expected size. Uncompressed data is returned unchanged.
 
     Raises:
         ValueError: the data is invalid, or its compression unknown.
     """
-    if name not in _WAYS:
+    if name not in _DECOMPRESSORS:
         raise ValueError(f"unknown compression {name!r}")
     if not data or not size:
         return data if not name else b""
     try:
-        return _WAYS[name](data, size)
+        return _DECOMPRESSORS[name](data, size)
     except ImportError as error:
-        raise ValueError(f"{name} needs the package {error.name}") from error
+        raise ValueError(f"{name} needs the {error.name} package") from error
     except MemoryError:
         raise ValueError("there is not enough memory") from None
-    except Exception as error:  # both libraries have types of their own
+    except Exception as error:  # Each library has its own exception types.
         raise ValueError(str(error)) from error
 
 
 def decompress_message(data: bytes) -> bytes:
-    """Return a message that was compressed with zstd by itself.
+    """Return a message that was individually compressed with zstd.
 
     Raises:
-        ValueError: the data is invalid, or larger than `LARGEST`.
+        ValueError: the data is invalid, or larger than `MAX_RECORD_SIZE`.
     """
     from zstandard import frame_content_size
 
@@ -69,16 +69,16 @@ def decompress_message(data: bytes) -> bytes:
         size = frame_content_size(data)
     except Exception as error:  # an error of the library
         raise ValueError(str(error)) from error
-    if not 0 <= size <= LARGEST:
-        raise ValueError(f"it does not say its size, or has more than {LARGEST >> 20} MiB")
+    if not 0 <= size <= MAX_RECORD_SIZE:
+        raise ValueError(f"its size is unknown, or exceeds {MAX_RECORD_SIZE >> 20} MiB")
     content = decompress("zstd", data, size)
     if len(content) < size:
-        raise ValueError("it is not whole")
+        raise ValueError("it is truncated")
     return content
 
 
 def decompressed(stream: BinaryIO) -> BinaryIO:
-    """Return the content of a file that is compressed as a whole. It cannot seek, and raises errors of `zstandard`."""
+    """Return the content of a file that is compressed as a whole. It cannot seek, and raises `zstandard` errors."""
     from zstandard import ZstdDecompressor
 
     reader = ZstdDecompressor().stream_reader(stream, read_across_frames=True)

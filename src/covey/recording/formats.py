@@ -24,66 +24,66 @@ KEPT = "covey-kept"
 MAGIC = b"\x89MCAP0\r\n"
 """The first and the last bytes of an MCAP file."""
 RECORD = Struct("<BQ")
-"""The head of each record: opcode and length of the content."""
+"""The header of each record: opcode and content length."""
 MESSAGE = Struct("<BQHIQQ")
-"""The head of a message: the same, channel, number, time of arrival, time of publication."""
-_NAMES: dict[int, str] = {
+"""The header of a message: opcode, length, channel, sequence number, log time and publish time."""
+_ENCODING_NAMES: dict[int, str] = {
     Encoding.BYTES: "application/octet-stream",
     Encoding.TEXT: "text/plain",
     Encoding.MSGPACK: "msgpack",
 }
 """Names of the encodings of messages that are stored unchanged."""
-_CONVERTED = 64 << 10
-"""MessagePack of more bytes is stored unchanged, as conversion would take too long."""
-_BEGIN, _END = b'{"value":', b"}"
+_MAX_CONVERTED_SIZE = 64 << 10
+"""Larger MessagePack values are stored unchanged, because conversion would take too long."""
+_VALUE_PREFIX, _VALUE_SUFFIX = b'{"value":', b"}"
 _TEXT, _JSON, _MSGPACK = int(Encoding.TEXT), int(Encoding.JSON), int(Encoding.MSGPACK)
-"""As numbers, because looking up enumeration members would take a tenth of the time for a small message."""
-_FAILURES = (ValueError, TypeError, RecursionError, OverflowError, msgspec.MsgspecError)
-"""Errors for data that cannot be converted. Before msgspec 0.21, those of msgspec are no `ValueError`."""
-_DEEPEST = 16
-"""Maximum number of nested levels of a value that its schema describes."""
+"""Plain ints, because looking up enum members would take a tenth of the time for a small message."""
+_CONVERSION_ERRORS = (ValueError, TypeError, RecursionError, OverflowError, msgspec.MsgspecError)
+"""Errors for data that cannot be converted. Before 0.21, msgspec's errors do not derive from `ValueError`."""
+_MAX_SCHEMA_DEPTH = 16
+"""Maximum nesting depth that a schema describes."""
 
 
-class _Object(msgspec.Struct, forbid_unknown_fields=True):
+class _Wrapper(msgspec.Struct, forbid_unknown_fields=True):
     """A message of the form `VALUE`."""
 
     value: Any
 
 
 _to_json = msgspec.json.Encoder().encode
-_of_value = msgspec.json.Decoder(_Object).decode
-_of_json = msgspec.json.Decoder().decode
+_from_wrapper = msgspec.json.Decoder(_Wrapper).decode
+_from_json = msgspec.json.Decoder().decode
 _to_msgpack = msgspec.msgpack.Encoder().encode
-_of_msgpack = msgspec.msgpack.Decoder().decode
+_from_msgpack = msgspec.msgpack.Decoder().decode
 
 
-class Damage(Exception):
-    """A file cannot be read on; the text says why and where."""
+class CorruptFile(Exception):
+    """The rest of a file cannot be read; the message says why and where."""
 
 
 def pack(encoding: int, data: bytes) -> tuple[str, bytes]:
     """Return the form and the content of a message for the file."""
     try:
         if encoding == _TEXT:
-            return VALUE, _BEGIN + _to_json(data.decode()) + _END
+            return VALUE, _VALUE_PREFIX + _to_json(data.decode()) + _VALUE_SUFFIX
         if encoding == _JSON:
-            return _as_object(data.decode().encode(), _of_json(data))
-        if encoding == _MSGPACK and len(data) <= _CONVERTED:
-            value = _of_msgpack(data)
+            return _as_object(data.decode().encode(), _from_json(data))
+        if encoding == _MSGPACK and len(data) <= _MAX_CONVERTED_SIZE:
+            value = _from_msgpack(data)
             text = _to_json(value)
-            if _to_msgpack(_of_json(text)) == data:
+            if _to_msgpack(_from_json(text)) == data:
                 return _as_object(text, value)
-    except _FAILURES:
+    except _CONVERSION_ERRORS:
         pass  # the data is invalid, or JSON cannot represent the value
     return RAW, data
 
 
 def _as_object(text: bytes, value: object) -> tuple[str, bytes]:
-    return (OBJECT, text) if isinstance(value, dict) else (VALUE, _BEGIN + text + _END)
+    return (OBJECT, text) if isinstance(value, dict) else (VALUE, _VALUE_PREFIX + text + _VALUE_SUFFIX)
 
 
 def unpack(form: str, encoding: int, content: bytes) -> bytes:
-    """Return the original data, or the same value if another program has written it again.
+    """Return the original data, or the same value if another program has rewritten it.
 
     Raises:
         InvalidValue: the content does not have this form.
@@ -91,18 +91,18 @@ def unpack(form: str, encoding: int, content: bytes) -> bytes:
     if form == RAW or (form == OBJECT and encoding == _JSON):
         return content
     try:
-        value = _of_json(content) if form == OBJECT else _of_value(content).value
+        value = _from_json(content) if form == OBJECT else _from_wrapper(content).value
         if encoding == _JSON:
-            is_original = content.startswith(_BEGIN) and content.endswith(_END)
-            return content[len(_BEGIN) : -len(_END)] if is_original else _to_json(value)
+            is_original = content.startswith(_VALUE_PREFIX) and content.endswith(_VALUE_SUFFIX)
+            return content[len(_VALUE_PREFIX) : -len(_VALUE_SUFFIX)] if is_original else _to_json(value)
         return value.encode() if encoding == _TEXT else _to_msgpack(value)
-    except (*_FAILURES, AttributeError) as error:
+    except (*_CONVERSION_ERRORS, AttributeError) as error:
         raise InvalidValue(f"a recorded message is invalid: {error}") from error
 
 
 def name_of(form: str, encoding: int) -> str:
-    """Return what the file calls the encoding of a channel."""
-    return _NAMES.get(encoding, "text/plain") if form == RAW else "json"
+    """Return a channel's MCAP message encoding."""
+    return _ENCODING_NAMES.get(encoding, "text/plain") if form == RAW else "json"
 
 
 def schema_of(form: str, encoding: int, content: bytes) -> bytes:
@@ -110,23 +110,23 @@ def schema_of(form: str, encoding: int, content: bytes) -> bytes:
     if encoding == Encoding.BYTES:
         return b""
     try:
-        value = decode_value(encoding, content) if form == RAW else _of_json(content)
-    except (InvalidValue, *_FAILURES):
+        value = decode_value(encoding, content) if form == RAW else _from_json(content)
+    except (InvalidValue, *_CONVERSION_ERRORS):
         return b""
     if not isinstance(value, dict):
         value = {"value": value}
-    return _to_json(_described(value, 0) or {"type": "object", "properties": {}})
+    return _to_json(_infer_schema(value, 0) or {"type": "object", "properties": {}})
 
 
-def _described(value: object, depth: int) -> dict[str, object] | None:
+def _infer_schema(value: object, depth: int) -> dict[str, object] | None:
     """Return the schema of a value; None if Foxglove's schemas cannot express it, as for null or nested lists."""
     if isinstance(value, dict):
-        if depth > _DEEPEST:
+        if depth > _MAX_SCHEMA_DEPTH:
             return None
-        described = {str(name): _described(one, depth + 1) for name, one in value.items()}
+        described = {str(name): _infer_schema(one, depth + 1) for name, one in value.items()}
         return {"type": "object", "properties": {name: one for name, one in described.items() if one}}
     if isinstance(value, (list, tuple)):
-        kinds = [_described(one, depth + 1) for one in value[:1]]
+        kinds = [_infer_schema(one, depth + 1) for one in value[:1]]
         if not kinds or kinds[0] is None or kinds[0]["type"] == "array":
             return None
         return {"type": "array", "items": kinds[0]}

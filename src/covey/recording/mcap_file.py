@@ -27,19 +27,19 @@ from .chunks import Channels, Chunk, chunk_of, encode, merge, message_record
 from .formats import KEPT, MAGIC, MESSAGE, RECORD
 
 _GAP = Struct("<BQII")
-"""The head of a gap: metadata without a name and without entries. What follows is no part of them."""
+"""The header of a gap: a metadata record with no name and no entries, whose remaining bytes readers ignore."""
 _FOOTER = Struct("<BQQQ")
 """The part of the footer that its checksum covers."""
-_ROOM = 64 << 10
-"""When the summary moves, the new gap has room for two chunks and this number of bytes."""
-_SMALL = 4 << 20
-"""Chunks of fewer bytes are merged with their neighbours, so that the summary of a long recording stays short."""
-_MERGED = 16 << 20
-"""Small chunks are merged when they have this number of bytes in total."""
-_MAX_SMALL = 60
-"""This number of small chunks is merged even if they have fewer bytes."""
+_GAP_MARGIN = 64 << 10
+"""When the summary moves, the new gap has room for two chunks plus this many bytes."""
+_SMALL_CHUNK_SIZE = 4 << 20
+"""Smaller chunks are merged with their neighbours, so that the summary of a long recording stays short."""
+_MERGE_SIZE = 16 << 20
+"""Small chunks are merged when they total this many bytes."""
+_MAX_SMALL_CHUNKS = 60
+"""This many small chunks are merged regardless of their total size."""
 _MAX_SUMMARY_BYTES = 32 << 20
-"""In bytes. The summary is written several times a second."""
+"""A limit, because the summary is rewritten several times a second."""
 
 
 class _IndexedChunk:
@@ -48,12 +48,12 @@ class _IndexedChunk:
     __slots__ = ("chunk", "index", "length")
 
     def __init__(self, chunk: Chunk, at: int, length: int, indexes: tuple[bytes, dict[int, int]]) -> None:
-        self.chunk = chunk if len(chunk.records) < _SMALL else None
+        self.chunk = chunk if len(chunk.records) < _SMALL_CHUNK_SIZE else None
         """Only kept for small chunks, which may be merged."""
         self.length = length
         encoded, offsets = indexes
         end = at + length - len(encoded)
-        about = ChunkIndex(
+        record = ChunkIndex(
             chunk_length=end - at,
             chunk_start_offset=at,
             compression="",
@@ -64,11 +64,11 @@ class _IndexedChunk:
             message_start_time=chunk.start,
             uncompressed_size=len(chunk.records),
         )
-        self.index = encode(about)
+        self.index = encode(record)
 
 
 class _Content(NamedTuple):
-    """What the summary says of all chunks together."""
+    """The summary's totals over all chunks."""
 
     schemas: dict[int, bytes]
     channels: dict[int, bytes]
@@ -95,7 +95,7 @@ class _Content(NamedTuple):
 
 
 class McapFile:
-    """A new MCAP file, which only its user can read.
+    """A new MCAP file, which only its owner can read.
 
     Attributes:
         size: bytes of the header and all chunks.
@@ -130,7 +130,7 @@ class McapFile:
 
     @property
     def is_deleted(self) -> bool:
-        """Whether somebody has removed the file; what is written from then on would be lost."""
+        """Whether the file has been deleted, so that further writes would be lost."""
         return os.fstat(self._descriptor).st_nlink == 0 and not os.path.lexists(self._path)
 
     @property
@@ -151,13 +151,13 @@ class McapFile:
         return self.total + len(chunk.records) + 2 * definitions + indexes + 50 * len(chunk.indexes) + 200
 
     def append(self, chunk: Chunk) -> None:
-        """Add a chunk. After the return, it is in the file, even if the process is killed.
+        """Add a chunk. Once this returns, the chunk survives even if the process is killed.
 
         Raises:
             OSError: for example, the disk is full. The file is valid, without the chunk.
         """
         content, chunk = self._content.with_chunk(chunk, self.channels)
-        self._entries = self._place(self.size, chunk, self._entries, content)
+        self._entries = self._write_chunk(self.size, chunk, self._entries, content)
         self._content = content
         self.size += self._entries[-1].length
         self._merge()
@@ -169,16 +169,16 @@ class McapFile:
 
         Args:
             kept: the topics, each with the uuid of its publisher; None for those that had a kept value before.
-            channels: of the next file.
+            channels: the next file's channels.
             start: the time of its first message.
         """
         newest: dict[tuple[str, str], tuple[int, int]] = {}
         before = set()
         for number, position in self._newest.items():
-            about = self.channels[number]
-            key = about.topic, about.metadata.get("covey-uuid", "")
+            record = self.channels[number]
+            key = record.topic, record.metadata.get("covey-uuid", "")
             newest[key] = max(newest.get(key, (0, 0)), (position, number))
-            if KEPT in about.metadata:
+            if KEPT in record.metadata:
                 before.add(key)
         records: list[bytes] = []
         indexes: dict[int, array[int]] = {}
@@ -207,7 +207,9 @@ class McapFile:
                 break
             small.append(entry.chunk)
         count = len(small)
-        if count < 2 or (count < _MAX_SMALL and sum(len(chunk.records) for chunk in small) < _MERGED):
+        if count < 2 or (
+            count < _MAX_SMALL_CHUNKS and sum(len(chunk.records) for chunk in small) < _MERGE_SIZE
+        ):
             return
         merged = merge(small[::-1])
         begin, others = (
@@ -216,15 +218,15 @@ class McapFile:
         )
         try:
             # First after the small chunks, then in their place: the summary never lists a chunk during its write.
-            self._entries = self._place(self.size, merged, others, self._content)
+            self._entries = self._write_chunk(self.size, merged, others, self._content)
             self._write(begin, _gap(begin, self.size))
             self.size += self._entries[-1].length
-            self._entries = self._place(begin, merged, others, self._content)
+            self._entries = self._write_chunk(begin, merged, others, self._content)
             self.size = begin + self._entries[-1].length
         except OSError:
             pass  # the disk is full; the file is valid, but larger than necessary
 
-    def _place(
+    def _write_chunk(
         self, at: int, chunk: Chunk, others: list[_IndexedChunk], content: _Content
     ) -> list[_IndexedChunk]:
         """Write a chunk at a position that the summary does not use; return the new list of chunks."""
@@ -232,9 +234,9 @@ class McapFile:
         records_at = at + len(head)
         end = records_at + len(chunk.records) + len(indexes[0])
         if end + _GAP.size > self._tail_at:
-            further = max(end + (end - at) + _ROOM, self._tail_at + len(self._tail))
-            self._replace_tail(further, self._entries, self._content)
-            self._write(self.size, _gap(self.size, further))
+            new_tail_at = max(end + (end - at) + _GAP_MARGIN, self._tail_at + len(self._tail))
+            self._replace_tail(new_tail_at, self._entries, self._content)
+            self._write(self.size, _gap(self.size, new_tail_at))
         begin = _GAP.size
         self._write(at + begin, head[begin:], chunk.records, indexes[0] + _gap(end, self._tail_at))
         entries = [*others, _IndexedChunk(chunk, at, end - at, indexes)]
@@ -297,15 +299,15 @@ class McapFile:
         return data_end + summary + encode(Footer(begin, position, crc)) + MAGIC
 
     def _write(self, at: int, *parts: bytes) -> None:
-        """Write all parts, usually with one system call, as each call releases Python's lock to other threads."""
-        left = [memoryview(part) for part in parts]
-        while left:
-            written = write_at(self._descriptor, left, at)
+        """Write all parts, usually with one system call, because each call releases the GIL."""
+        remaining = [memoryview(part) for part in parts]
+        while remaining:
+            written = write_at(self._descriptor, remaining, at)
             at += written
-            while left and written >= len(left[0]):
-                written -= len(left.pop(0))
-            if left:
-                left[0] = left[0][written:]
+            while remaining and written >= len(remaining[0]):
+                written -= len(remaining.pop(0))
+            if remaining:
+                remaining[0] = remaining[0][written:]
 
     def close(self) -> None:
         """Remove the gap, and close the file."""
@@ -322,5 +324,5 @@ class McapFile:
 
 
 def _gap(begin: int, end: int) -> bytes:
-    """Return the head of a gap from `begin` to `end`."""
+    """Return the header of a gap from `begin` to `end`."""
     return _GAP.pack(Opcode.METADATA, end - begin - RECORD.size, 0, 0)

@@ -1,8 +1,8 @@
-"""Reads the messages of an MCAP file by any program, also of one that was cut or damaged.
+"""Reads the messages of any MCAP file, even a truncated or corrupt one.
 
-Files with an index are read in the order of time, others from the beginning to the end, and only a few chunks are in
-memory. The reader of the package mcap takes ten times as long, returns what is left of a message that was cut as if it
-were whole, and reads files without an index into memory.
+Indexed files are read in time order and others sequentially, with only a few chunks in memory. We do not use the
+`mcap` package's reader: it takes ten times as long, returns a truncated message as if it were complete,
+and reads files without an index into memory.
 """
 
 from __future__ import annotations
@@ -22,30 +22,30 @@ from mcap.exceptions import McapError
 from mcap.opcode import Opcode
 from mcap.records import Channel
 
-from .compression import LARGEST, decompress
-from .formats import MAGIC, MESSAGE, RECORD, Damage
+from .compression import MAX_RECORD_SIZE, decompress
+from .formats import MAGIC, MESSAGE, RECORD, CorruptFile
 
 T = TypeVar("T")
-_LOOSE = (Opcode.SCHEMA, Opcode.CHANNEL, Opcode.MESSAGE)
-"""Kinds of records that stand in chunks or, in files without chunks, between the others."""
-_AT_ONCE = 1 << 20
+_DATA_OPCODES = (Opcode.SCHEMA, Opcode.CHANNEL, Opcode.MESSAGE)
+"""Records that appear in chunks or, in files without chunks, at the top level."""
+_READ_SIZE = 1 << 20
 """Bytes that are read at a time outside of chunks."""
-_SORTED = 16 << 20
+_SORT_WINDOW = 16 << 20
 """Bytes of records without an index that are sorted at a time."""
 _TAIL = Struct("<BQQQI8s")
 """The footer, and the magic bytes after it."""
-_CHECKED = 25
+_FOOTER_CRC_SIZE = 25
 """Bytes of the footer that belong to the checksum of the summary."""
 _CHUNK = Struct("<QQQII")
-"""The head of a chunk: times of the first and the last message, size, checksum, length of the compression's name."""
+"""The header of a chunk: start and end time, size, checksum, and length of the compression's name."""
 _CHUNK_INDEX = Struct("<QQQ")
-"""The head of a chunk's index: times of the first and the last message, position of the chunk."""
+"""The header of a chunk's index: times of the first and the last message, position of the chunk."""
 _STATISTICS = Struct("<QHIIIIQQ")
-"""The head of the statistics; its last fields are the number of chunks, and the times of the first and last message."""
+"""The header of the statistics; it ends with the number of chunks, and the start and end time."""
 _LENGTH, _CHECKSUM = Struct("<Q"), Struct("<I")
 _MESSAGE = int(Opcode.MESSAGE)
-"""As a number, because looking up an enumeration member takes a tenth of the time for a message."""
-_MESSAGE_HEAD = MESSAGE.size - RECORD.size
+"""A plain int, because looking up an enum member takes a tenth of the time for a message."""
+_MESSAGE_HEADER_SIZE = MESSAGE.size - RECORD.size
 _received = itemgetter(0)
 
 
@@ -54,13 +54,13 @@ class McapReader(Generic[T]):
 
     Args:
         stream: the file at its beginning. If it cannot seek, it is read without its index.
-        open_channel: returns what stands for a channel in the results; None leaves out its messages.
+        open_channel: returns the object that represents a channel in the results; None skips its messages.
 
     Attributes:
-        end: time of the last message; 0 if only reading all messages would tell.
+        end: time of the last message; 0 if it is unknown without reading all messages.
 
     Raises:
-        Damage: this is no MCAP file, or not even its header is whole.
+        CorruptFile: this is not an MCAP file, or its header is truncated.
     """
 
     def __init__(self, stream: BinaryIO, open_channel: Callable[[Channel], T | None]) -> None:
@@ -68,76 +68,78 @@ class McapReader(Generic[T]):
         self._stream = stream
         self._open_channel = open_channel
         self._channels: dict[int, tuple[bytes, T | None]] = {}
-        """By number: the record of a channel, and what stands for it."""
+        """By number: a channel's record, and the result of `open_channel`."""
         self._chunks: list[tuple[int, int, int]] = []
-        """Times of the first and the last message and position of each chunk; empty if they are read as they come."""
+        """Start time, end time and position of each chunk; empty if the file is read sequentially."""
         self._record = self._at = 0
         """Positions of the current record, and of what is read next."""
         self._checksum: int | None = 0
-        """Of everything before; None if not all was read."""
-        self._flaw: Damage | None = None
-        """What is wrong with the end of the file."""
+        """The CRC of everything read so far; None after a seek."""
+        self._summary_error: CorruptFile | None = None
+        """The error found in the summary or footer, if any."""
         self._chunk_count = 0
-        """Number of chunks, if the end of the file tells it."""
+        """Number of chunks, if the summary states it."""
         if self._read_exactly(len(MAGIC)) != MAGIC:
-            raise Damage("it does not begin as an MCAP file")
-        kind, length = self._next()
+            raise CorruptFile("it does not start with the MCAP magic bytes")
+        kind, length = self._next_record()
         if kind != Opcode.HEADER:
-            raise Damage(f"there is no header at byte {self._record}")
+            raise CorruptFile(f"there is no header at byte {self._record}")
         self._skip(length)
         if stream.seekable():
-            self._flaw = self._read_summary() and self._read_summary()  # a recorder may just have written it
+            self._summary_error = (
+                self._read_summary() and self._read_summary()
+            )  # a recorder may just have written it
             stream.seek(self._at)
 
     def messages(self, begin: int = 0, end: float = inf) -> Iterator[tuple[int, int, T, bytes]]:
-        """Yield the messages that arrived from `begin` until before `end`, in the order of their arrival.
+        """Yield the messages that arrived from `begin` up to but excluding `end`, in order of arrival.
 
-        Each is its time of arrival, its time of publication, what stands for its channel, and its content. Without an
-        index, a message may be late by 8 MiB of others, not by more.
+        Each is a tuple of arrival time, publication time, channel object and content. Without an index, messages are
+        sorted only within a window of 8 MiB.
 
         Raises:
-            Damage: after all messages that come before the damage.
+            CorruptFile: after all messages that come before the damage.
         """
-        waiting: list[tuple[int, int, T, bytes]] = []
+        pending: list[tuple[int, int, T, bytes]] = []
         try:
             if self._chunks:
-                yield from self._in_order_of_index(waiting, begin, end)
+                yield from self._read_indexed(pending, begin, end)
             else:
-                yield from self._in_order_of_file(waiting, begin, end)
-        except Damage:
-            yield from sorted(waiting, key=_received)
+                yield from self._read_unindexed(pending, begin, end)
+        except CorruptFile:
+            yield from sorted(pending, key=_received)
             raise
-        yield from sorted(waiting, key=_received)
+        yield from sorted(pending, key=_received)
 
-    def _in_order_of_index(
-        self, waiting: list[tuple[int, int, T, bytes]], begin: int, end: float
+    def _read_indexed(
+        self, pending: list[tuple[int, int, T, bytes]], begin: int, end: float
     ) -> Iterator[tuple[int, int, T, bytes]]:
-        """Yield messages, and leave the last ones in `waiting`. Chunks may overlap in time."""
+        """Yield messages, and leave the last ones in `pending`. Chunks may overlap in time."""
         chosen = [one for one in self._chunks if one[1] >= begin and one[0] < end]
         self._checksum = None
         for number, (_, _, position) in enumerate(chosen, 1):
             self._at = self._stream.seek(position)
-            kind, length = self._next()
+            kind, length = self._next_record()
             if kind != Opcode.CHUNK:
-                raise Damage(f"there is no chunk at byte {position}")
-            for records in self._chunk(length):
-                self._collect(records, waiting, begin, end)
-            waiting.sort(key=_received)
+                raise CorruptFile(f"there is no chunk at byte {position}")
+            for records in self._read_chunk(length):
+                self._collect(records, pending, begin, end)
+            pending.sort(key=_received)
             if number < len(chosen):
-                yield from _take_first(waiting, bisect_left(waiting, chosen[number][0], key=_received))
+                yield from _pop_first(pending, bisect_left(pending, chosen[number][0], key=_received))
 
-    def _in_order_of_file(
-        self, waiting: list[tuple[int, int, T, bytes]], begin: int, end: float
+    def _read_unindexed(
+        self, pending: list[tuple[int, int, T, bytes]], begin: int, end: float
     ) -> Iterator[tuple[int, int, T, bytes]]:
-        """Yield messages, and leave the last ones in `waiting`."""
+        """Yield messages, and leave the last ones in `pending`."""
         size = 0
         for records in self._sequential():
-            self._collect(records, waiting, begin, end)
+            self._collect(records, pending, begin, end)
             size += len(records)
-            if size > _SORTED:
+            if size > _SORT_WINDOW:
                 size //= 2
-                waiting.sort(key=_received)
-                yield from _take_first(waiting, len(waiting) // 2)
+                pending.sort(key=_received)
+                yield from _pop_first(pending, len(pending) // 2)
 
     def _collect(
         self, records: bytes, found: list[tuple[int, int, T, bytes]], begin: int, end: float
@@ -149,32 +151,32 @@ class McapReader(Generic[T]):
             while position < size:
                 if records[position] == _MESSAGE:
                     _, length, number, _, received, published = MESSAGE.unpack_from(records, position)
-                    following = position + RECORD.size + length
-                    if following > size or length < _MESSAGE_HEAD:
-                        raise self._not_whole()
+                    next_position = position + RECORD.size + length
+                    if next_position > size or length < _MESSAGE_HEADER_SIZE:
+                        raise self._truncated()
                     channel = channels[number][1]
                     if channel is not None and begin <= received < end:
-                        content = records[position + MESSAGE.size : following]
+                        content = records[position + MESSAGE.size : next_position]
                         found.append((received, published, channel, content))
                 else:
                     kind, length = RECORD.unpack_from(records, position)
-                    following = position + RECORD.size + length
-                    if following > size:
-                        raise self._not_whole()
+                    next_position = position + RECORD.size + length
+                    if next_position > size:
+                        raise self._truncated()
                     if kind == Opcode.CHANNEL:
-                        self._define(records[position + RECORD.size : following])
-                position = following
+                        self._define(records[position + RECORD.size : next_position])
+                position = next_position
         except StructError as error:
-            raise self._not_whole() from error
+            raise self._truncated() from error
         except KeyError as error:
-            raise Damage(f"no channel for a message of the record at byte {self._record}") from error
+            raise CorruptFile(f"no channel for a message of the record at byte {self._record}") from error
 
     def _define(self, content: bytes) -> None:
-        """Add a channel. Those of the index have a checksum, so they are not replaced."""
+        """Add a channel. Channels from the summary are covered by a checksum, so they are never replaced."""
         try:
             channel = Channel.read(ReadDataStream(BytesIO(content)))
         except (McapError, StructError, ValueError) as error:
-            raise Damage(f"invalid channel in the record at byte {self._record}") from error
+            raise CorruptFile(f"invalid channel in the record at byte {self._record}") from error
         known = self._channels.get(channel.id)
         if known is None or (not self._chunks and known[0] != content):
             self._channels[channel.id] = content, self._open_channel(channel)
@@ -183,81 +185,81 @@ class McapReader(Generic[T]):
 
     def _sequential(self) -> Iterator[bytes]:
         """Yield the records of each chunk, and those between the chunks."""
-        loose: list[bytes] = []
+        unchunked: list[bytes] = []
         size = kind = chunks = 0
         while kind not in (Opcode.DATA_END, Opcode.FOOTER):
             checksum = self._checksum
             try:
-                kind, length = self._next()
-                if kind in _LOOSE:
-                    loose.append(RECORD.pack(kind, length) + self._read_exactly(length))
+                kind, length = self._next_record()
+                if kind in _DATA_OPCODES:
+                    unchunked.append(RECORD.pack(kind, length) + self._read_exactly(length))
                     size += length
-                    if size < _AT_ONCE:
+                    if size < _READ_SIZE:
                         continue
-            except Damage:
-                yield b"".join(loose)
+            except CorruptFile:
+                yield b"".join(unchunked)
                 raise
-            yield b"".join(loose)
-            loose, size = [], 0
+            yield b"".join(unchunked)
+            unchunked, size = [], 0
             if kind == Opcode.CHUNK:
                 chunks += 1
-                yield from self._chunk(length)
-            elif kind not in _LOOSE:
-                self._pass_over(kind, length, checksum)
-        if self._flaw is not None:
-            raise self._flaw
+                yield from self._read_chunk(length)
+            elif kind not in _DATA_OPCODES:
+                self._skip_record(kind, length, checksum)
+        if self._summary_error is not None:
+            raise self._summary_error
         if chunks < self._chunk_count:
-            raise Damage(f"{self._chunk_count - chunks} chunks are missing before byte {self._record}")
+            raise CorruptFile(f"{self._chunk_count - chunks} chunks are missing before byte {self._record}")
 
-    def _pass_over(self, kind: int, length: int, checksum: int | None) -> None:
+    def _skip_record(self, kind: int, length: int, checksum: int | None) -> None:
         """Skip a record without messages; if it ends the data, check that this is the end."""
         if kind == Opcode.DATA_END:
             (expected,) = _CHECKSUM.unpack(self._read_exactly(_CHECKSUM.size))
             if length != _CHECKSUM.size or expected not in (0, checksum):
-                raise Damage(f"wrong checksum of everything before byte {self._record}")
+                raise CorruptFile(f"wrong checksum for the data before byte {self._record}")
             return
         self._skip(length)
         if kind == Opcode.FOOTER and self._read_exactly(len(MAGIC)) != MAGIC:
-            raise Damage(f"the footer at byte {self._record} is not at the end")
+            raise CorruptFile(f"the footer at byte {self._record} is not at the end")
 
-    def _chunk(self, length: int) -> Iterator[bytes]:
-        """Yield the records of the chunk that comes next; if the file ends in it, those that are there."""
+    def _read_chunk(self, length: int) -> Iterator[bytes]:
+        """Yield the records of the chunk that comes next; if it is truncated, those that remain."""
         _, _, size, checksum, name_length = _CHUNK.unpack(self._read_exactly(_CHUNK.size))
         name = self._read_exactly(min(name_length, length)).decode(errors="replace")
         (stored,) = _LENGTH.unpack(self._read_exactly(_LENGTH.size))
         rest = length - _CHUNK.size - name_length - _LENGTH.size - stored
         if rest < 0:
-            raise self._not_whole()
-        if max(size, stored) > LARGEST:
+            raise self._truncated()
+        if max(size, stored) > MAX_RECORD_SIZE:
             raise self._too_large()
         data = self._read(stored)
         try:
             records = decompress(name, data, size)
         except ValueError as error:
-            raise Damage(f"{error}, in the chunk at byte {self._record}") from error
+            raise CorruptFile(f"{error}, in the chunk at byte {self._record}") from error
         if len(data) < stored:
             yield records
-            raise self._not_whole()
+            raise self._truncated()
         if len(records) != size or (checksum and zlib.crc32(records) != checksum):
-            raise Damage(f"wrong checksum of the chunk at byte {self._record}")
+            raise CorruptFile(f"wrong checksum for the chunk at byte {self._record}")
         yield records
         self._skip(rest)
 
-    def _next(self) -> tuple[int, int]:
+    def _next_record(self) -> tuple[int, int]:
         """Return the kind and the length of the next record."""
         self._record = self._at
         kind, length = RECORD.unpack(self._read_exactly(RECORD.size))
         if not kind:
-            raise Damage(f"there is no record at byte {self._record}")
+            raise CorruptFile(f"there is no record at byte {self._record}")
         return kind, length
 
     def _read_exactly(self, size: int) -> bytes:
         """Return the next bytes of a record."""
-        if size > LARGEST:
+        if size > MAX_RECORD_SIZE:
             raise self._too_large()
         data = self._read(size)
         if len(data) < size:
-            raise self._not_whole()
+            raise self._truncated()
         return data
 
     def _read(self, size: int) -> bytes:
@@ -266,8 +268,10 @@ class McapReader(Generic[T]):
             data = self._stream.read(size)
         except OSError:
             raise
-        except Exception as error:  # the file is compressed as a whole, and the library has errors of its own
-            raise Damage(f"byte {self._at} cannot be read: {error}") from error
+        except (
+            Exception
+        ) as error:  # the file is compressed as a whole, and the library has its own exception types
+            raise CorruptFile(f"byte {self._at} cannot be read: {error}") from error
         self._at += len(data)
         if self._checksum is not None:
             self._checksum = zlib.crc32(data, self._checksum)
@@ -275,39 +279,39 @@ class McapReader(Generic[T]):
 
     def _skip(self, size: int) -> None:
         while size:
-            size -= len(self._read_exactly(min(size, _AT_ONCE)))
+            size -= len(self._read_exactly(min(size, _READ_SIZE)))
 
-    def _not_whole(self) -> Damage:
-        return Damage(f"the record at byte {self._record} is not whole")
+    def _truncated(self) -> CorruptFile:
+        return CorruptFile(f"the record at byte {self._record} is truncated")
 
-    def _too_large(self) -> Damage:
-        return Damage(f"the record at byte {self._record} has more than {LARGEST >> 20} MiB")
+    def _too_large(self) -> CorruptFile:
+        return CorruptFile(f"the record at byte {self._record} exceeds {MAX_RECORD_SIZE >> 20} MiB")
 
-    def _read_summary(self) -> Damage | None:
-        """Read the index and the channels at the end of the file; return what is wrong with it."""
+    def _read_summary(self) -> CorruptFile | None:
+        """Read the index and the channels at the end of the file; return the error, if any."""
         size = self._stream.seek(0, SEEK_END)
         tail_at = size - _TAIL.size
         self._stream.seek(max(tail_at, 0))
         tail = self._stream.read(_TAIL.size)
         if tail_at < self._at or len(tail) < _TAIL.size:
-            return Damage(f"it ends at byte {size}, too early")
+            return CorruptFile(f"it ends prematurely at byte {size}")
         kind, _, begin, _, checksum, magic = _TAIL.unpack(tail)
         if kind != Opcode.FOOTER or magic != MAGIC or begin > tail_at:
-            return Damage(f"it ends at byte {size}, too early")
+            return CorruptFile(f"it ends prematurely at byte {size}")
         if not begin:
             return None
         self._stream.seek(begin)
         summary = self._stream.read(tail_at - begin)
-        if checksum and zlib.crc32(tail[:_CHECKED], zlib.crc32(summary)) != checksum:
-            return Damage(f"wrong checksum of the summary at byte {begin}")
+        if checksum and zlib.crc32(tail[:_FOOTER_CRC_SIZE], zlib.crc32(summary)) != checksum:
+            return CorruptFile(f"wrong checksum for the summary at byte {begin}")
         try:
-            self._take_summary(summary)
-        except (Damage, StructError):
+            self._parse_summary(summary)
+        except (CorruptFile, StructError):
             self._chunks = []
-            return Damage(f"invalid summary at byte {begin}")
+            return CorruptFile(f"invalid summary at byte {begin}")
         return None
 
-    def _take_summary(self, summary: bytes) -> None:
+    def _parse_summary(self, summary: bytes) -> None:
         count = position = 0
         while position < len(summary):
             kind, length = RECORD.unpack_from(summary, position)
@@ -325,7 +329,7 @@ class McapReader(Generic[T]):
         self._chunks.sort()
 
 
-def _take_first(messages: list[T], count: int) -> list[T]:
+def _pop_first(messages: list[T], count: int) -> list[T]:
     """Remove the first messages from a list and return them."""
     first = messages[:count]
     del messages[:count]

@@ -1,4 +1,4 @@
-"""Playing a recording: publishing its messages again, with the original intervals."""
+"""Replays a recording by publishing its messages with their original timing."""
 
 from __future__ import annotations
 
@@ -72,12 +72,12 @@ class PlaybackClock:
                 self._steps -= 1
                 self.set(max(position, self._position))
                 return
-            missing = position - self.position
-            if missing <= 0 and not self.is_paused:
+            remaining = position - self.position
+            if remaining <= 0 and not self.is_paused:
                 return
             self._changed.clear()
             try:
-                async with asyncio.timeout(None if self.is_paused else missing / self.rate):
+                async with asyncio.timeout(None if self.is_paused else remaining / self.rate):
                     await self._changed.wait()
             except TimeoutError:
                 pass
@@ -94,7 +94,7 @@ class Player:
 
     Attributes:
         clock: the clock of the playback.
-        length: length of the recording in seconds; set by `first_topic`. 0 if only reading all of it would tell.
+        length: length of the recording in seconds; set by `first_topic`. 0 if it is unknown without reading everything.
         messages: number of published messages.
         too_large: number of messages that are larger than nodes accept.
         problem: why the recording could not be read to its end; empty if it could.
@@ -136,14 +136,14 @@ class Player:
         return self._recording.read_ahead(self._patterns, self._start + int(self._begin * 1e9), end)
 
     async def play(self, node: Node) -> None:
-        """Publish all messages once; log why they end early, the first time."""
+        """Publish all messages once; the first time that they end early, log why."""
         self.clock.set(self._begin)
-        has_begun = False
+        has_started = False
         try:
             async for at, message in self._read():
-                if not has_begun:  # do not count the time to open the files
+                if not has_started:  # do not count the time to open the files
                     self.clock.set(self._begin)
-                    has_begun = True
+                    has_started = True
                 await self.clock.reach((at - self._start) / 1e9)
                 await self._publish(node, message)
         except InvalidValue as error:

@@ -39,14 +39,14 @@ class Sink(Protocol):
 class Recorder:
     """Passes all messages of topics that match some patterns to a sink, during its `async with`.
 
-    If that fails, for want of memory or because the sink raises, the block is cancelled, and the error raised.
+    If memory runs out or the sink raises, the block is cancelled and the error propagates.
     """
 
     def __init__(self, node: Node, patterns: Sequence[str], sink: Sink) -> None:
         self._sink = sink
         self._patterns = [TopicPattern(one) for one in patterns]
         self._subscriptions = [node.subscribe(one) for one in patterns]
-        self._owners: dict[str, int] = {}
+        self._first_match: dict[str, int] = {}
         """Number of the first matching pattern by topic."""
         self._group = asyncio.TaskGroup()
         self._workers: list[asyncio.Task[None]] = []
@@ -76,32 +76,32 @@ class Recorder:
 
     async def _record(self, number: int, subscription: Subscription[Any]) -> None:
         async for first in subscription:
-            self._pass_on(number, [first, *subscription.take_all()])
+            self._forward(number, [first, *subscription.take_all()])
 
     def take_all(self) -> None:
-        """Pass on what has arrived by now."""
+        """Forward all messages that have arrived so far."""
         for number, subscription in enumerate(self._subscriptions):
-            self._pass_on(number, subscription.take_all())
+            self._forward(number, subscription.take_all())
 
-    def _pass_on(self, number: int, messages: list[TopicMessage[Any]]) -> None:
+    def _forward(self, number: int, messages: list[TopicMessage[Any]]) -> None:
         self._reported += sum([message.missed for message in messages])
         if len(self._subscriptions) > 1:
-            messages = [one for one in messages if self._owner(one.topic) == number]
+            messages = [one for one in messages if self._first_matching_pattern(one.topic) == number]
         if messages:
             self._sink.put(messages, steady_time())
 
-    def _owner(self, topic: str) -> int:
+    def _first_matching_pattern(self, topic: str) -> int:
         """Return the number of the first pattern that matches a topic, so that no message is recorded twice."""
-        owner = self._owners.get(topic)
-        if owner is None:
+        index = self._first_match.get(topic)
+        if index is None:
             name = topic.encode()
-            owner = next((number for number, one in enumerate(self._patterns) if one.fits(name)), 0)
-            self._owners[topic] = owner
-        return owner
+            index = next((number for number, one in enumerate(self._patterns) if one.fits(name)), 0)
+            self._first_match[topic] = index
+        return index
 
 
-class Recent:
-    """Keeps the messages of the last seconds in memory, and the older kept values of topics.
+class RingBuffer:
+    """Keeps the most recent messages in memory, along with older kept values.
 
     Args:
         seconds: how long to keep a message.
@@ -147,16 +147,16 @@ class Recent:
     async def save(
         self, path: Path, kept: Iterable[TopicMessage[Any]], notice: Callable[[str], None]
     ) -> RecordingWriter:
-        """Write everything into a new file. If some is missing there, the writer knows why.
+        """Write everything into a new file. If it is incomplete, the returned writer has the reason.
 
         Args:
             path: the path of the file; if it exists, a number is added.
             kept: the values that publishers keep now; the file begins with those that are not among the messages.
-            notice: called with texts for the user.
+            notice: called with messages for the user.
 
         Raises:
             OSError: the file cannot be written.
-            MemoryError: there is not enough memory for that.
+            MemoryError: there is not enough memory.
         """
         now = steady_time()
         shift = time.time_ns() - now  # the machine's clock may have been set since the program began

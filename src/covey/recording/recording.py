@@ -22,7 +22,7 @@ from covey.mesh.topics.values import Encoding
 
 from .bag import RecordedFile, files_of
 from .compression import ZSTD_MAGIC, decompress_message, decompressed
-from .formats import KEPT, MISSED_TOPIC, RAW, Damage, name_of, unpack
+from .formats import KEPT, MISSED_TOPIC, RAW, CorruptFile, name_of, unpack
 from .table import table_of
 
 if TYPE_CHECKING:
@@ -32,18 +32,18 @@ if TYPE_CHECKING:
     from .mcap_reader import McapReader
 
 _log = logging.getLogger(__name__)
-_AT_ONCE, _BYTES_AT_ONCE = 1000, 8 << 20
+_BATCH_MESSAGES, _BATCH_BYTES = 1000, 8 << 20
 """Maximum number of messages, and of bytes, read at a time."""
-_LATE = int(0.2e9)
-"""Nanoseconds by which messages may arrive later than the fastest ones. After more, a value was kept or a clock set."""
-_NEVER = 1 << 65
-"""More than the largest time."""
+_MAX_JITTER = int(0.2e9)
+"""Nanoseconds by which a message may lag the fastest ones. A longer delay means a kept value or a clock change."""
+_INFINITE_DELAY = 1 << 65
+"""Exceeds every timestamp."""
 _ENCODINGS = {"json": Encoding.JSON, "msgpack": Encoding.MSGPACK, "text/plain": Encoding.TEXT}
 """For messages that other programs recorded."""
 
 
 class Recorded(NamedTuple):
-    """A message with its time of publication, by the clock of the recorder; of arrival if it was kept before."""
+    """A message with its publication time on the recorder's clock, or its arrival time if it is a kept value."""
 
     time: int
     """In Unix nanoseconds."""
@@ -51,11 +51,11 @@ class Recorded(NamedTuple):
 
 
 _MAX_MAGIC_LENGTH = 16
-_OTHERS = {
-    b"SQLite format 3": "a bag of ROS 2 with the format SQLite; `ros2 bag convert` makes MCAP files of it",
-    b"#ROSBAG V": "a bag of ROS 1; `mcap convert` makes an MCAP file of it",
+_OTHER_FORMATS = {
+    b"SQLite format 3": "a ROS 2 bag in SQLite format; `ros2 bag convert` converts it to MCAP",
+    b"#ROSBAG V": "a ROS 1 bag; `mcap convert` converts it to MCAP",
 }
-"""Recordings with other formats, by how they begin."""
+"""Unsupported formats, by their magic bytes."""
 
 
 class Recording:
@@ -69,8 +69,8 @@ class Recording:
             the last message are only counted here, others also in `message.missed`.
 
     Raises:
-        InvalidValue: while reading, if a file is not a recording; if it was cut or damaged, after all messages that can
-            be read.
+        InvalidValue: while reading, if a file is not a recording; if it is truncated or corrupt, after all readable
+            messages.
         OSError: while reading, if a file cannot be read.
     """
 
@@ -91,7 +91,7 @@ class Recording:
     def span(self) -> tuple[int, int]:
         """Return the arrival times of the first and the last message, in Unix nanoseconds.
 
-        The last one is 0 if only reading everything would tell, as in files without an index.
+        The last one is 0 if it is unknown without reading everything, as in files without an index.
 
         Raises:
             InvalidValue: no file can be read.
@@ -163,16 +163,16 @@ class Recording:
         """Yield the same as `read`, but read in a thread while the caller uses earlier messages."""
         messages = self.read(*arguments)
         errors: list[Exception] = []
-        following = asyncio.ensure_future(asyncio.to_thread(_some, messages, errors))
+        next_batch = asyncio.ensure_future(asyncio.to_thread(_next_batch, messages, errors))
         try:
-            while some := await following:
-                following = asyncio.ensure_future(asyncio.to_thread(_some, messages, errors))
-                for one in some:
+            while batch := await next_batch:
+                next_batch = asyncio.ensure_future(asyncio.to_thread(_next_batch, messages, errors))
+                for one in batch:
                     yield one
             if errors:
                 raise errors[0]
         finally:
-            await asyncio.wait([following])
+            await asyncio.wait([next_batch])
             await asyncio.to_thread(messages.close)  # type: ignore[attr-defined]  # a generator
 
     def to_table(self, topic: str) -> numpy.ndarray[Any, Any]:
@@ -180,8 +180,8 @@ class Recording:
 
         It has the columns `time` (of publication, UTC), `sender`, and one for each field of the values: `position.x`
         for a nested field, `value` for values without fields. Missing fields are NaN or None. If `topic` is a pattern
-        with stars, as for `subscribe`, there is also a column `topic`. Of a damaged recording, the table has the
-        messages that can be read, and the damage is logged.
+        with wildcards, as for `subscribe`, there is also a column `topic`. For a damaged recording, the table has
+        the readable messages, and the damage is logged.
 
         Raises:
             InvalidValue: a value is invalid, or nothing can be read.
@@ -194,7 +194,7 @@ class Recording:
         return table_of(self._readable(is_wanted), with_topics=not pattern.is_prefix)
 
     def _readable(self, is_wanted: Callable[[str], bool]) -> Iterator[TopicMessage[Any]]:
-        """Yield messages; log a damage that comes after some of them."""
+        """Yield messages; if damage follows some of them, log it."""
         count = 0
         try:
             for _, message in self._read(is_wanted):
@@ -228,10 +228,10 @@ class _Messages(Recording):
 
 
 def open_recording(*paths: str | os.PathLike[str] | Iterable[TopicMessage[Any]]) -> Recording:
-    """Return the messages of a recording by `covey record`, of another MCAP file, or of a bag of ROS 2.
+    """Open a recording from `covey record`, another MCAP file, or a ROS 2 bag.
 
     Args:
-        paths: the path of its file or folder, or of several consecutive files. Messages can stand in its place, such
+        paths: the path of its file or folder, or of several consecutive files. Alternatively, messages such
             as those that `node.get(topic, since=...)` returns.
     """
     if not paths:
@@ -247,7 +247,7 @@ class _ChannelSource:
     Args:
         channel: its record in the file.
         newest: for each topic and publisher a list with the time of publication of the last message that was read.
-        are_compressed: whether each message is compressed by itself.
+        are_compressed: whether each message is compressed individually.
 
     Attributes:
         reports_losses: whether the messages are records about lost messages.
@@ -257,37 +257,37 @@ class _ChannelSource:
     def __init__(
         self, channel: Channel, newest: dict[tuple[str, UUID], list[int]], *, are_compressed: bool
     ) -> None:
-        about = channel.metadata
-        self.reports_losses = channel.topic == MISSED_TOPIC and not about
+        metadata = channel.metadata
+        self.reports_losses = channel.topic == MISSED_TOPIC and not metadata
         self._form, self._encoding = RAW, _ENCODINGS.get(channel.message_encoding, Encoding.BYTES)
-        name, form = about.get("covey-encoding", "").upper(), about.get("covey-form", RAW)
+        name, form = metadata.get("covey-encoding", "").upper(), metadata.get("covey-form", RAW)
         # A program that encodes the messages in another way may have copied the metadata.
         if name in Encoding.__members__ and channel.message_encoding == name_of(form, Encoding[name]):
             self._form, self._encoding = form, Encoding[name]
         self._are_compressed = are_compressed
         try:
-            uuid = UUID(about.get("covey-uuid", ""))
+            uuid = UUID(metadata.get("covey-uuid", ""))
         except ValueError:
             uuid = UUID(int=0)
-        sender = Peer(uuid, about.get("covey-sender", ""), about.get("covey-endpoint", ""))
-        self._common = channel.topic, sender, KEPT in about, "covey-stored" in about
-        self._more = fields_for(_attributes(about))
+        sender = Peer(uuid, metadata.get("covey-sender", ""), metadata.get("covey-endpoint", ""))
+        self._common = channel.topic, sender, KEPT in metadata, "covey-stored" in metadata
+        self._extra_fields = fields_for(_attributes(metadata))
         self._newest = newest.setdefault((channel.topic, uuid), [-1])
-        self.repeated = self._newest[0] if KEPT in about else -1
+        self.repeated = self._newest[0] if KEPT in metadata else -1
         self._has_clock = bool(uuid.int)
-        self._delay = _NEVER
+        self._delay = _INFINITE_DELAY
         """Shortest time from publication to arrival. It contains the difference between the clocks."""
 
     def read(self, received: int, published: int, content: bytes, missed: int) -> Recorded:
-        """Return a message with its time of publication by the clock of the recorder.
+        """Return a message with its time of publication on the recorder's clock.
 
-        So messages that arrived together get their intervals back, also if a clock was set meanwhile.
+        This restores the spacing of messages that arrived together, even if a clock was changed meanwhile.
         """
         self._newest[0] = published
         time = received
         if published and self._has_clock:
             delay = received - published
-            if not self._delay <= delay < self._delay + _LATE:
+            if not self._delay <= delay < self._delay + _MAX_JITTER:
                 self._delay = delay
             time = published + self._delay
         topic, sender, kept, stored = self._common
@@ -295,24 +295,26 @@ class _ChannelSource:
             try:
                 content = decompress_message(content)
             except ValueError as error:
-                raise Damage(f"a message on {topic!r} cannot be decompressed: {error}") from error
+                raise CorruptFile(f"a message on {topic!r} cannot be decompressed: {error}") from error
         encoding = self._encoding
         if self._form != RAW:
             try:
                 content = unpack(self._form, encoding, content)
-            except InvalidValue:  # another program has changed the message: it is what the file says
+            except InvalidValue:  # Another program rewrote the message, so treat it as plain JSON.
                 encoding = Encoding.JSON
         return Recorded(
             time,
-            TopicMessage(topic, content, sender, 0, published, encoding, kept, stored, missed, **self._more),
+            TopicMessage(
+                topic, content, sender, 0, published, encoding, kept, stored, missed, **self._extra_fields
+            ),
         )
 
 
-def _attributes(about: dict[str, str]) -> Attributes:
+def _attributes(metadata: dict[str, str]) -> Attributes:
     """Return the attributes of a channel's messages, without those that another program has damaged."""
     attributes = Attributes()
     for field in msgspec.structs.fields(Attributes):
-        if (text := about.get(f"covey-{field.name}")) is not None:
+        if (text := metadata.get(f"covey-{field.name}")) is not None:
             with suppress(msgspec.MsgspecError, CoveyError, TypeError):
                 value = msgspec.json.decode(text, type=field.type)
                 extended = msgspec.structs.replace(attributes, **{field.name: value})
@@ -330,38 +332,38 @@ def _opened(file: RecordedFile, open_channel: Callable[[Channel], Any]) -> Itera
     try:
         from .mcap_reader import McapReader
     except ImportError:
-        raise InvalidValue("recordings need the package mcap: pip install 'covey[record]'") from None
+        raise InvalidValue("recordings need the mcap package: pip install 'covey[record]'") from None
     reader = None
     with open(path, "rb") as stream:
         if not stream.seekable():
-            raise InvalidValue(f"{path} can only be read once; copy it into a file first")
+            raise InvalidValue(f"{path} is not seekable; copy it into a file first")
         begin = stream.read(_MAX_MAGIC_LENGTH)
         is_compressed = begin.startswith(ZSTD_MAGIC)
         stream.seek(0)
-        for magic, what in _OTHERS.items():
+        for magic, what in _OTHER_FORMATS.items():
             if begin.startswith(magic):
                 raise InvalidValue(f"{path} is {what}")
         try:
             reader = McapReader(decompressed(stream) if is_compressed else stream, open_channel)
             yield reader
-        except Damage as damage:
+        except CorruptFile as error:
             what = "is damaged" if reader else "is not a recording, or is damaged"
-            raise InvalidValue(f"{path} {what} ({damage})") from damage
+            raise InvalidValue(f"{path} {what} ({error})") from error
 
 
-def _some(messages: Iterator[Recorded], errors: list[Exception]) -> list[Recorded]:
+def _next_batch(messages: Iterator[Recorded], errors: list[Exception]) -> list[Recorded]:
     """Return the next messages, up to the limits; add the error that ended them to a list."""
-    some: list[Recorded] = []
+    batch: list[Recorded] = []
     size = 0
     try:
         for one in messages:
-            some.append(one)
+            batch.append(one)
             size += len(one.message.data)
-            if len(some) >= _AT_ONCE or size >= _BYTES_AT_ONCE:
+            if len(batch) >= _BATCH_MESSAGES or size >= _BATCH_BYTES:
                 break
     except (InvalidValue, OSError) as error:
         errors.append(error)
-    return some
+    return batch
 
 
 def _missed(content: bytes, is_wanted: Callable[[str], bool]) -> int:

@@ -10,7 +10,7 @@ if TYPE_CHECKING:
 
     from covey.mesh.topics.message import TopicMessage
 
-_LATEST = (1 << 63) - 1
+_MAX_TIME = (1 << 63) - 1
 """The latest time that numpy can represent, in Unix nanoseconds."""
 
 
@@ -25,7 +25,7 @@ def table_of(messages: Iterable[TopicMessage[Any]], *, with_topics: bool) -> num
     for message in messages:
         sent = int(message.sent * 1e9)
         row: dict[str, object] = {
-            "time": numpy.datetime64(sent if abs(sent) < _LATEST else "NaT", "ns"),
+            "time": numpy.datetime64(sent if abs(sent) < _MAX_TIME else "NaT", "ns"),
             "sender": message.sender.name,
             "topic": message.topic,
         }
@@ -54,7 +54,7 @@ def _flatten(name: str, value: object, row: dict[str, object]) -> None:
 
 
 def _column(values: list[Any]) -> numpy.ndarray[Any, Any]:
-    """Return values as an array: of numbers or texts if all values are, otherwise of objects."""
+    """Return values as an array: typed if they are all numbers, times or booleans, otherwise of objects."""
     import numpy
 
     kinds = {type(one) for one in values}

@@ -1,7 +1,7 @@
 """Writes messages into the files of a recording.
 
 `put` encodes messages in the caller's thread, and another thread writes them. If that thread did both, it would compete
-with the node for Python's lock, and fast publishers would have to drop messages.
+with the node for the GIL, and fast publishers would have to drop messages.
 """
 
 from __future__ import annotations
@@ -24,19 +24,19 @@ from .mcap_file import McapFile
 if TYPE_CHECKING:
     from covey.mesh.topics.message import TopicMessage
 
-_INTERVAL = 0.3
-"""Seconds between two writes. Earlier messages are safe if the process is killed."""
-_RETRY = 1.0
+_FLUSH_INTERVAL = 0.3
+"""Seconds between writes. Earlier messages are safe if the process is killed."""
+_RETRY_DELAY = 1.0
 """Seconds between attempts to write to a full disk."""
-_SHARE, _MAX_CONVERSION = 0.1, 0.02
+_CONVERSION_SHARE, _MAX_CONVERSION = 0.1, 0.02
 """Time limit for converting values: as a share of the total time, and in seconds at a stretch. Beyond it, large values
 are not converted."""
-_CHUNK = 16 << 20
-"""A chunk with this number of bytes is written at once."""
-_WAITING = 512 << 20
-"""Maximum number of bytes that wait for the disk; further messages are dropped and counted as missed."""
-_FULL = (errno.ENOSPC, errno.EDQUOT)
-"""Errors after which writing may work again, when somebody makes room."""
+_CHUNK_SIZE = 16 << 20
+"""A chunk is written as soon as it reaches this size in bytes."""
+_MAX_QUEUED_BYTES = 512 << 20
+"""Limit on data queued for the disk; further messages are dropped and counted as missed."""
+_DISK_FULL = (errno.ENOSPC, errno.EDQUOT)
+"""Errors that go away when disk space is freed."""
 
 
 def free_path(path: Path) -> Path:
@@ -49,7 +49,7 @@ def free_path(path: Path) -> Path:
 
 
 class _UnwrittenChunk(NamedTuple):
-    """A chunk that waits for the disk."""
+    """A chunk that is queued for writing."""
 
     chunk: Chunk
     channels: Channels
@@ -64,15 +64,15 @@ class RecordingWriter:
         path: path of the first file, which must not exist.
         split_size: size in bytes after which the next file begins.
         split_time: seconds after which the next file begins.
-        notice: called with texts for the user, in the writing thread.
+        notice: called with messages for the user, in the writing thread.
 
     Attributes:
         paths: paths of the files.
         messages: number of messages in the files.
         missed: known number of lost messages.
         unwritten: number of messages that are not in the files, known after `close`.
-        failure: the error that ended the writing, for example because the disk was full until `close`; None if all is
-            well. The files can be read in any case.
+        failure: the error that ended the writing, for example because the disk was full until `close`; None if there
+            was none. The files remain readable either way.
         kept: returns the topics that have a kept value now, each with the uuid of its publisher; None if that is
             unknown. Called in the writing thread. Every file begins with the kept values.
 
@@ -97,25 +97,25 @@ class RecordingWriter:
         self._notice = notice
         self._lock = threading.Lock()
         """Protects the builder."""
-        self._chunk = min(_CHUNK, (split_size or inf) // 4)
-        self._waiting: deque[_UnwrittenChunk] = deque()
-        self._given = self._done = 0
+        self._chunk_size = min(_CHUNK_SIZE, (split_size or inf) // 4)
+        self._queue: deque[_UnwrittenChunk] = deque()
+        self._bytes_queued = self._bytes_written = 0
         """Total bytes that were passed to the thread, and that it has processed."""
-        self._accepted = self._lost = self._last = self._former = 0
-        self._cut_at = self._put_at = time.monotonic()
-        self._spare = _MAX_CONVERSION
+        self._accepted = self._lost = self._last_time = self._closed_size = 0
+        self._flushed_at = self._put_at = time.monotonic()
+        self._conversion_budget = _MAX_CONVERSION
         """Seconds that the next conversions may take."""
         self._has_work = threading.Event()
         self._is_closing = threading.Event()
         self._renew_builder()
-        self._begin(path, self._channels)
+        self._open_file(path, self._channels)
         self._thread = threading.Thread(target=self._run, name="covey recording")
         self._thread.start()
 
     @property
     def size(self) -> int:
         """Total size of all files in bytes."""
-        return self._former + self._file.total
+        return self._closed_size + self._file.total
 
     def check(self) -> None:
         """Raise the error that ended the writing, if any."""
@@ -125,21 +125,21 @@ class RecordingWriter:
     def put(self, messages: Sequence[TopicMessage[Any]], received: int, *, waits: bool = False) -> None:
         """Queue messages for writing; `received` is in Unix nanoseconds.
 
-        If too many bytes wait for the disk, the messages are dropped and counted as missed; with `waits`, the call
+        If the write queue is full, the messages are dropped and counted as missed; with `waits`, the call
         waits instead.
 
         Raises:
             OSError: writing has ended, for this or another reason.
         """
-        while waits and self._given - self._done > _WAITING and self.failure is None:
-            time.sleep(_INTERVAL)
+        while waits and self._bytes_queued - self._bytes_written > _MAX_QUEUED_BYTES and self.failure is None:
+            time.sleep(_FLUSH_INTERVAL)
         self.check()
         with self._lock:
-            if self._given - self._done > _WAITING:
+            if self._bytes_queued - self._bytes_written > _MAX_QUEUED_BYTES:
                 self._lost += len(messages) + sum([message.missed for message in messages])
                 return
             self._accepted += len(messages)
-            self._last = max(self._last, received)
+            self._last_time = max(self._last_time, received)
             try:
                 self._encode(messages, waits=waits)
             except BaseException:  # no memory: the chunk may end in the middle of a message
@@ -149,16 +149,18 @@ class RecordingWriter:
     def _encode(self, messages: Sequence[TopicMessage[Any]], *, waits: bool) -> None:
         self._record_lost()
         self.missed += sum([message.missed for message in messages])
-        now, left = time.monotonic(), iter(messages)
-        spare = min(self._spare + (now - self._put_at) * _SHARE, _MAX_CONVERSION)
+        now, remaining = time.monotonic(), iter(messages)
+        budget = min(self._conversion_budget + (now - self._put_at) * _CONVERSION_SHARE, _MAX_CONVERSION)
         while True:
-            self._last = self._builder.add(left, self._last, self._chunk, inf if waits else now + spare)
-            if self._builder.size <= self._chunk:
+            self._last_time = self._builder.add(
+                remaining, self._last_time, self._chunk_size, inf if waits else now + budget
+            )
+            if self._builder.size <= self._chunk_size:
                 break
-            self._cut()
-        self._put_at, self._spare = now, max(spare - (time.monotonic() - now), 0.0)
-        if now - self._cut_at > _INTERVAL:
-            self._cut()
+            self._flush_chunk()
+        self._put_at, self._conversion_budget = now, max(budget - (time.monotonic() - now), 0.0)
+        if now - self._flushed_at > _FLUSH_INTERVAL:
+            self._flush_chunk()
 
     def miss(self, count: int) -> None:
         """Count lost messages that no later message reports in `missed`."""
@@ -178,18 +180,18 @@ class RecordingWriter:
 
     def _record_lost(self) -> None:
         if self._lost:
-            self._last += 1
+            self._last_time += 1
             self.missed += self._lost
-            self._builder.miss(self._lost, self._last)
+            self._builder.miss(self._lost, self._last_time)
             self._lost = 0
 
-    def _cut(self) -> None:
+    def _flush_chunk(self) -> None:
         """Pass the current chunk to the thread."""
         count = self._builder.count
         chunk = self._builder.take()
-        self._waiting.append(_UnwrittenChunk(chunk, self._channels, count))
-        self._given += len(chunk.records)
-        self._cut_at = time.monotonic()
+        self._queue.append(_UnwrittenChunk(chunk, self._channels, count))
+        self._bytes_queued += len(chunk.records)
+        self._flushed_at = time.monotonic()
         if self._channels.is_full:
             self._renew_builder()
         self._has_work.set()
@@ -199,7 +201,7 @@ class RecordingWriter:
     def _run(self) -> None:
         try:
             self._write_all()
-        except BaseException as error:  # whatever it is, the recorder must not go on as if it worked
+        except BaseException as error:  # No error may go unnoticed by the recorder.
             self.failure = error.with_traceback(None)
         try:
             self._file.close()
@@ -209,85 +211,85 @@ class RecordingWriter:
     def _write_all(self) -> None:
         is_closing = False
         while not is_closing:
-            self._has_work.wait(_INTERVAL)
+            self._has_work.wait(_FLUSH_INTERVAL)
             self._has_work.clear()
             is_closing = self._is_closing.is_set()
-            if is_closing or time.monotonic() - self._cut_at > _INTERVAL:
-                self._cut_rest()
-            while self._waiting:
-                waiting = self._waiting.popleft()
-                self._write(waiting)
-                self._done += len(waiting.chunk.records)
+            if is_closing or time.monotonic() - self._flushed_at > _FLUSH_INTERVAL:
+                self._flush_idle()
+            while self._queue:
+                queued = self._queue.popleft()
+                self._write(queued)
+                self._bytes_written += len(queued.chunk.records)
 
-    def _cut_rest(self) -> None:
+    def _flush_idle(self) -> None:
         """Pass the current chunk on when no more messages arrive."""
         with self._lock:
-            if self._lost and self._given - self._done <= _WAITING:
-                self._last = max(self._last, steady_time())
+            if self._lost and self._bytes_queued - self._bytes_written <= _MAX_QUEUED_BYTES:
+                self._last_time = max(self._last_time, steady_time())
                 self._record_lost()
             if self._builder.size:
-                self._cut()
+                self._flush_chunk()
 
-    def _write(self, waiting: _UnwrittenChunk) -> None:
+    def _write(self, queued: _UnwrittenChunk) -> None:
         """Write a chunk; while the disk is full, wait and try again."""
         has_reported = False
         while True:
             try:
-                self._append(waiting)
+                self._append(queued)
                 break
             except OSError as error:
-                if error.errno not in _FULL:
+                if error.errno not in _DISK_FULL:
                     raise
                 if not has_reported:
                     has_reported = True
                     self._notice(
                         f"{self.paths[-1]}: {error.strerror}; recording continues when the disk has room"
                     )
-                if self._is_closing.wait(_RETRY):
+                if self._is_closing.wait(_RETRY_DELAY):
                     raise
         if has_reported:
             self._notice("the disk has room again; recording continues")
-        self.messages += waiting.messages
+        self.messages += queued.messages
 
-    def _append(self, waiting: _UnwrittenChunk) -> None:
-        """Write a chunk; begin the next file first if it is due, or this one has no name any more."""
+    def _append(self, queued: _UnwrittenChunk) -> None:
+        """Write a chunk; begin the next file first if it is due, or this one was deleted."""
         is_deleted = self._file.is_deleted
         if (
             is_deleted
-            or waiting.channels is not self._file.channels
-            or (not self._file.is_empty and self._is_complete(waiting.chunk))
+            or queued.channels is not self._file.channels
+            or (not self._file.is_empty and self._needs_new_file(queued.chunk))
         ):
-            self._next(waiting)
+            self._roll_over(queued)
         if is_deleted:
             self._notice(f"{self.paths[-2]} was removed; recording continues in a new file")
         try:
-            self._file.append(waiting.chunk)
+            self._file.append(queued.chunk)
         except OSError as error:
-            if error.errno in _FULL or self._file.is_empty:
+            if error.errno in _DISK_FULL or self._file.is_empty:
                 raise
-            self._next(waiting)
+            self._roll_over(queued)
             if error.errno != errno.EFBIG:
                 self._notice(f"{self.paths[-2]}: {error.strerror}; recording continues in {self.paths[-1]}")
-            self._file.append(waiting.chunk)
+            self._file.append(queued.chunk)
 
-    def _is_complete(self, chunk: Chunk) -> bool:
+    def _needs_new_file(self, chunk: Chunk) -> bool:
         """Whether a chunk must go into another file."""
         is_large = self._split_size is not None and self._file.total_with(chunk) > self._split_size
-        is_late = time.monotonic() - self._began >= (self._split_time or inf)
+        is_late = time.monotonic() - self._opened_at >= (self._split_time or inf)
         return is_large or is_late or self._file.is_full
 
-    def _next(self, waiting: _UnwrittenChunk) -> None:
-        """Begin the next file with the values that are kept."""
-        former = self._file
+    def _roll_over(self, queued: _UnwrittenChunk) -> None:
+        """Start the next file, beginning with the kept values."""
+        previous = self._file
         kept = None
-        with suppress(OSError):  # its place on the disk is damaged
-            kept = former.kept_values(self.kept(), waiting.channels, waiting.chunk.start)
-        self._begin(free_path(self._path), waiting.channels, kept)
-        self._former += former.total
+        with suppress(OSError):  # The old file may be unreadable.
+            kept = previous.kept_values(self.kept(), queued.channels, queued.chunk.start)
+        self._open_file(free_path(self._path), queued.channels, kept)
+        self._closed_size += previous.total
         with suppress(OSError):
-            former.close()
+            previous.close()
 
-    def _begin(self, path: Path, channels: Channels, kept: Chunk | None = None) -> None:
+    def _open_file(self, path: Path, channels: Channels, kept: Chunk | None = None) -> None:
         file = McapFile(path, channels)
         if kept is not None:
             try:
@@ -298,4 +300,4 @@ class RecordingWriter:
                 raise
         self._file = file
         self.paths.append(path)
-        self._began = time.monotonic()
+        self._opened_at = time.monotonic()

@@ -135,5 +135,5 @@ def test_a_damaged_recording_is_played_up_to_the_damage(options: list[str], tmp_
     assert heard["topic"] == "a"
     count, _, rest = played.stdout.partition(" ")
     assert (10 < int(count) < 100, rest) == (True, "messages published\n")
-    assert played.stderr.count("run.mcap is damaged (the record at byte 30 is not whole)") == 1
+    assert played.stderr.count("run.mcap is damaged (the record at byte 30 is truncated)") == 1
     assert "Traceback" not in played.stderr
