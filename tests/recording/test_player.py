@@ -22,7 +22,7 @@ class Publisher:
         self.kept: list[str] = []
         self.published = asyncio.Event()
 
-    async def publish(self, topic: str, _data: bytes, *, keep: bool, **_options: object) -> int:
+    async def publish(self, topic: str, _data: bytes, *, keep: bool = False, **_options: object) -> int:
         self.topics.append(topic)
         if keep:
             self.kept.append(topic)

@@ -35,7 +35,7 @@ def test_a_revoked_machine_is_reported(tmp_path):
     club = Club(tmp_path)
     member = club.member("robot")
     trust = AuthorityTrust(member, "lab")
-    trust.take(club.revoke(member))
+    trust.apply_list(club.revoke(member))
     (finding,) = judge_membership(trust, time.time())
     assert (finding.verdict, "revoked" in finding.text) == (Verdict.FAULT, True)
 
