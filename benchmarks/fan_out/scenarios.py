@@ -88,6 +88,7 @@ def _snoop(lan: Lan) -> None:
     """Make the bridge forward groups to their members only. Its next query comes after the run."""
     lan.yard.run("ip link set br0 type bridge mcast_query_response_interval 10 mcast_startup_query_count 1")
     lan.yard.run("ip link set br0 type bridge mcast_snooping 1 mcast_querier 1")
+    time.sleep(0.5)  # Until the first query has timed out, reports are flooded and suppress each other.
 
 
 def _forget_groups(lan: Lan) -> None:

@@ -74,6 +74,7 @@ class Worker:
 
         def run() -> None:
             signal.signal(signal.SIGINT, signal.SIG_IGN)  # The parent ends its workers.
+            signal.signal(signal.SIGTERM, signal.SIG_DFL)
             with host.inside():
                 asyncio.run(main(pipe, *arguments))
 
