@@ -11,7 +11,7 @@ from . import constants as c
 from .loss_detector import LossDetector
 from .options import ParityGroup, ParityParameters, ParitySeen
 from .packet import Data, Nak, PacketHeader, unwrap
-from .parity import recover, spare_packets
+from .parity import max_parity_packets, recover
 from .receive_window import ReceiveWindow
 
 GROUP_SIZES: Final = frozenset({2, 4, 8, 16, 32, 64, 128})
@@ -46,7 +46,7 @@ class _ReceivedGroup(Struct):
     """OPTIONS_VAR_PKTLEN of the parity packets; None before the first."""
     seen: int = 0
     """Parity packets that arrived or have timed out."""
-    promised: int = 0
+    oldest_confirmed: int = 0
     """Parity packets that the source has sent or confirmed."""
     waits_until: float | None = None
 
@@ -69,7 +69,7 @@ class GroupRepair:
         """Total size of the stored parity packets."""
         self._pace = 0.0
         """Smoothed inter-packet interval in seconds; 0.0 until known."""
-        self._grown_at: tuple[int, float] | None = None
+        self._lead_changed_at: tuple[int, float] | None = None
         """The newest group, and the time at which it began."""
 
     def group_of(self, sequence: int) -> int:
@@ -92,15 +92,15 @@ class GroupRepair:
         if group >= self._floor:
             self._at(group).data[sequence - group] = tsdu
 
-    def grew(self, before: int, lead: int, now: float) -> None:
+    def lead_advanced(self, before: int, lead: int, now: float) -> None:
         """Record that the newest packet is `lead`, and request parity for groups that have ended."""
         group = self.group_of(lead)
-        if self._grown_at is None:
-            self._grown_at = (group, now)
-        elif group > self._grown_at[0]:
-            pace = (now - self._grown_at[1]) / (group - self._grown_at[0])
+        if self._lead_changed_at is None:
+            self._lead_changed_at = (group, now)
+        elif group > self._lead_changed_at[0]:
+            pace = (now - self._lead_changed_at[1]) / (group - self._lead_changed_at[0])
             self._pace = self._pace + (pace - self._pace) * _PACE_DECAY if self._pace else pace
-            self._grown_at = (group, now)
+            self._lead_changed_at = (group, now)
         group = self.group_of(before + 1)
         if self.end_of(group) <= lead:
             self._expedite(group, now)
@@ -117,7 +117,11 @@ class GroupRepair:
         group = self.group_of(sequence)
         run = ParityGroup.find(data.options)
         index = (run.number if run is not None else 0) * self.group_size + sequence - group
-        if group < self._floor or index >= spare_packets(self.group_size) or self._missing_count(group) <= 0:
+        if (
+            group < self._floor
+            or index >= max_parity_packets(self.group_size)
+            or self._missing_count(group) <= 0
+        ):
             return
         known, varying = self._at(group), bool(header.flags & c.OPTIONS_VAR_PKTLEN)
         if known.varying is None:
@@ -127,8 +131,8 @@ class GroupRepair:
         known.parity[index] = data.tsdu
         self.byte_count += len(data.tsdu)
         known.seen = max(known.seen, index + 1)
-        known.promised = max(known.promised, known.seen)
-        if self._missing_count(group) > 0 and not self._is_promised(group):
+        known.oldest_confirmed = max(known.oldest_confirmed, known.seen)
+        if self._missing_count(group) > 0 and not self._is_confirmed(group):
             self._expedite(group, now, again=True)
 
     # --- requests --------------------------------------------------------------------------------------------
@@ -152,7 +156,7 @@ class GroupRepair:
             plan.parity.append(group + count - 1)
             plan.seen.append(self._at(group).seen)
             plan.count += count
-            self._detector.asked(range(group, self.end_of(group) + 1), now)
+            self._detector.mark_requested(range(group, self.end_of(group) + 1), now)
         return plan
 
     def _wait(self, group: int, lead: int, now: float) -> float:
@@ -188,22 +192,24 @@ class GroupRepair:
             if group >= self._floor:
                 known = self._at(group)
                 total = (reported[position] if position < len(reported) else known.seen) + low + 1
-                known.promised = max(known.promised, min(total, spare_packets(self.group_size)))
-            if self._is_promised(group):
+                known.oldest_confirmed = max(
+                    known.oldest_confirmed, min(total, max_parity_packets(self.group_size))
+                )
+            if self._is_confirmed(group):
                 for sequence in range(max(group, expected), self.end_of(group) + 1):
                     self._detector.confirmed(sequence, now, is_ours=is_ours)
 
-    def _is_promised(self, group: int) -> bool:
+    def _is_confirmed(self, group: int) -> bool:
         """Whether the source will send all packets that the group lacks."""
         known = self._groups.get(group)
-        return known is not None and known.seen + self._missing_count(group) <= known.promised
+        return known is not None and known.seen + self._missing_count(group) <= known.oldest_confirmed
 
     def overdue(self, sequences: Iterable[int]) -> None:
         """Stop waiting for the confirmed parity packets of these sequences' groups, so that others are requested."""
         for group in {self.group_of(sequence) for sequence in sequences}:
             known = self._groups.get(group)
             if known is not None:
-                known.seen = max(known.seen, known.promised)
+                known.seen = max(known.seen, known.oldest_confirmed)
 
     # --- recovery ------------------------------------------------------------------------------------------
 

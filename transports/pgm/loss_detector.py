@@ -90,9 +90,9 @@ class LossDetector:
         self._timers: Timers[int] = Timers()
         self._ranges: list[tuple[int, int, float]] = []
         """(first, last, since), in order."""
-        self._noted_at = -1.0
-        self._ask_at = 0.0
-        """When to request all packets found missing at `_noted_at`."""
+        self._detected_at = -1.0
+        self._request_at = 0.0
+        """When to request all packets found missing at `_detected_at`."""
         self._reorder = 0.0
         """Decaying estimate of the reordering delay, from packets that arrived late without a repair."""
 
@@ -120,10 +120,10 @@ class LossDetector:
             self._activate(first, last, now)
 
     def _activate(self, first: int, last: int, now: float) -> None:
-        if now != self._noted_at:
-            self._noted_at = now
-            self._ask_at = now + self._reorder + self._back_off.delay(self._confirm.smoothed)
-        deadline = self._ask_at
+        if now != self._detected_at:
+            self._detected_at = now
+            self._request_at = now + self._reorder + self._back_off.delay(self._confirm.smoothed)
+        deadline = self._request_at
         for sequence in range(first, last + 1):
             self._active[sequence] = _Missing(now)
             self._timers.set(sequence, deadline)
@@ -162,10 +162,10 @@ class LossDetector:
         lost, and the wait for it can be shortened.
         """
         active = self._active
-        asked = [(active[each].first_asked_at, each) for each in sequences if each in active]
+        mark_requested = [(active[each].first_asked_at, each) for each in sequences if each in active]
         count = sum([self.arrived(sequence, now, is_repair=True) for sequence in sequences])
-        if asked:
-            self._overtake(max(asked), now)
+        if mark_requested:
+            self._overtake(max(mark_requested), now)
         return count
 
     def _overtake(self, newest: tuple[float, int], now: float) -> None:
@@ -263,14 +263,14 @@ class LossDetector:
                 missing.state = _BACK_OFF
                 self._timers.set(sequence, deadline)
 
-    def asked(self, sequences: range, now: float) -> None:
+    def mark_requested(self, sequences: range, now: float) -> None:
         """Record that the missing ones of `sequences` were requested together with others."""
         for sequence in sequences:
             missing = self._active.get(sequence)
             if missing is not None and missing.state == _BACK_OFF:
-                self._ask(sequence, missing, now)
+                self._request(sequence, missing, now)
 
-    def _ask(self, sequence: int, missing: _Missing, now: float) -> None:
+    def _request(self, sequence: int, missing: _Missing, now: float) -> None:
         missing.state = _WAIT_CONFIRM
         missing.is_extended = missing.is_overtaken = False
         missing.attempts += 1
@@ -305,7 +305,7 @@ class LossDetector:
                 del self._active[sequence]
                 verdict.lost.append(sequence)
             elif missing.state == _BACK_OFF:
-                self._ask(sequence, missing, now)
+                self._request(sequence, missing, now)
                 verdict.ask.append(sequence)
                 verdict.is_repeated = verdict.is_repeated or missing.unconfirmed > 0
             elif (excess := self._excess(missing, lag)) > 0:

@@ -257,7 +257,7 @@ def _decode_fields(kind: Any, data: bytes) -> tuple[list[Any], int]:
             continue
         end = offset + struct.calcsize(part)
         if end > len(data):
-            raise PgmError(f"{kind.__name__} cut short", len(data))
+            raise PgmError(f"{kind.__name__} truncated", len(data))
         fields += struct.unpack_from(part, data, offset)
         offset = end
     return fields, offset

@@ -94,7 +94,7 @@ def interpolate(known: Mapping[int, bytes], wanted: Sequence[int], size: int) ->
 _LENGTH: Final = 2
 
 
-def spare_packets(group_size: int) -> int:
+def max_parity_packets(group_size: int) -> int:
     """Return how many distinct parity packets a group can have: 255 minus its size."""
     return _ORDER - group_size
 

@@ -229,7 +229,7 @@ class ReceiveWindow:
                 return sequence
         return min(self._stored)
 
-    def leap(self, sequence: int) -> None:
+    def jump(self, sequence: int) -> None:
         """Abandon all packets before `sequence`, which is far ahead, and expect it next."""
         self.lose_before(self.lead + 1)
         self._lose(sequence)
@@ -243,7 +243,7 @@ class ReceiveWindow:
                 self.byte_count -= len(self._stored.pop(sequence) or b"")
             self.lead = lead
 
-    def return_to(self, sequence: int) -> None:
+    def rewind_to(self, sequence: int) -> None:
         """Rewind the window so that `sequence`, which is far behind, is expected next."""
         self._stored.clear()
         self.byte_count = 0

@@ -34,8 +34,8 @@ from .timers import Timers
 from .upstream import Upstream, UpstreamWriter
 
 Key = tuple[str, bytes]
-"""Address and transport session (GSI and port). The address is needed because all hosts with libzmq share one GSI."""
-_PROVEN: Final = 16
+"""A source's first address and its session (GSI and port). All hosts with libzmq share one GSI."""
+_MIN_PROVEN_PACKETS: Final = 16
 """After this many packets, a source is proven and cannot be evicted by new ones."""
 
 
@@ -44,21 +44,21 @@ class SourceTable:
 
     def __init__(self, limit: int) -> None:
         self._limit = limit
-        self._newcomers: dict[Key, PgmSource] = {}
+        self._unproven: dict[Key, PgmSource] = {}
         self._proven: dict[Key, PgmSource] = {}
         self._mobile: dict[bytes, Key] = {}
         """The keys of sources whose session identifier is unique, so that their address may change."""
 
     def __len__(self) -> int:
-        return len(self._newcomers) + len(self._proven)
+        return len(self._unproven) + len(self._proven)
 
     def all(self) -> list[PgmSource]:
         """Return every source."""
-        return [*self._proven.values(), *self._newcomers.values()]
+        return [*self._proven.values(), *self._unproven.values()]
 
     def of_session(self, tsi: bytes) -> list[PgmSource]:
         """Return the sources with this session identifier, one for each address."""
-        known = (*self._proven.items(), *self._newcomers.items())
+        known = (*self._proven.items(), *self._unproven.items())
         return [source for key, source in known if key[1] == tsi]
 
     def key_for(self, address: str, tsi: bytes) -> Key:
@@ -74,25 +74,29 @@ class SourceTable:
         source = self._proven.get(key)
         if source is not None:
             return source
-        source = self._newcomers.get(key)
-        if source is not None and source.counts.packets >= _PROVEN and len(self._proven) < self._limit:
-            self._proven[key] = self._newcomers.pop(key)
+        source = self._unproven.get(key)
+        if (
+            source is not None
+            and source.counts.packets >= _MIN_PROVEN_PACKETS
+            and len(self._proven) < self._limit
+        ):
+            self._proven[key] = self._unproven.pop(key)
         return source
 
     def add(self, key: Key, source: PgmSource) -> tuple[Key, PgmSource] | None:
         """Add a source; return the one that it replaces, or None."""
         evicted: tuple[Key, PgmSource] | None = None
-        if len(self._newcomers) >= self._limit:
-            oldest = next(iter(self._newcomers))
-            evicted = (oldest, self._newcomers[oldest])
+        if len(self._unproven) >= self._limit:
+            oldest = next(iter(self._unproven))
+            evicted = (oldest, self._unproven[oldest])
             self.remove(oldest)
-        self._newcomers[key] = source
+        self._unproven[key] = source
         return evicted
 
     def remove(self, key: Key) -> None:
         """Remove a source."""
         self._proven.pop(key, None)
-        self._newcomers.pop(key, None)
+        self._unproven.pop(key, None)
         if self._mobile.get(key[1]) == key:
             del self._mobile[key[1]]
 
@@ -115,7 +119,7 @@ class PendingSources:
         self._waiting: dict[Key, tuple[float, float]] = {}
         """For each source, the time of its first packet, and that of the next request."""
 
-    def awaits(self, key: Key, now: float) -> bool:
+    def is_pending(self, key: Key, now: float) -> bool:
         """Whether to ignore an unknown source's data until its SPM arrives."""
         since, _ = self._waiting.setdefault(key, (now, now))
         if now - since < _SPM_TIMEOUT:
@@ -133,7 +137,7 @@ class PendingSources:
         self._waiting[key] = (since, now + _SPMR_INTERVAL)
         return True
 
-    def made(self, key: Key) -> None:
+    def discard(self, key: Key) -> None:
         """Remove a source whose SPM has arrived."""
         self._waiting.pop(key, None)
 
@@ -167,7 +171,7 @@ class MemoryLimit:
         """Remove `source`."""
         self.byte_count -= self._held.pop(source, 0)
 
-    def relieve(self, now: float) -> list[PgmSource]:
+    def reclaim(self, now: float) -> list[PgmSource]:
         """Make the sources that buffer the most abandon missing packets until there is room; return these sources."""
         target = int(self._limit * _LOW_WATER_FRACTION)
         relieved: list[PgmSource] = []
@@ -182,7 +186,7 @@ class MemoryLimit:
         return relieved
 
 
-_TOMBSTONE = 5.0
+_TOMBSTONE_LIFETIME = 5.0
 """Seconds for which a departed source is remembered, so that a late packet does not add it again."""
 
 
@@ -202,16 +206,16 @@ class PgmReceiver:
         self.group = group
         """Packed address of the group of the next packets; requests to their sources must contain it."""
         self._settings = settings
-        self._draw = random_bytes
+        self._random_bytes = random_bytes
         self._node = int.from_bytes(random_bytes(4), "big")
         self._sources = SourceTable(settings.max_sources)
-        self._introductions = PendingSources(settings.max_sources) if settings.join_history else None
+        self._pending_sources = PendingSources(settings.max_sources) if settings.join_history else None
         self._memory = MemoryLimit(settings.total_octets)
         self._timers: Timers[Key] = Timers()
         self._events: deque[Event] = deque()
         self._outbox: list[Upstream] = []
         self._left: dict[Key, float] = {}
-        self._touched: dict[Key, PgmSource] = {}
+        self._dirty: dict[Key, PgmSource] = {}
         """Sources that may have new messages, events or packets to send."""
         self._recent: tuple[str, bytes, bytes, PgmSource, Key] | None = None
         """Address, first bytes and GSI of the last run of original data, with its source and key."""
@@ -265,7 +269,7 @@ class PgmReceiver:
             or not source.handle_next(data, offset, trail, now)
         ):
             return False
-        self._touched[key] = source
+        self._dirty[key] = source
         return True
 
     def _receive_run(self, run: PlainRun, address: str, now: float) -> None:
@@ -276,14 +280,14 @@ class PgmReceiver:
         key = self._sources.key_for(address, run.gsi + head[:2])
         source = self._sources.find(key) or self._admit_by_data(key, run.sequences[0], now)
         if source is None or (
-            source.departure is not None and not self._returns(key, source, run.sequences[-1])
+            source.departure is not None and not self._is_revived(key, source, run.sequences[-1])
         ):
             self._ignored += len(run.sequences)
             return
         source.handle_run(run, now)
         if not run.is_repair:
             self._recent = (address, head, run.gsi, source, key)
-        self._touched[key] = source
+        self._dirty[key] = source
 
     def _receive_packet(self, packet: Packet, address: str, now: float) -> None:
         header, body = packet.header, packet.body
@@ -299,7 +303,7 @@ class PgmReceiver:
         if source is None or (
             source.departure is not None
             and not (
-                isinstance(body, Data) and not header.flags and self._returns(key, source, body.sequence)
+                isinstance(body, Data) and not header.flags and self._is_revived(key, source, body.sequence)
             )
         ):
             self._ignored += 1
@@ -308,9 +312,9 @@ class PgmReceiver:
         if isinstance(body, Spm) and find_option(body.options, c.OPT_FLOW):
             self._sources.allow_moving(key)  # Only covey sends this option, and its GSIs are random.
         self._dispatch(source, packet, now)
-        self._touched[key] = source
+        self._dirty[key] = source
 
-    def _returns(self, key: Key, source: PgmSource, sequence: int) -> bool:
+    def _is_revived(self, key: Key, source: PgmSource, sequence: int) -> bool:
         """Whether a source that announced its end still exists."""
         if not source.revives(sequence):
             return False
@@ -347,17 +351,17 @@ class PgmReceiver:
             find_option(body.options, c.OPT_FIN) or find_option(body.options, c.OPT_RST)
         ):
             source = self._admit(key, (body.lead + 1) & c.SEQUENCE_MASK, now)
-            if self._introductions is not None:
-                self._introductions.made(key)
+            if self._pending_sources is not None:
+                self._pending_sources.discard(key)
                 source.join_at(body)
             return source
         return None
 
     def _admit_by_data(self, key: Key, first: int, now: float) -> PgmSource | None:
-        introductions = self._introductions
-        if introductions is None or not introductions.awaits(key, now):
+        pending_sources = self._pending_sources
+        if pending_sources is None or not pending_sources.is_pending(key, now):
             return self._admit(key, first, now)
-        if introductions.is_due(key, now):
+        if pending_sources.is_due(key, now):
             self._outbox += self._writer(key).spmr()
         return None
 
@@ -366,12 +370,12 @@ class PgmReceiver:
 
     def _admit(self, key: Key, first: int, now: float) -> PgmSource:
         identity = _identity(key)
-        source = PgmSource(identity, first, self._settings, self._writer(key), self._draw, now)
+        source = PgmSource(identity, first, self._settings, self._writer(key), self._random_bytes, now)
         evicted = self._sources.add(key, source)
         if evicted is not None:
             self._memory.forget(evicted[1])
             self._timers.cancel(evicted[0])
-            self._touched.pop(evicted[0], None)
+            self._dirty.pop(evicted[0], None)
             self._recent = None
             if self._left.pop(evicted[0], None) is None:
                 self._events.append(SourceLeft(evicted[1].id, Departure.EVICTED))
@@ -380,26 +384,26 @@ class PgmReceiver:
 
     # --- output --------------------------------------------------------------------------------------------
 
-    def _settle(self) -> None:
+    def _process_changes(self) -> None:
         """Collect the sources' events and the packets that they send."""
-        touched, self._touched = self._touched, {}
-        for key, source in touched.items():
-            self._settle_source(key, source, self._now)
+        dirty, self._dirty = self._dirty, {}
+        for key, source in dirty.items():
+            self._process_source(key, source, self._now)
 
-    def _settle_source(self, key: Key, source: PgmSource, now: float) -> None:
+    def _process_source(self, key: Key, source: PgmSource, now: float) -> None:
         if self._memory.account(source):
-            for greedy in self._memory.relieve(now):
-                self._pass_on(greedy)
-        self._pass_on(source)
+            for consumer in self._memory.reclaim(now):
+                self._collect_events(consumer)
+        self._collect_events(source)
         self._outbox += source.drain_outbox()
         if source.departure is None:
             self._timers.set(key, source.next_timer())
         elif key not in self._left:
             self._left[key] = now
             self._events.append(SourceLeft(source.id, source.departure))
-            self._timers.set(key, now + _TOMBSTONE)
+            self._timers.set(key, now + _TOMBSTONE_LIFETIME)
 
-    def _pass_on(self, source: PgmSource) -> None:
+    def _collect_events(self, source: PgmSource) -> None:
         """Collect a source's messages and losses as events."""
         window = source.window
         messages = window.pop_messages()
@@ -425,13 +429,13 @@ class PgmReceiver:
 
     def next_event(self) -> Event | None:
         """Return the next event, or None."""
-        if self._touched:
-            self._settle()
+        if self._dirty:
+            self._process_changes()
         return self._events.popleft() if self._events else None
 
     def datagrams_to_send(self) -> Sequence[Upstream]:
         """Remove and return the packets to send."""
-        self._settle()
+        self._process_changes()
         outbox = self._outbox
         if outbox:
             self._outbox = []
@@ -441,13 +445,13 @@ class PgmReceiver:
 
     def next_timer(self) -> float | None:
         """Return the time at which to call `handle_timer`, or None."""
-        self._settle()
+        self._process_changes()
         return self._timers.next()
 
     def handle_timer(self, now: float, lag: float = 0.0) -> None:
         """Run the timers that are due at `now`; `lag` is as in `LossDetector.handle_timer`."""
         self._now = now
-        self._settle()
+        self._process_changes()
         for key in list(self._timers.due(now)):
             source = self._sources.find(key)
             if source is None:
@@ -458,11 +462,11 @@ class PgmReceiver:
                 self._sources.remove(key)
                 continue
             source.handle_timer(now, lag)
-            self._settle_source(key, source, now)
+            self._process_source(key, source, now)
 
     def close(self) -> None:
         """Tell sources not to wait for our reports; the owner must still send `datagrams_to_send` once."""
-        self._settle()
+        self._process_changes()
         for source in self._sources.all():
             if source.departure is None:
                 source.leave()

@@ -16,7 +16,7 @@ from msgspec import Struct
 from . import constants as c
 from .options import ParityGroup
 from .packet import Data, PacketHeader, encode_packet, unwrap
-from .parity import encode_parity, spare_packets
+from .parity import encode_parity, max_parity_packets
 from .settings import SenderIdentity, SenderSettings
 from .transmit_window import TransmitWindow, as_repair
 
@@ -172,7 +172,7 @@ class Repairer:
         self._queue = RepairQueue(settings.linger)
         self._parity_queue = ParityQueue(
             settings.linger,
-            spare_packets(self._group_size),
+            max_parity_packets(self._group_size),
             self._group_size,
             settings.parity.proactive if settings.parity else 0,
         )

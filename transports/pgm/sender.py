@@ -29,7 +29,7 @@ _SPM_COPIES = 3
 """Number of SPMs sent at the start and end of a session, in case some are lost."""
 _SPMR_PAUSE = 0.001
 _MAX_CONFIRMATIONS = 1024
-_REPAIRS_AHEAD = 65_536
+_MAX_REPAIR_BURST = 65_536
 """Data gets a turn after this many bytes of repairs, so that requests, which may be forged, cannot starve the
 stream.
 """
@@ -42,7 +42,7 @@ _AMBIENT = 0.5
 """Maximum time in seconds between SPMs while data is sent."""
 _FLOW_SILENCE = 3.5
 """Seconds for which a sender without reports sends slowly. Linux repeats a lost ARP request twice, once a second."""
-_HOLD = 1.0
+_CLOSE_DELAY = 1.0
 """Seconds for which a closed sender continues to send repairs."""
 _OVERHEAD = 28
 """Size of the IPv4 and UDP headers, which count towards the rate limit."""
@@ -83,7 +83,7 @@ class Sender:
         self._closing = False
         self.is_done = False
         """Whether a closed sender has finished."""
-        self._repairs_ahead = 0
+        self._repair_burst = 0
         self._packets = self._bytes_sent = self._messages = self._spms = 0
         self._naks = self._confirmations = self._malformed = 0
 
@@ -126,7 +126,7 @@ class Sender:
         if self._closing and self._fin_at is None and not self._packer.byte_count:
             self._fin_at = now
             self._spm_due = _SPM_COPIES
-            self._done_at = now + _HOLD
+            self._done_at = now + _CLOSE_DELAY
 
     def receive_datagram(self, data: bytes, source: str, now: float) -> None:
         """Handle a packet from a receiver (address and port). Malformed ones are counted, those for others ignored."""
@@ -165,7 +165,7 @@ class Sender:
         elif not self._repairer.request(sequences, now):
             self._spm_due = max(self._spm_due, 1)
         if self._done_at is not None:
-            self._done_at = now + _HOLD
+            self._done_at = now + _CLOSE_DELAY
 
     def _confirm(self, header: PacketHeader, nak: Nak) -> None:
         if len(self._control) >= _MAX_CONFIRMATIONS:
@@ -194,21 +194,21 @@ class Sender:
 
     def next_datagrams(self, now: float) -> Datagrams | None:
         """Return the next packets to send, or None if none may be sent now."""
-        if self._control and self._repairs_ahead < _REPAIRS_AHEAD:
-            self._repairs_ahead += _CONFIRMATION_COST
+        if self._control and self._repair_burst < _MAX_REPAIR_BURST:
+            self._repair_burst += _CONFIRMATION_COST
             packet = self._control.popleft()
             return Datagrams(packet, len(packet))
         if self._spm_is_due(now):
             packet = self._make_spm(now)
             return Datagrams(packet, len(packet))
-        if self._repairs_ahead >= _REPAIRS_AHEAD:
-            self._repairs_ahead = 0
+        if self._repair_burst >= _MAX_REPAIR_BURST:
+            self._repair_burst = 0
             return self._next_data(now) or self.next_datagrams(now)
         repairs = self._repairer.next_datagrams(now)
         if repairs is not None:
-            self._repairs_ahead += len(repairs[0])
+            self._repair_burst += len(repairs[0])
             return Datagrams(*repairs)
-        self._repairs_ahead = 0
+        self._repair_burst = 0
         return self._next_data(now)
 
     def _spm_is_due(self, now: float) -> bool:

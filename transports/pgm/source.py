@@ -6,7 +6,6 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from . import constants as c
-from .claims import LEAP_TOLERANCE, NEAR, RepairClaims
 from .events import Departure, SourceId, SourceStatistics
 from .group_repair import GROUP_SIZES, GroupRepair
 from .loss_detector import LossDetector
@@ -17,6 +16,7 @@ from .receive_window import Fragmented, ReceiveWindow, as_item
 from .settings import ReceiverSettings
 from .timers import RateMeter, WakeUpNaks
 from .upstream import Upstream, UpstreamWriter
+from .window_validator import JUMP_TOLERANCE, MAX_TRUSTED_GAP, WindowValidator
 
 _MAX_POLL_DELAY: Final = 1.0
 _SPMR_DELAY: Final = 0.025
@@ -54,7 +54,7 @@ class PgmSource:
         self.id = source
         self._settings = settings
         self._writer = writer
-        self._draw = random_bytes
+        self._random_bytes = random_bytes
         self.window = ReceiveWindow(first, settings)
         self._detector = LossDetector(settings, random_bytes)
         self._parity: GroupRepair | None = None
@@ -63,7 +63,7 @@ class PgmSource:
         self._poll: Poll | None = None
         """The last POLL for us, to be answered at `_poll_at`."""
         self._poll_at: float | None = None
-        self._claims = RepairClaims()
+        self._validator = WindowValidator()
         self._extra_requests = WakeUpNaks()
         self._outbox: list[Upstream] = []
         self.heard_at = now
@@ -72,7 +72,7 @@ class PgmSource:
         self.counts = _Counts(now)
 
     def _random(self) -> float:
-        return int.from_bytes(self._draw(4), "big") / 2**32
+        return int.from_bytes(self._random_bytes(4), "big") / 2**32
 
     # --- runs of plain packets -----------------------------------------------------------------------------
     #
@@ -85,9 +85,9 @@ class PgmSource:
         if self._is_plain:
             payload = packet[PLAIN_SIZE:]
             self._deliver(payload, offset if offset <= len(payload) else -1, 1, trail)
-        elif self._only_stores():
+        elif self._is_buffering():
             self._store([packet[c.DATA_OVERHEAD :]], now)
-            self._settle(now, unwrap(trail, self.window.lead))
+            self._process_changes(now, unwrap(trail, self.window.lead))
         else:
             return False
         return True
@@ -100,8 +100,8 @@ class PgmSource:
             for stretch in run.stretches():
                 stored = self._handle_stretch(stretch, now) or stored
             if stored:
-                self._settle(now, unwrap(run.trail, self.window.lead))
-        elif not self._only_stores() or not self._handle_repairs(run, now):
+                self._process_changes(now, unwrap(run.trail, self.window.lead))
+        elif not self._is_buffering() or not self._handle_repairs(run, now):
             self._handle_individually(run, now)
 
     @property
@@ -109,10 +109,10 @@ class PgmSource:
         """Whether packets in order can be delivered directly."""
         return self._parity is None and self.window.is_plain
 
-    def _only_stores(self, gap: int = 0) -> bool:
+    def _is_buffering(self, gap: int = 0) -> bool:
         """Whether packets after the newest one, or after a small gap behind it, only need buffering."""
         if gap:
-            return self._parity is None and gap < min(NEAR, self._settings.window_packets)
+            return self._parity is None and gap < min(MAX_TRUSTED_GAP, self._settings.window_packets)
         return self._parity is None and self.window.expected <= self.window.lead
 
     def _deliver(self, data: bytes, start: int, count: int, trail: int) -> None:
@@ -125,7 +125,7 @@ class PgmSource:
         self._report_progress()
 
     def _store(self, tsdus: list[bytes], now: float) -> None:
-        """Store packets after the newest one; only if `_only_stores`, and `_settle` must be called afterwards."""
+        """Store packets after the newest one while `_is_buffering`; call `_process_changes` afterwards."""
         self.counts.record(len(tsdus), self.window.store_run(tsdus), now)
 
     def _handle_stretch(self, run: PlainRun, now: float) -> bool:
@@ -135,7 +135,7 @@ class PgmSource:
             payloads = run.payloads
             data = b"".join(payloads) if len(payloads) > 1 else payloads[0]
             self._deliver(data, run.start, len(payloads), run.trail)
-        elif self._only_stores(gap):
+        elif self._is_buffering(gap):
             if gap:
                 self._raise_lead(self.window.lead + gap, self.window.lead + gap, now)
             self._store(run.tsdus(), now)
@@ -152,17 +152,17 @@ class PgmSource:
             return False
         found = {each: tsdu for each, tsdu in zip(sequences, run.tsdus(), strict=True) if each not in window}
         counts.duplicates += len(sequences) - len(found)
-        self._note_repair(now)
+        self._count_repair(now)
         counts.repairs += self._detector.repaired(found, now)
         counts.record(len(found), window.accept_all(found), now)
-        self._settle(now, unwrap(run.trail, window.lead))
+        self._process_changes(now, unwrap(run.trail, window.lead))
         return True
 
     def _handle_individually(self, run: PlainRun, now: float) -> None:
         for wire, tsdu in zip(run.sequences, run.tsdus(), strict=True):
             sequence = unwrap(wire, self.window.lead)
             self._accept(sequence, tsdu, now, is_repair=run.is_repair)
-            self._settle(now, unwrap(run.trail, sequence))
+            self._process_changes(now, unwrap(run.trail, sequence))
 
     # --- data ----------------------------------------------------------------------------------------------
 
@@ -173,7 +173,7 @@ class PgmSource:
             self._on_parity(sequence, header, data, now)
             return
         self._accept(sequence, as_item(data), now, is_repair=header.type == c.RDATA)
-        self._settle(now, unwrap(data.trail, sequence))
+        self._process_changes(now, unwrap(data.trail, sequence))
         if find_option(data.options, c.OPT_FIN):
             self._finish()
 
@@ -183,9 +183,9 @@ class PgmSource:
         if sequence in window:
             counts.duplicates += 1
             return
-        if not self._claims.admits(sequence, window.lead, self._settings.window_packets, now):
+        if not self._validator.admits(sequence, window.lead, self._settings.window_packets, now):
             return
-        self._leap(sequence, now)
+        self._jump(sequence, now)
         counts.record(1, len(item), now)
         if parity is not None and type(item) is bytes:
             parity.keep(sequence, item)
@@ -193,42 +193,42 @@ class PgmSource:
             self._raise_lead(sequence, sequence - 1, now)
         elif self._detector.arrived(sequence, now, is_repair=is_repair) and is_repair:
             counts.repairs += 1
-            self._note_repair(now)
+            self._count_repair(now)
         window.accept(sequence, item)
         if parity is not None:
             counts.recovered += parity.recover(parity.group_of(sequence), window, now)
 
-    def _note_repair(self, now: float) -> None:
+    def _count_repair(self, now: float) -> None:
         if not self._writer.wants_reports:
             self._extra_requests.repaired(now)
 
-    def _leap(self, sequence: int, now: float) -> None:
+    def _jump(self, sequence: int, now: float) -> None:
         """Abandon all packets that are too far behind `sequence` for one window."""
         if sequence - self.window.lead > self._settings.window_packets:
             self._detector.drop_before(sequence, now)
-            self.window.leap(sequence)
+            self.window.jump(sequence)
 
     def _raise_lead(self, lead: int, missing: int, now: float) -> None:
         """Raise the lead to `lead`; the packets from the old one up to `missing` are missing."""
         window, before = self.window, self.window.lead
         if missing > before:
             self._detector.add(before + 1, missing, now)
-            self._claims.raised(now)
+            self._validator.raised(now)
         window.lead = lead
         if self._parity is not None:
-            self._parity.grew(before, lead, now)
+            self._parity.lead_advanced(before, lead, now)
 
     def _follow(self, lead: int, now: float) -> bool:
         """Accept the newest sequence `lead` from an SPM; return False if it is not plausible."""
-        window, claims, limit = self.window, self._claims, self._settings.window_packets
+        window, claims, limit = self.window, self._validator, self._settings.window_packets
         if not claims.admits(lead, window.lead, limit, now):
             return False
-        self._leap(lead + 1, now)
+        self._jump(lead + 1, now)
         if lead > window.lead:
             self._raise_lead(lead, lead, now)
         elif claims.returns(lead, window.expected, limit):
             self._retract(lead)
-            window.return_to(lead + 1)
+            window.rewind_to(lead + 1)
             self._trail, self._parity = lead + 1, None
         elif claims.refutes(lead, window.lead, now):
             self._retract(lead)
@@ -243,7 +243,7 @@ class PgmSource:
 
     def revives(self, wire: int) -> bool:
         """Return whether new data shows that the source's FIN was forged, in which case reception continues."""
-        if not self._claims.contradicts_fin(unwrap(wire, self.window.lead), self.window.lead):
+        if not self._validator.contradicts_fin(unwrap(wire, self.window.lead), self.window.lead):
             return False
         self.departure, self.is_finishing = None, False
         return True
@@ -260,9 +260,9 @@ class PgmSource:
         if byte_count > 0 and self.window.byte_count:
             self.window.lose_before(self.window.limit_of(byte_count))
             self._detector.drop_before(self.window.expected, now)
-            self._settle(now)
+            self._process_changes(now)
 
-    def _settle(self, now: float, trail: int | None = None) -> None:
+    def _process_changes(self, now: float, trail: int | None = None) -> None:
         """Do the follow-up work after the window changed. The source cannot repair packets older than `trail`."""
         if trail is not None:
             self._advance_trail(trail, now)
@@ -279,7 +279,7 @@ class PgmSource:
     def _advance_trail(self, trail: int, now: float) -> None:
         if trail > self.window.lead + 1:
             return
-        trail = self._claims.trail(trail, self.window.expected)
+        trail = self._validator.trail(trail, self.window.expected)
         if trail <= self._trail:
             return
         self._trail = trail
@@ -289,7 +289,7 @@ class PgmSource:
 
     def _on_parity(self, sequence: int, header: PacketHeader, data: Data, now: float) -> None:
         parity = self._parity
-        if parity is None or not 0 <= sequence - self.window.expected + parity.group_size <= LEAP_TOLERANCE:
+        if parity is None or not 0 <= sequence - self.window.expected + parity.group_size <= JUMP_TOLERANCE:
             return
         group = parity.group_of(sequence)
         last = parity.end_of(group)
@@ -297,13 +297,13 @@ class PgmSource:
             self._raise_lead(last, last, now)
         parity.parity_arrived(sequence, header, data, now)
         self.counts.recovered += parity.recover(group, self.window, now)
-        self._settle(now)
+        self._process_changes(now)
 
     # --- control -------------------------------------------------------------------------------------------
 
     def on_spm(self, spm: Spm, now: float) -> None:
         """Handle an SPM, which advertises the source's window."""
-        if not self._claims.accepts_spm(spm.sequence):
+        if not self._validator.accepts_spm(spm.sequence):
             return
         self._spmr_at = None
         self._writer.learn(spm.nla)
@@ -313,7 +313,7 @@ class PgmSource:
         if offer is None:
             self._parity = None
         elif self._parity is None and offer.group_size in GROUP_SIZES:
-            tag = int.from_bytes(self._draw(2), "big")
+            tag = int.from_bytes(self._random_bytes(2), "big")
             self._parity = GroupRepair(offer, window.lead + 1, self._detector, tag)
         lead = unwrap(spm.lead, window.lead)
         if not self._follow(lead, now):
@@ -325,7 +325,7 @@ class PgmSource:
             self.is_finishing = True
         if self._writer.wants_reports:
             self._outbox.append(self._writer.report(window))
-        self._settle(now)
+        self._process_changes(now)
 
     def join_at(self, spm: Spm) -> None:
         """Start at the oldest packet that the first SPM offers to late joiners. Raises PgmError if an option is
@@ -349,7 +349,7 @@ class PgmSource:
         """Handle an NCF, or another receiver's NAK: the packets in it will be repaired."""
         lead = self.window.lead
         if header.type == c.NCF:
-            self._writer.heard()
+            self._writer.confirmed()
         if header.flags & c.OPTIONS_PARITY:
             if self._parity is not None:
                 self._parity.confirmed(nak, self.window.expected, lead, now)
@@ -402,9 +402,9 @@ class PgmSource:
         if self._spmr_at is not None and now >= self._spmr_at:
             self._outbox += self._writer.spmr()
             self._spmr_at = None
-        promised = self._extra_requests.take(now, self._detector.oldest_confirmed)
-        if promised is not None:
-            self._outbox += self._writer.naks([promised])
+        oldest_confirmed = self._extra_requests.take(now, self._detector.oldest_confirmed)
+        if oldest_confirmed is not None:
+            self._outbox += self._writer.naks([oldest_confirmed])
             self.counts.naks += 1
         if self._poll is not None and self._poll_at is not None and now >= self._poll_at:
             self._outbox.append(self._writer.polr(self._poll))
@@ -419,7 +419,7 @@ class PgmSource:
         for sequence in verdict.lost:
             self.window.accept(sequence, None)
         if verdict.lost:
-            self._settle(now)
+            self._process_changes(now)
 
     def _send_naks(self, sequences: list[int], now: float) -> None:
         parity, counts = self._parity, self.counts

@@ -154,14 +154,14 @@ class BackOff:
         self._maximum = maximum
         self._lambda = math.log(max(group, 1)) + 1
         self._scale = math.expm1(self._lambda)
-        self._draw = random_bytes
+        self._random_bytes = random_bytes
 
     def delay(self, round_trip: float, factor: float = 1.0) -> float:
         """Return a delay in seconds for a measured `round_trip` (0.0: unknown), `factor` times the usual."""
         limit = self._maximum
         if round_trip:
             limit = min(limit, max(_BACK_OFF_MIN, round_trip * _BACK_OFF_TRIPS))
-        uniform = int.from_bytes(self._draw(4), "big") / 2**32
+        uniform = int.from_bytes(self._random_bytes(4), "big") / 2**32
         return factor * limit * math.log1p(uniform * self._scale) / self._lambda
 
 
@@ -193,11 +193,11 @@ class WakeUpNaks:
         self._pause = _INITIAL_PAUSE
         self.deadline = now
 
-    def take(self, now: float, promised: Callable[[], int | None]) -> int | None:
-        """Return the sequence to request again now, or None; `promised` returns a confirmed one that is missing."""
+    def take(self, now: float, oldest_confirmed: Callable[[], int | None]) -> int | None:
+        """Return the sequence to request again now, or None."""
         if self.deadline is None or now < self.deadline:
             return None
-        sequence = promised()
+        sequence = oldest_confirmed()
         if sequence is None:
             self.deadline = None
             self._pause = _INITIAL_PAUSE
@@ -241,14 +241,14 @@ class TokenBucket:
         self._rate = rate
         self._burst = max(burst, (rate or 0.0) * _BURST)
         self._tokens = self._burst
-        self._then = now
+        self._refilled_at = now
 
     def allows(self, now: float) -> bool:
         """Whether bytes may be sent now."""
         if self._rate is None:
             return True
-        self._tokens = min(self._burst, self._tokens + (now - self._then) * self._rate)
-        self._then = now
+        self._tokens = min(self._burst, self._tokens + (now - self._refilled_at) * self._rate)
+        self._refilled_at = now
         return self._tokens > 0
 
     def spend(self, byte_count: int) -> None:
@@ -260,4 +260,4 @@ class TokenBucket:
         """Return the time at which bytes may be sent again; 0.0 if there is no limit."""
         if self._rate is None:
             return 0.0
-        return self._then + max(0.0, -self._tokens + 1) / self._rate
+        return self._refilled_at + max(0.0, -self._tokens + 1) / self._rate

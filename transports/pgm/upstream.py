@@ -36,7 +36,7 @@ class UpstreamWriter:
         self._destination = source.address
         self._nla = pack_address(source.address)
         self._route = 0
-        self._is_heard = True
+        self._is_confirmed = True
         self._flow_packets = flow_packets
         self._reported = (0, 0)
         self.wants_reports = False
@@ -51,13 +51,13 @@ class UpstreamWriter:
             self._nla = nla
             self._destination = unpack_address(nla)
 
-    def heard(self) -> None:
+    def confirmed(self) -> None:
         """Record that the source confirmed a request."""
-        self._is_heard = True
+        self._is_confirmed = True
 
     def repeat(self) -> None:
         """Record that a request must be repeated: use another route, unless other requests were confirmed since."""
-        if not self._is_heard:
+        if not self._is_confirmed:
             self._route += 1
 
     def _header(self, kind: int, flags: int = 0) -> PacketHeader:
@@ -68,7 +68,7 @@ class UpstreamWriter:
 
         With `seen`, the number of parity packets of each group (see `ParitySeen`), they are parity NAKs with our `tag`.
         """
-        self._is_heard = self._is_heard and not sequences
+        self._is_confirmed = self._is_confirmed and not sequences
         result: list[Upstream] = []
         for begin in range(0, len(sequences), c.MAX_NAK_LIST + 1):
             end = begin + c.MAX_NAK_LIST + 1

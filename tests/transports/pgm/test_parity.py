@@ -12,10 +12,10 @@ from covey.transports.pgm.parity import (
     encode_parity,
     interpolate,
     log_of_distances,
+    max_parity_packets,
     multiplication_table,
     power,
     recover,
-    spare_packets,
     weights,
 )
 
@@ -25,7 +25,7 @@ def test_lost_packets_are_recovered(k: int, varying: bool, seed: int) -> None:
     draw = random.Random(seed)
     tsdus = [draw.randbytes(draw.randrange(40) if varying else 30) for _ in range(k)]
     gone = draw.sample(range(k), draw.randrange(1, k + 1))
-    indices = draw.sample(range(spare_packets(k)), len(gone))
+    indices = draw.sample(range(max_parity_packets(k)), len(gone))
     parity, differs = encode_parity(tsdus, indices)
     data = {index: tsdu for index, tsdu in enumerate(tsdus) if index not in gone}
     found = recover(data, dict(zip(indices, parity, strict=True)), k, varying=differs)

@@ -119,7 +119,7 @@ def test_fragments_out_of_order_are_dropped() -> None:
 def test_a_leap_reports_everything_skipped() -> None:
     window = make()
     put(window, 0, 2)
-    window.leap(100_000)
+    window.jump(100_000)
     assert window.pop_messages() == [b"0", b"2"]
     assert window.lost == 1 + 99_997
     assert (window.expected, window.lead) == (100_000, 99_999)

@@ -3,7 +3,7 @@ from __future__ import annotations
 from covey.transports.pgm.repairer import ParityQueue, RepairQueue
 
 
-def test_each_sequence_is_repaired_once_however_many_ask() -> None:
+def test_each_sequence_is_repaired_once_for_any_number_of_requests() -> None:
     queue = RepairQueue(0.003)
     assert [queue.request(each, 0.0) for each in (5, 5, 3)] == [True, False, True]
     assert queue.peek() == 5

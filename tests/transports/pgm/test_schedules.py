@@ -145,7 +145,7 @@ def test_a_late_joiner_starts_at_a_message_boundary_and_misses_nothing_after() -
         assert late.lost() == 0
 
 
-def test_a_late_joiner_may_ask_for_history() -> None:
+def test_a_late_joiner_may_request_history() -> None:
     net = SimNet(1)
     host = net.add_sender("10.0.0.1", SenderSettings(join_offer=True))
     messages = make_messages(1, 40)

@@ -88,7 +88,7 @@ def test_delays_are_bounded_and_skewed_towards_the_maximum() -> None:
     assert statistics.median(delays) > 0.0035
 
 
-def test_the_first_of_many_asks_well_before_the_median() -> None:
+def test_the_first_of_many_naks_comes_well_before_the_median() -> None:
     back_off = BackOff(0.005, 20, random.Random(2).randbytes)
     firsts = [min(back_off.delay(0.0) for _ in range(20)) for _ in range(200)]
     assert statistics.median(firsts) < 0.0025

@@ -10,11 +10,11 @@ from typing import Final
 
 from .packet import precedes
 
-LEAP_TOLERANCE: Final = 4096
+JUMP_TOLERANCE: Final = 4096
 """A jump ahead is confirmed by the next one if that is at most this much newer."""
 
 
-class LeapGuard:
+class JumpGuard:
     """Stores the last jump of one source's sequence numbers."""
 
     def __init__(self) -> None:
@@ -23,15 +23,15 @@ class LeapGuard:
     def confirms(self, sequence: int) -> bool:
         """Whether an earlier jump close to `sequence` confirms it."""
         last, self._last = self._last, sequence
-        if last is None or not 0 <= sequence - last <= LEAP_TOLERANCE:
+        if last is None or not 0 <= sequence - last <= JUMP_TOLERANCE:
             return False
         self._last = None
         return True
 
 
-NEAR: Final = 1024
+MAX_TRUSTED_GAP: Final = 1024
 """A gap of up to this many packets is accepted immediately."""
-_STALE: Final = 64
+_STALE_DISTANCE: Final = 64
 """An SPM this far behind the newest one cannot be explained by reordering."""
 _CONFIRMATION_TIME: Final = 0.1
 """Seconds for which all packets must be far ahead before the receiver follows them."""
@@ -39,15 +39,15 @@ _MAX_REORDER_TIME: Final = 0.1
 """Maximum time in seconds by which later data may overtake an SPM."""
 
 
-class RepairClaims:
+class WindowValidator:
     """The window claims of one source."""
 
     def __init__(self) -> None:
-        self._leap = LeapGuard()
-        self._leap_at = 0.0
-        self._leap_from: int | None = None
-        self._back = LeapGuard()
-        self._life = LeapGuard()
+        self._jump = JumpGuard()
+        self._jump_at = 0.0
+        self._jump_from: int | None = None
+        self._rewind = JumpGuard()
+        self._revival = JumpGuard()
         self._spm: int | None = None
         self._stale: int | None = None
         self._trail: int | None = None
@@ -60,24 +60,24 @@ class RepairClaims:
         stream does not continue at its old position.
         """
         ahead = sequence - lead
-        if ahead <= NEAR:
+        if ahead <= MAX_TRUSTED_GAP:
             return True
-        is_confirmed = self._leap.confirms(sequence)
+        is_confirmed = self._jump.confirms(sequence)
         if ahead <= limit:
             return is_confirmed
-        if not is_confirmed or lead != self._leap_from:
-            self._leap_from, self._leap_at = lead, now
+        if not is_confirmed or lead != self._jump_from:
+            self._jump_from, self._jump_at = lead, now
         if is_confirmed:
-            self._leap.confirms(sequence)
-        return is_confirmed and now - self._leap_at >= _CONFIRMATION_TIME
+            self._jump.confirms(sequence)
+        return is_confirmed and now - self._jump_at >= _CONFIRMATION_TIME
 
     def returns(self, advertised: int, expected: int, limit: int) -> bool:
         """Whether SPMs show that the stream is far behind `expected`, meaning that `expected` was forged."""
-        return expected - advertised > limit and self._back.confirms(advertised)
+        return expected - advertised > limit and self._rewind.confirms(advertised)
 
     def contradicts_fin(self, sequence: int, lead: int) -> bool:
         """Whether new data shows that a source still exists, so that its FIN was forged."""
-        return 0 < sequence - lead <= LEAP_TOLERANCE and self._life.confirms(sequence)
+        return 0 < sequence - lead <= JUMP_TOLERANCE and self._revival.confirms(sequence)
 
     def raised(self, now: float) -> None:
         """Record that the lead was moved, with a gap before it."""
@@ -85,7 +85,9 @@ class RepairClaims:
 
     def refutes(self, advertised: int, lead: int, now: float) -> bool:
         """Whether an SPM with the leading edge `advertised` shows that `lead` was never sent, and was not just late."""
-        return advertised < lead and (lead - advertised > NEAR or now - self._raised_at > _MAX_REORDER_TIME)
+        return advertised < lead and (
+            lead - advertised > MAX_TRUSTED_GAP or now - self._raised_at > _MAX_REORDER_TIME
+        )
 
     def accepts_spm(self, wire: int) -> bool:
         """Whether to accept an SPM with this sequence number.
@@ -95,8 +97,13 @@ class RepairClaims:
         last = self._spm
         if last is not None and precedes(wire, last):
             stale, self._stale = self._stale, wire
-            far = precedes(wire + _STALE, last)
-            if not far or stale is None or not precedes(stale, wire) or not precedes(wire, stale + _STALE):
+            far = precedes(wire + _STALE_DISTANCE, last)
+            if (
+                not far
+                or stale is None
+                or not precedes(stale, wire)
+                or not precedes(wire, stale + _STALE_DISTANCE)
+            ):
                 return False
         self._spm = wire
         self._stale = None
