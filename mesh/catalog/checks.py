@@ -72,7 +72,7 @@ class Checker:
             return ""
         try:
             if check == "listens" and is_local and sys.platform == "linux":
-                with suppress(OSError):  # Without /proc, a connection has to tell.
+                with suppress(OSError):  # In a sandbox, a connection has to tell.
                     _require_listener(await self._listening(), target)
                     return ""
             async with asyncio.timeout(timeout):

@@ -47,7 +47,7 @@ else:
 _log = logging.getLogger(__name__)
 DEFAULT_ATTEMPTS: Final = 3
 _POLL = 0.1
-"""Seconds between two checks of workers that are silent or refused a job; no event reports their recovery."""
+"""Seconds between two checks of workers that are silent, have refused a job, or have not sent their capacity."""
 _OFFERS_TIMEOUT = 3.0
 """Seconds after which a worker that has not reported its capacity gets one job anyway."""
 _RAMP_UP = 1.0

@@ -41,7 +41,7 @@ _AF_BRIDGE = 7
 _CHANGES = (RTM_NEWLINK, RTM_DELLINK, RTM_NEWADDR, RTM_DELADDR)
 RECEIVE_SIZE = 65_536
 """Receive buffer size in bytes; the kernel's datagrams are shorter."""
-_REQUEST = Struct("=IHHII16x")
+_NETLINK_ROUTE = 0
 
 _logger = logging.getLogger(__name__)
 
@@ -93,19 +93,22 @@ def subscribe() -> socket.socket:
     return kernel
 
 
-def dump(request_type: int) -> list[bytes]:
-    """Return the links or addresses of this network namespace, as raw message bodies.
+def dump(request_type: int, request: bytes = bytes(16), protocol: int = _NETLINK_ROUTE) -> list[bytes]:
+    """Return the links, addresses or sockets of this network namespace, as raw message bodies.
 
     Args:
-        request_type: `RTM_GETLINK` or `RTM_GETADDR`.
+        request_type: such as `RTM_GETLINK` or `RTM_GETADDR`.
+        request: the body of the request; the default selects everything.
+        protocol: the netlink family.
 
     Raises:
         OSError: the request failed.
         ProtocolError: the response is malformed.
     """
     found: list[bytes] = []
-    with _open() as kernel:
-        kernel.sendto(_REQUEST.pack(_REQUEST.size, request_type, NLM_F_REQUEST | NLM_F_DUMP, 1, 0), (0, 0))
+    with _open(protocol) as kernel:
+        header = HEADER.pack(HEADER.size + len(request), request_type, NLM_F_REQUEST | NLM_F_DUMP, 1, 0)
+        kernel.sendto(header + request, (0, 0))
         while True:
             for kind, body in messages(kernel.recv(RECEIVE_SIZE)):
                 if kind == NLMSG_ERROR:
@@ -116,7 +119,7 @@ def dump(request_type: int) -> list[bytes]:
                 found.append(body)
 
 
-def _open() -> socket.socket:
+def _open(protocol: int = _NETLINK_ROUTE) -> socket.socket:
     if sys.platform != "linux":
         raise OSError("no netlink")
-    return open_socket(socket.AF_NETLINK, socket.SOCK_RAW)
+    return open_socket(socket.AF_NETLINK, socket.SOCK_RAW, protocol)
