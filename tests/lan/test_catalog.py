@@ -1,0 +1,248 @@
+"""The recipes of `docs/catalog.md`, with the real programs on several hosts."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import re
+import shlex
+import shutil
+import signal
+import sys
+from collections import Counter
+from pathlib import Path
+
+import pytest
+
+from tests.conftest import missing
+from tests.tools.cli import covey_command
+from tests.waiting import until
+
+pytestmark = [pytest.mark.lan, pytest.mark.interop, pytest.mark.slow]
+PAGE = (Path(__file__).parents[2] / "docs/catalog.md").read_text()
+SERVER = f"{sys.executable} {Path(__file__).parent / 'programs/web_server.py'}"
+SLOWLY = {"interval": 0.25}
+PATIENT = "--check-timeout 60"
+"""Keeps a server healthy on a starved machine."""
+
+
+@pytest.fixture(autouse=True)
+def shell(tmp_path, monkeypatch):
+    """Let programs run in a folder with the files of the manual, and find `covey` and the daemons."""
+    for block in re.findall(r"^```\w+\n(.*?)^```$", PAGE, re.M | re.S):
+        if name := re.match(r"(?:#!.*\n)?# (\S+)\n", block):
+            (tmp_path / Path(name[1]).name).write_text(block)
+    (tmp_path / "covey").write_text(f'#!/bin/sh\nexec {shlex.join(covey_command())} "$@"\n')
+    for script in ("covey", "inventory.sh"):
+        (tmp_path / script).chmod(0o755)
+    monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}:/usr/sbin")
+    monkeypatch.setenv("COVEY_MESH", "lab")
+    monkeypatch.chdir(tmp_path)
+
+
+def require(*programs):
+    for program in programs:
+        if shutil.which(program) is None:
+            missing(f"{program} is not installed")
+
+
+async def start(host, line):
+    return await host.start(shlex.split(line))
+
+
+async def run(host, line, status=0):
+    done = await host.run(shlex.split(line), check=False, timeout=120, env={"LC_ALL": "C.UTF-8"})
+    assert status in (None, done.status), done.output + done.errors
+    return done.output
+
+
+async def dig(host, question):
+    lines = (await run(host, f"dig @127.0.0.1 -p 8653 +short +tries=1 {question}", None)).splitlines()
+    return sorted(line for line in lines if not line.startswith(";"))
+
+
+async def resolves(host, question, *expected):
+    async def is_expected():
+        return await dig(host, question) == sorted(expected)
+
+    await until(is_expected, **SLOWLY)
+
+
+async def get(host, port, path="/"):
+    """Return the status and the body of a request from a host to itself; 0 if that fails."""
+    loop, response = asyncio.get_running_loop(), b""
+    with host.socket() as sock:
+        sock.setblocking(False)
+        try:
+            await loop.sock_connect(sock, ("127.0.0.1", port))
+            await loop.sock_sendall(sock, f"GET {path} HTTP/1.0\r\nHost: localhost\r\n\r\n".encode())
+            while chunk := await loop.sock_recv(sock, 65536):
+                response += chunk
+        except OSError:
+            return 0, ""
+    return int(response[9:12] or 0), response.partition(b"\r\n\r\n")[2].decode()
+
+
+async def test_a_database_is_found_by_name_through_a_failover(lan, tmp_path):
+    require("dig", "dnsmasq", "redis-server", "redis-cli")
+    client, first, second = lan(hosts=3).hosts
+    config = tmp_path / "agent.toml"
+    config.write_text(config.read_text().replace("# also:", "check_timeout = 60 #"))
+    redis = "redis-server --protected-mode no --save ''"
+    primary = await start(first, redis)
+    await start(second, f"{redis} --replicaof 127.0.0.1 1")
+    for host in (first, second):
+        await start(host, "covey agent --config agent.toml")
+    await start(client, "covey agent --dns 8653")
+    await resolves(client, "redis.lab.internal", first.address, second.address)
+    await resolves(client, f"-x {second.address} +tcp", "h3.lab.internal.")
+    assert await run(client, "covey find redis --tag role=master --wait 60") == f"{first.address}:6379\n"
+    assert "lab.internal" not in await run(first, f"dig @{client.address} -p 8653 +short lab.internal SOA", 9)
+
+    client.shell("mkdir -p /run/etc; echo nameserver 127.0.0.1 >/run/etc/resolv.conf")
+    client.shell(
+        'to=$(readlink -m /etc/resolv.conf); case $to in /run/*) mkdir -p "${to%/*}"; touch "$to";; esac\n'
+        'mount --bind /run/etc/resolv.conf "$to"'
+    )
+    line = (tmp_path / "covey.conf").read_text().splitlines()[-1]
+    assert f"`{line}`" in await run(client, "covey doctor --wait 0.2", None)
+    await start(client, "dnsmasq --no-daemon --no-resolv --conf-file=covey.conf")
+
+    async def role_at(name):
+        return (await run(client, f"redis-cli -h {name}.redis.lab.internal role", None)).split()[:1]
+
+    await until(lambda: role_at("role-master"), **SLOWLY)
+    assert "programs on this machine resolve names" in await run(client, "covey doctor --wait 0.2", None)
+    assert await role_at("role-slave") == ["slave"]
+
+    primary.kill()
+    await resolves(client, "redis.lab.internal", second.address)
+    await run(second, "redis-cli replicaof no one")
+    await resolves(client, "role-master.redis.lab.internal", second.address)
+    assert await until(lambda: role_at("role-master"), **SLOWLY) == ["master"]
+
+    answers = await run(client, "covey call uptime --all --tag gpu=a100 --wait 60")
+    assert sorted(line[:2] for line in answers.splitlines() if "load average" in line) == ["h2", "h3"]
+    config.write_bytes(b"\xef\xbb\xbf" + b'tags = ["gpu=h100"]\r\n')
+    await resolves(client, "gpu-h100.tag.lab.internal", first.address, second.address)
+    assert await run(client, "covey call uptime --all --tag gpu=h100 --wait 0", 1) == ""
+
+
+async def test_haproxy_loses_no_request_while_servers_stop_and_agents_restart(lan):
+    require("haproxy")
+    balancer, first, second = lan(hosts=3).hosts
+    agents = {balancer: "covey agent --dns 8653", second: "covey agent --offer web=8080"}
+    running = {host: await start(host, line) for host, line in agents.items()}
+    offer = await start(first, f"covey offer web 8080 --check /health {PATIENT} --drain 6 -- {SERVER}")
+    server_pid = int(await offer.readline())
+    await start(second, SERVER)
+    await start(balancer, "haproxy -db -f haproxy.cfg")
+    results = Counter()
+
+    async def send_requests():
+        while True:
+            results[await get(balancer, 8000)] += 1
+            await asyncio.sleep(0.02)
+
+    async def served_by(*names):
+        """Wait for further responses of some servers."""
+        before = results.copy()
+        await until(lambda: all(results[200, name] > before[200, name] + 20 for name in names))
+
+    async def restart(host, number):
+        running[host].send_signal(number)
+        await running[host].wait()
+        running[host] = await start(host, agents[host])
+        await running[host].read_until("entered")
+        await asyncio.sleep(3)  # HAProxy asks once a second.
+
+    async with asyncio.TaskGroup() as tasks:
+        load = tasks.create_task(send_requests())
+        await served_by("h2", "h3")
+        for result in [one for one in results if one[0] != 200]:
+            del results[result]
+        await restart(balancer, signal.SIGKILL)
+        await served_by("h2", "h3")
+        offer.terminate()
+        assert await offer.wait() == 0
+        await restart(second, signal.SIGTERM)
+        await served_by("h3")
+        load.cancel()
+    assert set(results) == {(200, "h2"), (200, "h3")}
+    assert not await asyncio.to_thread(Path(f"/proc/{server_pid}").exists)
+
+
+async def test_ill_and_vanished_servers_leave_dns_but_not_prometheus(lan):
+    require("dig", "prometheus")
+    monitor, first, second = lan(hosts=3).hosts
+    offers = [
+        await start(host, f"covey offer web 8080 --check /health {PATIENT} -- {SERVER}")
+        for host in (first, second)
+    ]
+    pids = [int(await offer.readline()) for offer in offers]
+    await start(monitor, "covey agent --dns 8653 --http 8670")
+    await start(monitor, "prometheus --config.file=prometheus.yml --storage.tsdb.path=data")
+    await resolves(monitor, "web.lab.internal", first.address, second.address)
+    follower = await start(monitor, "covey find web --follow -- cat")
+
+    async def followed(*machines):
+        while True:
+            change = await follower.read_json()
+            names = {key: [one["machine"] for one in instances] for key, instances in change.items()}
+            if names["instances"] == [*machines]:
+                return [names["added"], names["removed"]]
+
+    async def scraped(**expected):
+        status, body = await get(monitor, 9090, "/api/v1/targets")
+        targets = json.loads(body)["data"]["activeTargets"] if status == 200 else []
+        return {one["labels"]["machine"]: one["health"] for one in targets} == expected
+
+    await followed("h2", "h3")
+    os.kill(pids[0], signal.SIGUSR1)
+    await resolves(monitor, "_web._tcp.lab.internal SRV", "1 1 8080 10-77-0-3.addr.lab.internal.")
+    assert await followed("h3") == [[], ["h2"]]
+    os.kill(pids[0], signal.SIGUSR1)
+    assert await followed("h2", "h3") == [["h2"], []]
+    await until(lambda: scraped(h2="up", h3="up"), **SLOWLY)
+
+    second.cut()
+    await resolves(monitor, "web.lab.internal", first.address)
+    await followed("h2")
+    await until(lambda: scraped(h2="up", h3="down"), **SLOWLY)
+
+    async def is_lost():
+        status = json.loads((await get(monitor, 8670, "/status.json"))[1])
+        return [one["state"] for one in status["offers"]] == ["up", "lost"]
+
+    await until(is_lost, **SLOWLY)
+    second.heal()
+    await resolves(monitor, "web.lab.internal", first.address, second.address)
+    assert "covey_dns_malformed_total 0.0" in (await get(monitor, 8670, "/metrics"))[1]
+    assert (await get(monitor, 8670, "/prometheus/Not%20A%20Name"))[0] == 400
+
+    offers[0].send_signal(signal.SIGKILL)
+    await resolves(monitor, "web.lab.internal", second.address)
+
+    async def is_stopped():
+        return await get(first, 8080) == (0, "")
+
+    await until(is_stopped, **SLOWLY)
+
+
+async def test_ansible_gets_machines_by_tag_whatever_their_names(lan, tmp_path):
+    require("ansible")
+    admin, good, hostile = lan(hosts=3).hosts
+    await start(good, "covey agent --tag gpu=a100")
+    await run(hostile, f"{sys.executable} -c \"import socket; socket.sethostname('{{{{6*7}}}}[1:9] $(id)')\"")
+    tags = ["gpu=a100", "{{ lookup('pipe', 'touch marker') }}", "$(touch marker)", "a\n[all:vars]"]
+    await hostile.start(["covey", "agent", *(f"--tag={tag}" for tag in tags)])
+    await run(admin, "covey find --tag gpu=a100 --count 2 --wait 60")
+    printed = await run(admin, "ansible -i inventory.sh tag_gpu_a100 -m debug -a var=ansible_host --one-line")
+    found = re.findall(r'^(\S+) \| SUCCESS.*"ansible_host": "(.*?)"', printed, re.M)
+    assert sorted(found) == [("6-7-1-9-id", hostile.address), ("h2", good.address)]
+    follower = await start(admin, "covey find --follow -- cat")
+    while len(machines := (await follower.read_json())["instances"]) < 2:
+        pass
+    assert machines[0]["tags"] == sorted(tags[:3])
+    assert not (tmp_path / "marker").exists()
