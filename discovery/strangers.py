@@ -1,4 +1,4 @@
-"""Records all nodes on the LAN, of any mesh.
+"""Tracks the nodes that are heard on the LAN, whatever their mesh.
 
 Nodes and `covey doctor` use it to explain why there are no peers.
 """
@@ -29,14 +29,14 @@ _MAX_NODES = 1024
 _MAX_LISTED = 5
 """Maximum number of addresses or names in a message."""
 _COVEY = b"CV"
-"""The first bytes of all datagrams of covey except ZRE beacons."""
+"""The prefix of all covey datagrams except ZRE beacons."""
 _OPEN = OpenSealing()
 
 
-class Stranger(Value):
+class NearbyNode(Value):
     """A node that sent datagrams on the LAN."""
 
-    who: str
+    key: str
     """Identifies its datagrams: its uuid or, for a protected node, the address and port from which it sends."""
     address: str
     kind: str
@@ -57,7 +57,7 @@ class Stranger(Value):
 
 
 def foreign_nodes(
-    nodes: Iterable[Stranger], mesh: str, *, is_open: bool, has_keys: bool = False
+    nodes: Iterable[NearbyNode], mesh: str, *, is_open: bool, has_keys: bool = False
 ) -> list[tuple[str, str]]:
     """Return messages about nearby nodes of other meshes, each with advice on how to reach them.
 
@@ -69,46 +69,49 @@ def foreign_nodes(
         one for one in nodes if one.kind in ("open", "sealed") and not one.is_ours(mesh, is_open=is_open)
     ]
     sealed = [one for one in foreign if one.kind == "sealed"]
-    opened = [one for one in foreign if one.kind == "open"]
+    unprotected = [one for one in foreign if one.kind == "open"]
     found = []
     if sealed and is_open:
-        text = (
-            f"{count(sealed)} nearby {_verb(sealed, 'has', 'have')} a secret or keys, and this node has none"
-        )
+        text = f"{format_count(sealed)} nearby {_verb(sealed, 'has', 'have')} a secret or keys, and this node has none"
         remedy = membership_advice(mesh) or "join their mesh, or give this node the same secret file or keys"
-        found.append((text + where(sealed), remedy))
+        found.append((text + format_addresses(sealed), remedy))
     elif sealed and has_keys:
         verbs = _verb(sealed, "is in another mesh, or does", "are in another mesh, or do")
-        text = f"{count(sealed)} nearby {verbs} not trust this node's key"
+        text = f"{format_count(sealed)} nearby {verbs} not trust this node's key"
         remedy = "check that this node's key is trusted there and was not revoked, and compare the mesh names"
-        found.append((text + where(sealed), remedy))
+        found.append((text + format_addresses(sealed), remedy))
     elif sealed:
-        text = f"{count(sealed)} nearby {_verb(sealed, 'uses', 'use')} another secret, other keys or another mesh name"
-        found.append((text + where(sealed), "compare the secret files or keys, and the mesh names"))
-    if opened and is_open:
-        names = sorted({repr(one.mesh) for one in opened})
+        verb = _verb(sealed, "uses", "use")
+        text = f"{format_count(sealed)} nearby {verb} another secret, other keys or another mesh name"
+        found.append(
+            (text + format_addresses(sealed), "compare the secret files or keys, and the mesh names")
+        )
+    if unprotected and is_open:
+        names = sorted({repr(one.mesh) for one in unprotected})
         more = ", ..." if len(names) > _MAX_LISTED else ""
         listed = ", ".join(names[:_MAX_LISTED]) + more
-        text = f"{count(opened)} nearby {_verb(opened, 'is', 'are')} in another mesh: {listed}"
-        found.append((text + where(opened), "give all nodes the same mesh name"))
-    elif opened:
-        text = f"{count(opened)} nearby {_verb(opened, 'has', 'have')} neither a secret nor keys"
+        text = (
+            f"{format_count(unprotected)} nearby {_verb(unprotected, 'is', 'are')} in another mesh: {listed}"
+        )
+        found.append((text + format_addresses(unprotected), "give all nodes the same mesh name"))
+    elif unprotected:
+        text = f"{format_count(unprotected)} nearby {_verb(unprotected, 'has', 'have')} neither a secret nor keys"
         remedy = "add their machines with `covey invite`, or give them the secret file or keys of this mesh"
-        found.append((text + where(opened), remedy))
+        found.append((text + format_addresses(unprotected), remedy))
     return found
 
 
-def count(nodes: Collection[Stranger]) -> str:
+def format_count(nodes: Collection[NearbyNode]) -> str:
     """Return the number of nodes as text: `2 nodes`."""
-    number = len({one.uuid or one.who for one in nodes})
+    number = len({one.uuid or one.key for one in nodes})
     return f"{number} node{'s' * (number != 1)}"
 
 
-def _verb(nodes: Collection[Stranger], one: str, many: str) -> str:
-    return one if count(nodes) == "1 node" else many
+def _verb(nodes: Collection[NearbyNode], one: str, many: str) -> str:
+    return one if format_count(nodes) == "1 node" else many
 
 
-def where(nodes: Iterable[Stranger]) -> str:
+def format_addresses(nodes: Iterable[NearbyNode]) -> str:
     """Return the first few addresses in brackets."""
     addresses = sorted({one.address for one in nodes})
     return f" ({', '.join(addresses[:_MAX_LISTED])}{', ...' if len(addresses) > _MAX_LISTED else ''})"
@@ -122,8 +125,8 @@ def open_beacon(data: bytes) -> Beacon | None:
         return None
 
 
-class Register:
-    """Keeps one entry for each node; at most a thousand.
+class NearbyNodes:
+    """Keeps one entry for each node, up to `_MAX_NODES`.
 
     Args:
         codec: codec of our protected mesh, to recognize members; None in an open mesh.
@@ -131,41 +134,41 @@ class Register:
 
     def __init__(self, codec: BeaconCodec | None) -> None:
         self._codec = codec
-        self._nodes: dict[str, Stranger] = {}
-        self.places: set[tuple[str, str]] = set()
+        self._nodes: dict[str, NearbyNode] = {}
+        self.senders: set[tuple[str, str]] = set()
         """Address and interface of each sender."""
         self.heard: Counter[str] = Counter()
         """Number of datagrams by the address of a recorded node."""
         self.modes: Counter[str] = Counter()
-        """The modes by which covey's nodes, which alternate between them, were received; Zyre's only broadcast."""
+        """Datagram counts by broadcast or multicast. Only covey nodes count, because Zyre never multicasts."""
 
     @property
-    def nodes(self) -> tuple[Stranger, ...]:
-        """The recorded nodes."""
+    def nodes(self) -> tuple[NearbyNode, ...]:
+        """A snapshot of the entries, oldest first."""
         return tuple(self._nodes.values())
 
-    def take(self, datagram: Datagram, place: Place) -> None:
+    def record(self, datagram: Datagram, place: Place) -> None:
         """Record the sender of a datagram, if it is a node."""
         beacon = open_beacon(datagram.data)
         if datagram.data.startswith(_COVEY) or (
             beacon is not None and beacon.port and announces(beacon.uuid)
         ):
             self.modes[datagram.mode.value] += 1
-        found = self._read(datagram, place.interface)
-        if found is None or (found.who not in self._nodes and len(self._nodes) >= _MAX_NODES):
+        found = self._identify(datagram, place.interface)
+        if found is None or (found.key not in self._nodes and len(self._nodes) >= _MAX_NODES):
             return
-        known = self._nodes.get(found.who, found)
+        known = self._nodes.get(found.key, found)
         if known.kind == "ours" and found.kind != "ours":
             return
-        self._nodes[found.who] = replace(found, mesh=found.mesh or known.mesh)
-        self.places.add((datagram.source, place.interface))
+        self._nodes[found.key] = replace(found, mesh=found.mesh or known.mesh)
+        self.senders.add((datagram.source, place.interface))
         self.heard[datagram.source] += 1
 
-    def _read(self, datagram: Datagram, interface: str) -> Stranger | None:
+    def _identify(self, datagram: Datagram, interface: str) -> NearbyNode | None:
         data, source = datagram.data, datagram.source
         if data.startswith((SEALED, SIGNED)):
             # A node seals each datagram differently, but sends all of them from one port.
-            sealed = Stranger(f"{source} {datagram.port}", source, "sealed", interface)
+            sealed = NearbyNode(f"{source} {datagram.port}", source, "sealed", interface)
             beacon = self._codec.decode(data) if self._codec is not None else None
             if not isinstance(beacon, Beacon):
                 return sealed
@@ -173,14 +176,14 @@ class Register:
             return replace(sealed, kind="ours", clock_ahead=ahead, port=beacon.port, uuid=beacon.uuid.hex)
         if (beacon := open_beacon(data)) is not None:  # port 0 is a goodbye
             return (
-                Stranger(beacon.uuid.hex, source, "open", interface, port=beacon.port)
+                NearbyNode(beacon.uuid.hex, source, "open", interface, port=beacon.port)
                 if beacon.port
                 else None
             )
         return _announced(data, source, interface)
 
 
-def _announced(data: bytes, source: str, interface: str) -> Stranger | None:
+def _announced(data: bytes, source: str, interface: str) -> NearbyNode | None:
     """Return the open node that sent an announcement, with its mesh."""
     body = _OPEN.open(data)
     if body is None:
@@ -192,4 +195,4 @@ def _announced(data: bytes, source: str, interface: str) -> Stranger | None:
         advertisement = decode_advertisement(notice.content)
     except ProtocolError:
         return None
-    return Stranger(notice.uuid.hex, source, "open", interface, advertisement.mesh, port=advertisement.port)
+    return NearbyNode(notice.uuid.hex, source, "open", interface, advertisement.mesh, port=advertisement.port)

@@ -164,16 +164,16 @@ class Diagnosis:
         if not self._foreign_datagrams:
             return ""
         from covey.discovery.strangers import (  # loading this takes as long as starting a node
-            Register,
+            NearbyNodes,
             foreign_nodes,
         )
 
         trust = self._trust
-        heard = Register(trust.beacons() if trust is not None else None)
+        heard = NearbyNodes(trust.beacons() if trust is not None else None)
         newest = self._foreign_datagrams[-1][0]
         for at, datagram, source in self._foreign_datagrams:
             if at > newest - _RECENT_WINDOW:
-                heard.take(datagram, source)
+                heard.record(datagram, source)
         has_keys = trust is not None and trust.has_long_term_keys
         found = foreign_nodes(heard.nodes, self._mesh, is_open=trust is None, has_keys=has_keys)
         return "; ".join(f"{text}; {remedy}" for text, remedy in found)

@@ -12,22 +12,22 @@ from typing import Any
 
 import covey
 from covey.errors import CoveyError
-from covey.system.processes import APART
-from covey.system.processes import end as end
-from covey.system.processes import end_gently as end_gently
+from covey.system.processes import DETACHED
+from covey.system.processes import kill as kill
+from covey.system.processes import terminate as terminate
 
 IS_FROZEN: bool = getattr(sys, "frozen", False)
-"""Whether this program has no Python beside it, as PyInstaller makes them. The `covey` command then runs modules."""
+"""Whether this is a PyInstaller bundle. It has no separate interpreter, so the `covey` command runs modules."""
 LINE_LIMIT = 1 << 20
 """Longest line that a child may print, in bytes."""
 
 
 async def start(module: str) -> Process:
     """Start `python -m module` with pipes, and with the same covey that runs here."""
-    safely = () if IS_FROZEN else ("-P",)
+    safe_path = () if IS_FROZEN else ("-P",)
     return await asyncio.create_subprocess_exec(
         sys.executable,
-        *safely,
+        *safe_path,
         "-m",
         module,
         stdin=PIPE,
@@ -35,21 +35,21 @@ async def start(module: str) -> Process:
         stderr=PIPE,
         env=_environment(),
         limit=LINE_LIMIT,
-        **APART,
+        **DETACHED,
     )
 
 
 class ChildFailed(CoveyError):
-    """A process ended too early, or said something unexpected."""
+    """A child exited early, or printed something unexpected."""
 
 
-def tell(process: Process, line: str) -> None:
+def send_line(process: Process, line: str) -> None:
     """Write a line to the standard input of a process."""
     assert process.stdin is not None
     process.stdin.write(line.encode() + b"\n")
 
 
-async def hear(process: Process, key: str) -> dict[str, Any]:
+async def read_json(process: Process, key: str) -> dict[str, Any]:
     """Return the next object that a process prints; it must have this key.
 
     Raises:
@@ -58,11 +58,11 @@ async def hear(process: Process, key: str) -> dict[str, Any]:
     assert process.stdout is not None
     line = await process.stdout.readline()
     if not line:
-        raise ChildFailed(await last_words(process))
-    words: dict[str, Any] = json.loads(line)
-    if key not in words:
-        raise ChildFailed(f"it printed {words} instead of {key!r}")
-    return words
+        raise ChildFailed(await failure_message(process))
+    fields: dict[str, Any] = json.loads(line)
+    if key not in fields:
+        raise ChildFailed(f"it printed {fields} instead of {key!r}")
+    return fields
 
 
 def _environment() -> dict[str, str]:
@@ -72,14 +72,14 @@ def _environment() -> dict[str, str]:
     return {**os.environ, "PYTHONPATH": f"{here}{os.pathsep}{rest}" if rest else here}
 
 
-async def last_words(process: Process) -> str:
-    """Return the last error line of a failed child, and wait for its end."""
-    said = await complaint(process)
+async def failure_message(process: Process) -> str:
+    """Return the last error line of a failed child, and wait for it to exit."""
+    message = await last_error_line(process)
     status = await process.wait()
-    return said or f"ended with status {status} without a message"
+    return message or f"ended with status {status} without a message"
 
 
-async def complaint(process: Process) -> str:
+async def last_error_line(process: Process) -> str:
     """Return the last line of a child's standard error after it is closed; empty if there is none."""
     assert process.stderr is not None
     return (await process.stderr.read()).decode(errors="replace").strip().rpartition("\n")[2]

@@ -77,11 +77,11 @@ def _read(
     from concurrent.futures import CancelledError
 
     for lines in chain(_split_lines(_as_utf_8(_chunks(source))), [None]):
-        putting = batches.put(lines)
+        put = batches.put(lines)
         try:
-            asyncio.run_coroutine_threadsafe(putting, loop).result()
+            asyncio.run_coroutine_threadsafe(put, loop).result()
         except RuntimeError:  # The loop is closed and did not run the coroutine.
-            putting.close()
+            put.close()
             return
         except CancelledError:
             return

@@ -31,10 +31,10 @@ def where_to_serve(place: str) -> TcpAddress:
 async def listening(
     listen: Callable[[str | None, int], Awaitable[int]], interfaces: Sequence[str], port: int
 ) -> AsyncIterator[int]:
-    """Listen at the loopback and at the present and future addresses of some interfaces; yield the port's number.
+    """Listen on loopback and on the current and future addresses of some interfaces; yield the port.
 
     Args:
-        listen: takes an address, or None for all, and a port; returns the port's number.
+        listen: takes an address, or None for all, and a port; returns the bound port.
         interfaces: names or addresses; empty for all.
         port: 0 for any free one.
 
@@ -53,11 +53,10 @@ async def listening(
                 if address not in served:
                     await listen(address, port)
                     served.add(address)
-            except (
-                ResourceError
-            ) as error:  # It is tried again, since a new IPv6 address is unusable for a moment.
+            except ResourceError as error:
+                # The next poll retries, because a new IPv6 address is unusable for a moment.
                 if address not in failed:
-                    _log.warning("cannot listen at %s yet: %s", address, error)
+                    _log.warning("cannot listen on %s yet: %s", address, error)
                 failed.add(address)
 
     async def follow() -> None:

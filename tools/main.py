@@ -20,7 +20,7 @@ from .output import prepare_streams
 WRONG_INPUT = 2
 """Exit status for errors that the user can correct."""
 INTERRUPTED = 130
-"""128 + SIGINT, as shells count."""
+"""128 + SIGINT, as in shells."""
 BROKEN_PIPE = 1
 """Exit status if the program that reads our output has ended, as in click."""
 
@@ -31,13 +31,13 @@ OVERVIEW = {
         "pub": "Publish messages.",
         "sub": "Print published messages.",
         "top": "Show topics and their traffic.",
-        "get": "Print the values that nodes keep.",
+        "get": "Print kept (retained) values.",
         "record": "Write published messages to a file.",
-        "play": "Publish a recording again.",
-        "keep": "Store messages, and serve them while their publishers are away.",
+        "play": "Replay a recording.",
+        "keep": "Store messages, and serve them while their publishers are offline.",
         "call": "Call a service.",
-        "map": "Let all nodes that offer a service do jobs.",
-        "serve": "Offer a service that a program answers.",
+        "map": "Distribute jobs over the nodes that offer a service.",
+        "serve": "Offer a service that is backed by a program.",
         "mqtt": "Let MQTT clients publish and subscribe in the mesh.",
     },
     "Find other programs": {
@@ -47,7 +47,7 @@ OVERVIEW = {
     "Control who is in a mesh": {
         "secret": "Create the secret file that the nodes of a mesh share.",
         "keys": "Create, show and replace key pairs, and remove trusted keys.",
-        "invite": "Let a new machine join a mesh by a short code.",
+        "invite": "Let a new machine join a mesh with a short code.",
         "join": "Make this machine a member of a mesh.",
         "authority": "Run an authority: approve, renew and revoke members.",
     },
@@ -69,7 +69,7 @@ _NEGATIVE = re.compile(r"-(\d|\.\d|inf|nan)", re.I)
 
 
 def _set_verbosity(ctx: click.Context, _parameter: click.Parameter, count: int) -> None:
-    """Log more, whether `-v` stands before or after the command's name."""
+    """Log more, whether `-v` comes before or after the command's name."""
     total = ctx.meta["covey.verbose"] = ctx.meta.get("covey.verbose", 0) + count
     if count:
         logging.getLogger().setLevel((logging.INFO, logging.DEBUG)[min(total, 2) - 1])
@@ -167,9 +167,9 @@ def numbers_last(ctx: click.Context, command: click.Command, words: list[str]) -
     return [*given, "--", *arguments, *rest] if any(map(_NEGATIVE.match, arguments)) else words
 
 
-def _show_version(ctx: click.Context, _parameter: click.Parameter, asked: bool) -> None:  # noqa: FBT001
+def _show_version(ctx: click.Context, _parameter: click.Parameter, requested: bool) -> None:  # noqa: FBT001
     """Print the version and exit."""
-    if asked:
+    if requested:
         from importlib.metadata import PackageNotFoundError, version
 
         try:
@@ -200,7 +200,7 @@ def _covey() -> None:
 def run(argv: Sequence[str]) -> int:
     """Run one command line and return its exit status.
 
-    Invalid input and refusals of the system give one line on standard error and status 2, never a traceback.
+    Invalid input and OS errors give one line on standard error and status 2, never a traceback.
     """
     if argv[:1] == ["-m"] and getattr(sys, "frozen", False):  # a child of this program (`children.start`)
         return int(importlib.import_module(argv[1]).main() or 0)
@@ -227,12 +227,12 @@ def status_of(error: BaseException) -> int:
     if isinstance(error, click.exceptions.NoArgsIsHelpError):
         error.show()
         return WRONG_INPUT
-    if isinstance(error, (CoveyError, click.ClickException)) or _is_refusal(error):
+    if isinstance(error, (CoveyError, click.ClickException)) or _is_correctable(error):
         write_notice(f"{one_line(error)}")
-        logging.getLogger(__name__).debug("where it happened", exc_info=error)
+        logging.getLogger(__name__).debug("traceback", exc_info=error)
         try:
             sys.stdout.flush()
-        except OSError:  # a full disk refuses again when the interpreter exits
+        except OSError:  # a full disk would fail again when the interpreter exits
             _discard_output()
         return WRONG_INPUT
     raise error
@@ -243,8 +243,8 @@ def _discard_output() -> None:
     os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
 
 
-def _is_refusal(error: BaseException) -> bool:
-    """Whether the system refused something that the caller can correct."""
+def _is_correctable(error: BaseException) -> bool:
+    """Whether this is an OS error that the user can correct."""
     return isinstance(error, OSError) and error.errno in REMEDIES
 
 

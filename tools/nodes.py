@@ -28,12 +28,12 @@ def open_node(
 
     Args:
         explains_itself: whether the command prints `alone_text` itself, so that the node need not log it.
-        headers: that peers see.
+        headers: the headers to advertise.
 
     Raises:
         KeyFileError: the secret, keys or membership cannot be read, or others can read them.
         InterfaceError: an interface is unknown or unusable.
-        OptionError: an unknown medium.
+        OptionError: an unknown discovery backend.
         EndpointError: the address of a seed or hub is invalid.
     """
     from covey.mesh.node import Node
@@ -72,11 +72,11 @@ def secret_of(node: Node) -> Secret | None:
 async def wait_until_found(
     node: Node, wait: float, pause: float, ready: Callable[[], Awaitable[object]] | None = None
 ) -> None:
-    """Wait until there are peers, and no new ones appear any more.
+    """Wait until there are peers and no new ones appear.
 
     Args:
         wait: how long this may take, in seconds.
-        pause: seconds without a new peer after which all count as found, half of them after `ready`.
+        pause: seconds without a new peer after which discovery is complete; at least half must follow `ready`.
         ready: awaited whenever there are new peers.
     """
     with suppress(TimeoutError):

@@ -25,7 +25,7 @@ COVEY = [sys.executable, "-m", "covey"]
 
 
 class Examination:
-    """What the doctor said."""
+    """The doctor's exit status and findings."""
 
     def __init__(self, status: int, output: str, errors: str) -> None:
         assert errors == "", errors
@@ -35,8 +35,8 @@ class Examination:
     def says(self, check: str, verdict: str, *words: str) -> dict[str, Any]:
         """Return the finding of a check that has this verdict and all these words."""
         for found in self.findings:
-            told = f"{found['text']} {found['remedy']}"
-            if (found["check"], found["verdict"]) == (check, verdict) and all(word in told for word in words):
+            text = f"{found['text']} {found['remedy']}"
+            if (found["check"], found["verdict"]) == (check, verdict) and all(word in text for word in words):
                 return found
         raise AssertionError(f"no {verdict} of {check} with {words} in\n{self}")
 
@@ -76,7 +76,7 @@ async def test_a_healthy_lan_has_no_fault(lan: LanFactory) -> None:
         found.says(check, "ok")
 
 
-async def test_a_revoked_machine_is_told_though_its_certificate_looks_valid(
+async def test_a_revoked_machine_is_reported_although_its_certificate_looks_valid(
     lan: LanFactory, tmp_path: Path
 ) -> None:
     club = Club(tmp_path)
@@ -109,10 +109,10 @@ async def test_a_firewall_on_the_host(lan: LanFactory) -> None:
     )
     found = await doctor(host)
     found.says("firewall", "fault", "inet own input", "drops UDP port 5670", "udp dport 5670 accept")
-    found.says("beacon", "fault", "not heard back")
+    found.says("beacon", "fault", "does not receive its own")
 
 
-async def test_a_firewall_that_bars_one_neighbour(lan: LanFactory) -> None:
+async def test_a_firewall_that_blocks_one_neighbour(lan: LanFactory) -> None:
     first, second = lan(2).hosts
     first.shell(
         "nft add table inet own\n"
@@ -126,7 +126,7 @@ async def test_a_firewall_that_bars_one_neighbour(lan: LanFactory) -> None:
     assert (await doctor(first)).faults() == set()
 
 
-async def test_a_firewall_that_lets_nothing_out(lan: LanFactory) -> None:
+async def test_a_firewall_that_blocks_all_output(lan: LanFactory) -> None:
     first, second = lan(2).hosts
     first.shell(
         "nft add table inet own\n"
@@ -147,7 +147,7 @@ ARP_FILTER = (
 @pytest.mark.parametrize(
     ("harm", "check", "words"),
     [
-        ("ip link set eth0 arp off\nip neigh flush all", "arp", "ARP is switched off on eth0"),
+        ("ip link set eth0 arp off\nip neigh flush all", "arp", "ARP is disabled on eth0"),
         ("echo 8 > /proc/sys/net/ipv4/conf/all/arp_ignore", "arp", "does not answer ARP"),
         (ARP_FILTER, "firewall", "arp own input drops ARP"),
         (
@@ -156,8 +156,8 @@ ARP_FILTER = (
             "sends packets for 10.77.0.2 to",
         ),
         ("ip route add blackhole 10.77.0.2", "route", "packets to 10.77.0.2 cannot be sent"),
-        ("ip route replace blackhole 10.77.0.0/24", "route", "hosts in the network of eth0 cannot be sent"),
-        ("ip rule add to 10.77.0.2 prohibit priority 9", "route", "a rule of this host refuses them"),
+        ("ip route replace blackhole 10.77.0.0/24", "route", "hosts on the subnet of eth0 cannot be sent"),
+        ("ip rule add to 10.77.0.2 prohibit priority 9", "route", "a rule on this host rejects them"),
         ("ip route add 10.77.0.0/25 via 10.77.0.254", "route", "10.77.0.0/25 go to the gateway"),
         ("ip addr del 127.0.0.1/8 dev lo", "interface", "no address 127.0.0.1"),
         ("ip link set eth0 mtu 1000", "mtu", "packets of 1500 bytes from 10.77.0.2 are lost"),
@@ -181,25 +181,25 @@ ARP_FILTER = (
         "bridge",
     ],
 )
-async def test_what_keeps_a_host_from_a_node_that_it_hears(
-    lan: LanFactory, harm: str, check: str, words: str
+async def test_faults_that_block_a_node_whose_beacons_arrive(
+    lan: LanFactory, sabotage: str, check: str, words: str
 ) -> None:
-    """The remedy is tried, too."""
+    """Also checks that the suggested remedy works."""
     first, second = lan(2).hosts
     node = await second.start([*COVEY, "agent", "--json"])
     await node.read_json(event="started")
-    first.shell(harm)
+    first.shell(sabotage)
     remedy = (await doctor(first, wait=1.5)).says(check, "fault", words)["remedy"]
-    first.shell(remedy.removeprefix("forget the wrong one: "))
+    first.shell(remedy.removeprefix("remove the stale entry: "))
     assert (await doctor(first, wait=1.5)).faults() == set()
 
 
-async def test_hosts_without_a_node_tell_of_the_link_too(lan: LanFactory) -> None:
+async def test_hosts_without_a_node_are_probed_too(lan: LanFactory) -> None:
     first, second = lan(2).hosts
     second.shell("ip link set eth0 mtu 1400")
     found = await doctor(first)
     assert found.faults() == {"mtu"}
-    found.says("mtu", "fault", "1500 bytes vanish", "ip link set eth0 mtu 1400")
+    found.says("mtu", "fault", "1500 bytes are lost", "ip link set eth0 mtu 1400")
 
 
 async def test_a_link_that_loses_and_delays(lan: LanFactory) -> None:
@@ -226,7 +226,7 @@ async def test_a_machine_with_the_same_mac(lan: LanFactory) -> None:
 async def test_a_cable_that_leads_nowhere(lan: LanFactory) -> None:
     first, second = lan(2).hosts
     first.cut()
-    (await doctor(first)).says("neighbours", "fault", "not even to ARP", second.address)
+    (await doctor(first)).says("neighbours", "fault", "answers ARP", second.address)
 
 
 async def test_names_that_resolve_wrongly(lan: LanFactory) -> None:
@@ -237,7 +237,7 @@ async def test_names_that_resolve_wrongly(lan: LanFactory) -> None:
     found.says("names", "warning", "h1, resolves to 10.9.9.8")
 
 
-async def test_docker_a_vpn_and_several_cards_are_no_faults(lan: LanFactory) -> None:
+async def test_docker_a_vpn_and_several_nics_are_not_faults(lan: LanFactory) -> None:
     first, second = lan(2).hosts
     node = await second.start([*COVEY, "agent", "--json"])
     await node.read_json(event="started")
@@ -254,7 +254,7 @@ async def test_docker_a_vpn_and_several_cards_are_no_faults(lan: LanFactory) -> 
     assert (found.status, found.faults()) == (0, set()), found
 
 
-async def test_udp_5670_that_is_lost_on_the_way(lan: LanFactory) -> None:
+async def test_udp_5670_that_is_lost_in_transit(lan: LanFactory) -> None:
     first, second = lan(2).hosts
     await answering(second)
     second.drop(100, match="udp dport 5670")
@@ -263,13 +263,13 @@ async def test_udp_5670_that_is_lost_on_the_way(lan: LanFactory) -> None:
     found.says("beacon", "fault", "neither broadcast nor multicast", "UDP port 5670")
 
 
-async def test_tcp_that_is_lost_on_the_way(lan: LanFactory) -> None:
+async def test_tcp_that_is_lost_in_transit(lan: LanFactory) -> None:
     first, second = lan(2).hosts
     await answering(second)
     second.drop(100, match="ip protocol tcp")
     found = await doctor(first, second.name)
     assert found.faults() == {"tcp"}
-    found.says("tcp", "fault", "dropped on the way, while UDP passes")
+    found.says("tcp", "fault", "dropped in transit, but UDP gets through")
 
 
 async def test_multicast_that_is_filtered(lan: LanFactory) -> None:
@@ -287,7 +287,7 @@ async def test_multicast_of_neighbours_that_is_filtered(lan: LanFactory) -> None
     node = await second.start([*COVEY, "agent", "--json"])
     await node.read_json(event="started")
     first.drop(100, match="ip daddr 239.255.56.70", direction="received")
-    (await doctor(first, wait=3.0)).says("multicast", "warning", "by broadcast alone", "IGMP snooping")
+    (await doctor(first, wait=3.0)).says("multicast", "warning", "only by broadcast", "IGMP snooping")
 
 
 async def test_broadcast_that_is_filtered(lan: LanFactory) -> None:
@@ -308,7 +308,7 @@ async def test_beacons_that_arrive_one_way_only(lan: LanFactory) -> None:
     found.says("beacon", "fault", f"no beacon from {second.name} arrives", "firewall of this host")
 
 
-async def test_a_firewall_that_lets_no_tcp_in(lan: LanFactory) -> None:
+async def test_a_firewall_that_blocks_incoming_tcp(lan: LanFactory) -> None:
     (host,) = lan(1).hosts
     host.shell(
         "nft add table inet own\n"
@@ -316,7 +316,7 @@ async def test_a_firewall_that_lets_no_tcp_in(lan: LanFactory) -> None:
         "nft add rule inet own input udp dport 5670 accept"
     )
     found = await doctor(host)
-    remedy = found.says("firewall", "fault", "inet own input", "not TCP")["remedy"]
+    remedy = found.says("firewall", "fault", "inet own input", "no rule that accepts TCP")["remedy"]
     host.shell(remedy)
     assert (await doctor(host)).faults() == set()
 
@@ -328,7 +328,7 @@ async def test_an_address_that_another_host_has_too(lan: LanFactory) -> None:
     (await doctor(second, first.name)).says("address", "fault", f"2 hosts have the address {first.address}")
 
 
-async def test_a_cable_that_is_out(lan: LanFactory) -> None:
+async def test_an_unplugged_cable(lan: LanFactory) -> None:
     (host,) = lan(1).hosts
     host.cut(carrier=True)
     (await doctor(host)).says("interface", "fault", "eth0 has no link")
@@ -340,7 +340,7 @@ async def test_groups_that_cannot_be_joined(lan: LanFactory) -> None:
     found = await doctor(host)
     found.says("multicast", "fault", "cannot be joined on eth0", "igmp_max_memberships")
     host.shell("ip link set eth0 multicast off")
-    (await doctor(host)).says("multicast", "fault", "switched off", "ip link set eth0 multicast on")
+    (await doctor(host)).says("multicast", "fault", "is disabled", "ip link set eth0 multicast on")
 
 
 async def test_a_bridge_that_snoops_without_querier(lan: LanFactory) -> None:
@@ -390,10 +390,10 @@ async def test_mtus_that_differ(lan: LanFactory) -> None:
     while not found.faults():  # echoes were so slow that it gives no verdict
         found = await doctor(first, second.name)
     assert found.faults() == {"mtu"}
-    found.says("mtu", "fault", "1500 bytes vanish", "up to 1400 bytes pass", "ip link set eth0 mtu 1400")
+    found.says("mtu", "fault", "1500 bytes are lost", "up to 1400 bytes pass", "ip link set eth0 mtu 1400")
 
 
-async def test_a_point_to_point_link_alone(lan: LanFactory) -> None:
+async def test_only_a_point_to_point_link(lan: LanFactory) -> None:
     (host,) = lan(1).hosts
     host.shell("ip -4 addr flush dev eth0\nip -6 addr flush dev eth0\nip addr add 10.77.0.1/31 dev eth0")
     found = await doctor(host)
@@ -407,7 +407,7 @@ async def test_a_wrong_netmask(lan: LanFactory) -> None:
     program = await second.start([*COVEY, "agent", "--json"])
     await program.read_json(event="started")
     found = await doctor(first, wait=2.5)
-    found.says("netmask", "fault", "10.77.5.2", "outside of 10.77.0.1/24")
+    found.says("netmask", "fault", "10.77.5.2", "outside 10.77.0.1/24")
 
 
 async def test_a_peer_whose_cable_is_cut(lan: LanFactory) -> None:
@@ -415,7 +415,7 @@ async def test_a_peer_whose_cable_is_cut(lan: LanFactory) -> None:
     second.cut()
     found = await doctor(first, second.name)
     assert found.faults() == {"path"}
-    found.says("path", "fault", "not even to ARP")
+    found.says("path", "fault", "answers ARP")
 
 
 async def test_a_lossy_link(lan: LanFactory) -> None:
@@ -425,14 +425,14 @@ async def test_a_lossy_link(lan: LanFactory) -> None:
     (await doctor(first, second.name)).says("loss", "fault", "5 of 20 lost")
 
 
-async def test_a_name_and_an_etcd_that_are_not_there(lan: LanFactory) -> None:
+async def test_an_unknown_name_and_an_unreachable_etcd(lan: LanFactory) -> None:
     (host,) = lan(1).hosts
     found = await doctor(host, "nowhere.invalid", "--etcd", f"{host.address}:2379")
     found.says("names", "fault", "nowhere.invalid")
-    found.says("etcd", "fault", "no program listens")
+    found.says("etcd", "fault", "nothing is listening")
 
 
-async def test_seeds_and_those_that_are_none(lan: LanFactory) -> None:
+async def test_working_and_missing_seeds(lan: LanFactory) -> None:
     first, second = lan(2).hosts
     node = await second.start([*COVEY, "agent", "--json", "--gossip-bind", "tcp://*:5670"])
     await node.read_json(event="started")
@@ -448,7 +448,9 @@ async def test_ports_of_nodes_that_a_firewall_drops(lan: LanFactory) -> None:
     found = await doctor(first, second.name)
     assert found.faults() == {"tcp"}
     found.says("tcp", "ok", f"TCP to {second.name} connects")
-    found.says("tcp", "fault", f"TCP to {second.name} is dropped at free ports", f"firewall of {second.name}")
+    found.says(
+        "tcp", "fault", f"TCP to {second.name} is dropped on ephemeral ports", f"firewall of {second.name}"
+    )
 
 
 async def test_a_program_that_is_stopped(lan: LanFactory) -> None:
@@ -458,10 +460,10 @@ async def test_a_program_that_is_stopped(lan: LanFactory) -> None:
     os.kill(program.pid, signal.SIGSTOP)
     found = await doctor(first, second.name)
     assert found.faults() == {"handshake"}
-    found.says("handshake", "fault", "is stopped", "kill -CONT")
+    found.says("handshake", "fault", "is suspended", "kill -CONT")
 
 
-async def test_a_vpn_that_takes_the_lan(lan: LanFactory) -> None:
+async def test_a_vpn_that_captures_the_lan(lan: LanFactory) -> None:
     (host,) = lan(1).hosts
     host.shell(
         "ip link add vpn0 type veth peer name vpn1\nip addr add 10.99.0.2/24 dev vpn0\n"
@@ -469,11 +471,11 @@ async def test_a_vpn_that_takes_the_lan(lan: LanFactory) -> None:
         "ip route add default dev vpn0 table 99\nip rule add table 99 priority 100"
     )
     remedy = (await doctor(host)).says("route", "fault", "leave by vpn0")["remedy"]
-    host.shell(remedy.partition("go around it: ")[2])
+    host.shell(remedy.partition("bypass it: ")[2])
     assert (await doctor(host)).faults() == set()
 
 
-async def test_hosts_with_ipv6_alone(lan: LanFactory) -> None:
+async def test_ipv6_only_hosts(lan: LanFactory) -> None:
     first, second = lan(2).hosts
     for host in (first, second):
         host.shell("ip -4 addr flush dev eth0")
@@ -484,14 +486,14 @@ async def test_hosts_with_ipv6_alone(lan: LanFactory) -> None:
     found.says("loss", "ok", "0 of 20 lost")
 
 
-async def test_two_cards_in_one_network_are_one_host(lan: LanFactory) -> None:
+async def test_two_nics_on_one_subnet_are_one_host(lan: LanFactory) -> None:
     first, second = lan(2).hosts
     for number, host in enumerate((first, second), 11):
         host.add_interface("eth1", f"10.77.0.{number}/24")
     await answering(second)
     found = await doctor(first, second.name)
     assert found.faults() == set(), found
-    found.says("interface", "note", "eth0 and eth1 are in one network")
+    found.says("interface", "note", "eth0 and eth1 are on the same subnet")
 
 
 async def test_a_host_with_a_node_and_no_doctor(lan: LanFactory) -> None:
@@ -501,7 +503,7 @@ async def test_a_host_with_a_node_and_no_doctor(lan: LanFactory) -> None:
     found = await doctor(first, second.address, wait=1.5)
     assert found.status == 0, found
     found.says("tcp", "note", "covey doctor --answer")
-    found.says("tcp", "ok", f"node that is heard from {second.address} connects")
+    found.says("tcp", "ok", f"node on {second.address} connects")
     second.drop(100, match="tcp dport 32768-60999 tcp flags syn", direction="received")
     found = await doctor(first, second.address, wait=1.5)
-    found.says("tcp", "fault", f"beacons of a node arrive from {second.address}", "is dropped")
+    found.says("tcp", "fault", f"a node's beacons arrive from {second.address}", "is dropped")

@@ -61,7 +61,7 @@ async def test_the_doctor_says_how_a_seed_sees_this_host(lan):
     await server.start([sys.executable, "-m", "covey", "agent", "--gossip-bind", "tcp://*:5670"])
     command = [sys.executable, "-m", "covey", "doctor", "--wait", "3", "--seed", server.address]
     found = await laptop.run(command, check=False, timeout=60)
-    assert "there is a NAT between" in found.output, found
+    assert "this host is behind NAT" in found.output, found
 
 
 @pytest.mark.parametrize("direction", [None, "sent", "received"])
@@ -77,4 +77,4 @@ async def test_the_doctor_finds_a_path_to_the_seed_that_drops_full_size_packets(
         "import asyncio, sys, covey.tools.doctor.servers as s; print(asyncio.run(s.check_hubs(sys.argv[1:])))"
     )
     found = await laptop.run([sys.executable, "-c", script, server.address], timeout=60)
-    assert ("full-size packets vanish" if direction else "pass to and from") in found.output, found
+    assert ("full-size packets are lost" if direction else "pass to and from") in found.output, found

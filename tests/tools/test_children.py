@@ -23,14 +23,14 @@ def search_path_of(process_id: int) -> str:
 async def test_a_child_is_the_covey_that_runs_here() -> None:
     process = await children.start("covey.tools.bench.worker")
     assert search_path_of(process.pid).startswith(str(Path(covey.__file__).parent.parent))
-    await children.end(process)
+    await children.kill(process)
     assert process.returncode == -9
 
 
 async def test_the_last_words_of_a_child_are_kept() -> None:
     process = await children.start("covey.tools.no_such_module")
-    assert "no_such_module" in await children.last_words(process)
-    await children.end(process)
+    assert "no_such_module" in await children.failure_message(process)
+    await children.kill(process)
 
 
 async def test_a_child_that_ended_already_is_no_trouble() -> None:
@@ -39,7 +39,7 @@ async def test_a_child_that_ended_already_is_no_trouble() -> None:
     process.stdin.close()  # no spec: the worker fails
     await process.communicate()
     assert process.returncode == 1
-    await children.end(process)
+    await children.kill(process)
 
 
 async def test_a_child_that_has_just_ended_is_no_trouble_on_windows(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -52,5 +52,5 @@ async def test_a_child_that_has_just_ended_is_no_trouble_on_windows(monkeypatch:
     with suppress(ChildProcessError):  # the event loop's thread was faster
         os.waitid(os.P_PID, process.pid, os.WEXITED | os.WNOWAIT)  # noqa: ASYNC222 - the loop must not notice
     monkeypatch.setattr(os, "kill", terminate)
-    await children.end(process)
+    await children.kill(process)
     assert process.returncode == 0

@@ -166,7 +166,7 @@ async def result_of(run: Run, folder: Path) -> tuple[str, str]:
             async with asyncio.timeout(PATIENCE):
                 await has_ended.wait()
         finally:
-            await children.end(process)
+            await children.kill(process)
             os.close(outside)
         notices.seek(0)
         return shown.decode(), notices.read().decode()

@@ -74,5 +74,5 @@ async def test_a_line_that_no_node_would_accept_is_refused(
     with path.open() as file:
         lines = lines_from(file)
         assert await anext(lines) == b"short"
-        with pytest.raises(MessageTooLarge, match="limit of 1000"):
+        with pytest.raises(MessageTooLarge, match="at most 1000"):
             await anext(lines)

@@ -78,13 +78,13 @@ async def measure(spec: WorkerSpec, *, has_client: bool, timeout_margin: float =
         async with asyncio.timeout(timeout_margin + 4 * spec.seconds), AsyncExitStack() as stack:
             workers.append(await _start(spec, stack))
             if has_client:
-                rendezvous = (await children.hear(workers[0], "rendezvous"))["rendezvous"]
+                rendezvous = (await children.read_json(workers[0], "rendezvous"))["rendezvous"]
                 workers.append(await _start(replace(spec, role="client", rendezvous=rendezvous), stack))
             return await _first_result(workers)
     except children.ChildFailed as failure:
         raise BenchFailed(spec, str(failure)) from None
     except TimeoutError:
-        errors = [error for each in workers if (error := await children.complaint(each))]
+        errors = [error for each in workers if (error := await children.last_error_line(each))]
         raise BenchFailed(spec, "; ".join(["no result in time", *errors])) from None
 
 
@@ -93,13 +93,13 @@ async def _start(spec: WorkerSpec, stack: AsyncExitStack) -> Process:
     if spec.profile:
         path = os.path.join(spec.profile, f"{spec.case}-{spec.implementation}-{spec.role}.prof")
         spec = replace(spec, profile=path)
-        stack.push_async_callback(children.end_gently, process, PROFILE_SECONDS)
+        stack.push_async_callback(children.terminate, process, PROFILE_SECONDS)
     else:
-        stack.push_async_callback(children.end, process)
-    children.tell(process, spec.to_json())
+        stack.push_async_callback(children.kill, process)
+    children.send_line(process, spec.to_json())
     return process
 
 
 async def _first_result(workers: list[Process]) -> dict[str, Any]:
     """Return the first result from any worker; fail if one exits first."""
-    return await run_until_one_ends(*(children.hear(worker, "result") for worker in workers))
+    return await run_until_one_ends(*(children.read_json(worker, "result") for worker in workers))

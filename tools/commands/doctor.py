@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from covey.tools.doctor.facts import Finding
     from covey.tools.doctor.network import OwnMesh
 
-_MARKS = ("ok", "note", "warning", "FAULT")
+_LABELS = ("ok", "note", "warning", "FAULT")
 
 
 @click.command(cls=MeshCommand, short_help="Find out why two machines cannot see each other.")
@@ -65,28 +65,28 @@ def command(
     from covey.tools.doctor.resolver import check_resolver
 
     if logging.getLogger().level == logging.WARNING:
-        logging.getLogger("covey").setLevel(logging.ERROR)  # the findings contain it, and more
+        logging.getLogger("covey").setLevel(logging.ERROR)  # the findings repeat these warnings
     ours = own_mesh(options)
     if answers:
         return run_interruptible(lambda: _answer(options, ours), stopped=0)
     findings: list[Finding] = []
     dns_server, domain = where_to_serve(dns or str(DNS_PORT)), domain_of(ours.mesh, dns_domain)
 
-    async def look() -> int:
+    async def examine() -> int:
         findings.extend(await _examine(options, ours, peer, wait))
         findings.extend(await check_resolver(dns_server, domain, is_expected=bool(dns or dns_domain)))
         return 0
 
-    status = run_interruptible(look)
+    status = run_interruptible(examine)
     return status or _report(findings, as_json=as_json)
 
 
 async def _examine(options: MeshOptions, ours: OwnMesh, peer: str | None, wait: float) -> list[Finding]:
-    """Return every finding."""
+    """Run all checks that the options select."""
     from msgspec.structs import replace
 
+    from covey.tools.doctor.diagnose_host import diagnose_host
     from covey.tools.doctor.facts import Verdict, portable, worst
-    from covey.tools.doctor.judge_host import judge_host
     from covey.tools.doctor.network import examine_network
     from covey.tools.doctor.probe_host import inspect_host, look_up
 
@@ -94,8 +94,8 @@ async def _examine(options: MeshOptions, ours: OwnMesh, peer: str | None, wait: 
     names = (host.host_name, "localhost")
     own, localhost = await asyncio.gather(*map(look_up, names))
     host = replace(host, host_addresses=own, localhost_addresses=localhost)
-    findings = judge_host(host)
-    if not host.port_error and not host.pin_error and host.used:
+    findings = diagnose_host(host)
+    if not host.port_error and not host.selection_error and host.used:
         findings += await examine_network(ours, peer, wait, host, findings)
     if places := (*options.seeds, *options.gossip_connect):
         from covey.tools.doctor.servers import check_hubs
@@ -105,7 +105,7 @@ async def _examine(options: MeshOptions, ours: OwnMesh, peer: str | None, wait: 
         findings += ours.membership
     else:
         addresses = frozenset(one.interface.address for one in host.candidates)
-        findings += await _look_from_inside(options, ours, wait, addresses if places else None)
+        findings += await _check_as_member(options, ours, wait, addresses if places else None)
     if options.etcd is not None:
         from covey.tools.doctor.servers import check_etcd
 
@@ -113,10 +113,10 @@ async def _examine(options: MeshOptions, ours: OwnMesh, peer: str | None, wait: 
     return [portable(each) for each in findings]
 
 
-async def _look_from_inside(
+async def _check_as_member(
     options: MeshOptions, ours: OwnMesh, wait: float, own: frozenset[str] | None
 ) -> list[Finding]:
-    """Enter the mesh; return whether its members answer, which nodes are out of reach, and how seeds see this host.
+    """Join the mesh; report whether its members answer, which nodes are unreachable, and how seeds see this host.
 
     Args:
         own: the addresses of this host; None without seeds.
@@ -133,21 +133,19 @@ async def _look_from_inside(
         exclusion = exclusion_text(node.public_key, node.statistics().members_heard, node.peers())
     findings = list(ours.membership)
     if exclusion:
-        findings = [fault("certificate", exclusion, "ask who manages the members of the mesh")]
+        findings = [fault("certificate", exclusion, "contact the mesh's administrator")]
     findings += [warning("seed", line, "") for line in unreached]
     if own is None:
         return findings
     if not seen:
-        text = "no seed passes on connections to this host: it is of another mesh, or an earlier version"
+        text = "no seed relays connections to this host: the seeds are in another mesh, or do not support relaying"
         return [*findings, note("seed", text)]
     for place in seen:
         host = parse_tcp(f"tcp://{place}", for_bind=False).host
         if host in own:
             findings.append(ok("seed", f"the seed sees this host as {host}"))
         else:
-            text = (
-                f"the seed sees this host as {host}, which is none of its addresses: there is a NAT between"
-            )
+            text = f"the seed sees this host as {host}, which is not a local address: this host is behind NAT"
             findings.append(
                 note("seed", text, "nodes that cannot connect to this host reach it through the seed")
             )
@@ -157,9 +155,9 @@ async def _look_from_inside(
 async def _answer(options: MeshOptions, ours: OwnMesh) -> int:
     """Answer other doctors until stopped."""
     from covey.discovery.interfaces import usable_interfaces
-    from covey.tools.doctor.answering import answer
     from covey.tools.doctor.beacon_listener import BeaconListener
     from covey.tools.doctor.protocol import PORT
+    from covey.tools.doctor.responder import answer
 
     async with BeaconListener(usable_interfaces(options.interfaces), ours.codec) as listener:
         await answer(listener, ours.key, lambda: write_line(f"answering on port {PORT}, TCP and UDP"))
@@ -176,7 +174,7 @@ def _report(findings: Sequence[Finding], *, as_json: bool) -> int:
             fields = {"check": finding.check, "verdict": finding.verdict.name.lower()}
             write_json({**fields, "text": finding.text, "remedy": finding.remedy})
             continue
-        write_line(f"{_MARKS[finding.verdict]:8} {printable(finding.text)}")
+        write_line(f"{_LABELS[finding.verdict]:8} {printable(finding.text)}")
         if finding.remedy:
             write_line(f"{'':8} -> {printable(finding.remedy)}")
     return 1 if worst(findings) is Verdict.FAULT else 0

@@ -1,4 +1,4 @@
-"""`covey serve`: offer a service whose calls a program answers."""
+"""`covey serve`: offer a service that is backed by a program."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ import click
 
 from covey.errors import ServiceError
 from covey.mesh.services.server import Call, Handler
-from covey.system.processes import kill_group, start_apart
+from covey.system.processes import kill_group, start_detached
 from covey.system.threads import run_in_thread
 from covey.tools import nodes
 from covey.tools.advice import printable
@@ -23,11 +23,11 @@ from covey.tools.signals import run_interruptible
 
 _STDERR_TAIL = 4096
 """Bytes at the end of a failed program's standard error that its caller gets."""
-_STDERR_CLOSED = 1.0
+_STDERR_TIMEOUT = 1.0
 """Seconds to wait for the rest of it: processes that the program left running may keep it open."""
 
 
-@click.command(cls=MeshCommand, short_help="Offer a service that a program answers.")
+@click.command(cls=MeshCommand, short_help="Offer a service that is backed by a program.")
 @click.argument("service")
 @click.argument("program", nargs=-1, required=True, metavar="-- COMMAND...")
 @mesh_options
@@ -36,7 +36,7 @@ _STDERR_CLOSED = 1.0
     type=click.IntRange(min=1),
     default=16,
     show_default=True,
-    help="Number of calls that are answered at the same time; 1000 more can wait.",
+    help="Maximum number of concurrent calls; 1000 more can wait.",
 )
 @click.option(
     "--newline",
@@ -49,9 +49,9 @@ def command(
 ) -> int:
     """Offer SERVICE to a mesh, and run COMMAND for each call, until Ctrl-C or SIGTERM.
 
-    COMMAND gets the data of the call on standard input. Its output is the answer, without the last line end. An exit
+    COMMAND gets the data of the call on standard input. Its output is the answer, without the final newline. An exit
     status other than 0 fails the call, and the caller gets the last 4 KiB of standard error. The variables COVEY_CALLER
-    and COVEY_CALLER_UUID name the node that calls; a node can choose its name freely. If the caller stops waiting,
+    and COVEY_CALLER_UUID identify the caller; a node can choose its name freely. If the caller stops waiting,
     COMMAND is killed with the processes that it started.
 
     Example: covey serve upper -- tr a-z A-Z
@@ -64,10 +64,10 @@ def command(
     program = (found, *program[1:])  # Windows itself finds only .exe files by their names
     node = nodes.open_node(options)
 
-    async def stay() -> int:
+    async def serve() -> int:
         async with (
             node,
-            node.serve(service, answering(program, newline=newline, as_json=as_json), limit=limit),
+            node.serve(service, program_handler(program, newline=newline, as_json=as_json), limit=limit),
         ):
             if as_json:
                 write_json({"event": "serving", "service": service, "name": node.name, "mesh": node.mesh})
@@ -78,10 +78,10 @@ def command(
             await asyncio.Event().wait()
         return 0
 
-    return run_interruptible(stay, stopped=0)
+    return run_interruptible(serve, stopped=0)
 
 
-def answering(program: tuple[str, ...], *, as_json: bool, newline: bool = False) -> Handler:
+def program_handler(program: tuple[str, ...], *, as_json: bool, newline: bool = False) -> Handler:
     """Return a handler that runs a program for each call, and prints the call."""
 
     async def handle(call: Call) -> bytes:
@@ -100,7 +100,7 @@ def answering(program: tuple[str, ...], *, as_json: bool, newline: bool = False)
 async def run(program: tuple[str, ...], call: Call, *, newline: bool = False) -> bytes:
     """Run a program on the data of a call and return its output.
 
-    Cancel: its process group is killed.
+    Cancelling kills its process group.
 
     Raises:
         ServiceError: the program failed, or could not be started.
@@ -122,7 +122,7 @@ async def run(program: tuple[str, ...], call: Call, *, newline: bool = False) ->
         await kill_group(process)
         raise
     if process.returncode:
-        await asyncio.wait([copying], timeout=_STDERR_CLOSED)
+        await asyncio.wait([copying], timeout=_STDERR_TIMEOUT)
         details = bytes(errors).decode(errors="replace").rstrip()
         raise ServiceError(f"its program ended with status {process.returncode}\n{details}".rstrip())
     line_end = os.linesep.encode()
@@ -131,7 +131,7 @@ async def run(program: tuple[str, ...], call: Call, *, newline: bool = False) ->
 
 async def _start(program: tuple[str, ...], call: Call, stderr: int) -> Process:
     caller = {"COVEY_CALLER": call.peer.name.replace("\0", ""), "COVEY_CALLER_UUID": str(call.peer.uuid)}
-    return await start_apart(program, stdin=PIPE, stdout=PIPE, stderr=stderr, env=os.environ | caller)
+    return await start_detached(program, stdin=PIPE, stdout=PIPE, stderr=stderr, env=os.environ | caller)
 
 
 def _copy_stderr(descriptor: int, tail: bytearray) -> None:

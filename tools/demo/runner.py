@@ -119,7 +119,7 @@ class DemoRunner:
             for member in self.progress.members:
                 process = await children.start(MEMBER)
                 self._processes.append(process)
-                children.tell(process, json.dumps({**asdict(self._plan), "name": member.name}))
+                children.send_line(process, json.dumps({**asdict(self._plan), "name": member.name}))
                 readers.append(
                     asyncio.create_task(self._read_reports(process, member), name=f"reports of {member.name}")
                 )
@@ -142,11 +142,11 @@ class DemoRunner:
                     await asyncio.gather(*(process.communicate() for process in self._processes))
         finally:
             for process in self._processes:
-                await children.end(process)
+                await children.kill(process)
 
     def _send_command(self, what: str, **fields: object) -> None:
         for process in self._processes:
-            children.tell(process, json.dumps({"do": what, **fields}))
+            children.send_line(process, json.dumps({"do": what, **fields}))
 
     async def _read_reports(self, process: Process, member: NodeProgress) -> None:
         """Handle a process's reports; an unprompted exit is a failure."""
@@ -161,5 +161,5 @@ class DemoRunner:
             self._changed(self.progress)
             self._updated.set()
         if not self._failures:
-            self._failures.append(f"{member.name}: {await children.last_words(process)}")
+            self._failures.append(f"{member.name}: {await children.failure_message(process)}")
         self._updated.set()

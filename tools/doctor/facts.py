@@ -10,16 +10,16 @@ from msgspec import field
 from msgspec.structs import replace
 
 from covey.discovery.interfaces import Candidate
-from covey.discovery.strangers import Stranger
+from covey.discovery.nearby import NearbyNode
 from covey.system.advice import HAS_LINUX_COMMANDS
 from covey.system.interface import Interface
 from covey.values import Value
 
-from .rules import Obstacle
+from .rules import BlockingChain
 
 
 class Verdict(enum.IntEnum):
-    """How serious a finding is."""
+    """The severity of a finding."""
 
     OK = 0
     NOTE = 1
@@ -71,7 +71,7 @@ def portable(finding: Finding) -> Finding:
 
 
 def worst(findings: Iterable[Finding]) -> Verdict:
-    """Return the worst verdict among them."""
+    """Return the most severe verdict, or OK if there are no findings."""
     return max((finding.verdict for finding in findings), default=Verdict.OK)
 
 
@@ -82,23 +82,23 @@ class FirewallFacts(Value):
     """What the firewall of this host does to covey's packets."""
 
     is_readable: bool = False
-    obstacles: tuple[Obstacle, ...] = ()
+    blocking_chains: tuple[BlockingChain, ...] = ()
     """Rules that affect all other hosts."""
-    barred: Mapping[str, tuple[Obstacle, ...]] = field(default_factory=dict)
+    blocked_hosts: Mapping[str, tuple[BlockingChain, ...]] = field(default_factory=dict)
     """Rules that affect individual neighbours, by address."""
     connections: tuple[int, int] = (0, 0)
     """Size and capacity of the conntrack table; 0 if unknown."""
 
 
-class Detour(Value):
+class Misroute(Value):
     """On-link hosts that the routing table does not reach directly, and where their packets go instead."""
 
     interface: str
     address: str
-    """This host's address there."""
+    """This host's address on that interface."""
     network: str
     """The network of those hosts, or a part of it."""
-    way: str = ""
+    egress: str = ""
     """The outgoing interface for their packets; empty for none."""
     gateway: str = ""
     """The gateway that they are sent to."""
@@ -126,8 +126,8 @@ class HostFacts(Value):
     """What can be learned about this host without sending packets."""
 
     candidates: tuple[Candidate, ...]
-    pin_error: str = ""
-    """Why the interfaces that the user chose cannot be used."""
+    selection_error: str = ""
+    """Why the interfaces that the user selected cannot be used."""
     mtus: Mapping[str, int] = field(default_factory=dict)
     """In bytes, by interface name."""
     without_carrier: tuple[str, ...] = ()
@@ -138,12 +138,12 @@ class HostFacts(Value):
     port_error: str = ""
     """The error when binding the beacons' UDP port; empty if there is none."""
     port_owners: tuple[str, ...] = ()
-    """`name (pid)` of the programs that use it, as far as we have permission to see them."""
+    """`name (pid)` of the programs that use it, if we have permission to see them."""
     firewall: FirewallFacts = FirewallFacts()
     queues: tuple[Queue, ...] = ()
     """Queues and filters on interfaces in use."""
     has_multicast_route: bool = True
-    multicast_way: str = ""
+    multicast_interface: str = ""
     """The default outgoing interface for multicast; empty if unknown."""
     arp_ignore: Mapping[str, int] = field(default_factory=dict)
     """The `arp_ignore` value of each interface that ignores some ARP requests."""
@@ -157,12 +157,12 @@ class HostFacts(Value):
     has_loopback: bool = True
     has_local_address: bool = True
     """Whether this host has the address 127.0.0.1."""
-    detours: tuple[Detour, ...] = ()
+    misroutes: tuple[Misroute, ...] = ()
     """Networks, or parts of them, to which packets are not sent directly."""
     snooping_bridges: tuple[str, ...] = ()
     """Bridges of this host that snoop IGMP but are not queriers."""
     now: float = 0.0
-    """Unix seconds."""
+    """Unix time."""
     file_limit: int | None = None
     """How many files a process may open; None if there is no limit."""
     tipc: str = ""
@@ -178,46 +178,46 @@ class LanFacts(Value):
     """Observations from the LAN."""
 
     sent: Mapping[tuple[str, str], int] = field(default_factory=dict)
-    """Own beacons that the kernel accepted, by interface and mode."""
+    """Our beacons that the kernel accepted, by interface and mode."""
     refused: Mapping[tuple[str, str], str] = field(default_factory=dict)
     """Why the kernel refused them, by interface and mode."""
     echoed: Mapping[tuple[str, str], int] = field(default_factory=dict)
-    """Own beacons that were heard back, by interface and mode."""
-    strangers: tuple[Stranger, ...] = ()
-    places: Collection[tuple[str, str]] = ()
+    """Our beacons that were looped back, by interface and mode."""
+    nodes: tuple[NearbyNode, ...] = ()
+    senders: Collection[tuple[str, str]] = ()
     """Address and interface of all nodes that sent datagrams."""
     modes: Mapping[str, int] = field(default_factory=dict)
     """Datagrams of covey's nodes, by mode."""
-    strays: Mapping[str, tuple[str, str]] = field(default_factory=dict)
+    asymmetric_routes: Mapping[str, tuple[str, str]] = field(default_factory=dict)
     """Asymmetric routes: the incoming and outgoing interface of each address for which they differ."""
     listened: float = 0.0
-    """Seconds."""
+    """Listening time in seconds."""
     duplicate_addresses: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
-    """Own addresses that other hosts have too, and their MACs."""
-    queries_seen: int | None = None
+    """Our addresses that other hosts also use, and their MACs."""
+    igmp_queries: int | None = None
     """Number of IGMP queries heard; None if we lack permission to listen."""
     own_mac_frames: Collection[tuple[str, str]] = ()
     """Interfaces that received a frame with their own MAC, and its IPv4 source address."""
-    known_answers: Mapping[str, bool] = field(default_factory=dict)
-    """Known hosts on the LAN, and whether they answered ARP; asked only if no node was heard."""
+    arp_replies: Mapping[str, bool] = field(default_factory=dict)
+    """Known hosts on the LAN, and whether they answered ARP; tested only if no node was heard."""
 
 
-class Series(Value):
+class ProbeResults(Value):
     """How many datagrams were sent, and how many of them arrived."""
 
     sent: int = 0
     arrived: int = 0
     name: str = ""
-    """Identifies them at the other end."""
-    trips: tuple[float, ...] = ()
+    """The ID under which the responder counts them."""
+    round_trips: tuple[float, ...] = ()
     """Round-trip times, seconds."""
 
 
 class MulticastFacts(Value):
-    """What became of datagrams like those of topics between this host and another one."""
+    """The results of the multicast test between this host and another one."""
 
-    outbound: Series = Series()
-    inbound: Series = Series()
+    outbound: ProbeResults = ProbeResults()
+    inbound: ProbeResults = ProbeResults()
     is_flooded: bool | None = None
     """Whether a host got a group that it had not joined; None if neither host can see that."""
     is_wireless: bool = False
@@ -227,55 +227,55 @@ class MulticastFacts(Value):
 
 
 class PathFacts(Value):
-    """The path between this host and another one; what was not tested keeps its default."""
+    """The path between this host and another one; untested fields keep their defaults."""
 
     peer: str
     addresses: tuple[str, ...] | None = ()
     """What its name resolves to; None if the resolver did not answer."""
     target: str = ""
     """The address that was tested."""
-    near: tuple[str, ...] = ()
-    """Our interfaces on whose link it is."""
-    leaves_by: str | None = None
+    on_link: tuple[str, ...] = ()
+    """Our interfaces that share a link with it."""
+    egress_interface: str | None = None
     """The outgoing interface towards it; empty for none, None if unknown."""
     gateway: str = ""
     """The next hop towards it; empty if it is reached directly."""
-    known_link_address: str | None = None
-    """The MAC that our kernel sends them to; empty if no host answered ARP, None for unknown."""
-    is_dropped_here: bool = False
+    cached_mac: str | None = None
+    """Its MAC in our ARP cache; empty if no host answered ARP, None for unknown."""
+    is_dropped_locally: bool = False
     """Whether this host's own firewall drops packets to it before they leave."""
-    link_addresses: tuple[str, ...] = ()
+    macs: tuple[str, ...] = ()
     """MACs of all hosts on our link that claim its address."""
-    own_links: frozenset[str] = frozenset()
+    peer_macs: frozenset[str] = frozenset()
     """MACs of the peer, as it reports them."""
     networks: tuple[str, str] = ("", "")
     """Our address and the peer's, each with its prefix length; empty for unknown."""
     is_heard: bool = False
-    """Whether beacons of a node arrive from there."""
+    """Whether beacons arrive from that host."""
     tcp: str = "untried"
     """Result of a connection to the doctor's port: connected, refused, silent, unreachable or barred."""
     node_port: int = 0
     """TCP port of a node at that address; 0 for none."""
     node_tcp: str = "untried"
     """Result of a connection to that port."""
-    free_port_out: str = "untried"
-    """Result of a connection to a free port there, as nodes use it."""
-    free_port_in: str = ""
-    """Result of the peer's connection to a free port here; empty for unknown."""
-    udp: Series = Series()
+    ephemeral_out: str = "untried"
+    """Result of a connection to an ephemeral port on the peer, such as nodes use."""
+    ephemeral_in: str = ""
+    """Result of the peer's connection to an ephemeral port on this host; empty for unknown."""
+    udp: ProbeResults = ProbeResults()
     """Small datagrams that were echoed."""
-    udp_there: int | None = None
+    udp_at_peer: int | None = None
     """How many of them reached the other end; None for unknown."""
-    large: Series = Series()
+    large: ProbeResults = ProbeResults()
     """Datagrams as large as our interface allows, not fragmented."""
-    large_there: int | None = None
+    large_at_peer: int | None = None
     large_size: int = 0
-    """Bytes of such a packet."""
+    """The size of those packets in bytes."""
     own_mtu: int = 0
     """MTU of our interface, if it is less than `large_size`; else 0."""
     path_mtu: int = 0
     """The path MTU that routers report; 0 if unknown."""
-    fitting_size: int = 0
+    max_working_size: int = 0
     """Largest packet that came back, if those of `large_size` did not; 0 for unknown."""
     handshake: bool = False
     """Whether the other doctor answered over ZMTP."""
@@ -284,7 +284,7 @@ class PathFacts(Value):
     peer_has_secret: bool = False
     clock_offset: float = 0.0
     """The peer's clock minus ours, in seconds."""
-    beacons: Mapping[str, tuple[Series, Series]] | None = None
+    beacons: Mapping[str, tuple[ProbeResults, ProbeResults]] | None = None
     """Beacons to the peer and from it, by mode; None if they were not tested."""
     multicast: MulticastFacts | None = None
     """None if the peer is not on this host's link."""

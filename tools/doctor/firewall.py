@@ -16,9 +16,9 @@ from covey.system.advice import NETWORK_ACCESS
 from covey.system.interface import Hardware, Interface
 
 from .facts import MDNS_PORT, Finding, FirewallFacts, Verdict, fault, note, ok
-from .link_layer import link_addresses
+from .link_layer import resolve_macs
 from .routes import known_hosts, neighbour
-from .rules import CheckedPacket, Obstacle, obstacles
+from .rules import BlockingChain, SamplePacket, blocking_chains
 from .ruleset import LEGACY, read_ruleset
 
 _MDNS = {4: "224.0.0.251", 6: "ff02::fb"}
@@ -27,13 +27,13 @@ _KERNEL = Path("/proc/sys/net")
 _ADDRESS = re.compile(r'"([0-9a-f:.]*[:.][0-9a-f:.]+)"')
 """Matches addresses in nft's JSON, and possibly other strings with dots."""
 _MAC = re.compile(r'"[0-9a-f]{2}(:[0-9a-f]{2}){5}"')
-_NAMED = 64
+_MAX_NEIGHBOURS = 64
 """Maximum number of neighbours named in rules that are checked."""
 
 
 def inspect_firewall(interfaces: Sequence[Interface], port: int) -> FirewallFacts:
     """Return what the rules do to beacons and to messages between nodes."""
-    count, capacity = (_numbers(f"netfilter/nf_conntrack_{name}", 0)[0] for name in ("count", "max"))
+    count, capacity = (_read_sysctl(f"netfilter/nf_conntrack_{name}", 0)[0] for name in ("count", "max"))
     connections = (count, capacity)
     ruleset, is_partial = read_ruleset()
     if ruleset is None:
@@ -43,24 +43,24 @@ def inspect_firewall(interfaces: Sequence[Interface], port: int) -> FirewallFact
         [
             packet
             for one in interfaces
-            for packet in _packets(one, port, neighbour(one, named, is_last=is_last))
+            for packet in _sample_packets(one, port, neighbour(one, named, is_last=is_last))
         ]
         for is_last in (False, True)
     )
-    found, last = (obstacles(ruleset, each) for each in samples)
+    found, last = (blocking_chains(ruleset, each) for each in samples)
     everywhere = {each.what for each in last}
     # Other rules concern only a part of the network.
     found = [each for each in found if each.what in everywhere]
     known = {each.what for each in found}
-    barred = {}
+    blocked_hosts = {}
     hosts = known_hosts(interfaces)
-    macs = _link_addresses(hosts) if _MAC.search(ruleset) else {}
-    for one, host in list(_named_neighbours(interfaces, {*named, *hosts}))[:_NAMED]:
-        packets = [replace(each, link=macs.get(host, "")) for each in _packets(one, port, host)]
-        own = [each for each in obstacles(ruleset, packets) if each.what not in known]
+    macs = _resolve_all(hosts) if _MAC.search(ruleset) else {}
+    for one, host in list(_named_neighbours(interfaces, {*named, *hosts}))[:_MAX_NEIGHBOURS]:
+        packets = [replace(each, link=macs.get(host, "")) for each in _sample_packets(one, port, host)]
+        own = [each for each in blocking_chains(ruleset, packets) if each.what not in known]
         if own:
-            barred[host] = tuple(own)
-    return FirewallFacts(not is_partial, tuple(found), barred, connections)
+            blocked_hosts[host] = tuple(own)
+    return FirewallFacts(not is_partial, tuple(found), blocked_hosts, connections)
 
 
 def _named_neighbours(
@@ -79,20 +79,20 @@ def _named_neighbours(
                 continue
 
 
-def _link_addresses(hosts: Mapping[str, Interface]) -> dict[str, str]:
+def _resolve_all(hosts: Mapping[str, Interface]) -> dict[str, str]:
     """Resolve the MACs of all hosts concurrently."""
     with ThreadPoolExecutor(len(hosts) or 1) as threads:
-        answers = threads.map(link_addresses, hosts.values(), hosts)
+        answers = threads.map(resolve_macs, hosts.values(), hosts)
     return {host: macs[0] for host, macs in zip(hosts, answers, strict=True) if macs}
 
 
-def _packets(one: Interface, port: int, other: str) -> list[CheckedPacket]:
-    """Return the packets that nodes exchange with another host: beacons, and those to free ports."""
+def _sample_packets(one: Interface, port: int, other: str) -> list[SamplePacket]:
+    """Return the packets that nodes exchange with another host: beacons, and those to ephemeral ports."""
     packets = []
     group = MULTICAST_V4 if one.family == 4 else MULTICAST_V6
     for is_incoming in (True, False):
         ends = (other, one.address) if is_incoming else (one.address, other)
-        make = partial(CheckedPacket, source=ends[0], interface=one.name, is_incoming=is_incoming)
+        make = partial(SamplePacket, source=ends[0], interface=one.name, is_incoming=is_incoming)
         if one.broadcast:
             packets.append(make("udp", port, target=one.broadcast, kind="broadcast"))
         packets.append(make("udp", port, target=group, kind="multicast"))
@@ -100,100 +100,100 @@ def _packets(one: Interface, port: int, other: str) -> list[CheckedPacket]:
         if one.family == 4 and one.hardware == Hardware.ETHERNET:
             packets.append(make("arp", 0, target=ends[1]))
         # Nodes use ephemeral ports from this range.
-        first, last = _numbers("ipv4/ip_local_port_range", 32768, 60999)
-        free = (first, (first + last) // 2, last)
-        packets += [make("tcp", each, target=ends[1]) for each in free]
-        packets.append(make("udp", free[1], target=ends[1]))
+        first, last = _read_sysctl("ipv4/ip_local_port_range", 32768, 60999)
+        ephemeral = (first, (first + last) // 2, last)
+        packets += [make("tcp", each, target=ends[1]) for each in ephemeral]
+        packets.append(make("udp", ephemeral[1], target=ends[1]))
     return packets
 
 
-def _numbers(name: str, *usual: int) -> tuple[int, ...]:
+def _read_sysctl(name: str, *defaults: int) -> tuple[int, ...]:
     """Return the numbers in a sysctl setting."""
     try:
         return tuple(map(int, (_KERNEL / name).read_text().split()))
     except (OSError, ValueError):
-        return usual
+        return defaults
 
 
-def judge_firewall(facts: FirewallFacts, port: int) -> list[Finding]:
-    """Return the findings."""
+def diagnose_firewall(facts: FirewallFacts, port: int) -> list[Finding]:
+    """Return findings about chains that drop covey's packets, and about a full conntrack table."""
     if NETWORK_ACCESS is not None:
         return [note("firewall", *NETWORK_ACCESS)]
-    findings = [*_chains(facts.obstacles, port), *_barred(facts)]
+    findings = [*_chain_findings(facts.blocking_chains, port), *_blocked_hosts(facts)]
     if not facts.is_readable:
-        remedy = "run as root, with `nft` (and `iptables-legacy-save`, if it is used) installed, to have them checked"
+        remedy = "to check them, run as root with `nft` installed (and `iptables-legacy-save`, if in use)"
         findings.append(note("firewall", "firewall: not all rules can be read", remedy))
     elif not findings:
-        findings.append(ok("firewall", "firewall: no rule of this host drops covey's packets"))
+        findings.append(ok("firewall", "firewall: no rule on this host drops covey's packets"))
     count, capacity = facts.connections
     if capacity and count >= capacity:
-        text = f"the firewall's connection table is full ({count}), so new connections are dropped"
+        text = f"the firewall's conntrack table is full ({count}), so new connections are dropped"
         remedy = f"sysctl -w net.netfilter.nf_conntrack_max={4 * capacity}"
         findings.append(fault("firewall", text, remedy))
     return findings
 
 
-def _chains(obstacles: Sequence[Obstacle], beacons: int) -> Iterator[Finding]:
+def _chain_findings(blocking_chains: Sequence[BlockingChain], beacons: int) -> Iterator[Finding]:
     """Report what each chain drops from all hosts."""
-    chains: dict[tuple[str, str, int], list[Obstacle]] = {}
-    for each in obstacles:
+    chains: dict[tuple[str, str, int], list[BlockingChain]] = {}
+    for each in blocking_chains:
         chains.setdefault(each.what[:3], []).append(each)
     for (where, protocol, port), found in chains.items():
         if port == MDNS_PORT:
-            what = "mDNS (UDP port 5353), by which nodes are found if beacons do not work"
+            what = "mDNS (UDP port 5353), the fallback for beacons"
         elif port == beacons:
             what = f"{f'{found[0].packet.kind} to ' if len(found) == 1 else ''}UDP port {port}"
         elif protocol == "arp":
-            what = "ARP, by which hosts on a LAN find each other"
+            what = "ARP"
         elif port:
-            what = "UDP to free ports, where nodes exchange announcements"
+            what = "UDP to ephemeral ports, where nodes exchange announcements"
         else:
-            what = "TCP to free ports, where nodes accept connections"
-        how = "only lets through what a rule accepts, so not" if found[0].is_policy else "drops"
+            what = "TCP to ephemeral ports, where nodes accept connections"
+        how = "has a drop policy and no rule that accepts" if found[0].is_policy else "drops"
         ports = port if port in (MDNS_PORT, beacons) else "1024-65535"
         yield Finding(
             "firewall",
             Verdict.FAULT if protocol in ("arp", "tcp") or port == beacons else Verdict.WARNING,
             f"the firewall's chain {where} {how} {what}",
-            _accept(where, protocol, str(ports)),
+            _accept_ports_command(where, protocol, str(ports)),
         )
 
 
-def _barred(facts: FirewallFacts) -> Iterator[Finding]:
+def _blocked_hosts(facts: FirewallFacts) -> Iterator[Finding]:
     """Report chains that drop packets of individual neighbours."""
-    for host, found_there in facts.barred.items():
-        chains: dict[str, list[Obstacle]] = {}
-        for each in found_there:
+    for host, host_chains in facts.blocked_hosts.items():
+        chains: dict[str, list[BlockingChain]] = {}
+        for each in host_chains:
             chains.setdefault(each.where, []).append(each)
         for where, found in chains.items():
             protocols = " and ".join(sorted({each.packet.protocol.upper() for each in found}))
-            way, end = ("from", "saddr") if found[0].packet.is_incoming else ("to", "daddr")
+            direction, end = ("from", "saddr") if found[0].packet.is_incoming else ("to", "daddr")
             yield fault(
                 "firewall",
-                f"the firewall's chain {where} drops {protocols} {way} {host}, a neighbour",
-                _accept_host(where, found[0].packet.family, end, host),
+                f"the firewall's chain {where} drops {protocols} {direction} {host} on the LAN",
+                _accept_host_command(where, found[0].packet.family, end, host),
             )
 
 
-def _accept(where: str, protocol: str, ports: str) -> str:
+def _accept_ports_command(where: str, protocol: str, ports: str) -> str:
     """Return the command that accepts packets to ports in a chain."""
-    if old := _old_command(where):
-        return f"{old} -p {protocol} --dport {ports.replace('-', ':')} -j ACCEPT"
+    if legacy := _legacy_command(where):
+        return f"{legacy} -p {protocol} --dport {ports.replace('-', ':')} -j ACCEPT"
     if protocol == "arp":
         return f"nft insert rule {where} {'' if where.startswith('arp') else 'ether type arp '}accept"
     return f"nft insert rule {where} {protocol} dport {ports} accept"
 
 
-def _accept_host(where: str, family: str, end: str, host: str) -> str:
+def _accept_host_command(where: str, family: str, end: str, host: str) -> str:
     """Return the command that accepts packets from or to a host in a chain."""
-    if old := _old_command(where):
-        return f"{old} {'-s' if end == 'saddr' else '-d'} {host} -j ACCEPT"
+    if legacy := _legacy_command(where):
+        return f"{legacy} {'-s' if end == 'saddr' else '-d'} {host} -j ACCEPT"
     return (
         f"nft insert rule {where} {f'arp {end} ip' if family == 'arp' else f'{family} {end}'} {host} accept"
     )
 
 
-def _old_command(where: str) -> str:
+def _legacy_command(where: str) -> str:
     """Return the start of the iptables command for a chain that nft does not know; empty for nft's own."""
     family, table, chain = where.split()
     if not table.startswith(LEGACY):

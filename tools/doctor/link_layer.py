@@ -41,7 +41,7 @@ _ZERO_MAC = bytes(6)
 _ARP_TRIES = 2
 _ARP_TIMEOUT = 0.15
 """Seconds to wait for replies to each request."""
-_ARP_ANSWERS = 64
+_MAX_ARP_REPLIES = 64
 
 
 def packet_socket(protocol: int = 0) -> socket.socket:
@@ -55,22 +55,22 @@ def packet_socket(protocol: int = 0) -> socket.socket:
     return open_socket(socket.AF_PACKET, socket.SOCK_DGRAM, socket.htons(protocol))
 
 
-def others_with(interfaces: Iterable[Interface]) -> dict[str, tuple[str, ...]]:
+def find_address_conflicts(interfaces: Iterable[Interface]) -> dict[str, tuple[str, ...]]:
     """Return this host's addresses that other hosts also use, with their MACs. Blocks briefly.
 
     Non-Ethernet interfaces, those that we may not open, and replies from this host's other NICs are skipped.
     """
     found = {}
-    own = own_link_addresses()
+    own = own_macs()
     for one in interfaces:
         if one.family == 4 and one.hardware == Hardware.ETHERNET:
-            others = [mac for mac in link_addresses(one, one.address, is_own=True) if mac not in own]
+            others = [mac for mac in resolve_macs(one, one.address, is_own=True) if mac not in own]
             if others:
                 found[one.address] = tuple(others)
     return found
 
 
-def own_link_addresses() -> frozenset[str]:
+def own_macs() -> frozenset[str]:
     """Return the MACs of those of this host's interfaces that we may open."""
     found = set()
     for name in {one.name for one in list_interfaces()}:
@@ -83,8 +83,8 @@ def own_link_addresses() -> frozenset[str]:
     return frozenset(mac.hex(":") for mac in found - {_ZERO_MAC})
 
 
-def words_of(path: str) -> list[list[str]]:
-    """Return the words of each line of a file, without comments; nothing if it cannot be read."""
+def read_columns(path: str) -> list[list[str]]:
+    """Split each line of a file into columns, without comments; return an empty list if it cannot be read."""
     try:
         lines = Path(path).read_text(errors="replace").splitlines()
     except OSError:
@@ -92,20 +92,20 @@ def words_of(path: str) -> list[list[str]]:
     return [line.partition("#")[0].split() for line in lines]
 
 
-def known_link_address(address: str) -> str | None:
+def cached_mac(address: str) -> str | None:
     """Return the MAC that the kernel uses for a neighbour; empty if it has none, None for unknown."""
-    rows = words_of("/proc/net/arp")
+    rows = read_columns("/proc/net/arp")
     return next((row[3] for row in rows[1:] if row[0] == address and row[2] != "0x0"), "") if rows else None
 
 
-def link_addresses(
-    interface: Interface, address: str, *, is_own: bool = False, patience: float = _ARP_TIMEOUT
+def resolve_macs(
+    interface: Interface, address: str, *, is_own: bool = False, timeout: float = _ARP_TIMEOUT
 ) -> tuple[str, ...]:
     """Return the MACs of all hosts on a link that claim an IPv4 address. Blocks briefly.
 
     Args:
-        is_own: ask with a probe (RFC 5227), which does not change the ARP tables of other hosts.
-        patience: seconds to wait for replies to each of two requests.
+        is_own: send an ARP probe (RFC 5227), which does not change the ARP tables of other hosts.
+        timeout: seconds to wait for replies to each of two requests.
     """
     try:
         link = packet_socket(_ARP)
@@ -114,13 +114,13 @@ def link_addresses(
     with link:
         try:
             link.bind((interface.name, _ARP))
-            return _ask_arp(link, interface, address, is_own=is_own, patience=patience)
+            return _send_arp_request(link, interface, address, is_own=is_own, timeout=timeout)
         except OSError:
             return ()
 
 
-def _ask_arp(
-    link: socket.socket, interface: Interface, address: str, *, is_own: bool, patience: float
+def _send_arp_request(
+    link: socket.socket, interface: Interface, address: str, *, is_own: bool, timeout: float
 ) -> tuple[str, ...]:
     own = link.getsockname()[4]
     target = socket.inet_aton(address)
@@ -129,17 +129,17 @@ def _ask_arp(
     found: dict[str, None] = {}
     for _ in range(_ARP_TRIES):
         link.sendto(request, (interface.name, _ARP, 0, 0, _BROADCAST_MAC))
-        deadline = time.monotonic() + patience
-        while len(found) < _ARP_ANSWERS and (left := deadline - time.monotonic()) > 0:
+        deadline = time.monotonic() + timeout
+        while len(found) < _MAX_ARP_REPLIES and (left := deadline - time.monotonic()) > 0:
             if not select.select([link], [], [], left)[0]:
                 break
-            mac = _arp_answer(link.recv(2048), target)
+            mac = _parse_arp_reply(link.recv(2048), target)
             if mac is not None and mac != own:
                 found[mac.hex(":")] = None
     return tuple(found)
 
 
-def _arp_answer(frame: bytes, target: bytes) -> bytes | None:
+def _parse_arp_reply(frame: bytes, target: bytes) -> bytes | None:
     """Return the MAC in an ARP reply for an address; None for other frames."""
     if len(frame) < _ARP_LAYOUT.size:
         return None
@@ -147,22 +147,20 @@ def _arp_answer(frame: bytes, target: bytes) -> bytes | None:
     return bytes(mac) if (protocol, kind, address) == (_IPV4, _ARP_REPLY, target) else None
 
 
-HEADERS = 28
+_PING_HEADER_SIZE = 28
 """IP and ICMP header size in bytes."""
 _ECHO_LAYOUT = struct.Struct("!BBHHH8sH")
 _ECHO_REQUEST, _ECHO_REPLY = 8, 0
-_ECHO_GAP = 0.01
+_PING_INTERVAL = 0.01
 """Seconds between packets for the same host."""
 
 
-def ping(
-    targets: Collection[str], sizes: Sequence[int], patience: float = 1.0
-) -> dict[str, dict[int, float]]:
+def ping(targets: Collection[str], sizes: Sequence[int], timeout: float = 1.0) -> dict[str, dict[int, float]]:
     """Ping hosts; return the round-trip time of each reply, by host and position.
 
     Args:
-        sizes: bytes of each packet with its headers; the result names positions in this list.
-        patience: seconds to wait after the last one.
+        sizes: bytes of each packet with its headers; the result is keyed by position in this list.
+        timeout: seconds to wait after the last one.
 
     Returns:
         An empty dict if sending echoes is not permitted.
@@ -177,15 +175,15 @@ def ping(
     sent: dict[tuple[str, int], float] = {}
     with icmp:
         for position, size in enumerate(sizes):
-            packet = _echo_request(cookie, position, size - HEADERS)
+            packet = _echo_request(cookie, position, size - _PING_HEADER_SIZE)
             for target in found:
                 sent[target, position] = time.monotonic()
                 try:
                     icmp.sendto(packet, (target, 0))
                 except OSError:
                     continue  # it counts as lost
-            _collect_echoes(icmp, cookie, sent, found, time.monotonic() + _ECHO_GAP)
-        _collect_echoes(icmp, cookie, sent, found, time.monotonic() + patience)
+            _collect_echoes(icmp, cookie, sent, found, time.monotonic() + _PING_INTERVAL)
+        _collect_echoes(icmp, cookie, sent, found, time.monotonic() + timeout)
     return found
 
 
@@ -228,8 +226,8 @@ def _collect_echoes(
             packet = packet[(packet[0] & 0x0F) * 4 :]
         if len(packet) < _ECHO_LAYOUT.size:
             continue
-        kind, _, _, _, _, shown, position = _ECHO_LAYOUT.unpack_from(packet)
-        if kind == _ECHO_REPLY and shown == cookie and (source, position) in sent:
+        kind, _, _, _, _, echoed_cookie, position = _ECHO_LAYOUT.unpack_from(packet)
+        if kind == _ECHO_REPLY and echoed_cookie == cookie and (source, position) in sent:
             found[source].setdefault(position, time.monotonic() - sent[source, position])
 
 
@@ -241,7 +239,7 @@ _INSTRUCTION = struct.Struct("=HBBI")
 _LINK_HEADER = 0xFFE00000
 """Offset of the link-layer header (SKF_LL_OFF, linux/filter.h)."""
 _LOAD, _LOAD_HALF, _JUMP_EQUAL, _RETURN = 0x20, 0x28, 0x15, 0x06
-_MAX_MIRRORED = 64
+_MAX_OWN_FRAMES = 64
 
 
 @contextmanager
@@ -272,7 +270,7 @@ def _handle_own_frame(link: socket.socket, name: str, seen: set[tuple[str, str]]
     except OSError:
         return
     source = packet[_SOURCE]
-    if len(source) == 4 and any(source) and len(seen) < _MAX_MIRRORED:
+    if len(source) == 4 and any(source) and len(seen) < _MAX_OWN_FRAMES:
         # A bridge's own queries come from 0.0.0.0.
         seen.add((name, socket.inet_ntoa(source)))
 

@@ -11,7 +11,7 @@ from covey.system.files import in_shell
 from .facts import Finding, fault, ok, warning
 
 
-def judge_membership(trust: Trust, now: float) -> list[Finding]:
+def diagnose_membership(trust: Trust, now: float) -> list[Finding]:
     """Check this machine's certificate at Unix time `now`; meshes without certificates have no findings."""
     certificate = trust.certificate
     if certificate is None:

@@ -25,7 +25,7 @@ from covey.transports.multicast.endpoint import MulticastEndpoint, group_endpoin
 from covey.transports.multicast.group import GroupReceiver, GroupSender
 from covey.transports.transport import StreamOptions
 
-from .facts import MulticastFacts, Series
+from .facts import MulticastFacts, ProbeResults
 from .link_layer import multicast_sniffer, sniffed_groups
 from .protocol import MAGIC
 
@@ -152,8 +152,8 @@ async def examine_multicast(request: Request, interface: Interface, target: str)
         return MulticastFacts(error=str(error))
     seen = [int(count) for count in (flooded, there["flooded"]) if count is not None]
     return MulticastFacts(
-        outbound=Series(_COUNT, min(int(there["arrived"]), _COUNT)),
-        inbound=Series(_COUNT, min(arrived, _COUNT)),
+        outbound=ProbeResults(_COUNT, min(int(there["arrived"]), _COUNT)),
+        inbound=ProbeResults(_COUNT, min(arrived, _COUNT)),
         is_flooded=max(seen) > _COUNT // 2 if seen else None,
         is_wireless=bool(is_wireless(interface) or joined["wireless"]),
     )
@@ -163,7 +163,7 @@ async def examine_multicast(request: Request, interface: Interface, target: str)
 def unwanted_topics(interfaces: Sequence[Interface]) -> Iterator[Counter[str]]:
     """Count, by interface, the IPv4 datagrams of topics that arrive for groups which this host has not joined.
 
-    The counts are there after the context has ended. Bridges are skipped, since their guests may have joined.
+    The counts are available after the context exits. Bridges are skipped, since their guests may have joined.
     """
     counts: Counter[str] = Counter()
     plain = {one.name: one for one in interfaces if one.family == 4 and not one.ports}
@@ -178,7 +178,7 @@ def unwanted_topics(interfaces: Sequence[Interface]) -> Iterator[Counter[str]]:
 
 
 def _joined_groups() -> set[str]:
-    """Return the IPv4 groups that this host has joined; none if the system does not tell."""
+    """Return the IPv4 groups that this host has joined; none if the system does not report them."""
     try:
         lines = Path("/proc/net/igmp").read_text(encoding="ascii", errors="replace").splitlines()
     except OSError:

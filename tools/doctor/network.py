@@ -12,16 +12,16 @@ from covey.discovery.beacon.codec import BeaconCodec
 from covey.tools.options import MeshOptions
 from covey.values import Value
 
-from .asking import examine_path, visit
 from .beacon_listener import BeaconListener
+from .diagnose_lan import diagnose_lan, diagnose_neighbours
+from .diagnose_multicast import diagnose_unwanted
+from .diagnose_path import diagnose_neighbour_paths, diagnose_path
 from .facts import Finding, HostFacts, LanFacts
-from .judge_lan import judge_lan, judge_neighbours
-from .judge_multicast import judge_unwanted
-from .judge_path import judge_path, judge_visits
-from .link_layer import IGMP_QUERY, igmp_messages, others_with, own_mac_frames
-from .membership import judge_membership
+from .link_layer import IGMP_QUERY, find_address_conflicts, igmp_messages, own_mac_frames
+from .membership import diagnose_membership
 from .multicast import unwanted_topics
-from .routes import known_answers, silent_hosts, strays
+from .probe_path import examine_path, probe_neighbours
+from .routes import arp_replies, asymmetric_routes, silent_hosts
 
 
 class OwnMesh(Value):
@@ -57,42 +57,46 @@ def own_mesh(options: MeshOptions) -> OwnMesh:
     key = choice.derive("doctor", mesh) if isinstance(choice, Secret) else None
     if trust is None:
         return OwnMesh(mesh)
-    return OwnMesh(mesh, trust.beacons(), key, trust.has_long_term_keys, judge_membership(trust, time.time()))
+    return OwnMesh(
+        mesh, trust.beacons(), key, trust.has_long_term_keys, diagnose_membership(trust, time.time())
+    )
 
 
 async def examine_network(
     ours: OwnMesh, peer: str | None, wait: float, host: HostFacts, known: Sequence[Finding]
 ) -> list[Finding]:
-    """Return the findings."""
+    """Listen on the LAN, probe `peer` and some neighbours, and return the findings."""
     used = host.used
     async with BeaconListener(used, ours.codec) as listener:
         with unwanted_topics(used) as unwanted:
             facts = await _listen(listener, wait, has_peer=peer is not None)
-        findings = judge_lan(facts, {row.interface.address for row in host.candidates})
+        findings = diagnose_lan(facts, {row.interface.address for row in host.candidates})
         is_open = ours.codec is None
-        findings += judge_neighbours(facts, host, ours.mesh, is_open=is_open, has_keys=ours.has_keys)
-        findings += judge_unwanted(unwanted, suggests_test=peer is None and bool(facts.strangers))
-        others = facts.strangers or silent_hosts(used, facts.known_answers)
+        findings += diagnose_neighbours(facts, host, ours.mesh, is_open=is_open, has_keys=ours.has_keys)
+        findings += diagnose_unwanted(unwanted, suggests_test=peer is None and bool(facts.nodes))
+        others = facts.nodes or silent_hosts(used, facts.arp_replies)
         if peer is not None:
             path = await examine_path(peer, listener, used, ours.key, dict(host.mtus), others)
-            findings += judge_path(path)
+            findings += diagnose_path(path)
             others = tuple(each for each in others if each.address not in (path.addresses or ()))
-        return findings + judge_visits(await visit(others, listener, used, host.mtus), [*known, *findings])
+        return findings + diagnose_neighbour_paths(
+            await probe_neighbours(others, listener, used, host.mtus), [*known, *findings]
+        )
 
 
 async def _listen(listener: BeaconListener, wait: float, *, has_peer: bool) -> LanFacts:
-    """Return the observations; if there was no node, also which known hosts answer."""
+    """Listen for nodes; if none is heard, also check which known hosts answer ARP."""
     used = listener.interfaces
-    with igmp_messages() as igmp, own_mac_frames(used) as mirrored:
+    with igmp_messages() as igmp, own_mac_frames(used) as own_frames:
         facts = await listener.listen(wait)
-    duplicate_addresses = await asyncio.to_thread(others_with, used)
-    lost = await asyncio.to_thread(strays, facts.places)
-    present = await known_answers(used) if not has_peer and not facts.strangers else {}
+    duplicate_addresses = await asyncio.to_thread(find_address_conflicts, used)
+    asymmetric = await asyncio.to_thread(asymmetric_routes, facts.senders)
+    present = await arp_replies(used) if not has_peer and not facts.nodes else {}
     return replace(
         facts,
-        queries_seen=None if igmp is None else igmp[IGMP_QUERY],
+        igmp_queries=None if igmp is None else igmp[IGMP_QUERY],
         duplicate_addresses=duplicate_addresses,
-        strays=lost,
-        own_mac_frames=mirrored,
-        known_answers=present,
+        asymmetric_routes=asymmetric,
+        own_mac_frames=own_frames,
+        arp_replies=present,
     )

@@ -24,45 +24,45 @@ from covey.transports.tipc.availability import probe as probe_tipc
 
 from .facts import HostFacts, Queue
 from .firewall import inspect_firewall
-from .routes import detours, leaves_by
+from .routes import egress_interface, misroutes
 from .ruleset import run
 
 _NET = Path("/sys/class/net")
 _IPV4 = Path("/proc/sys/net/ipv4/conf")
-_OWNERS = 8
+_MAX_OWNERS = 8
 
 
 def inspect_host(pins: Sequence[str]) -> HostFacts:
     """Collect all facts that need no network traffic, which excludes name resolution. Blocks briefly."""
     rows = list_interfaces()
-    pin_error = ""
+    selection_error = ""
     try:
         candidates = choose(rows, pins)
     except InterfaceError as error:
-        candidates, pin_error = choose(rows), str(error)
+        candidates, selection_error = choose(rows), str(error)
     used = [one.interface for one in candidates if one.is_used]
     tipc = probe_tipc()
     return HostFacts(
         candidates=tuple(candidates),
-        pin_error=pin_error,
+        selection_error=selection_error,
         without_carrier=tuple(
             row.name for row in rows if row.has(Flag.UP) and not row.has(Flag.RUNNING | Flag.LOOPBACK)
         ),
         join_errors=_join_errors(used),
-        mtus={row.name: mtu for row in rows if (mtu := _number(_NET / row.name / "mtu")) is not None},
+        mtus={row.name: mtu for row in rows if (mtu := _read_int(_NET / row.name / "mtu")) is not None},
         port=PORT,
         port_error=_port_error(PORT, {row.family for row in used}),
-        port_owners=_owners(PORT),
+        port_owners=_port_owners(PORT),
         firewall=inspect_firewall(used, PORT),
         queues=queues(row.name for row in used),
         has_multicast_route=bool(source_towards((socket.AF_INET, (MULTICAST_V4, PORT)))),
-        multicast_way=leaves_by(MULTICAST_V4) or "",
+        multicast_interface=egress_interface(MULTICAST_V4) or "",
         arp_ignore=_arp_ignore(used),
         broadcasts=_broadcasts(used),
         host_name=socket.gethostname(),
         has_loopback=any(row.has(Flag.LOOPBACK) and row.has(Flag.UP) for row in rows),
         has_local_address=any(row.address == "127.0.0.1" for row in rows),
-        detours=detours(used),
+        misroutes=misroutes(used),
         snooping_bridges=_snooping_bridges(),
         now=time.time(),
         file_limit=file_limit(),  # The command line has raised it as far as a node could.
@@ -83,8 +83,8 @@ def _port_error(port: int, families: Collection[int]) -> str:
     return ""
 
 
-def _owners(port: int) -> tuple[str, ...]:
-    """Return the programs that use the UDP port, as far as we have permission to see them."""
+def _port_owners(port: int) -> tuple[str, ...]:
+    """Return the programs that use the UDP port, if we have permission to see them."""
     wanted = {f"socket:[{inode}]" for table in ("udp", "udp6") for inode in _inodes(table, port)}
     found = []
     for process in Path("/proc").glob("[0-9]*") if wanted else ():
@@ -94,7 +94,7 @@ def _owners(port: int) -> tuple[str, ...]:
                 found.append(f"{(process / 'comm').read_text().strip()} ({process.name})")
         except OSError:
             continue
-    return tuple(found[:_OWNERS])
+    return tuple(found[:_MAX_OWNERS])
 
 
 def _inodes(table: str, port: int) -> list[str]:
@@ -124,7 +124,7 @@ def _arp_ignore(interfaces: Sequence[Interface]) -> dict[str, int]:
     """Return each interface's effective `arp_ignore`, the larger of its own and the global one, if it is nonzero."""
     found = {}
     for name in {one.name for one in interfaces if one.family == 4}:
-        value = max(_number(_IPV4 / each / "arp_ignore") or 0 for each in ("all", name))
+        value = max(_read_int(_IPV4 / each / "arp_ignore") or 0 for each in ("all", name))
         if value:
             found[name] = value
     return found
@@ -151,11 +151,11 @@ def _snooping_bridges() -> tuple[str, ...]:
     return tuple(
         folder.parent.name
         for folder in folders
-        if _number(folder / "multicast_snooping") == 1 and _number(folder / "multicast_querier") == 0
+        if _read_int(folder / "multicast_snooping") == 1 and _read_int(folder / "multicast_querier") == 0
     )
 
 
-def _number(path: Path) -> int | None:
+def _read_int(path: Path) -> int | None:
     try:
         return int(path.read_text())
     except (OSError, ValueError):
@@ -166,7 +166,7 @@ def queues(names: Iterable[str]) -> tuple[Queue, ...]:
     """Return the queues and filters of `tc` on these interfaces; nothing if it is not installed."""
     wanted = set(names)
     found = []
-    for row in _rows("qdisc", "show"):
+    for row in _tc_rows("qdisc", "show"):
         name, kind, options = str(row.get("dev")), str(row.get("kind")), row.get("options")
         if name in wanted and isinstance(options, dict) and kind in ("netem", "tbf"):
             found.append(
@@ -179,14 +179,14 @@ def queues(names: Iterable[str]) -> tuple[Queue, ...]:
                 )
             )
     for name in sorted(wanted):
-        for way in ("ingress", "egress"):
-            if any(_drops(row) for row in _rows("filter", "show", "dev", name, way)):
+        for direction in ("ingress", "egress"):
+            if any(_drops(row) for row in _tc_rows("filter", "show", "dev", name, direction)):
                 found.append(Queue(name, "filter"))
                 break
     return tuple(found)
 
 
-def _rows(*words: str) -> Iterator[dict[str, Any]]:
+def _tc_rows(*words: str) -> Iterator[dict[str, Any]]:
     try:
         rows = json.loads(run("tc", "-json", *words) or "[]")
     except ValueError:
@@ -211,14 +211,14 @@ def _drops(entry: object) -> bool:
     return (isinstance(action, dict) and action.get("type") == "drop") or any(map(_drops, entry.values()))
 
 
-_LOOK_UP_TIME = 3.0
+_DNS_TIMEOUT = 3.0
 """DNS timeout in seconds."""
 
 
-async def look_up(name: str, patience: float = _LOOK_UP_TIME) -> tuple[str, ...] | None:
+async def look_up(name: str, timeout: float = _DNS_TIMEOUT) -> tuple[str, ...] | None:
     """Return the addresses of a host, with their zones; None if the resolver did not answer in time."""
     try:
-        async with asyncio.timeout(patience):
+        async with asyncio.timeout(timeout):
             found = await lookup(name, 0)
     except TimeoutError:
         return None

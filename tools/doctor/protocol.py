@@ -40,7 +40,7 @@ from covey.system.datagrams import forbid_fragments
 from covey.system.sockets import open_socket
 from covey.transports.udp.sockets import socket_address
 
-from .facts import Series
+from .facts import ProbeResults
 
 PORT: Final = 5669
 """TCP and UDP port where a doctor answers."""
@@ -91,23 +91,23 @@ def proof(key: bytes | None, role: bytes, nonce: str) -> str:
 
 TIMEOUT = 3.0
 """Timeout in seconds for connecting, and for each message."""
-_HEADERS, _STAMP = 40, 12
+_TCP_HEADER_SIZE, _TIMESTAMP_SIZE = 40, 12
 """Bytes of IPv4 and TCP headers, and of the TCP timestamp option."""
 _MAX_RESULT = 32
 """Maximum length of a reported connection result."""
-_Visitor = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
+_ClientHandler = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
 
 
-def any_address(kind: socket.SocketKind, port: int = 0) -> socket.socket:
+def bind_any(kind: socket.SocketKind, port: int = 0) -> socket.socket:
     """Return a socket bound to a port on all addresses, IPv4 and IPv6 if the machine has both.
 
     Raises:
         OSError: the port is in use.
     """
-    both = socket.has_dualstack_ipv6()
-    bound = open_socket(socket.AF_INET6 if both else socket.AF_INET, kind)
+    is_dual_stack = socket.has_dualstack_ipv6()
+    bound = open_socket(socket.AF_INET6 if is_dual_stack else socket.AF_INET, kind)
     try:
-        if both:
+        if is_dual_stack:
             bound.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
         bound.bind(("", port))
     except OSError:
@@ -130,38 +130,38 @@ async def try_connect(host: str, port: int) -> tuple[str, int]:
         return "silent", 0
     except OSError as error:
         return _outcome(error), 0
-    agreed = _agreed_size(writer.get_extra_info("socket")) if ":" not in host else 0
+    negotiated = _negotiated_size(writer.get_extra_info("socket")) if ":" not in host else 0
     writer.close()
-    return "connected", agreed
+    return "connected", negotiated
 
 
-def _agreed_size(connection: socket.socket) -> int:
+def _negotiated_size(connection: socket.socket) -> int:
     """Return the packet size with all headers; TCP_INFO contains whether packets have timestamps (tcp(7))."""
     if not hasattr(socket, "TCP_INFO"):
         return 0
     try:
         segment = connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG)
-        has_stamps = connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 8)[5] & 1
+        has_timestamps = connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 8)[5] & 1
     except OSError:
         return 0
-    return segment + _HEADERS + _STAMP * has_stamps
+    return segment + _TCP_HEADER_SIZE + _TIMESTAMP_SIZE * has_timestamps
 
 
 @asynccontextmanager
-async def open_free_port(greet: _Visitor | None = None) -> AsyncIterator[int]:
+async def listen_on_ephemeral_port(on_client: _ClientHandler | None = None) -> AsyncIterator[int]:
     """Listen on an ephemeral port and yield it. By default, each client gets a connection back."""
-    server = await asyncio.start_server(greet or _connect_back, sock=any_address(socket.SOCK_STREAM))
+    server = await asyncio.start_server(on_client or _connect_back, sock=bind_any(socket.SOCK_STREAM))
     async with server:
         yield server.sockets[0].getsockname()[1]
 
 
 async def connect_both_ways(host: str, port: int) -> tuple[str, str]:
-    """Connect to a free port there, and have that host connect to one here; return both results, empty for unknown."""
+    """Connect to a responder's ephemeral port and have it connect back; return both results, empty if unknown."""
 
-    async def greet(_: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def on_client(_: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         writer.close()
 
-    async with open_free_port(greet) as own:
+    async with listen_on_ephemeral_port(on_client) as own:
         try:
             async with asyncio.timeout(TIMEOUT):
                 reader, writer = await asyncio.open_connection(host, port)
@@ -201,13 +201,13 @@ def _outcome(error: OSError) -> str:
 
 
 _MAX_DATAGRAM = 65535
-_GAP = 0.02
+_ECHO_INTERVAL = 0.02
 """Seconds between datagrams of a series."""
-_SERIES_KEPT = 256
-_NUMBER_AT = len(MAGIC) + SERIES_SIZE
+_MAX_SERIES = 256
+_NUMBER_OFFSET = len(MAGIC) + SERIES_SIZE
 
 
-class Echoes:
+class EchoServer:
     """Echoes datagrams that begin with `MAGIC`, and counts those of each series.
 
     Args:
@@ -227,46 +227,46 @@ class Echoes:
             try:
                 data, sender = await loop.sock_recvfrom(self._udp, _MAX_DATAGRAM)
                 if data.startswith(MAGIC):
-                    self._count(data[len(MAGIC) : _NUMBER_AT])
+                    self._count(data[len(MAGIC) : _NUMBER_OFFSET])
                     await loop.sock_sendto(self._udp, data, sender)
             except OSError:
                 continue  # the other end counts it as lost
 
     def _count(self, series: bytes) -> None:
-        if series not in self.arrived and len(self.arrived) >= _SERIES_KEPT:
+        if series not in self.arrived and len(self.arrived) >= _MAX_SERIES:
             del self.arrived[next(iter(self.arrived))]
         self.arrived[series] += 1
 
 
-async def ask_for_echoes(target: tuple[str, int], size: int, count: int, patience: float) -> Series:
+async def send_echo_requests(target: tuple[str, int], size: int, count: int, timeout: float) -> ProbeResults:
     """Send datagrams and wait for their echoes.
 
     Args:
         target: numeric address, with its zone if it has one, and port.
         size: bytes of each, without headers.
-        patience: seconds to wait after the last one.
+        timeout: seconds to wait after the last one.
     """
     loop = asyncio.get_running_loop()
     family = socket.AF_INET6 if ":" in target[0] else socket.AF_INET
     name = os.urandom(SERIES_SIZE)
-    trips: dict[int, float] = {}
+    round_trips: dict[int, float] = {}
     with open_socket(family, socket.SOCK_DGRAM) as udp:
         forbid_fragments(udp)
         try:
             udp.connect(socket_address(*target))
         except OSError:
-            return Series(count, 0)
-        listening = loop.create_task(_collect(udp, name, trips, count), name="echoes")
+            return ProbeResults(count, 0)
+        listening = loop.create_task(_collect(udp, name, round_trips, count), name="echoes")
         try:
             for number in range(count):
                 stamp = number.to_bytes(2, "big") + time.monotonic_ns().to_bytes(8, "big")
                 await _send(udp, (MAGIC + name + stamp).ljust(size, b"\0"))
-                await asyncio.sleep(_GAP)
-            await asyncio.wait([listening], timeout=patience)
+                await asyncio.sleep(_ECHO_INTERVAL)
+            await asyncio.wait([listening], timeout=timeout)
         finally:
             listening.cancel()
             await asyncio.wait([listening])
-    return Series(count, len(trips), name.hex(), tuple(trips.values()))
+    return ProbeResults(count, len(round_trips), name.hex(), tuple(round_trips.values()))
 
 
 def path_mtu(host: str, port: int) -> int:
@@ -287,15 +287,15 @@ async def _send(udp: socket.socket, datagram: bytes) -> None:
             raise
 
 
-async def _collect(udp: socket.socket, name: bytes, trips: dict[int, float], count: int) -> None:
-    while len(trips) < count:
+async def _collect(udp: socket.socket, name: bytes, round_trips: dict[int, float], count: int) -> None:
+    while len(round_trips) < count:
         try:
             data = await asyncio.get_running_loop().sock_recv(udp, _MAX_DATAGRAM)
         except OSError:
-            await asyncio.sleep(_GAP)
+            await asyncio.sleep(_ECHO_INTERVAL)
             continue
-        if len(data) >= _NUMBER_AT + 10 and data.startswith(MAGIC + name):
-            number = int.from_bytes(data[_NUMBER_AT : _NUMBER_AT + 2], "big")
-            sent = int.from_bytes(data[_NUMBER_AT + 2 : _NUMBER_AT + 10], "big")
+        if len(data) >= _NUMBER_OFFSET + 10 and data.startswith(MAGIC + name):
+            number = int.from_bytes(data[_NUMBER_OFFSET : _NUMBER_OFFSET + 2], "big")
+            sent = int.from_bytes(data[_NUMBER_OFFSET + 2 : _NUMBER_OFFSET + 10], "big")
             if number < count:
-                trips.setdefault(number, (time.monotonic_ns() - sent) / 1e9)
+                round_trips.setdefault(number, (time.monotonic_ns() - sent) / 1e9)

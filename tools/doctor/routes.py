@@ -17,8 +17,8 @@ from struct import Struct
 
 from msgspec.structs import replace
 
+from covey.discovery.nearby import NearbyNode
 from covey.discovery.reach import source_towards
-from covey.discovery.strangers import Stranger
 from covey.errors import ProtocolError
 from covey.system.interface import Flag, Hardware, Interface
 from covey.system.interfaces import interface_addresses
@@ -38,8 +38,8 @@ from covey.system.sockets import open_socket
 from covey.transports.udp.sockets import socket_address
 from covey.values import Value
 
-from .facts import Detour
-from .link_layer import link_addresses, packet_socket, words_of
+from .facts import Misroute
+from .link_layer import packet_socket, read_columns, resolve_macs
 
 _REQUEST = Struct("=IHHIIBBBBBBBBI")
 _ATTRIBUTE = Struct("=HH")
@@ -47,15 +47,15 @@ _ROUTE_SIZE = 12
 """Size of a route message header in bytes."""
 _NUMBER = Struct("=I")
 _ERROR = Struct("=i")
-_REFUSALS = {errno.EINVAL: "blackhole", errno.EACCES: "prohibit", errno.EHOSTUNREACH: "unreachable"}
+_REJECT_TYPES = {errno.EINVAL: "blackhole", errno.EACCES: "prohibit", errno.EHOSTUNREACH: "unreachable"}
 """Kinds of routes and rules that refuse packets, by their error codes."""
 _ANY_PORT = 9
 """Only for looking up routes; nothing is sent to it."""
-_STRAYS_ASKED = 64
+_MAX_ROUTE_LOOKUPS = 64
 """Maximum number of neighbours whose routes are looked up."""
 
 
-class Way(Value):
+class KernelRoute(Value):
     """The route of packets to an address."""
 
     interface: str = ""
@@ -66,16 +66,16 @@ class Way(Value):
     """`blackhole`, `prohibit` or `unreachable`, if a route or rule refuses them."""
 
 
-def leaves_by(address: str) -> str | None:
+def egress_interface(address: str) -> str | None:
     """Return the outgoing interface for an address; `lo` for this host's own.
 
     Empty if there is no route, None if the kernel does not answer.
     """
-    way = way_to(address)
-    return None if way is None else way.interface
+    route = route_to(address)
+    return None if route is None else route.interface
 
 
-def way_to(address: str, source: str = "") -> Way | None:
+def route_to(address: str, source: str = "") -> KernelRoute | None:
     """Return the route of packets to an address; None if the kernel does not answer.
 
     Args:
@@ -84,9 +84,9 @@ def way_to(address: str, source: str = "") -> Way | None:
     """
     if "%" in address:
         zone = address.partition("%")[2]
-        return Way(next((one.name for one in interface_addresses() if zone == str(one.index)), zone))
+        return KernelRoute(next((one.name for one in interface_addresses() if zone == str(one.index)), zone))
     if not hasattr(socket, "AF_NETLINK"):
-        return _way_by_source(address)
+        return _route_by_source(address)
     family = socket.AF_INET6 if ":" in address else socket.AF_INET
     ends = [
         (RTA_DST, ip_address(address).packed),
@@ -99,12 +99,12 @@ def way_to(address: str, source: str = "") -> Way | None:
     try:
         with open_socket(socket.AF_NETLINK, socket.SOCK_RAW) as kernel:
             kernel.sendto(request, (0, 0))  # the answer is ready when this returns
-            return _way(kernel.recv(8192))
+            return _decode_route(kernel.recv(8192))
     except (OSError, ProtocolError):
         return None
 
 
-def drops(address: str) -> bool:
+def is_dropped_locally(address: str) -> bool:
     """Whether this host's own firewall drops a datagram to another host, which Linux reports to the sender."""
     family = socket.AF_INET6 if ":" in address else socket.AF_INET
     with open_socket(family, socket.SOCK_DGRAM) as probe:
@@ -115,51 +115,51 @@ def drops(address: str) -> bool:
     return False
 
 
-def _way_by_source(address: str) -> Way:
+def _route_by_source(address: str) -> KernelRoute:
     """Return the route with only the interface, found by the source address of packets to `address`."""
     family = socket.AF_INET6 if ":" in address else socket.AF_INET
     source = source_towards((family, (address, _ANY_PORT)))
     if source == address:
-        return Way("lo")
+        return KernelRoute("lo")
     rows = interface_addresses() if source else []
-    return Way(next((one.name for one in rows if one.address == source), ""))
+    return KernelRoute(next((one.name for one in rows if one.address == source), ""))
 
 
-def strays(places: Iterable[tuple[str, str]]) -> dict[str, tuple[str, str]]:
+def asymmetric_routes(senders: Iterable[tuple[str, str]]) -> dict[str, tuple[str, str]]:
     """Find asymmetric routes: return the incoming and outgoing interface of each node for which they differ.
 
     Args:
-        places: IPv4 addresses, and the interfaces on which their packets arrived.
+        senders: IPv4 addresses, and the interfaces on which their packets arrived.
     """
     heard: dict[str, set[str]] = {}
-    for address, name in places:
+    for address, name in senders:
         if ":" not in address:
             heard.setdefault(address, set()).add(name)
     found = {}
-    for address in sorted(heard)[:_STRAYS_ASKED]:
-        way = leaves_by(address)
-        if way and way != "lo" and way not in heard[address]:
-            found[address] = (min(heard[address]), way)
+    for address in sorted(heard)[:_MAX_ROUTE_LOOKUPS]:
+        route = egress_interface(address)
+        if route and route != "lo" and route not in heard[address]:
+            found[address] = (min(heard[address]), route)
     return found
 
 
-def _way(answer: bytes) -> Way:
+def _decode_route(answer: bytes) -> KernelRoute:
     """Decode a netlink reply."""
     for kind, body in messages(answer):
         if kind == NLMSG_ERROR and len(body) >= _ERROR.size:
-            return Way(refusal=_REFUSALS.get(-_ERROR.unpack_from(body)[0], ""))
+            return KernelRoute(refusal=_REJECT_TYPES.get(-_ERROR.unpack_from(body)[0], ""))
         if kind == RTM_NEWROUTE:
             attrs = attributes(body[_ROUTE_SIZE:])
             link, gateway = attrs.get(RTA_OIF, b""), attrs.get(RTA_GATEWAY, b"")
-            return Way(
+            return KernelRoute(
                 socket.if_indextoname(_NUMBER.unpack(link)[0]) if len(link) == _NUMBER.size else "",
                 socket.inet_ntoa(gateway) if len(gateway) == _NUMBER.size else "",
             )
-    return Way()
+    return KernelRoute()
 
 
 _MAX_KNOWN = 8
-_ANSWER_TIME = 0.5
+_ARP_TIMEOUT = 0.5
 """Seconds to wait for ARP replies; sleeping phones respond late."""
 _GATEWAY, _COMPLETE = 0x2, 0x2
 """Flags of a route through a gateway, and of a neighbour whose MAC is known."""
@@ -170,38 +170,35 @@ def known_hosts(interfaces: Iterable[Interface]) -> dict[str, Interface]:
     rows = [one for one in interfaces if one.family == 4]
     own = {one.address for one in rows}
     found: dict[str, Interface] = {}
-    for host in (*_gateways(), *_neighbours(), *_named()):
+    for host in (*_gateways(), *_neighbours(), *_hosts_file_entries()):
         link = next((one for one in rows if one.reaches(host)), None)
         if link is not None and host not in own and len(found) < _MAX_KNOWN:
             found.setdefault(host, link)
     return found
 
 
-async def known_answers(interfaces: Sequence[Interface]) -> dict[str, bool]:
+async def arp_replies(interfaces: Sequence[Interface]) -> dict[str, bool]:
     """Return whether each known host answers ARP; an empty dict without permission to send requests."""
-    asked = known_hosts(one for one in interfaces if one.hardware == Hardware.ETHERNET)
-    if not asked or not _may_ask():
+    hosts = known_hosts(one for one in interfaces if one.hardware == Hardware.ETHERNET)
+    if not hosts or not _can_send_arp():
         return {}
     answers = await asyncio.gather(
-        *(
-            asyncio.to_thread(link_addresses, link, host, patience=_ANSWER_TIME)
-            for host, link in asked.items()
-        )
+        *(asyncio.to_thread(resolve_macs, link, host, timeout=_ARP_TIMEOUT) for host, link in hosts.items())
     )
-    return {host: bool(macs) for host, macs in zip(asked, answers, strict=True)}
+    return {host: bool(macs) for host, macs in zip(hosts, answers, strict=True)}
 
 
-def silent_hosts(interfaces: Sequence[Interface], present: Mapping[str, bool]) -> tuple[Stranger, ...]:
+def silent_hosts(interfaces: Sequence[Interface], present: Mapping[str, bool]) -> tuple[NearbyNode, ...]:
     """Return hosts that answer but have no node, except gateways, which are often slow to answer echoes."""
     gateways = set(_gateways())
     return tuple(
-        Stranger(host, host, "silent", link.name)
+        NearbyNode(host, host, "silent", link.name)
         for host, link in known_hosts(interfaces).items()
         if present.get(host) and host not in gateways
     )
 
 
-def _may_ask() -> bool:
+def _can_send_arp() -> bool:
     try:
         packet_socket().close()
     except OSError:
@@ -210,32 +207,32 @@ def _may_ask() -> bool:
 
 
 def _gateways() -> Iterator[str]:
-    for row in words_of("/proc/net/route")[1:]:
+    for row in read_columns("/proc/net/route")[1:]:
         if int(row[3], 16) & _GATEWAY:
             yield socket.inet_ntoa(bytes.fromhex(row[2])[::-1])
 
 
 def _neighbours() -> Iterator[str]:
-    yield from (row[0] for row in words_of("/proc/net/arp")[1:] if int(row[2], 16) & _COMPLETE)
+    yield from (row[0] for row in read_columns("/proc/net/arp")[1:] if int(row[2], 16) & _COMPLETE)
 
 
-def _named() -> Iterator[str]:
-    for row in words_of("/etc/hosts"):
+def _hosts_file_entries() -> Iterator[str]:
+    for row in read_columns("/etc/hosts"):
         try:
             yield socket.inet_ntoa(socket.inet_aton(row[0]))
         except (OSError, IndexError):
             continue  # an empty line, or IPv6
 
 
-_NOWHERE = "*"
+_REJECT_INTERFACE = "*"
 """The interface name of routes that reject packets."""
 _MAX_SUBNETS = 16
 _HOST = 32
 """Prefix length of a single host."""
 
 
-def neighbour(interface: Interface, but: Collection[str] = (), *, is_last: bool = False) -> str:
-    """Return an address in our subnet that is not in `but`; our own if there is no other.
+def neighbour(interface: Interface, exclude: Collection[str] = (), *, is_last: bool = False) -> str:
+    """Return an address in our subnet that is not in `exclude`; our own if there is no other.
 
     Args:
         is_last: start at the end of the network.
@@ -245,12 +242,12 @@ def neighbour(interface: Interface, but: Collection[str] = (), *, is_last: bool 
     span = range(edge, network.num_addresses - edge)
     for offset in reversed(span) if is_last else span:
         host = str(network[offset])
-        if host != interface.address and host not in but:
+        if host != interface.address and host not in exclude:
             return host
     return interface.address
 
 
-def detours(interfaces: Sequence[Interface]) -> tuple[Detour, ...]:
+def misroutes(interfaces: Sequence[Interface]) -> tuple[Misroute, ...]:
     """Return the networks of interfaces, or parts of them, to which packets are not sent directly. Sends nothing."""
     rows = [one for one in interfaces if one.family == 4 and not one.has(Flag.LOOPBACK)]
     own = {one.address for one in rows}
@@ -259,11 +256,11 @@ def detours(interfaces: Sequence[Interface]) -> tuple[Detour, ...]:
     found = []
     for one in rows:
         network = one.network
-        near = {row.name for row in rows if row.network == one.network}
+        on_link = {row.name for row in rows if row.network == one.network}
         inner = [part for part in routes if part.prefixlen > network.prefixlen and part.subnet_of(network)]
-        among = {str(part.network_address) for part in inner if part.prefixlen == _HOST}
-        ends = [neighbour(one, own | among, is_last=is_last) for is_last in (False, True)]
-        lost = [_judge(host, network, one, near) for host in ends]
+        host_routes = {str(part.network_address) for part in inner if part.prefixlen == _HOST}
+        ends = [neighbour(one, own | host_routes, is_last=is_last) for is_last in (False, True)]
+        lost = [_find_misroute(host, network, one, on_link) for host in ends]
         if lost[0] and lost[1]:
             found.append(lost[0])
             continue
@@ -272,7 +269,7 @@ def detours(interfaces: Sequence[Interface]) -> tuple[Detour, ...]:
         inner += [each for each in single if not any(each.subnet_of(part) for part in inner)]
         for part in inner[:_MAX_SUBNETS]:
             host = next((str(each) for each in part.hosts() if str(each) not in own), "")
-            if host and (bad := _judge(host, part, one, near)):
+            if host and (bad := _find_misroute(host, part, one, on_link)):
                 found.append(bad)
     return tuple(
         replace(each, is_rule=not any(IPv4Network(each.network).subnet_of(part) for part in refused))
@@ -280,16 +277,18 @@ def detours(interfaces: Sequence[Interface]) -> tuple[Detour, ...]:
     )
 
 
-def _judge(host: str, network: IPv4Network, one: Interface, near: set[str]) -> Detour | None:
+def _find_misroute(host: str, network: IPv4Network, one: Interface, on_link: set[str]) -> Misroute | None:
     for source in ("", one.address):  # some rules depend on it
-        way = way_to(host, source)
-        if way is not None and (way.interface not in near or way.gateway):
-            return Detour(one.name, one.address, str(network), way.interface, way.gateway, way.refusal)
+        route = route_to(host, source)
+        if route is not None and (route.interface not in on_link or route.gateway):
+            return Misroute(
+                one.name, one.address, str(network), route.interface, route.gateway, route.refusal
+            )
     return None
 
 
 def _routes() -> Iterator[tuple[IPv4Network, bool]]:
     """Yield the networks in the main routing table, and whether their routes refuse packets."""
-    for row in words_of("/proc/net/route")[1:]:
+    for row in read_columns("/proc/net/route")[1:]:
         base, mask = (int.from_bytes(bytes.fromhex(row[place]), "little") for place in (1, 7))
-        yield IPv4Network((base, mask.bit_count())), row[0] == _NOWHERE
+        yield IPv4Network((base, mask.bit_count())), row[0] == _REJECT_INTERFACE

@@ -1,4 +1,4 @@
-"""Decides what a firewall's rules do to a packet of ours. Does no I/O.
+"""Evaluates firewall rules against sample packets. Does no I/O.
 
 The rules are those of `nft --json list ruleset`. Each chain that the kernel applies is followed, with its jumps. If a
 match cannot be decided, both outcomes are followed; a chain is reported only if all of them drop the packet.
@@ -28,7 +28,7 @@ _HEADERS: Final = frozenset({"arp", "ip", "ip6", "udp", "tcp", "icmp", "icmpv6",
 _BROADCAST_MAC: Final = "ff:ff:ff:ff:ff:ff"
 
 
-class CheckedPacket(Value):
+class SamplePacket(Value):
     """The first packet of a new connection or sender."""
 
     protocol: str
@@ -52,25 +52,27 @@ class CheckedPacket(Value):
         return "arp" if self.protocol == "arp" else "ip6" if ":" in self.target else "ip"
 
 
-def holds(statement: Mapping[str, Any], packet: CheckedPacket, sets: Mapping[str, Any]) -> bool | None:
+def statement_matches(
+    statement: Mapping[str, Any], packet: SamplePacket, sets: Mapping[str, Any]
+) -> bool | None:
     """Return whether a statement of a rule matches a packet; None if that cannot be decided.
 
     Args:
         statement: an element of a rule's `expr`.
         sets: elements of the table's named sets.
     """
-    if isinstance(old := statement.get("xt"), dict):
-        return None if old.get("type") == "match" and old.get("name") not in STATE_MATCHES else True
-    if isinstance(chosen := statement.get("vmap"), dict):
-        if _is_foreign(chosen.get("key"), packet):
+    if isinstance(xt := statement.get("xt"), dict):
+        return None if xt.get("type") == "match" and xt.get("name") not in STATE_MATCHES else True
+    if isinstance(vmap := statement.get("vmap"), dict):
+        if _needs_missing_header(vmap.get("key"), packet):
             return False
-        return None if value_of(chosen.get("key"), packet) is None else True
+        return None if value_of(vmap.get("key"), packet) is None else True
     if "limit" in statement:
         return None
     match = statement.get("match")
     if not isinstance(match, dict):
         return True
-    if _is_foreign(match.get("left"), packet):
+    if _needs_missing_header(match.get("left"), packet):
         return False
     value = value_of(match.get("left"), packet)
     if value is None:
@@ -79,22 +81,22 @@ def holds(statement: Mapping[str, Any], packet: CheckedPacket, sets: Mapping[str
     if operator in _COMPARISONS:
         bound = match.get("right")
         return _COMPARISONS[operator](value, bound) if isinstance(value, type(bound)) else None
-    found = is_among(value, match.get("right"), sets)
+    found = value_matches(value, match.get("right"), sets)
     return found if found is None or operator != "!=" else not found
 
 
-def _is_foreign(left: object, packet: CheckedPacket) -> bool:
+def _needs_missing_header(left: object, packet: SamplePacket) -> bool:
     """Whether an expression needs a header that the packet lacks, so that not even `!=` matches."""
     if not isinstance(left, dict):
         return False
     if isinstance(parts := left.get("concat") or left.get("&"), list):
-        return any(_is_foreign(each, packet) for each in parts)
+        return any(_needs_missing_header(each, packet) for each in parts)
     payload = left.get("payload")
     others = _HEADERS - {packet.protocol, packet.family}
     return isinstance(payload, dict) and str(payload.get("protocol")) in others
 
 
-def value_of(left: object, packet: CheckedPacket) -> _Value | None:
+def value_of(left: object, packet: SamplePacket) -> _Value | None:
     """Return the value of an expression (`udp dport`, `meta iifname`) for a packet.
 
     None if it is unknown, an empty string if the packet has no such field.
@@ -118,7 +120,7 @@ def value_of(left: object, packet: CheckedPacket) -> _Value | None:
     return _payload(payload, packet) if isinstance(payload, dict) else None
 
 
-def _address_type(route: Mapping[str, Any], packet: CheckedPacket) -> str | None:
+def _address_type(route: Mapping[str, Any], packet: SamplePacket) -> str | None:
     """Return the type of an address in the routing table."""
     flags = route.get("flags")
     if route.get("result") != "type" or not isinstance(flags, list):
@@ -128,7 +130,7 @@ def _address_type(route: Mapping[str, Any], packet: CheckedPacket) -> str | None
     return packet.kind if packet.kind != "host" else "local" if packet.is_incoming else "unicast"
 
 
-def _meta(key: str, packet: CheckedPacket) -> str | int | None:
+def _meta(key: str, packet: SamplePacket) -> str | int | None:
     inward = packet.interface if packet.is_incoming else ""
     outward = "" if packet.is_incoming else packet.interface
     known = {
@@ -142,7 +144,7 @@ def _meta(key: str, packet: CheckedPacket) -> str | int | None:
     return known.get(key)
 
 
-def _payload(payload: Mapping[str, Any], packet: CheckedPacket) -> str | int | None:
+def _payload(payload: Mapping[str, Any], packet: SamplePacket) -> str | int | None:
     protocol, name = payload.get("protocol"), payload.get("field")
     if protocol in (packet.protocol, "th"):
         return packet.port if name == "dport" else "syn" if name == "flags" else None
@@ -160,32 +162,32 @@ def _payload(payload: Mapping[str, Any], packet: CheckedPacket) -> str | int | N
     return None
 
 
-def is_among(value: _Value, right: object, sets: Mapping[str, Any]) -> bool | None:
+def value_matches(value: _Value, right: object, sets: Mapping[str, Any]) -> bool | None:
     """Return whether a value matches another one, a prefix, a range, or a set of these."""
     if value == "":
         return False
     if isinstance(right, str) and right.startswith("@"):
-        return is_among(value, sets.get(right[1:]), sets)
+        return value_matches(value, sets.get(right[1:]), sets)
     if isinstance(right, list):
-        return _any(is_among(value, each, sets) for each in right)
+        return _any(value_matches(value, each, sets) for each in right)
     if isinstance(right, dict):
-        return _is_within(value, right, sets)
+        return _matches_compound(value, right, sets)
     if isinstance(right, str) and right.endswith("*"):
         return str(value).startswith(right[:-1])
     return None if right is None else right in (value, "*")
 
 
-def _is_within(value: _Value, right: Mapping[str, Any], sets: Mapping[str, Any]) -> bool | None:
+def _matches_compound(value: _Value, right: Mapping[str, Any], sets: Mapping[str, Any]) -> bool | None:
     if "set" in right:
-        return is_among(value, right["set"], sets)
+        return value_matches(value, right["set"], sets)
     if isinstance(value, tuple):
         parts = right.get("concat")
         if not isinstance(parts, list) or len(parts) != len(value):
             return None
-        answers = {is_among(one, part, sets) for one, part in zip(value, parts, strict=True)}
-        return False if False in answers else None if None in answers else True
+        results = {value_matches(one, part, sets) for one, part in zip(value, parts, strict=True)}
+        return False if False in results else None if None in results else True
     if isinstance(element := right.get("elem"), dict):
-        return is_among(value, element.get("val"), sets)
+        return value_matches(value, element.get("val"), sets)
     try:
         if isinstance(prefix := right.get("prefix"), dict):
             return ip_address(value) in ip_network(f"{prefix['addr']}/{prefix['len']}", strict=False)
@@ -197,16 +199,16 @@ def _is_within(value: _Value, right: Mapping[str, Any], sets: Mapping[str, Any])
         return None
 
 
-def _any(answers: Iterable[bool | None]) -> bool | None:
+def _any(results: Iterable[bool | None]) -> bool | None:
     """Three-valued OR: True if any is true, otherwise None if any is unknown."""
-    found = set(answers)
+    found = set(results)
     return True if True in found else None if None in found else False
 
 
 _INPUT_HOOKS: Final = ("ingress", "prerouting", "input")
 _OUTPUT_HOOKS: Final = ("output", "postrouting", "egress")
-_LOST: Final = frozenset({"drop", "reject"})
-_FINAL: Final = ("drop", "reject", "accept")
+_DROP_VERDICTS: Final = frozenset({"drop", "reject"})
+_FINAL_VERDICTS: Final = ("drop", "reject", "accept")
 _END: Final = "end"
 """Outcome of a packet that reaches the end of a chain without a verdict."""
 _MAX_DEPTH: Final = 16
@@ -214,10 +216,10 @@ _MAX_DEPTH: Final = 16
 _Rule = list[dict[str, Any]]
 
 
-class Obstacle(Value):
+class BlockingChain(Value):
     """A chain that drops a packet."""
 
-    packet: CheckedPacket
+    packet: SamplePacket
     where: str
     """Such as `inet filter input`."""
     is_policy: bool
@@ -234,30 +236,30 @@ class _Table:
     """The chains and sets of one table."""
 
     def __init__(self) -> None:
-        self.bases: list[dict[str, Any]] = []
+        self.base_chains: list[dict[str, Any]] = []
         self.rules: dict[str, list[_Rule]] = {}
         self.sets: dict[str, Any] = {}
 
 
-def obstacles(ruleset: str, packets: Iterable[CheckedPacket]) -> list[Obstacle]:
+def blocking_chains(ruleset: str, packets: Iterable[SamplePacket]) -> list[BlockingChain]:
     """Return the chains that drop these packets, each once for TCP and for each kind and port of UDP.
 
     Args:
-        ruleset: nft's JSON; anything else gives nothing.
+        ruleset: nft's JSON; invalid input gives an empty list.
     """
     tables = _read(ruleset)
-    found: dict[tuple[str, str, int, str], Obstacle] = {}
+    found: dict[tuple[str, str, int, str], BlockingChain] = {}
     for packet in packets:
         for (family, name), table in tables.items():
-            for chain in table.bases:
-                if not _concerns(chain, family, packet):
+            for chain in table.base_chains:
+                if not _applies(chain, family, packet):
                     continue
                 where = f"{family} {name} {chain.get('name')}"
                 outcomes = _follow(table, str(chain.get("name")), packet)
                 is_policy = _END in outcomes
-                if outcomes <= (_LOST | {_END} if chain.get("policy") == "drop" else _LOST):
-                    obstacle = Obstacle(packet, where, is_policy)
-                    found.setdefault(obstacle.what, obstacle)
+                if outcomes <= (_DROP_VERDICTS | {_END} if chain.get("policy") == "drop" else _DROP_VERDICTS):
+                    blocker = BlockingChain(packet, where, is_policy)
+                    found.setdefault(blocker.what, blocker)
     return list(found.values())
 
 
@@ -273,7 +275,7 @@ def _read(ruleset: str) -> dict[tuple[str, str], _Table]:
             continue
         table = tables.setdefault((str(entry.get("family")), str(entry.get("table"))), _Table())
         if kind == "chain" and "hook" in entry:
-            table.bases.append(entry)
+            table.base_chains.append(entry)
         elif kind in ("set", "map"):
             table.sets[str(entry.get("name"))] = entry.get("elem", [])
         elif kind == "rule" and isinstance(entry.get("expr"), list):
@@ -282,7 +284,7 @@ def _read(ruleset: str) -> dict[tuple[str, str], _Table]:
     return tables
 
 
-def _concerns(chain: Mapping[str, Any], family: str, packet: CheckedPacket) -> bool:
+def _applies(chain: Mapping[str, Any], family: str, packet: SamplePacket) -> bool:
     """Whether the kernel applies a chain to a packet."""
     if (
         chain.get("hook") not in (_INPUT_HOOKS if packet.is_incoming else _OUTPUT_HOOKS)
@@ -290,19 +292,19 @@ def _concerns(chain: Mapping[str, Any], family: str, packet: CheckedPacket) -> b
     ):
         return False
     devices = chain.get("dev", packet.interface)  # older versions do not report the device
-    is_there = packet.interface in (devices if isinstance(devices, list) else [devices])
+    has_device = packet.interface in (devices if isinstance(devices, list) else [devices])
     families = ("netdev", packet.family) if packet.family == "arp" else ("netdev", "inet", packet.family)
-    return is_there and family in families
+    return has_device and family in families
 
 
-def _follow(table: _Table, name: str, packet: CheckedPacket, depth: int = 0) -> set[str]:
+def _follow(table: _Table, name: str, packet: SamplePacket, depth: int = 0) -> set[str]:
     """Return all possible outcomes of a packet in a chain: a final verdict, or the end of the chain."""
     outcomes: set[str] = set()
     for statements in table.rules.get(name, ()) if depth < _MAX_DEPTH else ():
-        if _is_for_old_connections(statements):
+        if _matches_only_established(statements):
             continue
-        answers = [holds(each, packet, table.sets) for each in statements]
-        if False in answers:
+        results = [statement_matches(each, packet, table.sets) for each in statements]
+        if False in results:
             continue
         continues = True
         for verdict, target in _verdicts(statements, packet, table.sets):
@@ -313,47 +315,47 @@ def _follow(table: _Table, name: str, packet: CheckedPacket, depth: int = 0) -> 
                 found = {_END}
             continues = verdict == "jump" and _END in found
             outcomes |= found - {_END} if verdict == "jump" else found
-        if not continues and None not in answers:
+        if not continues and None not in results:
             return outcomes
     return outcomes | {_END}
 
 
-def _is_for_old_connections(statements: _Rule) -> bool:
+def _matches_only_established(statements: _Rule) -> bool:
     """Whether an iptables rule checks only connection state; one with a port is about new connections."""
     names = {each["xt"].get("name") for each in statements if isinstance(each.get("xt"), dict)}
     return not names.isdisjoint(STATE_MATCHES) and not any("dport" in str(each) for each in statements)
 
 
-def _verdicts(statements: _Rule, packet: CheckedPacket, sets: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
+def _verdicts(statements: _Rule, packet: SamplePacket, sets: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
     """Yield the verdict of a matching rule, with the chain that it names."""
     for each in statements:
-        if isinstance(old := each.get("xt"), dict) and old.get("name") in ("REJECT", "DROP"):
+        if isinstance(xt := each.get("xt"), dict) and xt.get("name") in ("REJECT", "DROP"):
             yield "reject", ""
-        elif isinstance(chosen := each.get("vmap"), dict):
-            yield from _mapped(chosen, packet, sets)
+        elif isinstance(vmap := each.get("vmap"), dict):
+            yield from _vmap_verdicts(vmap, packet, sets)
         else:
-            yield from _named(each)
+            yield from _explicit_verdict(each)
 
 
-def _named(statement: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
-    for name in (*_FINAL, "return", "jump", "goto"):
+def _explicit_verdict(statement: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
+    for name in (*_FINAL_VERDICTS, "return", "jump", "goto"):
         if name in statement:
             body = statement[name]
             yield name, str(body.get("target")) if isinstance(body, dict) else ""
 
 
-def _mapped(
-    chosen: Mapping[str, Any], packet: CheckedPacket, sets: Mapping[str, Any]
+def _vmap_verdicts(
+    vmap: Mapping[str, Any], packet: SamplePacket, sets: Mapping[str, Any]
 ) -> Iterator[tuple[str, str]]:
     """Yield the verdict that a map has for a packet; all of them if the value is unknown."""
-    value = value_of(chosen.get("key"), packet)
-    data = chosen.get("data")
+    value = value_of(vmap.get("key"), packet)
+    data = vmap.get("data")
     pairs = data.get("set") if isinstance(data, dict) else sets.get(str(data).removeprefix("@"))
     for pair in pairs if isinstance(pairs, list) else ():
         if not isinstance(pair, list) or len(pair) != 2 or not isinstance(pair[1], dict):
             continue
         if value is None:
-            yield from _named(pair[1])
-        elif is_among(value, pair[0], sets):
-            yield from _named(pair[1])
+            yield from _explicit_verdict(pair[1])
+        elif value_matches(value, pair[0], sets):
+            yield from _explicit_verdict(pair[1])
             return

@@ -18,7 +18,7 @@ LEGACY = "legacy:"
 """Prefix for the names of tables that nft does not show."""
 _HOOKS = ("PREROUTING", "INPUT", "OUTPUT", "POSTROUTING")
 _VERDICTS = ("ACCEPT", "DROP", "REJECT", "RETURN")
-_PASSIVE = ("--comment",)
+_IGNORED_OPTIONS = ("--comment",)
 """Options that do not narrow a rule."""
 _Statement = dict[str, Any]
 
@@ -54,8 +54,8 @@ def as_nft(saved: str, family: str, prefix: str = "") -> list[dict[str, Any]]:
 def _statements(words: list[str], family: str, chains: set[str]) -> Iterator[_Statement]:
     """Yield the matches of a rule and its verdict."""
     while words:
-        is_not = words[0] == "!"
-        option, *words = words[is_not:]
+        is_negated = words[0] == "!"
+        option, *words = words[is_negated:]
         values = []
         while words and not words[0].startswith("-") and words[0] != "!":
             values.append(words.pop(0))
@@ -63,14 +63,14 @@ def _statements(words: list[str], family: str, chains: set[str]) -> Iterator[_St
         if option in ("-j", "-g"):
             yield from _verdict(option, value, chains)
             return
-        if option in ("-m", *_PASSIVE):
+        if option in ("-m", *_IGNORED_OPTIONS):
             continue
         left, right = _match(option, values, family)
         if left is None:
             # Cannot be decided, so both outcomes are followed.
             yield {"xt": {"type": "match", "name": option}}
         else:
-            yield {"match": {"op": "!=" if is_not else "==", "left": left, "right": right}}
+            yield {"match": {"op": "!=" if is_negated else "==", "left": left, "right": right}}
 
 
 def _verdict(option: str, name: str, chains: set[str]) -> Iterator[_Statement]:
@@ -140,8 +140,8 @@ _OPTIONS: dict[str, tuple[_Statement, Callable[[str], Any]]] = {
 
 _TIMEOUT = 5.0
 """Timeout for an external program, in seconds."""
-_PROGRAMS = "/usr/local/sbin:/usr/sbin:/sbin:/usr/local/bin:/usr/bin:/bin"
-_OLD = {
+_SEARCH_PATH = "/usr/local/sbin:/usr/sbin:/sbin:/usr/local/bin:/usr/bin:/bin"
+_LEGACY_TOOLS = {
     "ip": ("iptables", Path("/proc/net/ip_tables_names")),
     "ip6": ("ip6tables", Path("/proc/net/ip6_tables_names")),
 }
@@ -157,17 +157,19 @@ def read_ruleset() -> tuple[str | None, bool]:
     output = run("nft", "--json", "list", "ruleset")
     rows: list[_Row] = json.loads(output)["nftables"] if output else []
     is_partial = False
-    for family, (program, names) in _OLD.items():
-        if _is_vague(rows, family) and (saved := run(f"{program}-nft-save") or run(f"{program}-save")):
-            rows = _replaced(rows, as_nft(saved, family))
+    for family, (program, names) in _LEGACY_TOOLS.items():
+        if _has_opaque_matches(rows, family) and (
+            saved := run(f"{program}-nft-save") or run(f"{program}-save")
+        ):
+            rows = _replace_tables(rows, as_nft(saved, family))
         if _has_text(names):
-            old = run(f"{program}-legacy-save") or run(f"{program}-save")
-            is_partial |= old is None
-            rows += as_nft(old or "", family, LEGACY)
+            legacy = run(f"{program}-legacy-save") or run(f"{program}-save")
+            is_partial |= legacy is None
+            rows += as_nft(legacy or "", family, LEGACY)
     return (json.dumps({"nftables": rows}) if output or rows else None), is_partial
 
 
-def _is_vague(rows: list[_Row], family: str) -> bool:
+def _has_opaque_matches(rows: list[_Row], family: str) -> bool:
     """Whether nft shows only the names of some matches."""
     rules = (row["rule"] for row in rows if isinstance(row.get("rule"), dict))
     return any(
@@ -175,13 +177,13 @@ def _is_vague(rows: list[_Row], family: str) -> bool:
     )
 
 
-def _replaced(rows: list[_Row], better: list[_Row]) -> list[_Row]:
-    """Return the rows, with each table that also appears in `better` replaced by that version."""
-    places = {_place(row) for row in better}
-    return [row for row in rows if _place(row) not in places] + better
+def _replace_tables(rows: list[_Row], converted: list[_Row]) -> list[_Row]:
+    """Return the rows, with each table that also appears in `converted` replaced by that version."""
+    tables = {_table_key(row) for row in converted}
+    return [row for row in rows if _table_key(row) not in tables] + converted
 
 
-def _place(row: _Row) -> tuple[str, str]:
+def _table_key(row: _Row) -> tuple[str, str]:
     """Return family and table of a chain or rule; empty for other rows, which are kept."""
     entry = row.get("chain") or row.get("rule") or {}
     return str(entry.get("family", "")), str(entry.get("table", ""))
@@ -196,7 +198,7 @@ def _has_text(path: Path) -> bool:
 
 def run(program: str, *words: str) -> str | None:
     """Return the output of a program; None if it is not installed or fails."""
-    path = shutil.which(program, path=_PROGRAMS)
+    path = shutil.which(program, path=_SEARCH_PATH)
     if path is None:
         return None
     try:

@@ -21,13 +21,13 @@ from .probe_host import look_up
 from .protocol import TIMEOUT, try_tcp
 
 
-async def check_hubs(places: Sequence[str]) -> list[Finding]:
+async def check_hubs(addresses: Sequence[str]) -> list[Finding]:
     """Connect to each seed and gossip hub; return the findings.
 
     Raises:
         EndpointError: an address is invalid.
     """
-    found = await asyncio.gather(*(_check_hub(seed_endpoint(place)) for place in places))
+    found = await asyncio.gather(*(_check_hub(seed_endpoint(place)) for place in addresses))
     return [finding for findings in found for finding in findings]
 
 
@@ -70,14 +70,14 @@ async def _check_packet_size(endpoint: str, address: TcpAddress) -> list[Finding
         return []  # Small packets are lost, too, so their size is not the cause.
     reply = reply or await _exchange(endpoint, large)
     if reply is not None:  # An older hub replies with a short frame.
-        way = "to and from" if reply == large else "to"
-        return [ok("mtu", f"full-size packets pass {way} the seed at {address}")]
+        direction = "to and from" if reply == large else "to"
+        return [ok("mtu", f"full-size packets pass {direction} the seed at {address}")]
     text = (
-        f"full-size packets vanish between this host and the seed at {address}, while small ones pass: members are "
+        f"full-size packets are lost between this host and the seed at {address}, but small ones pass: members are "
         "found, but larger messages stall"
     )
     remedy = (
-        "let ICMP pass (destination unreachable), clamp the TCP MSS at the router or tunnel, or lower the MTU here: "
+        "allow ICMP destination unreachable, clamp the TCP MSS at the router or tunnel, or lower the MTU here: "
         "ip link set DEV mtu 1280"
     )
     return [fault("mtu", text, remedy)]
@@ -96,8 +96,12 @@ async def _exchange(endpoint: str, frame: bytes) -> bytes | None:
 
 
 _USER = "COVEY_ETCD_USER and COVEY_ETCD_PASSWORD"
-_PERMIT = "allow the user's role: etcdctl role grant-permission ROLE readwrite --prefix=true /covey/"
-_FULL = "make room: etcdctl compact and defrag, or a larger --quota-backend-bytes; then etcdctl alarm disarm"
+_PERMISSION_REMEDY = (
+    "allow the user's role: etcdctl role grant-permission ROLE readwrite --prefix=true /covey/"
+)
+_QUOTA_REMEDY = (
+    "free up space: etcdctl compact and defrag, or a larger --quota-backend-bytes; then etcdctl alarm disarm"
+)
 
 
 async def check_etcd(store: EtcdStore) -> list[Finding]:
@@ -126,20 +130,20 @@ async def _check_etcd(store: EtcdStore, url: str) -> Finding:
     except AuthenticationFailed as error:
         remedy = f"check {_USER}" if store.user else f"it requires a user: set {_USER}"
         if isinstance(error, NotPermitted):
-            remedy = _PERMIT
-        return fault("etcd", f"etcd at {url} refuses us: {error}", remedy)
+            remedy = _PERMISSION_REMEDY
+        return fault("etcd", f"etcd at {url} denies access: {error}", remedy)
     except PeerRefused as error:
-        remedy = _FULL if isinstance(error, StoreFull) else "look at its log"
+        remedy = _QUOTA_REMEDY if isinstance(error, StoreFull) else "check its log"
         return fault("etcd", f"etcd at {url} refuses to register nodes: {error.reason}", remedy)
     except OptionError as error:
-        return fault("etcd", f"etcd at {url}: {error}", "check the files that it names")
+        return fault("etcd", f"etcd at {url}: {error}", "check those files")
     except CoveyError as error:
-        return fault("etcd", *await _why(url, error))
+        return fault("etcd", *await _explain_failure(url, error))
     count = f"{len(page.entries)}{'+' * page.has_more} node{'s' * (len(page.entries) != 1)}"
     return ok("etcd", f"etcd at {url} answers; registered there: {count}")
 
 
-async def _why(url: str, error: CoveyError) -> tuple[str, str]:
+async def _explain_failure(url: str, error: CoveyError) -> tuple[str, str]:
     """Return why a server gave no valid answer, and the remedy."""
     parts = urlsplit(url)
     host, port = parts.hostname or "", parts.port or 0
@@ -150,17 +154,19 @@ async def _why(url: str, error: CoveyError) -> tuple[str, str]:
         return f"{start}{host}: {why}", "check the name, /etc/hosts and the resolver; try its address"
     outcome = await try_tcp(host, port)
     if outcome == "refused":
-        remedy = f"start etcd there; its --listen-client-urls must name an address that others reach, and port {port}"
-        return f"{start}no program listens at {host}:{port}", remedy
+        remedy = (
+            f"start etcd there; its --listen-client-urls must include a reachable address with port {port}"
+        )
+        return f"{start}nothing is listening on {host}:{port}", remedy
     if outcome != "connected":
         return (
             f"{start}{host}:{port} is {outcome}",
-            f"check cable, routes and the firewalls between, TCP port {port}",
+            f"check cable, routes and firewalls for TCP port {port}",
         )
     is_tls = await _speaks_tls(host, port)
     if is_tls is (parts.scheme == "http"):
-        spoken, scheme = ("TLS", "https") if is_tls else ("plain HTTP", "http")
-        return f"{start}it uses {spoken}", f"write {scheme}://{host}:{port}"
+        protocol, scheme = ("TLS", "https") if is_tls else ("plain HTTP", "http")
+        return f"{start}it uses {protocol}", f"use {scheme}://{host}:{port}"
     reason = error.reason if isinstance(error, ResourceError) else str(error)
     if "ALERT" in reason:
         remedy = "it requires a client certificate: set COVEY_ETCD_CERT and COVEY_ETCD_KEY"
@@ -168,7 +174,7 @@ async def _why(url: str, error: CoveyError) -> tuple[str, str]:
         reason, _, remedy = reason.partition("; ")
     return (
         start + reason,
-        remedy or "look at its log: it is stopped or overloaded, or its cluster has no majority",
+        remedy or "check its log: it is stopped or overloaded, or its cluster has no quorum",
     )
 
 

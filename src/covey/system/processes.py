@@ -12,24 +12,24 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, suppress
 from typing import Any
 
-_KILL: signal.Signals = getattr(signal, "SIGKILL", signal.SIGTERM)  # SIGTERM kills at once on Windows
+_KILL: signal.Signals = getattr(signal, "SIGKILL", signal.SIGTERM)  # On Windows, SIGTERM kills immediately.
 _NEW_GROUP: int = getattr(subprocess, "CREATE_NEW_PROCESS_GROUP", 0)
-APART: dict[str, Any] = {"creationflags": _NEW_GROUP} if _NEW_GROUP else {"start_new_session": True}
-"""Keeps Ctrl-C on the terminal from ending the child; this process ends it."""
-_PIPES_CLOSED = 2.0
+DETACHED: dict[str, Any] = {"creationflags": _NEW_GROUP} if _NEW_GROUP else {"start_new_session": True}
+"""Starts a child in its own process group, so that Ctrl-C does not reach it."""
+_PIPE_TIMEOUT = 2.0
 """Seconds to wait for the pipes of a killed child: a daemon that left the group may keep them open."""
 _GROUP_POLL = 0.05
 _PR_SET_PDEATHSIG = 1
 
 
-async def start_apart(program: Sequence[str], **options: Any) -> Process:
+async def start_detached(program: Sequence[str], **options: Any) -> Process:
     """Start a program. If asyncio itself were cancelled meanwhile, it would kill only the first process.
 
     Args:
         options: as for `asyncio.create_subprocess_exec`.
     """
     starting = asyncio.ensure_future(
-        asyncio.create_subprocess_exec(program[0], *program[1:], **(options | APART))
+        asyncio.create_subprocess_exec(program[0], *program[1:], **(options | DETACHED))
     )
     try:
         return await asyncio.shield(starting)
@@ -47,7 +47,7 @@ async def running(program: Sequence[str], *, grace: float = 0.0, **options: Any)
         grace: seconds between SIGTERM and SIGKILL.
         options: as for `asyncio.create_subprocess_exec`.
     """
-    process, has_finished = await start_apart(program, **options), False
+    process, has_finished = await start_detached(program, **options), False
     try:
         yield process
         has_finished = process.returncode is not None
@@ -70,23 +70,23 @@ def ending_with_parent() -> dict[str, Any]:
     return {"preexec_fn": lambda: prctl(_PR_SET_PDEATHSIG, int(signal.SIGTERM))}
 
 
-async def end(process: Process) -> None:
-    """Kill the child if it still runs, and wait for its end."""
+async def kill(process: Process) -> None:
+    """Kill the child if it still runs, and wait for it to exit."""
     _signal(process, _KILL)
     await process.wait()
 
 
-async def end_gently(process: Process, seconds: float) -> None:
-    """Ask the child to end, and kill it if it does not in that time."""
+async def terminate(process: Process, seconds: float) -> None:
+    """Send SIGTERM, and kill the child if it has not exited after `seconds`."""
     _signal(process, signal.SIGTERM)
     try:
         await _wait(process, seconds)
     finally:
-        await end(process)
+        await kill(process)
 
 
 async def kill_group(process: Process) -> None:
-    """Kill a child that was started with `APART` and all processes that it started, even if it has exited itself."""
+    """Kill a child that was started with `DETACHED` and all processes that it started, even if it has exited itself."""
     if sys.platform == "win32":
         command = ("taskkill", "/F", "/T", "/PID", str(process.pid))
         with suppress(OSError):
@@ -95,7 +95,7 @@ async def kill_group(process: Process) -> None:
         with suppress(ProcessLookupError, PermissionError):
             os.killpg(process.pid, _KILL)
     _signal(process, _KILL)
-    await _wait(process, _PIPES_CLOSED)
+    await _wait(process, _PIPE_TIMEOUT)
 
 
 async def _wait(process: Process, seconds: float) -> None:
@@ -119,6 +119,6 @@ async def _terminate_group(process: Process, seconds: float) -> None:
 def _signal(process: Process, number: signal.Signals) -> None:
     if process.returncode is None:
         with suppress(ProcessLookupError, PermissionError):
-            # Windows gives the second error if it has just ended.
+            # Windows raises PermissionError for a process that has just exited.
             # Not `send_signal`: that may reap the child before the loop's own watcher, which then logs a warning.
             os.kill(process.pid, number)

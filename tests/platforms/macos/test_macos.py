@@ -99,6 +99,6 @@ def test_the_doctor_explains_the_permission_for_the_local_network(loopback: str)
     command = covey_command("doctor", "--interface", loopback, "--wait", "0.5")
     done = subprocess.run(command, env=MACOS, capture_output=True, text=True, check=False)
     assert "Privacy & Security, Local Network" in done.stdout, done.stderr
-    assert "own multicast4 beacons on lo are heard back" in done.stdout
+    assert "receives its own multicast4 beacons on lo" in done.stdout
     assert "FAULT" not in done.stdout
     assert "ip route" not in done.stdout

@@ -29,5 +29,5 @@ async def test_nodes_meet_and_commands_work(lan: LanFactory, number: int) -> Non
     assert lines == (await one.run([*COVEY, "interfaces", "--json"])).output.splitlines()
     assert [json.loads(line)["address"] for line in lines if json.loads(line)["used"]] == [one.address]
     done = await one.run([*sandboxed, "doctor", "--wait", "0.5"])
-    assert "own broadcast beacons on eth0 are heard back" in done.output
+    assert "receives its own broadcast beacons on eth0" in done.output
     await one.run([*sandboxed, "browse", "--wait", "0.1"])

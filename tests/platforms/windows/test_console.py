@@ -31,7 +31,7 @@ from covey.tools import children
 async def main():
     child = await asyncio.create_subprocess_exec(sys.executable, "-c", "pass")
     time.sleep(3)  # the event loop must not notice that it ends
-    await children.end(child)
+    await children.kill(child)
     print("ended with", child.returncode)
 
 asyncio.run(main())

@@ -7,10 +7,10 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from covey.tools.doctor.rules import CheckedPacket, obstacles
+from covey.tools.doctor.rules import SamplePacket, blocking_chains
 
-BEACON = CheckedPacket("udp", 5670, "10.0.0.2", "10.0.0.255", "eth0", kind="broadcast")
-VISIT = CheckedPacket("tcp", 40000, "10.0.0.2", "10.0.0.1", "eth0")
+BEACON = SamplePacket("udp", 5670, "10.0.0.2", "10.0.0.255", "eth0", kind="broadcast")
+SYN = SamplePacket("tcp", 40000, "10.0.0.2", "10.0.0.1", "eth0")
 PLACE = {"family": "inet", "table": "t"}
 DROP: dict[str, Any] = {"drop": None}
 ACCEPT: dict[str, Any] = {"accept": None}
@@ -35,32 +35,32 @@ def equal(kind: str, key: str | dict[str, str], right: object, op: str = "==") -
     }
 
 
-def stopped(text: str, *packets: CheckedPacket) -> list[str]:
-    """Return the protocols of packets that something stands in the way of."""
-    return [each.packet.protocol for each in obstacles(text, packets or (BEACON, VISIT))]
+def blocked_protocols(text: str, *packets: SamplePacket) -> list[str]:
+    """Return the protocols of the packets that are dropped."""
+    return [each.packet.protocol for each in blocking_chains(text, packets or (BEACON, SYN))]
 
 
 @pytest.mark.parametrize("number", [5670, {"range": [5000, 6000]}, {"set": [22, 5670]}])
 def test_a_rule_that_drops_the_port_is_found(number: object) -> None:
-    (found,) = obstacles(ruleset([port("udp", number), {"counter": {}}, DROP]), (BEACON, VISIT))
+    (found,) = blocking_chains(ruleset([port("udp", number), {"counter": {}}, DROP]), (BEACON, SYN))
     assert (found.packet, found.where, found.is_policy) == (BEACON, "inet t c", False)
 
 
 def test_a_rule_for_all_of_a_protocol_is_found() -> None:
     of_tcp = equal("payload", {"protocol": "ip", "field": "protocol"}, "tcp")
-    assert stopped(ruleset([of_tcp, {"reject": {"type": "tcp reset"}}])) == ["tcp"]
+    assert blocked_protocols(ruleset([of_tcp, {"reject": {"type": "tcp reset"}}])) == ["tcp"]
 
 
 def test_an_earlier_accept_wins() -> None:
-    assert stopped(ruleset([port("udp", 5670), ACCEPT], [DROP]), BEACON) == []
+    assert blocked_protocols(ruleset([port("udp", 5670), ACCEPT], [DROP]), BEACON) == []
 
 
 def test_a_policy_drops_what_no_rule_accepts() -> None:
     known = [equal("ct", "state", ["established", "related"], "in"), ACCEPT]
     by_lo = [equal("meta", "iifname", "lo"), ACCEPT]
     changed = [equal("ct", "status", "dnat", "in"), ACCEPT]
-    (found,) = obstacles(
-        ruleset(known, by_lo, changed, [port("udp", 5670), ACCEPT], policy="drop"), (BEACON, VISIT)
+    (found,) = blocking_chains(
+        ruleset(known, by_lo, changed, [port("udp", 5670), ACCEPT], policy="drop"), (BEACON, SYN)
     )
     assert (found.packet.protocol, found.is_policy) == ("tcp", True)
 
@@ -71,9 +71,9 @@ def test_unrelated_rules_are_ignored() -> None:
     text = ruleset(
         [from_one, DROP], [on_device, DROP], [port("tcp", 22), DROP], [equal("mark", "x", 1), DROP]
     )
-    assert stopped(text) == []
-    assert stopped(ruleset([DROP], hook="forward")) == []
-    assert stopped(ruleset([DROP], hook="output")) == []
+    assert blocked_protocols(text) == []
+    assert blocked_protocols(ruleset([DROP], hook="forward")) == []
+    assert blocked_protocols(ruleset([DROP], hook="output")) == []
 
 
 def test_jumps_maps_and_named_sets_are_followed() -> None:
@@ -86,22 +86,25 @@ def test_jumps_maps_and_named_sets_are_followed() -> None:
         {"set": {**PLACE, "name": "lan", "elem": [{"prefix": {"addr": "10.0.0.0", "len": 8}}]}},
         {"rule": {**PLACE, "chain": "own", "expr": [lan, chosen]}},
     ]
-    assert stopped(json.dumps({"nftables": rows})) == ["tcp"]
+    assert blocked_protocols(json.dumps({"nftables": rows})) == ["tcp"]
 
 
-def test_a_match_on_a_header_that_a_packet_lacks_says_nothing_of_it() -> None:
-    assert stopped(ruleset([equal("payload", TCP_PORT, 22, "!="), DROP])) == ["tcp"]
+def test_a_match_on_a_missing_header_never_matches() -> None:
+    assert blocked_protocols(ruleset([equal("payload", TCP_PORT, 22, "!="), DROP])) == ["tcp"]
     assert (
-        stopped(ruleset([equal("payload", {"protocol": "ip6", "field": "saddr"}, "::1", "!="), DROP])) == []
+        blocked_protocols(
+            ruleset([equal("payload", {"protocol": "ip6", "field": "saddr"}, "::1", "!="), DROP])
+        )
+        == []
     )
 
 
-def test_new_connections_are_known_by_their_flags() -> None:
+def test_new_connections_are_matched_by_their_flags() -> None:
     flags = {"payload": {"protocol": "tcp", "field": "flags"}}
     for left, operator in ((flags, "in"), ({"&": [flags, ["syn", "ack"]]}, "==")):
         first = {"match": {"op": operator, "left": left, "right": "syn"}}
-        assert stopped(ruleset([first, DROP])) == ["tcp"]
-    assert stopped(ruleset([{"match": {"op": "!=", "left": flags, "right": "syn"}}, DROP])) == []
+        assert blocked_protocols(ruleset([first, DROP])) == ["tcp"]
+    assert blocked_protocols(ruleset([{"match": {"op": "!=", "left": flags, "right": "syn"}}, DROP])) == []
 
 
 @pytest.mark.parametrize(
@@ -109,12 +112,14 @@ def test_new_connections_are_known_by_their_flags() -> None:
     [{"fib": {"result": "type", "flags": ["daddr"]}}, {"payload": {"protocol": "ether", "field": "daddr"}}],
     ids=["by type of address", "by address on the link"],
 )
-def test_broadcasts_are_known(left: dict[str, Any]) -> None:
+def test_broadcasts_are_matched(left: dict[str, Any]) -> None:
     right = {"set": ["broadcast", "ff:ff:ff:ff:ff:ff"]}
-    assert stopped(ruleset([{"match": {"op": "==", "left": left, "right": right}}, DROP])) == ["udp"]
+    assert blocked_protocols(ruleset([{"match": {"op": "==", "left": left, "right": right}}, DROP])) == [
+        "udp"
+    ]
 
 
-def test_joined_expressions_and_named_maps_are_looked_up() -> None:
+def test_concatenated_expressions_and_named_maps_are_looked_up() -> None:
     source, to = (
         {"payload": {"protocol": "ip", "field": "saddr"}},
         {"payload": TCP_PORT | {"protocol": "udp"}},
@@ -126,28 +131,28 @@ def test_joined_expressions_and_named_maps_are_looked_up() -> None:
             "right": {"set": [{"concat": ["10.0.0.2", 5670]}]},
         }
     }
-    assert stopped(ruleset([joined, DROP])) == ["udp"]
+    assert blocked_protocols(ruleset([joined, DROP])) == ["udp"]
     rows = json.loads(ruleset([{"vmap": {"key": {"payload": TCP_PORT}, "data": "@m"}}]))["nftables"]
     rows.append({"map": {**PLACE, "name": "m", "elem": [[40000, DROP]]}})
-    assert stopped(json.dumps({"nftables": rows})) == ["tcp"]
+    assert blocked_protocols(json.dumps({"nftables": rows})) == ["tcp"]
 
 
 def test_a_packet_dropped_on_every_branch_is_reported() -> None:
-    """ufw asks for the kind of the address, and returns from a chain at whose end the policy waits."""
+    """ufw matches on the address type, and returns to a chain with a drop policy."""
     rows = json.loads(ruleset([{"jump": {"target": "own"}}], policy="drop"))["nftables"]
     perhaps = [{"xt": {"type": "match", "name": "addrtype"}}, {"return": None}]
     rows += [{"rule": {**PLACE, "chain": "own", "expr": expr}} for expr in (perhaps, [DROP])]
-    assert stopped(json.dumps({"nftables": rows})) == ["udp", "tcp"]
+    assert blocked_protocols(json.dumps({"nftables": rows})) == ["udp", "tcp"]
 
 
 def test_an_undecidable_rule_is_not_reported() -> None:
-    """What iptables wrote is shown by name alone: an unknown match may let the packet through."""
+    """nft shows only the names of iptables matches, and an unknown match may let the packet through."""
     unknown = [{"xt": {"type": "match", "name": "multiport"}}, ACCEPT]
     old_connections = [{"xt": {"type": "match", "name": "conntrack"}}, ACCEPT]
     reject = [{"xt": {"type": "target", "name": "REJECT"}}]
-    assert stopped(ruleset(unknown, reject)) == []
-    assert stopped(ruleset([unknown[0], DROP])) == []
-    assert stopped(ruleset(old_connections, reject)) == ["udp", "tcp"]
+    assert blocked_protocols(ruleset(unknown, reject)) == []
+    assert blocked_protocols(ruleset([unknown[0], DROP])) == []
+    assert blocked_protocols(ruleset(old_connections, reject)) == ["udp", "tcp"]
 
 
 _JSON = st.recursive(
@@ -186,5 +191,5 @@ _JSON = st.recursive(
 @settings(max_examples=300)
 @given(_JSON)
 def test_no_ruleset_raises_an_exception(value: object) -> None:
-    assert isinstance(obstacles(json.dumps({"nftables": value}), (BEACON, VISIT)), list)
-    assert isinstance(obstacles(json.dumps(value), (BEACON, VISIT)), list)
+    assert isinstance(blocking_chains(json.dumps({"nftables": value}), (BEACON, SYN)), list)
+    assert isinstance(blocking_chains(json.dumps(value), (BEACON, SYN)), list)

@@ -1,4 +1,4 @@
-"""What the doctor says of this machine's certificate."""
+"""The doctor's findings about this machine's certificate."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from covey.mesh.trust.authority import AuthorityTrust
 from covey.mesh.trust.secret import MemberTrust
 from covey.security.secret import Secret
 from covey.tools.doctor.facts import Verdict
-from covey.tools.doctor.membership import judge_membership
+from covey.tools.doctor.membership import diagnose_membership
 from tests.mesh.key_helpers import Club
 
 
@@ -22,10 +22,10 @@ from tests.mesh.key_helpers import Club
         (9000, Verdict.FAULT, "contains an expired certificate", "covey authority renew 'robot arm'"),
     ],
 )
-def test_a_certificate_that_expires_or_has_expired_is_named(tmp_path, later, verdict, text, remedy):
+def test_a_certificate_that_expires_or_has_expired_is_reported(tmp_path, later, verdict, text, remedy):
     now = time.time() + later
     trust = AuthorityTrust(Club(tmp_path).member("robot arm"), "lab", clock=lambda: now)
-    (finding,) = judge_membership(trust, now)
+    (finding,) = diagnose_membership(trust, now)
     assert finding.verdict is verdict
     assert text in finding.text
     assert remedy in finding.remedy
@@ -36,9 +36,9 @@ def test_a_revoked_machine_is_reported(tmp_path):
     member = club.member("robot")
     trust = AuthorityTrust(member, "lab")
     trust.apply_list(club.revoke(member))
-    (finding,) = judge_membership(trust, time.time())
+    (finding,) = diagnose_membership(trust, time.time())
     assert (finding.verdict, "revoked" in finding.text) == (Verdict.FAULT, True)
 
 
 def test_members_of_a_secret_mesh_have_no_certificate():
-    assert judge_membership(MemberTrust(Secret(bytes(range(32))), "lab"), 0.0) == []
+    assert diagnose_membership(MemberTrust(Secret(bytes(range(32))), "lab"), 0.0) == []

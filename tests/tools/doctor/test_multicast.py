@@ -6,8 +6,8 @@ import pytest
 
 from covey.errors import ProtocolError
 from covey.system.interfaces import interface_addresses
-from covey.tools.doctor.facts import MulticastFacts, Series, Verdict
-from covey.tools.doctor.judge_multicast import judge_multicast
+from covey.tools.doctor.diagnose_multicast import diagnose_multicast
+from covey.tools.doctor.facts import MulticastFacts, ProbeResults, Verdict
 from covey.tools.doctor.multicast import PORT, MulticastResponder, examine_multicast
 from tests.lan.test_doctor import COVEY, Examination, answering, doctor
 
@@ -81,12 +81,16 @@ async def test_a_host_notices_topics_that_it_did_not_ask_for(lan, has_joined) ->
 @pytest.mark.parametrize(
     ("facts", "verdict", "words"),
     [
-        (MulticastFacts(Series(20, 20), Series(20, 20)), Verdict.NOTE, "as root"),
-        (MulticastFacts(Series(20, 20), Series(20, 9), is_flooded=False), Verdict.WARNING, "9 of 20"),
+        (MulticastFacts(ProbeResults(20, 20), ProbeResults(20, 20)), Verdict.NOTE, "as root"),
+        (
+            MulticastFacts(ProbeResults(20, 20), ProbeResults(20, 9), is_flooded=False),
+            Verdict.WARNING,
+            "9 of 20",
+        ),
     ],
 )
 def test_doubtful_results_come_with_advice(facts, verdict, words) -> None:
-    (finding,) = (one for one in judge_multicast(facts, "kitchen") if one.verdict is not Verdict.OK)
+    (finding,) = (one for one in diagnose_multicast(facts, "kitchen") if one.verdict is not Verdict.OK)
     assert finding.verdict is verdict
     assert words in finding.text + finding.remedy
 
@@ -96,7 +100,7 @@ async def test_an_older_doctor_is_asked_to_upgrade() -> None:
         raise ProtocolError("doctor: unknown question")
 
     facts = await examine_multicast(refuse, interface_addresses("lo")[0], "127.0.0.1")
-    (finding,) = judge_multicast(facts, "kitchen")
+    (finding,) = diagnose_multicast(facts, "kitchen")
     assert "same version" in finding.remedy
 
 

@@ -16,7 +16,7 @@ def test_a_proof_needs_the_secret_and_the_nonce() -> None:
     assert len({proof(b"k", b"answer", "n"), proof(b"l", b"answer", "n"), proof(b"k", b"answer", "m")}) == 3
 
 
-def test_a_message_comes_back() -> None:
+def test_a_message_round_trips() -> None:
     assert decode(encode({"do": "hello"})) == {"do": "hello"}
 
 

@@ -1,4 +1,4 @@
-"""What `tc` says of queues and filters."""
+"""Parsing the qdiscs and filters that `tc` reports."""
 
 from __future__ import annotations
 
@@ -31,6 +31,6 @@ def test_lossy_delaying_and_dropping_queues_are_found(monkeypatch: pytest.Monkey
     )
 
 
-def test_nothing_is_said_where_there_is_no_tc(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_nothing_is_reported_without_tc(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "run", lambda *_: None)
     assert queues(["eth0"]) == ()

@@ -151,7 +151,7 @@ class MeasuredPeer:
         process = await asyncio.create_subprocess_exec(
             *segment.command(host, argv), stdin=PIPE, stdout=PIPE, stderr=PIPE, start_new_session=True
         )
-        children.tell(process, spec.to_json())
+        children.send_line(process, spec.to_json())
         return cls(process, f"{spec.implementation} ({role})")
 
     def cpu_time(self) -> float:
@@ -167,7 +167,7 @@ class MeasuredPeer:
             PeerFailed: the key is missing, or the program ended.
         """
         try:
-            return await children.hear(self.process, key)
+            return await children.read_json(self.process, key)
         except children.ChildFailed as failure:
             raise PeerFailed(f"{self._name}: {failure}") from None
 
@@ -262,7 +262,7 @@ class _Run:
             scenario.parity,
         )
         peer = await MeasuredPeer.start(self.segment, host, self.python, role, spec)
-        stack.push_async_callback(children.end, peer.process)
+        stack.push_async_callback(children.kill, peer.process)
         await peer.read_json("ready")
         return peer
 
@@ -280,7 +280,7 @@ class _Run:
             sinks = [await self._start(stack, host, "receive") for host in range(2, 2 + receivers)]
             source = await self._start(stack, 1, "send")
             started = [await asyncio.to_thread(each.cpu_time) for each in (source, sinks[0])]
-            children.tell(source.process, "go")
+            children.send_line(source.process, "go")
             reports_costs = self.implementation in COVEY
             before = await source.read_json("cpu") if reports_costs else {}
             results = [(await sink.read_json("result"))["result"] for sink in sinks]
@@ -288,7 +288,7 @@ class _Run:
             ended = await asyncio.to_thread(source.cpu_time), results[0].pop("used")
             costs: dict[str, float] = {}
             if reports_costs and self.scenario.rate:
-                children.tell(source.process, "how much")
+                children.send_line(source.process, "how much")
                 costs = _costs(before, await source.read_json("cpu"))
             messages = max(results[0].pop("total"), 1.0)
             cpu_per_message = {

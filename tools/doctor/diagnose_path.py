@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from ipaddress import ip_interface
 
-from .facts import Finding, PathFacts, Series, Verdict, fault, note, ok, warning
-from .judge_host import around_vpn
-from .judge_multicast import judge_multicast
+from .diagnose_host import vpn_remedy
+from .diagnose_multicast import diagnose_multicast
+from .facts import Finding, PathFacts, ProbeResults, Verdict, fault, note, ok, warning
 from .protocol import PORT
 
-_SKEW = 5.0
+_MAX_SKEW = 5.0
 """Tolerated clock skew, in seconds."""
-_HOW = {"refused": "rejected", "silent": "dropped", "unreachable": "rejected", "barred": "rejected"}
+_OUTCOME_TEXTS = {"refused": "rejected", "silent": "dropped", "unreachable": "rejected", "barred": "rejected"}
 _BAD_LOSS, _SOME_LOSS = 0.2, 0.02
 _SLOW, _TOO_SLOW = 0.1, 0.5
 """Round-trip times in seconds that are too slow for a single link, where a few milliseconds are normal."""
@@ -21,56 +21,56 @@ _CAUSES = ("address", "arp", "firewall", "route")
 _MODES = {"broadcast": "broadcast", "multicast4": "multicast", "multicast6": "IPv6 multicast"}
 
 
-def judge_path(facts: PathFacts) -> list[Finding]:
+def diagnose_path(facts: PathFacts) -> list[Finding]:
     """Return the findings about the path to the host that the user named."""
     if not facts.addresses:
-        return [_nameless(facts)]
-    findings = [*_way(facts), *_tcp(facts)]
+        return [_unresolved(facts)]
+    findings = [*_reachability(facts), *_tcp(facts)]
     if not any(each.check in ("address", "path", "route") for each in findings):
         findings += _node(facts)
     if facts.tcp == "connected" and not facts.handshake:
-        return [*findings, _no_doctor(facts), *(_udp(facts) if facts.udp.arrived else ())]
+        return [*findings, _no_handshake(facts), *(_udp(facts) if facts.udp.arrived else ())]
     findings += _udp(facts)
     if facts.handshake:
-        findings += [*_secret(facts), *_free_ports(facts), *_size(facts), _clock(facts), *_beacons(facts)]
+        findings += [*_secret(facts), *_ephemeral_ports(facts), *_mtu(facts), _clock(facts), *_beacons(facts)]
     if facts.multicast is not None:
-        findings += judge_multicast(facts.multicast, facts.peer)
+        findings += diagnose_multicast(facts.multicast, facts.peer)
     return findings
 
 
-def judge_visits(visits: Sequence[PathFacts], findings: Sequence[Finding] = ()) -> list[Finding]:
+def diagnose_neighbour_paths(paths: Sequence[PathFacts], findings: Sequence[Finding] = ()) -> list[Finding]:
     """Return the faults on the paths to neighbours; a fault that several paths share is reported once."""
     if any(each.verdict is Verdict.FAULT and each.check in _CAUSES for each in findings):
         return []
     peers: dict[tuple[str, Verdict, str, str], list[str]] = {}
-    for facts in visits:
-        for each in _visit(facts):
+    for facts in paths:
+        for each in _neighbour_path(facts):
             text, remedy = (words.replace(facts.peer, "{}") for words in (each.text, each.remedy))
             peers.setdefault((each.check, each.verdict, text, remedy), []).append(facts.peer)
     found = [
-        Finding(check, verdict, text.replace("{}", ", ".join(who)), remedy.replace("{}", who[0]))
-        for (check, verdict, text, remedy), who in peers.items()
+        Finding(check, verdict, text.replace("{}", ", ".join(hosts)), remedy.replace("{}", hosts[0]))
+        for (check, verdict, text, remedy), hosts in peers.items()
     ]
-    if visits and not found:
-        found.append(ok("path", f"packets to {', '.join(each.peer for each in visits)} arrive"))
+    if paths and not found:
+        found.append(ok("path", f"packets to {', '.join(each.peer for each in paths)} arrive"))
     return found
 
 
-def _visit(facts: PathFacts) -> Iterator[Finding]:
+def _neighbour_path(facts: PathFacts) -> Iterator[Finding]:
     """Yield the faults of the path to one neighbour, the cause before its effects."""
-    knows_it = facts.known_link_address and facts.known_link_address in facts.link_addresses
-    if knows_it and len(facts.link_addresses) == 1 and not facts.udp.arrived:
+    is_cached = facts.cached_mac and facts.cached_mac in facts.macs
+    if is_cached and len(facts.macs) == 1 and not facts.udp.arrived:
         yield from _node(facts)  # the path works; a closed port proves nothing
         return
-    found = list(_way(facts))
+    found = list(_reachability(facts))
     if not found and facts.udp.sent:
         found = [loss for loss in (_loss(facts),) if loss.verdict > Verdict.NOTE]
     if not found or found[0].verdict < Verdict.FAULT:
-        found += [*_node(facts), *_size(facts)]
+        found += [*_node(facts), *_mtu(facts)]
     yield from (each for each in found if each.verdict > Verdict.NOTE)
 
 
-def _nameless(facts: PathFacts) -> Finding:
+def _unresolved(facts: PathFacts) -> Finding:
     if facts.addresses is None:
         text = f"{facts.peer} cannot be looked up: the DNS server does not answer"
         remedy = (
@@ -85,30 +85,30 @@ def _nameless(facts: PathFacts) -> Finding:
 # -- address, link and route
 
 
-def _way(facts: PathFacts) -> Iterator[Finding]:
+def _reachability(facts: PathFacts) -> Iterator[Finding]:
     """Yield the faults that keep packets from reaching the other host."""
     yield from _duplicates(facts)
     yield from _netmasks(facts)
     target = facts.target
     is_silent = facts.tcp in ("silent", "unreachable", "barred") and not facts.udp.arrived
-    if facts.near and facts.leaves_by not in (*facts.near, "", "lo", None):
+    if facts.on_link and facts.egress_interface not in (*facts.on_link, "", "lo", None):
         verdict = Verdict.FAULT if is_silent else Verdict.WARNING
-        text = f"packets to {target} leave by {facts.leaves_by}, but it is on {' and '.join(facts.near)}"
-        yield Finding("route", verdict, text, around_vpn(facts.near[0], target))
-    elif is_silent and facts.near and facts.gateway:
-        link = facts.near[0]
+        text = f"packets to {target} leave by {facts.egress_interface}, but it is on {' and '.join(facts.on_link)}"
+        yield Finding("route", verdict, text, vpn_remedy(facts.on_link[0], target))
+    elif is_silent and facts.on_link and facts.gateway:
+        link = facts.on_link[0]
         text = f"packets to {target} go to the gateway {facts.gateway}, but it is on {link}"
         yield fault("route", text, f"ip route replace {target} dev {link}")
     elif is_silent:
-        yield fault("path", *_unreached(facts))
+        yield fault("path", *_explain_silence(facts))
 
 
 def _duplicates(facts: PathFacts) -> Iterator[Finding]:
     """Report an address that several hosts use, allowing for one host answering ARP from each of its NICs."""
-    others = [mac for mac in facts.link_addresses if mac not in facts.own_links]
-    if len(others) > (not facts.own_links):
-        hosts = len(others) + bool(facts.own_links)
-        text = f"{hosts} hosts have the address {facts.target}: {', '.join(facts.link_addresses)}"
+    others = [mac for mac in facts.macs if mac not in facts.peer_macs]
+    if len(others) > (not facts.peer_macs):
+        hosts = len(others) + bool(facts.peer_macs)
+        text = f"{hosts} hosts have the address {facts.target}: {', '.join(facts.macs)}"
         remedy = (
             "give all but one of them another address; look for a second DHCP server, or a cloned machine"
         )
@@ -117,60 +117,58 @@ def _duplicates(facts: PathFacts) -> Iterator[Finding]:
 
 def _netmasks(facts: PathFacts) -> Iterator[Finding]:
     ours, theirs = facts.networks
-    if ours and not facts.near and not facts.gateway and facts.tcp == "connected":
-        who = f"{facts.peer} ({theirs or facts.target})"
-        text = f"{who} is on the link of {facts.leaves_by}, but outside of {ours}"
+    if ours and not facts.on_link and not facts.gateway and facts.tcp == "connected":
+        peer = f"{facts.peer} ({theirs or facts.target})"
+        text = f"{peer} is on the link of {facts.egress_interface}, but outside {ours}"
         yield fault("netmask", text, "one of the two has a wrong address or netmask; compare `ip addr`")
         return
-    is_near = ours and theirs and (facts.near or ip_interface(ours).ip in ip_interface(theirs).network)
+    is_near = ours and theirs and (facts.on_link or ip_interface(ours).ip in ip_interface(theirs).network)
     if is_near and ours.partition("/")[2] != theirs.partition("/")[2]:
         text = f"the netmasks differ: this host has {ours}, {facts.peer} has {theirs}"
         remedy = "give both the same prefix length: ip addr add ADDRESS/PREFIX, ip addr del the wrong one"
         yield fault("netmask", text, remedy)
 
 
-def _unreached(facts: PathFacts) -> tuple[str, str]:
+def _explain_silence(facts: PathFacts) -> tuple[str, str]:
     """Return the most likely reason for missing answers, and the remedy."""
-    target, known = facts.target, facts.known_link_address
-    link = facts.near[0] if facts.near else ""
-    if facts.leaves_by == "" or facts.tcp == "barred":
+    target, known = facts.target, facts.cached_mac
+    link = facts.on_link[0] if facts.on_link else ""
+    if facts.egress_interface == "" or facts.tcp == "barred":
         return (
-            f"packets to {target} cannot be sent: this host has no route for them, or one that refuses them",
-            f"`ip route get {target}` and `ip rule` show it; if it is a rule, go around it: "
+            f"packets to {target} cannot be sent: this host has no route for them, or one that rejects them",
+            f"`ip route get {target}` and `ip rule` show it; if it is a rule, bypass it: "
             f"ip rule add to {target} lookup main priority 1",
         )
-    if facts.is_dropped_here:
+    if facts.is_dropped_locally:
         text = f"this host's own firewall drops packets to {target} before they leave"
         return text, "look for output rules in `nft list ruleset` and `iptables -S OUTPUT`"
-    if known and facts.link_addresses and known not in facts.link_addresses:
-        text = (
-            f"this host sends packets for {target} to {known}, but {facts.link_addresses[0]} has that address"
-        )
-        return text, f"forget the wrong one: ip neigh del {target} dev {link}"
-    if known == "" and facts.link_addresses:
+    if known and facts.macs and known not in facts.macs:
+        text = f"this host sends packets for {target} to {known}, but {facts.macs[0]} has that address"
+        return text, f"remove the stale entry: ip neigh del {target} dev {link}"
+    if known == "" and facts.macs:
         text = f"{target} answers ARP, but this host's kernel does not receive it: ARP is off on {link}, or filtered"
         return text, f"ip link set {link} arp on; look for ARP in `nft list ruleset` and `arptables -L`"
     if known == "" and facts.is_heard:
         return (
-            f"beacons of {target} arrive, but it answers nothing, not even ARP: packets from this host are lost on "
-            "the way, or that host does not answer ARP",
+            f"beacons from {target} arrive, but it does not even answer ARP: packets from this host are lost in "
+            "transit, or ARP is disabled there",
             "on that host: `ip link show` (NOARP), `sysctl net.ipv4.conf.all.arp_ignore`, `covey doctor`; between "
             "the two: a bad cable or switch port, or client isolation",
         )
     if known == "":
         is_named = facts.peer != target
-        name = f", which {facts.peer} resolves to," if is_named else ","
-        doubt = (
+        name = f" ({facts.peer})" if is_named else ""
+        hint = (
             f"; is {target} the address of {facts.peer}? /etc/hosts or DNS may be wrong" if is_named else ""
         )
         remedy = (
             "check that host's power, cable or Wi-Fi, its address, and client isolation on the access point"
         )
-        return f"no host answers at {target}{name} not even to ARP", remedy + doubt
+        return f"no host answers ARP for {target}{name}", remedy + hint
     if facts.tcp == "unreachable":
         return f"there is no route to {facts.peer} ({target})", "check netmask and routes: `ip route`"
-    text = f"{facts.peer} answers neither over TCP nor over UDP"
-    return text, "run `covey doctor --answer` there; if it runs, a firewall drops both"
+    text = f"{facts.peer} does not answer over TCP or UDP"
+    return text, "run `covey doctor --answer` there; if it is already running, a firewall drops both"
 
 
 # -- connections
@@ -183,56 +181,56 @@ def _tcp(facts: PathFacts) -> Iterator[Finding]:
     elif facts.tcp == "silent" and facts.udp.arrived and _loss(facts).verdict is Verdict.FAULT:
         return  # the loss alone explains that connections time out
     elif facts.udp.arrived:
-        text = f"TCP to {peer} is {_HOW.get(facts.tcp, facts.tcp)} on the way, while UDP passes"
-        remedy = f"a firewall between the two, or on one of them, does it: accept TCP from the LAN on {peer}"
+        text = f"TCP to {peer} is {_OUTCOME_TEXTS.get(facts.tcp, facts.tcp)} in transit, but UDP gets through"
+        remedy = f"a firewall on or between the hosts blocks it: accept TCP from the LAN on {peer}"
         yield fault("tcp", text, remedy)
     elif facts.tcp == "refused":
-        text = f"{peer} is reached over TCP, but no doctor answers there"
-        yield note("tcp", text, "run `covey doctor --answer` there for the whole test")
+        text = f"{peer} is reachable over TCP, but no doctor answers there"
+        yield note("tcp", text, "run `covey doctor --answer` there for the full test")
 
 
 def _node(facts: PathFacts) -> Iterator[Finding]:
-    """Judge the connection to a node on the other host."""
+    """Check the connection to a node on the other host."""
     peer, port = facts.peer, facts.node_port
     if port and facts.node_tcp == "connected":
-        yield ok("tcp", f"TCP to the node that is heard from {peer} connects (port {port})")
+        yield ok("tcp", f"TCP to the node on {peer} connects (port {port})")
     elif port:
-        text = f"beacons of a node arrive from {peer}, but TCP to it (port {port}) is {_HOW[facts.node_tcp]}"
+        text = f"a node's beacons arrive from {peer}, but TCP to it (port {port}) is {_OUTCOME_TEXTS[facts.node_tcp]}"
         yield fault("tcp", text, f"accept TCP ports 1024-65535 from the LAN in the firewall of {peer}")
 
 
-def _free_ports(facts: PathFacts) -> Iterator[Finding]:
-    """Judge connections to free ports, which nodes use."""
-    ways = (
-        (facts.free_port_out, f"to {facts.peer}", facts.peer),
-        (facts.free_port_in, f"from {facts.peer}", "this host"),
+def _ephemeral_ports(facts: PathFacts) -> Iterator[Finding]:
+    """Check connections to ephemeral ports, which nodes use."""
+    directions = (
+        (facts.ephemeral_out, f"to {facts.peer}", facts.peer),
+        (facts.ephemeral_in, f"from {facts.peer}", "this host"),
     )
-    for outcome, way, end in ways:
+    for outcome, direction, end in directions:
         if outcome == "connected":
-            yield ok("tcp", f"TCP {way} connects to a free port, as nodes use")
-        elif outcome in _HOW:
-            text = f"TCP {way} is {_HOW[outcome]} at free ports, where nodes accept connections"
+            yield ok("tcp", f"TCP {direction} connects to an ephemeral port, such as nodes use")
+        elif outcome in _OUTCOME_TEXTS:
+            text = f"TCP {direction} is {_OUTCOME_TEXTS[outcome]} on ephemeral ports, where nodes accept connections"
             yield fault("tcp", text, f"accept TCP ports 1024-65535 from the LAN in the firewall of {end}")
 
 
-def _no_doctor(facts: PathFacts) -> Finding:
+def _no_handshake(facts: PathFacts) -> Finding:
     """Return why the other end accepted the connection and did not answer."""
     peer = facts.peer
     if not facts.udp.arrived:
-        text = f"{peer} accepts the connection but never answers, over TCP or UDP: its program is stopped or hangs"
+        text = f"{peer} accepts the connection but never answers, over TCP or UDP: its process is suspended or hung"
         remedy = (
             f"there, `ss -tulpn sport = {PORT}` names it; if `ps` shows it as stopped (T): kill -CONT PID"
         )
         return fault("handshake", text, remedy)
     if _loss(facts).verdict is Verdict.FAULT:
-        text = f"{peer} accepts the connection but did not answer in time: too much is lost or delayed on the way"
-        return warning("handshake", text, "repair the link first")
+        text = f"{peer} accepts the connection but did not answer in time: packet loss or latency is too high"
+        return warning("handshake", text, "fix the link first")
     text = f"{peer} accepts the connection but does not answer as a doctor"
     return fault("handshake", text, "another program uses its port; run `covey doctor --answer` there")
 
 
 def _secret(facts: PathFacts) -> Iterator[Finding]:
-    yield ok("handshake", "both ends understand each other")
+    yield ok("handshake", "the handshake succeeds")
     if facts.same_secret:
         yield ok("secret", "both ends have the same mesh and secret")
     elif facts.same_secret is False:
@@ -246,50 +244,50 @@ def _secret(facts: PathFacts) -> Iterator[Finding]:
 
 def _clock(facts: PathFacts) -> Finding:
     offset = facts.clock_offset
-    if abs(offset) <= _SKEW:
+    if abs(offset) <= _MAX_SKEW:
         return ok("clock", f"clocks differ by {abs(offset) * 1000:.0f} ms")
     text = f"the clock of {facts.peer} is {abs(offset):.0f} s {'ahead of' if offset > 0 else 'behind'} this host's"
-    return warning("clock", text, "let NTP set both: timedatectl set-ntp true")
+    return warning("clock", text, "enable NTP on both: timedatectl set-ntp true")
 
 
 # -- packets
 
 
 def _udp(facts: PathFacts) -> Iterator[Finding]:
-    series, there, peer = facts.udp, facts.udp_there, facts.peer
+    series, at_peer, peer = facts.udp, facts.udp_at_peer, facts.peer
     if series.arrived:
         yield _loss(facts)
     elif series.sent and facts.tcp == "connected":
-        way = f"to {peer} and back" if there is None else f"from {peer}" if there else f"to {peer}"
-        remedy = f"a firewall drops UDP: accept it from the LAN, first on {'this host' if there else peer}"
-        yield fault("udp", f"UDP {way} is dropped, while TCP passes", remedy)
+        direction = f"to {peer} and back" if at_peer is None else f"from {peer}" if at_peer else f"to {peer}"
+        remedy = f"a firewall drops UDP: accept it from the LAN, first on {'this host' if at_peer else peer}"
+        yield fault("udp", f"UDP {direction} is dropped, but TCP gets through", remedy)
 
 
 def _loss(facts: PathFacts) -> Finding:
     """Return the finding about small packets, some of which came back."""
-    series, there = facts.udp, facts.udp_there
+    series, at_peer = facts.udp, facts.udp_at_peer
     lost = series.sent - series.arrived
-    median = sorted(series.trips)[len(series.trips) // 2] if series.trips else 0.0
+    median = sorted(series.round_trips)[len(series.round_trips) // 2] if series.round_trips else 0.0
     text = f"round trip to {facts.peer} {median * 1000:.1f} ms, {lost} of {series.sent} lost"
-    if lost and there is not None:
-        text += f": {series.sent - there} on the way there, {there - series.arrived} on the way back"
+    if lost and at_peer is not None:
+        text += f": {series.sent - at_peer} outbound, {at_peer - series.arrived} inbound"
     verdict, remedy = Verdict.OK, ""
-    if facts.near and median > _SLOW:
+    if facts.on_link and median > _SLOW:
         verdict = Verdict.FAULT if median > _TOO_SLOW else Verdict.WARNING
         text += ": far too slow for a LAN"
-        remedy = "packets wait in a queue: `tc qdisc` on both ends, an overloaded link, or weak Wi-Fi"
-    share = lost / series.sent if series.sent else 0.0
-    if share > _SOME_LOSS:
-        verdict = Verdict.FAULT if share > _BAD_LOSS else max(verdict, Verdict.WARNING)
         remedy = (
-            "a bad cable, weak Wi-Fi or an overloaded link (`tc qdisc` on both ends); multicast suffers most"
+            "packets are being queued: check `tc qdisc` on both ends, the link's load and the Wi-Fi signal"
         )
+    loss_rate = lost / series.sent if series.sent else 0.0
+    if loss_rate > _SOME_LOSS:
+        verdict = Verdict.FAULT if loss_rate > _BAD_LOSS else max(verdict, Verdict.WARNING)
+        remedy = "check the cable, the Wi-Fi signal, the link's load and `tc qdisc` on both ends"
     return Finding("loss", verdict, text, remedy)
 
 
-def _size(facts: PathFacts) -> Iterator[Finding]:
+def _mtu(facts: PathFacts) -> Iterator[Finding]:
     """Yield the finding about full-size packets, if any were sent."""
-    series, size, peer, name = facts.large, facts.large_size, facts.peer, facts.leaves_by
+    series, size, peer, name = facts.large, facts.large_size, facts.peer, facts.egress_interface
     if not series.sent:
         return
     if series.arrived:
@@ -299,24 +297,24 @@ def _size(facts: PathFacts) -> Iterator[Finding]:
     elif 0 < facts.path_mtu < size:
         yield ok(
             "mtu",
-            f"packets of up to {facts.path_mtu} bytes pass to {peer}, as routers report and senders respect",
+            f"path MTU discovery works: the MTU to {peer} is {facts.path_mtu} bytes",
         )
     elif 0 < facts.own_mtu < size:
         text = f"packets of {size} bytes from {peer} are lost: the MTUs differ, {name} has {facts.own_mtu}"
         yield fault("mtu", text, f"ip link set {name} mtu {size}")
     else:
-        way = {None: "", 0: f" on the way to {peer}"}.get(facts.large_there, f" on the way from {peer}")
-        why, first, fitting = "the MTUs differ", "", facts.fitting_size
-        if not facts.near:
-            why = (
-                "a link on the way takes smaller ones, and the ICMP messages that would report it are dropped"
-            )
-            first = "let ICMP pass (destination unreachable), or "
-        text = f"packets of {size} bytes vanish{way}, while small ones pass: {why}"
+        direction = {None: "", 0: f" on the way to {peer}"}.get(
+            facts.large_at_peer, f" on the way from {peer}"
+        )
+        why, first, working = "the MTUs differ", "", facts.max_working_size
+        if not facts.on_link:
+            why = "a link on the path has a smaller MTU, and its ICMP errors are dropped"
+            first = "allow ICMP destination unreachable, or "
+        text = f"packets of {size} bytes are lost{direction}, but small ones pass: {why}"
         yield fault(
             "mtu",
-            text + (f"; up to {fitting} bytes pass" if fitting else ""),
-            f"{first}set the same MTU on both ends and in between: ip link set {name or 'DEV'} mtu {fitting or 1280}",
+            text + (f"; up to {working} bytes pass" if working else ""),
+            f"{first}set the same MTU on both ends and in between: ip link set {name or 'DEV'} mtu {working or 1280}",
         )
 
 
@@ -325,37 +323,41 @@ def _size(facts: PathFacts) -> Iterator[Finding]:
 
 def _beacons(facts: PathFacts) -> Iterator[Finding]:
     peer, beacons = facts.peer, facts.beacons
-    if not facts.near:
-        if facts.leaves_by != "lo":
-            text = f"{peer} is not in a network of this host, and beacons do not leave a network"
-            yield warning("beacon", text, "join the two by --etcd or a seed")
+    if not facts.on_link:
+        if facts.egress_interface != "lo":
+            text = f"{peer} is on another subnet, and beacons are not routed"
+            yield warning("beacon", text, "connect the two with --seed or --etcd")
     elif beacons is None:
         return
     elif not beacons:
         text = f"beacons cannot be compared: {peer} or this host has only IPv6, and the other one only listens there"
-        yield note("beacon", text, "covey nodes find each other anyway; for Zyre give both IPv4")
+        yield note("beacon", text, "covey nodes find each other anyway; Zyre needs IPv4 on both")
     elif all(each.sent and not each.arrived for pair in beacons.values() for each in pair):
         text = f"no beacon passes between {peer} and this host, neither broadcast nor multicast"
-        remedy = "accept UDP port 5670 in the firewalls between them; on Wi-Fi switch client isolation off"
+        remedy = "accept UDP port 5670 in the firewalls between them; on Wi-Fi, disable client isolation"
         yield fault("beacon", text, remedy)
     else:
-        yield from _one_way(
+        yield from _beacons_one_way(
             f"to {peer}", peer, "this host", {kind: pair[0] for kind, pair in beacons.items()}
         )
-        yield from _one_way(
+        yield from _beacons_one_way(
             f"from {peer}", "this host", peer, {kind: pair[1] for kind, pair in beacons.items()}
         )
 
 
-def _one_way(way: str, receiver: str, sender: str, kinds: dict[str, Series]) -> Iterator[Finding]:
+def _beacons_one_way(
+    direction: str, receiver: str, sender: str, kinds: dict[str, ProbeResults]
+) -> Iterator[Finding]:
     if not any(each.sent for each in kinds.values()):
         remedy = f"check the firewall's output rules (`nft list ruleset`) and the routes of {sender}"
-        yield fault("beacon", f"no beacon {way} can be sent: the kernel of {sender} refuses them", remedy)
+        yield fault(
+            "beacon", f"no beacon {direction} can be sent: the kernel of {sender} refuses them", remedy
+        )
         return
     if not any(each.arrived for each in kinds.values()):
-        text = f"no beacon {way} arrives, neither broadcast nor multicast"
+        text = f"no beacon {direction} arrives, neither broadcast nor multicast"
         yield fault(
-            "beacon", text, f"accept UDP port 5670 in the firewall of {receiver}, or in one between the two"
+            "beacon", text, f"accept UDP port 5670 in the firewall of {receiver}, and in any between the two"
         )
         return
     for kind, series in kinds.items():
@@ -364,10 +366,8 @@ def _one_way(way: str, receiver: str, sender: str, kinds: dict[str, Series]) -> 
         if kind == "broadcast":
             remedy = "check that both netmasks are equal, and the firewalls' rules for UDP port 5670"
         if not series.arrived:
-            yield fault(check, f"{name} {way} does not arrive", remedy)
+            yield fault(check, f"{name} {direction} does not arrive", remedy)
         elif series.arrived * 2 <= series.sent:
-            yield warning(
-                check, f"{name} {way} arrives only partly ({series.arrived} of {series.sent})", remedy
-            )
+            yield warning(check, f"{name} {direction} is lossy ({series.arrived} of {series.sent})", remedy)
         else:
-            yield ok(check, f"{name} {way} arrives ({series.arrived} of {series.sent})")
+            yield ok(check, f"{name} {direction} arrives ({series.arrived} of {series.sent})")

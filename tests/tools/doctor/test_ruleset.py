@@ -1,4 +1,4 @@
-"""Rules as `iptables-save` prints them, tried on packets."""
+"""Evaluating the output of `iptables-save` against packets."""
 
 from __future__ import annotations
 
@@ -7,18 +7,18 @@ import json
 import pytest
 
 from covey.tools.doctor.facts import FirewallFacts
-from covey.tools.doctor.firewall import judge_firewall
-from covey.tools.doctor.rules import CheckedPacket, obstacles
+from covey.tools.doctor.firewall import diagnose_firewall
+from covey.tools.doctor.rules import SamplePacket, blocking_chains
 from covey.tools.doctor.ruleset import LEGACY, as_nft
 
-BEACON = CheckedPacket("udp", 5670, "10.0.0.2", "10.0.0.255", "eth0", kind="broadcast")
-VISIT = CheckedPacket("tcp", 40000, "10.0.0.2", "10.0.0.1", "eth0", link="02:00:00:00:00:aa")
+BEACON = SamplePacket("udp", 5670, "10.0.0.2", "10.0.0.255", "eth0", kind="broadcast")
+SYN = SamplePacket("tcp", 40000, "10.0.0.2", "10.0.0.1", "eth0", link="02:00:00:00:00:aa")
 
 
-def stopped(*rules: str, policy: str = "ACCEPT") -> list[str]:
+def blocked_protocols(*rules: str, policy: str = "ACCEPT") -> list[str]:
     saved = "\n".join(("# Generated", "*filter", f":INPUT {policy} [0:0]", ":own - [0:0]", *rules, "COMMIT"))
     ruleset = json.dumps({"nftables": as_nft(saved, "ip")})
-    return [each.packet.protocol for each in obstacles(ruleset, (BEACON, VISIT))]
+    return [each.packet.protocol for each in blocking_chains(ruleset, (BEACON, SYN))]
 
 
 @pytest.mark.parametrize(
@@ -43,21 +43,21 @@ def stopped(*rules: str, policy: str = "ACCEPT") -> list[str]:
         ("-j LOG --log-prefix x", []),
     ],
 )
-def test_a_rule_does_to_packets_what_iptables_does(rule: str, lost: list[str]) -> None:
-    assert stopped(f"-A INPUT {rule}") == lost
+def test_a_rule_is_evaluated_as_in_iptables(rule: str, lost: list[str]) -> None:
+    assert blocked_protocols(f"-A INPUT {rule}") == lost
 
 
 def test_chains_are_followed_to_the_policy() -> None:
-    assert stopped(policy="DROP") == ["udp", "tcp"]
-    assert stopped("-A INPUT -g own", "-A own -p udp -j ACCEPT", policy="DROP") == ["tcp"]
-    assert stopped("-A INPUT -j own", "-A own -j RETURN", "-A INPUT -j ACCEPT", policy="DROP") == []
+    assert blocked_protocols(policy="DROP") == ["udp", "tcp"]
+    assert blocked_protocols("-A INPUT -g own", "-A own -p udp -j ACCEPT", policy="DROP") == ["tcp"]
+    assert blocked_protocols("-A INPUT -j own", "-A own -j RETURN", "-A INPUT -j ACCEPT", policy="DROP") == []
 
 
 def test_the_remedy_uses_the_tool_that_made_the_rules() -> None:
     saved = "*filter\n:INPUT DROP [0:0]\nCOMMIT\n"
     rows = as_nft(saved, "ip", LEGACY)
-    found = tuple(obstacles(json.dumps({"nftables": rows}), (BEACON, VISIT)))
-    assert [each.remedy for each in judge_firewall(FirewallFacts(True, found), 5670)] == [
+    found = tuple(blocking_chains(json.dumps({"nftables": rows}), (BEACON, SYN)))
+    assert [each.remedy for each in diagnose_firewall(FirewallFacts(True, found), 5670)] == [
         "iptables-legacy -t filter -I INPUT -p udp --dport 5670 -j ACCEPT",
         "iptables-legacy -t filter -I INPUT -p tcp --dport 1024:65535 -j ACCEPT",
     ]

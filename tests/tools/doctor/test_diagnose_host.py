@@ -4,16 +4,18 @@ import pytest
 from msgspec.structs import replace
 
 from covey.discovery.interfaces import Candidate
-from covey.discovery.strangers import Stranger
+from covey.discovery.nearby import NearbyNode
 from covey.system.interface import Flag, Hardware, Interface
+from covey.tools.doctor import diagnose_lan as diagnose_lan_module
 from covey.tools.doctor import facts, firewall
-from covey.tools.doctor import judge_lan as judge_lan_module
+from covey.tools.doctor.diagnose_host import diagnose_host
+from covey.tools.doctor.diagnose_lan import diagnose_lan, diagnose_neighbours
 from covey.tools.doctor.facts import (
-    Detour,
     Finding,
     FirewallFacts,
     HostFacts,
     LanFacts,
+    Misroute,
     Queue,
     Verdict,
     fault,
@@ -21,9 +23,7 @@ from covey.tools.doctor.facts import (
     portable,
     worst,
 )
-from covey.tools.doctor.judge_host import judge_host
-from covey.tools.doctor.judge_lan import judge_lan, judge_neighbours
-from covey.tools.doctor.rules import CheckedPacket, Obstacle
+from covey.tools.doctor.rules import BlockingChain, SamplePacket
 
 FLAGS = Flag.UP | Flag.BROADCAST | Flag.MULTICAST
 ETHERNET = Candidate(
@@ -47,8 +47,8 @@ def of(check: str, findings: list[Finding]) -> Finding:
     return found
 
 
-def test_a_healthy_host_is_well() -> None:
-    assert worst(judge_host(HEALTHY)) is Verdict.OK
+def test_a_healthy_host_has_no_findings() -> None:
+    assert worst(diagnose_host(HEALTHY)) is Verdict.OK
 
 
 def test_each_fact_has_its_finding() -> None:
@@ -61,51 +61,51 @@ def test_each_fact_has_its_finding() -> None:
         now=0.5,
         file_limit=1024,
     )
-    findings = judge_host(ill)
+    findings = diagnose_host(ill)
     for check in ("mtu", "multicast route", "names", "igmp", "open files"):
         found = of(check, findings)
         assert (found.verdict, bool(found.remedy)) == (Verdict.WARNING, True), check
     assert of("clock", findings).verdict is Verdict.FAULT
 
 
-def test_a_program_that_shares_the_port_is_no_trouble() -> None:
-    found = of("port", judge_host(replace(HEALTHY, port_owners=("zyre (7)",))))
+def test_a_program_that_shares_the_port_is_not_a_fault() -> None:
+    found = of("port", diagnose_host(replace(HEALTHY, port_owners=("zyre (7)",))))
     assert (found.verdict, "shared with zyre (7)" in found.text) == (Verdict.OK, True)
 
 
 def test_an_address_without_dhcp_is_reported() -> None:
     own = Candidate(replace(ETHERNET.interface, address="169.254.3.4"), is_used=True, reason="is up")
-    assert worst(judge_host(replace(HEALTHY, candidates=(own,)))) is Verdict.WARNING
+    assert worst(diagnose_host(replace(HEALTHY, candidates=(own,)))) is Verdict.WARNING
 
 
-def test_an_obstacle_is_a_fault_with_the_command_that_removes_it() -> None:
-    packet = CheckedPacket("tcp", 40000, "10.0.0.8", "10.0.0.7", "eth0")
+def test_a_blocking_chain_is_a_fault_with_the_command_that_removes_it() -> None:
+    packet = SamplePacket("tcp", 40000, "10.0.0.8", "10.0.0.7", "eth0")
     blocked = replace(
-        HEALTHY, firewall=FirewallFacts(True, (Obstacle(packet, "ip filter INPUT", is_policy=True),))
+        HEALTHY, firewall=FirewallFacts(True, (BlockingChain(packet, "ip filter INPUT", is_policy=True),))
     )
-    found = of("firewall", judge_host(blocked))
+    found = of("firewall", diagnose_host(blocked))
     assert (found.verdict, found.remedy) == (
         Verdict.FAULT,
         "nft insert rule ip filter INPUT tcp dport 1024-65535 accept",
     )
 
 
-def test_a_loopback_that_is_down_and_a_detour_are_faults() -> None:
-    found = judge_host(
-        replace(HEALTHY, has_loopback=False, detours=(Detour("eth0", "10.0.0.7", "10.0.0.0/24", "tun0"),))
+def test_a_loopback_that_is_down_and_a_misroute_are_faults() -> None:
+    found = diagnose_host(
+        replace(HEALTHY, has_loopback=False, misroutes=(Misroute("eth0", "10.0.0.7", "10.0.0.0/24", "tun0"),))
     )
     faults = [each for each in found if each.verdict is Verdict.FAULT]
     assert [each.check for each in faults] == ["interface", "route"]
     assert "leave by tun0" in faults[1].text
 
 
-def neighbours(*strangers: Stranger, is_open: bool = False) -> dict[Verdict, str]:
-    found = judge_neighbours(LanFacts(strangers=strangers), HEALTHY, "lab", is_open=is_open)
+def neighbours(*nodes: NearbyNode, is_open: bool = False) -> dict[Verdict, str]:
+    found = diagnose_neighbours(LanFacts(nodes=nodes), HEALTHY, "lab", is_open=is_open)
     return {each.verdict: each.text for each in found}
 
 
 def test_nodes_are_counted_not_hosts() -> None:
-    sealed = [Stranger(f"10.0.0.2 {port}", "10.0.0.2", "sealed", "eth0") for port in (7, 8, 9)]
+    sealed = [NearbyNode(f"10.0.0.2 {port}", "10.0.0.2", "sealed", "eth0") for port in (7, 8, 9)]
     assert (
         "3 nodes nearby use another secret, other keys or another mesh name (10.0.0.2)"
         in neighbours(*sealed)[Verdict.WARNING]
@@ -114,44 +114,46 @@ def test_nodes_are_counted_not_hosts() -> None:
 
 def test_a_member_that_is_heard_from_two_of_its_addresses_is_one_node() -> None:
     cards = (
-        Stranger(f"{address} 7", address, "ours", interface, uuid="a" * 32)
+        NearbyNode(f"{address} 7", address, "ours", interface, uuid="a" * 32)
         for address, interface in (("10.0.0.2", "eth0"), ("fe80::2", "eth1"))
     )
     assert "1 node of this mesh nearby (10.0.0.2, fe80::2)" in neighbours(*cards)[Verdict.OK]
 
 
-def test_an_open_node_of_another_name_is_of_another_mesh() -> None:
-    ours, theirs = (Stranger(mesh, "10.0.0.2", "open", "eth0", mesh) for mesh in ("lab", "den"))
-    told = neighbours(ours, theirs, is_open=True)
-    assert "1 node of this mesh" in told[Verdict.OK]
-    assert "1 node nearby is in another mesh: 'den'" in told[Verdict.WARNING]
+def test_an_open_node_with_another_mesh_name_is_foreign() -> None:
+    ours, theirs = (NearbyNode(mesh, "10.0.0.2", "open", "eth0", mesh) for mesh in ("lab", "den"))
+    text = neighbours(ours, theirs, is_open=True)
+    assert "1 node of this mesh" in text[Verdict.OK]
+    assert "1 node nearby is in another mesh: 'den'" in text[Verdict.WARNING]
 
 
 def test_a_mode_in_which_nothing_arrives_is_reported() -> None:
-    def told(listened: float, **modes: int) -> list[str]:
+    def text(listened: float, **modes: int) -> list[str]:
         facts = LanFacts(modes=modes, listened=listened)
         return [
-            each.check for each in judge_neighbours(facts, HEALTHY, "lab", is_open=True) if each.verdict > 1
+            each.check
+            for each in diagnose_neighbours(facts, HEALTHY, "lab", is_open=True)
+            if each.verdict > 1
         ]
 
-    assert told(2.5, broadcast=4) == ["multicast"]
-    assert told(2.5, multicast4=4) == ["broadcast"]
-    assert told(2.5, broadcast=4, multicast4=1) == told(2.5, broadcast=1) == told(0.5, broadcast=4) == []
+    assert text(2.5, broadcast=4) == ["multicast"]
+    assert text(2.5, multicast4=4) == ["broadcast"]
+    assert text(2.5, broadcast=4, multicast4=1) == text(2.5, broadcast=1) == text(0.5, broadcast=4) == []
 
 
 def test_a_clock_that_runs_ahead_is_reported() -> None:
-    ahead = Stranger("10.0.0.1 7", "10.0.0.1", "ours", "eth0", clock_ahead=90.0)
+    ahead = NearbyNode("10.0.0.1 7", "10.0.0.1", "ours", "eth0", clock_ahead=90.0)
     assert "90 s ahead" in neighbours(ahead)[Verdict.WARNING]
 
 
-def test_what_the_kernel_refuses_is_a_fault() -> None:
+def test_a_beacon_that_the_kernel_rejects_is_a_fault() -> None:
     refused = {("eth0", "broadcast"): "no"}
-    assert of("beacon", judge_lan(LanFacts(refused=refused))).verdict is Verdict.FAULT
+    assert of("beacon", diagnose_lan(LanFacts(refused=refused))).verdict is Verdict.FAULT
 
 
 def test_the_querier_verdict_depends_on_the_listening_time() -> None:
     def verdict(seen: int | None, listened: float) -> Verdict:
-        return of("igmp", judge_lan(LanFacts(listened=listened, queries_seen=seen))).verdict
+        return of("igmp", diagnose_lan(LanFacts(listened=listened, igmp_queries=seen))).verdict
 
     assert verdict(1, 2.0) is Verdict.OK
     assert verdict(0, 2.0) is verdict(None, 200.0) is Verdict.NOTE
@@ -160,7 +162,7 @@ def test_the_querier_verdict_depends_on_the_listening_time() -> None:
 
 def test_interface_settings_are_checked() -> None:
     def verdicts(**changes: object) -> list[tuple[str, Verdict]]:
-        found = judge_host(replace(HEALTHY, **changes))
+        found = diagnose_host(replace(HEALTHY, **changes))
         return [(each.check, each.verdict) for each in found if each.verdict and each.remedy]
 
     row = ETHERNET.interface
@@ -172,8 +174,8 @@ def test_interface_settings_are_checked() -> None:
     assert verdicts(arp_ignore={"eth0": 1}) == []
     assert verdicts(broadcasts={"10.0.0.7": "10.0.0.127"}) == [("netmask", Verdict.WARNING)]
     assert verdicts(broadcasts={"10.0.0.7": "10.0.0.7"}) == []  # none was configured
-    assert verdicts(multicast_way="lo") == [("multicast route", Verdict.WARNING)]
-    assert verdicts(multicast_way="tun0") == [("multicast route", Verdict.NOTE)]
+    assert verdicts(multicast_interface="lo") == [("multicast route", Verdict.WARNING)]
+    assert verdicts(multicast_interface="tun0") == [("multicast route", Verdict.NOTE)]
     assert verdicts(queues=(Queue("eth0", "netem", loss=0.3),)) == [("queue", Verdict.FAULT)]
     assert verdicts(queues=(Queue("eth0", "tbf", rate=1e7),)) == [("queue", Verdict.NOTE)]
     assert verdicts(localhost_addresses=("::1", "10.9.9.9")) == [("names", Verdict.FAULT)]
@@ -184,14 +186,16 @@ def test_containers_on_our_lan_may_have_their_own_route() -> None:
     def verdict(kind: str) -> Verdict:
         row = replace(ETHERNET.interface, name="shim", address="10.0.0.99", prefix_length=32, kind=kind)
         shim = Candidate(row, is_used=False, reason="")
-        way = Detour("eth0", "10.0.0.7", "10.0.0.96/27", "shim")
-        return of("route", judge_host(replace(HEALTHY, candidates=(ETHERNET, shim), detours=(way,)))).verdict
+        way = Misroute("eth0", "10.0.0.7", "10.0.0.96/27", "shim")
+        return of(
+            "route", diagnose_host(replace(HEALTHY, candidates=(ETHERNET, shim), misroutes=(way,)))
+        ).verdict
 
     assert (verdict("macvlan"), verdict("bridge")) == (Verdict.NOTE, Verdict.FAULT)
 
 
 def test_a_frame_with_our_mac_means_a_loop_or_a_clone() -> None:
-    found = judge_lan(LanFacts(own_mac_frames={("eth0", "10.0.0.7"), ("eth0", "10.0.0.8")}), ["10.0.0.7"])
+    found = diagnose_lan(LanFacts(own_mac_frames={("eth0", "10.0.0.7"), ("eth0", "10.0.0.8")}), ["10.0.0.7"])
     assert [(each.check, each.verdict) for each in found[:2]] == [
         ("interface", Verdict.WARNING),
         ("address", Verdict.FAULT),
@@ -207,9 +211,9 @@ def test_linux_commands_are_suggested_only_on_linux(monkeypatch: pytest.MonkeyPa
     assert portable(words) == words
 
 
-def test_what_the_system_may_forbid_takes_the_place_of_rules(monkeypatch: pytest.MonkeyPatch) -> None:
-    for module in (firewall, judge_lan_module):
+def test_os_network_permissions_replace_firewall_advice(monkeypatch: pytest.MonkeyPatch) -> None:
+    for module in (firewall, diagnose_lan_module):
         monkeypatch.setattr(module, "NETWORK_ACCESS", ("macOS asks you", "allow it"))
-    assert of("firewall", judge_host(HEALTHY)) == note("firewall", "macOS asks you", "allow it")
+    assert of("firewall", diagnose_host(HEALTHY)) == note("firewall", "macOS asks you", "allow it")
     refused = LanFacts(refused={("en0", "broadcast"): "No route to host"}, listened=3.0)
-    assert of("beacon", judge_lan(refused)).remedy == "allow it"
+    assert of("beacon", diagnose_lan(refused)).remedy == "allow it"

@@ -4,9 +4,9 @@ import socket
 
 import pytest
 
-from covey.tools.doctor.answering import Answering
 from covey.tools.doctor.beacon_listener import BeaconListener
-from covey.tools.doctor.protocol import Echoes
+from covey.tools.doctor.protocol import EchoServer
+from covey.tools.doctor.responder import Responder
 
 
 @pytest.mark.parametrize(
@@ -26,5 +26,5 @@ from covey.tools.doctor.protocol import Echoes
 )
 async def test_an_invalid_request_gets_an_error(question: bytes) -> None:
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as udp:
-        answer = await Answering(BeaconListener([]), b"key", Echoes(udp), 1).reply([question])
+        answer = await Responder(BeaconListener([]), b"key", EchoServer(udp), 1).reply([question])
     assert answer["error"]

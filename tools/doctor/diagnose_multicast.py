@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 
-from .facts import Finding, MulticastFacts, Series, note, ok, warning
+from .facts import Finding, MulticastFacts, ProbeResults, note, ok, warning
 from .multicast import PORT
 
 _STOP_FLOODING = (
@@ -16,7 +16,7 @@ _MIN_UNWANTED = 100
 """Fewer unwanted datagrams may be probes, or stragglers of a group that this host has just left."""
 
 
-def judge_multicast(facts: MulticastFacts, peer: str) -> Iterator[Finding]:
+def diagnose_multicast(facts: MulticastFacts, peer: str) -> Iterator[Finding]:
     """Yield the findings of the test with another doctor."""
     if facts.error:
         text = f"multicast for topics was not tested with {peer}: {facts.error}"
@@ -42,7 +42,7 @@ def judge_multicast(facts: MulticastFacts, peer: str) -> Iterator[Finding]:
         yield ok("flooding", "the switch sends multicast only to hosts that asked for it")
 
 
-def _arrival(series: Series, direction: str, receiver: str) -> Finding:
+def _arrival(series: ProbeResults, direction: str, receiver: str) -> Finding:
     subject, counts = f"multicast for topics {direction}", f"({series.arrived} of {series.sent})"
     if not series.arrived:
         remedy = (
@@ -54,11 +54,11 @@ def _arrival(series: Series, direction: str, receiver: str) -> Finding:
         )
     if series.arrived < series.sent * (1 - _MAX_LOSS):
         remedy = "check the cables, and the switch's storm control or multicast rate limit"
-        return warning("topic multicast", f"{subject} arrives only partly {counts}", remedy)
+        return warning("topic multicast", f"{subject} is lossy {counts}", remedy)
     return ok("topic multicast", f"{subject} arrives {counts}")
 
 
-def judge_unwanted(counts: Mapping[str, int], *, suggests_test: bool) -> list[Finding]:
+def diagnose_unwanted(counts: Mapping[str, int], *, suggests_test: bool) -> list[Finding]:
     """Return the findings about topics that reach this host although it has not joined their groups."""
     findings = [
         warning(

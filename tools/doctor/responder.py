@@ -15,17 +15,17 @@ from covey.errors import ProtocolError, ResourceError
 from covey.messaging import Rep
 
 from .beacon_listener import BeaconListener
-from .link_layer import own_link_addresses
+from .link_layer import own_macs
 from .multicast import MulticastResponder
 from .protocol import (
     MAX_COUNT,
     MAX_MESSAGE,
     PORT,
-    Echoes,
-    any_address,
+    EchoServer,
+    bind_any,
     decode,
     encode,
-    open_free_port,
+    listen_on_ephemeral_port,
     proof,
     uuids_in,
 )
@@ -41,33 +41,35 @@ async def answer(listener: BeaconListener, key: bytes | None, on_ready: Callable
         ResourceError: a port is in use.
     """
     try:
-        udp = any_address(socket.SOCK_DGRAM, PORT)
+        udp = bind_any(socket.SOCK_DGRAM, PORT)
     except OSError as error:
         raise ResourceError.of(f"UDP port {PORT}", error) from error
     with udp:
         has_ipv6 = udp.family == socket.AF_INET6
         async with (
             Rep(maxmsgsize=MAX_MESSAGE, ipv6=has_ipv6) as rep,
-            open_free_port() as free_port,
+            listen_on_ephemeral_port() as ephemeral_port,
             asyncio.TaskGroup() as tasks,
         ):
             await rep.bind(f"tcp://*:{PORT}")
-            echoes = Echoes(udp)
+            echoes = EchoServer(udp)
             tasks.create_task(echoes.answer(), name="echoes")
-            with closing(Answering(listener, key, echoes, free_port)) as answering:
+            with closing(Responder(listener, key, echoes, ephemeral_port)) as responder:
                 on_ready()
                 while True:
-                    await rep.send(encode(await answering.reply(await rep.recv_multipart())))
+                    await rep.send(encode(await responder.reply(await rep.recv_multipart())))
 
 
-class Answering:
+class Responder:
     """Handles requests from another doctor."""
 
-    def __init__(self, listener: BeaconListener, key: bytes | None, echoes: Echoes, free_port: int) -> None:
+    def __init__(
+        self, listener: BeaconListener, key: bytes | None, echoes: EchoServer, ephemeral_port: int
+    ) -> None:
         self._listener = listener
         self._key = key
         self._echoes = echoes
-        self._free_port = free_port
+        self._ephemeral_port = ephemeral_port
         self._multicast = MulticastResponder(listener.interfaces)
 
     def close(self) -> None:
@@ -77,39 +79,39 @@ class Answering:
     async def reply(self, frames: list[bytes]) -> dict[str, Any]:
         """Return the reply to a request."""
         try:
-            question = decode(frames[0])
-            match question.get("do"):
+            request = decode(frames[0])
+            match request.get("do"):
                 case "hello":
-                    return self._hello(str(question.get("nonce"))[:64])
+                    return self._hello(str(request.get("nonce"))[:64])
                 case "listen":
-                    for uuid in uuids_in(question):
-                        self._listener.await_uuid(uuid)
+                    for uuid in uuids_in(request):
+                        self._listener.track_uuid(uuid)
                     return {}
                 case "heard":
-                    return {"heard": [self._listener.heard[uuid] for uuid in uuids_in(question)]}
+                    return {"heard": [self._listener.heard[uuid] for uuid in uuids_in(request)]}
                 case "send":
-                    return await self._send(question)
+                    return await self._send(request)
                 case "join" | "multicast" | "leave":
-                    return await self._multicast.reply(question)
+                    return await self._multicast.reply(request)
                 case "echoed":
-                    return {"arrived": self._echoes.arrived[bytes.fromhex(str(question.get("series")))]}
+                    return {"arrived": self._echoes.arrived[bytes.fromhex(str(request.get("series")))]}
         except (ProtocolError, ValueError, TypeError, OverflowError) as error:
             return {"error": str(error)}
-        return {"error": "unknown question"}
+        return {"error": "unknown request"}
 
     def _hello(self, nonce: str) -> dict[str, Any]:
         return {
             "nonce": os.urandom(16).hex(),
             "time": time.time(),
             "proof": proof(self._key, b"answer", nonce),
-            "door": self._free_port,
-            "links": sorted(own_link_addresses()),
+            "door": self._ephemeral_port,
+            "links": sorted(own_macs()),
             "networks": [f"{one.address}/{one.prefix_length}" for one in self._listener.interfaces],
         }
 
-    async def _send(self, question: dict[str, Any]) -> dict[str, Any]:
-        uuids = uuids_in(question)
-        kinds = [Mode(kind) for kind in question["uuids"]]
-        count = min(int(question.get("count", 1)), MAX_COUNT)
-        taken = await self._listener.send(dict(zip(kinds, uuids, strict=True)), count)
-        return {"sent": {mode.value: number for mode, number in taken.items()}}
+    async def _send(self, request: dict[str, Any]) -> dict[str, Any]:
+        uuids = uuids_in(request)
+        kinds = [Mode(kind) for kind in request["uuids"]]
+        count = min(int(request.get("count", 1)), MAX_COUNT)
+        accepted = await self._listener.send(dict(zip(kinds, uuids, strict=True)), count)
+        return {"sent": {mode.value: number for mode, number in accepted.items()}}

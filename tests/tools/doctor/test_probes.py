@@ -1,4 +1,4 @@
-"""What the doctor asks of the kernel, the resolver and others' ports; here there is only the loopback."""
+"""The doctor's queries of the kernel, the resolver and TCP ports, on loopback."""
 
 from __future__ import annotations
 
@@ -10,19 +10,19 @@ import pytest
 
 from covey.discovery.etcd.gateway import EtcdStore
 from covey.tools.doctor.probe_host import look_up
-from covey.tools.doctor.protocol import connect_both_ways, open_free_port, try_tcp
-from covey.tools.doctor.routes import leaves_by, strays
+from covey.tools.doctor.protocol import connect_both_ways, listen_on_ephemeral_port, try_tcp
+from covey.tools.doctor.routes import asymmetric_routes, egress_interface
 from covey.tools.doctor.servers import check_etcd, check_hubs
 
 HERE = "127.0.0.1"
 
 
 @pytest.mark.lan
-def test_the_kernel_says_by_which_interface_packets_leave() -> None:
-    assert leaves_by("127.0.0.1") == leaves_by("::1") == "lo"
-    assert leaves_by("203.0.113.1") == ""
-    assert leaves_by("fe80::1%eth7") == "eth7"
-    assert strays([("127.0.0.1", "eth0"), ("203.0.113.1", "eth0"), ("fe80::1", "eth0")]) == {}
+def test_the_kernel_reports_the_egress_interface() -> None:
+    assert egress_interface("127.0.0.1") == egress_interface("::1") == "lo"
+    assert egress_interface("203.0.113.1") == ""
+    assert egress_interface("fe80::1%eth7") == "eth7"
+    assert asymmetric_routes([("127.0.0.1", "eth0"), ("203.0.113.1", "eth0"), ("fe80::1", "eth0")]) == {}
 
 
 async def test_names_are_looked_up_in_bounded_time(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -31,12 +31,12 @@ async def test_names_are_looked_up_in_bounded_time(monkeypatch: pytest.MonkeyPat
     assert await look_up("no such name") == ()
     answer = threading.Event()
     monkeypatch.setattr(socket, "getaddrinfo", lambda *_, **__: [answer.wait()][1:])
-    assert await look_up("h2", patience=0.01) is None
+    assert await look_up("h2", timeout=0.01) is None
     answer.set()
 
 
-async def test_a_client_of_the_free_port_is_connected_back() -> None:
-    async with open_free_port() as port:
+async def test_a_client_of_the_ephemeral_port_is_connected_back() -> None:
+    async with listen_on_ephemeral_port() as port:
         assert await connect_both_ways(HERE, port) == ("connected", "connected")
     assert await connect_both_ways(HERE, port) == ("refused", "")
     assert await try_tcp(HERE, port) == "refused"
@@ -54,9 +54,9 @@ async def test_another_protocol_is_neither_etcd_nor_a_seed() -> None:
         (secure,) = await check_etcd(EtcdStore((f"https://{HERE}:{port}",)))
         assert ("it uses plain HTTP" in secure.text, secure.remedy) == (
             True,
-            f"write http://{HERE}:{port}",
+            f"use http://{HERE}:{port}",
         )
         (seed,) = await check_hubs([f"{HERE}:{port}"])
         assert "does not answer as a seed" in seed.text
     (gone,) = await check_etcd(EtcdStore((f"{HERE}:{port}",)))
-    assert "no program listens" in gone.text
+    assert "nothing is listening" in gone.text

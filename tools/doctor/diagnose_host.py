@@ -10,8 +10,8 @@ from covey.discovery.interfaces import INNER, MUTE, Candidate
 from covey.system.interface import Flag, Hardware, Interface
 from covey.system.limits import FILE_LIMIT_REMEDY
 
-from .facts import Detour, Finding, HostFacts, Queue, Verdict, fault, note, ok, warning
-from .firewall import judge_firewall
+from .facts import Finding, HostFacts, Misroute, Queue, Verdict, fault, note, ok, warning
+from .firewall import diagnose_firewall
 
 _MIN_MTU = 1280
 """The minimum that IPv6 requires (RFC 8200, section 5)."""
@@ -19,7 +19,7 @@ _MIN_FILES = 4096
 """Enough descriptors for a mesh of 1000 nodes that all publish and subscribe."""
 _MIN_PLAUSIBLE_TIME = 1_735_689_600.0
 """The start of 2025; an earlier clock was never set."""
-_SIBLINGS = ("macvlan", "ipvlan")
+_CONTAINER_LINKS = ("macvlan", "ipvlan")
 """Kinds of interfaces through which a host reaches containers on its LAN."""
 _ARP_IGNORING = (3, 8)
 """Values of arp_ignore that leave some or all requests unanswered (Linux, ip-sysctl)."""
@@ -29,19 +29,19 @@ _UNSET = ("0.0.0.0", "255.255.255.255")
 """Values, besides the address itself, that mean that no broadcast address was configured."""
 
 
-def judge_host(facts: HostFacts) -> list[Finding]:
+def diagnose_host(facts: HostFacts) -> list[Finding]:
     """Return the findings that need no network traffic."""
     used = [one.interface for one in facts.candidates if one.is_used]
     return [
         *_interfaces(facts),
         *_carrier(facts, used),
-        *_groups(facts, used),
+        *_multicast(facts, used),
         *_loopback(facts),
-        *map(_detour(facts), facts.detours),
+        *map(_misroute_diagnoser(facts), facts.misroutes),
         *_shared_networks(used),
         *_settings(facts, used),
         *_port(facts),
-        *judge_firewall(facts.firewall, facts.port),
+        *diagnose_firewall(facts.firewall, facts.port),
         *_names(facts),
         *_clock(facts),
         *_files(facts),
@@ -54,8 +54,10 @@ def judge_host(facts: HostFacts) -> list[Finding]:
 
 
 def _interfaces(facts: HostFacts) -> Iterator[Finding]:
-    if facts.pin_error:
-        yield fault("interfaces", facts.pin_error, "choose another one with --interface, or bring it up")
+    if facts.selection_error:
+        yield fault(
+            "interfaces", facts.selection_error, "choose another one with --interface, or bring it up"
+        )
         return
     for one in facts.candidates:
         row = one.interface
@@ -64,7 +66,7 @@ def _interfaces(facts: HostFacts) -> Iterator[Finding]:
         if one.is_used and row.address.startswith("169.254."):
             text = f"{row.name} assigned itself the address {row.address}, because no DHCP server answered"
             remedy = (
-                "check the DHCP server or set an address; hosts with a proper address are in another network"
+                "check the DHCP server or set an address; hosts with a leased address are on another subnet"
             )
             yield warning("interface", text, remedy)
     unused = [
@@ -89,13 +91,13 @@ def _remedy_for(unused: list[Candidate]) -> str:
         if "no IPv4 address" in reason:
             return f"give it an address: ip addr add ADDRESS/24 broadcast + dev {name}"
         if reason == MUTE:
-            return f"switch multicast on: ip link set {name} multicast on"
+            return f"enable multicast: ip link set {name} multicast on"
         if "cannot broadcast" in reason:
             return (
                 f"{name} has no broadcast; use it with --interface {name}, and --seed or --etcd if necessary"
             )
         return f"use it with --interface {name}"
-    return "connect one, or use --interface lo for this host alone"
+    return "connect one, or use --interface lo for this host only"
 
 
 def _carrier(facts: HostFacts, used: list[Interface]) -> Iterator[Finding]:
@@ -105,12 +107,12 @@ def _carrier(facts: HostFacts, used: list[Interface]) -> Iterator[Finding]:
         yield Finding(
             "interface",
             Verdict.FAULT if len(dead) == len(names) else Verdict.WARNING,
-            f"{name} has no link: the cable is out, the switch is off, or no Wi-Fi is joined",
-            f"plug it in or join a Wi-Fi; `ip link show {name}` shows NO-CARRIER until then",
+            f"{name} has no link: the cable is unplugged, the switch is off, or Wi-Fi is disconnected",
+            f"connect it; `ip link show {name}` shows NO-CARRIER until then",
         )
 
 
-def _groups(facts: HostFacts, used: list[Interface]) -> Iterator[Finding]:
+def _multicast(facts: HostFacts, used: list[Interface]) -> Iterator[Finding]:
     for row in used:
         if row.family == 6 or row.has(Flag.MULTICAST | Flag.LOOPBACK):
             continue
@@ -121,7 +123,7 @@ def _groups(facts: HostFacts, used: list[Interface]) -> Iterator[Finding]:
             )
         else:
             remedy = f"ip link set {row.name} multicast on"
-            yield fault("multicast", f"multicast is switched off on {row.name}", remedy)
+            yield fault("multicast", f"multicast is disabled on {row.name}", remedy)
     for name, reason in facts.join_errors.items():
         text = f"the multicast group {MULTICAST_V4} cannot be joined on {name}: {reason}"
         yield fault("multicast", text, "allow more groups: sysctl net.ipv4.igmp_max_memberships=20")
@@ -142,12 +144,10 @@ def _shared_networks(used: list[Interface]) -> Iterator[Finding]:
     for row in used:
         if row.family == 4:
             names.setdefault(row.network, []).append(row.name)
-    for network, together in names.items():
-        if len(together) > 1:
-            text = f"{' and '.join(together)} are in one network, {network}; packets leave by one of them"
-            remedy = (
-                "if they are on different wires, give them different networks or choose one: --interface NAME"
-            )
+    for network, members in names.items():
+        if len(members) > 1:
+            text = f"{' and '.join(members)} are on the same subnet, {network}; packets use only one of them"
+            remedy = "if they are on different segments, give them different subnets or choose one: --interface NAME"
             yield note("interface", text, remedy)
 
 
@@ -155,71 +155,75 @@ def _bridges(facts: HostFacts) -> Iterator[Finding]:
     inner = {one.interface.name for one in facts.candidates if one.reason == INNER}
     for name in facts.snooping_bridges:
         if name not in inner:
-            text = f"bridge {name} snoops IGMP but is not a querier: without another one, multicast stops after minutes"
+            text = (
+                f"bridge {name} snoops IGMP but is not a querier: without one, multicast stops within minutes"
+            )
             yield warning("igmp", text, f"echo 1 > /sys/class/net/{name}/bridge/multicast_querier")
 
 
 # -- routes
 
 
-def _detour(facts: HostFacts) -> Callable[[Detour], Finding]:
+def _misroute_diagnoser(facts: HostFacts) -> Callable[[Misroute], Finding]:
     """Return a function that reports packets to neighbours that are not sent directly."""
     rows = [one.interface for one in facts.candidates]
     lengths = {row.name: row.prefix_length for row in rows if row.family == 4}
     kinds = {row.name: row.kind for row in rows}
 
-    def judge(lost: Detour) -> Finding:
-        link, network = lost.interface, lost.network
+    def diagnose(misroute: Misroute) -> Finding:
+        link, network = misroute.interface, misroute.network
         is_whole = network.endswith(f"/{lengths.get(link)}")
-        who = f"hosts in the network of {link}" if is_whole else network.removesuffix("/32")
-        if not lost.way:
-            return _dead_end(lost, who, is_whole=is_whole)
-        if lost.way == link:
-            text = f"packets to {who} go to the gateway {lost.gateway} instead of directly to them"
-            return fault("route", text, f"ip route replace {network} dev {link} src {lost.address}")
+        hosts = f"hosts on the subnet of {link}" if is_whole else network.removesuffix("/32")
+        if not misroute.egress:
+            return _unroutable(misroute, hosts, is_whole=is_whole)
+        if misroute.egress == link:
+            text = f"packets to {hosts} go to the gateway {misroute.gateway} instead of directly to them"
+            return fault("route", text, f"ip route replace {network} dev {link} src {misroute.address}")
         if is_whole:
-            text = f"packets to {who} leave by {lost.way}: their beacons arrive, but nothing else works"
-            return fault("route", text, around_vpn(link, network))
-        text = f"packets to {who} leave by {lost.way}, although the network of {link} contains that address"
-        verdict = Verdict.NOTE if kinds.get(lost.way) in _SIBLINGS else Verdict.FAULT
+            text = (
+                f"packets to {hosts} leave by {misroute.egress}: their beacons arrive, but nothing else works"
+            )
+            return fault("route", text, vpn_remedy(link, network))
+        text = f"packets to {hosts} leave by {misroute.egress}, although the subnet of {link} contains that address"
+        verdict = Verdict.NOTE if kinds.get(misroute.egress) in _CONTAINER_LINKS else Verdict.FAULT
         return Finding("route", verdict, text, f"if it is on {link}: ip route del {network}")
 
-    return judge
+    return diagnose
 
 
-def _dead_end(lost: Detour, who: str, *, is_whole: bool) -> Finding:
+def _unroutable(misroute: Misroute, hosts: str, *, is_whole: bool) -> Finding:
     """Report packets that cannot be sent."""
     why = "there is no route"
-    remedy = f"ip route replace {lost.network} dev {lost.interface} src {lost.address}"
-    if lost.refusal:
-        why = f"a {'rule' if lost.is_rule else 'route'} of this host refuses them ({lost.refusal})"
-    if lost.refusal and lost.is_rule:
-        remedy = f"ip rule add to {lost.network} lookup main priority 1"
-    elif lost.refusal and not is_whole:
-        remedy = f"ip route del {lost.refusal} {lost.network}"
-    return fault("route", f"packets to {who} cannot be sent: {why}", remedy)
+    remedy = f"ip route replace {misroute.network} dev {misroute.interface} src {misroute.address}"
+    if misroute.refusal:
+        why = f"a {'rule' if misroute.is_rule else 'route'} on this host rejects them ({misroute.refusal})"
+    if misroute.refusal and misroute.is_rule:
+        remedy = f"ip rule add to {misroute.network} lookup main priority 1"
+    elif misroute.refusal and not is_whole:
+        remedy = f"ip route del {misroute.refusal} {misroute.network}"
+    return fault("route", f"packets to {hosts} cannot be sent: {why}", remedy)
 
 
-def around_vpn(name: str, network: str) -> str:
+def vpn_remedy(name: str, network: str) -> str:
     """Return the remedy if packets to a network or host of one interface leave by another."""
     return (
-        "a VPN or another route takes them: exclude the LAN there, or go around it: "
+        "a VPN or another route captures them; exclude the LAN from it, or bypass it: "
         f"ip route add {network} dev {name} table 5670; ip rule add to {network} table 5670 priority 1"
     )
 
 
 def _multicast_route(facts: HostFacts, names: list[str]) -> Finding:
-    check, remedy, way = (
+    check, remedy, egress = (
         "multicast route",
         f"ip route replace 224.0.0.0/4 dev {names[0]}",
-        facts.multicast_way,
+        facts.multicast_interface,
     )
     if not facts.has_multicast_route:
         text = "there is no route for multicast: programs that do not choose an interface cannot send it"
         return warning(check, text, f"{remedy}, or set a default route")
-    if way and way not in names:
-        text = f"multicast leaves by {way} if a program does not choose an interface; covey does"
-        return Finding(check, Verdict.WARNING if way == "lo" else Verdict.NOTE, text, remedy)
+    if egress and egress not in names:
+        text = f"multicast leaves by {egress} unless a program chooses an interface, as covey does"
+        return Finding(check, Verdict.WARNING if egress == "lo" else Verdict.NOTE, text, remedy)
     return ok(check, "there is a route for multicast")
 
 
@@ -231,20 +235,20 @@ def _settings(facts: HostFacts, used: list[Interface]) -> Iterator[Finding]:
     for row in rows:
         yield from _arp(row, facts)
         yield from _broadcast(row, facts)
-    yield from _ports(facts)
+    yield from _bridge_ports(facts)
     yield from map(_queue, facts.queues)
     if rows:
         yield _multicast_route(facts, [row.name for row in rows])
     for row in used:
         mtu = facts.mtus.get(row.name, _MIN_MTU)
         if row.family == 4 and mtu < _MIN_MTU:
-            remedy = f"large datagrams are fragmented; if the link can: ip link set {row.name} mtu 1500"
-            yield warning("mtu", f"{row.name} only takes packets of up to {mtu} bytes", remedy)
+            remedy = f"large datagrams are fragmented; if the link allows: ip link set {row.name} mtu 1500"
+            yield warning("mtu", f"{row.name} has an MTU of only {mtu} bytes", remedy)
 
 
 def _arp(row: Interface, facts: HostFacts) -> Iterator[Finding]:
     if row.has(Flag.NO_ARP) and row.hardware == Hardware.ETHERNET:
-        text = f"ARP is switched off on {row.name}, so this host and its neighbours cannot find each other"
+        text = f"ARP is disabled on {row.name}, so this host and its neighbours cannot find each other"
         yield fault("arp", text, f"ip link set {row.name} arp on")
     value = facts.arp_ignore.get(row.name, 0)
     if value in _ARP_IGNORING:
@@ -264,16 +268,14 @@ def _broadcast(row: Interface, facts: HostFacts) -> Iterator[Finding]:
         )
 
 
-def _ports(facts: HostFacts) -> Iterator[Finding]:
+def _bridge_ports(facts: HostFacts) -> Iterator[Finding]:
     """Report addresses on a port of a bridge, where they do not work."""
     masters = {port: one.interface.name for one in facts.candidates for port in one.interface.ports}
     for row in (one.interface for one in facts.candidates):
         master = masters.get(row.name)
         if master is not None and row.family == 4 and row.address:
             where = f"{row.address}/{row.prefix_length}"
-            text = (
-                f"{row.name} is part of {master} and has the address {where}, but {master} gets its packets"
-            )
+            text = f"{row.name} is part of {master} and has the address {where}, but {master} receives its packets"
             remedy = f"ip addr del {where} dev {row.name}; ip addr add {where} broadcast + dev {master}"
             yield fault("interface", text, remedy)
 
@@ -282,18 +284,18 @@ def _queue(queue: Queue) -> Finding:
     """Report a queue or filter that delays or drops packets."""
     name = queue.interface
     if queue.kind == "filter":
-        remedy = f"check whether covey's are among them: tc filter show dev {name} ingress"
+        remedy = f"check whether it matches covey's packets: tc filter show dev {name} ingress"
         return warning("queue", f"a filter of `tc` on {name} drops packets", remedy)
     is_bad = queue.loss > _BAD_LOSS or queue.delay > _BAD_DELAY or 0 < queue.rate < _BAD_RATE
     effects = [
-        f"{queue.loss:.0%} of the packets are lost" * (queue.loss > 0),
-        f"each waits {queue.delay * 1000:.0f} ms" * (queue.delay > 0),
-        f"at most {queue.rate * 8 / 1000:.0f} kbit/s pass" * (queue.rate > 0),
+        f"{queue.loss:.0%} packet loss" * (queue.loss > 0),
+        f"{queue.delay * 1000:.0f} ms delay" * (queue.delay > 0),
+        f"limited to {queue.rate * 8 / 1000:.0f} kbit/s" * (queue.rate > 0),
     ]
     return Finding(
         "queue",
         Verdict.FAULT if is_bad else Verdict.NOTE if queue.kind == "tbf" else Verdict.WARNING,
-        f"{name} has a {queue.kind} queue: {', '.join(filter(None, effects)) or 'it changes what is sent'}",
+        f"{name} has a {queue.kind} queue: {', '.join(filter(None, effects)) or 'it alters traffic'}",
         f"tc qdisc del dev {name} root",
     )
 
@@ -347,4 +349,4 @@ def _files(facts: HostFacts) -> Iterator[Finding]:
 def _clock(facts: HostFacts) -> Iterator[Finding]:
     if facts.now and facts.now < _MIN_PLAUSIBLE_TIME:
         text = "the clock was never set, so other nodes ignore this host's sealed announcements as outdated"
-        yield fault("clock", text, "set it, or let NTP set it: timedatectl set-ntp true")
+        yield fault("clock", text, "set it, or enable NTP: timedatectl set-ntp true")
