@@ -29,7 +29,7 @@ def test_pyzmq_26_0_finds_all_names_that_it_imports() -> None:
     assert _run("print(callable(select.select_backend('covey.pyzmq')['device']))", start) == "True"
 
 
-def test_a_missing_secret_file_is_named() -> None:
+def test_a_missing_secret_file_is_reported() -> None:
     program = """
 os.environ["COVEY_SECRET_FILE"] = "missing.secret"
 try:
@@ -266,7 +266,7 @@ context.destroy()
     assert _run(program) == "interrupted"
 
 
-def test_a_long_stream_arrives_whole_even_if_its_sender_closes_immediately() -> None:
+def test_a_long_stream_arrives_complete_even_if_its_sender_closes_immediately() -> None:
     program = """
 context = zmq.Context()
 pull = context.socket(zmq.PULL)

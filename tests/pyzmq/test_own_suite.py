@@ -41,7 +41,7 @@ def _passed(report: str) -> set[str]:
 @pytest.mark.interop
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("file", _FILES or ["none"])
-def test_what_passes_with_libzmq_passes_with_covey(file: str) -> None:
+def test_pyzmq_tests_that_pass_with_libzmq_pass_with_covey(file: str) -> None:
     if file == "none":
         missing(f"no tests of pyzmq in {_SUITE}")
     expected = _passed(_run(file, "cython"))

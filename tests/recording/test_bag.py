@@ -79,14 +79,14 @@ def test_compressed_messages_are_read(tmp_path: Path) -> None:
         values(bag)
 
 
-def test_a_folder_without_a_description_is_read_by_number(tmp_path: Path) -> None:
+def test_a_folder_without_metadata_is_read_in_numeric_order(tmp_path: Path) -> None:
     for number in (1, 2, 10):
         write(tmp_path / f"run{f'-{number}' * (number > 1)}.mcap", [message("a", number, number)])
     (tmp_path / "notes.txt").touch()
     assert values(tmp_path) == [1, 2, 10]
 
 
-def test_what_is_left_of_a_bag_is_read(tmp_path: Path) -> None:
+def test_the_remaining_files_of_a_bag_are_read(tmp_path: Path) -> None:
     bag = make_bag(tmp_path / "bag")
     (bag / "bag_10.mcap").unlink()
     found: list[object] = []
@@ -97,7 +97,7 @@ def test_what_is_left_of_a_bag_is_read(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("begin", [b"SQLite format 3\0", b"#ROSBAG V2.0\n"])
-def test_recordings_with_other_formats_are_called_that(begin: bytes, tmp_path: Path) -> None:
+def test_unsupported_formats_are_identified(begin: bytes, tmp_path: Path) -> None:
     (tmp_path / "run").write_bytes(begin + bytes(100))
     with pytest.raises(InvalidValue, match="convert` converts"):
         values(tmp_path / "run")

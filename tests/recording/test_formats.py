@@ -27,7 +27,7 @@ values = some.recursive(
 
 @pytest.mark.integration
 @given(values)
-def test_every_value_is_played_with_its_original_octets(value: object) -> None:
+def test_every_value_is_played_with_its_original_bytes(value: object) -> None:
     encoding, data = encode_value(value)
     form, content = pack(encoding, data)
     assert unpack(form, encoding, content) == data
@@ -36,7 +36,7 @@ def test_every_value_is_played_with_its_original_octets(value: object) -> None:
 
 
 @given(some.sampled_from(Encoding), some.binary())
-def test_every_message_is_played_with_its_original_octets(encoding: Encoding, data: bytes) -> None:
+def test_every_message_is_played_with_its_original_bytes(encoding: Encoding, data: bytes) -> None:
     form, content = pack(encoding, data)
     assert unpack(form, encoding, content) == data
     schema_of(form, encoding, content)

@@ -93,7 +93,7 @@ def test_a_killed_process_leaves_a_complete_file(tmp_path: Path, at_once: int, s
 
 
 @pytest.mark.integration
-def test_a_full_disk_leaves_a_complete_file_that_goes_on_when_there_is_room(small_disk: Path) -> None:
+def test_a_full_disk_leaves_a_valid_file_and_writing_resumes(small_disk: Path) -> None:
     path, other = small_disk / "run.mcap", small_disk / "other"
     other.write_bytes(bytes(300_000))
     channels = Channels()
@@ -125,7 +125,7 @@ def test_an_existing_file_is_not_overwritten(tmp_path: Path) -> None:
     assert (tmp_path / "run.mcap").read_text() == "precious"
 
 
-def test_nobody_else_can_read_a_recording(tmp_path: Path) -> None:
+def test_only_the_owner_can_read_a_recording(tmp_path: Path) -> None:
     former = os.umask(0)
     try:
         McapFile(tmp_path / "run.mcap", Channels()).close()

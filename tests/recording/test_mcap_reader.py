@@ -79,7 +79,7 @@ def test_messages_are_read_in_the_order_of_their_arrival(form: str) -> None:
 
 
 @given(some.sampled_from([*FORMS, "covey"]), some.floats(0, 1, exclude_max=True))
-def test_a_file_that_was_cut_gives_what_comes_before_and_says_so(form: str, part: float) -> None:
+def test_a_truncated_file_yields_earlier_messages_and_an_error(form: str, part: float) -> None:
     content = sample(form)
     whole, _ = read(content)
     found, problem = read(content[: int(len(content) * part)])
@@ -88,9 +88,7 @@ def test_a_file_that_was_cut_gives_what_comes_before_and_says_so(form: str, part
 
 
 @given(some.sampled_from([*FORMS, "covey"]), some.floats(0, 1, exclude_max=True), some.binary(min_size=1))
-def test_a_damaged_file_never_gives_a_wrong_message_without_saying_so(
-    form: str, part: float, garbage: bytes
-) -> None:
+def test_corruption_is_never_silent(form: str, part: float, garbage: bytes) -> None:
     content = sample(form)
     whole, _ = read(content)
     at = int(len(content) * part)
@@ -101,7 +99,7 @@ def test_a_damaged_file_never_gives_a_wrong_message_without_saying_so(
 
 
 @pytest.mark.parametrize("kind", [0x02, 0x07, 0x0F, 0x46])
-def test_a_chunk_that_became_another_record_is_missed(kind: int) -> None:
+def test_a_chunk_with_a_corrupt_opcode_is_reported_missing(kind: int) -> None:
     content = bytearray(sample("without channels in the index"))
     chunk = content.index(b"zstd", content.index(b"zstd") + 4) - 41  # the second one
     assert content[chunk] == Opcode.CHUNK
@@ -111,7 +109,7 @@ def test_a_chunk_that_became_another_record_is_missed(kind: int) -> None:
     assert "byte" in problem
 
 
-def test_what_is_left_of_a_chunk_is_read() -> None:
+def test_the_rest_of_a_truncated_chunk_is_read() -> None:
     content = sample("covey")
     found, problem = read(content[: len(content) // 2])
     assert 50 < len(found) < 300

@@ -30,7 +30,7 @@ class Publisher:
         return 1
 
 
-async def test_a_paused_playback_publishes_one_message_a_step(tmp_path: Path) -> None:
+async def test_a_paused_playback_publishes_one_message_per_step(tmp_path: Path) -> None:
     path = write(
         tmp_path / "run.mcap", [message(f"a/{number}", number, 1000 * number) for number in range(4)]
     )
@@ -76,7 +76,7 @@ async def test_a_value_that_replaced_a_kept_one_is_kept(tmp_path: Path) -> None:
     assert (node.topics, node.kept) == (["map", "pose", "map"], ["map", "map"])
 
 
-async def test_a_recording_without_its_end_is_played_as_far_as_it_goes(
+async def test_a_truncated_recording_is_played_up_to_the_cut(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     path = write(tmp_path / "run.mcap", [message("a", number, number) for number in range(100)])

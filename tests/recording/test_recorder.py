@@ -14,7 +14,7 @@ from covey.recording.recorder import Recorder, RingBuffer
 from tests.recording.messages import message
 
 
-async def test_the_last_messages_come_after_the_values_that_are_kept(tmp_path: Path) -> None:
+async def test_buffered_messages_follow_the_kept_values(tmp_path: Path) -> None:
     recent = RingBuffer(60, 1 << 20)
     now = steady_time()
     recent.put([message("map", 1), message("old", 1)], now - 90 * 10**9)
@@ -26,7 +26,7 @@ async def test_the_last_messages_come_after_the_values_that_are_kept(tmp_path: P
     assert [(one.topic, one.value, one.kept) for one in read] == [("map", 1, True), ("pose", 2, False)]
 
 
-async def test_the_last_messages_are_there_after_the_clock_was_set(
+async def test_buffered_messages_survive_a_clock_change(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     recent = RingBuffer(60, 1 << 20)

@@ -78,7 +78,7 @@ def test_a_damaged_file_is_refused(tmp_path: Path) -> None:
             pass
 
 
-async def test_a_recording_without_its_end_gives_what_is_there(
+async def test_a_truncated_recording_yields_its_readable_messages(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     path = write(tmp_path / "run.mcap", [message("a", {"x": number}, number) for number in range(99)])
@@ -130,7 +130,7 @@ def test_files_that_scripts_have_rewritten_are_read(tmp_path: Path) -> None:
             assert [one.value for one in read] == values
 
 
-def test_metadata_of_other_programs_has_no_meaning(tmp_path: Path) -> None:
+def test_foreign_metadata_is_ignored(tmp_path: Path) -> None:
     writer = Writer(str(tmp_path / "run.mcap"))
     writer.start()
     about = {"uuid": "robot 7", "encoding": "text", "form": "value", "kept": "no", "covey-uuid": "none"}
@@ -154,7 +154,7 @@ def test_messages_keep_their_intervals_when_a_clock_is_set(tmp_path: Path) -> No
     assert [(time - begin) / second for time in times] == [*range(6)]
 
 
-def test_what_keepers_stored_becomes_a_table_in_the_same_way(tmp_path: Path) -> None:
+def test_a_keepers_history_becomes_a_table_too(tmp_path: Path) -> None:
     messages = [message(f"temp/{'ab'[number % 2]}", {"x": number}, number) for number in range(4)]
     stored, recorded = covey.open_recording(messages), covey.open_recording(write(tmp_path / "a", messages))
     for topic in ("temp/a", "temp/*"):
@@ -163,7 +163,7 @@ def test_what_keepers_stored_becomes_a_table_in_the_same_way(tmp_path: Path) -> 
     assert list(stored) == messages
 
 
-def test_data_of_any_encoding_is_recorded_as_what_it_is(tmp_path: Path) -> None:
+def test_the_any_encoding_is_resolved_when_recording(tmp_path: Path) -> None:
     sent = [message("t", data, encoding=Encoding.ANY) for data in (b"21.5", b"on", b"\xff")]
     with_others = [*sent, message("t", "on")]
     read = [one for _, one in covey.open_recording(write(tmp_path / "a.mcap", with_others)).read()]

@@ -61,7 +61,7 @@ def test_a_file_that_cannot_grow_is_followed_by_another(tmp_path: Path) -> None:
 
 
 @pytest.mark.integration
-def test_a_recording_waits_for_room_on_the_disk(small_disk: Path) -> None:
+def test_a_recording_waits_for_disk_space(small_disk: Path) -> None:
     other = small_disk / "other"
     other.write_bytes(bytes(900_000))
     notices: list[str] = []
@@ -87,7 +87,7 @@ def test_a_recording_waits_for_room_on_the_disk(small_disk: Path) -> None:
 
 
 @pytest.mark.integration
-def test_a_disk_that_stays_full_is_the_reason_for_what_is_missing(small_disk: Path) -> None:
+def test_a_disk_that_stays_full_is_reported_as_the_failure(small_disk: Path) -> None:
     (small_disk / "other").write_bytes(bytes(900_000))
     writer = RecordingWriter(small_disk / "run.mcap", notice=lambda _: None)
     writer.put([message("a", {"x": number, "data": "x" * 1000}) for number in range(300)], NOW)
@@ -139,7 +139,7 @@ def test_values_that_are_kept_later_are_repeated_too(tmp_path: Path) -> None:
     assert (first.topic, first.value, first.kept, first.sent) == ("state", "on", True, BEGIN + 1)
 
 
-def test_a_recording_goes_on_when_its_file_is_removed(tmp_path: Path) -> None:
+def test_a_recording_continues_when_its_file_is_removed(tmp_path: Path) -> None:
     notices: list[str] = []
     writer = RecordingWriter(tmp_path / "run.mcap", notice=notices.append)
     (tmp_path / "run.mcap").unlink()
@@ -151,9 +151,7 @@ def test_a_recording_goes_on_when_its_file_is_removed(tmp_path: Path) -> None:
 
 @pytest.mark.integration
 @pytest.mark.parametrize("failures", [1, 2])
-def test_a_disk_that_fails_does_not_go_unnoticed(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, failures: int
-) -> None:
+def test_a_disk_error_is_reported(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, failures: int) -> None:
     append, left = McapFile.append, [failures]
 
     def fail(file: McapFile, chunk: Chunk) -> None:

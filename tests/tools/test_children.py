@@ -20,20 +20,20 @@ def search_path_of(process_id: int) -> str:
     return next(entry.partition("=")[2] for entry in entries if entry.startswith("PYTHONPATH="))
 
 
-async def test_a_child_is_the_covey_that_runs_here() -> None:
+async def test_a_child_runs_the_same_covey() -> None:
     process = await children.start("covey.tools.bench.worker")
     assert search_path_of(process.pid).startswith(str(Path(covey.__file__).parent.parent))
     await children.kill(process)
     assert process.returncode == -9
 
 
-async def test_the_last_words_of_a_child_are_kept() -> None:
+async def test_the_last_error_line_of_a_child_is_kept() -> None:
     process = await children.start("covey.tools.no_such_module")
     assert "no_such_module" in await children.failure_message(process)
     await children.kill(process)
 
 
-async def test_a_child_that_ended_already_is_no_trouble() -> None:
+async def test_killing_an_exited_child_is_harmless() -> None:
     process = await children.start("covey.tools.bench.worker")
     assert process.stdin is not None
     process.stdin.close()  # no spec: the worker fails
@@ -42,7 +42,7 @@ async def test_a_child_that_ended_already_is_no_trouble() -> None:
     await children.kill(process)
 
 
-async def test_a_child_that_has_just_ended_is_no_trouble_on_windows(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_killing_a_just_exited_child_is_harmless_on_windows(monkeypatch: pytest.MonkeyPatch) -> None:
     """There, the system refuses to end a process that has ended, while others still refer to it."""
 
     def terminate(_process: int, _number: int) -> None:

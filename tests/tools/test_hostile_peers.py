@@ -126,7 +126,7 @@ async def hostile(tmp_path: Path) -> AsyncIterator[None]:
         annoying.cancel()
 
 
-def test_every_command_is_run_beside_a_hostile_peer() -> None:
+def test_every_command_is_run_with_a_hostile_peer() -> None:
     assert set(RUNS) == set(VERBS)
 
 
@@ -175,7 +175,7 @@ async def result_of(run: Run, folder: Path) -> tuple[str, str]:
 @pytest.mark.integration
 @pytest.mark.parametrize("verb", [verb for verb, runs in RUNS.items() if runs])
 @pytest.mark.usefixtures("hostile")
-async def test_what_peers_say_stays_text(verb: str, tmp_path: Path) -> None:
+async def test_text_from_peers_is_always_escaped(verb: str, tmp_path: Path) -> None:
     if verb == "play":
         await result_of(RUNS["record"][0], tmp_path)
     for run in RUNS[verb]:

@@ -31,7 +31,7 @@ def test_every_verb_has_a_command_with_help(verb: str) -> None:
     assert main.run([verb, "--help"]) == 0
 
 
-def test_help_begins_with_what_a_command_alone_has(capsys: pytest.CaptureFixture[str]) -> None:
+def test_help_lists_a_commands_own_options_first(capsys: pytest.CaptureFixture[str]) -> None:
     main.run(["call", "--help"])
     own, mesh, trust, ways = re.split(r"\n\n(?:Mesh|Security|Discovery):\n", capsys.readouterr().out)
     assert "--peer" in own
@@ -86,7 +86,7 @@ def test_mesh_verbs_start_without_loading_the_renderer(verb: str) -> None:
     ],
     ids=lambda error: type(error).__name__,
 )
-def test_what_the_caller_can_mend_is_one_line_and_status_2(
+def test_a_correctable_error_is_one_line_and_status_2(
     error: Exception, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     let_secret_raise(monkeypatch, error)
@@ -139,7 +139,7 @@ def test_interrupt_is_status_130(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.parametrize(
     "arguments", [["nonsense"], ["agent", "--nonsense"], ["pub"], ["peers", "--wait", "soon"]]
 )
-def test_a_misread_command_line_is_one_line_and_status_2(arguments: list[str]) -> None:
+def test_an_invalid_command_line_is_one_line_and_status_2(arguments: list[str]) -> None:
     result = run_covey(*arguments)
     assert result.returncode == 2
     assert result.stdout == ""
@@ -155,7 +155,7 @@ def test_version_is_printed() -> None:
 
 
 @pytest.mark.integration
-def test_a_reader_that_goes_away_is_no_error() -> None:
+def test_a_broken_pipe_prints_no_error() -> None:
     process = subprocess.Popen(
         covey_command("interfaces"), env=covey_environment(), stdout=subprocess.PIPE, stderr=subprocess.PIPE
     )
@@ -187,7 +187,7 @@ def test_help_is_a_command_too(arguments: list[str], capsys: pytest.CaptureFixtu
 
 
 @pytest.mark.integration
-def test_verbose_may_stand_before_or_after_the_command() -> None:
+def test_verbose_may_come_before_or_after_the_command() -> None:
     for arguments in (["-v", "interfaces"], ["interfaces", "-v"], ["keys", "show", "-vv", "/nowhere"]):
         assert "No such option" not in run_covey(*arguments).stderr
 
@@ -212,14 +212,14 @@ def test_shell_completion_succeeds(shell: str) -> None:
         (["t", "-x"], ["t", "-x"]),
     ],
 )
-def test_numbers_below_zero_are_arguments(words: list[str], arranged: list[str]) -> None:
+def test_negative_numbers_are_arguments(words: list[str], arranged: list[str]) -> None:
     command = importlib.import_module("covey.tools.commands.pub").command
     assert main.numbers_last(click.Context(command), command, words) == arranged
 
 
 @pytest.mark.integration
 @pytest.mark.parametrize("encoding", ["latin-1", "ascii", "utf-8"])
-def test_any_encoding_will_do(encoding: str) -> None:
+def test_any_output_encoding_works(encoding: str) -> None:
     code = (
         "import sys; from covey.tools.main import run; from covey.tools.output import write_json, write_line\n"
         "run(['--version']); write_line('1.19 \\u20ac \\U0001f600'); write_json({'a': '\\u20ac \\U0001f600 \\udcff'})"
@@ -233,13 +233,13 @@ def test_any_encoding_will_do(encoding: str) -> None:
 
 @pytest.mark.integration
 @pytest.mark.parametrize("closed", ["<&-", ">&-", "2>&-", "<&- >&- 2>&-"])
-def test_closed_streams_are_no_error(closed: str) -> None:
+def test_closed_streams_are_not_an_error(closed: str) -> None:
     command = f"{sys.executable} -m covey interfaces {closed}"
     assert subprocess.run(["sh", "-c", command], env=covey_environment(), capture_output=True).returncode == 0
 
 
 @pytest.mark.integration
-def test_a_full_disk_is_told_once() -> None:
+def test_a_full_disk_is_reported_once() -> None:
     command = f"{sys.executable} -m covey interfaces > /dev/full"
     done = subprocess.run(["sh", "-c", command], env=covey_environment(), capture_output=True, text=True)
     assert (done.returncode, done.stderr.count("\n")) == (2, 1)

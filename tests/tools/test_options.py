@@ -30,13 +30,13 @@ def plain_environment(monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.delenv(name, raising=False)
 
 
-def test_nothing_given_is_the_open_default_mesh_everywhere() -> None:
+def test_the_default_is_the_open_mesh_on_all_interfaces() -> None:
     options = options_of()
     assert (options.mesh, options.trust.secret_file, options.interfaces) == ("covey", None, ())
     assert options.name.endswith(f"-{os.getpid()}")
 
 
-def test_what_is_given_arrives() -> None:
+def test_options_reach_the_node() -> None:
     options = options_of(
         "--mesh", "lab", "--secret-file", "s", "--interface", "a", "--interface", "b", "--name", "me"
     )
@@ -45,7 +45,7 @@ def test_what_is_given_arrives() -> None:
     )
 
 
-def test_media_seeds_and_hubs_arrive() -> None:
+def test_backends_seeds_and_hubs_reach_the_node() -> None:
     options = options_of(
         *("--discover", "beacon", "--seed", "a", "--seed", "b:7"),
         *("--gossip-bind", "tcp://*:5670", "--gossip-connect", "c"),
@@ -54,7 +54,7 @@ def test_media_seeds_and_hubs_arrive() -> None:
     assert (options.gossip_bind, options.gossip_connect) == ("tcp://*:5670", ("c",))
 
 
-def test_the_environment_stands_in(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_environment_supplies_defaults(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("COVEY_MESH", "lab")
     monkeypatch.setenv("COVEY_SECRET_FILE", "s")
     monkeypatch.setenv("COVEY_INTERFACE", "a b")
@@ -62,7 +62,7 @@ def test_the_environment_stands_in(monkeypatch: pytest.MonkeyPatch) -> None:
     assert (options.mesh, options.trust.secret_file, options.interfaces) == ("other", "s", ("a", "b"))
 
 
-def test_trust_on_the_command_line_outdoes_that_of_the_environment(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_trust_on_the_command_line_overrides_the_environment(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("COVEY_SECRET_FILE", "s")
     monkeypatch.setenv("COVEY_TRUST", "secret")
     assert options_of("--pinned", "p", "--keys", "k").trust.chosen_mode() == "pinned"

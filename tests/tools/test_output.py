@@ -54,7 +54,7 @@ def test_nan_and_infinity_become_null(capsys: pytest.CaptureFixture[str]) -> Non
 
 
 @given(st.text(max_size=64))
-def test_any_text_in_json_is_printable_and_comes_back(text: str) -> None:
+def test_any_text_in_json_is_printable_and_round_trips(text: str) -> None:
     line = json_line({text: [text]})
     assert line.isprintable()
     assert json.loads(line) == {text: [text]}
@@ -79,7 +79,7 @@ def test_progress_is_replaced_and_cleared_by_lines(
         assert output.decode() == "\r" + "\r".join(lines)
 
 
-def test_progress_is_not_for_files_and_not_for_jobs_in_the_background(
+def test_progress_is_hidden_in_files_and_background_jobs(
     capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     write_progress("1 of 9")

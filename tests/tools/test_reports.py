@@ -91,7 +91,7 @@ WHO = {
     ],
     ids=lambda value: type(value).__name__,
 )
-def test_every_event_is_told(event: Event, rest: dict[str, object], words: str) -> None:
+def test_every_event_is_formatted(event: Event, rest: dict[str, object], words: str) -> None:
     fields = event_fields(event, NOW)
     assert fields == {**rest, "time": NOW}
     assert next(iter(fields)) == "event"
@@ -99,12 +99,12 @@ def test_every_event_is_told(event: Event, rest: dict[str, object], words: str) 
     assert re.fullmatch(r"\d\d:\d\d:\d\d\.123 " + re.escape(words), event_line(event, NOW))
 
 
-def test_what_there_is_of_tipc_is_a_line_like_an_event() -> None:
+def test_the_tipc_state_is_formatted_like_an_event() -> None:
     line = note_line("tipc", "TIPC node kitchen", NOW)
     assert re.fullmatch(r"\d\d:\d\d:\d\d\.123 tipc     TIPC node kitchen", line)
 
 
-def test_names_from_the_network_cannot_steer_the_terminal() -> None:
+def test_names_from_the_network_cannot_control_the_terminal() -> None:
     evil = peer("\x1b[2J\nroot")
     for line in (
         event_line(Entered(evil), NOW),
@@ -115,7 +115,7 @@ def test_names_from_the_network_cannot_steer_the_terminal() -> None:
     assert all(cell.isprintable() for cell in peer_line(evil).split("\t"))
 
 
-def test_a_peer_is_told_whole() -> None:
+def test_a_peer_is_formatted_with_all_fields() -> None:
     one = replace(peer(groups=["b", "a"]), services=frozenset({"echo"}))
     assert peer_fields(one) == {
         **WHO,
@@ -130,7 +130,7 @@ def test_a_peer_is_told_whole() -> None:
     )
 
 
-def test_a_message_is_told_with_its_sender() -> None:
+def test_a_message_is_formatted_with_its_sender() -> None:
     message = TopicMessage("temp/kitchen", b"21.5", peer())
     assert message_line(message) == "temp/kitchen 21.5"
     assert message_fields(message) == {

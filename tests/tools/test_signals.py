@@ -56,7 +56,7 @@ def test_a_hanging_cleanup_is_cancelled() -> None:
     assert run_interruptible(main, stopped=0, grace=0.01) == 0
 
 
-def test_a_cancellation_without_signal_is_no_stop() -> None:
+def test_a_cancellation_without_a_signal_propagates() -> None:
     async def main() -> int:
         raise asyncio.CancelledError
 

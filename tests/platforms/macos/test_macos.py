@@ -28,7 +28,7 @@ ONLY_ON_LINUX = (
 )
 COMMANDS = (
     "agents_report_each_other_and_say_goodbye",
-    "what_is_published_reaches_every_subscriber",
+    "a_published_message_reaches_every_subscriber",
     "a_program_answers_calls",
     "peers_are_listed",
     "the_demo_loses_nothing",

@@ -11,7 +11,7 @@ from covey.tools.bench.spec import ThroughputMeter, WorkerSpec
 SPEC = WorkerSpec("push-pull", "client", "covey", 32, 1.0)
 
 
-def test_payloads_are_alike_unless_asked_otherwise() -> None:
+def test_payloads_have_one_size_by_default() -> None:
     assert payloads(SPEC) == [bytes(32)] * ThroughputMeter(SPEC).burst
 
 

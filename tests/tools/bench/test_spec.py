@@ -39,7 +39,7 @@ def test_fixed_count_is_measured_exactly_after_a_warm_up(monkeypatch: pytest.Mon
     assert meter.rate == pytest.approx(1000 / 2.0)
 
 
-def test_timed_measurement_leaves_the_warm_up_out(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_timed_measurement_excludes_the_warm_up(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(spec_module, "time", Clock(WARM_UP_SECONDS / 5))
     meter = ThroughputMeter(spec(seconds=1.0))
     bursts = list(iter(meter.next_burst, 0))

@@ -28,7 +28,7 @@ async def test_json_begins_with_the_node_itself(capfd: pytest.CaptureFixture[str
     assert (exited["event"], exited["reason"]) == ("exited", "goodbye")
 
 
-async def test_lines_begin_with_its_own_start_and_what_there_is_of_tipc(
+async def test_lines_begin_with_the_start_and_the_tipc_state(
     capfd: pytest.CaptureFixture[str],
 ) -> None:
     await report_lines(FakeNode(events=EVENTS), MACHINE)
@@ -63,7 +63,7 @@ def test_the_report_suits_the_output(
     assert choose_report(as_json=as_json).__name__ == name
 
 
-def test_systemd_is_told_when_the_agent_is_ready(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_systemd_is_notified_when_the_agent_is_ready(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
         manager.bind(str(tmp_path / "notify"))
         monkeypatch.setenv("NOTIFY_SOCKET", str(tmp_path / "notify"))

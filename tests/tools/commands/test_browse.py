@@ -30,7 +30,7 @@ def test_a_wrong_type_is_one_line(capsys: pytest.CaptureFixture[str]) -> None:
 
 @pytest.mark.lan
 @pytest.mark.interop
-async def test_what_avahi_publishes_is_listed(lan: LanFactory) -> None:
+async def test_avahi_services_are_listed(lan: LanFactory) -> None:
     from tests.lan.test_mdns import start_avahi
 
     need("avahi")

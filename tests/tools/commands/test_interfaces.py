@@ -13,7 +13,7 @@ ETHERNET = Interface("eth0", 2, Flag.UP | Flag.BROADCAST, Hardware.ETHERNET, 4, 
 BARE = Interface("wg0", 3, 0, Hardware.NONE)
 
 
-def test_a_used_interface_is_told_with_its_broadcast_address() -> None:
+def test_a_used_interface_is_listed_with_its_broadcast_address() -> None:
     used = Candidate(ETHERNET, is_used=True, reason="is up and can broadcast")
     assert candidate_fields(used) == {
         "name": "eth0",
@@ -42,6 +42,6 @@ def test_this_host_has_a_loopback(capsys: pytest.CaptureFixture[str]) -> None:
     assert any(row["address"] == "127.0.0.1" and not row["used"] for row in rows)
 
 
-def test_pins_are_judged_too(capsys: pytest.CaptureFixture[str]) -> None:
+def test_the_interface_option_is_applied(capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["interfaces", "--interface", "lo"]) == 0
     assert "was selected" in capsys.readouterr().out

@@ -60,7 +60,7 @@ def test_a_new_machine_gets_the_secret_by_a_code(machine, tmp_path):
     assert ours == theirs
 
 
-def test_a_wrong_code_voids_the_right_one(machine, tmp_path):
+def test_a_wrong_code_invalidates_the_invitation(machine, tmp_path):
     with invited(machine, "--new", "--mesh", "lab") as (inviting, (code,)):
         number, *words = code.split("-")
         wrong = "-".join((number, *words[::-1])) if words[0] != words[1] else f"{number}-acid-acid"
@@ -108,12 +108,12 @@ def test_machines_in_other_networks_join_at_a_seed(machine, tmp_path, loopback):
         assert outcome(inviting)[0] == 0
 
 
-def test_without_a_secret_it_says_how_to_begin(machine):
+def test_without_a_secret_it_explains_how_to_create_one(machine):
     status, _, errors = outcome(machine("kitchen", "invite"))
     assert (status, "covey invite --new" in errors) == (2, True)
 
 
-def test_options_for_members_of_an_authority_need_one(machine):
+def test_certificate_options_need_an_authority(machine):
     status, _, errors = outcome(machine("kitchen", "invite", "--role", "robot"))
     assert (status, "--role needs --authority" in errors) == (2, True)
 

@@ -91,7 +91,7 @@ def test_two_commands_make_a_member(covey: Covey, lab: Path) -> None:
 
 
 @pytest.mark.integration
-def test_what_a_machine_may_do_without_limits_is_told(covey: Covey, lab: Path) -> None:
+def test_unlimited_permissions_are_reported(covey: Covey, lab: Path) -> None:
     covey("join", "request", "--dir", "m", "--name", "m")
     told = covey("join", "approve", "m/request", "--yes", "--valid", "90d").errors
     assert "m may do everything until 20" in told
@@ -107,7 +107,7 @@ def test_what_a_machine_may_do_without_limits_is_told(covey: Covey, lab: Path) -
 
 
 @pytest.mark.integration
-def test_taking_a_role_or_a_name_withdraws_the_former_certificate(covey: Covey, lab: Path) -> None:
+def test_removing_a_role_or_renaming_withdraws_the_previous_certificate(covey: Covey, lab: Path) -> None:
     join(covey, "m", "--role", "admin", "--role", "sensor")
     for options, withdrawn in (
         (("--role", "sensor", "--role", "admin", "--role", "more"), False),
@@ -128,7 +128,7 @@ def test_a_membership_travels_as_text(covey: Covey, lab: Path, monkeypatch: pyte
     assert Authority("m").name == "m"
 
 
-def test_papers_that_powershell_redirected_are_read(
+def test_documents_that_powershell_redirected_are_read(
     covey: Covey, lab: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     text = covey("join", "request", "--dir", "m", "--name", "m").output
@@ -141,14 +141,14 @@ def test_papers_that_powershell_redirected_are_read(
     assert "standard input: not a text file" in covey("join", "accept", "-", "--dir", "m", status=2).errors
 
 
-def test_words_to_compare_do_not_travel_with_the_request(covey: Covey) -> None:
+def test_the_fingerprint_is_not_printed_with_the_request(covey: Covey) -> None:
     asked = covey("join", "request", "--dir", "m")
     assert "words" in asked.errors
     assert asked.output.startswith("-----BEGIN COVEY JOIN REQUEST")
 
 
 @pytest.mark.integration
-def test_permitting_less_withdraws_the_former_certificate(covey: Covey, lab: Path) -> None:
+def test_narrower_permissions_withdraw_the_previous_certificate(covey: Covey, lab: Path) -> None:
     join(covey, "m", "--publish", "a", "--publish", "b")
     for options, withdrawn in (
         (("--publish", "b", "--publish", "a"), 0),
@@ -163,7 +163,7 @@ def test_permitting_less_withdraws_the_former_certificate(covey: Covey, lab: Pat
 
 
 @pytest.mark.integration
-def test_a_namesake_is_told_when_somebody_is_approved(covey: Covey, lab: Path) -> None:
+def test_approving_reports_a_member_with_the_same_name(covey: Covey, lab: Path) -> None:
     join(covey, "m")
     former = covey("authority", "list", "--json").fields["fingerprint"]
     covey("join", "request", "--dir", "m", "--name", "m", "--new-keys")
@@ -184,7 +184,7 @@ def test_renewing_keeps_the_permissions(covey: Covey, lab: Path) -> None:
 
 
 @pytest.mark.integration
-def test_an_older_membership_does_not_take_the_place_of_a_newer(covey: Covey, lab: Path) -> None:
+def test_an_older_membership_does_not_replace_a_newer_one(covey: Covey, lab: Path) -> None:
     join(covey, "m")
     os.rename("m/membership", "first")
     join(covey, "m", "--valid", "90d")
@@ -213,7 +213,7 @@ def test_a_machine_does_not_change_its_authority_by_accepting(covey: Covey, lab:
 
 
 @pytest.mark.integration
-def test_a_list_that_counts_nowhere_is_told_and_replaces_none(covey: Covey, lab: Path) -> None:
+def test_a_stale_revocation_list_is_reported_and_not_stored(covey: Covey, lab: Path) -> None:
     for name in ("m", "lost", "stolen"):
         join(covey, name)
     shutil.copytree(lab, "backup")
@@ -229,7 +229,7 @@ def test_a_list_that_counts_nowhere_is_told_and_replaces_none(covey: Covey, lab:
 
 
 @pytest.mark.integration
-def test_the_authority_takes_a_new_key_without_new_memberships(covey: Covey, lab: Path) -> None:
+def test_the_authority_rotates_its_key_without_new_memberships(covey: Covey, lab: Path) -> None:
     for name in ("m", "n"):
         join(covey, name)
     first = Authority("m").papers.authority
@@ -272,7 +272,7 @@ def test_a_membership_of_another_authority_is_refused(covey: Covey, lab: Path) -
 
 
 @pytest.mark.integration
-def test_a_copy_that_was_changed_separately_is_told_and_merged(covey: Covey, lab: Path) -> None:
+def test_a_copy_that_was_changed_separately_is_reported_and_merged(covey: Covey, lab: Path) -> None:
     for name in ("m", "lost", "stolen"):
         join(covey, name)
     shutil.copytree(lab, "copy")
@@ -288,7 +288,7 @@ def test_a_copy_that_was_changed_separately_is_told_and_merged(covey: Covey, lab
 
 
 @pytest.mark.integration
-def test_the_record_shows_what_was_done_and_whether_it_was_changed(covey: Covey, lab: Path) -> None:
+def test_the_log_shows_actions_and_detects_tampering(covey: Covey, lab: Path) -> None:
     join(covey, "m")
     covey("authority", "revoke", "m")
     covey("authority", "confirm")
@@ -299,7 +299,7 @@ def test_the_record_shows_what_was_done_and_whether_it_was_changed(covey: Covey,
     assert "was changed" in covey("authority", "log", status=1).errors
 
 
-def test_what_is_wrong_is_told_before_and_while_a_passphrase_is_asked_for(
+def test_errors_are_reported_before_and_during_the_passphrase_prompt(
     covey: Covey, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     assert "without quotes" in covey("authority", "new", 'a"b', "--passphrase-fd", "999", status=2).errors
@@ -317,7 +317,7 @@ def test_what_is_wrong_is_told_before_and_while_a_passphrase_is_asked_for(
 
 
 @pytest.mark.integration
-def test_revoking_is_for_good_and_told(covey: Covey, lab: Path) -> None:
+def test_revocation_is_permanent_and_reported(covey: Covey, lab: Path) -> None:
     join(covey, "m")
     join(covey, "n")
     done = covey("authority", "revoke", "m", "--through", "n", "--json").fields
@@ -331,7 +331,7 @@ def test_revoking_is_for_good_and_told(covey: Covey, lab: Path) -> None:
     assert Authority("m").name == "m"
 
 
-def test_nobody_is_revoked_where_the_list_cannot_be_told(covey: Covey, lab: Path) -> None:
+def test_nobody_is_revoked_if_the_list_cannot_be_distributed(covey: Covey, lab: Path) -> None:
     join(covey, "m")
     for place in ("nowhere", "lab.authority"):
         refused = covey("authority", "revoke", "m", "--through", place, status=2).errors
@@ -345,7 +345,7 @@ def test_members_are_found_by_fingerprint_too(covey: Covey, lab: Path) -> None:
 
 
 @pytest.mark.integration
-def test_keys_under_a_passphrase_are_asked_for_it(covey: Covey, lab: Path) -> None:
+def test_locked_keys_prompt_for_their_passphrase(covey: Covey, lab: Path) -> None:
     secret = Path("passphrase")
     secret.write_text("correct horse\n")
     secret.chmod(0o600)
@@ -358,7 +358,7 @@ def test_keys_under_a_passphrase_are_asked_for_it(covey: Covey, lab: Path) -> No
     assert "does not open m/key_secret" in wrong.errors
 
 
-def test_a_members_secret_can_lie_in_the_systems_key_store(
+def test_a_members_secret_can_be_kept_in_the_os_key_store(
     covey: Covey, lab: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     store: dict[str, str] = {}
@@ -379,7 +379,7 @@ def test_a_members_secret_can_lie_in_the_systems_key_store(
 
 
 @pytest.mark.integration
-def test_no_keys_are_locked_without_a_word(covey: Covey, lab: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_keys_are_never_locked_silently(covey: Covey, lab: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The passphrase in the environment may be meant for the authority alone."""
     Path("passphrase").write_text("correct horse")
     Path("passphrase").chmod(0o600)
@@ -399,7 +399,7 @@ def test_no_keys_are_locked_without_a_word(covey: Covey, lab: Path, monkeypatch:
     assert Issuer.load("open.authority", None).mesh == "open"
 
 
-def test_an_authority_does_not_take_a_passphrase_that_is_guessed_at_once(covey: Covey) -> None:
+def test_an_authority_refuses_a_weak_passphrase(covey: Covey) -> None:
     secret = Path("passphrase")
     for passphrase in ("a", "aaaaaaaaaaaa"):
         secret.write_text(passphrase)
@@ -448,13 +448,13 @@ def test_mistakes_are_one_line_with_the_remedy(covey: Covey, lab: Path) -> None:
         assert "Traceback" not in done.errors
 
 
-def test_an_authority_is_found_before_anybody_compares_words(covey: Covey) -> None:
+def test_the_authority_is_located_before_the_fingerprint_prompt(covey: Covey) -> None:
     covey("join", "request", "--dir", "m")
     refused = covey("join", "approve", "m/request", "--yes", status=2)
     assert refused.errors.startswith("covey: which authority?")
 
 
-def test_a_pattern_that_looks_like_a_beginning_but_permits_one_topic_is_told(covey: Covey, lab: Path) -> None:
+def test_a_permission_that_looks_like_a_prefix_gets_a_warning(covey: Covey, lab: Path) -> None:
     covey("join", "request", "--dir", "m", "--name", "m")
     told = covey(
         "join", "approve", "m/request", "--yes", "--publish", "temp/", "--subscribe", "temp/**"
@@ -463,7 +463,7 @@ def test_a_pattern_that_looks_like_a_beginning_but_permits_one_topic_is_told(cov
     assert told.count("permits only") == 1
 
 
-def test_a_membership_for_former_keys_says_what_to_do(covey: Covey, lab: Path) -> None:
+def test_a_membership_for_previous_keys_gets_advice(covey: Covey, lab: Path) -> None:
     join(covey, "m")
     covey("join", "request", "--dir", "m", "--new-keys")
     refused = covey("agent", "--authority", "m", status=2).errors
@@ -497,7 +497,7 @@ def test_a_program_with_libzmq_is_certified_by_its_public_key_and_revoked_by_nam
     assert "no such file" in covey("authority", "admit", "nothing", "--name", "n", status=2).errors
 
 
-def test_what_is_no_guests_certificate_lets_nobody_in_and_is_told(
+def test_an_invalid_guest_certificate_admits_nobody_and_is_reported(
     covey: Covey, lab: Path, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     join(covey, "m")
@@ -513,7 +513,7 @@ def test_what_is_no_guests_certificate_lets_nobody_in_and_is_told(
 
 
 @pytest.mark.integration
-def test_a_certificate_is_renewed_after_the_authority_took_a_new_key(covey: Covey, lab: Path) -> None:
+def test_a_certificate_is_renewed_after_a_key_rotation(covey: Covey, lab: Path) -> None:
     join(covey, "m")
     shutil.copytree(lab, "stolen")
     covey("authority", "rotate")
@@ -551,7 +551,7 @@ def test_only_lists_that_a_members_authority_signed_reach_its_folder(covey: Cove
     assert Authority("m").papers.revocations.revoked == frozenset()
 
 
-def test_members_whose_certificates_expire_soon_are_named(
+def test_members_whose_certificates_expire_soon_are_flagged(
     covey: Covey, lab: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     join(covey, "m", "--valid", "100d")

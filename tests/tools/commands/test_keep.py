@@ -20,7 +20,7 @@ LIMIT = 150_000
 
 @pytest.mark.integration
 @pytest.mark.parametrize("is_mended", [False, True])
-async def test_a_keeper_that_is_stopped_says_what_it_could_not_store(
+async def test_a_stopped_keeper_reports_unstored_messages(
     loopback: str, tmp_path: Path, *, is_mended: bool
 ) -> None:
     path = tmp_path / "a.db"

@@ -62,7 +62,7 @@ def test_a_public_key_travels_as_a_qr_code_and_back_as_text(tmp_path: Path) -> N
     assert key.secret not in shown.stdout + added.stdout
 
 
-def test_revoking_takes_every_certificate_of_a_key(tmp_path: Path) -> None:
+def test_revoking_removes_every_certificate_of_a_key(tmp_path: Path) -> None:
     pins = tmp_path / "pins"
     pins.mkdir()
     for name in ("a", "b"):

@@ -110,7 +110,7 @@ def test_groups_are_joined(start: Start) -> None:
     assert watcher.event("joined")["group"] == "sensors"
 
 
-def test_what_is_published_reaches_every_subscriber(start: Start, options: list[str]) -> None:
+def test_a_published_message_reaches_every_subscriber(start: Start, options: list[str]) -> None:
     while True:
         plain, structured = start("sub", "temp/", "--count", "3"), start("sub", "--count", "3", "--json")
         list_peers(options, 2)
@@ -159,7 +159,7 @@ def test_a_program_answers_calls(options: list[str]) -> None:
         assert serving.signal(signal.SIGTERM) == 0
 
 
-def test_a_program_that_fails_is_told_to_its_caller(options: list[str]) -> None:
+def test_a_failing_program_is_reported_to_its_caller(options: list[str]) -> None:
     with ExitStack() as stack:
         serving = Running("serve", "fails", *options, "--", "sh", "-c", "exit 3")
         stack.callback(serving.end)
@@ -171,7 +171,7 @@ def test_a_program_that_fails_is_told_to_its_caller(options: list[str]) -> None:
         assert serving.line().endswith(" x -> failed: its program ended with status 3\n")
 
 
-def test_a_service_that_nobody_offers_is_told(options: list[str]) -> None:
+def test_a_missing_service_is_reported(options: list[str]) -> None:
     result = run_covey("call", "none", "--wait", "0.1", "--json", *options)
     assert result.returncode == 1
     told = json.loads(result.stdout)
@@ -180,7 +180,7 @@ def test_a_service_that_nobody_offers_is_told(options: list[str]) -> None:
     assert result.stderr.count("\n") == 1
 
 
-def test_strangers_are_not_seen(start: Start, loopback: str) -> None:
+def test_non_members_are_not_seen(start: Start, loopback: str) -> None:
     start("agent", "--json").event("started")
     result = run_covey("peers", "--wait", "0.5", "--interface", loopback)
     assert result.stdout == ""
@@ -206,7 +206,7 @@ def test_the_demo_keeps_a_given_secret_and_a_given_mesh(options: list[str]) -> N
 
 
 @pytest.mark.usefixtures("loopback")
-def test_the_demo_tells_its_phases_and_its_end() -> None:
+def test_the_demo_prints_its_phases_and_result() -> None:
     result = run_covey("demo", "--nodes", "2", "--seconds", "0.3")
     assert result.returncode == 0, result.stderr
     assert "publishing: 2 of 2 links" in result.stdout

@@ -76,7 +76,7 @@ async def test_copies_that_were_dropped_are_a_failure() -> None:
         ([], "0 messages on temp, received by 0 nodes"),
     ],
 )
-def test_receipts_read_well(receivers: list[int], line: str) -> None:
+def test_receipts_are_readable(receivers: list[int], line: str) -> None:
     receipt = Receipt("temp")
     for each in receivers:
         receipt.note(each)

@@ -10,14 +10,14 @@ from covey.security.secret import Secret, Successor
 from covey.tools.main import run
 
 
-def test_a_new_secret_is_its_owners_alone(tmp_path: Path) -> None:
+def test_a_new_secret_is_readable_only_by_its_owner(tmp_path: Path) -> None:
     path = tmp_path / "lab.secret"
     assert run(["secret", "new", str(path)]) == 0
     assert stat.S_IMODE(path.stat().st_mode) == 0o600
     Secret.load(path)
 
 
-def test_a_file_that_is_there_stays_as_it_is(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_an_existing_file_is_left_unchanged(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     path = tmp_path / "lab.secret"
     path.write_text("precious")
     assert run(["secret", "new", str(path)]) == 2
@@ -40,7 +40,7 @@ def test_a_secret_is_replaced_after_an_overlap(tmp_path: Path, capsys: pytest.Ca
     assert stat.S_IMODE(path.stat().st_mode) == 0o600
 
 
-def test_what_a_member_announced_does_not_keep_its_owner_from_replacing_a_secret(
+def test_a_rotation_from_a_member_does_not_block_replacing_the_secret(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     path = tmp_path / "lab.secret"

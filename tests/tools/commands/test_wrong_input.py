@@ -46,7 +46,7 @@ def taken_port(loopback: str) -> Iterator[None]:
 
 @pytest.mark.usefixtures("loopback")
 @pytest.mark.parametrize("verb", VERBS, ids=lambda verb: verb[0])
-def test_unknown_interface_lists_the_known(verb: tuple[str, ...], tmp_path: Path) -> None:
+def test_an_unknown_interface_lists_the_available_ones(verb: tuple[str, ...], tmp_path: Path) -> None:
     path = tmp_path / "lab.secret"
     assert run_covey("secret", "new", str(path)).returncode == 0
     complaint = complaint_of(*verb, "--interface", "nope0", "--secret-file", str(path))
@@ -56,7 +56,7 @@ def test_unknown_interface_lists_the_known(verb: tuple[str, ...], tmp_path: Path
 
 @pytest.mark.usefixtures("loopback")
 @pytest.mark.parametrize("verb", VERBS, ids=lambda verb: verb[0])
-def test_missing_secret_file_is_told_with_how_to_make_one(verb: tuple[str, ...], tmp_path: Path) -> None:
+def test_a_missing_secret_file_is_reported_with_advice(verb: tuple[str, ...], tmp_path: Path) -> None:
     path = str(tmp_path / "lab.secret")
     assert f"covey secret new {path}" in complaint_of(*verb, "--interface", "lo", "--secret-file", path)
 
@@ -71,7 +71,7 @@ def test_secret_that_others_can_read_is_refused(verb: tuple[str, ...], tmp_path:
 
 
 @pytest.mark.usefixtures("loopback")
-def test_secret_that_is_none_is_refused(tmp_path: Path) -> None:
+def test_an_invalid_secret_is_refused(tmp_path: Path) -> None:
     path = tmp_path / "lab.secret"
     path.write_text("swordfish")
     path.chmod(0o600)
@@ -101,22 +101,22 @@ def test_secret_that_cannot_be_read_is_refused(tmp_path: Path) -> None:
 
 @pytest.mark.usefixtures("taken_port")
 @pytest.mark.parametrize("verb", VERBS, ids=lambda verb: verb[0])
-def test_taken_port_is_told(verb: tuple[str, ...]) -> None:
+def test_a_port_in_use_is_reported(verb: tuple[str, ...]) -> None:
     complaint = complaint_of(*verb, "--interface", "lo")
     assert str(BEACON_PORT) in complaint
     assert complaint.count("stop that program") == 1
 
 
-def test_plot_that_cannot_be_written_is_told_before_anything_is_measured(tmp_path: Path) -> None:
+def test_an_unwritable_plot_is_reported_before_measuring(tmp_path: Path) -> None:
     assert "nowhere" in complaint_of("bench", "push-pull", "--svg", str(tmp_path / "nowhere" / "plot.svg"))
 
 
-def test_a_service_needs_a_program_that_there_is() -> None:
+def test_a_service_needs_an_existing_program() -> None:
     assert "no-such-program: program not found" in complaint_of("serve", "x", "--", "no-such-program")
     assert "COMMAND" in complaint_of("serve", "x")
 
 
-def test_a_member_of_an_authority_is_told_how_to_play_a_recording(tmp_path: Path) -> None:
+def test_playing_in_an_authority_mesh_gets_advice(tmp_path: Path) -> None:
     path = tmp_path / "run.mcap"
     path.touch()
     assert "`--trust open`" in complaint_of("play", str(path), "--trust", "authority")

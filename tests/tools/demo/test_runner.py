@@ -45,7 +45,7 @@ class AtPhase:
             self.begun.set()
 
 
-async def test_a_member_that_dies_is_named_and_the_others_are_ended(plan: DemoPlan) -> None:
+async def test_a_dead_member_is_reported_and_the_others_are_stopped(plan: DemoPlan) -> None:
     view = AtPhase("publishing")
     running = asyncio.create_task(DemoRunner(plan, view.show).run())
     await view.begun.wait()
@@ -55,7 +55,7 @@ async def test_a_member_that_dies_is_named_and_the_others_are_ended(plan: DemoPl
     assert members() == []
 
 
-async def test_an_interrupted_demo_leaves_nobody_behind(plan: DemoPlan) -> None:
+async def test_an_interrupted_demo_leaves_no_process_behind(plan: DemoPlan) -> None:
     view = AtPhase("publishing")
     running = asyncio.create_task(DemoRunner(plan, view.show).run())
     await view.begun.wait()

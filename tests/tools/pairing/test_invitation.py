@@ -24,7 +24,7 @@ async def exchange(code, loopback, name=b"cellar", **options):
         return await line.receive()
 
 
-async def test_who_has_the_code_gets_the_secret(loopback):
+async def test_a_machine_with_the_code_gets_the_secret(loopback):
     async with Invitation((loopback,), welcome) as invited:
         assert await exchange(invited.code, loopback) == b"the secret of cellar"
         assert await invited.joined() == "cellar"
@@ -41,14 +41,14 @@ async def test_a_wrong_code_ends_the_invitation(loopback):
             await exchange(invited.code, loopback)
 
 
-async def test_who_breaks_off_before_its_guess_changes_nothing(loopback):
+async def test_disconnecting_before_a_guess_keeps_the_code_valid(loopback):
     async with Invitation((loopback,), welcome) as invited:
         async with connected(invited.code, (loopback,)):
             pass
         assert await exchange(invited.code, loopback) == b"the secret of cellar"
 
 
-async def test_connections_that_say_nothing_do_not_keep_others_out(loopback):
+async def test_idle_connections_do_not_block_others(loopback):
     async with Invitation((loopback,), welcome, timeout=0.5) as invited:
         port = invited.port
         idle = [await asyncio.open_connection("127.0.0.1", port) for _ in range(20)]

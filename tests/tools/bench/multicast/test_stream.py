@@ -58,7 +58,7 @@ def test_sequence_numbers_continue_across_batches(size: int) -> None:
     assert numbers == [number % CYCLE for number in range(len(numbers))]
 
 
-def test_the_rate_leaves_the_warm_up_out(clock: Clock) -> None:
+def test_the_rate_excludes_the_warm_up(clock: Clock) -> None:
     observer = Observer(SPEC)
     observer.record(numbered(0, 1))
     clock.now += WARM_UP + 0.5
@@ -70,7 +70,7 @@ def test_the_rate_leaves_the_warm_up_out(clock: Clock) -> None:
     assert observer.result()["rate"] == pytest.approx(4.0)
 
 
-def test_what_is_missing_or_misplaced_is_counted(clock: Clock) -> None:
+def test_missing_and_reordered_messages_are_counted(clock: Clock) -> None:
     observer = Observer(SPEC)
     observer.record(numbered(CYCLE - 1, 0, 3, 2, 4))
     assert (observer.missing, observer.misplaced) == (2, 1)
