@@ -1,0 +1,59 @@
+"""Tracks which members use Wi-Fi, which multicast topics could saturate if a switch floods them.
+
+A node lists the addresses of its Wi-Fi interfaces in a header. Others can tell from them which of its links are meant,
+so a robot with Wi-Fi to the office may still use multicast on its internal Ethernet.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from typing import TYPE_CHECKING
+from weakref import WeakKeyDictionary
+
+from covey.system.interface import Flag, Hardware
+from covey.system.interfaces import interface_addresses, is_wireless
+
+from ..headers import HEADER_WIFI
+
+if TYPE_CHECKING:
+    from ..peers.record import PeerRecord
+    from ..peers.table import PeerTable
+
+_MAX_ADDRESSES = 8
+
+
+def wifi_headers() -> dict[str, str]:
+    """Return the header that lists this machine's addresses on Wi-Fi or on links of unknown type, if it has any."""
+    addresses, answers = [], dict[int, bool | None]()
+    with suppress(OSError):  # The process has no free descriptors.
+        for one in interface_addresses():
+            if one.hardware == Hardware.ETHERNET and one.has(Flag.RUNNING):
+                if one.index not in answers:
+                    answers[one.index] = is_wireless(one)
+                if answers[one.index] is not False:
+                    addresses.append(one.address)
+    return {HEADER_WIFI: " ".join(addresses[:_MAX_ADDRESSES])} if addresses else {}
+
+
+class WifiMembers:
+    """The Wi-Fi addresses of a node's peers."""
+
+    def __init__(self, table: PeerTable) -> None:
+        self._table = table
+        self._announced: WeakKeyDictionary[PeerRecord, str] = WeakKeyDictionary()
+        """From the newest advertisements. They take precedence, because a HELLO is not updated."""
+
+    def update(self, record: PeerRecord, headers: Mapping[str, str]) -> None:
+        """Record the headers of a peer's advertisement."""
+        self._announced[record] = headers.get(HEADER_WIFI, "")
+
+    def addresses(self) -> Iterator[tuple[str, str]]:
+        """Yield each Wi-Fi address with its peer's name. A link-local one needs the zone from the peer's endpoint."""
+        for record in self._table.ready():
+            listed = self._announced.get(record, record.headers.get(HEADER_WIFI, ""))
+            for address in listed.split(maxsplit=_MAX_ADDRESSES)[:_MAX_ADDRESSES]:
+                if not address.startswith("fe80:"):
+                    yield record.name, address
+                elif record.endpoint.startswith(f"tcp://[{address}%"):
+                    yield record.name, record.endpoint.removeprefix("tcp://[").partition("]")[0]

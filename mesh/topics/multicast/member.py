@@ -1,0 +1,175 @@
+"""What a publisher knows about one member of a feed: its progress, its window, and whether multicast works for it.
+
+::
+
+    offered ── reports a probe ──► admitted ── the sender reaches its first frame ──► started
+
+A member gets all frames that are written after it was admitted. It may also be admitted before it has reported a
+probe; the feed then waits for that. Timeouts count ticks, so a publisher that stalls does not blame its members.
+"""
+
+from __future__ import annotations
+
+import enum
+from typing import Final
+
+from .wire import MAX_AHEAD, MAX_WINDOW, MIN_WINDOW, Report, Status
+
+TICK: Final = 0.025
+"""Seconds."""
+_POLL_AFTER, _POLL_LATE = 12, 40
+"""Ticks after which a member that seems to hear nothing is asked over its connection. The longer time applies if
+nothing waits for the answer, or if the link is congested."""
+_MAX_STUCK, _MAX_STUCK_CONGESTED = 40, 400
+"""Ticks without progress. Keys and repairs take long on a connection that still has a backlog."""
+_MAX_HOLDING = 16
+"""Ticks by which the time that others waited for a member may exceed the time that they did not."""
+_INITIAL_WINDOW, _MIN_ROUND = 512, 128
+"""Datagrams. The window is adjusted once per round."""
+_CONGESTION_LOSS, _EXCESSIVE_LOSS, _MAX_LOSSY_ROUNDS = 0.1, 0.25, 3
+
+
+class Failure(enum.Enum):
+    """Why a member must go back to its connection, worded for the log."""
+
+    UNREACHED = "multicast does not reach it; check that switches and firewalls pass UDP port 5668"
+    CUT = "multicast no longer reaches it"
+    STUCK = "it has stopped reading"
+    SLOW = "it is slower than the other subscribers"
+    LOSSY = "it loses too many datagrams"
+    CANNOT_JOIN = "it cannot join the multicast group"
+    FORGED = "it received forged datagrams"
+    OVERFLOW = "its other topics had to wait too long for multicast"
+
+
+_REQUESTED: Final = {
+    Status.CANNOT_JOIN: Failure.CANNOT_JOIN,
+    Status.FORGED: Failure.FORGED,
+    Status.OVERFLOW: Failure.OVERFLOW,
+}
+
+
+class Member:
+    """One subscriber's place in a feed.
+
+    Attributes:
+        id: identifies this membership in frames.
+        has_joined, is_reached: whether it has answered the offer, and reported a probe.
+        first_frame: the number of its first frame; None until it is admitted.
+        is_started: whether it was told at which datagram that begins.
+        received, heard: as in its newest report.
+        after: the frames of the feed for which its connection was last told to wait.
+        holding: the ticks for which others have waited for it, less those for which they have not.
+        is_congested: whether its connection has a backlog. The owner updates this before each tick.
+        failure: set when it must leave the feed.
+    """
+
+    def __init__(self, member_id: int) -> None:
+        self.id = member_id
+        self.has_joined = self.is_reached = self.is_started = self.is_congested = False
+        self.first_frame: int | None = None
+        self.received = self.heard = self.after = self.window = self.holding = 0
+        self.failure: Failure | None = None
+        self._max_window = self._repaired_until = self._round_start = self._lost = self._lossy_rounds = 0
+        self._deaf = self._stuck = 0
+        """Ticks for which `heard` and `received` have been overdue."""
+        self._is_polled = self._has_lost = False
+
+    @property
+    def limit(self) -> int:
+        """The number of the first datagram that it has no room for."""
+        return min(self.heard + self.window, self.received + MAX_AHEAD)
+
+    @property
+    def is_overdue(self) -> bool:
+        """Whether it should have answered the last request for a report, which may have been lost."""
+        return 1 < self._deaf < _POLL_LATE
+
+    def start(self, number: int) -> None:
+        """Set the datagram at which its first frame begins."""
+        self.is_started = True
+        self.received = self.heard = self._repaired_until = self._round_start = number
+
+    def handle_report(self, report: Report, sent: int) -> list[tuple[int, int]]:
+        """Record a report, and return the ranges to repair. No datagram is repaired twice.
+
+        Args:
+            report: from this member.
+            sent: the number of the next datagram.
+        """
+        if report.status in _REQUESTED or report.heard > sent or report.received > sent:
+            self.failure = _REQUESTED.get(report.status, Failure.FORGED)
+            return []
+        self.has_joined = True
+        if report.heard > self.heard or (report.heard and not self.is_reached):
+            self._hear(report)
+        elif report.status is Status.POLLED and self._is_polled:
+            self.failure = Failure.CUT if self.is_reached else Failure.UNREACHED
+        if not self.is_started:
+            return []
+        if report.received > self.received:
+            self.received, self._stuck = report.received, 0
+        ranges = []
+        for first, count in report.gaps:
+            begin, end = max(first, self._repaired_until, self.received), min(first + count, sent)
+            if begin < end:
+                ranges.append((begin, end))
+                self._lost += end - begin
+                self._repaired_until = end
+        self._adjust_window()
+        return ranges
+
+    def _hear(self, report: Report) -> None:
+        if not self.is_reached:
+            self.is_reached, self._stuck = True, 0
+            self._max_window = max(MIN_WINDOW, min(report.window, MAX_WINDOW))
+            self.window = min(_INITIAL_WINDOW, self._max_window)
+        self.heard = max(self.heard, report.heard)
+        self._deaf, self._is_polled = 0, False
+
+    def _adjust_window(self) -> None:
+        """Halve the window after heavy loss, because a switch with a slower port drops the end of each burst."""
+        count = self.heard - self._round_start
+        if count < max(_MIN_ROUND, self.window // 2):
+            return
+        is_lossy = self._lost > _EXCESSIVE_LOSS * count and self.window == MIN_WINDOW
+        self._lossy_rounds = self._lossy_rounds + 1 if is_lossy else 0
+        if self._lossy_rounds >= _MAX_LOSSY_ROUNDS:
+            self.failure = Failure.LOSSY
+        if self._lost > _CONGESTION_LOSS * count:
+            self.window, self._has_lost = max(MIN_WINDOW, self.window // 2), True
+        else:
+            growth = self.window // 8 if self._has_lost else self.window
+            self.window = min(self._max_window, self.window + growth)
+        self._round_start, self._lost = self.heard, 0
+
+    def tick(self, asked: int, *, holds_others: bool) -> bool:
+        """Advance the timeouts, and return whether to send it POLL.
+
+        Args:
+            asked: all members were asked to report the datagrams before this one.
+            holds_others: whether the feed waits for it while others could take more.
+        """
+        is_admitted = self.first_frame is not None
+        if not self.is_reached:
+            self._deaf += self.has_joined
+            self._stuck += is_admitted
+        elif self.is_started:
+            self._deaf = self._deaf + 1 if self.heard < asked else 0
+            self._stuck = self._stuck + 1 if self.received < asked else 0
+            is_catching_up = self.is_congested and self.heard >= asked
+            self.holding = self.holding + 1 if holds_others and not is_catching_up else max(0, self.holding - 1)
+        if self._stuck > (_MAX_STUCK_CONGESTED if self.is_congested else _MAX_STUCK):
+            self.failure = Failure.STUCK
+        elif self.holding > _MAX_HOLDING:
+            self.failure = Failure.SLOW
+        patience = _POLL_AFTER if is_admitted and not self.is_congested else _POLL_LATE
+        if self._deaf < patience or self._is_polled:
+            return False
+        self._is_polled = True
+        return True
+
+    @property
+    def is_silent(self) -> bool:
+        """Whether it has reported nothing new for several ticks, although it was asked."""
+        return self._deaf > _POLL_AFTER // 4

@@ -1,0 +1,106 @@
+"""Merges the frames of a feed with those of the connection, in the order in which the publisher wrote them.
+
+Each stream says where it must wait for the other: AFTER on the connection names a number of the feed's frames, and a
+FENCE in the feed is passed with one GO from the connection.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import Final
+
+from covey.errors import ProtocolError
+from covey.transports.zmtp.frames import Message
+
+from ...headers import MAX_FRAME_SIZE
+from ..wire import Kind
+from .wire import MEMBER
+
+HIGH_WATER_MARK: Final = 32 << 20
+"""Waiting bytes at which a member stops opening records, or leaves the feed if the connection's frames wait."""
+MAX_WAITING: Final = MAX_FRAME_SIZE + 2 * HIGH_WATER_MARK
+"""Waiting bytes at which it closes the connection."""
+_FRAME_OVERHEAD: Final = 64
+_AFTER, _GO, _FENCE = int(Kind.AFTER), int(Kind.GO), int(Kind.FENCE)
+
+
+def _cost(frame: Message) -> int:
+    if isinstance(frame, bytes):
+        return _FRAME_OVERHEAD + len(frame)
+    return _FRAME_OVERHEAD * (len(frame) + 1) + sum(map(len, frame))
+
+
+class Merger:
+    """Holds the frames of whichever stream is ahead.
+
+    Attributes:
+        ready: frames in their final order. The owner takes them.
+        fed: the number of frames that were added from the feed.
+        direct_bytes, fed_bytes: the memory that the waiting frames of each stream take.
+    """
+
+    def __init__(self, member: int) -> None:
+        self._member = (member,)
+        self.ready: list[Message] = []
+        self._direct: deque[Message] = deque()
+        self._fed: deque[Message] = deque()
+        self.fed = self.direct_bytes = self.fed_bytes = self._permits = 0
+
+    @property
+    def waiting(self) -> list[Message]:
+        """The frames that wait for the other stream, without those that only keep the order."""
+        frames = (*self._direct, *self._fed)
+        return [one for one in frames if isinstance(one, list) or one[0] not in (_AFTER, _GO, _FENCE)]
+
+    def add_direct(self, frame: Message) -> None:
+        """Add a frame of the connection. Raises ProtocolError if too much is waiting."""
+        self._direct.append(frame)
+        self.direct_bytes += _cost(frame)
+        self._merge()
+
+    def add_fed(self, frames: list[Message]) -> None:
+        """Add frames of the feed. Raises ProtocolError if too much is waiting."""
+        self.fed += len(frames)
+        if not (self._direct or self._fed):
+            for frame in frames:
+                if frame[0] == _FENCE:
+                    break
+            else:
+                self.ready += frames
+                return
+        self._fed += frames
+        self.fed_bytes += sum(map(_cost, frames))
+        self._merge()
+
+    def _merge(self) -> None:
+        self._pass_direct()
+        while self._pass_fed():
+            self._pass_direct()
+        if self.direct_bytes + self.fed_bytes > MAX_WAITING:
+            raise ProtocolError("too many frames wait for their turn between multicast and the connection")
+
+    def _pass_direct(self) -> None:
+        direct = self._direct
+        while direct:
+            frame = direct[0]
+            if isinstance(frame, list) or frame[0] not in (_AFTER, _GO):
+                self.ready.append(frame)
+            elif frame[0] == _GO:
+                self._permits += 1
+            elif int.from_bytes(frame[1:9]) > self.fed - len(self._fed):
+                return
+            self.direct_bytes -= _cost(direct.popleft())
+
+    def _pass_fed(self) -> bool:
+        """Pass frames of the feed up to a closed fence, and return whether there were any."""
+        fed, before = self._fed, len(self._fed)
+        while fed:
+            frame = fed[0]
+            if isinstance(frame, list) or frame[0] != _FENCE:
+                self.ready.append(frame)
+            elif self._member in MEMBER.iter_unpack(frame[1:]):
+                if not self._permits:
+                    break
+                self._permits -= 1
+            self.fed_bytes -= _cost(fed.popleft())
+        return len(fed) < before

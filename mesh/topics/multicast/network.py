@@ -1,0 +1,87 @@
+"""Finds the link that a connection uses, and opens the sockets of a feed on it."""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Callable, Iterable, Sequence
+from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
+
+from covey.messaging.pipe import Pipe
+from covey.system.interface import Flag, Interface
+from covey.system.interfaces import is_wireless
+from covey.transports.authentication import without_port
+from covey.transports.multicast.endpoint import MulticastEndpoint, group_endpoint
+from covey.transports.multicast.group import GroupReceiver, GroupSender
+from covey.transports.stream import StreamLink
+from covey.transports.transport import StreamOptions
+
+from .wire import PORT, group_of
+
+_SEND_BUFFER = 128 << 10
+"""Small enough that a feed neither overflows the interface's queue nor delays other traffic by much."""
+
+
+def _parse(host: str) -> IPv4Address | IPv6Address | None:
+    try:
+        address = ip_address(host.strip("[]").partition("%")[0])
+    except ValueError:
+        return None
+    return getattr(address, "ipv4_mapped", None) or address
+
+
+def peer_host(pipe: Pipe) -> str:
+    """Return the numeric address at the other end of a connection, without a zone; empty if it has none."""
+    return str(_parse(without_port(pipe.address)) or "")
+
+
+def _contains(interface: Interface, host: str) -> bool:
+    address = _parse(host)
+    return address is not None and address in ip_network((interface.address, interface.prefix_length), strict=False)
+
+
+def shared_link(pipe: Pipe, interfaces: Sequence[Interface]) -> Interface | None:
+    """Return the interface of a connection if it has multicast, and the peer is another machine on its link."""
+    local = pipe.link.local_host if isinstance(pipe.link, StreamLink) else ""
+    own, zone, peer = _parse(local), local.partition("%")[2], peer_host(pipe)
+    if own is None or any(one.address == peer for one in interfaces):
+        return None
+    for one in interfaces:
+        is_local = _parse(one.address) == own and zone in ("", one.name, str(one.index))
+        if is_local and one.has(Flag.MULTICAST) and not one.has(Flag.LOOPBACK) and _contains(one, peer):
+            return one
+    return None
+
+
+def wifi_objection(link: Interface, interfaces: Sequence[Interface], members: Iterable[tuple[str, str]]) -> str:
+    """Return why multicast on a link could saturate Wi-Fi; empty if nothing suggests that.
+
+    Args:
+        link: the interface that a feed would use.
+        interfaces: all addresses of this machine.
+        members: the name and the address of each member of the mesh that uses Wi-Fi. A link-local address has the
+            zone in which this node reaches it.
+    """
+    if (is_wifi := is_wireless(link)) is not False:
+        return f"{link.name} is Wi-Fi" if is_wifi else f"the system does not tell whether {link.name} is Wi-Fi"
+    networks = [one for one in interfaces if one.index == link.index]
+    for name, address in members:
+        zone = address.partition("%")[2]
+        if zone in ("", link.name, str(link.index)) and any(_contains(one, address) for one in networks):
+            return f"{name!r} at {address} may use Wi-Fi"
+    return ""
+
+
+def _endpoint(link: Interface, feed: int) -> MulticastEndpoint:
+    return group_endpoint(link, group_of(feed, link.family), PORT)
+
+
+def open_sender(link: Interface, feed: int, on_drained: Callable[[], None]) -> GroupSender:
+    """Open the publisher's socket. Raises ResourceError if the system refuses."""
+    options = StreamOptions(multicast_loop=False, sndbuf=_SEND_BUFFER)
+    # A datagram that the interface's queue dropped silently would have to be repaired for every member.
+    return GroupSender(_endpoint(link, feed), options, on_drained, reports_drops=True)
+
+
+def open_receiver(link: Interface, feed: int, on_readable: Callable[[socket.socket], None]) -> GroupReceiver:
+    """Open a member's socket. Raises ResourceError if the system refuses."""
+    return GroupReceiver(_endpoint(link, feed), StreamOptions(), on_readable)

@@ -1,0 +1,350 @@
+"""A member's end of a feed. It does no I/O.
+
+The owner passes in datagrams and the frames of the connection. Then it calls `take_frames` and `take_report`.
+
+A record is reported only once it is verified, so the publisher still holds whatever a forged datagram has spoiled.
+Memory is bounded whatever arrives: `MAX_AHEAD` datagrams, one incomplete frame, and the limits of the merger.
+"""
+
+from __future__ import annotations
+
+import struct
+import sys
+from collections import deque
+from contextlib import suppress
+from functools import lru_cache
+from typing import TYPE_CHECKING, Final
+
+from covey.errors import ProtocolError
+from covey.transports.zmtp.frames import Message
+
+from ..wire import WITH_LONG_NUMBER, Kind, published_in
+from . import wire
+from .merger import HIGH_WATER_MARK, Merger
+from .wire import ASK, DATAGRAM, FIRST, HEARTBEAT, LAST, MAX_AHEAD, MAX_PIECES, PROBE, RECORD, Report, Status
+
+if TYPE_CHECKING:
+    from .sealing import Opener
+
+_HEADER: Final = DATAGRAM.size
+_FLAGS_AT: Final = _HEADER - 1
+_LOW_BYTES: Final = bytes(range(256)) * 2
+_REPORT_STEP: Final = MAX_AHEAD // 4
+"""A member that catches up reports after this many datagrams, even if it was not asked."""
+
+
+@lru_cache(128)
+def _pieces_of(size: int, count: int) -> struct.Struct:
+    """Return the layout that extracts the pieces of `count` full datagrams."""
+    return struct.Struct(f"{_HEADER}x{size - _HEADER}s" * count)
+
+
+class FeedReceiver:
+    """Reassembles and verifies the records of one feed.
+
+    Args:
+        offer: the OFFER frame.
+
+    Attributes:
+        window: the datagrams that the socket buffer holds. The owner sets it.
+        status: anything but OK means that it has given up on multicast, and waits for the rest of the feed.
+        is_stopped: whether the membership has ended.
+        newest_frame: the last frame that came by multicast.
+
+    Raises:
+        ProtocolError, struct.error, IndexError, ValueError: here and in all methods, if the publisher sent a frame
+            that is invalid.
+    """
+
+    def __init__(self, offer: bytes) -> None:
+        _, self.member, self.feed, self._size = wire.OFFER.unpack_from(offer)
+        if not wire.MIN_DATAGRAM_SIZE <= self._size <= wire.MAX_DATAGRAM_SIZE:
+            raise ProtocolError(f"a feed with datagrams of {self._size} bytes")
+        self.window = 0
+        self.status = Status.OK
+        self.is_stopped = False
+        self.newest_frame: Message | None = None
+        self.is_listening = True
+        """Whether it still takes datagrams."""
+        self._merger = Merger(self.member)
+        self._decoder = wire.new_decoder()
+        self._opener: Opener | None = None
+        self._stored: dict[int, bytes] = {}
+        """Datagrams that are ahead of their turn."""
+        self._pieces: list[bytes] = []
+        self._records: deque[tuple[int, int, bytes]] = deque()
+        """Complete records that are not opened yet, each with its first number and the one after its last."""
+        self._received = self._next = self._heard = 0
+        """Datagram numbers: the first that is not verified, not in `_pieces`, and not seen. The first two are 0
+        until the first KEY."""
+        self._gaps: list[tuple[int, int]] = []
+        self._asked = self._reported = self._completed = self._published = 0
+        self._report_due: Status | None = Status.OK
+
+    @property
+    def is_in_record(self) -> bool:
+        """Whether a part of a record has arrived."""
+        return bool(self._pieces)
+
+    @property
+    def is_receiving(self) -> bool:
+        """Whether a part of a message has arrived."""
+        return self.is_in_record or not self._decoder.is_between_messages
+
+    @property
+    def waiting(self) -> list[Message]:
+        """The frames that have arrived, but wait for earlier ones."""
+        return self._merger.waiting
+
+    def leave(self, status: Status) -> None:
+        """Give up on multicast, and ask for the rest of the feed."""
+        if self.is_listening:
+            self._stop_listening()
+            self.status = self._report_due = status
+
+    def _stop_listening(self) -> None:
+        self.is_listening, self._report_due = False, None
+        self._stored, self._pieces, self._gaps = {}, [], []
+        self._records.clear()
+        self._decoder = wire.new_decoder()
+
+    # -- the connection
+
+    def receive_frame(self, frame: Message) -> None:
+        """Handle a frame of the connection."""
+        head = frame if isinstance(frame, bytes) else frame[0]
+        kind = head[0]
+        if kind == Kind.REPAIR:
+            if self.is_listening and self._next:
+                for at in range(1, len(head), self._size):
+                    self._store(DATAGRAM.unpack_from(head, at)[1], head[at : at + self._size])
+        elif kind == Kind.KEY:
+            self._handle_key(head)
+        elif kind == Kind.POLL:
+            if self.is_listening:
+                self._report_due = Status.POLLED
+        elif kind == Kind.REST:
+            self._handle_rest(frame)
+        elif kind == Kind.STOP:
+            self._stop_listening()
+            self.is_stopped = True
+            if self._merger.waiting:
+                raise ProtocolError("a feed ended while frames were waiting for it")
+        else:
+            self._merger.add_direct(frame)
+            if self._merger.direct_bytes > HIGH_WATER_MARK:
+                self.leave(Status.OVERFLOW)
+
+    def _handle_key(self, frame: bytes) -> None:
+        (_, first, completed), keys = wire.KEY.unpack_from(frame), frame[wire.KEY.size :]
+        if not self.is_listening:
+            return
+        if keys and self._opener is None:
+            from .sealing import Opener
+
+            self._opener = Opener()
+        if self._opener is not None:
+            self._opener.add(first, keys)
+        if not self._next:
+            self._start(first, completed)
+
+    def _start(self, first: int, completed: int) -> None:
+        """Begin at a datagram. Later ones may have overtaken the key."""
+        self._received = self._next = self._reported = first
+        self._completed = self._published = completed
+        early, self._stored = self._stored, {}
+        if not self._heard:
+            return
+        heard, self._heard = self._heard, first
+        for number in sorted(early):
+            self._receive_datagram(early[number])
+        if heard <= first + MAX_AHEAD:
+            self._hear(heard, heard)
+
+    def _handle_rest(self, rest: Message) -> None:
+        self._open_records()
+        self._stop_listening()
+        first, frames = wire.decode_rest(rest)
+        if first > self._merger.fed:
+            raise ProtocolError("the rest of a feed has a gap")
+        frames = frames[self._merger.fed - first :]
+        self._completed += sum(map(_messages_in, frames))
+        self._merger.add_fed(frames)
+
+    # -- datagrams
+
+    def receive_datagrams(self, data: bytes, size: int = 0) -> None:
+        """Handle one datagram, or several of `size` bytes each, of which the last may be shorter."""
+        if not size or size >= len(data):
+            self._receive_datagram(data)
+        elif not self._receive_run(data, size):
+            for at in range(0, len(data), size):
+                self._receive_datagram(data[at : at + size])
+
+    def _receive_run(self, data: bytes, size: int) -> bool:
+        """Take consecutive datagrams of one record in one step, if they are the next ones. Return whether they were."""
+        full, first = (len(data) - 1) // size, self._next
+        last_at, end = full * size, first + full + 1
+        if size != self._size or first != self._heard or len(data) - last_at < _HEADER or not self._has_room(end - 1):
+            return False
+        feed, number, flags = DATAGRAM.unpack_from(data, last_at)
+        if (
+            (feed, number) != (self.feed, end - 1)
+            or flags & ~(LAST | ASK)
+            or len(self._pieces) + full >= MAX_PIECES
+            or data[_FLAGS_AT - 1 : last_at : size] != _LOW_BYTES[first & 255 : (first & 255) + full]
+            or data[_FLAGS_AT:last_at:size] != bytes((not self._pieces,)).ljust(full, b"\0")
+        ):
+            return False
+        self._pieces += _pieces_of(size, full).unpack_from(data)
+        self._next = self._heard = end - 1
+        self._receive_datagram(data[last_at:])
+        return True
+
+    def _has_room(self, number: int) -> bool:
+        return self.is_listening and 0 < self._next <= number < self._received + MAX_AHEAD
+
+    def _receive_datagram(self, datagram: bytes) -> None:
+        if not (_HEADER < len(datagram) <= self._size and self.is_listening):
+            return
+        feed, number, flags = DATAGRAM.unpack_from(datagram)
+        if feed != self.feed or (self._next and number > self._received + MAX_AHEAD):
+            return
+        if not self._heard:
+            # Only a full-sized probe shows that data can arrive.
+            if flags & PROBE and len(datagram) == self._size:
+                self._heard, self._report_due = self._next or number, self._report_due or Status.OK
+        elif flags & HEARTBEAT:
+            self._handle_heartbeat(number, datagram)
+        elif not flags & PROBE:
+            self._hear(number, number + 1)
+            if flags & ASK:
+                self._ask(number + 1)
+            self._store(number, datagram)
+
+    def _handle_heartbeat(self, number: int, datagram: bytes) -> None:
+        end = _HEADER + wire.HEARTBEAT_BODY.size
+        if len(datagram) < end:
+            return
+        asked, published = wire.HEARTBEAT_BODY.unpack_from(datagram, _HEADER)
+        self._hear(number, number)
+        self._ask(min(asked, number))
+        is_news = self._next and published > self._published
+        if is_news and (self._opener is None or self._opener.is_count_proven(published, datagram[end:])):
+            self._published = published
+
+    def _hear(self, number: int, end: int) -> None:
+        """Note that the datagrams before `end` were sent. Those that are missing before `number` are lost."""
+        if number > self._heard and self._next:
+            self._gaps.append((self._heard, number - self._heard))
+        if end > self._heard:
+            self._heard = end
+
+    def _ask(self, number: int) -> None:
+        if number > self._asked:
+            self._asked, self._report_due = number, self._report_due or Status.OK
+
+    def _store(self, number: int, datagram: bytes) -> None:
+        stored = self._stored
+        if not self._next:
+            stored[number] = datagram
+            if len(stored) > MAX_AHEAD:
+                stored.clear()  # They may precede this member's start. If not, they are repaired.
+        elif not self._has_room(number):
+            return
+        elif number > self._next:
+            stored.setdefault(number, datagram)
+        else:
+            stored.pop(number, None)
+            self._append(datagram)
+            while self._stored and (following := self._stored.pop(self._next, None)) is not None:
+                self._append(following)
+
+    def _append(self, datagram: bytes) -> None:
+        pieces, flags = self._pieces, datagram[_FLAGS_AT]
+        if bool(flags & FIRST) == bool(pieces) or len(pieces) >= MAX_PIECES:
+            self.leave(Status.FORGED)
+            return
+        pieces.append(datagram[_HEADER:])
+        self._next += 1
+        if flags & LAST:
+            self._records.append((self._next - len(pieces), self._next, b"".join(pieces)))
+            pieces.clear()
+
+    # -- results
+
+    def take_frames(self) -> list[Message]:
+        """Return the frames of both streams whose turn has come."""
+        self._open_records()
+        frames, self._merger.ready = self._merger.ready, []
+        return frames
+
+    def _open_records(self) -> None:
+        records, opener = self._records, self._opener
+        while records and self._merger.fed_bytes < HIGH_WATER_MARK:
+            first, end, record = records[0]
+            if opener is not None and not opener.advance(first, record):
+                return
+            records.popleft()
+            content = record if opener is None else opener.open(first, record)
+            if content is None or (frames := self._decode(content)) is None:
+                self.leave(Status.FORGED)
+                return
+            self._received = end
+            if frames:
+                self.newest_frame = frames[-1]
+            self._merger.add_fed(frames)
+
+    def _decode(self, content: bytes) -> list[Message] | None:
+        frames: list[Message] = []
+        try:
+            completed, waiting = RECORD.unpack_from(content)
+            self._decoder.feed(memoryview(content)[RECORD.size :], frames, sys.maxsize)
+        except (ProtocolError, struct.error):
+            return None
+        self._completed, self._published = completed, max(self._published, completed + waiting)
+        return frames
+
+    def take_report(self) -> bytes | None:
+        """Return a REPORT frame if one is due."""
+        status, received, reported = self._report_due, self._received, self._reported
+        if status is None:
+            has_news = self._gaps or reported < self._asked <= received or received - reported >= _REPORT_STEP
+            if not (has_news and self.is_listening):
+                return None
+        gaps, self._gaps, self._report_due, self._reported = self._gaps, [], None, received
+        return Report(self.member, status or Status.OK, received, self._heard, self.window, gaps).encode()
+
+    def count_missing(self) -> int:
+        """Return how many messages are known to be published, but have not arrived. Call it when no more can."""
+        if self.is_stopped or not self._next:
+            return 0
+        published = self._published
+        for first, record in self._unopened_records():
+            opener = self._opener
+            if opener is None or opener.advance(first, record):
+                with suppress(struct.error):
+                    content = record if opener is None else opener.open(first, record)
+                    published = max(published, sum(RECORD.unpack_from(content or b"")))
+        return max(published - self._completed, int(self.is_listening and self._heard > self._received))
+
+    def _unopened_records(self) -> list[tuple[int, bytes]]:
+        """Return the complete records, including those behind a gap."""
+        records = [(first, record) for first, _, record in self._records]
+        first, pieces = 0, list[bytes]()
+        for number, datagram in sorted(self._stored.items()):
+            if datagram[_FLAGS_AT] & FIRST:
+                first, pieces = number, []
+            if number == first + len(pieces):
+                pieces.append(datagram[_HEADER:])
+                if datagram[_FLAGS_AT] & LAST:
+                    records.append((first, b"".join(pieces)))
+        return records
+
+
+def _messages_in(frame: Message) -> int:
+    """Return how many messages a frame of a feed carries or reports as missed."""
+    if isinstance(frame, bytes) and frame[0] == Kind.MISSED:
+        count: int = WITH_LONG_NUMBER.unpack_from(frame)[1]
+        return count
+    return published_in(frame)[1]

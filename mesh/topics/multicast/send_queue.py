@@ -1,0 +1,89 @@
+"""The frames of a feed that are not in a record yet."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterator
+
+from covey.transports.zmtp.frames import Message, encode_messages
+
+
+class Entry:
+    """One frame of a feed.
+
+    Attributes:
+        number: the frames before it.
+        messages: the published messages that it carries or reports as missed.
+        queued_at: monotonic seconds.
+    """
+
+    __slots__ = ("frame", "messages", "number", "queued_at", "size")
+
+    def __init__(self, number: int, frame: Message, messages: int, now: float) -> None:
+        self.number = number
+        self.frame = frame
+        self.messages = messages
+        self.queued_at = now
+        self.size = len(frame) if isinstance(frame, bytes) else sum(map(len, frame))
+
+
+class SendQueue:
+    """Turns frames into a byte stream, which is taken in portions of any size.
+
+    Attributes:
+        frames, published: the frames and the messages that were ever added.
+        taken, completed: those of them that were taken in full.
+        size: the bytes of the frames that were not.
+    """
+
+    def __init__(self) -> None:
+        self._entries: deque[Entry] = deque()
+        self._buffers: deque[bytes | memoryview] = deque()
+        """What is left of the first entry, if a part of it was taken."""
+        self.frames = self.published = self.taken = self.completed = self.size = 0
+
+    def __len__(self) -> int:
+        return len(self._entries)
+
+    def __iter__(self) -> Iterator[Entry]:
+        return iter(self._entries)
+
+    def add(self, frame: Message, messages: int, now: float) -> None:
+        """Append a frame."""
+        entry = Entry(self.frames, frame, messages, now)
+        self._entries.append(entry)
+        self.frames += 1
+        self.published += messages
+        self.size += entry.size
+
+    def older_than(self, time: float) -> list[Entry]:
+        """Return the entries that were added before a time, and can still be replaced."""
+        return [one for one in self._entries if one.queued_at < time][bool(self._buffers) :]
+
+    def replace(self, entry: Entry, frame: bytes) -> None:
+        """Send another frame in place of an entry's."""
+        self.size += len(frame) - entry.size
+        entry.frame, entry.size = frame, len(frame)
+
+    def take(self, room: int, end: int) -> tuple[list[bytes | memoryview], list[Entry]]:
+        """Take up to `room` bytes of the frames before number `end`. Return them, and the entries that they complete."""
+        entries, buffers = self._entries, self._buffers
+        parts: list[bytes | memoryview] = []
+        completed: list[Entry] = []
+        while room and self.taken < end:
+            if not buffers:
+                buffers += encode_messages((entries[0].frame,))
+            part = buffers.popleft()
+            if len(part) > room:
+                view = memoryview(part)
+                buffers.appendleft(view[room:])
+                part = view[:room]
+            parts.append(part)
+            room -= len(part)
+            if not buffers:
+                entry = entries.popleft()
+                completed.append(entry)
+                self.taken += 1
+                self.completed += entry.messages
+                self.size -= entry.size
+        return parts, completed

@@ -1,0 +1,323 @@
+"""The publisher's end of a feed. It does no I/O.
+
+After each call, the owner must write `output` to the members' connections, send what `next_datagrams` returns, and
+`dismiss` the members that have a `failure`. It calls `tick` every `TICK` seconds while `needs_ticks`.
+
+Frames are sealed only when they are sent. So a member that was dismissed cannot read what was still queued, and one
+that was admitted cannot read what was queued before.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections import deque
+from collections.abc import Iterable, Iterator
+from itertools import chain
+from operator import attrgetter
+from typing import TYPE_CHECKING, NamedTuple
+
+from covey.transports.zmtp.frames import Message
+
+from ..wire import WITH_LONG_NUMBER, Kind
+from . import wire
+from .member import Member
+from .send_queue import Entry, SendQueue
+from .wire import ASK, DATAGRAM, FIRST, HEARTBEAT, LAST, MAX_PIECES, MAX_WINDOW, PROBE, RECORD, Report
+
+if TYPE_CHECKING:
+    from .sealing import Sealer
+
+_ASK_INTERVAL = 20
+"""Ticks between two requests for reports. Each costs the publisher an acknowledgement per member."""
+_TAIL_TICKS, _BURST = 4, 16
+"""A heartbeat reveals that the last datagrams were lost. It follows after that many idle ticks, so that a steady
+stream needs none, or after one if at least `_BURST` datagrams were sent in a row."""
+_KEY_TICKS, _KEY_DATAGRAMS = 4800, 1 << 22
+"""The longest use of one key: two minutes, or 6 GB."""
+_REST_BYTES = 64 << 10
+
+
+class Output(NamedTuple):
+    """A frame for a member's connection. An urgent one goes ahead of queued frames, but after earlier urgent ones."""
+
+    member: Member
+    frame: Message
+    is_urgent: bool
+
+
+class _Record(NamedTuple):
+    first: int
+    end: int
+    datagrams: bytes
+    entries: list[Entry]
+    """The frames that end in it."""
+
+
+_FIRST_OF, _END_OF = attrgetter("first"), attrgetter("end")
+
+
+class FeedSender:
+    """Packs frames into datagrams, and holds them until all members have reported them.
+
+    Args:
+        feed: a random number that identifies the feed and selects its group.
+        size: bytes in a full datagram.
+        sealer: None in an open mesh.
+
+    Attributes:
+        members: all of them, including those that only have an offer.
+        queue: the frames that are not sent yet.
+        output: frames for the members' connections, in order.
+    """
+
+    def __init__(self, feed: int, size: int, sealer: Sealer | None) -> None:
+        self.feed, self.size, self._sealer = feed, size, sealer
+        self.members: list[Member] = []
+        self.queue = SendQueue()
+        self.output: deque[Output] = deque()
+        self._started: list[Member] = []
+        self._waiting: deque[Member] = deque()
+        """Members that are admitted but not started."""
+        self._fenced: dict[Member, None] = {}
+        """Members whose connections got frames after the last frame of the feed."""
+        self._held: list[_Record] = []
+        self._next = self._asked = self._announced = self._sent_at_tick = self._burst_start = 1
+        """Datagram numbers: the next one, and what it was at the last request, heartbeat, tick and idle tick."""
+        self._limit = self._ask_step = self._told_published = self._ask_until = 0
+        self._ticks = self._idle_ticks = self._ask_at = self._key_ticks = self._key_end = 0
+        self._wants_heartbeat = self._wants_probe = False
+
+    # -- members
+
+    def offer(self, member: Member) -> None:
+        """Ask a subscriber to join the group. It gets no frames of the feed until `admit`."""
+        self.members.append(member)
+        self._send_urgent(member, wire.OFFER.pack(Kind.OFFER, member.id, self.feed, self.size))
+
+    def admit(self, member: Member) -> None:
+        """Give a member all frames that are written from now on."""
+        member.first_frame = member.after = self.queue.frames
+        self._waiting.append(member)
+        self._fenced[member] = None
+
+    def dismiss(self, member: Member, *, is_connected: bool = True) -> None:
+        """End a membership. The member gets all frames that it has not reported over its connection."""
+        self.members.remove(member)
+        self._fenced.pop(member, None)
+        if member.is_started:
+            self._started.remove(member)
+            self._key_end = 0
+        elif member.first_frame is not None:
+            self._waiting.remove(member)
+        if is_connected:
+            self.output.extend(Output(member, rest, is_urgent=False) for rest in self._rest_for(member))
+            self.output.append(Output(member, bytes((Kind.STOP,)), is_urgent=False))
+        self._release()
+
+    def _rest_for(self, member: Member) -> Iterator[Message]:
+        if (first := member.first_frame) is None:
+            return
+        unreported = (record.entries for record in self._held if record.end > member.received)
+        entries = (one for one in chain(*unreported, self.queue) if one.number >= first)
+        for batch in _batches(entries):
+            yield wire.encode_rest(batch[0].number - first, [one.frame for one in batch])
+
+    def handle_report(self, member: Member, report: Report) -> None:
+        """Repair what a member lacks, and release what all have."""
+        had_joined = member.has_joined
+        for begin, end in member.handle_report(report, self._next):
+            self._repair(member, begin, end)
+        self._wants_probe |= not (had_joined or member.is_reached)
+        self._release()
+
+    def _repair(self, member: Member, begin: int, end: int) -> None:
+        held, size = self._held, self.size
+        for index in range(bisect_right(held, begin, key=_END_OF), bisect_right(held, end - 1, key=_FIRST_OF)):
+            first, _, datagrams, _ = held[index]
+            missing = datagrams[max(0, begin - first) * size : (end - first) * size]
+            self._send_urgent(member, bytes((Kind.REPAIR,)) + missing)
+
+    def _release(self) -> None:
+        """Drop the records that all members have, and recompute how much more they can take."""
+        started = self._started
+        received = min([one.received for one in started], default=self._next)
+        del self._held[: bisect_right(self._held, received, key=_END_OF)]
+        self._limit = min([one.limit for one in started], default=self._next + MAX_WINDOW)
+        self._ask_step = min([one.window for one in started], default=MAX_WINDOW) // 3
+
+    def _send_urgent(self, member: Member, frame: bytes) -> None:
+        self.output.append(Output(member, frame, is_urgent=True))
+
+    # -- frames
+
+    def write(self, frames: Iterable[Message], messages: int, now: float) -> None:
+        """Queue frames for all admitted members. Each of them carries that many messages."""
+        if self._fenced:
+            self.output.extend(Output(one, bytes((Kind.GO,)), is_urgent=False) for one in self._fenced)
+            self.queue.add(bytes((Kind.FENCE,)) + b"".join(wire.MEMBER.pack(one.id) for one in self._fenced), 0, now)
+            self._fenced.clear()
+        for frame in frames:
+            self.queue.add(frame, messages, now)
+
+    def before_direct(self, member: Member) -> None:
+        """Keep both streams in order: a frame is about to be written to a member's connection."""
+        if member.first_frame is None or member in self._fenced or member not in self.members:
+            return
+        self._fenced[member] = None
+        if member.after < self.queue.frames:
+            member.after = self.queue.frames
+            after = WITH_LONG_NUMBER.pack(Kind.AFTER, member.after - member.first_frame)
+            self.output.append(Output(member, after, is_urgent=False))
+
+    def request_reports(self) -> None:
+        """Have members report the frames written so far as soon as they get them."""
+        self._ask_until = self.queue.frames
+        if not self.queue and self._asked < self._next:
+            self._asked, self._wants_heartbeat = self._next, True
+
+    @property
+    def frames_at_majority(self) -> int:
+        """The number of frames that at least half of the members have reported."""
+        positions = sorted(one.received for one in self._started)
+        received = positions[len(positions) // 2] if positions else self._next
+        lacking = (entry for record in self._held if record.end > received for entry in record.entries)
+        return next((entry.number for entry in lacking), self.queue.taken)
+
+    @property
+    def is_reported(self) -> bool:
+        """Whether all members have all frames."""
+        return not (self.queue or self._held)
+
+    # -- datagrams
+
+    def next_datagrams(self) -> bytes | None:
+        """Return the next datagrams to send, or None. All but the last have `size` bytes."""
+        if self._wants_probe:
+            self._wants_probe = False
+            return DATAGRAM.pack(self.feed, self._next, PROBE).ljust(self.size, b"\0")
+        if self.queue:
+            if self._next >= self._key_end or (self._waiting and self._waiting[0].first_frame == self.queue.taken):
+                self._start_epoch()
+            if self._next + MAX_PIECES <= self._limit:
+                return self._next_record()
+            # If this process is killed now, members know how many messages they lack.
+            self._wants_heartbeat |= self._asked < self._next or self._told_published < self.queue.published
+            self._asked = self._next
+        return self._heartbeat() if self._wants_heartbeat else None
+
+    def _start_epoch(self) -> None:
+        """Start the members whose first frame is next, and change the keys."""
+        newcomers = []
+        while self._waiting and self._waiting[0].first_frame == self.queue.taken:
+            newcomers.append(self._waiting.popleft())
+            newcomers[-1].start(self._next)
+        self._started += newcomers
+        self._key_end, self._key_ticks = self._next + _KEY_DATAGRAMS, self._ticks + _KEY_TICKS
+        head = wire.KEY.pack(Kind.KEY, self._next, self.queue.completed)
+        if self._sealer is None:
+            for member in newcomers:
+                self._send_urgent(member, head)
+        else:
+            for member, keys in zip(self._started, self._sealer.rotate(len(self._started)), strict=True):
+                self._send_urgent(member, head + keys)
+        self._release()
+
+    def _next_record(self) -> bytes:
+        queue, sealer, first, taken = self.queue, self._sealer, self._next, self.queue.taken
+        piece = self.size - DATAGRAM.size
+        room = MAX_PIECES * piece - RECORD.size - (0 if sealer is None else sealer.overhead)
+        newcomer = self._waiting[0].first_frame if self._waiting else None
+        parts, entries = queue.take(room, queue.frames if newcomer is None else newcomer)
+        record = b"".join((RECORD.pack(queue.completed, queue.published - queue.completed), *parts))
+        if sealer is not None:
+            record = sealer.seal(first, record)
+        self._next, self._told_published = first + -(-len(record) // piece), queue.published
+        flags = LAST
+        is_requested = taken < self._ask_until and entries
+        if is_requested or self._next - self._asked >= self._ask_step or self._ticks >= self._ask_at:
+            flags |= ASK
+            self._asked, self._ask_at = self._next, self._ticks + _ASK_INTERVAL
+        datagrams = _split(self.feed, first, record, piece, flags)
+        self._held.append(_Record(first, self._next, datagrams, entries))
+        return datagrams
+
+    def _heartbeat(self) -> bytes:
+        published = self._told_published = self.queue.published
+        self._wants_heartbeat, self._announced = False, self._next
+        proof = self._sealer.prove_count(published) if self._sealer is not None and self._key_ticks else b""
+        head = DATAGRAM.pack(self.feed, self._next, HEARTBEAT)
+        return head + wire.HEARTBEAT_BODY.pack(self._asked, published) + proof
+
+    # -- time
+
+    @property
+    def needs_ticks(self) -> bool:
+        """Whether anything is outstanding."""
+        return bool(self._held or self.queue) or any(one.has_joined and not one.is_reached for one in self.members)
+
+    def lagging(self) -> list[Member]:
+        """Return the members whose timeouts are running."""
+        asked = self._asked
+        return [one for one in self.members if one.received < asked or one.holding or not one.is_reached]
+
+    def tick(self) -> list[Member]:
+        """Advance all timeouts, and return the members that have failed."""
+        self._ticks += 1
+        if self._ticks >= self._key_ticks:
+            self._key_end = 0
+        holding, lagging = self._holding_others(), self.lagging()
+        for member in lagging:
+            if member.tick(self._asked, holds_others=member in holding):
+                self._send_urgent(member, bytes((Kind.POLL,)))
+            self._wants_probe |= member.has_joined and not member.is_reached
+            self._wants_heartbeat |= member.is_reached and member.is_overdue and self._ticks % 2 == 0
+        self._check_idle()
+        return [one for one in lagging if one.failure is not None]
+
+    def _check_idle(self) -> None:
+        """Send a heartbeat after the last datagrams, and eventually ask for reports of them."""
+        self._idle_ticks = self._idle_ticks + 1 if self._next == self._sent_at_tick else 0
+        self._sent_at_tick = self._next
+        if not self._idle_ticks:
+            return
+        is_burst, self._burst_start = self._next - self._burst_start >= _BURST, self._next
+        if self._idle_ticks >= _TAIL_TICKS and self._ticks >= self._ask_at and self._asked < self._next:
+            self._asked, self._ask_at, self._wants_heartbeat = self._next, self._ticks + _ASK_INTERVAL, True
+        elif self._announced < self._next and (is_burst or self._idle_ticks >= _TAIL_TICKS):
+            self._wants_heartbeat = True
+
+    def _holding_others(self) -> list[Member]:
+        """Return the members for which the feed waits unfairly. It keeps the pace of a slow majority."""
+        if not self.queue or self._next + MAX_PIECES <= self._limit:
+            return []
+        full = [one for one in self._started if one.limit < self._next + MAX_PIECES]
+        if len(full) == len(self._started):
+            return []
+        return full if 2 * len(full) <= len(self._started) else [one for one in full if one.is_silent]
+
+
+def _split(feed: int, first: int, record: bytes, piece: int, last_flags: int) -> bytes:
+    """Return the datagrams of a record, joined."""
+    pack = DATAGRAM.pack
+    if len(record) <= piece:
+        return pack(feed, first, FIRST | last_flags) + record
+    view, last = memoryview(record), (len(record) - 1) // piece
+    parts: list[bytes | memoryview] = [pack(feed, first, FIRST), view[:piece]]
+    for index in range(1, last):
+        parts += pack(feed, first + index, 0), view[index * piece : (index + 1) * piece]
+    parts += pack(feed, first + last, last_flags), view[last * piece :]
+    return b"".join(parts)
+
+
+def _batches(entries: Iterable[Entry]) -> Iterator[list[Entry]]:
+    """Group small entries, so that they take few places in a connection's queue."""
+    batch: list[Entry] = []
+    size = 0
+    for entry in entries:
+        if batch and size + entry.size > _REST_BYTES:
+            yield batch
+            batch, size = [], 0
+        batch.append(entry)
+        size += entry.size
+    if batch:
+        yield batch

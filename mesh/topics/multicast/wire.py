@@ -1,0 +1,150 @@
+"""The datagrams of a feed, and the frames that control it. Integers are in network byte order.
+
+::
+
+    datagrams
+    data       feed(4) number(8) flags(1) piece                 a piece of a record
+    heartbeat  feed(4) number(8) flags(1) asked(8) published(8) proof    `number` is that of the next data datagram
+    probe      feed(4) number(8) flags(1) zeros                 as large as a data datagram can be
+
+    the content of a record
+    completed(8) waiting(4) bytes                               the bytes of all records form a stream of ZMTP frames
+
+    from the publisher, ahead of queued frames
+    OFFER   48  member(4) feed(4) size(2)                       join the group; datagrams have up to `size` bytes
+    KEY     50  number(8) completed(8) keys                     keys from that datagram on; the first starts the feed
+    REPAIR  51  datagrams
+    POLL    52                                                  requests a REPORT
+
+    from the publisher, in order
+    AFTER   53  frames(8)                                       what follows waits for that many frames of the feed
+    GO      54                                                  the feed may pass its next FENCE for this member
+    REST    56  first(8), and further parts                     frames of the feed, for a member that is leaving it
+    STOP    57                                                  the membership has ended
+
+    in the feed
+    FENCE   55  member(4) ...                                   these members wait for GO
+
+    from the subscriber
+    REPORT  49  member(4) status(1) received(8) heard(8) window(2) [first(8) count(2)] ...
+"""
+
+from __future__ import annotations
+
+import enum
+import sys
+from collections.abc import Sequence
+from struct import Struct
+from typing import Final, NamedTuple
+
+from covey.errors import ProtocolError
+from covey.transports.zmtp.frames import FrameDecoder, Message, encode_messages
+
+from ...headers import MAX_FRAME_SIZE
+from ..wire import WITH_LONG_NUMBER, Kind, published_in
+
+PORT: Final = 5668
+"""The UDP port of all feeds. On the beacon's port, every node of a member's machine would receive them."""
+MAX_DATAGRAM_SIZE, MIN_DATAGRAM_SIZE = 1472, 512
+MAX_PIECES: Final = 44
+"""Datagrams in one record, which Linux sends and receives with one system call."""
+MIN_WINDOW, MAX_WINDOW = 2 * MAX_PIECES, 2048
+"""Datagrams that may be in the network, or in a member's socket buffer."""
+MAX_AHEAD: Final = 8192
+"""Datagrams that a member stores while it waits for a repair or a key."""
+
+FIRST, LAST, ASK, HEARTBEAT, PROBE = 1, 2, 4, 8, 16
+"""Flags of a datagram: it begins a record, ends one, requests a report, or carries no data."""
+
+DATAGRAM = Struct("!IQB")
+HEARTBEAT_BODY = Struct("!QQ")
+RECORD = Struct("!QI")
+"""Messages that are complete at the end of this record, and messages that were published but are not."""
+OFFER = Struct("!BIIH")
+KEY = Struct("!BQQ")
+MEMBER = Struct("!I")
+_REPORT = Struct("!BIBQQH")
+_GAP = Struct("!QH")
+
+
+class Status(enum.IntEnum):
+    """Why a member sends a report. With all but the first two, it asks to leave the feed."""
+
+    OK = 0
+    POLLED = 1
+    CANNOT_JOIN = 2
+    FORGED = 3
+    OVERFLOW = 4
+
+
+class Report(NamedTuple):
+    """A REPORT frame.
+
+    Attributes:
+        received: the member has verified all datagrams before this one.
+        heard: the number after the highest one that multicast has brought; 0 before the first probe.
+        window: the datagrams that its socket buffer holds.
+        gaps: the first number and the length of each new run of missing datagrams.
+    """
+
+    member: int
+    status: Status
+    received: int = 0
+    heard: int = 0
+    window: int = 0
+    gaps: Sequence[tuple[int, int]] = ()
+
+    def encode(self) -> bytes:
+        """Return the frame."""
+        return _REPORT.pack(Kind.REPORT, *self[:-1]) + b"".join(_GAP.pack(*gap) for gap in self.gaps)
+
+    @classmethod
+    def decode(cls, frame: bytes) -> Report:
+        """Decode a frame. Raises struct.error if it is malformed. An unknown status means that the member leaves."""
+        _, member, status, received, heard, window = _REPORT.unpack_from(frame)
+        status = Status(status) if status <= Status.OVERFLOW else Status.CANNOT_JOIN
+        return cls(member, status, received, heard, window, [*_GAP.iter_unpack(frame[_REPORT.size :])])
+
+
+def group_of(feed: int, family: int = 4) -> str:
+    """Return the multicast group of a feed for an IP version."""
+    return f"239.254.{feed >> 8 & 255}.{feed & 255}" if family == 4 else f"ff12::c0:{feed & 0xFFFF:x}"
+
+
+def new_decoder() -> FrameDecoder:
+    """Return a decoder for the frames of a feed, with the limits of a connection."""
+    return FrameDecoder(_refuse_command, MAX_FRAME_SIZE + (1 << 17), skips=True)
+
+
+def _refuse_command(_body: bytes, _messages: list[Message]) -> None:
+    raise ProtocolError("a feed contains a ZMTP command")
+
+
+def encode_rest(first: int, frames: Sequence[Message]) -> list[bytes]:
+    """Return a REST frame. `first` counts the member's frames of the feed that precede these."""
+    return [WITH_LONG_NUMBER.pack(Kind.REST, first), *encode_messages(frames)]
+
+
+def decode_rest(rest: Message) -> tuple[int, list[Message]]:
+    """Return the arguments of `encode_rest`. Raises ProtocolError or struct.error if the frame is malformed."""
+    if isinstance(rest, bytes):
+        raise ProtocolError("a REST frame has no content")
+    decoder = new_decoder()
+    frames: list[Message] = []
+    for part in rest[1:]:
+        decoder.feed(part, frames, sys.maxsize)
+    if not decoder.is_between_messages:
+        raise ProtocolError("a REST frame is truncated")
+    return WITH_LONG_NUMBER.unpack(rest[0])[1], frames
+
+
+def as_missed(frame: Message) -> Message:
+    """Return the MISSED frame that replaces a MESSAGE or BLOCK, so that the numbers of later frames stay valid."""
+    topic, count = published_in(frame)
+    return WITH_LONG_NUMBER.pack(Kind.MISSED, count) + topic if count else frame
+
+
+def rest_as_missed(rest: Message) -> tuple[Message, int]:
+    """Replace the messages in a REST frame with loss reports. Return the new frame and the number of messages."""
+    first, frames = decode_rest(rest)
+    return encode_rest(first, [*map(as_missed, frames)]), sum(published_in(one)[1] for one in frames)

@@ -1,0 +1,282 @@
+"""Runs one multicast feed: connects its `FeedSender` to a socket, a timer and the members' connections."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections import deque
+from collections.abc import Callable, Sequence
+from time import monotonic_ns
+
+from covey.errors import ResourceError
+from covey.messaging.pipe import Pipe
+from covey.system.interface import Interface
+from covey.transports.link import Message
+from covey.transports.stream import StreamLink
+
+from ..multicast import network
+from ..multicast.member import TICK, Member
+from ..multicast.sender import FeedSender
+from ..multicast.wire import MIN_DATAGRAM_SIZE, Report
+from ..wire import Kind
+from .conflation import Conflator
+from .shedding import Shedder
+from .subscriber import TopicSubscriber
+
+_MAX_FRAMES, _MAX_BYTES = 10_000, 256 << 20
+"""What a feed queues before its members miss messages: as much as a connection."""
+_MAX_RELIABLE_FRAMES, _MAX_RELIABLE_BYTES = 256, 4 << 20
+"""What it queues before `wait=True` waits."""
+_CONGESTED_BYTES = 16 << 10
+
+
+class Membership:
+    """A subscriber's place in a feed. Implements `subscriber.Membership`."""
+
+    def __init__(self, feed: Feed, subscriber: TopicSubscriber, pipe: Pipe, member_id: int) -> None:
+        self.feed, self.subscriber, self.pipe = feed, subscriber, pipe
+        self.member = Member(member_id)
+        self.published_before = 0
+        """The messages that the feed had carried when the subscriber was admitted."""
+        stops = [at for at, frame in enumerate(pipe.outbox, 1) if frame == bytes((Kind.STOP,))]
+        self._urgent_until = pipe.sent + max(stops, default=0)
+        """The position on the connection that urgent frames must not overtake."""
+
+    @property
+    def is_admitted(self) -> bool:
+        """Whether it gets the frames of the feed."""
+        return self.member.first_frame is not None
+
+    def before_direct(self) -> None:
+        """Keep both streams in order: a frame is about to be written to the connection."""
+        self.feed.sender.before_direct(self.member)
+        self.feed.write_output()
+
+    def release_held(self) -> None:
+        """Send the conflated messages that the feed is holding back."""
+        self.feed.conflator.release_all()
+
+    def handle_report(self, frame: bytes) -> None:
+        """Handle a REPORT frame. One about an earlier membership is ignored."""
+        report = Report.decode(frame)
+        if report.member == self.member.id:
+            self.feed.handle_report(self, report)
+
+    def write(self, frame: Message, *, is_urgent: bool) -> None:
+        """Write a frame that controls the feed."""
+        pipe, subscriber = self.pipe, self.subscriber
+        pipe.at_once = False  # A flush could call back, and write other frames ahead of the caller's.
+        if is_urgent:
+            subscriber.extra += 1
+            self._urgent_until = pipe.write_ahead(frame, behind=self._urgent_until)
+            pipe.full |= subscriber.backlog.is_behind
+        else:
+            subscriber.queue_control(frame)
+
+
+class Feed:
+    """One multicast group on one interface, and its members.
+
+    Args:
+        link: the interface.
+        shedder: drops backlogs that keep the link full.
+        is_protected: whether records are encrypted.
+        on_change: called with a membership that was admitted or has ended.
+        on_room: called when the queue has become shorter.
+
+    Raises:
+        ResourceError: the system refuses the socket.
+    """
+
+    def __init__(
+        self,
+        link: Interface,
+        shedder: Shedder,
+        *,
+        is_protected: bool,
+        on_change: Callable[[Membership], None],
+        on_room: Callable[[Feed], None],
+    ) -> None:
+        self.link, self._shedder, self._on_change, self._on_room = link, shedder, on_change, on_room
+        sealer = None
+        if is_protected:
+            from ..multicast.sealing import Sealer
+
+            sealer = Sealer(os.urandom)
+        feed_id = int.from_bytes(os.urandom(4))
+        self._socket = network.open_sender(link, feed_id, self.send)
+        if self._socket.max_datagram_size < MIN_DATAGRAM_SIZE:
+            self._socket.close()
+            raise ResourceError(link.name, "its MTU is too small")
+        self.sender = FeedSender(feed_id, self._socket.max_datagram_size, sealer)
+        self.memberships: dict[Member, Membership] = {}
+        self.conflator = Conflator(self)
+        """Holds back messages of topics of which all members want only the newest."""
+        self._syncs: deque[tuple[int, int]] = deque()
+        """The conflator's unanswered tokens, each with the number of frames before it."""
+        self._loop = asyncio.get_running_loop()
+        self._timer: asyncio.TimerHandle | None = None
+        self._is_scheduled = self._is_closed = self._is_waited_for = False
+        self._is_full = False
+        self._overdraft = self._overdraft_since = 0
+        """The weight of the `wait=True` messages that were let into a long queue, from which frame on."""
+
+    @property
+    def admitted(self) -> list[Membership]:
+        """The members that get its frames."""
+        return [one for one in self.memberships.values() if one.is_admitted]
+
+    # -- members
+
+    def offer(self, subscriber: TopicSubscriber, member_id: int, *, admit: bool) -> None:
+        """Invite a subscriber. With `admit`, messages wait for its answer instead of going over its connection."""
+        assert subscriber.pipe is not None
+        subscriber.membership = membership = Membership(self, subscriber, subscriber.pipe, member_id)
+        self.memberships[membership.member] = membership
+        self.sender.offer(membership.member)
+        self.write_output()
+        if admit:
+            self._admit(membership)
+
+    def _admit(self, membership: Membership) -> None:
+        membership.subscriber.release_held()
+        membership.published_before = self.sender.queue.published
+        self.sender.admit(membership.member)
+        self._shedder.watch(membership.subscriber, membership.member)
+        self._on_change(membership)
+
+    def dismiss(self, membership: Membership, *, is_connected: bool = True) -> None:
+        """Return a subscriber to its connection, with all frames that it has not reported."""
+        self.conflator.release_all()
+        if membership.member not in self.sender.members:  # Its connection broke while frames were written.
+            return
+        self.sender.dismiss(membership.member, is_connected=is_connected)
+        self.write_output()
+        del self.memberships[membership.member]
+        membership.subscriber.membership = None
+        if membership.is_admitted:
+            membership.subscriber.extra -= self.sender.queue.published - membership.published_before
+        self._shedder.forget(membership.subscriber)
+        self._on_change(membership)
+        self._send_soon()
+
+    def handle_report(self, membership: Membership, report: Report) -> None:
+        """Handle a member's report."""
+        self.sender.handle_report(membership.member, report)
+        if membership.member.failure is not None:
+            self.dismiss(membership)
+        elif membership.member.is_reached and not membership.is_admitted:
+            self._admit(membership)
+        self._acknowledge()
+        self.send()
+
+    def write_output(self) -> None:
+        """Write the sender's frames to the members' connections."""
+        output = self.sender.output
+        while output:
+            member, frame, is_urgent = output.popleft()
+            self.memberships[member].write(frame, is_urgent=is_urgent)
+
+    # -- frames
+
+    def write(self, frames: Sequence[Message], messages: int, *, at_once: bool) -> None:
+        """Queue frames with that many messages each. `at_once` sends them now instead of in the next iteration."""
+        self.sender.write(frames, messages, self._loop.time())
+        if at_once:
+            self.send()
+        else:
+            self.write_output()
+            self._send_soon()
+
+    def send_message(self, frame: Message) -> None:
+        """Write a MESSAGE frame for the conflator."""
+        self.write((frame,), 1, at_once=False)
+
+    def send_control(self, frame: Message) -> None:
+        """Write any other frame for the conflator."""
+        self.write((frame,), 0, at_once=False)
+
+    def request_ack(self) -> int:
+        """Return a token that the conflator gets back once most members have the frames so far."""
+        self._syncs.append((monotonic_ns(), self.sender.queue.frames))
+        self.sender.request_reports()
+        self._send_soon()
+        return self._syncs[-1][0]
+
+    def _acknowledge(self) -> None:
+        if self._syncs:
+            frames, token = self.sender.frames_at_majority, 0
+            while self._syncs and self._syncs[0][1] <= frames:
+                token = self._syncs.popleft()[0]
+            if token:
+                self.conflator.handle_ack(token)
+
+    @property
+    def is_full(self) -> bool:
+        """Whether further messages must be dropped. A full queue has room again when half of it is free."""
+        queue, share = self.sender.queue, 2 if self._is_full else 1
+        self._is_full = share * queue.size >= _MAX_BYTES or share * len(queue) >= _MAX_FRAMES
+        self._is_waited_for |= self._is_full
+        return self._is_full
+
+    def is_congested(self, weight: int) -> bool:
+        """Return whether a message with `wait=True` must wait. A large one weighs as much as several frames."""
+        queue = self.sender.queue
+        if self.is_full:
+            return True
+        if queue.size <= _MAX_RELIABLE_BYTES and len(queue) <= _MAX_RELIABLE_FRAMES:
+            return False
+        # The allowance keeps a flood on another topic from starving this one.
+        if queue.taken >= self._overdraft_since:
+            self._overdraft, self._overdraft_since = 0, queue.frames
+        if self._overdraft < _MAX_RELIABLE_FRAMES:
+            self._overdraft += weight
+            return False
+        self._is_waited_for = True
+        return True
+
+    # -- sending
+
+    def _send_soon(self) -> None:
+        if not self._is_scheduled:
+            self._is_scheduled = True
+            self._loop.call_soon(self.send)
+
+    def send(self) -> None:
+        """Send datagrams for as long as the members' windows and the socket have room."""
+        self._is_scheduled = False
+        if self._is_closed:
+            return
+        sender, socket, taken = self.sender, self._socket, self.sender.queue.taken
+        while not socket.is_blocked and (datagrams := sender.next_datagrams()) is not None:
+            if not socket.send(datagrams, sender.size):
+                self._shedder.is_link_full = True
+        self.write_output()
+        if self._timer is None and sender.needs_ticks:
+            self._timer = self._loop.call_later(TICK, self._tick)
+        if self._is_waited_for and sender.queue.taken > taken:
+            self._is_waited_for = False
+            self._on_room(self)
+
+    def _tick(self) -> None:
+        self._timer = None
+        for member in self.sender.lagging():
+            member.is_congested = _is_congested(self.memberships[member].pipe)
+        for member in self.sender.tick():
+            self.dismiss(self.memberships[member])
+        self._shedder.check(self.sender.queue, self._loop.time())
+        self._acknowledge()
+        self.send()
+
+    def close(self) -> None:
+        """Return all members to their connections, and close the socket."""
+        self._is_closed = True
+        self._socket.close()
+        if self._timer is not None:
+            self._timer.cancel()
+        for membership in list(self.memberships.values()):
+            self.dismiss(membership)
+
+
+def _is_congested(pipe: Pipe) -> bool:
+    return pipe.unsent > 0 or (isinstance(pipe.link, StreamLink) and pipe.link.unacknowledged > _CONGESTED_BYTES)

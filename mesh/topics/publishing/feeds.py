@@ -1,0 +1,369 @@
+"""Decides when topics travel by multicast, and which way each message takes. See `multicast/`."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import Counter, defaultdict
+from collections.abc import Callable, Iterable, Sequence
+from itertools import count
+from typing import NamedTuple
+
+from covey.errors import ResourceError
+from covey.messaging.pipe import Pipe
+from covey.system.interface import Interface
+from covey.system.interfaces import interface_addresses
+from covey.transports.link import Message, message_size
+
+from ..host import TopicHost
+from ..multicast import network
+from ..multicast.grouping import group
+from ..properties import WAITED
+from .feed import Feed, Membership
+from .shedding import Shedder
+from .subscriber import TopicSubscriber
+from .table import TopicTable
+from .topic import Topic
+
+_log = logging.getLogger("covey.mesh.topics.multicast")
+_REVIEW_INTERVAL = 0.5
+_COST_OF_WRITE, _BUSY_LOAD = 2000, 20_000
+"""The bytes that each write counts as besides its own, and the bytes per review interval that make a topic busy."""
+_BUSY_FOR = 10.0
+"""Seconds for which it then counts as busy."""
+_HEAVY_WRITE = 128 << 10
+"""Copies of a message this large could fill the link, so it waits for a new feed instead."""
+_MIN_REMAINING = 2
+"""Members with which a feed continues."""
+_MAX_FEEDS, _MAX_AUDIENCES = 16, 64
+_FIRST_RETRY, _MAX_RETRY, _FORGIVEN_AFTER = 1.0, 300.0, 60.0
+"""Seconds until a subscriber for which multicast failed is tried again. They double unless it worked for a while."""
+_LEAVING_GRACE = 0.1
+"""Seconds for which a leaving node waits for the last reports, before it sends the rest over the connections."""
+
+_Audience = tuple[tuple[Pipe, ...], tuple[Pipe, ...]]
+"""The connections that get a topic, and those of them that want only its newest message."""
+
+
+class _Route:
+    """The ways that messages take to one audience.
+
+    Attributes:
+        feeds: those whose members all get the messages, each with its members, and whether these conflate them.
+        direct: the remaining connections.
+        fenced: the memberships of those connections in other feeds.
+    """
+
+    __slots__ = ("direct", "feeds", "fenced")
+
+    def __init__(self, topic: Topic, feeds: Iterable[Feed]) -> None:
+        conflated = set(topic.conflated)
+        complete, served = set(topic.pipes) - conflated, set[Pipe]()
+        self.feeds: list[tuple[Feed, list[Membership], bool]] = []
+        self.fenced: list[Membership] = []
+        for feed in feeds:
+            members = feed.admitted
+            pipes = {one.pipe for one in members}
+            if members and (pipes <= complete or pipes <= conflated):
+                self.feeds.append((feed, members, pipes <= conflated))
+                served |= pipes
+            else:
+                self.fenced += [one for one in members if one.pipe in complete or one.pipe in conflated]
+        self.direct = [pipe for pipe in topic.pipes if pipe not in served]
+
+
+class _Load(NamedTuple):
+    topic: Topic
+    """One of the topics that cause it. Its present subscribers stand for the audience."""
+    size: int
+    until: float
+
+
+class _Candidate:
+    """What is known about multicast to one subscriber."""
+
+    def __init__(self) -> None:
+        self.link: Interface | None = None
+        self.retry_at = self.retry_delay = 0.0
+        self.logged = ""
+
+
+class Feeds:
+    """The feeds of one publisher. Implements `writer.Multicast`.
+
+    Args:
+        table: the node's topics and subscribers.
+        host: the node's multicast setting, and what it knows of Wi-Fi.
+        min_members: subscribers from which on a feed starts.
+        count_dropped: called with the topic, connection and number of dropped messages.
+        on_room: called when messages with `wait=True` may go on.
+    """
+
+    def __init__(
+        self,
+        table: TopicTable,
+        host: TopicHost,
+        min_members: int,
+        count_dropped: Callable[[Topic, Pipe, int], None],
+        on_room: Callable[[], None],
+    ) -> None:
+        self._table, self._host, self._min_members = table, host, min_members
+        self._count_dropped, self._on_room = count_dropped, on_room
+        self._feeds: list[Feed] = []
+        self._routes: dict[_Audience, _Route] = {}
+        self._loads: dict[_Audience, int] = {}
+        """Bytes since the last review."""
+        self._busy: dict[_Audience, _Load] = {}
+        self._candidates: defaultdict[TopicSubscriber, _Candidate] = defaultdict(_Candidate)
+        self._member_ids = count(1)
+        self._loop = asyncio.get_running_loop()
+        self._timer: asyncio.TimerHandle | None = None
+        self._is_leaving = False
+        self._sent_all_at: dict[Feed, float] = {}
+
+    # -- messages
+
+    def write(
+        self, topic: Topic, frames: Sequence[Message], messages: int, flags: int, *, at_once: bool
+    ) -> tuple[Sequence[Pipe], int]:
+        """Write frames with that many messages each to the feeds that carry their topic.
+
+        Returns:
+            The connections to which the caller must write them next, and the number of members that get them.
+        """
+        if len(topic.pipes) < self._min_members and not self._feeds:
+            return topic.pipes, 0
+        audience = topic.pipes, topic.conflated
+        self._add_load(topic, audience, sum(map(message_size, frames)))
+        route, receivers = self._routes.get(audience) or self._route(topic), 0
+        for feed, members, is_conflated in route.feeds:
+            if is_conflated:
+                for one in members:
+                    one.subscriber.conflator.release(topic.encoded)
+                feed.conflator.offer(topic.encoded, topic.newest_in(frames[-1]), len(frames) * messages - 1)
+            elif flags < WAITED and feed.is_full:
+                self._miss(topic, members, len(frames) * messages)
+                continue
+            else:
+                feed.write(frames, messages, at_once=at_once)
+            receivers += len(members)
+        for one in route.fenced:
+            one.before_direct()
+        return route.direct, receivers
+
+    def _miss(self, topic: Topic, members: list[Membership], messages: int) -> None:
+        for one in members:
+            one.subscriber.lost[topic] = one.subscriber.lost.get(topic, 0) + messages
+            self._count_dropped(topic, one.pipe, messages)
+
+    def _route(self, topic: Topic) -> _Route:
+        route = self._routes[topic.pipes, topic.conflated] = _Route(topic, self._feeds)
+        return route
+
+    def _feeds_of(self, topic: Topic) -> list[tuple[Feed, list[Membership], bool]]:
+        return (self._routes.get((topic.pipes, topic.conflated)) or _Route(topic, self._feeds)).feeds if self._feeds else []
+
+    def is_congested(self, topic: Topic, weight: int) -> bool:
+        """Return whether a message with `wait=True` must wait for a feed; see `Feed.is_congested`."""
+        feeds = self._feeds_of(topic)
+        return any(not is_conflated and feed.is_congested(weight) for feed, _, is_conflated in feeds)
+
+    def subscriber_count(self, topic: Topic | None = None) -> int:
+        """Return how many subscribers get a topic by multicast, or any topic."""
+        groups = [one.admitted for one in self._feeds] if topic is None else [one[1] for one in self._feeds_of(topic)]
+        return sum(one.member.is_reached for members in groups for one in members)
+
+    def _on_feed_room(self, feed: Feed) -> None:
+        if not feed.is_full:
+            for one in feed.admitted:
+                self._report_losses(one)
+        self._on_room()
+
+    def _report_losses(self, membership: Membership) -> None:
+        if membership.subscriber.lost and not membership.pipe.full:
+            membership.subscriber.report_losses()
+
+    # -- who shares a feed
+
+    def _add_load(self, topic: Topic, audience: _Audience, size: int) -> None:
+        before = self._loads.get(audience, 0)
+        self._loads[audience] = load = before + size + _COST_OF_WRITE
+        if load >= _BUSY_LOAD and not self._is_leaving:
+            is_new = audience not in self._busy
+            if is_new or before < _BUSY_LOAD:
+                self._busy[audience] = _Load(topic, load, self._loop.time() + _BUSY_FOR)
+            if is_new and len(self._busy) <= _MAX_AUDIENCES:
+                self._regroup(is_urgent=size >= _HEAVY_WRITE)
+        if self._timer is None:
+            self._timer = self._loop.call_later(_REVIEW_INTERVAL, self._review)
+
+    def _review(self) -> None:
+        now, busy = self._loop.time(), dict[_Audience, _Load]()
+        for audience, (topic, size, until) in self._busy.items():
+            if until > now:
+                # The subscribers may have changed, so that several former audiences are now one.
+                key, load = (topic.pipes, topic.conflated), max(self._loads.get(audience, 0), size // 2)
+                other = busy.get(key, _Load(topic, 0, 0.0))
+                busy[key] = _Load(topic, max(load, other.size), max(until, other.until))
+        self._busy = busy
+        self._loads.clear()
+        self._routes.clear()
+        self._timer = self._loop.call_later(_REVIEW_INTERVAL, self._review) if busy else None
+        if not self._is_leaving:
+            self._regroup(is_urgent=False)
+
+    def _regroup(self, *, is_urgent: bool) -> None:
+        """Give each group of subscribers a feed: the one that most of them are in already, if any."""
+        unused, plans = self._feeds.copy(), []
+        for link, subscribers in self._groups():
+            present = Counter(feed for feed in unused for one in feed.memberships.values() if one.subscriber in subscribers)
+            feed = max(present, key=present.__getitem__, default=None)
+            plans.append((link, subscribers, feed))
+            if feed is not None:
+                unused.remove(feed)
+                for one in [one for one in feed.memberships.values() if one.subscriber not in subscribers]:
+                    feed.dismiss(one)
+        for feed in unused:
+            self._close(feed)
+        for link, subscribers, existing in plans:
+            newcomers = [one for one in subscribers if one.membership is None and not one.backlog.is_behind]
+            if newcomers and (feed := existing or self._open(link, newcomers)) is not None:
+                for one in newcomers:
+                    admit = is_urgent and existing is None and not self._candidates[one].retry_delay
+                    feed.offer(one, next(self._member_ids), admit=admit)
+
+    def _groups(self) -> list[tuple[Interface, set[TopicSubscriber]]]:
+        loads = sorted(self._busy.values(), key=lambda one: -one.size * len(one.topic.pipes))[:_MAX_AUDIENCES]
+        subscribers = self._table.subscribers
+        links = self._usable_links({subscribers[pipe] for one in loads for pipe in one.topic.pipes if pipe in subscribers})
+        audiences: defaultdict[Interface, list[tuple[set[TopicSubscriber], int]]] = defaultdict(list)
+        for topic, size, _ in loads:
+            parts: defaultdict[tuple[Interface, bool], set[TopicSubscriber]] = defaultdict(set)
+            for pipe in topic.pipes:
+                if (subscriber := subscribers.get(pipe)) in links:
+                    parts[links[subscriber], pipe in topic.conflated].add(subscriber)
+            for (link, _), part in parts.items():
+                audiences[link].append((part, size))
+        groups = [(link, one) for link, its in audiences.items() for one in group(its, self._is_worthwhile)]
+        groups = sorted(groups, key=lambda one: -len(one[1]))[:_MAX_FEEDS]
+        for one in set(links).difference(*(members for _, members in groups)):
+            self._explain(one, f"fewer than {self._min_members} subscribers on its link can share a feed with it")
+        return groups
+
+    def _is_worthwhile(self, subscribers: set[TopicSubscriber]) -> bool:
+        members = sum(one.membership is not None for one in subscribers)
+        return len(subscribers) >= self._min_members or members >= _MIN_REMAINING
+
+    def _usable_links(self, subscribers: set[TopicSubscriber]) -> dict[TopicSubscriber, Interface]:
+        """Return the subscribers that may get multicast now, each with its link."""
+        try:
+            interfaces = interface_addresses() if subscribers else []
+        except OSError:  # The process has no free descriptors.
+            return {one.subscriber: feed.link for feed in self._feeds for one in feed.memberships.values()}
+        links, objections, now = {}, dict[Interface, str](), self._loop.time()
+        for subscriber in subscribers:
+            candidate = self._candidates[subscriber]
+            if not subscriber.takes_multicast:
+                self._explain(subscriber, "it has multicast turned off, or is an older version")
+                continue
+            if now < candidate.retry_at or subscriber.pipe is None:
+                continue
+            if candidate.link not in interfaces:
+                candidate.link = network.shared_link(subscriber.pipe, interfaces)
+            if (link := candidate.link) is None:
+                self._explain(subscriber, "it is on this machine, or not on a link that has multicast")
+                continue
+            if link not in objections:
+                is_forced = self._host.multicast
+                objections[link] = "" if is_forced else network.wifi_objection(link, interfaces, self._host.wifi_members())
+            if objections[link]:
+                self._explain(subscriber, f"{objections[link]}; multicast=True or COVEY_MULTICAST=yes overrides this")
+            else:
+                links[subscriber] = link
+        return links
+
+    def _open(self, link: Interface, subscribers: list[TopicSubscriber]) -> Feed | None:
+        try:
+            feed = Feed(
+                link,
+                Shedder(self._table, self._count_dropped),
+                is_protected=self._host.is_protected,
+                on_change=self._on_change,
+                on_room=self._on_feed_room,
+            )
+        except ResourceError as error:
+            for one in subscribers:
+                self._retry_later(one, f"this node cannot send multicast: {error}")
+            return None
+        self._feeds.append(feed)
+        return feed
+
+    def _close(self, feed: Feed) -> None:
+        feed.close()
+        self._feeds.remove(feed)
+        self._routes.clear()
+
+    def _on_change(self, membership: Membership) -> None:
+        self._routes.clear()
+        subscriber = membership.subscriber
+        if subscriber.membership is membership:
+            self._candidates[subscriber].logged = ""
+            _log.debug("subscriber %s enters a feed on %s", self._describe(subscriber), membership.feed.link.name)
+            return
+        if membership.member.failure is not None:
+            self._retry_later(subscriber, membership.member.failure.value)
+        if subscriber in self._candidates:
+            self._report_losses(membership)
+        self._on_room()
+
+    def _retry_later(self, subscriber: TopicSubscriber, reason: str) -> None:
+        candidate, now = self._candidates[subscriber], self._loop.time()
+        is_first = not candidate.retry_delay or now > candidate.retry_at + _FORGIVEN_AFTER
+        candidate.retry_delay = _FIRST_RETRY if is_first else min(2 * candidate.retry_delay, _MAX_RETRY)
+        candidate.retry_at = now + candidate.retry_delay
+        self._explain(subscriber, reason)
+
+    def _explain(self, subscriber: TopicSubscriber, reason: str) -> None:
+        candidate = self._candidates[subscriber]
+        if candidate.logged != reason:
+            candidate.logged = reason
+            _log.info("subscriber %s gets its topics by TCP: %s", self._describe(subscriber), reason)
+
+    def _describe(self, subscriber: TopicSubscriber) -> str:
+        name = self._host.peer_name(subscriber.node)
+        return f"{name!r} at {subscriber.pipe.address if subscriber.pipe else '?'}"
+
+    def remove(self, subscriber: TopicSubscriber) -> None:
+        """Forget a subscriber whose connection is gone."""
+        self._candidates.pop(subscriber, None)
+        self._routes.clear()
+        if isinstance(membership := subscriber.membership, Membership):
+            membership.member.failure = None
+            membership.feed.dismiss(membership, is_connected=False)
+
+    # -- leaving
+
+    @property
+    def progress(self) -> int:
+        """A number that changes while a feed sends or its members receive."""
+        return sum(one.received for feed in self._feeds for one in feed.memberships)
+
+    def wind_down(self) -> bool:
+        """Start no more feeds, and close those that have sent everything. Return whether any is left."""
+        self._is_leaving, now = True, self._loop.time()
+        for feed in self._feeds.copy():
+            feed.conflator.release_all()
+            feed.sender.request_reports()
+            feed.send()
+            is_sent = not feed.sender.queue and now >= self._sent_all_at.setdefault(feed, now) + _LEAVING_GRACE
+            if is_sent or feed.sender.is_reported or not feed.memberships:
+                self._close(feed)
+        return bool(self._feeds)
+
+    def close(self) -> None:
+        """Return all members to their connections."""
+        self._is_leaving = True
+        if self._timer is not None:
+            self._timer.cancel()
+        for feed in self._feeds.copy():
+            self._close(feed)

@@ -1,0 +1,159 @@
+"""Reads the multicast feeds that one connection is offered: connects a `FeedReceiver` to its socket."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import socket
+from collections.abc import Callable
+
+from covey.errors import ProtocolError, ResourceError
+from covey.messaging.pipe import Pipe
+from covey.system.datagrams import receive
+from covey.system.interfaces import interface_addresses
+from covey.transports.link import Message
+from covey.transports.multicast.group import GroupReceiver
+
+from ..host import TopicHost
+from ..multicast import network
+from ..multicast.receiver import FeedReceiver
+from ..multicast.wire import MAX_WINDOW, Status
+from ..wire import Kind, published_in
+
+_log = logging.getLogger("covey.mesh.topics.multicast")
+_MAX_READ_BYTES, _MAX_READS = 2 << 20, 512
+"""What is read in one step, so that other tasks get to run."""
+_COALESCE_DELAY, _MIN_COALESCING_WINDOW = 0.003, 512
+"""Without receive offload, each datagram of a large message would wake the process. So a member whose socket buffer
+holds that many datagrams lets them accumulate for a few milliseconds."""
+_BLOCKED_DELAY = 0.01
+_MAX_TOPICS = 64
+
+
+class FeedReader:
+    """Merges the feeds of one connection into its frames. It is in at most one feed at a time.
+
+    Args:
+        pipe: the connection.
+        host: is told of forged datagrams.
+        deliver: called when datagrams have arrived. It must call `merge`, and handle the result.
+        is_blocked: returns whether the application has no room for more messages.
+
+    Attributes:
+        topics: some of the topics that the current feed has carried; all of them if it has only one.
+    """
+
+    def __init__(
+        self, pipe: Pipe, host: TopicHost, deliver: Callable[[], None], is_blocked: Callable[[], bool]
+    ) -> None:
+        self._pipe, self._host, self._deliver, self._is_blocked = pipe, host, deliver, is_blocked
+        self._source = network.peer_host(pipe)
+        self.receiver: FeedReceiver | None = None
+        self._socket: GroupReceiver | None = None
+        self._timer: asyncio.TimerHandle | None = None
+        self.topics: set[bytes] = set()
+        self._prefix = b"\0"
+        """How the frames of the most recent topic begin."""
+        self._is_connected = True
+
+    def merge(self, frames: list[Message]) -> list[Message]:
+        """Take frames of the connection, and return those of both streams whose turn has come.
+
+        Raises:
+            ProtocolError, struct.error, IndexError, ValueError: a frame is invalid.
+        """
+        ready: list[Message] = []
+        for frame in frames:
+            if isinstance(frame, bytes) and frame[0] == Kind.OFFER:
+                self._join(frame)
+            elif self.receiver is None:
+                ready.append(frame)
+            else:
+                if frame == bytes((Kind.POLL,)):
+                    self._read_socket()  # The publisher will take this answer as proof of what has arrived.
+                self.receiver.receive_frame(frame)
+                if self.receiver.is_stopped:
+                    ready += self._take(self.receiver)
+                    self.receiver = None
+        return ready if self.receiver is None else ready + self._take(self.receiver)
+
+    def _take(self, receiver: FeedReceiver) -> list[Message]:
+        frames = receiver.take_frames()
+        if (report := receiver.take_report()) is not None and self._is_connected:
+            self._pipe.write(report)
+        if not receiver.is_listening and self._socket is not None:
+            self._close_socket()
+            if receiver.status is Status.FORGED:
+                self._host.on_forged_datagram(self._source)
+        fed = receiver.newest_frame
+        if fed is not None and not (fed if isinstance(fed, bytes) else fed[0]).startswith(self._prefix):
+            self._note_topic(fed)
+        return frames
+
+    def _note_topic(self, frame: Message) -> None:
+        topic, count = published_in(frame)
+        if count and len(self.topics) < _MAX_TOPICS:
+            self.topics.add(topic)
+            self._prefix = (frame if isinstance(frame, bytes) else frame[0])[: 3 + len(topic)]
+
+    def _join(self, offer: bytes) -> None:
+        if self.receiver is not None:
+            raise ProtocolError("a feed was offered before the previous one ended")
+        self.receiver = receiver = FeedReceiver(offer)
+        self.topics, self._prefix = set(), b"\0"
+        try:
+            if (link := network.shared_link(self._pipe, interface_addresses())) is None:
+                raise ResourceError(self._pipe.address, "it is not on a link that has multicast")
+            self._socket = network.open_receiver(link, receiver.feed, self._on_readable)
+        except (ResourceError, OSError) as error:
+            _log.info("topics of the publisher at %s come by TCP: %s", self._pipe.address, error)
+            receiver.leave(Status.CANNOT_JOIN)
+        else:
+            receiver.window = min(self._socket.capacity * 7 // 8, MAX_WINDOW)
+
+    def _on_readable(self, _sock: socket.socket) -> None:
+        if self._is_blocked():
+            self._pause(_BLOCKED_DELAY)
+            return
+        is_trickling = self._read_socket()
+        self._deliver()
+        receiver = self.receiver
+        if is_trickling and receiver and receiver.is_in_record and receiver.window >= _MIN_COALESCING_WINDOW:
+            self._pause(_COALESCE_DELAY)
+
+    def _read_socket(self) -> bool:
+        """Pass waiting datagrams to the receiver. Return whether that emptied the socket, and they came singly."""
+        if self._socket is None or (receiver := self.receiver) is None:
+            return False
+        sock, total, segment = self._socket.sockets[0], 0, 0
+        try:
+            for _ in range(_MAX_READS):
+                data, segment, sender = receive(sock)
+                if sender[0] == self._source or sender[0].partition("%")[0] == self._source:
+                    receiver.receive_datagrams(data, segment)
+                elif int.from_bytes(data[:4]) == receiver.feed:
+                    self._host.on_forged_datagram(sender[0])
+                if (total := total + len(data)) >= _MAX_READ_BYTES:
+                    break
+        except OSError:
+            return not segment
+        return False
+
+    def _pause(self, seconds: float) -> None:
+        if self._socket is not None:
+            self._socket.pause()
+            self._timer = asyncio.get_running_loop().call_later(seconds, self._socket.resume)
+
+    def _close_socket(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        if self._socket is not None:
+            self._socket.close()
+            self._socket = None
+
+    def disconnect(self) -> None:
+        """Read the last datagrams and close the socket, because the connection is gone. Call `merge` afterwards."""
+        self._is_connected = False
+        for _ in range(MAX_WINDOW // _MAX_READS + 1):
+            self._read_socket()
+        self._close_socket()

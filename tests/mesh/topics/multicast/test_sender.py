@@ -1,0 +1,167 @@
+"""A feed delivers every frame once and in order, whatever happens to its datagrams."""
+
+from __future__ import annotations
+
+import pytest
+
+from covey.mesh.topics.multicast.member import Failure
+from covey.mesh.topics.multicast.wire import MAX_AHEAD, MIN_WINDOW, Report, Status, as_missed, rest_as_missed
+from covey.mesh.topics.wire import Kind
+from tests.mesh.topics.multicast.simulation import Simulation, split
+
+SIZES = (0, 30, 1024, 1400, 5000, 20_000, 70_000, 200_000)
+
+
+@pytest.mark.parametrize("seed", range(12))
+def test_frames_of_both_streams_keep_their_order_under_all_faults(seed):
+    feed = Simulation(4, seed=seed, is_protected=seed % 3 > 0, window=(MIN_WINDOW, 2048)[seed % 2])
+    choose, chance = feed.random.choice, feed.random.random
+    for _ in range(300):
+        one, action = choose(feed.subscribers), chance()
+        if action < 0.45:
+            feed.publish(choose(SIZES))
+        elif action < 0.6:
+            feed.publish(choose(SIZES[:6]), only=[one])
+        elif action < 0.75:
+            if one.member is None:
+                feed.offer(one, admit=chance() < 0.3)
+            elif chance() < 0.15:
+                feed.dismiss(one)
+        elif action < 0.82:
+            one.loss, one.lag, one.is_stalled = choose((0, 0, 0.05, 0.4, 1)), choose((1, 1, 30)), chance() < 0.2
+            feed.reordering = choose((0, 0.2))
+        else:
+            feed.step(choose((1, 3, 40)))
+    for one in feed.subscribers:
+        one.is_stalled = False
+    feed.finish()
+    feed.run_until(lambda: feed.sender.is_reported)
+    assert len(feed.sent) > 50
+
+
+@pytest.mark.parametrize(("members", "loss", "limit"), [(12, 0, 1.2), (17, 0, 1.2), (12, 0.05, 2.0)])
+def test_one_copy_serves_all_members(members, loss, limit):
+    feed = Simulation(members).start()
+    for one in feed.subscribers:
+        one.loss = loss
+    feed.wire_bytes = 0
+    feed.stream(120)
+    feed.finish()
+    assert feed.wire_bytes < limit * 120 * 1024
+    assert len(feed.admitted) == members
+
+
+def test_a_loss_at_the_end_is_repaired_without_further_messages():
+    feed = Simulation().start()
+    feed.stream(3)
+    feed.subscribers[0].loss = 1
+    feed.publish()
+    feed.subscribers[0].loss = 0
+    assert feed.finish() < 0.2
+    assert len(feed.admitted) == 4
+
+
+@pytest.mark.parametrize("victims", [1, 4])
+@pytest.mark.parametrize("moment", range(0, 100, 24))
+def test_a_cut_delays_messages_by_little_more_than_a_second(victims, moment):
+    feed = Simulation().start()
+    feed.stream(1 + moment // 2)
+    cut = feed.subscribers[:victims]
+    for one in cut:
+        one.loss = 1
+    feed.stream(125)
+    assert [one.failures for one in cut] == [[Failure.CUT]] * victims
+    assert feed.finish() < 0.02
+    assert len(feed.admitted) == 4 - victims
+
+
+@pytest.mark.parametrize("admit", [False, True])
+def test_a_subscriber_that_hears_no_probe_stays_on_its_connection(admit):
+    feed = Simulation(2)
+    deaf, other = feed.subscribers
+    deaf.loss = 1
+    for one in feed.subscribers:
+        feed.offer(one, admit=admit)
+    feed.publish()
+    assert feed.finish() < (0.5 if admit else 0.02)
+    feed.run_until(lambda: deaf.failures)
+    assert (deaf.failures, feed.admitted) == ([Failure.UNREACHED], [other])
+
+
+@pytest.mark.parametrize("stalled", [1, 3])
+def test_stalled_members_hold_up_the_others_only_briefly(stalled):
+    feed = Simulation(window=200).start()
+    for one in feed.subscribers[:stalled]:
+        one.is_stalled = True
+    feed.stream(10, 100_000)
+    assert feed.finish(feed.subscribers[stalled:]) < 0.6
+    for one in feed.subscribers[:stalled]:
+        assert one.failures == [Failure.SLOW]
+        one.is_stalled = False
+    feed.finish()
+
+
+def test_a_short_stall_within_the_window_costs_nothing():
+    feed = Simulation().start()
+    feed.subscribers[0].is_stalled = True
+    feed.stream(80)
+    feed.subscribers[0].is_stalled = False
+    feed.finish()
+    assert len(feed.admitted) == 4
+
+
+def test_the_feed_keeps_the_pace_of_slow_members_without_loss():
+    feed = Simulation(window=MIN_WINDOW).start()
+    for one in feed.subscribers:
+        one.reads_per_step = 1
+    feed.stream(20, 200_000, steps=0)
+    assert len(feed.sender.queue) > 10
+    feed.finish()
+    assert len(feed.admitted) == 4
+    assert feed.wire_bytes < 1.05 * 20 * 200_000
+
+
+def test_a_member_that_loses_much_goes_back_to_its_connection():
+    feed = Simulation(2).start()
+    feed.subscribers[0].loss = 0.5
+    feed.stream(60, 60_000)
+    feed.finish()
+    assert [one.failures for one in feed.subscribers] == [[Failure.LOSSY], []]
+
+
+def test_the_publisher_holds_a_bounded_amount_for_a_member_whose_repairs_are_late():
+    feed = Simulation(1, is_protected=False).start()
+    feed.stream(1)
+    (one,) = feed.subscribers
+    one.lag, one.loss = 150, 1
+    feed.publish()
+    one.loss = 0
+    feed.stream(16, 1 << 20)
+    assert MAX_AHEAD * 0.9 < sum(len(split(data)) for data in feed.sent) < MAX_AHEAD + 200
+    feed.finish()
+
+
+def test_a_member_cannot_have_a_datagram_repaired_twice():
+    feed = Simulation(1).start()
+    feed.publish(50_000)
+    member = feed.subscribers[0].member
+    greedy = Report(member.id, Status.OK, 1, 1, 2048, [(0, 60_000)] * 100)
+    for _ in range(3):
+        feed.sender.handle_report(member, greedy)
+    assert 50_000 < sum(len(one.frame) for one in feed.sender.output) < 52_000
+
+
+def test_replacing_the_rest_with_loss_reports_counts_only_what_a_member_lacks():
+    feed = Simulation(1).start()
+    (one,) = feed.subscribers
+    feed.stream(5)
+    one.loss = 1
+    feed.stream(3)
+    feed.dismiss(one)
+    for index, (due, frame) in enumerate(one.connection.copy()):
+        if frame[0] != Kind.STOP:
+            replacement, count = rest_as_missed(frame)
+            one.connection[index] = due, replacement
+            assert count > 3
+    feed.step(5)
+    assert one.delivered == one.expected[:5] + [as_missed(frame) for frame in one.expected[5:]]
