@@ -13,7 +13,7 @@ import sys
 from collections import deque
 from contextlib import suppress
 from functools import lru_cache
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from covey.errors import ProtocolError
 from covey.transports.zmtp.frames import Message
@@ -21,7 +21,7 @@ from covey.transports.zmtp.frames import Message
 from ..wire import WITH_LONG_NUMBER, Kind, published_in
 from . import wire
 from .merger import HIGH_WATER_MARK, Merger
-from .wire import ASK, DATAGRAM, FIRST, HEARTBEAT, LAST, MAX_AHEAD, MAX_PIECES, PROBE, RECORD, Report, Status
+from .wire import ASK, DATAGRAM, EPOCH_SIZE, FIRST, HEARTBEAT, LAST, MAX_AHEAD, MAX_PIECES, PROBE, RECORD, Report, Status
 
 if TYPE_CHECKING:
     from .sealing import Opener
@@ -31,6 +31,19 @@ _FLAGS_AT: Final = _HEADER - 1
 _LOW_BYTES: Final = bytes(range(256)) * 2
 _REPORT_STEP: Final = MAX_AHEAD // 4
 """A member that catches up reports after this many datagrams, even if it was not asked."""
+_MAX_EPOCHS: Final = 4096
+"""Epochs that a member holds keys for before it has reached them."""
+
+
+class _Epoch(NamedTuple):
+    name: bytes
+    first: int
+    """The number of its first datagram."""
+    opener: Opener | None
+
+    def open(self, number: int, record: bytes) -> bytes | memoryview | None:
+        content = memoryview(record)[EPOCH_SIZE:]
+        return content if self.opener is None else self.opener.open(number, content)
 
 
 @lru_cache(128)
@@ -68,7 +81,8 @@ class FeedReceiver:
         """Whether it still takes datagrams."""
         self._merger = Merger(self.member)
         self._decoder = wire.new_decoder()
-        self._opener: Opener | None = None
+        self._epochs: deque[_Epoch] = deque()
+        """The current one, and later ones."""
         self._stored: dict[int, bytes] = {}
         """Datagrams that are ahead of their turn."""
         self._pieces: list[bytes] = []
@@ -136,15 +150,17 @@ class FeedReceiver:
                 self.leave(Status.OVERFLOW)
 
     def _handle_key(self, frame: bytes) -> None:
-        (_, first, completed), keys = wire.KEY.unpack_from(frame), frame[wire.KEY.size :]
+        (_, epoch, first, completed), keys = wire.KEY.unpack_from(frame), frame[wire.KEY.size :]
         if not self.is_listening:
             return
-        if keys and self._opener is None:
+        if len(self._epochs) >= _MAX_EPOCHS or not first:
+            raise ProtocolError("a feed has too many keys, or an invalid one")
+        opener = None
+        if keys:
             from .sealing import Opener
 
-            self._opener = Opener()
-        if self._opener is not None:
-            self._opener.add(first, keys)
+            opener = Opener(keys)
+        self._epochs.append(_Epoch(epoch, first, opener))
         if not self._next:
             self._start(first, completed)
 
@@ -226,12 +242,13 @@ class FeedReceiver:
         end = _HEADER + wire.HEARTBEAT_BODY.size
         if len(datagram) < end:
             return
-        asked, published = wire.HEARTBEAT_BODY.unpack_from(datagram, _HEADER)
+        asked, published, epoch = wire.HEARTBEAT_BODY.unpack_from(datagram, _HEADER)
         self._hear(number, number)
         self._ask(min(asked, number))
-        is_news = self._next and published > self._published
-        if is_news and (self._opener is None or self._opener.is_count_proven(published, datagram[end:])):
-            self._published = published
+        if self._epochs and published > self._published:
+            name, _, opener = self._epochs[-1]
+            if epoch == name and (opener is None or opener.is_count_proven(published, datagram[end:])):
+                self._published = published
 
     def _hear(self, number: int, end: int) -> None:
         """Note that the datagrams before `end` were sent. Those that are missing before `number` are lost."""
@@ -280,13 +297,13 @@ class FeedReceiver:
         return frames
 
     def _open_records(self) -> None:
-        records, opener = self._records, self._opener
+        records = self._records
         while records and self._merger.fed_bytes < HIGH_WATER_MARK:
             first, end, record = records[0]
-            if opener is not None and not opener.advance(first, record):
+            if (epoch := self._epoch_of(first, record)) is None:
                 return
             records.popleft()
-            content = record if opener is None else opener.open(first, record)
+            content = epoch.open(first, record)
             if content is None or (frames := self._decode(content)) is None:
                 self.leave(Status.FORGED)
                 return
@@ -295,7 +312,14 @@ class FeedReceiver:
                 self.newest_frame = frames[-1]
             self._merger.add_fed(frames)
 
-    def _decode(self, content: bytes) -> list[Message] | None:
+    def _epoch_of(self, first: int, record: bytes) -> _Epoch | None:
+        """Discard the epochs before a record, and return its own if that was announced."""
+        epochs = self._epochs
+        while len(epochs) > 1 and epochs[1].first <= first:
+            epochs.popleft()
+        return epochs[0] if record.startswith(epochs[0].name) else None
+
+    def _decode(self, content: bytes | memoryview) -> list[Message] | None:
         frames: list[Message] = []
         try:
             completed, waiting = RECORD.unpack_from(content)
@@ -321,11 +345,9 @@ class FeedReceiver:
             return 0
         published = self._published
         for first, record in self._unopened_records():
-            opener = self._opener
-            if opener is None or opener.advance(first, record):
+            if (epoch := self._epoch_of(first, record)) is not None:
                 with suppress(struct.error):
-                    content = record if opener is None else opener.open(first, record)
-                    published = max(published, sum(RECORD.unpack_from(content or b"")))
+                    published = max(published, sum(RECORD.unpack_from(epoch.open(first, record) or b"")))
         return max(published - self._completed, int(self.is_listening and self._heard > self._received))
 
     def _unopened_records(self) -> list[tuple[int, bytes]]:

@@ -2,8 +2,8 @@
 
 ::
 
-    record  epoch(2) ciphertext tag(16) proof
-    keys    epoch(2) cipher(1) tags(1) slot(1) shared key(32) proof key(32)
+    sealed  ciphertext tag(16) proof
+    keys    cipher(1) tags(1) slot(1) shared key(32) proof key(32)
 
 All members have the shared key, so its tag cannot tell the publisher from another member. The proof does. In a small
 feed it is a list of 8-byte MACs, each under a key that only one member has. That is a hundred times faster to check
@@ -13,7 +13,6 @@ In a larger feed the list would outweigh small messages, so the proof is an Ed25
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Callable
 from hashlib import sha256
 from hmac import compare_digest
@@ -28,10 +27,8 @@ from covey.security.trust.signing import SIGNATURE_SIZE, Signer, is_signed
 
 MAX_MACS: Final = 16
 """Members up to which each gets a MAC of its own."""
-_EPOCH_SIZE, _TAG_SIZE, _MAC_SIZE, _KEY_SIZE = 2, 16, 8, 32
-_MAX_EPOCHS: Final = 4096
-"""Epochs that a member holds keys for before it has reached them."""
-_KEYS = Struct("!2sBBB32s32s")
+_TAG_SIZE, _MAC_SIZE, _KEY_SIZE = 16, 8, 32
+_KEYS = Struct("!BBB32s32s")
 _NONCE = Struct("!IQ")
 _RECORD, _HEARTBEAT = 0, 1
 """The first field of a nonce, which keeps the two kinds apart."""
@@ -48,92 +45,64 @@ class Sealer:
     def __init__(self, random_bytes: Callable[[int], bytes]) -> None:
         self._random_bytes = random_bytes
         self._cipher = suite_by_names(fast_cipher(), "SHA256").cipher
-        self._epochs = self.overhead = 0
+        self.overhead = 0
 
     def rotate(self, members: int) -> list[bytes]:
         """Start an epoch with new keys, and return the keys for each member."""
-        self._epochs += 1
-        self._epoch = (self._epochs & 0xFFFF).to_bytes(_EPOCH_SIZE)
         shared = self._random_bytes(_KEY_SIZE)
         self._aead = self._cipher.aead(shared)
         own = [self._random_bytes(_KEY_SIZE) for _ in range(members if members <= MAX_MACS else 0)]
         self._macs = [self._cipher.aead(key).encrypt for key in own]
         self._signer = None if own else Signer(self._random_bytes(_KEY_SIZE))
-        self.overhead = _EPOCH_SIZE + _TAG_SIZE + (_MAC_SIZE * len(own) or SIGNATURE_SIZE)
-        head = self._epoch, self._cipher.code, len(own)
+        self.overhead = _TAG_SIZE + (_MAC_SIZE * len(own) or SIGNATURE_SIZE)
+        head = self._cipher.code, len(own)
         if self._signer is not None:
             return [_KEYS.pack(*head, 0, shared, self._signer.public_bytes)] * members
         return [_KEYS.pack(*head, slot, shared, key) for slot, key in enumerate(own)]
 
     def seal(self, number: int, content: bytes) -> bytes:
-        """Return the record whose first datagram has this number."""
+        """Seal the content of the record whose first datagram has this number."""
         nonce = _NONCE.pack(_RECORD, number)
         sealed = self._aead.encrypt(nonce, content, None)
         if self._signer is None:
             proof = [mac(nonce, b"", sealed)[:_MAC_SIZE] for mac in self._macs]
         else:
             proof = [self._signer.sign(_PURPOSE, nonce + sha256(sealed).digest())]
-        return b"".join((self._epoch, sealed, *proof))
+        return b"".join((sealed, *proof))
 
     def prove_count(self, published: int) -> bytes:
         """Return the proof for the message count in a heartbeat."""
-        return self._epoch + self._aead.encrypt(_NONCE.pack(_HEARTBEAT, published), b"", None)
+        return self._aead.encrypt(_NONCE.pack(_HEARTBEAT, published), b"", None)
 
 
-class _Epoch:
-    """One member's keys for one epoch."""
+class Opener:
+    """One member's keys for one epoch. Raises ProtocolError or struct.error if they are invalid."""
 
     def __init__(self, keys: bytes) -> None:
-        self.name, code, macs, slot, shared, self._proof_key = _KEYS.unpack(keys)
+        code, macs, slot, shared, self._proof_key = _KEYS.unpack(keys)
         try:
-            self.aead = aead_by_code(code, shared)
+            self._aead = aead_by_code(code, shared)
             self._mac = aead_by_code(code, self._proof_key).encrypt if macs else None
         except OptionError as error:
             raise ProtocolError(f"a feed has an unknown cipher: {error}") from error
         self._proof_size, self._slot = _MAC_SIZE * macs or SIGNATURE_SIZE, _MAC_SIZE * slot
 
-    def open(self, number: int, record: bytes) -> bytes | None:
+    def open(self, number: int, record: memoryview) -> bytes | None:
+        """Return the content of a record, or None if the publisher did not send it."""
         end, nonce = len(record) - self._proof_size, _NONCE.pack(_RECORD, number)
-        if end < _EPOCH_SIZE + _TAG_SIZE:
+        if end < _TAG_SIZE:
             return None
-        sealed = memoryview(record)[_EPOCH_SIZE:end]
+        sealed = record[:end]
         if self._mac is not None:
             mac = record[end + self._slot : end + self._slot + _MAC_SIZE]
             is_proven = compare_digest(self._mac(nonce, b"", sealed)[:_MAC_SIZE], mac)
         else:
-            is_proven = is_signed(self._proof_key, record[end:], _PURPOSE, nonce + sha256(sealed).digest())
+            is_proven = is_signed(self._proof_key, bytes(record[end:]), _PURPOSE, nonce + sha256(sealed).digest())
         try:
-            return self.aead.decrypt(nonce, sealed, None) if is_proven else None
+            return self._aead.decrypt(nonce, sealed, None) if is_proven else None
         except InvalidTag:
             return None
 
-
-class Opener:
-    """A member's keys for one feed."""
-
-    def __init__(self) -> None:
-        self._epochs: deque[tuple[int, _Epoch]] = deque()
-        """The current epoch and later ones, each with the number of its first datagram."""
-
-    def add(self, first: int, keys: bytes) -> None:
-        """Add the keys that apply from a datagram on. Raises ProtocolError or struct.error if they are invalid."""
-        if len(self._epochs) >= _MAX_EPOCHS:
-            raise ProtocolError("a feed has too many keys")
-        self._epochs.append((first, _Epoch(keys)))
-
-    def advance(self, number: int, record: bytes) -> bool:
-        """Discard the keys that precede a record, and return whether its own have arrived."""
-        epochs = self._epochs
-        while len(epochs) > 1 and epochs[1][0] <= number:
-            epochs.popleft()
-        return record.startswith(epochs[0][1].name)
-
-    def open(self, number: int, record: bytes) -> bytes | None:
-        """Return the content of a record after `advance`, or None if the publisher did not send it."""
-        return self._epochs[0][1].open(number, record)
-
     def is_count_proven(self, published: int, proof: bytes) -> bool:
-        """Return whether the message count in a heartbeat is authentic. It may also be too old or too new to tell."""
-        epoch = self._epochs[-1][1]
-        tag = epoch.aead.encrypt(_NONCE.pack(_HEARTBEAT, published), b"", None)
-        return compare_digest(epoch.name + tag, proof)
+        """Return whether the message count in a heartbeat is authentic."""
+        return compare_digest(self._aead.encrypt(_NONCE.pack(_HEARTBEAT, published), b"", None), proof)

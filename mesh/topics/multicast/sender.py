@@ -22,7 +22,7 @@ from ..wire import WITH_LONG_NUMBER, Kind
 from . import wire
 from .member import Member
 from .send_queue import Entry, SendQueue
-from .wire import ASK, DATAGRAM, FIRST, HEARTBEAT, LAST, MAX_PIECES, MAX_WINDOW, PROBE, RECORD, Report
+from .wire import ASK, DATAGRAM, EPOCH_SIZE, FIRST, HEARTBEAT, LAST, MAX_PIECES, MAX_WINDOW, PROBE, RECORD, Report
 
 if TYPE_CHECKING:
     from .sealing import Sealer
@@ -81,6 +81,7 @@ class FeedSender:
         self._fenced: dict[Member, None] = {}
         """Members whose connections got frames after the last frame of the feed."""
         self._held: list[_Record] = []
+        self._epoch = bytes(EPOCH_SIZE)
         self._next = self._asked = self._announced = self._sent_at_tick = self._burst_start = 1
         """Datagram numbers: the next one, and what it was at the last request, heartbeat, tick and idle tick."""
         self._limit = self._ask_step = self._told_published = self._ask_until = 0
@@ -207,30 +208,26 @@ class FeedSender:
 
     def _start_epoch(self) -> None:
         """Start the members whose first frame is next, and change the keys."""
-        newcomers = []
+        started = self._started
         while self._waiting and self._waiting[0].first_frame == self.queue.taken:
-            newcomers.append(self._waiting.popleft())
-            newcomers[-1].start(self._next)
-        self._started += newcomers
+            started.append(self._waiting.popleft())
+            started[-1].start(self._next)
+        self._epoch = ((int.from_bytes(self._epoch) + 1) & 0xFFFF).to_bytes(EPOCH_SIZE)
         self._key_end, self._key_ticks = self._next + _KEY_DATAGRAMS, self._ticks + _KEY_TICKS
-        head = wire.KEY.pack(Kind.KEY, self._next, self.queue.completed)
-        if self._sealer is None:
-            for member in newcomers:
-                self._send_urgent(member, head)
-        else:
-            for member, keys in zip(self._started, self._sealer.rotate(len(self._started)), strict=True):
-                self._send_urgent(member, head + keys)
+        head = wire.KEY.pack(Kind.KEY, self._epoch, self._next, self.queue.completed)
+        keys = [b""] * len(started) if self._sealer is None else self._sealer.rotate(len(started))
+        for member, its_keys in zip(started, keys, strict=True):
+            self._send_urgent(member, head + its_keys)
         self._release()
 
     def _next_record(self) -> bytes:
         queue, sealer, first, taken = self.queue, self._sealer, self._next, self.queue.taken
         piece = self.size - DATAGRAM.size
-        room = MAX_PIECES * piece - RECORD.size - (0 if sealer is None else sealer.overhead)
+        room = MAX_PIECES * piece - EPOCH_SIZE - RECORD.size - (0 if sealer is None else sealer.overhead)
         newcomer = self._waiting[0].first_frame if self._waiting else None
         parts, entries = queue.take(room, queue.frames if newcomer is None else newcomer)
-        record = b"".join((RECORD.pack(queue.completed, queue.published - queue.completed), *parts))
-        if sealer is not None:
-            record = sealer.seal(first, record)
+        content = b"".join((RECORD.pack(queue.completed, queue.published - queue.completed), *parts))
+        record = self._epoch + (content if sealer is None else sealer.seal(first, content))
         self._next, self._told_published = first + -(-len(record) // piece), queue.published
         flags = LAST
         is_requested = taken < self._ask_until and entries
@@ -246,7 +243,7 @@ class FeedSender:
         self._wants_heartbeat, self._announced = False, self._next
         proof = self._sealer.prove_count(published) if self._sealer is not None and self._key_ticks else b""
         head = DATAGRAM.pack(self.feed, self._next, HEARTBEAT)
-        return head + wire.HEARTBEAT_BODY.pack(self._asked, published) + proof
+        return head + wire.HEARTBEAT_BODY.pack(self._asked, published, self._epoch) + proof
 
     # -- time
 

@@ -4,15 +4,15 @@
 
     datagrams
     data       feed(4) number(8) flags(1) piece                 a piece of a record
-    heartbeat  feed(4) number(8) flags(1) asked(8) published(8) proof    `number` is that of the next data datagram
+    heartbeat  feed(4) number(8) flags(1) asked(8) published(8) epoch(2) proof    `number`: the next data datagram
     probe      feed(4) number(8) flags(1) zeros                 as large as a data datagram can be
 
-    the content of a record
-    completed(8) waiting(4) bytes                               the bytes of all records form a stream of ZMTP frames
+    record     epoch(2) content                                 in a protected mesh, the content is sealed
+    content    completed(8) waiting(4) bytes                    the bytes of all records form a stream of ZMTP frames
 
     from the publisher, ahead of queued frames
     OFFER   48  member(4) feed(4) size(2)                       join the group; datagrams have up to `size` bytes
-    KEY     50  number(8) completed(8) keys                     keys from that datagram on; the first starts the feed
+    KEY     50  epoch(2) number(8) completed(8) keys            starts an epoch at that datagram; the first, the feed
     REPAIR  51  datagrams
     POLL    52                                                  requests a REPORT
 
@@ -56,12 +56,15 @@ MAX_AHEAD: Final = 8192
 FIRST, LAST, ASK, HEARTBEAT, PROBE = 1, 2, 4, 8, 16
 """Flags of a datagram: it begins a record, ends one, requests a report, or carries no data."""
 
+EPOCH_SIZE: Final = 2
+"""An epoch ends whenever the members change, so a former member stops at the first record that is not meant for it."""
+
 DATAGRAM = Struct("!IQB")
-HEARTBEAT_BODY = Struct("!QQ")
+HEARTBEAT_BODY = Struct("!QQ2s")
 RECORD = Struct("!QI")
 """Messages that are complete at the end of this record, and messages that were published but are not."""
 OFFER = Struct("!BIIH")
-KEY = Struct("!BQQ")
+KEY = Struct("!B2sQQ")
 MEMBER = Struct("!I")
 _REPORT = Struct("!BIBQQH")
 _GAP = Struct("!QH")

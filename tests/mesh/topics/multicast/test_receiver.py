@@ -22,7 +22,7 @@ INVALID = (ProtocolError, struct.error, IndexError, ValueError)
 def started_receiver():
     receiver = FeedReceiver(wire.OFFER.pack(Kind.OFFER, 1, 7, 1472))
     receiver.receive_datagrams(DATAGRAM.pack(7, 1, PROBE).ljust(1472, b"\0"))
-    receiver.receive_frame(wire.KEY.pack(Kind.KEY, 1, 0))
+    receiver.receive_frame(wire.KEY.pack(Kind.KEY, b"\0\1", 1, 0))
     return receiver
 
 
@@ -51,7 +51,7 @@ def test_forged_datagrams_neither_arrive_nor_cost_a_message(members, seed):
             head + b"\xff\xff an unknown epoch",
             DATAGRAM.pack(7, number, FIRST) + bytes(100),
             DATAGRAM.pack(7, number + 3, LAST) + bytes(100),
-            DATAGRAM.pack(7, number + 500, HEARTBEAT) + wire.HEARTBEAT_BODY.pack(number + 500, 1 << 40),
+            DATAGRAM.pack(7, number + 500, HEARTBEAT) + wire.HEARTBEAT_BODY.pack(number + 500, 1 << 40, b"\0\1"),
         ][seed]
     )
     feed.stream(6)
@@ -80,7 +80,7 @@ def test_a_forged_heartbeat_does_not_inflate_the_count_of_missed_messages():
     feed = Simulation(1).start()
     feed.stream(2)
     receiver = feed.subscribers[0].receiver
-    receiver.receive_datagrams(DATAGRAM.pack(7, 1, HEARTBEAT) + wire.HEARTBEAT_BODY.pack(1, 99) + b"\0\1" + bytes(16))
+    receiver.receive_datagrams(DATAGRAM.pack(7, 1, HEARTBEAT) + wire.HEARTBEAT_BODY.pack(1, 99, b"\0\1") + bytes(16))
     assert receiver.count_missing() == 0
 
 

@@ -13,16 +13,10 @@ from tests.mesh.topics.multicast.simulation import Simulation
 members = pytest.mark.parametrize("members", [2, MAX_MACS, MAX_MACS + 1])
 
 
-def opener(keys):
-    result = Opener()
-    result.add(1, keys)
-    return result
-
-
 @members
 def test_every_member_opens_a_record_at_its_number_only(members):
     sealer = Sealer(os.urandom)
-    openers = [*map(opener, sealer.rotate(members))]
+    openers = [*map(Opener, sealer.rotate(members))]
     record = sealer.seal(5, b"content")
     assert len(record) == len(b"content") + sealer.overhead
     assert {(one.open(5, record), one.open(6, record), one.open(5, record[:20])) for one in openers} == {
@@ -35,12 +29,12 @@ def test_a_member_cannot_forge_a_record_with_its_keys(members):
     sealer = Sealer(os.urandom)
     forger, *others = sealer.rotate(members)
     genuine, nonce = sealer.seal(5, b"genuine"), (5).to_bytes(12)
-    shared, own = (aead_by_code(forger[2], key) for key in (forger[5:37], forger[37:]))
+    shared, own = (aead_by_code(forger[0], key) for key in (forger[3:35], forger[35:]))
     assert shared.encrypt(nonce, b"genuine", None) in genuine
     sealed = shared.encrypt(nonce, b"forgery", None)
-    proof = genuine[2 + len(sealed) :]
+    proof = genuine[len(sealed) :]
     for attempt in (proof, own.encrypt(nonce, b"", sealed)[:8] * (len(proof) // 8)):
-        assert {opener(keys).open(5, genuine[:2] + sealed + attempt) for keys in others} == {None}
+        assert {Opener(keys).open(5, sealed + attempt) for keys in others} == {None}
 
 
 def test_datagrams_contain_no_clear_text():
@@ -60,7 +54,7 @@ def test_a_dismissed_member_cannot_read_what_is_sent_afterwards():
     revoked.socket += feed.sent[sent:]
     revoked.run(feed.now)
     assert len(revoked.delivered) == before < 10
-    assert not revoked.receiver._opener.open(*revoked.receiver._unopened_records()[0])
+    assert not revoked.receiver._epochs[-1].open(*revoked.receiver._unopened_records()[0])
 
 
 def test_a_new_member_gets_no_key_for_what_was_queued_before():

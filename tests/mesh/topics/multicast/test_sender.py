@@ -51,6 +51,16 @@ def test_one_copy_serves_all_members(members, loss, limit):
     assert len(feed.admitted) == members
 
 
+@pytest.mark.parametrize("is_protected", [False, True])
+def test_a_dismissed_member_takes_no_datagrams_that_overtake_its_dismissal(is_protected):
+    feed = Simulation(is_protected=is_protected).start()
+    feed.stream(3)
+    feed.subscribers[0].lag = 20
+    feed.dismiss(feed.subscribers[0])
+    feed.stream(3)
+    feed.finish()
+
+
 def test_a_loss_at_the_end_is_repaired_without_further_messages():
     feed = Simulation().start()
     feed.stream(3)
