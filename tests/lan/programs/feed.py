@@ -1,0 +1,131 @@
+"""A publisher or several subscribers of a busy topic, driven by JSON lines. Each line is answered with their state.
+
+Argument: a JSON object with `subscribers` (0 for the publisher), `latest`, and further arguments of the nodes.
+Credentials come from the environment.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import logging
+import os
+import signal
+import sys
+import time
+from contextlib import AsyncExitStack
+
+import covey
+
+MARKER = b"clear text of a frame"
+
+
+def payload(number, size):
+    return (f"{number} {time.monotonic()} ".encode() + MARKER).ljust(size, b".")
+
+
+async def requests():
+    while line := await asyncio.to_thread(sys.stdin.readline):
+        yield json.loads(line)
+
+
+class Publisher:
+    def __init__(self, node):
+        self.node, self.published, self.streaming = node, 0, None
+
+    async def publish(self, size, *, wait=False):
+        number, self.published = self.published, self.published + 1
+        await self.node.publish("cam/frames", payload(number, size), wait=wait)
+
+    async def stream(self, size, rate):
+        due = time.monotonic()
+        while True:
+            await self.publish(size)
+            due += 1 / rate
+            await asyncio.sleep(due - time.monotonic())
+
+    async def handle(self, request):
+        if "subscribers" in request:
+            await self.node.wait_subscribed("cam/frames", request["subscribers"], timeout=60)
+        if "stream" in request:
+            if self.streaming:
+                self.streaming.cancel()
+            self.streaming = request["stream"] and asyncio.create_task(self.stream(*request["stream"]))
+        for _ in range(request.get("burst", 0)):
+            await self.publish(request["size"], wait=request.get("wait", False))
+        if "last_words" in request:
+            await self.node.last_words("cam/state", request["last_words"])
+
+    def state(self, traffic):
+        counters = self.node.statistics()
+        return {
+            "published": self.published,
+            "multicast": counters.multicast_subscribers,
+            "reported": {one.topic: one.multicast_subscribers for one in traffic.topics()},
+            "dropped": counters.publish_dropped,
+            "errors": counters.unexpected_errors,
+        }
+
+
+async def publish(options):
+    async with covey.Node.from_environment("camera", **options) as node, node.traffic("cam/") as traffic:
+        publisher = Publisher(node)
+        async for request in requests():
+            await publisher.handle(request)
+            if request.get("then") == "kill":
+                await asyncio.sleep(0)
+                await asyncio.sleep(0)
+            print(json.dumps(publisher.state(traffic)), flush=True)
+            if request.get("then") == "kill":
+                os.kill(os.getpid(), signal.SIGKILL)
+            if request.get("then") == "exit":
+                break
+
+
+class Subscriber:
+    def __init__(self, node, subscription):
+        self.node, self.subscription = node, subscription
+        self.received, self.last, self.wrong, self.delay, self.last_words = 0, -1, 0, 0.0, None
+
+    async def read(self):
+        async for message in self.subscription:
+            if message.topic == "cam/state":
+                self.last_words = message.value
+                continue
+            number, sent, rest = message.data.split(b" ", 2)
+            is_intact = rest.rstrip(b".") == MARKER and message.sender.name == "camera"
+            self.wrong += not is_intact or int(number) <= self.last
+            self.received, self.last, self.delay = self.received + 1, int(number), time.monotonic() - float(sent)
+
+    def state(self):
+        counters = self.node.statistics()
+        return {
+            "received": self.received,
+            "last": self.last,
+            "wrong": self.wrong + counters.unexpected_errors,
+            "missed": self.subscription.missed,
+            "skipped": getattr(self.subscription, "skipped", 0),
+            "delay": self.delay,
+            "last_words": self.last_words,
+            "tampering": counters.offences.get("tampering", 0),
+        }
+
+
+async def subscribe(count, options):
+    latest = {"latest": True} if options.pop("latest", False) else {}
+    async with AsyncExitStack() as stack:
+        subscribers = []
+        for _ in range(count):
+            node = await stack.enter_async_context(covey.Node.from_environment("viewer", **options))
+            subscribers.append(Subscriber(node, await stack.enter_async_context(node.subscribe("cam/", **latest))))
+            stack.callback(asyncio.create_task(subscribers[-1].read()).cancel)
+        async for _ in requests():
+            print(json.dumps({"nodes": [one.state() for one in subscribers]}), flush=True)
+
+
+if __name__ == "__main__":
+    logging.basicConfig(format="%(created).2f %(name)s %(message)s")
+    logging.getLogger("covey.mesh.topics.multicast").setLevel(logging.DEBUG)
+    arguments = json.loads(sys.argv[1])
+    number = arguments.pop("subscribers")
+    asyncio.run(subscribe(number, arguments) if number else publish(arguments))

@@ -1,0 +1,245 @@
+"""Busy topics move to multicast between hosts, and back, without breaking a promise."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import signal
+import socket
+import sys
+from pathlib import Path
+
+import pytest
+
+from covey.mesh.topics.multicast.wire import DATAGRAM, FIRST, PORT
+from covey.security.secret import Secret
+from tests.lan.programs.feed import MARKER
+
+pytestmark = pytest.mark.lan
+
+PROGRAM = str(Path(__file__).parent / "programs/feed.py")
+STEADY = [3000, 50]
+"""Bytes in each message, and messages a second."""
+
+
+class Studio:
+    """A publisher on the first host, and programs with subscribers on the others."""
+
+    def __init__(self, network, secret):
+        self.network = network
+        self.camera_host, *self.hosts = network.hosts
+        self.environment = {"COVEY_SECRET_FILE": secret}
+        self.viewers = []
+        self.subscribers = 0
+
+    async def start(self, host, subscribers, env=None, **options):
+        argument = json.dumps({"subscribers": subscribers, **options})
+        program = await host.start([sys.executable, PROGRAM, argument], env=env or self.environment)
+        if subscribers:
+            self.viewers.append(program)
+            self.subscribers += subscribers
+        return program
+
+    async def stream(self, load=STEADY, env=None, **options):
+        self.camera = await self.start(self.camera_host, 0, env, **options)
+        await self.ask(subscribers=self.subscribers, stream=load)
+
+    async def ask(self, **request):
+        await self.camera.write_json(request)
+        return await self.camera.read_json()
+
+    async def states(self, viewers=None):
+        for one in viewers or self.viewers:
+            await one.write_json({})
+        return [state for one in viewers or self.viewers for state in (await one.read_json())["nodes"]]
+
+    async def wait(self, condition, viewers=None):
+        """Wait until a condition holds for each subscriber, and return their states."""
+        deadline = asyncio.get_running_loop().time() + 40
+        while not all(map(condition, states := await self.states(viewers))):
+            assert asyncio.get_running_loop().time() < deadline, (states, self.camera.errors())
+            await asyncio.sleep(0.05)
+        return states
+
+    async def wait_multicast(self, count):
+        deadline = asyncio.get_running_loop().time() + 40
+        while (state := await self.ask())["multicast"] != count:
+            assert asyncio.get_running_loop().time() < deadline, (state, self.camera.errors())
+            await asyncio.sleep(0.05)
+
+    async def wait_logged(self, text):
+        deadline = asyncio.get_running_loop().time() + 40
+        while text not in self.camera.errors():
+            assert asyncio.get_running_loop().time() < deadline, self.camera.errors()
+            await asyncio.sleep(0.05)
+
+    async def flow(self, messages=20, viewers=None):
+        """Wait until subscribers have got so many further messages."""
+        number = (await self.ask())["published"] + messages
+        return await self.wait(lambda one: one["last"] >= number, viewers)
+
+    async def settle(self, viewers=None, **last_request):
+        """Stop publishing, check that every message arrived or was counted, and return the numbers of missed ones."""
+        state = await self.ask(stream=None, **last_request)
+        published = state["published"]
+        states = await self.wait(lambda one: _accounted(one) >= published, viewers)
+        assert [(_accounted(one), one["wrong"]) for one in states] == [(published, 0)] * len(states)
+        assert state["errors"] == 0
+        assert "Traceback" not in "".join(one.errors() for one in (self.camera, *self.viewers))
+        return {one["missed"] for one in states}
+
+
+def _accounted(state):
+    return state["received"] + state["missed"] + state["skipped"]
+
+
+@pytest.fixture
+def studio(lan, tmp_path):
+    Secret.generate().save(tmp_path / "secret")
+    return Studio(lan(hosts=3), str(tmp_path / "secret"))
+
+
+def limit_speed(host, rate):
+    host.shell(f"tc qdisc add dev eth0 root tbf rate {rate} burst 32kb latency 50ms")
+
+
+def datagrams_in(capture):
+    """Return the group and the payload of each IPv4 datagram of a feed."""
+    udp = [one for one in capture.frames() if one[12:14] == b"\x08\0" and one[23] == socket.IPPROTO_UDP]
+    return [(socket.inet_ntoa(one[30:34]), one[42:]) for one in udp if one[36:38] == PORT.to_bytes(2)]
+
+
+async def test_a_busy_topic_survives_loss_a_cut_and_a_stall(studio):
+    many, single = studio.hosts
+    await studio.start(many, 3)
+    lone = await studio.start(single, 1)
+    await studio.stream()
+    await studio.wait_multicast(4)
+    with studio.network.capture() as capture:
+        await studio.flow()
+    assert sum(len(data) for _, data in datagrams_in(capture)) > 20 * STEADY[0]
+    assert MARKER not in capture
+    assert (await studio.ask())["reported"] == {"cam/frames": 4}
+
+    single.drop(10, match=f"udp dport {PORT}")
+    await studio.flow(40)
+    single.drop(100, match=f"udp dport {PORT}")
+    await studio.wait_logged("'viewer' at 10.77.0.3:")
+    await studio.wait_logged("by TCP: multicast no longer reaches it")
+    await studio.flow()
+    single.heal()
+    await studio.wait_multicast(4)
+
+    lone.send_signal(signal.SIGSTOP)
+    await studio.wait_multicast(3)
+    await studio.flow(viewers=studio.viewers[:1])
+    lone.send_signal(signal.SIGCONT)
+    await studio.wait_multicast(4)
+    assert await studio.settle() == {0}
+
+
+async def test_forged_and_replayed_datagrams_are_reported_and_cost_no_message(studio):
+    viewers, stranger = studio.hosts
+    await studio.start(viewers, 4)
+    await studio.stream([1000, 50])
+    await studio.wait_multicast(4)
+    with studio.network.capture() as capture:
+        await studio.flow(5)
+    group, recorded = next(one for one in datagrams_in(capture) if one[1][12] & FIRST)
+    feed, number, flags = DATAGRAM.unpack_from(recorded)
+    forged = [DATAGRAM.pack(feed, number + ahead, flags) + recorded[DATAGRAM.size :] for ahead in range(400)]
+
+    with stranger.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
+        for datagram in forged[:100]:
+            sock.sendto(datagram, (group, PORT))
+    before = min(one["tampering"] for one in await studio.wait(lambda one: one["tampering"] >= 100))
+    await studio.flow()
+    assert "forged" not in studio.camera.errors()
+
+    with studio.camera_host.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:  # The source address is right.
+        for datagram in forged:
+            sock.sendto(datagram, (group, PORT))
+    await studio.wait(lambda one: one["tampering"] > before)
+    await studio.wait_logged("it received forged datagrams")
+    await studio.flow()
+    assert await studio.settle() == {0}
+
+
+async def test_a_killed_publisher_leaves_a_count_of_the_gap_and_its_last_words(studio):
+    many, single = studio.hosts
+    await studio.start(many, 3)
+    await studio.start(single, 1)
+    await studio.stream()
+    await studio.wait_multicast(4)
+    await studio.flow()
+    await studio.settle()
+    single.drop(100, match=f"udp dport {PORT} udp length > 5000")
+    single.drop(100, match=f"udp dport {PORT} udp length 1480")
+    await studio.ask(burst=1, size=20_000)
+    missed = await studio.settle(burst=5, size=100, last_words="camera lost", then="kill")
+    assert min(missed) == 0
+    await studio.wait(lambda one: one["last_words"] == "camera lost")
+
+
+@pytest.mark.parametrize("wait", [False, True])
+async def test_a_publisher_that_leaves_on_a_slow_link_delivers_or_counts_everything(studio, wait):
+    await studio.start(studio.hosts[0], 4)
+    await studio.stream()
+    await studio.wait_multicast(4)
+    limit_speed(studio.camera_host, "100mbit")
+    missed = await studio.settle(burst=150 if wait else 600, size=100_000, wait=wait, then="exit")
+    assert (missed == {0}) == wait
+
+
+async def test_a_link_that_copies_have_filled_recovers_when_multicast_begins(studio):
+    viewers = studio.hosts[0]
+    limit_speed(studio.camera_host, "20mbit")
+    viewers.drop(100, match=f"udp dport {PORT}")
+    await studio.start(viewers, 4)
+    await studio.stream([150_000, 10])
+    await studio.wait(lambda one: one["delay"] > 2)
+    viewers.heal()
+    await studio.wait_multicast(4)
+    await studio.wait(lambda one: one["delay"] < 1)
+    assert min(await studio.settle()) > 0
+
+
+async def test_latest_subscriptions_share_a_feed_that_skips_what_the_link_cannot_carry(studio):
+    limit_speed(studio.camera_host, "20mbit")
+    await studio.start(studio.hosts[0], 4, latest=True)
+    await studio.stream([150_000, 50])
+    await studio.wait_multicast(4)
+    await studio.flow(100)
+    await studio.wait(lambda one: one["delay"] < 1 and one["skipped"] > 0)
+    assert await studio.settle() == {0}
+
+
+async def test_wifi_anywhere_on_the_link_keeps_topics_on_tcp_unless_overridden(studio):
+    viewers, laptop = studio.hosts
+    await studio.start(viewers, 4)
+    await studio.start(viewers, 1, multicast=False)
+    await studio.stream()
+    await studio.wait_multicast(4)
+    await studio.wait_logged("it has multicast turned off")
+
+    laptop.pretend_wireless()
+    await laptop.start([sys.executable, "-m", "covey", "agent", "--name", "laptop"], env=studio.environment)
+    await studio.wait_logged("'laptop' at 10.77.0.3 may use Wi-Fi")
+    await studio.wait_multicast(0)
+    await studio.flow()
+    assert await studio.settle(then="exit") == {0}
+
+    await studio.stream(env=studio.environment | {"COVEY_MULTICAST": "yes"})
+    await studio.wait_multicast(4)
+
+
+async def test_topics_go_by_multicast_over_ipv6_in_an_open_mesh(studio):
+    for host in studio.network.hosts:
+        host.shell("ip -4 addr flush dev eth0")
+    studio.environment = {"COVEY_TRUST": "open"}
+    await studio.start(studio.hosts[0], 4)
+    await studio.stream()
+    await studio.wait_multicast(4)
+    await studio.flow(80)
+    assert "[fe80:" in studio.camera.errors()
+    assert await studio.settle() == {0}
