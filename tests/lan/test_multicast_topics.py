@@ -13,7 +13,11 @@ import pytest
 
 from covey.mesh.topics.multicast.wire import DATAGRAM, FIRST, PORT
 from covey.security.secret import Secret
+from covey.security.trust.authority import REVOCATIONS_FILE
+from covey.security.trust.issuer import REVOCATIONS_TITLE
+from covey.security.trust.signing import enarmor
 from tests.lan.programs.feed import MARKER
+from tests.mesh.key_helpers import Club
 
 pytestmark = pytest.mark.lan
 
@@ -243,3 +247,23 @@ async def test_topics_go_by_multicast_over_ipv6_in_an_open_mesh(studio):
     await studio.flow(80)
     assert "[fe80:" in studio.camera.errors()
     assert await studio.settle() == {0}
+
+
+async def test_a_member_that_is_revoked_in_mid_stream_gets_nothing_more(studio, tmp_path):
+    club, (viewers, spy_host) = Club(tmp_path), studio.hosts
+    members = {name: club.member(name) for name in ("camera", "viewer", "spy")}
+    environments = {name: {"COVEY_AUTHORITY": str(tmp_path / name)} for name in members}
+    honest = await studio.start(viewers, 3, environments["viewer"])
+    spy = await studio.start(spy_host, 1, environments["spy"])
+    await studio.stream(env=environments["camera"])
+    await studio.wait_multicast(4)
+    await studio.flow()
+    # The spy does not learn that its connection was closed, so it keeps its socket and its keys.
+    spy_host.drop(100, match=f"udp dport != {PORT}", direction="in")
+    spy_host.drop(100, match="ip protocol tcp", direction="in")
+    (tmp_path / "camera" / REVOCATIONS_FILE).write_text(enarmor(REVOCATIONS_TITLE, club.revoke(members["spy"])))
+    await studio.wait_multicast(3)
+    revoked_at = (await studio.ask())["published"]
+    await studio.flow(viewers=[honest])
+    assert (await studio.states([spy]))[0]["last"] < revoked_at
+    assert await studio.settle([honest]) == {0}
