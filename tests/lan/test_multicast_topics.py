@@ -48,6 +48,9 @@ class Studio:
         self.camera = await self.start(self.camera_host, 0, env, **options)
         await self.ask(subscribers=self.subscribers, stream=load)
 
+    def logs(self):
+        return "".join(one.errors() for one in (self.camera, *self.viewers))
+
     async def ask(self, **request):
         await self.camera.write_json(request)
         return await self.camera.read_json()
@@ -61,20 +64,20 @@ class Studio:
         """Wait until a condition holds for each subscriber, and return their states."""
         deadline = asyncio.get_running_loop().time() + 40
         while not all(map(condition, states := await self.states(viewers))):
-            assert asyncio.get_running_loop().time() < deadline, (states, self.camera.errors())
+            assert asyncio.get_running_loop().time() < deadline, f"{states}\n{self.logs()}"
             await asyncio.sleep(0.05)
         return states
 
     async def wait_multicast(self, count):
         deadline = asyncio.get_running_loop().time() + 40
         while (state := await self.ask())["multicast"] != count:
-            assert asyncio.get_running_loop().time() < deadline, (state, self.camera.errors())
+            assert asyncio.get_running_loop().time() < deadline, self.logs()
             await asyncio.sleep(0.05)
 
     async def wait_logged(self, text):
         deadline = asyncio.get_running_loop().time() + 40
         while text not in self.camera.errors():
-            assert asyncio.get_running_loop().time() < deadline, self.camera.errors()
+            assert asyncio.get_running_loop().time() < deadline, self.logs()
             await asyncio.sleep(0.05)
 
     async def flow(self, messages=20, viewers=None):
@@ -89,7 +92,7 @@ class Studio:
         states = await self.wait(lambda one: _accounted(one) >= published, viewers)
         assert [(_accounted(one), one["wrong"]) for one in states] == [(published, 0)] * len(states)
         assert state["errors"] == 0
-        assert "Traceback" not in "".join(one.errors() for one in (self.camera, *self.viewers))
+        assert "Traceback" not in self.logs()
         return {one["missed"] for one in states}
 
 
@@ -259,8 +262,8 @@ async def test_a_member_that_is_revoked_in_mid_stream_gets_nothing_more(studio, 
     await studio.wait_multicast(4)
     await studio.flow()
     # The spy does not learn that its connection was closed, so it keeps its socket and its keys.
-    spy_host.drop(100, match=f"udp dport != {PORT}", direction="in")
-    spy_host.drop(100, match="ip protocol tcp", direction="in")
+    spy_host.drop(100, match=f"udp dport != {PORT}", direction="received")
+    spy_host.drop(100, match="ip protocol tcp", direction="received")
     (tmp_path / "camera" / REVOCATIONS_FILE).write_text(enarmor(REVOCATIONS_TITLE, club.revoke(members["spy"])))
     await studio.wait_multicast(3)
     revoked_at = (await studio.ask())["published"]

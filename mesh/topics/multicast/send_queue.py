@@ -65,6 +65,19 @@ class SendQueue:
         self.size += len(frame) - entry.size
         entry.frame, entry.size = frame, len(frame)
 
+    def discard(self, end: int) -> None:
+        """Drop the frames before number `end`, because nobody is left to get them."""
+        while self.taken < end:
+            self._buffers.clear()
+            self._pop()
+
+    def _pop(self) -> Entry:
+        entry = self._entries.popleft()
+        self.taken += 1
+        self.completed += entry.messages
+        self.size -= entry.size
+        return entry
+
     def take(self, room: int, end: int) -> tuple[list[bytes | memoryview], list[Entry]]:
         """Take up to `room` bytes of the frames before number `end`. Return them, and the entries that they complete."""
         entries, buffers = self._entries, self._buffers
@@ -81,9 +94,5 @@ class SendQueue:
             parts.append(part)
             room -= len(part)
             if not buffers:
-                entry = entries.popleft()
-                completed.append(entry)
-                self.taken += 1
-                self.completed += entry.messages
-                self.size -= entry.size
+                completed.append(self._pop())
         return parts, completed

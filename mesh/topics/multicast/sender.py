@@ -113,7 +113,15 @@ class FeedSender:
         if is_connected:
             self.output.extend(Output(member, rest, is_urgent=False) for rest in self._rest_for(member))
             self.output.append(Output(member, bytes((Kind.STOP,)), is_urgent=False))
+        if not self._started:
+            self.queue.discard(self._newcomer_frame)
         self._release()
+
+    @property
+    def _newcomer_frame(self) -> int:
+        """The number of the next frame at which a member starts, or else the end of the queue."""
+        first = self._waiting[0].first_frame if self._waiting else None
+        return self.queue.frames if first is None else first
 
     def _rest_for(self, member: Member) -> Iterator[Message]:
         if (first := member.first_frame) is None:
@@ -224,8 +232,7 @@ class FeedSender:
         queue, sealer, first, taken = self.queue, self._sealer, self._next, self.queue.taken
         piece = self.size - DATAGRAM.size
         room = MAX_PIECES * piece - EPOCH_SIZE - RECORD.size - (0 if sealer is None else sealer.overhead)
-        newcomer = self._waiting[0].first_frame if self._waiting else None
-        parts, entries = queue.take(room, queue.frames if newcomer is None else newcomer)
+        parts, entries = queue.take(room, self._newcomer_frame)
         content = b"".join((RECORD.pack(queue.completed, queue.published - queue.completed), *parts))
         record = self._epoch + (content if sealer is None else sealer.seal(first, content))
         self._next, self._told_published = first + -(-len(record) // piece), queue.published

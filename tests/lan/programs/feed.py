@@ -126,6 +126,7 @@ async def subscribe(count, options):
 if __name__ == "__main__":
     logging.basicConfig(format="%(created).2f %(name)s %(message)s")
     logging.getLogger("covey.mesh.topics.multicast").setLevel(logging.DEBUG)
+    logging.getLogger("covey.mesh.peers.directory").setLevel(logging.ERROR)  # The viewers share a name.
     arguments = json.loads(sys.argv[1])
     number = arguments.pop("subscribers")
     asyncio.run(subscribe(number, arguments) if number else publish(arguments))
