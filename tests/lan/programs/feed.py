@@ -45,6 +45,8 @@ class Publisher:
             await asyncio.sleep(due - time.monotonic())
 
     async def handle(self, request):
+        if self.streaming and self.streaming.done():
+            self.streaming.result()
         if "subscribers" in request:
             await self.node.wait_subscribed("cam/frames", request["subscribers"], timeout=60)
         if "stream" in request:
