@@ -12,10 +12,10 @@ from pathlib import Path
 
 from tests.lan import Lan, isolate
 
-from .mesh import Chaos
+from .mesh import Chaos, MulticastChaos
 
 
-async def run(seconds: float, seed: int, logs: Path | None) -> int:
+async def run(mesh: type[Chaos], seconds: float, seed: int, logs: Path | None) -> int:
     async with AsyncExitStack() as stack:
 
         def lan(hosts, subnet="10.77.0.0/24"):
@@ -26,7 +26,7 @@ async def run(seconds: float, seed: int, logs: Path | None) -> int:
             print(f"{time.time():.2f} {text}", flush=True)
 
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
-        chaos = Chaos(lan, folder, seed, (0.2, 1, 3, 8, 20), say)
+        chaos = mesh(lan, folder, seed, (0.2, 1, 3, 8, 20), say)
         await chaos.start()
         end = time.monotonic() + seconds
         while time.monotonic() < end:
@@ -51,6 +51,7 @@ if __name__ == "__main__":
     parser.add_argument("--seconds", type=float, default=180, help="how long to inject faults (default: 180)")
     parser.add_argument("--seed", type=int, default=1, help="decides the faults (default: 1)")
     parser.add_argument("--logs", type=Path, help="a folder for the logs of the programs")
+    parser.add_argument("--multicast", action="store_true", help="put all hosts on one link, and publish by multicast")
     options = parser.parse_args()
     isolate()
-    sys.exit(asyncio.run(run(options.seconds, options.seed, options.logs)))
+    sys.exit(asyncio.run(run(MulticastChaos if options.multicast else Chaos, options.seconds, options.seed, options.logs)))

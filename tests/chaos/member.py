@@ -41,6 +41,7 @@ class Member:
             "tick": self.tick,
             "latest": self.latest,
             "violations": self.violations,
+            "multicast": self.node.statistics().multicast_subscribers,
             "unexpected_errors": self.node.statistics().unexpected_errors,
         }
 

@@ -7,6 +7,11 @@ import pytest
 pytestmark = pytest.mark.integration
 
 
+@pytest.fixture
+def path(topic_path):
+    return topic_path
+
+
 def port(endpoint):
     return int(endpoint.rpartition(":")[2])
 
@@ -19,8 +24,9 @@ async def test_connections_take_the_named_path(mesh, path, firewall):
         await second.wait_subscribed("t", timeout=60)
         await second.publish("t", b"message")
         assert (await anext(messages)).value == b"message"
+        assert second.statistics().multicast_subscribers == (path == "multicast")
     ports = mesh.ports - {port(firewall.hub)}
-    if path == "direct":
+    if path in ("direct", "multicast"):
         assert {port(second.endpoint), second.topics_port} <= ports
     elif path == "called back":
         assert ports == {port(first.endpoint)}

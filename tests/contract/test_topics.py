@@ -14,6 +14,11 @@ from tests.waiting import until
 pytestmark = pytest.mark.integration
 
 
+@pytest.fixture
+def path(topic_path):
+    return topic_path
+
+
 @dataclass
 class Pose:
     x: float

@@ -48,9 +48,9 @@ class DatagramSender:
         """Datagrams that were dropped because the system refused them."""
         return self._output.refused
 
-    def send(self, data: bytes, segment: int) -> bool:
+    def send(self, data: bytes, segment: int, *, singly: bool = False) -> bool:
         """Send `data` in datagrams of `segment` bytes; return False if some must wait until `on_drained`."""
-        if self._output.send(data, segment):
+        if self._output.send(data, segment, singly=singly):
             return True
         self._wait()
         return False

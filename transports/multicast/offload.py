@@ -22,6 +22,7 @@ class OffloadedSender:
         self._data = b""
         self._segment = 0
         self._position = 0
+        self._is_singly = False
         self.refused = 0
         """Datagrams that the system refused."""
         self.is_queue_full = False
@@ -41,8 +42,12 @@ class OffloadedSender:
         """Datagrams that the kernel has not accepted yet."""
         return -(-(len(self._data) - self._position) // max(self._segment, 1))
 
-    def send(self, data: bytes, segment: int) -> bool:
-        """Send `data` in datagrams of `segment` bytes; return False if some of them must wait."""
+    def send(self, data: bytes, segment: int, *, singly: bool = False) -> bool:
+        """Send `data` in datagrams of `segment` bytes; return False if some of them must wait.
+
+        A queueing discipline may split a batch and drop part of it silently. It reports every drop if `singly` is set.
+        """
+        self._is_singly = singly
         self._data, self._segment, self._position = data, segment, 0
         return self.flush()
 
@@ -71,7 +76,7 @@ class OffloadedSender:
         if len(data) <= segment:
             self._sock.send(data)
             self._position = len(data)
-        elif self._batches and self._position == 0:
+        elif self._batches and self._position == 0 and not self._is_singly:
             send_run(self._sock, data, segment)
             self._position = len(data)
         else:

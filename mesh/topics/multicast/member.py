@@ -60,7 +60,7 @@ class Member:
         received, heard: as in its newest report.
         after: the frames of the feed for which its connection was last told to wait.
         holding: the ticks for which others have waited for it, less those for which they have not.
-        is_congested: whether its connection has a backlog. The owner updates this before each tick.
+        is_congested: whether its connection or the link has a backlog. The owner updates this before each tick.
         failure: set when it must leave the feed.
     """
 

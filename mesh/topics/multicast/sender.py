@@ -199,12 +199,12 @@ class FeedSender:
 
     # -- datagrams
 
-    def next_datagrams(self) -> bytes | None:
-        """Return the next datagrams to send, or None. All but the last have `size` bytes."""
+    def next_datagrams(self, *, has_room: bool = True) -> bytes | None:
+        """Return the next datagrams to send, or None. All but the last have `size` bytes. Data needs `has_room`."""
         if self._wants_probe:
             self._wants_probe = False
             return DATAGRAM.pack(self.feed, self._next, PROBE).ljust(self.size, b"\0")
-        if self.queue:
+        if self.queue and has_room:
             if self._next >= self._key_end or (self._waiting and self._waiting[0].first_frame == self.queue.taken):
                 self._start_epoch()
             if self._next + MAX_PIECES <= self._limit:

@@ -6,6 +6,7 @@ import asyncio
 import os
 from collections import deque
 from collections.abc import Callable, Sequence
+from math import inf
 from time import monotonic_ns
 
 from covey.errors import ResourceError
@@ -28,6 +29,9 @@ _MAX_FRAMES, _MAX_BYTES = 10_000, 256 << 20
 _MAX_RELIABLE_FRAMES, _MAX_RELIABLE_BYTES = 256, 4 << 20
 """What it queues before `wait=True` waits."""
 _CONGESTED_BYTES = 16 << 10
+_FULL_FOR, _CONTENDED_FOR = 0.2, 30.0
+"""Seconds for which the link counts as full after the socket has blocked, and as contended after a loss during that
+time. Such a loss may have happened in the interface's own queue, which reports it only for single datagrams."""
 
 
 class Membership:
@@ -117,7 +121,8 @@ class Feed:
         self._loop = asyncio.get_running_loop()
         self._timer: asyncio.TimerHandle | None = None
         self._is_scheduled = self._is_closed = self._is_waited_for = False
-        self._is_full = False
+        self._is_full = self._is_contended = False
+        self._blocked_at = self._contended_at = -inf
         self._overdraft = self._overdraft_since = 0
         """The weight of the `wait=True` messages that were let into a long queue, from which frame on."""
 
@@ -162,6 +167,8 @@ class Feed:
 
     def handle_report(self, membership: Membership, report: Report) -> None:
         """Handle a member's report."""
+        if report.gaps and (now := self._loop.time()) < self._blocked_at + _FULL_FOR:
+            self._is_contended, self._contended_at = True, now
         self.sender.handle_report(membership.member, report)
         if membership.member.failure is not None:
             self.dismiss(membership)
@@ -248,9 +255,10 @@ class Feed:
         if self._is_closed:
             return
         sender, socket, taken = self.sender, self._socket, self.sender.queue.taken
-        while not socket.is_blocked and (datagrams := sender.next_datagrams()) is not None:
-            if not socket.send(datagrams, sender.size):
-                self._shedder.is_link_full = True
+        shedder = self._shedder
+        while not socket.is_blocked and (datagrams := sender.next_datagrams(has_room=not shedder.has_priority)):
+            if not socket.send(datagrams, sender.size, singly=self._is_contended or shedder.has_backlogs):
+                shedder.is_link_full, self._blocked_at = True, self._loop.time()
         self.write_output()
         if self._timer is None and sender.needs_ticks:
             self._timer = self._loop.call_later(TICK, self._tick)
@@ -259,12 +267,14 @@ class Feed:
             self._on_room(self)
 
     def _tick(self) -> None:
-        self._timer = None
+        self._timer, now = None, self._loop.time()
+        self._is_contended &= now < self._contended_at + _CONTENDED_FOR
+        is_link_full = self._socket.is_blocked or now < self._blocked_at + _FULL_FOR
         for member in self.sender.lagging():
-            member.is_congested = _is_congested(self.memberships[member].pipe)
+            member.is_congested = is_link_full or _is_congested(self.memberships[member].pipe)
         for member in self.sender.tick():
             self.dismiss(self.memberships[member])
-        self._shedder.check(self.sender.queue, self._loop.time())
+        self._shedder.check(self.sender.queue, now)
         self._acknowledge()
         self.send()
 
@@ -279,4 +289,5 @@ class Feed:
 
 
 def _is_congested(pipe: Pipe) -> bool:
-    return pipe.unsent > 0 or (isinstance(pipe.link, StreamLink) and pipe.link.unacknowledged > _CONGESTED_BYTES)
+    link = pipe.link
+    return pipe.unsent > 0 or (isinstance(link, StreamLink) and (link.unacknowledged > _CONGESTED_BYTES or link.is_retransmitting))

@@ -36,7 +36,7 @@ _HEAVY_WRITE = 128 << 10
 _MIN_REMAINING = 2
 """Members with which a feed continues."""
 _MAX_FEEDS, _MAX_AUDIENCES = 16, 64
-_FIRST_RETRY, _MAX_RETRY, _FORGIVEN_AFTER = 1.0, 300.0, 60.0
+_FIRST_RETRY, _MAX_RETRY, _FORGIVEN_AFTER = 1.0, 60.0, 60.0
 """Seconds until a subscriber for which multicast failed is tried again. They double unless it worked for a while."""
 _LEAVING_GRACE = 0.1
 """Seconds for which a leaving node waits for the last reports, before it sends the rest over the connections."""

@@ -25,8 +25,9 @@ _MEASURE_FOR = 0.3
 """Seconds over which the speed of a connection is measured."""
 _MAX_DRAIN_TIME = 1.0
 """A backlog is dropped if it would take longer than this many seconds to send."""
-_MAX_AGE = 0.25
-"""While the unavoidable rest of such a backlog is being sent, the feed drops what has waited for this many seconds."""
+_MAX_AGE, _MAX_RECOVERY_TIME = 0.25, 10.0
+"""While the unavoidable rest of such a backlog is being sent, the feed drops what has waited for the first number of
+seconds. It does so at most for the second."""
 _SMALL_BACKLOG = 64 << 10
 
 
@@ -37,7 +38,13 @@ class _Backlog:
         self.member = member
         self.measured_at: float | None = None
         self.delivered = 0
-        self.is_shed = False
+        self.shed_until = 0.0
+
+
+def _unsent_bytes(pipe: Pipe) -> int:
+    if not isinstance(link := pipe.link, StreamLink):
+        return 0
+    return link.unacknowledged + sum(map(message_size, (*link.messages_in_flight, *pipe.outbox)))
 
 
 class Shedder:
@@ -49,6 +56,8 @@ class Shedder:
 
     Attributes:
         is_link_full: set by the feed when its socket blocks. Otherwise a backlog is due to a slow reader, and stays.
+        has_priority: whether the rest of most members' backlogs is being sent. The feed then waits, as they could not
+            use its messages yet.
     """
 
     def __init__(self, table: TopicTable, count_dropped: Callable[[Topic, Pipe, int], None]) -> None:
@@ -56,13 +65,19 @@ class Shedder:
         self._count_dropped = count_dropped
         self._members: dict[TopicSubscriber, Member] = {}
         self._backlogs: dict[TopicSubscriber, _Backlog] = {}
-        self.is_link_full = False
+        self.is_link_full = self.has_priority = False
+
+    @property
+    def has_backlogs(self) -> bool:
+        """Whether a connection may still compete with the feed for the link."""
+        return bool(self._backlogs)
 
     def watch(self, subscriber: TopicSubscriber, member: Member) -> None:
         """Add a subscriber that was just admitted."""
         self.is_link_full &= bool(self._backlogs)
         self._members[subscriber] = member
-        self._backlogs[subscriber] = _Backlog(member)
+        if subscriber.pipe is not None and _unsent_bytes(subscriber.pipe) >= _SMALL_BACKLOG:
+            self._backlogs[subscriber] = _Backlog(member)
 
     def forget(self, subscriber: TopicSubscriber) -> None:
         """Remove a subscriber that has left the feed."""
@@ -74,21 +89,22 @@ class Shedder:
         for subscriber, backlog in list(self._backlogs.items()):
             if backlog.measured_at is None or now >= backlog.measured_at + _MEASURE_FOR:
                 self._measure(subscriber, backlog, now)
-        if any(one.is_shed for one in self._backlogs.values()):
+        shed = sum(now < one.shed_until for one in self._backlogs.values())
+        self.has_priority = 2 * shed > len(self._members)
+        if shed:
             self._shed_feed(queue, now)
 
     def _measure(self, subscriber: TopicSubscriber, backlog: _Backlog, now: float) -> None:
         pipe = subscriber.pipe
         if pipe is None or not isinstance(link := pipe.link, StreamLink):
             return
-        left = link.unacknowledged + sum(map(message_size, (*link.messages_in_flight, *pipe.outbox)))
-        delivered = link.sent - link.unacknowledged
-        if left < _SMALL_BACKLOG:
+        left, delivered = _unsent_bytes(pipe), link.sent - link.unacknowledged
+        if left < _SMALL_BACKLOG or 0 < backlog.shed_until < now:
             del self._backlogs[subscriber]
-        elif backlog.measured_at is not None and self.is_link_full and not backlog.is_shed:
+        elif backlog.measured_at is not None and self.is_link_full and not backlog.shed_until:
             speed = (delivered - backlog.delivered) / (now - backlog.measured_at)
             if left > speed * _MAX_DRAIN_TIME and not backlog.member.is_silent:
-                backlog.is_shed = True
+                backlog.shed_until = now + _MAX_RECOVERY_TIME
                 pipe.replace_queued([self._shed(frame, subscriber, pipe) for frame in pipe.outbox])
         backlog.measured_at, backlog.delivered = now, delivered
 
