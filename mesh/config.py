@@ -69,6 +69,7 @@ class NodeOptions(TypedDict, total=False):
     etcd: EtcdStore | str | Sequence[str] | None
     media: Sequence[Medium] | None
     relay: bool | None
+    multicast: bool | None
 
 
 class Discover(Value):
@@ -130,6 +131,8 @@ class NodeConfig(Value):
     """None to use those in `discover`."""
     relay: bool = True
     """Whether connections may go through hubs, and whether this node relays for others if it is a hub."""
+    multicast: bool | None = None
+    """Whether busy topics may go by multicast; None for links without Wi-Fi."""
     test_port: int = 0
     """The UDP port of beacons in a network of `covey.testing`; 0 elsewhere."""
 

@@ -52,6 +52,7 @@ VARIABLES: Final = {
     "gossip_connect": "COVEY_GOSSIP_CONNECT",
     "relay": "COVEY_RELAY",
     "etcd": "COVEY_ETCD",
+    "multicast": "COVEY_MULTICAST",
 }
 """The environment variable for each setting."""
 ETCD_VARIABLES: Final = {
@@ -87,6 +88,7 @@ class MeshOptions(Value):
     gossip_connect: tuple[str, ...] = ()
     etcd: EtcdStore | None = None
     relay: bool = True
+    multicast: bool | None = None
     name_is_given: bool = True
     """If false, the name in the node's certificate takes precedence."""
     mesh_is_given: bool = True
@@ -106,6 +108,7 @@ class MeshOptions(Value):
             "gossip_connect": self.gossip_connect,
             "etcd": self.etcd,
             "relay": self.relay,
+            "multicast": self.multicast,
         }
 
 
@@ -134,7 +137,8 @@ def read_options(given: Mapping[str, Any], passphrase: Callable[[str], bytes] | 
         gossip_bind=_setting(given, "gossip_bind"),
         gossip_connect=_list_setting(given, "gossip_connect"),
         etcd=_read_etcd(given),
-        relay=_read_relay(given),
+        relay=_switch_setting(given, "relay") is not False,
+        multicast=read_multicast(given.get("multicast")),
         name_is_given=bool(given.get("name")),
         mesh_is_given=named_mesh is not None,
     )
@@ -219,13 +223,20 @@ def _list_setting(given: Mapping[str, Any], key: str) -> tuple[Any, ...]:
     return tuple(os.environ.get(VARIABLES[key], "").split()) if value is None else as_tuple(value)
 
 
-def _read_relay(given: Mapping[str, Any]) -> bool:
-    if given.get("relay") is not None:
-        return bool(given["relay"])
-    text = os.environ.get(VARIABLES["relay"], "").strip().lower() or "yes"
-    if text not in _TRUE + _FALSE:
-        raise OptionError("relay", f"{VARIABLES['relay']} must be yes or no; got {text!r}")
-    return text in _TRUE
+def _switch_setting(given: Mapping[str, Any], key: str) -> bool | None:
+    if given.get(key) is not None:
+        return bool(given[key])
+    text = os.environ.get(VARIABLES[key], "").strip().lower()
+    if text and text not in _TRUE + _FALSE:
+        raise OptionError(key, f"{VARIABLES[key]} must be yes or no; got {text!r}")
+    return text in _TRUE if text else None
+
+
+def read_multicast(given: object) -> bool | None:
+    """Return the `multicast` setting. Its variable also applies to `Node` itself, because it protects the network."""
+    if given not in (None, False, True):
+        raise OptionError("multicast", f"must be True, False or None; got {given!r}")
+    return _switch_setting({"multicast": given}, "multicast")
 
 
 def _read_etcd(given: Mapping[str, Any]) -> EtcdStore | None:
@@ -258,7 +269,12 @@ def arguments_from_environment(name: str | None, arguments: Mapping[str, Any]) -
     mode = given.pop("trust") if isinstance(given.get("trust"), str) else None
     has_credentials = "secret" in given or "trust" in given
     settings = {key: given.pop(key, None) for key in ("mesh", "seeds", "etcd")}
-    settings |= {"name": name, "mode": "open" if has_credentials else mode, "relay": given.get("relay")}
+    settings |= {
+        "name": name,
+        "mode": "open" if has_credentials else mode,
+        "relay": given.get("relay"),
+        "multicast": given.get("multicast"),
+    }
     found = read_options(settings).node_arguments()
     if has_credentials:
         del found["trust"]

@@ -18,6 +18,8 @@ HEADER_HOST = "X-COVEY-HOST"
 """HELLO header: the sender stands for its machine in the catalog, and this is the machine's host name."""
 HEADER_ADDRESS = "X-COVEY-ADDRESS"
 """HELLO header: the machine's IP address, for peers that know only its link-local or loopback address."""
+HEADER_WIFI = "X-COVEY-WIFI"
+"""Announcement and HELLO header: the sender's addresses on Wi-Fi, separated by spaces."""
 
 MAX_FRAME_SIZE = 256 << 20
 """Maximum frame size in bytes. A node closes a connection that sends a larger frame."""

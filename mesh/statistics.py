@@ -62,3 +62,5 @@ class NodeStatistics(Value):
     """When this node's certificate expires, in Unix seconds; 0 without an authority."""
     certificate_renewal: int = 0
     """When the certificate enters the last tenth of its lifetime and should be renewed."""
+    multicast_subscribers: int = 0
+    """Subscribers that get topics of this node by multicast at present."""

@@ -306,6 +306,31 @@ class Pipe:
         self.outbox.appendleft(message)
         self._dequeued -= 1
 
+    def write_ahead(self, message: Message, *, behind: int) -> int:
+        """Queue a message ahead of the others, but behind an earlier one. Return its own position.
+
+        Args:
+            message: it is not counted as large.
+            behind: the position of the earlier message: the value of `sent` once that has left the outbox.
+        """
+        index = max(0, behind - self.sent)
+        position = self.sent + min(index, len(self.outbox)) + 1
+        if index >= len(self.outbox):
+            self.write(message)
+        else:
+            self.outbox.insert(index, message)
+            self._dequeued -= 1
+        return position
+
+    def replace_queued(self, messages: list[Message]) -> None:
+        """Replace the messages in the outbox with as many others."""
+        self.outbox.clear()
+        self.outbox.extend(messages)
+        self._large.clear()
+        self._large_bytes = 0
+        self._count_large(messages)
+        self.flush()
+
     def write_many(self, messages: list[Message], *, has_large: bool = False) -> None:
         """Queue messages and flush, unless a flush is scheduled. There must be room for them.
 

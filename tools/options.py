@@ -28,7 +28,7 @@ __all__ = [
 ]
 
 _SECTIONS: Final = {
-    "Mesh": ("mesh", "interfaces", "name"),
+    "Mesh": ("mesh", "interfaces", "name", "multicast"),
     "Security": (
         "mode",
         "secret_file",
@@ -89,6 +89,12 @@ _MESH_OPTIONS: Final[tuple[Callable[[Command], Command], ...]] = (
     _setting("--mesh", help=f"Name of the mesh. Default: {DEFAULT_MESH}."),
     _setting("--interface", "interfaces", **_INTERFACE),
     click.option("--name", metavar="NAME", help="Name of this node. Default: host name and process id."),
+    _setting(
+        "--multicast/--no-multicast",
+        default=None,
+        help="Send a busy topic once for all its subscribers on a link. Default: from four subscribers on, unless a"
+        " member on that link uses Wi-Fi.",
+    ),
     _setting(
         "--trust",
         "mode",

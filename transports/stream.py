@@ -102,6 +102,14 @@ class StreamLink(StreamSender):
         self._process_handshake_events()
 
     @property
+    def local_host(self) -> str:
+        """The IP address of this end, with the zone's index if it is link-local; empty if it has none."""
+        if self._closed or self._sock.family not in (socket.AF_INET, socket.AF_INET6):
+            return ""
+        host, _, *rest = self._sock.getsockname()
+        return f"{host.partition('%')[0]}%{rest[1]}" if rest and rest[1] else str(host)
+
+    @property
     def is_receiving(self) -> bool:
         """Whether a partial message has arrived."""
         return isinstance(self._core, Connection) and self._core.buffered > 0

@@ -1,4 +1,4 @@
-"""Keeps a node's ports open on the current addresses of its configured interfaces."""
+"""Follows the machine's interfaces, and keeps a node's ports open on the addresses of the configured ones."""
 
 from __future__ import annotations
 
@@ -13,12 +13,22 @@ _DELAY = 1.0
 
 
 class AddressWatch:
-    """Binds `ports` to each new address of `interfaces` and then calls `on_new_address`, until `stop`."""
+    """Binds `ports` to each new address of `interfaces` and then calls `on_new_address`, until `stop`.
 
-    def __init__(self, ports: Ports, interfaces: Sequence[str], on_new_address: Callable[[], None]) -> None:
+    `on_change` is called after every change of any interface.
+    """
+
+    def __init__(
+        self,
+        ports: Ports,
+        interfaces: Sequence[str],
+        on_new_address: Callable[[], None],
+        on_change: Callable[[], None],
+    ) -> None:
         self._ports = ports
         self._interfaces = interfaces
         self._on_new_address = on_new_address
+        self._on_change = on_change
         self._cleanup = ExitStack()
         self._schedule(self._start)
 
@@ -42,8 +52,9 @@ class AddressWatch:
         self._update()  # An address may have changed since the node started.
 
     def _update(self) -> None:
+        self._on_change()
         try:
-            has_new = self._ports.update_addresses(self._interfaces)
+            has_new = bool(self._interfaces) and self._ports.update_addresses(self._interfaces)
         except (OSError, MemoryError):  # The process is out of file descriptors or memory.
             self._schedule(self._update)
             return

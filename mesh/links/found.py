@@ -212,6 +212,8 @@ class FoundNodes(AnnouncementListener):
         if (record := table.records.get(uuid)) is not None:
             record.place = where
             table.detector.advertised(record, advertisement, now)
+            if not partial:
+                links.wifi.update(record, advertisement.headers)
         links.process_actions()
         return True
 
@@ -285,6 +287,8 @@ class FoundNodes(AnnouncementListener):
             return
         if advertisement is not None:
             record.has_no_subscriptions = advertisement.has_no_subscriptions
+            if not partial:
+                links.wifi.update(record, advertisement.headers)
             if not advertisement.is_silent:
                 links.publishers.not_silent(uuid)
             if not record.is_connected:

@@ -16,6 +16,7 @@ from ..peer import Peer
 from ..zre.identity import TIPC, OwnNode, is_reachable
 from .addresses import OwnAddresses
 from .ports import Ports
+from .wifi import wifi_headers
 
 _log = logging.getLogger(__name__)
 
@@ -41,7 +42,7 @@ def own_node(
         peer = find_peer(uuid)
         return None if peer is None else peer.endpoint
 
-    headers = dict(config.discover.announced(config.headers))
+    headers = {**config.discover.announced(config.headers), **wifi_headers()}
     if config.trust is not None:
         headers[HEADER_KEY] = config.trust.keys.public
     return OwnNode(

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import socket
 import time
-from collections.abc import Awaitable, Callable, Collection
+from collections.abc import Awaitable, Callable, Collection, Iterable
 from typing import TYPE_CHECKING
 from uuid import UUID
 
@@ -35,6 +35,7 @@ class NodeTopicHost(TopicHost):
         entered_at: returns when the node entered the mesh.
         wait_for_discovery: waits until a new node has found its peers.
         service_counters: returns the counters of the node's services.
+        on_tampering: called with the source and a description of forged traffic.
     """
 
     def __init__(
@@ -46,6 +47,7 @@ class NodeTopicHost(TopicHost):
         entered_at: Callable[[], float],
         wait_for_discovery: Callable[[], Awaitable[None]],
         service_counters: Callable[[], list[ServiceCounters]],
+        on_tampering: Callable[[str, str], None],
     ) -> None:
         super().__init__(config.uuid)
         self._config = config
@@ -54,6 +56,9 @@ class NodeTopicHost(TopicHost):
         self._entered_at = entered_at
         self._wait_for_discovery = wait_for_discovery
         self._service_counters = service_counters
+        self._on_tampering = on_tampering
+        self.multicast = config.multicast
+        self.is_protected = config.trust is not None
 
     # ruff: noqa: D102
 
@@ -96,6 +101,16 @@ class NodeTopicHost(TopicHost):
     def on_connection_event(self, event: SocketEvent) -> None:
         if (on_event := self._links.outgoing.on_event) is not None:
             on_event(event)
+
+    def peer_name(self, uuid: bytes) -> str:
+        record = self._links.table.records.get(UUID(bytes=uuid)) if len(uuid) == 16 else None
+        return uuid.hex() if record is None else record.name
+
+    def wifi_members(self) -> Iterable[tuple[str, str]]:
+        return self._links.wifi.addresses()
+
+    def on_forged_datagram(self, source: str) -> None:
+        self._on_tampering(source, "a forged datagram in a multicast topic")
 
     def node_counters(self) -> NodeCounters:
         sent = self._links.outgoing.sent()

@@ -1,7 +1,8 @@
 """Publish/subscribe between the nodes of a mesh, without a broker.
 
 `manager.Topics` is the entry point. It owns `publishing/` (one socket that serves all subscribers), `subscribing/` (one
-connection to each publisher) and `storage/` (keepers). `wire.py` lists the frames.
+connection to each publisher) and `storage/` (keepers). `wire.py` lists the frames. Busy topics may take a second way
+to their subscribers, `multicast/`, which changes nothing of what follows.
 
 The delivery protocol
 ---------------------

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import socket
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 from typing import TYPE_CHECKING, Annotated
 from uuid import UUID
 
@@ -50,7 +50,14 @@ class TopicHost:
 
     Args:
         uuid: identifies the node to publishers and subscribers.
+
+    Attributes:
+        multicast: the node's option of that name.
+        is_protected: whether its traffic must be encrypted.
     """
+
+    multicast: bool | None = False
+    is_protected = False
 
     def __init__(self, uuid: UUID | None = None) -> None:
         self.uuid = uuid or UUID(int=0)
@@ -93,6 +100,17 @@ class TopicHost:
 
     def on_connection_event(self, event: SocketEvent) -> None:
         """Handle an event of a connection to a publisher."""
+
+    def peer_name(self, uuid: bytes) -> str:
+        """Return the name of a peer for the log."""
+        return uuid.hex()
+
+    def wifi_members(self) -> Iterable[tuple[str, str]]:
+        """Return the addresses at which peers use Wi-Fi, each as the peer's name and the address."""
+        return ()
+
+    def on_forged_datagram(self, source: str) -> None:
+        """Report a datagram of a multicast feed that its publisher did not send."""
 
     def node_counters(self) -> NodeCounters:
         """Return the node's counters for traffic reports."""

@@ -55,6 +55,7 @@ class TopicCounters(NamedTuple):
     publish_dropped: int
     received: int
     received_dropped: int
+    multicast_subscribers: int
 
 
 class Topics:
@@ -96,6 +97,7 @@ class Topics:
             access,
             tombstones,
             self._node_counters,
+            host=host,
             security=security,
             sndhwm=_SUBSCRIBER_QUEUE_LENGTH,
             maxmsgsize=_MAX_REQUEST_BYTES,
@@ -357,8 +359,9 @@ class Topics:
         """Return the numbers of messages so far."""
         table, reader = self.publisher.table, self._reader
         dropped = self.publisher.statistics().dropped
+        by_multicast = 0 if table.writer.multicast is None else table.writer.multicast.subscriber_count()
         return TopicCounters(
-            table.published, table.writer.copies, dropped, reader.received(), reader.dropped()
+            table.published, table.writer.copies, dropped, reader.received(), reader.dropped(), by_multicast
         )
 
     def _node_counters(self) -> NodeCounters:

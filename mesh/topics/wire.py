@@ -2,6 +2,7 @@
 
 Both ends announce these frames in their handshake (`PROPERTY`). Other subscribers, such as libzmq, subscribe to
 prefixes and get each message as two frames, topic and data. Frames marked * require `ACKS_PROPERTY` at both ends.
+Kinds from 48 on belong to multicast (`multicast/wire.py`).
 
 ::
 
@@ -77,6 +78,8 @@ FLAGS_PROPERTY: Final = "X-Covey-Topic-Flags"
 """Handshake property of subscribers that understand the flags in the encoding byte (`properties.py`)."""
 ACKS_PROPERTY: Final = "X-Covey-Topic-Acks"
 """Handshake property of nodes that support acknowledgements, per-subscription backpressure and conflation."""
+MULTICAST_PROPERTY: Final = "X-Covey-Multicast"
+"""Handshake property of subscribers that accept the offer of a multicast feed."""
 MAX_SUBSCRIPTIONS: Final = 10_000
 MAX_WATCHES: Final = 100
 MAX_TOTAL_PATTERN_BYTES: Final = 64 << 20
@@ -133,6 +136,16 @@ class Kind(enum.IntEnum):
     END = 36
     OVERTAKEN = 37
     GAP = 38
+    OFFER = 48
+    REPORT = 49
+    KEY = 50
+    REPAIR = 51
+    POLL = 52
+    AFTER = 53
+    GO = 54
+    FENCE = 55
+    REST = 56
+    STOP = 57
 
 
 HEAD = Struct("!BH")

@@ -51,7 +51,13 @@ if __name__ == "__main__":
     parser.add_argument("--seconds", type=float, default=180, help="how long to inject faults (default: 180)")
     parser.add_argument("--seed", type=int, default=1, help="decides the faults (default: 1)")
     parser.add_argument("--logs", type=Path, help="a folder for the logs of the programs")
-    parser.add_argument("--multicast", action="store_true", help="put all hosts on one link, and publish by multicast")
+    parser.add_argument(
+        "--multicast", action="store_true", help="put all hosts on one link, and publish by multicast"
+    )
     options = parser.parse_args()
     isolate()
-    sys.exit(asyncio.run(run(MulticastChaos if options.multicast else Chaos, options.seconds, options.seed, options.logs)))
+    sys.exit(
+        asyncio.run(
+            run(MulticastChaos if options.multicast else Chaos, options.seconds, options.seed, options.logs)
+        )
+    )

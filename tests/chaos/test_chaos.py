@@ -14,7 +14,9 @@ pytestmark = pytest.mark.lan
     ("mesh", "rounds"),
     [
         pytest.param(Chaos, (("kill", "stop", "cut"), ("move", "readdress"), ("forget", "kill")), id="NAT"),
-        pytest.param(MulticastChaos, (("lose", "block", "stop"), ("cut", "lose"), ("kill", "move")), id="multicast"),
+        pytest.param(
+            MulticastChaos, (("lose", "block", "stop"), ("cut", "lose"), ("kill", "move")), id="multicast"
+        ),
     ],
 )
 async def test_the_mesh_keeps_its_promises_and_recovers_from_every_kind_of_fault(lan, tmp_path, mesh, rounds):

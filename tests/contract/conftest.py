@@ -10,8 +10,8 @@ from contextlib import AsyncExitStack, suppress
 import pytest
 
 import covey
-from tests.contract.apis import APIS
 from covey.system.interfaces import interface_addresses
+from tests.contract.apis import APIS
 from tests.mesh.paths import PATHS, firewall, path
 from tests.waiting import until
 

@@ -70,7 +70,7 @@ class Studio:
 
     async def wait_multicast(self, count):
         deadline = asyncio.get_running_loop().time() + 40
-        while (state := await self.ask())["multicast"] != count:
+        while (await self.ask())["multicast"] != count:
             assert asyncio.get_running_loop().time() < deadline, self.logs()
             await asyncio.sleep(0.05)
 
@@ -264,7 +264,9 @@ async def test_a_member_that_is_revoked_in_mid_stream_gets_nothing_more(studio, 
     # The spy does not learn that its connection was closed, so it keeps its socket and its keys.
     spy_host.drop(100, match=f"udp dport != {PORT}", direction="received")
     spy_host.drop(100, match="ip protocol tcp", direction="received")
-    (tmp_path / "camera" / REVOCATIONS_FILE).write_text(enarmor(REVOCATIONS_TITLE, club.revoke(members["spy"])))
+    (tmp_path / "camera" / REVOCATIONS_FILE).write_text(
+        enarmor(REVOCATIONS_TITLE, club.revoke(members["spy"]))
+    )
     await studio.wait_multicast(3)
     revoked_at = (await studio.ask())["published"]
     await studio.flow(viewers=[honest])

@@ -50,7 +50,9 @@ class Firewall:
 
     def allows(self, address: Any) -> bool:
         """Whether a stream connection to an address may be made."""
-        return self.path in ("direct", "multicast") or (isinstance(address, tuple) and address[1] in self.open_ports)
+        return self.path in ("direct", "multicast") or (
+            isinstance(address, tuple) and address[1] in self.open_ports
+        )
 
 
 @pytest.fixture(params=PATHS)

@@ -158,7 +158,9 @@ class Member:
             self._deaf = self._deaf + 1 if self.heard < asked else 0
             self._stuck = self._stuck + 1 if self.received < asked else 0
             is_catching_up = self.is_congested and self.heard >= asked
-            self.holding = self.holding + 1 if holds_others and not is_catching_up else max(0, self.holding - 1)
+            self.holding = (
+                self.holding + 1 if holds_others and not is_catching_up else max(0, self.holding - 1)
+            )
         if self._stuck > (_MAX_STUCK_CONGESTED if self.is_congested else _MAX_STUCK):
             self.failure = Failure.STUCK
         elif self.holding > _MAX_HOLDING:

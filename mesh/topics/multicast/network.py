@@ -36,7 +36,9 @@ def peer_host(pipe: Pipe) -> str:
 
 def _contains(interface: Interface, host: str) -> bool:
     address = _parse(host)
-    return address is not None and address in ip_network((interface.address, interface.prefix_length), strict=False)
+    return address is not None and address in ip_network(
+        (interface.address, interface.prefix_length), strict=False
+    )
 
 
 def shared_link(pipe: Pipe, interfaces: Sequence[Interface]) -> Interface | None:
@@ -52,7 +54,9 @@ def shared_link(pipe: Pipe, interfaces: Sequence[Interface]) -> Interface | None
     return None
 
 
-def wifi_objection(link: Interface, interfaces: Sequence[Interface], members: Iterable[tuple[str, str]]) -> str:
+def wifi_objection(
+    link: Interface, interfaces: Sequence[Interface], members: Iterable[tuple[str, str]]
+) -> str:
     """Return why multicast on a link could saturate Wi-Fi; empty if nothing suggests that.
 
     Args:
@@ -62,7 +66,9 @@ def wifi_objection(link: Interface, interfaces: Sequence[Interface], members: It
             zone in which this node reaches it.
     """
     if (is_wifi := is_wireless(link)) is not False:
-        return f"{link.name} is Wi-Fi" if is_wifi else f"the system does not tell whether {link.name} is Wi-Fi"
+        return (
+            f"{link.name} is Wi-Fi" if is_wifi else f"the system does not tell whether {link.name} is Wi-Fi"
+        )
     networks = [one for one in interfaces if one.index == link.index]
     for name, address in members:
         zone = address.partition("%")[2]

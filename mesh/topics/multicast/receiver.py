@@ -21,7 +21,20 @@ from covey.transports.zmtp.frames import Message
 from ..wire import WITH_LONG_NUMBER, Kind, published_in
 from . import wire
 from .merger import HIGH_WATER_MARK, Merger
-from .wire import ASK, DATAGRAM, EPOCH_SIZE, FIRST, HEARTBEAT, LAST, MAX_AHEAD, MAX_PIECES, PROBE, RECORD, Report, Status
+from .wire import (
+    ASK,
+    DATAGRAM,
+    EPOCH_SIZE,
+    FIRST,
+    HEARTBEAT,
+    LAST,
+    MAX_AHEAD,
+    MAX_PIECES,
+    PROBE,
+    RECORD,
+    Report,
+    Status,
+)
 
 if TYPE_CHECKING:
     from .sealing import Opener
@@ -129,9 +142,7 @@ class FeedReceiver:
         head = frame if isinstance(frame, bytes) else frame[0]
         kind = head[0]
         if kind == Kind.REPAIR:
-            if self.is_listening and self._next:
-                for at in range(1, len(head), self._size):
-                    self._store(DATAGRAM.unpack_from(head, at)[1], head[at : at + self._size])
+            self._handle_repair(head)
         elif kind == Kind.KEY:
             self._handle_key(head)
         elif kind == Kind.POLL:
@@ -148,6 +159,11 @@ class FeedReceiver:
             self._merger.add_direct(frame)
             if self._merger.direct_bytes > HIGH_WATER_MARK:
                 self.leave(Status.OVERFLOW)
+
+    def _handle_repair(self, frame: bytes) -> None:
+        if self._next:
+            for at in range(1, len(frame), self._size):
+                self._store(DATAGRAM.unpack_from(frame, at)[1], frame[at : at + self._size])
 
     def _handle_key(self, frame: bytes) -> None:
         (_, epoch, first, completed), keys = wire.KEY.unpack_from(frame), frame[wire.KEY.size :]
@@ -201,7 +217,12 @@ class FeedReceiver:
         """Take consecutive datagrams of one record in one step, if they are the next ones. Return whether they were."""
         full, first = (len(data) - 1) // size, self._next
         last_at, end = full * size, first + full + 1
-        if size != self._size or first != self._heard or len(data) - last_at < _HEADER or not self._has_room(end - 1):
+        if (
+            size != self._size
+            or first != self._heard
+            or len(data) - last_at < _HEADER
+            or not self._has_room(end - 1)
+        ):
             return False
         feed, number, flags = DATAGRAM.unpack_from(data, last_at)
         if (

@@ -17,7 +17,7 @@ from collections.abc import Callable
 from hashlib import sha256
 from hmac import compare_digest
 from struct import Struct
-from typing import Final
+from typing import Final, cast
 
 from cryptography.exceptions import InvalidTag
 
@@ -95,9 +95,11 @@ class Opener:
         sealed = record[:end]
         if self._mac is not None:
             mac = record[end + self._slot : end + self._slot + _MAC_SIZE]
-            is_proven = compare_digest(self._mac(nonce, b"", sealed)[:_MAC_SIZE], mac)
+            is_proven = compare_digest(self._mac(nonce, b"", cast("bytes", sealed))[:_MAC_SIZE], mac)
         else:
-            is_proven = is_signed(self._proof_key, bytes(record[end:]), _PURPOSE, nonce + sha256(sealed).digest())
+            is_proven = is_signed(
+                self._proof_key, bytes(record[end:]), _PURPOSE, nonce + sha256(sealed).digest()
+            )
         try:
             return self._aead.decrypt(nonce, sealed, None) if is_proven else None
         except InvalidTag:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterator
 
+from covey.transports.link import message_size
 from covey.transports.zmtp.frames import Message, encode_messages
 
 
@@ -24,7 +25,7 @@ class Entry:
         self.frame = frame
         self.messages = messages
         self.queued_at = now
-        self.size = len(frame) if isinstance(frame, bytes) else sum(map(len, frame))
+        self.size = message_size(frame)
 
 
 class SendQueue:
@@ -60,10 +61,10 @@ class SendQueue:
         """Return the entries that were added before a time, and can still be replaced."""
         return [one for one in self._entries if one.queued_at < time][bool(self._buffers) :]
 
-    def replace(self, entry: Entry, frame: bytes) -> None:
+    def replace(self, entry: Entry, frame: Message) -> None:
         """Send another frame in place of an entry's."""
-        self.size += len(frame) - entry.size
-        entry.frame, entry.size = frame, len(frame)
+        self.size += message_size(frame) - entry.size
+        entry.frame, entry.size = frame, message_size(frame)
 
     def discard(self, end: int) -> None:
         """Drop the frames before number `end`, because nobody is left to get them."""
@@ -79,7 +80,7 @@ class SendQueue:
         return entry
 
     def take(self, room: int, end: int) -> tuple[list[bytes | memoryview], list[Entry]]:
-        """Take up to `room` bytes of the frames before number `end`. Return them, and the entries that they complete."""
+        """Take up to `room` bytes of the frames before number `end`. Return them and the completed entries."""
         entries, buffers = self._entries, self._buffers
         parts: list[bytes | memoryview] = []
         completed: list[Entry] = []

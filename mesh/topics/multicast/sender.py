@@ -22,7 +22,19 @@ from ..wire import WITH_LONG_NUMBER, Kind
 from . import wire
 from .member import Member
 from .send_queue import Entry, SendQueue
-from .wire import ASK, DATAGRAM, EPOCH_SIZE, FIRST, HEARTBEAT, LAST, MAX_PIECES, MAX_WINDOW, PROBE, RECORD, Report
+from .wire import (
+    ASK,
+    DATAGRAM,
+    EPOCH_SIZE,
+    FIRST,
+    HEARTBEAT,
+    LAST,
+    MAX_PIECES,
+    MAX_WINDOW,
+    PROBE,
+    RECORD,
+    Report,
+)
 
 if TYPE_CHECKING:
     from .sealing import Sealer
@@ -141,7 +153,9 @@ class FeedSender:
 
     def _repair(self, member: Member, begin: int, end: int) -> None:
         held, size = self._held, self.size
-        for index in range(bisect_right(held, begin, key=_END_OF), bisect_right(held, end - 1, key=_FIRST_OF)):
+        for index in range(
+            bisect_right(held, begin, key=_END_OF), bisect_right(held, end - 1, key=_FIRST_OF)
+        ):
             first, _, datagrams, _ = held[index]
             missing = datagrams[max(0, begin - first) * size : (end - first) * size]
             self._send_urgent(member, bytes((Kind.REPAIR,)) + missing)
@@ -163,7 +177,9 @@ class FeedSender:
         """Queue frames for all admitted members. Each of them carries that many messages."""
         if self._fenced:
             self.output.extend(Output(one, bytes((Kind.GO,)), is_urgent=False) for one in self._fenced)
-            self.queue.add(bytes((Kind.FENCE,)) + b"".join(wire.MEMBER.pack(one.id) for one in self._fenced), 0, now)
+            self.queue.add(
+                bytes((Kind.FENCE,)) + b"".join(wire.MEMBER.pack(one.id) for one in self._fenced), 0, now
+            )
             self._fenced.clear()
         for frame in frames:
             self.queue.add(frame, messages, now)
@@ -205,7 +221,9 @@ class FeedSender:
             self._wants_probe = False
             return DATAGRAM.pack(self.feed, self._next, PROBE).ljust(self.size, b"\0")
         if self.queue and has_room:
-            if self._next >= self._key_end or (self._waiting and self._waiting[0].first_frame == self.queue.taken):
+            if self._next >= self._key_end or (
+                self._waiting and self._waiting[0].first_frame == self.queue.taken
+            ):
                 self._start_epoch()
             if self._next + MAX_PIECES <= self._limit:
                 return self._next_record()
@@ -257,7 +275,9 @@ class FeedSender:
     @property
     def needs_ticks(self) -> bool:
         """Whether anything is outstanding."""
-        return bool(self._held or self.queue) or any(one.has_joined and not one.is_reached for one in self.members)
+        return bool(self._held or self.queue) or any(
+            one.has_joined and not one.is_reached for one in self.members
+        )
 
     def lagging(self) -> list[Member]:
         """Return the members whose timeouts are running."""

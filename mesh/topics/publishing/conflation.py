@@ -24,7 +24,7 @@ _ACKS_PER_WINDOW = 4
 
 
 class Connection(Protocol):
-    """The part of `TopicSubscriber` that a conflator writes to."""
+    """The part of a `TopicSubscriber` or a `Feed` that a conflator writes to."""
 
     def send_message(self, frame: Message) -> None:
         """Write a MESSAGE frame."""
@@ -90,6 +90,12 @@ class Conflator:
         while self._held:
             self._release_oldest()
         self._sync()
+
+    def release(self, topic: bytes) -> None:
+        """Send the held message of a topic, if any, because a newer one takes another way."""
+        if topic in self._held:
+            self._held.move_to_end(topic, last=False)
+            self._release_oldest()
 
     def _has_room(self) -> bool:
         return self._sent - self._acknowledged < self._window

@@ -12,6 +12,7 @@ from covey.messaging.socket import Socket
 from covey.transports.link import Message
 from covey.transports.stream import StreamLink
 
+from ..multicast.wire import rest_as_missed
 from ..wire import WITH_NUMBER, Kind, published_in
 from .subscriber import TopicSubscriber
 from .table import TopicTable
@@ -48,6 +49,11 @@ class Barrier:
             pipe for pipe in self._plain.pipes if self._plain.is_behind(pipe) or _has_unsent(pipe)
         ]
 
+    def multicast_progress(self) -> int:
+        """Return a number that changes while subscribers receive by multicast."""
+        multicast = self._table.writer.multicast
+        return 0 if multicast is None else multicast.progress()
+
     def warn_of_cut_off(self) -> None:
         """Log subscribers that were given up before they passed. They can still come back for the rest."""
         connected = {one.node for one in self._table.subscribers.values()}
@@ -76,15 +82,19 @@ class Barrier:
 
 
 async def wait_while_progressing(
-    pending: Callable[[], Collection[Pipe]], stall_timeout: float, is_reconnecting: Callable[[], bool] = bool
+    pending: Callable[[], Collection[Pipe]],
+    stall_timeout: float,
+    is_reconnecting: Callable[[], bool] = bool,
+    other_progress: Callable[[], int] = int,
 ) -> None:
     """Wait until no connection is pending and no subscriber `is_reconnecting`, or until progress stalls.
 
     Reconnecting is not progress. Data on a new connection counts only once that connection has lasted a while, because
-    a subscriber that keeps dropping its connection would otherwise be waited for indefinitely.
+    a subscriber that keeps dropping its connection would otherwise be waited for indefinitely. A change of
+    `other_progress` counts, too.
     """
     clock = asyncio.get_running_loop().time
-    last_progress = clock()
+    last_progress, other = clock(), other_progress()
     delivered = {pipe: _delivered_bytes(pipe) for pipe in pending()}
     stable_at = dict.fromkeys(delivered, last_progress)
     while (pipes := pending()) or is_reconnecting():
@@ -94,6 +104,8 @@ async def wait_while_progressing(
         if any(
             now >= stable_at[pipe] and delivered[pipe] != before[pipe] and _has_unsent(pipe) for pipe in pipes
         ):
+            last_progress = now
+        if other != (other := other_progress()):
             last_progress = now
         if now >= last_progress + stall_timeout:
             return
@@ -113,6 +125,7 @@ async def finish(socket: Socket, table: TopicTable, seconds: float) -> None:
         subscriber.release_held()
         subscriber.report_losses()
         pipe.flush()
+    await _leave_feeds(table, deadline)
     while behind() and clock() < deadline:  # noqa: ASYNC110 - several events can empty a queue
         await asyncio.sleep(_POLL_INTERVAL)
     slow = behind()
@@ -134,17 +147,32 @@ async def finish(socket: Socket, table: TopicTable, seconds: float) -> None:
     )
 
 
+async def _leave_feeds(table: TopicTable, deadline: float) -> None:
+    """Send what is queued for multicast until a loop time. Then hand the rest to the connections."""
+    if (feeds := table.writer.multicast) is None:
+        return
+    while feeds.wind_down() and asyncio.get_running_loop().time() < deadline:  # noqa: ASYNC110 - it also polls
+        await asyncio.sleep(_POLL_INTERVAL)
+    feeds.close()
+    for pipe in list(table.subscribers):
+        pipe.flush()
+
+
 def _discard_messages(pipe: Pipe, subscriber: TopicSubscriber) -> int:
     """Replace the queued messages with MISSED frames, and return their number."""
     frames = [*pipe.outbox, *subscriber.backlog.take_all()]
     pipe.reset()
-    lost = Counter[bytes]()
+    lost, lost_from_feed = Counter[bytes](), 0
     replays: dict[bytes, Counter[bytes]] = {}
     for frame in frames:
         head = frame if isinstance(frame, bytes) else frame[0]
         if head and head[0] == Kind.RECENT:
             topic, count = published_in(head[WITH_NUMBER.size :])
             replays.setdefault(head[: WITH_NUMBER.size], Counter())[topic] += count
+        elif head and head[0] == Kind.REST:
+            replacement, count = rest_as_missed(frame)
+            pipe.write(replacement)
+            lost_from_feed += count
         elif (published := published_in(frame))[1]:
             lost[published[0]] += published[1]
         elif head[0] not in _DISPENSABLE:
@@ -152,7 +180,7 @@ def _discard_messages(pipe: Pipe, subscriber: TopicSubscriber) -> int:
     lost += _union(replays.values())
     for topic, count in lost.items():
         subscriber.report_loss(topic, count)
-    return lost.total()
+    return lost.total() + lost_from_feed
 
 
 def _union(counters: Iterable[Counter[bytes]]) -> Counter[bytes]:

@@ -160,7 +160,7 @@ class Feed:
         del self.memberships[membership.member]
         membership.subscriber.membership = None
         if membership.is_admitted:
-            membership.subscriber.extra -= self.sender.queue.published - membership.published_before
+            membership.subscriber.written += self.sender.queue.published - membership.published_before
         self._shedder.forget(membership.subscriber)
         self._on_change(membership)
         self._send_soon()
@@ -256,7 +256,9 @@ class Feed:
             return
         sender, socket, taken = self.sender, self._socket, self.sender.queue.taken
         shedder = self._shedder
-        while not socket.is_blocked and (datagrams := sender.next_datagrams(has_room=not shedder.has_priority)):
+        while not socket.is_blocked and (
+            datagrams := sender.next_datagrams(has_room=not shedder.has_priority)
+        ):
             if not socket.send(datagrams, sender.size, singly=self._is_contended or shedder.has_backlogs):
                 shedder.is_link_full, self._blocked_at = True, self._loop.time()
         self.write_output()
@@ -290,4 +292,6 @@ class Feed:
 
 def _is_congested(pipe: Pipe) -> bool:
     link = pipe.link
-    return pipe.unsent > 0 or (isinstance(link, StreamLink) and (link.unacknowledged > _CONGESTED_BYTES or link.is_retransmitting))
+    return pipe.unsent > 0 or (
+        isinstance(link, StreamLink) and (link.unacknowledged > _CONGESTED_BYTES or link.is_retransmitting)
+    )

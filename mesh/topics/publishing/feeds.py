@@ -161,7 +161,11 @@ class Feeds:
         return route
 
     def _feeds_of(self, topic: Topic) -> list[tuple[Feed, list[Membership], bool]]:
-        return (self._routes.get((topic.pipes, topic.conflated)) or _Route(topic, self._feeds)).feeds if self._feeds else []
+        return (
+            (self._routes.get((topic.pipes, topic.conflated)) or _Route(topic, self._feeds)).feeds
+            if self._feeds
+            else []
+        )
 
     def is_congested(self, topic: Topic, weight: int) -> bool:
         """Return whether a message with `wait=True` must wait for a feed; see `Feed.is_congested`."""
@@ -170,7 +174,11 @@ class Feeds:
 
     def subscriber_count(self, topic: Topic | None = None) -> int:
         """Return how many subscribers get a topic by multicast, or any topic."""
-        groups = [one.admitted for one in self._feeds] if topic is None else [one[1] for one in self._feeds_of(topic)]
+        groups = (
+            [one.admitted for one in self._feeds]
+            if topic is None
+            else [one[1] for one in self._feeds_of(topic)]
+        )
         return sum(one.member.is_reached for members in groups for one in members)
 
     def _on_feed_room(self, feed: Feed) -> None:
@@ -216,13 +224,17 @@ class Feeds:
         """Give each group of subscribers a feed: the one that most of them are in already, if any."""
         unused, plans = self._feeds.copy(), []
         for link, subscribers in self._groups():
-            present = Counter(feed for feed in unused for one in feed.memberships.values() if one.subscriber in subscribers)
+            present = Counter(
+                feed for feed in unused for one in feed.memberships.values() if one.subscriber in subscribers
+            )
             feed = max(present, key=present.__getitem__, default=None)
             plans.append((link, subscribers, feed))
             if feed is not None:
                 unused.remove(feed)
-                for one in [one for one in feed.memberships.values() if one.subscriber not in subscribers]:
-                    feed.dismiss(one)
+                for leaving in [
+                    one for one in feed.memberships.values() if one.subscriber not in subscribers
+                ]:
+                    feed.dismiss(leaving)
         for feed in unused:
             self._close(feed)
         for link, subscribers, existing in plans:
@@ -235,7 +247,9 @@ class Feeds:
     def _groups(self) -> list[tuple[Interface, set[TopicSubscriber]]]:
         loads = sorted(self._busy.values(), key=lambda one: -one.size * len(one.topic.pipes))[:_MAX_AUDIENCES]
         subscribers = self._table.subscribers
-        links = self._usable_links({subscribers[pipe] for one in loads for pipe in one.topic.pipes if pipe in subscribers})
+        links = self._usable_links(
+            {subscribers[pipe] for one in loads for pipe in one.topic.pipes if pipe in subscribers}
+        )
         audiences: defaultdict[Interface, list[tuple[set[TopicSubscriber], int]]] = defaultdict(list)
         for topic, size, _ in loads:
             parts: defaultdict[tuple[Interface, bool], set[TopicSubscriber]] = defaultdict(set)
@@ -247,7 +261,9 @@ class Feeds:
         groups = [(link, one) for link, its in audiences.items() for one in group(its, self._is_worthwhile)]
         groups = sorted(groups, key=lambda one: -len(one[1]))[:_MAX_FEEDS]
         for one in set(links).difference(*(members for _, members in groups)):
-            self._explain(one, f"fewer than {self._min_members} subscribers on its link can share a feed with it")
+            self._explain(
+                one, f"fewer than {self._min_members} subscribers on its link can share a feed with it"
+            )
         return groups
 
     def _is_worthwhile(self, subscribers: set[TopicSubscriber]) -> bool:
@@ -275,9 +291,13 @@ class Feeds:
                 continue
             if link not in objections:
                 is_forced = self._host.multicast
-                objections[link] = "" if is_forced else network.wifi_objection(link, interfaces, self._host.wifi_members())
+                objections[link] = (
+                    "" if is_forced else network.wifi_objection(link, interfaces, self._host.wifi_members())
+                )
             if objections[link]:
-                self._explain(subscriber, f"{objections[link]}; multicast=True or COVEY_MULTICAST=yes overrides this")
+                self._explain(
+                    subscriber, f"{objections[link]}; multicast=True or COVEY_MULTICAST=yes overrides this"
+                )
             else:
                 links[subscriber] = link
         return links
@@ -308,7 +328,9 @@ class Feeds:
         subscriber = membership.subscriber
         if subscriber.membership is membership:
             self._candidates[subscriber].logged = ""
-            _log.debug("subscriber %s enters a feed on %s", self._describe(subscriber), membership.feed.link.name)
+            _log.debug(
+                "subscriber %s enters a feed on %s", self._describe(subscriber), membership.feed.link.name
+            )
             return
         if membership.member.failure is not None:
             self._retry_later(subscriber, membership.member.failure.value)
@@ -343,9 +365,8 @@ class Feeds:
 
     # -- leaving
 
-    @property
     def progress(self) -> int:
-        """A number that changes while a feed sends or its members receive."""
+        """Return a number that changes while members receive."""
         return sum(one.received for feed in self._feeds for one in feed.memberships)
 
     def wind_down(self) -> bool:
@@ -355,7 +376,9 @@ class Feeds:
             feed.conflator.release_all()
             feed.sender.request_reports()
             feed.send()
-            is_sent = not feed.sender.queue and now >= self._sent_all_at.setdefault(feed, now) + _LEAVING_GRACE
+            is_sent = (
+                not feed.sender.queue and now >= self._sent_all_at.setdefault(feed, now) + _LEAVING_GRACE
+            )
             if is_sent or feed.sender.is_reported or not feed.memberships:
                 self._close(feed)
         return bool(self._feeds)

@@ -124,7 +124,7 @@ class Shedder:
             queue.replace(entry, as_missed(entry.frame))
             for subscriber, member in self._members.items():
                 if subscriber.pipe is not None and (member.first_frame or 0) <= entry.number:
-                    subscriber.extra += count
+                    subscriber.written -= count
                     self._count_dropped(topic, subscriber.pipe, count)
 
     def _droppable(self, frame: Message) -> tuple[Topic | None, int]:

@@ -18,7 +18,7 @@ from ..host import TopicHost
 from ..multicast import network
 from ..multicast.receiver import FeedReceiver
 from ..multicast.wire import MAX_WINDOW, Status
-from ..wire import Kind, published_in
+from ..wire import WITH_LONG_NUMBER, Kind, published_in
 
 _log = logging.getLogger("covey.mesh.topics.multicast")
 _MAX_READ_BYTES, _MAX_READS = 2 << 20, 512
@@ -27,7 +27,6 @@ _COALESCE_DELAY, _MIN_COALESCING_WINDOW = 0.003, 512
 """Without receive offload, each datagram of a large message would wake the process. So a member whose socket buffer
 holds that many datagrams lets them accumulate for a few milliseconds."""
 _BLOCKED_DELAY = 0.01
-_MAX_TOPICS = 64
 
 
 class FeedReader:
@@ -40,7 +39,7 @@ class FeedReader:
         is_blocked: returns whether the application has no room for more messages.
 
     Attributes:
-        topics: some of the topics that the current feed has carried; all of them if it has only one.
+        received: the bytes that have come by multicast.
     """
 
     def __init__(
@@ -51,10 +50,17 @@ class FeedReader:
         self.receiver: FeedReceiver | None = None
         self._socket: GroupReceiver | None = None
         self._timer: asyncio.TimerHandle | None = None
-        self.topics: set[bytes] = set()
+        self.received = 0
+        self._topics: set[bytes] = set()
+        """Up to two of the topics that the current feed has carried."""
         self._prefix = b"\0"
         """How the frames of the most recent topic begin."""
         self._is_connected = True
+
+    @property
+    def is_receiving(self) -> bool:
+        """Whether a part of a message has arrived."""
+        return self.receiver is not None and self.receiver.is_receiving
 
     def merge(self, frames: list[Message]) -> list[Message]:
         """Take frames of the connection, and return those of both streams whose turn has come.
@@ -82,7 +88,7 @@ class FeedReader:
         if (report := receiver.take_report()) is not None and self._is_connected:
             self._pipe.write(report)
         if not receiver.is_listening and self._socket is not None:
-            self._close_socket()
+            self.close()
             if receiver.status is Status.FORGED:
                 self._host.on_forged_datagram(self._source)
         fed = receiver.newest_frame
@@ -92,15 +98,15 @@ class FeedReader:
 
     def _note_topic(self, frame: Message) -> None:
         topic, count = published_in(frame)
-        if count and len(self.topics) < _MAX_TOPICS:
-            self.topics.add(topic)
+        if count and len(self._topics) < 2:
+            self._topics.add(topic)
             self._prefix = (frame if isinstance(frame, bytes) else frame[0])[: 3 + len(topic)]
 
     def _join(self, offer: bytes) -> None:
         if self.receiver is not None:
             raise ProtocolError("a feed was offered before the previous one ended")
         self.receiver = receiver = FeedReceiver(offer)
-        self.topics, self._prefix = set(), b"\0"
+        self._topics, self._prefix = set(), b"\0"
         try:
             if (link := network.shared_link(self._pipe, interface_addresses())) is None:
                 raise ResourceError(self._pipe.address, "it is not on a link that has multicast")
@@ -125,7 +131,7 @@ class FeedReader:
         """Pass waiting datagrams to the receiver. Return whether that emptied the socket, and they came singly."""
         if self._socket is None or (receiver := self.receiver) is None:
             return False
-        sock, total, segment = self._socket.sockets[0], 0, 0
+        sock, limit, segment = self._socket.sockets[0], self.received + _MAX_READ_BYTES, 0
         try:
             for _ in range(_MAX_READS):
                 data, segment, sender = receive(sock)
@@ -133,7 +139,8 @@ class FeedReader:
                     receiver.receive_datagrams(data, segment)
                 elif int.from_bytes(data[:4]) == receiver.feed:
                     self._host.on_forged_datagram(sender[0])
-                if (total := total + len(data)) >= _MAX_READ_BYTES:
+                self.received += len(data)
+                if self.received >= limit:
                     break
         except OSError:
             return not segment
@@ -144,7 +151,8 @@ class FeedReader:
             self._socket.pause()
             self._timer = asyncio.get_running_loop().call_later(seconds, self._socket.resume)
 
-    def _close_socket(self) -> None:
+    def close(self) -> None:
+        """Leave the multicast group."""
         if self._timer is not None:
             self._timer.cancel()
         if self._socket is not None:
@@ -156,4 +164,24 @@ class FeedReader:
         self._is_connected = False
         for _ in range(MAX_WINDOW // _MAX_READS + 1):
             self._read_socket()
-        self._close_socket()
+        self.close()
+
+    def waiting_notices(self) -> list[Message]:
+        """Return the changes of last words that wait behind a gap in the feed."""
+        waiting = [] if self.receiver is None else self.receiver.waiting
+        return [one for one in waiting if _kind_of(one) in (Kind.WILL, Kind.FORGOTTEN)]
+
+    def salvage(self) -> list[Message]:
+        """Return a MISSED frame for the messages that cannot be repaired now, and the frames that waited for them."""
+        if self.receiver is None:
+            return []
+        # A checkpoint would claim that nothing before it is missing.
+        frames = [one for one in self.receiver.waiting if _kind_of(one) not in (Kind.MARK, Kind.END)]
+        if missing := self.receiver.count_missing():
+            topic = next(iter(self._topics)) if len(self._topics) == 1 else b""
+            frames.insert(0, WITH_LONG_NUMBER.pack(Kind.MISSED, missing) + topic)
+        return frames
+
+
+def _kind_of(frame: Message) -> int:
+    return (frame if isinstance(frame, bytes) else frame[0])[0]

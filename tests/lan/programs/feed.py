@@ -97,7 +97,11 @@ class Subscriber:
             number, sent, rest = message.data.split(b" ", 2)
             is_intact = rest.rstrip(b".") == MARKER and message.sender.name == "camera"
             self.wrong += not is_intact or int(number) <= self.last
-            self.received, self.last, self.delay = self.received + 1, int(number), time.monotonic() - float(sent)
+            self.received, self.last, self.delay = (
+                self.received + 1,
+                int(number),
+                time.monotonic() - float(sent),
+            )
 
     def state(self):
         counters = self.node.statistics()
@@ -119,7 +123,9 @@ async def subscribe(count, options):
         subscribers = []
         for _ in range(count):
             node = await stack.enter_async_context(covey.Node.from_environment("viewer", **options))
-            subscribers.append(Subscriber(node, await stack.enter_async_context(node.subscribe("cam/", **latest))))
+            subscribers.append(
+                Subscriber(node, await stack.enter_async_context(node.subscribe("cam/", **latest)))
+            )
             stack.callback(asyncio.create_task(subscribers[-1].read()).cancel)
         async for _ in requests():
             print(json.dumps({"nodes": [one.state() for one in subscribers]}), flush=True)

@@ -84,7 +84,9 @@ class Simulation:
 
     def __init__(self, subscribers=4, *, seed=0, is_protected=True, window=2048):
         self.random = random.Random(seed)
-        self.sender = FeedSender(7, MAX_DATAGRAM_SIZE, Sealer(self.random.randbytes) if is_protected else None)
+        self.sender = FeedSender(
+            7, MAX_DATAGRAM_SIZE, Sealer(self.random.randbytes) if is_protected else None
+        )
         self.subscribers = [Subscriber(window) for _ in range(subscribers)]
         self.reordering = 0.0
         self.sent = []
@@ -152,7 +154,11 @@ class Simulation:
     def multicast(self, data):
         datagrams = split(data)
         for one in self.subscribers:
-            kept = [datagram for datagram in datagrams if self.random.random() >= one.loss] if one.loss else datagrams
+            kept = (
+                [datagram for datagram in datagrams if self.random.random() >= one.loss]
+                if one.loss
+                else datagrams
+            )
             if self.reordering and self.random.random() < self.reordering:
                 for datagram in kept * 2:
                     one.socket.insert(self.random.randint(0, len(one.socket)), datagram)

@@ -15,7 +15,9 @@ ALL = set(range(12))
         pytest.param([(ALL, 100), ({0, 1}, 100), ({1, 2}, 100)], [ALL], id="private topics"),
         pytest.param([(ALL, 100), ({0, 1, 2, 3}, 5)], [ALL], id="light topic"),
         pytest.param([(ALL, 100), ({0, 1, 2, 3}, 90)], [{0, 1, 2, 3}, ALL - {0, 1, 2, 3}], id="heavy topic"),
-        pytest.param([({0, 1, 2, 3, 4}, 100), (ALL - {0, 1}, 1)], [{0, 1, 2, 3, 4}, set(range(5, 12))], id="overlap"),
+        pytest.param(
+            [({0, 1, 2, 3, 4}, 100), (ALL - {0, 1}, 1)], [{0, 1, 2, 3, 4}, set(range(5, 12))], id="overlap"
+        ),
     ],
 )
 def test_groups_form_around_the_heaviest_topics(audiences, expected):

@@ -12,7 +12,16 @@ from covey.errors import ProtocolError
 from covey.mesh.topics.multicast import merger, wire
 from covey.mesh.topics.multicast.member import Failure
 from covey.mesh.topics.multicast.receiver import FeedReceiver
-from covey.mesh.topics.multicast.wire import DATAGRAM, FIRST, HEARTBEAT, LAST, MAX_AHEAD, PROBE, Report, Status
+from covey.mesh.topics.multicast.wire import (
+    DATAGRAM,
+    FIRST,
+    HEARTBEAT,
+    LAST,
+    MAX_AHEAD,
+    PROBE,
+    Report,
+    Status,
+)
 from covey.mesh.topics.wire import WITH_LONG_NUMBER, Kind
 from tests.mesh.topics.multicast.simulation import Simulation, split
 
@@ -51,12 +60,16 @@ def test_forged_datagrams_neither_arrive_nor_cost_a_message(members, seed):
             head + b"\xff\xff an unknown epoch",
             DATAGRAM.pack(7, number, FIRST) + bytes(100),
             DATAGRAM.pack(7, number + 3, LAST) + bytes(100),
-            DATAGRAM.pack(7, number + 500, HEARTBEAT) + wire.HEARTBEAT_BODY.pack(number + 500, 1 << 40, b"\0\1"),
+            DATAGRAM.pack(7, number + 500, HEARTBEAT)
+            + wire.HEARTBEAT_BODY.pack(number + 500, 1 << 40, b"\0\1"),
         ][seed]
     )
     feed.stream(6)
     assert feed.finish() < 2
-    assert {failure for one in feed.subscribers for failure in one.failures} <= {Failure.FORGED, Failure.STUCK}
+    assert {failure for one in feed.subscribers for failure in one.failures} <= {
+        Failure.FORGED,
+        Failure.STUCK,
+    }
     assert not feed.admitted
 
 
@@ -80,7 +93,9 @@ def test_a_forged_heartbeat_does_not_inflate_the_count_of_missed_messages():
     feed = Simulation(1).start()
     feed.stream(2)
     receiver = feed.subscribers[0].receiver
-    receiver.receive_datagrams(DATAGRAM.pack(7, 1, HEARTBEAT) + wire.HEARTBEAT_BODY.pack(1, 99, b"\0\1") + bytes(16))
+    receiver.receive_datagrams(
+        DATAGRAM.pack(7, 1, HEARTBEAT) + wire.HEARTBEAT_BODY.pack(1, 99, b"\0\1") + bytes(16)
+    )
     assert receiver.count_missing() == 0
 
 
@@ -134,12 +149,14 @@ def test_damaged_input_raises_only_the_documented_errors(seed):
     feed.stream(1, steps=0)
     feed.dismiss(one)
     inputs = [(one.receiver.receive_frame, frame) for _, frame in one.connection]
-    inputs[1:1] = [(one.receiver.receive_datagrams, datagram) for data in one.socket for datagram in split(data)]
+    inputs[1:1] = [
+        (one.receiver.receive_datagrams, datagram) for data in one.socket for datagram in split(data)
+    ]
     with suppress(*INVALID):
         for receive, data in inputs:
             if isinstance(data, bytes) and feed.random.random() < 0.3:
                 at = feed.random.randrange(min(len(data), 40))
-                data = data[:at] + feed.random.randbytes(1) + data[at + 1 :] * feed.random.randrange(2)  # noqa: PLW2901
+                data = data[:at] + feed.random.randbytes(1) + data[at + 1 :] * feed.random.randrange(2)
             receive(data)
             one.receiver.take_frames()
             one.receiver.take_report()

@@ -28,7 +28,11 @@ def test_frames_of_both_streams_keep_their_order_under_all_faults(seed):
             elif chance() < 0.15:
                 feed.dismiss(one)
         elif action < 0.82:
-            one.loss, one.lag, one.is_stalled = choose((0, 0, 0.05, 0.4, 1)), choose((1, 1, 30)), chance() < 0.2
+            one.loss, one.lag, one.is_stalled = (
+                choose((0, 0, 0.05, 0.4, 1)),
+                choose((1, 1, 30)),
+                chance() < 0.2,
+            )
             feed.reordering = choose((0, 0.2))
         else:
             feed.step(choose((1, 3, 40)))
