@@ -349,12 +349,17 @@ class Jobs(Generic[J, R]):
         self._wanted = _free_slots(available) + 1  # The extra one finds the end of the source early.
         self._read_ahead()
         share = 1 if self._is_ramping_up(now) else inf
-        while free := [
-            one for one in available if len(one.running) < min(one.capacity, share) and one.is_available(now)
-        ]:
-            if not sum(self._assign(one) for one in sorted(free, key=lambda one: len(one.running))):
-                break
+        while self._fill(available, share, now):
+            pass
         self._wanted = min(self._wanted, _free_slots(available) + 1)
+
+    def _fill(self, workers: list[_Worker], share: float, now: float) -> bool:
+        """Give jobs to workers in turns, the least loaded first; return whether any job was sent."""
+        before = len(self._attempts)
+        free = sorted((one for one in workers if one.is_available(now)), key=lambda one: len(one.running))
+        while free:
+            free = [one for one in free if len(one.running) < min(one.capacity, share) and self._assign(one)]
+        return len(self._attempts) > before
 
     def _is_ramping_up(self, now: float) -> bool:
         """Whether jobs are held back, as the worker that connects first would otherwise get all of a short list."""
