@@ -216,13 +216,13 @@ def data_text(data: bytes) -> str:
 
 
 def data_fields(data: bytes, key: str = "data") -> dict[str, str]:
-    """Return a payload for JSON: as `key` if it is UTF-8, else in base64 as `key_base64`."""
-    try:
-        return {key: data.decode("utf-8")}
-    except UnicodeDecodeError:
-        import base64
+    """Return a payload for JSON: as `key` if it is text, else in base64 as `key_base64`."""
+    import base64
 
-        return {f"{key}_base64": base64.b64encode(data).decode("ascii")}
+    from covey.mesh.topics.json_values import as_text
+
+    text = as_text(data)
+    return {f"{key}_base64": base64.b64encode(data).decode("ascii")} if text is None else {key: text}
 
 
 def on_terminal() -> bool:

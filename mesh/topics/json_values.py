@@ -4,6 +4,7 @@ Values come from other nodes, so the conversion is bounded, and no value makes `
 
 - Arrays become lists. One that is too large becomes a description such as `"array of 1080x1920x3 uint8"`.
 - Complex numbers, and keys that are not strings, become strings. Nested bytes become base64; NaN becomes `null`.
+- Text that escaping would blow up, such as megabytes of NUL, is treated as binary data.
 - A value that is invalid or too large becomes `{"error": "no JSON form: REASON"}`.
 """
 
@@ -20,7 +21,7 @@ from covey.errors import InvalidValue
 from .values import Encoding, array_items, decode_value
 
 MAX_SIZE: Final = 32 << 20
-"""Bytes of JSON that a MessagePack value may expand to."""
+"""Bytes of JSON that a MessagePack value may expand to, and that escaping may add to text."""
 MAX_ITEMS: Final = 1 << 21
 """Numbers, strings and containers in one value. Each becomes a Python object, however few bytes encode it."""
 
@@ -35,11 +36,14 @@ _SIZED_BODY: Final = {
     for first, extra in ((0xC4, 0), (0xC7, 1), (0xD9, 0))
     for power in range(3)
 }
+_STRING_KINDS: Final = frozenset((*range(0xA0, 0xC0), 0xD9, 0xDA, 0xDB))
+_LONG_ESCAPES: Final = bytes(set(range(0x20)) - set(b"\b\t\n\f\r"))
+"""Characters that take six bytes in JSON. No other takes more than two."""
 _CONTAINER_LENGTH: Final = {0xDC: 2, 0xDD: 4, 0xDE: 2, 0xDF: 4}
 
 
 def to_json(encoding: int, data: bytes) -> bytes | None:
-    """Return an encoded value as one line of valid JSON, or None for binary data that is not UTF-8.
+    """Return an encoded value as one line of valid JSON, or None for binary data (see `as_text`).
 
     Data that only claims to be JSON becomes a string.
     """
@@ -47,8 +51,14 @@ def to_json(encoding: int, data: bytes) -> bytes | None:
         return _serialize(lambda: to_builtins(encoding, data))
     if encoding in (Encoding.JSON, Encoding.ANY) and (compact := compact_json(data)) is not None:
         return compact
+    text = as_text(data)
+    return None if text is None else msgspec.json.encode(text)
+
+
+def as_text(data: bytes) -> str | None:
+    """Return data as a string for JSON; None if it is not UTF-8, or has too many control characters."""
     try:
-        return msgspec.json.encode(data.decode())
+        return None if _escapes_too_much(data) else data.decode()
     except UnicodeDecodeError:
         return None
 
@@ -84,10 +94,10 @@ def to_builtins(encoding: int, data: bytes, max_array: int = MAX_ITEMS) -> Any:
         max_array: arrays with more elements become a description.
 
     Raises:
-        InvalidValue: the data is invalid, or has more than `MAX_ITEMS` items.
+        InvalidValue: the data is invalid, has more than `MAX_ITEMS` items, or too many control characters.
     """
-    if len(data) > MAX_ITEMS and _has_too_many_items(encoding, data):
-        raise InvalidValue(f"the value has more than {MAX_ITEMS} items")
+    if len(data) > MAX_ITEMS:
+        _check_size(encoding, data)
     value = decode_value(encoding, data)
     return _convert(value, max_array) if encoding == Encoding.MSGPACK else value
 
@@ -146,23 +156,43 @@ def _string_key(key: object) -> str:
     return plain if isinstance(plain, str) else msgspec.json.encode(plain).decode()
 
 
-def _has_too_many_items(encoding: int, data: bytes) -> bool:
-    """Count the items of a large value without creating them."""
-    if encoding in (Encoding.JSON, Encoding.ANY):
-        return sum(map(data.count, (b",", b"[", b"{"))) > MAX_ITEMS
-    if encoding != Encoding.MSGPACK:
-        return False
-    position = 0
-    for _ in range(MAX_ITEMS):
-        kind = data[position]
-        position += 1
+def _escape_overhead(text: bytes) -> int:
+    return 5 * (len(text) - len(text.translate(None, _LONG_ESCAPES)))
+
+
+def _escapes_too_much(text: bytes) -> bool:
+    return 5 * len(text) > MAX_SIZE and _escape_overhead(text) > MAX_SIZE
+
+
+def _check_size(encoding: int, data: bytes) -> None:
+    """Raise `InvalidValue` if a large value is too costly to convert. This does not create its items."""
+    items = overhead = 0
+    if encoding == Encoding.MSGPACK:
+        items, overhead = _measure_msgpack(data)
+    elif encoding != Encoding.BYTES:
+        items = 0 if encoding == Encoding.TEXT else sum(map(data.count, (b",", b"[", b"{")))
+        overhead = _escape_overhead(data) if 5 * len(data) > MAX_SIZE else 0
+    if items > MAX_ITEMS:
+        raise InvalidValue(f"the value has more than {MAX_ITEMS} items")
+    if overhead > MAX_SIZE:
+        raise InvalidValue(f"it would have more than {MAX_SIZE} bytes")
+
+
+def _measure_msgpack(data: bytes) -> tuple[int, int]:
+    """Return the number of items, counted until it exceeds `MAX_ITEMS`, and the bytes that escaping adds to strings."""
+    may_overflow = _escapes_too_much(data)  # Numbers look like control characters, too.
+    position = items = overhead = 0
+    while position < len(data) and items <= MAX_ITEMS:
+        kind, items = data[position], items + 1
+        start = position = position + 1
         if 0xA0 <= kind < 0xC0:
             position += kind - 0xA0
         elif kind in _SIZED_BODY:
             width, extra = _SIZED_BODY[kind]
-            position += width + extra + int.from_bytes(data[position : position + width])
+            start += width + extra
+            position = start + int.from_bytes(data[position : position + width])
         else:
             position += _FIXED_BODY.get(kind) or _CONTAINER_LENGTH.get(kind, 0)
-        if position >= len(data):
-            return False
-    return True
+        if may_overflow and kind in _STRING_KINDS:
+            overhead += _escape_overhead(data[start:position])
+    return items, overhead

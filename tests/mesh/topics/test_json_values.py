@@ -130,3 +130,17 @@ def test_mutated_values_give_one_line_of_json():
         if text is not None:
             assert len(text.splitlines()) == 1
             json.loads(text)
+
+
+@pytest.mark.parametrize("encoding", [Encoding.TEXT, Encoding.ANY, Encoding.MSGPACK])
+def test_control_characters_do_not_blow_up_the_json(encoding):
+    data = bytes(8 << 20) if encoding != Encoding.MSGPACK else msgspec.msgpack.encode(["\0" * (8 << 20)])
+    tracemalloc.start()
+    try:
+        found = to_json(encoding, data)
+        assert tracemalloc.get_traced_memory()[1] < 3 * len(data)
+    finally:
+        tracemalloc.stop()
+    assert b"no JSON form" in found if encoding == Encoding.MSGPACK else found is None
+    with pytest.raises(InvalidValue):
+        to_builtins(encoding, data)
