@@ -7,6 +7,7 @@ address or learn why it failed.
 from __future__ import annotations
 
 import asyncio
+import hashlib
 import ssl
 import struct
 from collections.abc import Callable
@@ -19,9 +20,45 @@ _WRITE_SIZE = 4 * _RECORD_SIZE
 _MAX_HANDSHAKE = 2 * _RECORD_SIZE
 """Bytes that a client may send until the handshake is done. OpenSSL alone would buffer 128 KiB."""
 _HELLO_HEADERS = struct.Struct("!B2xHI")
-"""The type and length of the first record, and the type and length of its message."""
+"""The type and length of a record, and the type and length of its first message."""
+_RECORD_HEADER_SIZE, _MESSAGE_HEADER_SIZE = 5, 4
+_RETRY_REQUEST = hashlib.sha256(b"HelloRetryRequest").digest()
+"""The random value of a ServerHello that asks for a second ClientHello (RFC 8446, section 4.1.3)."""
 HANDSHAKE_RECORD = 0x16
 """The first byte of a TLS connection."""
+
+
+class _HandshakeLimits:
+    """Checks the size of a handshake, and the sizes that ClientHellos announce, since OpenSSL allocates those at once.
+
+    Attributes:
+        hellos: how many ClientHellos the server expects. Later messages may be encrypted, and are not checked.
+    """
+
+    def __init__(self) -> None:
+        self.hellos = 1
+        self._fits: list[bool] = []
+        """Whether each of the first two messages is small enough."""
+        self._head = b""
+        self._size = self._record_left = self._message_left = 0
+
+    def feed(self, data: bytes) -> None:
+        """Follow the records that the client sends."""
+        self._size += len(data)
+        data, at = self._head + data, self._record_left
+        while at + _HELLO_HEADERS.size <= len(data) and len(self._fits) < 2:
+            kind, size, message = _HELLO_HEADERS.unpack_from(data, at)
+            if kind == HANDSHAKE_RECORD:
+                if self._message_left <= 0:
+                    self._fits.append(size >= _MESSAGE_HEADER_SIZE and message & 0xFFFFFF <= _RECORD_SIZE)
+                    self._message_left = _MESSAGE_HEADER_SIZE + (message & 0xFFFFFF)
+                self._message_left -= size
+            at += _RECORD_HEADER_SIZE + size
+        self._head, self._record_left = data[at : at + _HELLO_HEADERS.size], max(0, at - len(data))
+
+    @property
+    def are_exceeded(self) -> bool:
+        return self._size > _MAX_HANDSHAKE or not all(self._fits[: self.hellos])
 
 
 class TlsLayer(asyncio.Protocol):
@@ -51,7 +88,7 @@ class TlsLayer(asyncio.Protocol):
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
         self._tls: ssl.SSLObject | None = None
         self.is_established = False
-        self._head, self._handshake_size = b"", 0
+        self._limits = _HandshakeLimits()
         self._transport: Any = None
 
     # -- as a protocol
@@ -91,6 +128,8 @@ class TlsLayer(asyncio.Protocol):
             for start in range(0, len(data), _RECORD_SIZE)
         )
         self._flush()
+        if is_open and not self.is_established:  # A second ClientHello may have come with the first.
+            is_open = not self._refuses_handshake()
         if parts:
             self._inner.data_received(b"".join(parts))
         if not is_open:
@@ -99,9 +138,10 @@ class TlsLayer(asyncio.Protocol):
 
     def _decrypt(self, tls: ssl.SSLObject, data: bytes, parts: list[bytes]) -> bool:
         """Append the plain text of complete records; return whether the connection stays open."""
-        if not self.is_established and not self._fits_handshake(data):
-            self._on_failure("the TLS handshake is too large")
-            return False
+        if not self.is_established:
+            self._limits.feed(data)
+            if self._refuses_handshake():
+                return False
         self._incoming.write(data)
         try:
             if not self.is_established:
@@ -118,15 +158,10 @@ class TlsLayer(asyncio.Protocol):
                 self._on_failure(f"the TLS handshake failed: {_explain(error)}")
         return False
 
-    def _fits_handshake(self, data: bytes) -> bool:
-        """Check the size so far, and the one that ClientHello announces, since OpenSSL allocates that at once."""
-        self._head += data[: _HELLO_HEADERS.size - len(self._head)]
-        self._handshake_size += len(data)
-        if len(self._head) == _HELLO_HEADERS.size:
-            kind, record_size, message = _HELLO_HEADERS.unpack(self._head)
-            if kind == HANDSHAKE_RECORD and (record_size < 4 or message & 0xFFFFFF > _RECORD_SIZE):
-                return False
-        return self._handshake_size <= _MAX_HANDSHAKE
+    def _refuses_handshake(self) -> bool:
+        if self._limits.are_exceeded:
+            self._on_failure("the TLS handshake is too large")
+        return self._limits.are_exceeded
 
     # -- as a transport
 
@@ -178,7 +213,10 @@ class TlsLayer(asyncio.Protocol):
 
     def _flush(self) -> None:
         if self._outgoing.pending and not self._transport.is_closing():
-            self._transport.write(self._outgoing.read())
+            data = self._outgoing.read()
+            if not self.is_established and _RETRY_REQUEST in data:
+                self._limits.hellos = 2
+            self._transport.write(data)
 
 
 def _explain(error: ssl.SSLError) -> str:
