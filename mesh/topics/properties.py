@@ -26,8 +26,10 @@ WAITED: Final = 0x100
 _RESERVED: Final = "$covey/"
 """Properties with this prefix belong to covey. Applications do not see them."""
 _LENGTH = Struct("!H")
-_LONGEST: Final = 4096
-"""Bytes of the properties of one message. Senders and receivers both enforce it."""
+_MAX_SIZE: Final = 4096
+"""Bytes of the properties that an application gives to one message."""
+_MAX_TOTAL_SIZE: Final = _MAX_SIZE + 256
+"""The same together with the reserved ones. Receivers enforce this limit."""
 _MAX_CACHED_SIZE: Final = 256
 """A publisher often repeats its properties, so short ones are cached. The cache then stays below 10 MiB."""
 _decode = msgspec.msgpack.Decoder(dict[str, str]).decode
@@ -54,8 +56,7 @@ class Attributes(Value, kw_only=True):
     def decode(cls, encoded: bytes, *, keep: bool) -> Self:
         """Reverse `encode`. `split` has already checked the input."""
         found = read_properties(encoded) if encoded else {}
-        public = {name: text for name, text in found.items() if not name.startswith(_RESERVED)}
-        return cls(keep=keep, properties=public)
+        return cls(keep=keep, properties=_without_reserved(found))
 
     def as_arguments(self) -> dict[str, Any]:
         """Return the fields that are set, by name."""
@@ -112,8 +113,11 @@ def encode_properties(properties: Mapping[str, str] | None) -> bytes:
         encoded = msgspec.msgpack.encode(dict(properties))
     except ValueError as error:
         raise TypeError(f"properties: {error}") from error
-    if len(encoded) > _LONGEST:
-        raise OptionError("properties", f"must have at most {_LONGEST} bytes together; got {len(encoded)}")
+    size = len(encoded)
+    if _MAX_SIZE < size <= _MAX_TOTAL_SIZE:
+        size = len(msgspec.msgpack.encode(_without_reserved(properties)))
+    if size > _MAX_SIZE:
+        raise OptionError("properties", f"must have at most {_MAX_SIZE} bytes together; got {size}")
     return encoded
 
 
@@ -125,9 +129,13 @@ def read_properties(encoded: bytes) -> Mapping[str, str]:
     """
     if len(encoded) <= _MAX_CACHED_SIZE:
         return _parse_cached(encoded)
-    if len(encoded) > _LONGEST:
-        raise ValueError(f"properties of {len(encoded)} bytes; the limit is {_LONGEST}")
+    if len(encoded) > _MAX_TOTAL_SIZE:
+        raise ValueError(f"properties of {len(encoded)} bytes; the limit is {_MAX_TOTAL_SIZE}")
     return _parse(encoded)
+
+
+def _without_reserved(properties: Mapping[str, str]) -> dict[str, str]:
+    return {name: text for name, text in properties.items() if not name.startswith(_RESERVED)}
 
 
 def _parse(encoded: bytes) -> Mapping[str, str]:

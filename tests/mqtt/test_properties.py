@@ -7,6 +7,8 @@ import time
 import pytest
 
 import covey
+from covey.mesh.topics import properties as mesh_properties
+from covey.mqtt import properties as properties_module
 from covey.mqtt.messages import Batch
 from covey.mqtt.packets import (
     CONTENT_TYPE,
@@ -89,3 +91,17 @@ async def test_clients_and_programs_read_each_others_properties_at_every_broker(
         await program.publish("t/y", 2, properties={"unit": "m"})
         _, content = await reader.read()
         assert read_properties(content, 5, frozenset((USER,)))[0] == {USER: [("unit", "m")]}
+
+
+def test_the_largest_properties_leave_room_for_what_brokers_add():
+    batches = (
+        Batch(
+            "t", [b""], 2, properties=encode_property(USER, ("a", "x" * size)), uid=1 << 62, will_of="f" * 24
+        )
+        for size in range(4100, 4000, -1)
+    )
+    largest = next(filter(properties_module.fits_mesh, batches))
+    texts = mesh_properties.read_properties(
+        mesh_properties.encode_properties(properties_module.for_brokers(largest))
+    )
+    assert (texts["$covey/qos"], len(texts["a"])) == ("2", 4090)

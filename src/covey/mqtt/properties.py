@@ -16,7 +16,7 @@ from covey.errors import OptionError
 from covey.mesh.topics.message import TopicMessage, all_properties
 from covey.mesh.topics.properties import encode_properties
 
-from .filters import MAX_TOPIC, RESERVED, check_topic
+from .filters import INTERNAL, MAX_TOPIC, RESERVED, check_topic
 from .messages import Batch
 from .packets import (
     ALIAS,
@@ -44,9 +44,9 @@ _EXPIRY: Final = "message-expiry"
 """Seconds after publication."""
 _ENCODED: Final = "mqtt"
 """All properties in MQTT's encoding, as base64, if a name is repeated or means something else here."""
-_QOS, _UID, _WILL_OF = _FOR_BROKERS = "$covey/qos", "$covey/id", "$covey/will"
+_QOS, _UID, _WILL_OF = "$covey/qos", "$covey/id", "$covey/will"
 """What brokers add for each other: a QoS other than 1, `Batch.uid` and `Batch.will_of`. Only brokers see them."""
-_OWN: Final = {*_NAMES, _EXPIRY, _ENCODED, *_FOR_BROKERS}
+_OWN: Final = {*_NAMES, _EXPIRY, _ENCODED}
 _FORWARDED: Final = OF_PUBLISH - {ALIAS, EXPIRY}
 MAX_PROPERTIES: Final = 4096
 """Bytes of the properties of a message in the mesh."""
@@ -56,12 +56,8 @@ def fits_mesh(batch: Batch) -> bool:
     """Whether the mesh can carry the properties of messages."""
     if len(batch.properties) <= MAX_PROPERTIES // 4:  # No conversion makes them four times as long.
         return True
-    return _fit(to_mesh(batch))
-
-
-def _fit(texts: dict[str, str] | None) -> bool:
     try:
-        encode_properties(texts)
+        encode_properties(to_mesh(batch))
     except OptionError:
         return False
     return True
@@ -74,8 +70,8 @@ def to_mesh(batch: Batch) -> dict[str, str] | None:
     found = decode_properties(batch.properties)
     users: list[tuple[str, str]] = found.pop(USER, [])
     texts = dict(users)
-    if len(texts) < len(users) or texts.keys() & _OWN:
-        texts = {name: value for name, value in users if name not in _OWN}
+    if len(texts) < len(users) or any(map(_is_taken, texts)):
+        texts = {name: value for name, value in users if not _is_taken(name)}
         texts[_ENCODED] = base64.b64encode(batch.properties).decode()
     for name, number in _NAMES.items():
         if number in found:
@@ -86,17 +82,20 @@ def to_mesh(batch: Batch) -> dict[str, str] | None:
     return texts
 
 
-def for_brokers(batch: Batch) -> dict[str, str] | None:
-    """Return `to_mesh` together with what other brokers need to know, if there is room for that."""
-    own = to_mesh(batch)
-    texts = dict(own or ())
+def _is_taken(name: str) -> bool:
+    return name in _OWN or name.startswith(INTERNAL)
+
+
+def for_brokers(batch: Batch) -> dict[str, str]:
+    """Return `to_mesh` together with what other brokers need to know."""
+    texts = to_mesh(batch) or {}
     if batch.qos != 1:
         texts[_QOS] = str(batch.qos)
     if batch.uid:
         texts[_UID] = str(batch.uid)
     if batch.will_of:
         texts[_WILL_OF] = batch.will_of
-    return texts if own is None or _fit(texts) else own
+    return texts
 
 
 def batch_from_mesh(message: TopicMessage[Any], payloads: list[bytes]) -> Batch:
@@ -145,7 +144,9 @@ def from_mesh(texts: Mapping[str, str], sent: float) -> tuple[bytes, float]:
         expires = time.monotonic() + int(texts[_EXPIRY][:10]) - (time.time() - sent)
     if _ENCODED in texts:
         return _valid(lambda: base64.b64decode(texts[_ENCODED], validate=True)), expires
-    forwarded = {name: value for name, value in texts.items() if name != _EXPIRY and name not in _FOR_BROKERS}
+    forwarded = {
+        name: value for name, value in texts.items() if name != _EXPIRY and not name.startswith(INTERNAL)
+    }
     parts = [_valid(partial(_encode, name, value)) for name, value in forwarded.items()]
     return b"".join(parts), expires
 
