@@ -287,6 +287,15 @@ class Topics:
 
         return await collect(pattern, self._open, self._close, fill, since=since, timeout=timeout)
 
+    async def ping_publishers(self, topic: str, timeout: float) -> frozenset[UUID]:
+        """Make a round trip to every publisher by subscribing to an unused topic; return those that do not answer."""
+        async with Subscription[Any](topic, self._open, self._close) as probe:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(timeout):
+                    await self._host.wait_for_discovery()
+                    await self._reader.wait_complete(probe)
+            return frozenset(self._reader.incomplete(probe))
+
     def traffic(self, pattern: str, *, nodes: bool, values: str) -> TrafficWatch:
         """Implement `Node.traffic`."""
 

@@ -17,6 +17,7 @@ from covey.endpoint import split_endpoint
 from covey.errors import EndpointError, OptionError
 from covey.mesh.config import TEST_PORT
 from covey.mesh.environment import isolation_port
+from covey.mesh.internal import event_loop_of
 from covey.mesh.node import Node
 from covey.mesh.sockets import SocketNames, run_in
 
@@ -75,7 +76,7 @@ async def _names_of(node: object) -> SocketNames:
     node = getattr(node, "_inner", node)  # a node of `covey.blocking`
     if not isinstance(node, Node):
         raise OptionError("node", f"must be a covey.Node, not {type(node).__name__}")
-    return await run_in(node._running._loop, SocketNames.of(node))
+    return await run_in(event_loop_of(node), SocketNames.of(node))
 
 
 # -- nodes that several sockets share; all of this runs in the event loop of `covey.blocking`

@@ -8,11 +8,15 @@ import time
 
 import pytest
 from msgspec.msgpack import decode, encode
+from msgspec.structs import replace
 
 import covey
 from covey.mesh.topics.publishing.request_handler import RequestHandler
 from covey.mqtt import wire
+from covey.mqtt.access import Everybody, Guest
 from covey.mqtt.packets import RESPONSE_TOPIC, field, packet
+from covey.security.trust.patterns import Patterns
+from covey.security.trust.permissions import UNRESTRICTED
 from tests.waiting import until
 
 from .helpers import meet
@@ -117,6 +121,31 @@ async def test_shared_subscriptions_span_brokers(brokers, serve, connect):
     assert [(await workers[0].message())[1] for _ in range(10)] == [b"%d" % number for number in range(10)]
 
 
+class _Readers(Everybody):
+    """Lets each client read the topics that its user name matches."""
+
+    def admit(self, name, password):
+        return Guest(name, replace(UNRESTRICTED, subscribe=Patterns((name,))) if name else UNRESTRICTED)
+
+
+async def test_a_shared_message_goes_to_a_broker_whose_member_may_read_it(serve, connect, loopback):
+    (first, one), (second, other) = [await serve(name, access=_Readers()) for name in ("one", "other")]
+    await meet(serve, one, other)
+    narrow, wide = await connect(first, "n", user="jobs/a"), await connect(second, "w", user="jobs/**")
+    for worker in (narrow, wide):
+        await worker.subscribe("$share/g/jobs/#")
+    for node in (one, other):
+        await serve.brokers[node].cluster.flush()
+    boss = await connect(first, "boss")
+    async with covey.Node("program", interface=loopback) as program:
+        await program.wait_subscribed("jobs/b", 2)
+        await one.wait_subscribed("jobs/b")
+        for number in range(20):
+            await program.publish("jobs/b", b"%d" % number)
+            boss.publish("jobs/b", b"%d" % (20 + number))
+        assert sorted([int((await wide.message())[1]) for _ in range(40)]) == [*range(40)]
+
+
 async def test_one_broker_after_the_other_keeps_what_a_lost_one_retained(serve, connect, loopback):
     async with covey.Node("program", interface=loopback) as program:
         last = None
@@ -178,8 +207,9 @@ async def test_a_client_that_moves_misses_nothing_and_gets_qos_2_once(brokers, s
     assert [serve.brokers[node].accounts.dropped for node in (one, other)] == [0, 0]
 
 
+@pytest.mark.parametrize("is_too_late", [False, True], ids=["delivered", "counted"])
 async def test_a_session_moves_with_the_messages_of_a_publisher_that_hears_of_it_late(
-    brokers, serve, connect, loopback, monkeypatch
+    brokers, serve, connect, loopback, monkeypatch, is_too_late
 ):
     first, second, *nodes = brokers
     mover = await connect(first, "mover", clean=False)
@@ -197,15 +227,22 @@ async def test_a_session_moves_with_the_messages_of_a_publisher_that_hears_of_it
                 answer(*arguments)
 
         monkeypatch.setattr(RequestHandler, "answer", stalled)
+        if is_too_late:
+            monkeypatch.setattr("covey.mqtt.feed._SYNC_TIMEOUT", 0.05)
         moving = asyncio.create_task(connect(second, "mover", clean=False))
         await mover.ended()
-        await asyncio.wait([moving], timeout=0.3)
+        await asyncio.wait([moving], timeout=None if is_too_late else 0.3)
         await program.publish("orders", b"1")
         await until(lambda: unread)
         monkeypatch.setattr(RequestHandler, "answer", answer)
         for arguments in unread:
             answer(*arguments)
-        assert await (await moving).message() == ("orders", b"1", False)
+        if is_too_late:
+            former = serve.brokers[nodes[0]]
+            await until(lambda: not former.exchange.router.has_subscribers("orders"))
+            assert former.accounts.dropped == 1
+        else:
+            assert await (await moving).message() == ("orders", b"1", False)
 
 
 async def test_a_lagging_broker_does_not_repeat_a_qos_2_message_that_was_completed(brokers, serve, connect):

@@ -40,6 +40,7 @@ if TYPE_CHECKING:
     from covey.mesh.peer import Peer
     from covey.mesh.services.server import Call
     from covey.security.trust.certificate import Certificate
+    from covey.security.trust.patterns import Patterns
 
 _log = logging.getLogger(__name__)
 _PAGE_BYTES = 4 << 20
@@ -62,7 +63,7 @@ class OtherBroker:
 
     Attributes:
         peer: its node.
-        groups: the shared subscriptions for which it has clients.
+        groups: the shared subscriptions for which it has clients, with what those may read.
         wills: to retain if it dies, by topic.
         shift: seconds to add to its clock. The estimate errs on the early side, so that a client's connection there
             never seems newer than a later one here.
@@ -72,7 +73,7 @@ class OtherBroker:
 
     def __init__(self, peer: Peer) -> None:
         self.peer = peer
-        self.groups: set[tuple[str, str]] = set()
+        self.groups: dict[tuple[str, str], list[Patterns]] = {}
         self.wills: dict[str, Retained] = {}
         self.shift = 0.0
         self.lock = asyncio.Lock()
@@ -292,7 +293,7 @@ class Cluster:
             await other.has_news.wait()
             statements, has_gap = other.next_page(), other.has_gap
             if other.groups_changed:
-                statements.append(Shares(self._exchange.router.groups()))
+                statements.append(Shares.of(self._exchange.router.groups()))
             other.has_gap = other.groups_changed = False
             try:
                 if wire.UPDATE in other.peer.services:
@@ -331,7 +332,7 @@ class Cluster:
     def _state(self) -> list[Statement]:
         retained = self._exchange.retained
         return [
-            Shares(self._exchange.router.groups()),
+            Shares.of(self._exchange.router.groups()),
             *(ClientConnected(one.key, one.connected_at) for one in self._sessions if one.outlet is not None),
             *(LastWill.of(one.topic, one) for one in self._exchange.retained_wills()),
             *(Retained.of(one.batch, one.at) for one in retained.all() if one.keeper == self._node.uuid),
@@ -406,7 +407,7 @@ class Cluster:
                 elif isinstance(one, ClientConnected):
                     self._apply_connected(other, one.client, one.at + other.shift)
                 elif isinstance(one, Shares):
-                    other.groups = set(one.groups)
+                    other.groups = one.by_group()
                 elif one.message is None or (
                     one.message.topic == one.topic and is_well_formed(one.message.batch())
                 ):
@@ -446,13 +447,17 @@ class Cluster:
     def _serves(self, group: str, name: str, batch: Batch) -> bool:
         """Whether this broker gives a message to its members of a shared subscription.
 
-        A client's message is served by its own broker if that has members. Otherwise the publisher and the time of
-        publication decide, which all brokers know.
+        A client's message is served by its own broker if that has members that may read it. Otherwise the publisher and
+        the time of publication decide, which all brokers know.
         """
         if batch.origin is None:
             return True
         publisher, published = batch.origin
-        candidates = [uuid for uuid, other in self.others.items() if (group, name) in other.groups]
+        candidates = [
+            uuid
+            for uuid, other in self.others.items()
+            if any(one.allows(batch.topic) for one in other.groups.get((group, name), ()))
+        ]
         if publisher in candidates:
             return False
         candidates = sorted([*candidates, self._node.uuid])

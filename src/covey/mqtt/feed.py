@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING, Any
 from uuid import UUID
 
 from covey.errors import PermissionDenied
+from covey.mesh.internal import ping_publishers
 from covey.mesh.topics.json_values import to_payload
 from covey.mesh.topics.message import TopicMessage, all_properties
 from covey.security.trust.patterns import EVERYTHING
@@ -254,13 +255,15 @@ class Feed:
                 self._route(streams[0] if len(streams) == 1 else _merge(streams))
         self._write()
 
-    async def synchronize(self) -> None:
-        """Wait until all publishers know the present covers, and route what they had published before."""
-        # A lookup makes a round trip on each connection that carries messages.
-        with suppress(PermissionDenied, TimeoutError):
-            async with asyncio.timeout(_SYNC_TIMEOUT):
-                await self._node.get(_NO_TOPIC, timeout=None)
+    async def synchronize(self, timeout: float | None = None) -> frozenset[UUID]:
+        """Wait until all publishers know the present covers, and route what they had published before.
+
+        Returns:
+            The publishers that have not answered within `timeout` seconds, or a short default.
+        """
+        stalled = await ping_publishers(self._node, _NO_TOPIC, timeout or _SYNC_TIMEOUT)
         self._drain()
+        return stalled
 
     def _owner(self, topic: str) -> _Cover | None:
         if topic in self._owners:

@@ -6,6 +6,9 @@
 
 Messages that are published during step 2 are in both queues. Those with QoS 2 are recognized by their uid; those with
 QoS 1 may arrive twice, as MQTT permits.
+
+A client cannot wait for a publisher that is stalled. What such a publisher sends before it learns of step 2 reaches
+only the former broker, which counts it as dropped.
 """
 
 from __future__ import annotations
@@ -13,21 +16,26 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
+from contextlib import suppress
 from typing import TYPE_CHECKING
+from uuid import UUID
 
 import msgspec
 from msgspec.msgpack import encode
 
 from covey.errors import CoveyError
+from covey.unexpected import run_until_one_ends
 
 from . import wire
 from .access import Guest
+from .accounting import Accounts
 from .cluster import Cluster, OtherBroker
 from .exchange import Exchange
-from .filters import check_filter, split_share
+from .filters import RESERVED, check_filter, split_share
+from .messages import Batch
 from .packets import PacketRefused
 from .requests import NEVER_RETAINED, FilterRequest
-from .session import ClientSession, Pending, session_key
+from .session import ClientSession, Pending, Route, session_key
 from .sessions import Sessions
 from .wire import SessionState
 
@@ -42,6 +50,22 @@ _TRANSFER_TIMEOUT = 10.0
 """Seconds for the messages of a session, from a broker that has just answered."""
 _MAX_CONCURRENT = 200
 """Clients for which other brokers are asked at a time; a service queues only so many calls."""
+_MAX_STALL = 120.0
+"""Seconds for which the late messages of a stalled publisher are counted. The mesh gives it up before."""
+
+
+class _MovedSession(ClientSession):
+    """Stands in for a session that has moved, and counts the messages of stalled publishers that come too late."""
+
+    def __init__(self, session: ClientSession, accounts: Accounts, stalled: frozenset[UUID]) -> None:
+        super().__init__(session.client, session.guest, accounts)
+        self._stalled = stalled
+
+    def deliver(self, batch: Batch, route: Route, *, is_replay: bool = False) -> None:
+        is_late = batch.origin is not None and batch.origin[0] in self._stalled and not is_replay
+        if is_late and min(route.qos, batch.qos) and self.accepts(batch.topic):
+            cause = "their publisher was stalled while a session moved"
+            self._accounts.drop(len(batch.payloads), cause, repr(self.client[:80]))
 
 
 class Handover:
@@ -61,6 +85,8 @@ class Handover:
         self._sessions = sessions
         self._fetching: dict[str, asyncio.Event] = {}
         self._slots = asyncio.Semaphore(_MAX_CONCURRENT)
+        self._moved: list[_MovedSession] = []
+        self._has_moved = asyncio.Event()
 
     async def run(self) -> None:
         """Work with the other brokers, until cancelled."""
@@ -68,7 +94,7 @@ class Handover:
             self._node.serve(wire.HOLD, self._handle_hold),
             self._node.serve(wire.CLAIM, self._handle_claim, limit=_MAX_CONCURRENT),
         ):
-            await self._cluster.run()
+            await run_until_one_ends(self._cluster.run(), self._end_moved())
 
     # -- the new broker
 
@@ -101,9 +127,8 @@ class Handover:
         session.connected_at = found[newest].connected_at + newest.shift
         try:
             if any(one.qos == 2 for one in found[newest].wants.values()):
-                await (
-                    self._exchange.feed.synchronize()
-                )  # The client may have received what is still on its way.
+                # The client may have received what is still on its way.
+                await self._exchange.feed.synchronize()
             self._subscribe(session, found[newest])
             await self._exchange.feed.synchronize()
             for other in holding & found.keys():
@@ -166,12 +191,38 @@ class Handover:
         return encode(session and SessionState.of(session, with_messages=False))
 
     async def _handle_claim(self, call: Call) -> bytes:
-        if self._suspend(call) is not None:
-            await self._exchange.feed.synchronize()
+        stalled = (
+            frozenset[UUID]() if self._suspend(call) is None else await self._exchange.feed.synchronize()
+        )
         session = self._suspend(call)
         if session is None:
             return encode(None)
         state = SessionState.of(session, with_messages=True)
         self._exchange.accounts.dropped += session.discard() - state.message_count
+        if stalled:
+            self._count_late_messages(session, stalled)
         self._sessions.end(session)
         return encode(state)
+
+    def _count_late_messages(self, session: ClientSession, stalled: frozenset[UUID]) -> None:
+        """Keep the subscriptions of a session that ends here, until the stalled publishers answer or are gone."""
+        moved = _MovedSession(session, self._exchange.accounts, stalled)
+        with suppress(PacketRefused):
+            for name, one in session.subscriptions.items():
+                if not (one.options.group or one.filter.startswith(RESERVED)):
+                    self._exchange.subscribe(
+                        moved, FilterRequest(name, one.filter, one.options, NEVER_RETAINED)
+                    )
+        self._moved.append(moved)
+        self._has_moved.set()
+
+    async def _end_moved(self) -> None:
+        while True:
+            await self._has_moved.wait()
+            self._has_moved.clear()
+            moved, self._moved = self._moved, []
+            try:
+                await self._exchange.feed.synchronize(_MAX_STALL)
+            finally:
+                for one in moved:
+                    self._sessions.end(one)

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import math
 import time
+from collections import Counter
 from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
 from covey.bounded import BoundedTable
+from covey.security.trust.patterns import Patterns
 
 from .accounting import Accounts
 from .filters import LevelTree
@@ -49,12 +51,13 @@ class _Offer(NamedTuple):
 
 
 class _Group:
-    """A shared subscription."""
+    """A shared subscription, with the number of its members by the topics that they may read."""
 
     __slots__ = ("members", "turn")
 
     def __init__(self) -> None:
-        self.members = self.turn = 0
+        self.members = Counter[Patterns]()
+        self.turn = 0
 
 
 class Router:
@@ -103,7 +106,9 @@ class Router:
             session.memory += subscription.memory + levels
             if group:
                 self._group_bytes += group_memory
-                self._groups.setdefault((group, subscription.filter), _Group()).members += 1
+                self._groups.setdefault((group, subscription.filter), _Group()).members[
+                    session.guest.permissions.subscribe
+                ] += 1
         is_new = subscribers is None
         if subscribers is None:
             subscribers = {}
@@ -124,7 +129,7 @@ class Router:
         session.memory = max(0, session.memory - freed)
         if group:
             shared = self._groups[group, subscription.filter]
-            shared.members -= 1
+            shared.members -= Counter([session.guest.permissions.subscribe])
             if not shared.members:
                 del self._groups[group, subscription.filter]
                 self._group_bytes -= _group_size(name)
@@ -135,9 +140,9 @@ class Router:
         """Return the subscriptions to exactly this filter."""
         return (self._tree.get(name) or {}).values()
 
-    def groups(self) -> list[tuple[str, str]]:
-        """Return group and filter of all shared subscriptions."""
-        return list(self._groups)
+    def groups(self) -> dict[tuple[str, str], list[Patterns]]:
+        """Return what the members of each shared subscription may read, by group and filter."""
+        return {key: list(group.members) for key, group in self._groups.items()}
 
     def is_shared(self, topic: str) -> bool:
         """Whether a topic has shared subscriptions."""

@@ -11,6 +11,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self
 
 from covey.errors import ResourceError
+from covey.mesh.internal import refusal_reporter
 from covey.transports.memory import keep_freed_memory
 from covey.unexpected import keep_running, stop_task
 
@@ -48,8 +49,7 @@ class MqttServer:
 
     def __init__(self, node: Node, access: Access, limits: ClientLimits, store: str = "") -> None:
         # Refusals of clients belong in the same counters and events as those at the node's own ports.
-        authorization = node._running.authorization
-        self.broker = Broker(node, access, limits, None if authorization is None else authorization.note)
+        self.broker = Broker(node, access, limits, refusal_reporter(node))
         self._file = RetainedFile(store, self.broker.exchange.retained) if store else None
         self._stack = AsyncExitStack()
 

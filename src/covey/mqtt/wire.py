@@ -7,9 +7,10 @@ from __future__ import annotations
 
 from typing import Annotated, Final
 
-from msgspec import Meta
+from msgspec import Meta, field
 from msgspec.msgpack import Decoder
 
+from covey.security.trust.patterns import EVERYTHING, MAX_PATTERNS, Patterns
 from covey.values import Value
 
 from .filters import RESERVED
@@ -95,9 +96,35 @@ class LastWill(Value, tag="will"):
 
 
 class Shares(Value, tag="shares"):
-    """The groups and filters of the shared subscriptions for which the sender has clients."""
+    """The groups and filters of the shared subscriptions for which the sender has clients.
+
+    Attributes:
+        permissions: the distinct lists of patterns that members of these groups may read.
+        readers: for the position of each group whose members are all restricted, positions in `permissions`.
+    """
 
     groups: list[tuple[str, str]]
+    permissions: list[Annotated[tuple[str, ...], Meta(max_length=MAX_PATTERNS)]] = field(default_factory=list)
+    readers: dict[int, list[int]] = field(default_factory=dict)
+
+    @classmethod
+    def of(cls, groups: dict[tuple[str, str], list[Patterns]]) -> Shares:
+        """Return the statement for the result of `Router.groups`."""
+        positions: dict[tuple[str, ...], int] = {}
+        readers = {
+            at: [positions.setdefault(one.given or (), len(positions)) for one in members]
+            for at, members in enumerate(groups.values())
+            if EVERYTHING not in members
+        }
+        return cls(list(groups), list(positions), readers)
+
+    def by_group(self) -> dict[tuple[str, str], list[Patterns]]:
+        """Reverse `of`. Raises IndexError: the statement is invalid."""
+        permissions = [Patterns(one) for one in self.permissions]
+        return {
+            key: [permissions[one] for one in self.readers[at]] if at in self.readers else [EVERYTHING]
+            for at, key in enumerate(self.groups)
+        }
 
 
 Statement = Retained | ClientConnected | LastWill | Shares

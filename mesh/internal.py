@@ -1,0 +1,28 @@
+"""What covey's own higher layers need from a running node beyond its public API. Not for applications."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import TYPE_CHECKING
+from uuid import UUID
+
+if TYPE_CHECKING:
+    from .events import Offence
+    from .node import Node
+
+
+def event_loop_of(node: Node) -> asyncio.AbstractEventLoop:
+    """Return the event loop in which a node runs."""
+    return node._running._loop
+
+
+def refusal_reporter(node: Node) -> Callable[[Offence, str, str, str], None] | None:
+    """Return the function that counts and reports refused access at a node; None in an open mesh."""
+    authorization = node._running.authorization
+    return None if authorization is None else authorization.note
+
+
+async def ping_publishers(node: Node, topic: str, timeout: float) -> frozenset[UUID]:
+    """Make a round trip on every connection that carries topics; see `Topics.ping_publishers`."""
+    return await node._running.topics.ping_publishers(topic, timeout)
