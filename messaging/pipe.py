@@ -161,19 +161,19 @@ class Pipe:
         "address",
         "at_once",
         "connecting",
+        "created_at",
         "dropped",
         "endpoint",
         "full",
         "host",
         "identity",
         "inbox",
-        "largest",
         "leaving",
         "link",
-        "made_at",
         "missed",
         "open_until",
         "outbox",
+        "peer_max_frame_size",
         "properties",
         "received",
         "security",
@@ -189,7 +189,7 @@ class Pipe:
         self.connecting = connecting
         self._limits = limits
         self._loop = asyncio.get_running_loop()
-        self.made_at = self._loop.time()
+        self.created_at = self._loop.time()
         """For an accepted connection, this is before the peer could send anything but its greeting."""
         self.outbox: deque[Message] = deque()
         self.inbox: deque[Any] = deque()
@@ -222,10 +222,11 @@ class Pipe:
         self.uncounted = 0  # entries of the inbox that the mark does not count (subscriptions, at an XPUB)
         self._scheduled = False
         self.at_once = False
+        """Whether each write is flushed immediately instead of in the next event loop iteration."""
         self.sent = 0
         self.received = 0
         self.dropped = 0
-        self.largest = 0
+        self.peer_max_frame_size = 0
         """Size of the largest frame that the peer accepts, in bytes; 0 if it has sent no limit."""
         self.missed = 0
         """Dropped messages that have not been reported to the peer yet."""
@@ -254,8 +255,10 @@ class Pipe:
         if len(outbox) < self.open_until and not is_large:
             outbox.append(message)
             return False
-        if self.largest and (size := _max_frame_size(message)) > self.largest:
-            raise MessageTooLarge(size, self.largest, "a frame for this peer (its option maxmsgsize)")
+        if self.peer_max_frame_size and (size := _max_frame_size(message)) > self.peer_max_frame_size:
+            raise MessageTooLarge(
+                size, self.peer_max_frame_size, "a frame for this peer (its option maxmsgsize)"
+            )
         if not self._scheduled and not self.at_once:
             schedule(self._loop, self.flush)
             self._scheduled = True
@@ -270,7 +273,7 @@ class Pipe:
             if not self._scheduled:
                 self.flush()
             return False
-        self.open_until = 0 if is_large or self.largest else self._flush_at - 1
+        self.open_until = 0 if is_large or self.peer_max_frame_size else self._flush_at - 1
         return False
 
     def send_encoded(self, link: StreamLink, encoded: bytes, message: Message) -> None:
@@ -281,22 +284,23 @@ class Pipe:
         self.sent += 1
         self._dequeued += 1
 
-    def acceptable(self, messages: list[Message]) -> list[Message]:
+    def drop_oversized(self, messages: list[Message]) -> list[Message]:
         """Return the messages that the peer accepts; drop and count the others."""
-        if not self.largest:
+        if not self.peer_max_frame_size:
             return messages
-        good = [message for message in messages if _max_frame_size(message) <= self.largest]
-        if len(good) < len(messages):
-            reason = f"a frame has more than the {self.largest} bytes that the peer accepts (its option maxmsgsize)"
-            self.host.count_dropped(self, len(messages) - len(good), reason)
-        return good
+        accepted = [message for message in messages if _max_frame_size(message) <= self.peer_max_frame_size]
+        if len(accepted) < len(messages):
+            limit = self.peer_max_frame_size
+            reason = f"a frame has more than the {limit} bytes that the peer accepts (its option maxmsgsize)"
+            self.host.count_dropped(self, len(messages) - len(accepted), reason)
+        return accepted
 
     def _count_large(self, newest: list[Message]) -> None:
         """Count the bytes of large messages among the newest ones in the outbox."""
         before = self._dequeued + len(self.outbox) - len(newest)
-        for place, message in enumerate(newest, before + 1):
+        for position, message in enumerate(newest, before + 1):
             if (size := message_size(message)) >= LARGE:
-                self._large.append((place, size))
+                self._large.append((position, size))
                 self._large_bytes += size
         if self._large_bytes >= self._limits.sent_bytes:
             self._flush_at = 0
@@ -338,7 +342,7 @@ class Pipe:
             messages: in order.
             has_large: whether one of them may have `LARGE` bytes or more.
         """
-        messages = self.acceptable(messages)
+        messages = self.drop_oversized(messages)
         self.outbox.extend(messages)
         if has_large:
             self._count_large(messages)
@@ -356,9 +360,9 @@ class Pipe:
                 return
             before = len(self.outbox)
             link.transmit(self.outbox)
-            taken = before - len(self.outbox)
-            self.sent += taken
-            self._dequeued += taken
+            dequeued = before - len(self.outbox)
+            self.sent += dequeued
+            self._dequeued += dequeued
             in_flight = link.in_flight
             self._update_capacity(in_flight)
             if not self.outbox and not in_flight:
@@ -408,7 +412,7 @@ class Pipe:
 
     # -- receiving ----------------------------------------------------------------------------------------
 
-    def taken(self) -> None:
+    def inbox_consumed(self) -> None:
         """Record that the socket consumed inbox entries, and resume reading once half of the inbox is free."""
         link, waiting = self.link, len(self.inbox)
         if self.uncounted:
@@ -428,14 +432,14 @@ class Pipe:
     def empty_inbox(self) -> None:
         """Drop the received messages."""
         self.inbox.clear()
-        self.taken()
+        self.inbox_consumed()
 
     def set_limits(self, limits: Limits) -> None:
         """Change the high-water marks of a live pipe."""
         self._limits = limits
         self._update_capacity(self.link.in_flight if self.link is not None else 0)
         self._notify_if_writable()
-        self.taken()
+        self.inbox_consumed()
 
     def reset(self) -> None:
         """Drop the queued messages."""
@@ -459,9 +463,9 @@ class Pipe:
         self.link = link
         self._inbox_start = link.received
         self.properties = properties
-        self.largest = int.from_bytes(properties.metadata.get(MAX_FRAME_SIZE, b""))
-        if self.largest and self.outbox:
-            waiting = self.acceptable(list(self.outbox))
+        self.peer_max_frame_size = int.from_bytes(properties.metadata.get(MAX_FRAME_SIZE, b""))
+        if self.peer_max_frame_size and self.outbox:
+            waiting = self.drop_oversized(list(self.outbox))
             self.reset()
             self.outbox.extend(waiting)
             self._count_large(waiting)
@@ -474,17 +478,17 @@ class Pipe:
         if self.leaving:
             return
         self.received += len(messages)
-        fresh = self.host.pipe_received(self, messages)
+        entries = self.host.pipe_received(self, messages)
         if self.tags_messages:
-            fresh = [Tagged(entry, self.properties) for entry in fresh]
-        if fresh:
+            entries = [Tagged(entry, self.properties) for entry in entries]
+        if entries:
             empty = not self.inbox
-            self._store(fresh)
+            self._store(entries)
             if empty:
                 self.host.pipe_readable(self)
 
-    def _store(self, fresh: list[Any]) -> None:
-        self.inbox.extend(fresh)
+    def _store(self, entries: list[Any]) -> None:
+        self.inbox.extend(entries)
 
     def link_missed(self, count: int) -> None:
         """Pass on the peer's report of dropped messages."""
@@ -513,9 +517,9 @@ class Pipe:
         self.outbox.extendleft(reversed(kept))
         self.sent -= len(kept)
         self._dequeued -= len(kept)
-        for place, message in reversed(list(enumerate(kept, self._dequeued + 1))):
+        for position, message in reversed(list(enumerate(kept, self._dequeued + 1))):
             if (size := message_size(message)) >= LARGE:
-                self._large.appendleft((place, size))
+                self._large.appendleft((position, size))
                 self._large_bytes += size
         if self.link is link:
             self.link = None
@@ -548,9 +552,9 @@ class ConflatingPipe(Pipe):
         self.outbox.append(message)
         return False
 
-    def _store(self, fresh: list[Any]) -> None:
+    def _store(self, entries: list[Any]) -> None:
         self.inbox.clear()
-        self.inbox.append(fresh[-1])
+        self.inbox.append(entries[-1])
 
     def link_capacity(self) -> int:
         """Return a positive number: there is always room for a newer message."""

@@ -191,7 +191,7 @@ class Publisher(AddressedSender):
                 if pipe.full:
                     return False
         for pipe in pipes:
-            if pipe.full or pipe.largest:
+            if pipe.full or pipe.peer_max_frame_size:
                 self.offer(pipe, message)
             else:
                 pipe.write(message)

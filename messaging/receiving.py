@@ -226,11 +226,11 @@ class Receiver(Socket, Generic[Item]):
         if self.conflates():
             pipe = readable.popleft()  # only one: newer messages may replace the others
             self._ready.append(pipe.inbox.popleft())
-            pipe.taken()
+            pipe.inbox_consumed()
         elif len(readable) == 1:
             pipe = readable.popleft()
             pipe.inbox, self.__dict__["_ready"] = self._ready, pipe.inbox  # bypasses the check for options
-            pipe.taken()
+            pipe.inbox_consumed()
         else:
             self._interleave()
         return True
@@ -271,7 +271,7 @@ class Receiver(Socket, Generic[Item]):
             if pipe.inbox:
                 readable.append(pipe)
         for pipe in touched:
-            pipe.taken()
+            pipe.inbox_consumed()
 
     def pipe_received(self, pipe: Pipe, messages: list[Message]) -> list[Any]:
         """Accept all messages unchanged."""

@@ -39,7 +39,7 @@ def _fast_path_peer(socket: Socket) -> tuple[Pipe, StreamLink] | None:
     link = pipe.link
     if type(link) is not StreamLink or pipe.outbox or pipe.inbox or pipe.tags_messages or not link.is_plain:
         return None
-    if pipe.largest:  # its limit is checked only in the queues
+    if pipe.peer_max_frame_size:  # its limit is checked only in the queues
         return None
     return pipe, link
 

@@ -27,7 +27,7 @@ def with_authenticator(security: Security, authenticator: Authenticator) -> Secu
     return changed
 
 
-def ask(
+def authenticate_peer(
     settings: LinkSettings,
     request: AuthenticationRequest,
     address: str,

@@ -29,7 +29,7 @@ from covey.security.mechanism import AuthenticationReply
 from covey.system.sockets import unacknowledged
 from covey.unexpected import note
 
-from .authentication import Spawner, ask, without_port
+from .authentication import Spawner, authenticate_peer, without_port
 from .link import LinkOwner, LinkSettings
 from .memory import receive_buffer
 from .stream_closing import MAX_CLOSING_READS, discard_unread, wait_acknowledged
@@ -236,7 +236,9 @@ class StreamLink(StreamSender):
                 self._arm_timer()
                 self._owner.link_ready(self, _with_address(event.properties, self.address))
             else:
-                ask(self._settings, event.request, self.address, self._spawn, self._on_authenticated)
+                authenticate_peer(
+                    self._settings, event.request, self.address, self._spawn, self._on_authenticated
+                )
 
     @closes_on_error
     def _on_authenticated(self, reply: AuthenticationReply) -> None:

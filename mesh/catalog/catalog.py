@@ -224,7 +224,7 @@ class Catalog:
         """Return the endpoint of a peer; empty if it is relayed, because other programs cannot use a relay."""
         links = self._links
         is_relayed = (
-            links.relays is not None and links.is_open and links.ways.relay_name(uuid, self._config.uuid)
+            links.relays is not None and links.is_open and links.routes.relay_name(uuid, self._config.uuid)
         )
         record = links.table.records.get(uuid)
         return "" if record is None or is_relayed else record.endpoint

@@ -38,7 +38,7 @@ class PeerConnections:
         core: the ZRE protocol.
         outgoing: one connection to the mailbox of each connected peer.
         callbacks: requests reverse connections from peers that this node cannot connect to.
-        ways: the route to each peer, direct or through a hub.
+        routes: the route to each peer, direct or through a hub.
     """
 
     def __init__(
@@ -71,14 +71,14 @@ class PeerConnections:
         core.post = self._post
         core.set_subscribing(subscribes=False)
         self.callbacks = Callbacks(self._request_callback, hubs.adopt, hubs.answers)
-        self.ways = ways = RelayRoutes(
+        self.routes = routes = RelayRoutes(
             lambda: hubs.client,
             self._table,
             arrivals,
             self._reconnect,
             self.callbacks if config.relay else None,
         )
-        outgoing.transport_for = lambda uuid, usual: ways.transport(uuid, Target.MAILBOX, usual)
+        outgoing.transport_for = lambda uuid, usual: routes.transport(uuid, Target.MAILBOX, usual)
         outgoing.silent_for = self._silent_for
         if config.relay:
             listener.router.shares_port = MAGIC, hubs.answers.accept
@@ -106,7 +106,7 @@ class PeerConnections:
         if isinstance(action, Disconnect) and action.uuid not in self._table.records:
             self._announcer.forget(action.uuid, self._loop.time())  # so that it can be rediscovered
             self._arrivals.resolve(action.uuid)
-            self.ways.forget(action.uuid)
+            self.routes.forget(action.uuid)
         elif isinstance(action, Connect) and action.uuid not in self._table:
             self._arrivals.announced(action.uuid)
         self.outgoing.do(action)
@@ -114,11 +114,11 @@ class PeerConnections:
     def _replace_relayed(self, action: Redial) -> bool:
         """Replace the relayed connections to a peer that is unresponsive on them; return whether that was done."""
         uuid, record = action.uuid, self._table.records.get(action.uuid)
-        if record is None or not record.is_connected or self.ways.relay_of(uuid, Target.MAILBOX) is None:
+        if record is None or not record.is_connected or self.routes.relay_of(uuid, Target.MAILBOX) is None:
             return False
         if not self.outgoing.replace_unconfirmed(uuid, action.endpoint, record.session.in_flight):
             return False
-        if self.ways.relay_of(uuid, Target.TOPICS) is not None:
+        if self.routes.relay_of(uuid, Target.TOPICS) is not None:
             self._topics.connect_again(uuid)
         return True
 
@@ -132,7 +132,7 @@ class PeerConnections:
 
     def _on_link_change(self, uuid: UUID, is_up: bool) -> None:  # noqa: FBT001 - the callback's signature
         if is_up and (record := self._table.records.get(uuid)) is not None:
-            record.is_remote = self.ways.is_remote(uuid)
+            record.is_remote = self.routes.is_remote(uuid)
             self._arrivals.progressed(uuid)
         handle = self.core.link_up if is_up else self.core.link_lost
         handle(uuid, self._loop.time())
@@ -154,7 +154,7 @@ class PeerConnections:
 
     async def close(self, timeout: float) -> None:
         """Send the queued messages, for at most `timeout` seconds, and close all connections."""
-        self.ways.close()
+        self.routes.close()
         self.callbacks.close()
         self._hubs.answers.close()
         await self._topics.close()

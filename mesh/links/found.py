@@ -181,12 +181,12 @@ class FoundNodes(AnnouncementListener):
     async def _call_if_at_hub(self, sighting: Sighting, failure: OSError) -> None:
         """Connect to a lost node only if a hub knows it, because most lost nodes have exited."""
         with contained("a lost node"):
-            if await self.links.open().ways.is_at_hub(sighting.uuid):
+            if await self.links.open().routes.is_at_hub(sighting.uuid):
                 self._call(sighting, failure)
 
     def _call(self, sighting: Sighting, failure: OSError) -> None:
         if sighting.uuid not in self.links.table.records:
-            self.links.open().ways.not_reached(sighting.uuid, failure)
+            self.links.open().routes.not_reached(sighting.uuid, failure)
             self.links.sighted(sighting)
 
     # -- announcements
@@ -242,7 +242,7 @@ class FoundNodes(AnnouncementListener):
             self.links.process_actions()
         else:
             self.links.reach(uuid)
-            self.links.ways.not_reached(uuid, failure)
+            self.links.routes.not_reached(uuid, failure)
 
     def moved(self, uuid: UUID, advertisement: Advertisement, place: Place) -> None:
         """Handle the new address of a peer."""
@@ -266,7 +266,7 @@ class FoundNodes(AnnouncementListener):
             links.announcer.ask(record.uuid, now)
         links.announcer.transmit()
         if links.is_open:
-            links.ways.network_changed()
+            links.routes.network_changed()
             links.core.relocated(now)
             links.process_actions()
             links.topics.relocated()

@@ -96,7 +96,7 @@ class NodeTopicHost(TopicHost):
         return self._links.local_address(endpoint)
 
     def transport_to(self, peer: UUID, direct: StreamTransport) -> StreamTransport:
-        return self._links.ways.transport(peer, Target.TOPICS, direct)
+        return self._links.routes.transport(peer, Target.TOPICS, direct)
 
     def on_connection_event(self, event: SocketEvent) -> None:
         if (on_event := self._links.outgoing.on_event) is not None:

@@ -210,9 +210,9 @@ async def test_reading_resumes_when_half_of_the_inbox_is_free() -> None:
     pipe.link_messages(link, [b"x"] * 10)
     link.pause_reading()
     pipe.inbox.popleft()
-    pipe.taken()
+    pipe.inbox_consumed()
     assert not link.reading
     for _ in range(4):
         pipe.inbox.popleft()
-    pipe.taken()
+    pipe.inbox_consumed()
     assert link.reading
