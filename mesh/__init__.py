@@ -1,6 +1,6 @@
 """The mesh node: peers, groups, topics, services. Names are imported on first use."""
 
-# ruff: noqa: I001 - one import a module, not one a name
+# ruff: noqa: I001 - one import per module, not per name
 
 from __future__ import annotations
 

@@ -33,7 +33,7 @@ MAX_GROUPS = 1024
 MAX_HEADERS = 256
 """Maximum headers per peer; a HELLO with more is malformed."""
 
-SERVICE_WORD = b"\0covey services 1"
+SERVICE_PREFIX = b"\0covey services 1"
 """First frame of the whispers that carry the service protocol. Hidden from applications."""
 
 

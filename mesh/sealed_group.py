@@ -92,7 +92,7 @@ class NodeGroup:
         if authorization is not None:
             self.keys.sender.may_sign |= authorization.trust.restricts
             authorization.permissions.watchers.add(self._apply_certificate)
-        self._hub.divert(self._handle_event)
+        self._hub.add_interceptor(self._handle_event)
         self._hub.at_end.append(self._changed.set)
         self.keys.sender.on_key_message = self._due.set
         self._task = asyncio.create_task(self._distribute_keys(), name=f"keys of {self.keys.name}")
@@ -118,7 +118,7 @@ class NodeGroup:
             if (authorization := self._authorization()) is not None:
                 authorization.permissions.watchers.discard(self._apply_certificate)
             await self._node.leave(self._group)
-        self._hub.undivert(self._handle_event)
+        self._hub.remove_interceptor(self._handle_event)
 
     async def wait_members(self, count: int = 1, *, timeout: float | None = None) -> None:
         """Wait until the group has `count` other members, and the keys of those that may send have arrived.

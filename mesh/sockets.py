@@ -73,7 +73,7 @@ class SocketNames:
         self._known: dict[str, BoundSocket] = {}
         self._refresh_pending = False
         self._tasks: set[asyncio.Task[Any]] = set()
-        node._hub.divert(self._on_event)
+        node._hub.add_interceptor(self._on_event)
 
     @classmethod
     async def of(cls, node: Node) -> SocketNames:

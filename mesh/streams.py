@@ -177,11 +177,11 @@ class EventHub:
         self._waiters: set[asyncio.Future[None]] = set()
         self._interceptors: list[Callable[[Event], bool]] = []
 
-    def divert(self, interceptor: Callable[[Event], bool]) -> None:
+    def add_interceptor(self, interceptor: Callable[[Event], bool]) -> None:
         """Call `interceptor` with every event first; readers do not get the events for which it returns True."""
         self._interceptors.append(interceptor)
 
-    def undivert(self, interceptor: Callable[[Event], bool]) -> None:
+    def remove_interceptor(self, interceptor: Callable[[Event], bool]) -> None:
         """Stop calling `interceptor`."""
         if interceptor in self._interceptors:
             self._interceptors.remove(interceptor)

@@ -1,6 +1,6 @@
 """The socket patterns of ZeroMQ, each loaded on first use: a starting node needs only four of them."""
 
-# ruff: noqa: I001 - one import a module, not one a name
+# ruff: noqa: I001 - one import per module, not per name
 
 from __future__ import annotations
 

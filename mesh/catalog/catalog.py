@@ -70,7 +70,7 @@ class Catalog:
         """The route at the last update of each peer that has instances or may get them by another route."""
         self._waiters: dict[asyncio.Future[None], str] = {}
         """Each with the name that it waits for."""
-        hub.divert(self._on_event)
+        hub.add_interceptor(self._on_event)
         services.observers.add(self.refresh_own)
         self.refresh_all()
         self._update()
@@ -93,7 +93,7 @@ class Catalog:
         """End all queries that wait."""
         self._is_closed = True
         self._task.cancel()
-        self._hub.undivert(self._on_event)
+        self._hub.remove_interceptor(self._on_event)
         self._wake()
 
     # -- queries

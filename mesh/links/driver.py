@@ -67,7 +67,7 @@ class PeerDriver:
             if not self.table.events:
                 break
             self._report(self.table.events.popleft())
-        with contained("questions to peers"):
+        with contained("queries to peers"):
             self.announcer.transmit()
         self.set_timer(self._loop.time())
 

@@ -200,7 +200,7 @@ class FoundNodes(AnnouncementListener):
         advertisement = self._permitted(advertisement, where)
         self._directory.sighted(where, now)
         record = table.records.get(uuid)
-        if record is not None and (record.is_ready or record.told):  # it connected to this node before
+        if record is not None and (record.is_ready or record.hello_size):  # it connected to this node before
             table.heard(uuid, advertisement, now)
         elif partial:
             links.sighted(where)

@@ -23,7 +23,7 @@ def fixed_times(record: PeerRecord, timings: Timings) -> tuple[float, float, flo
     """
     heard_at, unreached = record.heard_at, min(2 * timings.evasive, timings.expired)
     if not record.is_ready:
-        return inf, inf, record.met_at + unreached if record.told else heard_at + timings.expired
+        return inf, inf, record.met_at + unreached if record.hello_size else heard_at + timings.expired
     ping_at = inf if record.is_pinged else heard_at + timings.ping
     evasive_at = heard_at + timings.evasive if record.state is PeerState.ALIVE else inf
     if record.link is LinkState.UP:

@@ -65,7 +65,7 @@ class PeerRecord:
     services: frozenset[str] = frozenset()
     status = 0
     state = PeerState.SIGHTED
-    told = 0
+    hello_size = 0
     """The size of its HELLO in bytes; 0 until that arrives."""
     early_bytes = 0
 

@@ -2,7 +2,7 @@
 
 ::
 
-    frame 1   SERVICE_WORD
+    frame 1   SERVICE_PREFIX
     frame 2   kind(1), and by kind
                 offers   1   count(2) names: each length(1) UTF-8   [flags(1) capacities: each (2)]
                 call     2   id(8) timeout(4) name   [encoding(1) [flags(1)]]
@@ -26,7 +26,7 @@ from covey.errors import ProtocolError
 from covey.fields import Fields
 from covey.values import Value
 
-from ..headers import SERVICE_WORD
+from ..headers import SERVICE_PREFIX
 
 MAX_SERVICES: Final = 256
 """Services that one node may offer."""
@@ -124,16 +124,16 @@ def encode(message: ServiceMessage) -> list[bytes]:
             if capacities:
                 head += bytes((_HAS_CAPACITIES,))
                 head += b"".join(min(one, _MAX_CAPACITY).to_bytes(2) for one in capacities)
-            return [SERVICE_WORD, head]
+            return [SERVICE_PREFIX, head]
         case Question(number=number, service=service, timeout=timeout, data=data, encoding=encoding):
             milliseconds = min(max(round(1000 * timeout), timeout > 0), _MAX_TIMEOUT)
             head = _CALL_HEAD.pack(_CALL, number, milliseconds) + _name(service)
             if encoding is not None:
                 head += bytes((encoding, _TRACKED) if message.is_tracked else (encoding,))
-            return [SERVICE_WORD, head, data]
+            return [SERVICE_PREFIX, head, data]
         case Answer(number=number, data=data, encoding=encoding, capacity=capacity):
             return [
-                SERVICE_WORD,
+                SERVICE_PREFIX,
                 _ANSWER_HEAD.pack(_ANSWER, number, encoding, min(capacity, _MAX_CAPACITY)),
                 data,
             ]
@@ -141,15 +141,15 @@ def encode(message: ServiceMessage) -> list[bytes]:
             whole = reason.encode("utf-8", "replace")
             head = _FAILURE_HEAD.pack(_FAILURE, number, code) + _with_length(_truncated(whole, _MAX_TEXT))
             rest = [_truncated(whole, _MAX_REASON)] if len(whole) > _MAX_TEXT else []
-            return [SERVICE_WORD, head, *rest]
+            return [SERVICE_PREFIX, head, *rest]
         case Forget(number=number):
-            return [SERVICE_WORD, _KIND_AND_ID.pack(_FORGET, number)]
+            return [SERVICE_PREFIX, _KIND_AND_ID.pack(_FORGET, number)]
         case Started(number=number):
-            return [SERVICE_WORD, _KIND_AND_ID.pack(_STARTED, number)]
+            return [SERVICE_PREFIX, _KIND_AND_ID.pack(_STARTED, number)]
 
 
 def decode(frames: Sequence[bytes]) -> ServiceMessage:
-    """Return the message in a whisper that begins with `SERVICE_WORD`; data after its fields is ignored.
+    """Return the message in a whisper that begins with `SERVICE_PREFIX`; data after its fields is ignored.
 
     Raises:
         ProtocolError: it ends too early, or its kind is unknown.

@@ -126,7 +126,7 @@ class Topics:
         count = 0
         for kind, run in runs:
             count = table.publish_many(topic, run, kind | WAITED * wait)
-        if count < 0:  # The table asks for a turn of the event loop.
+        if count < 0:  # A negative count means: yield to the event loop.
             await asyncio.sleep(0)
             return ~count
         return count

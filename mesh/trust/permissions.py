@@ -43,8 +43,8 @@ REQUIRED_PERMISSIONS: Final[Mapping[type | Kind, Action | str | None]] = {
     zre.Ping: None,
     zre.PingOk: None,
     zre.Goodbye: None,
-    zre.Doubt: None,
-    zre.Vouch: None,  # it can delay the exit of a silent node for a minute at most
+    zre.IndirectProbe: None,
+    zre.IndirectAck: None,  # it can delay the exit of a silent node for a minute at most
     zre.Elect: None,
     zre.Leader: None,
     # Whispers: service and sealed-group messages have their own rules; the rest go to the application.

@@ -56,16 +56,16 @@ from .identity import (
     is_link_local,
 )
 from .messages import (
-    Doubt,
     Goodbye,
     Hello,
+    IndirectAck,
+    IndirectProbe,
     Join,
     Leave,
     Message,
     Ping,
     PingOk,
     ShoutMessage,
-    Vouch,
     WhisperMessage,
     decode,
 )
@@ -131,7 +131,7 @@ class ZreCore:
                 witness = records.get(action.witness)
                 if witness is None or witness.interval is None:
                     if witness is not None and witness.is_connected:
-                        self._outbound.send(witness, Doubt(action.uuid))
+                        self._outbound.send(witness, IndirectProbe(action.uuid))
                     continue
             return action
         return None
@@ -266,7 +266,7 @@ class ZreCore:
             if not isinstance(message, Goodbye):
                 self.connect(uuid, now)  # the peer thinks that we are still connected
             return
-        if not (record.is_ready or record.told):
+        if not (record.is_ready or record.hello_size):
             self._missed_hello(record, now)
             return
         if record.awaits_hello or record.session.is_past(first):
@@ -374,7 +374,7 @@ class ZreCore:
         record = self.table.records.get(uuid)
         if record is not None and not record.is_connected:
             out.connect(record, now, hello.session)
-        if record is None or not (record.is_ready or record.told):
+        if record is None or not (record.is_ready or record.hello_size):
             self._handle_first_hello(uuid, hello, key, now, size)
             return
         if hello.session and hello.session == record.session.heard and not record.awaits_hello:
@@ -415,7 +415,7 @@ class ZreCore:
 
     def _enter_if_reached(self, record: PeerRecord, now: float) -> None:
         """Report a node as a peer once it has sent HELLO, and our connection to it is established."""
-        if record.told and record.link is LinkState.UP and not record.is_ready:
+        if record.hello_size and record.link is LinkState.UP and not record.is_ready:
             self.table.enter(record, now)
 
     def _resume_session(self, record: PeerRecord, hello: Hello, now: float, size: int) -> None:
@@ -427,7 +427,7 @@ class ZreCore:
         record.add_endpoint(hello.endpoint)
         self._outbound.adopt_session(record, hello.session)
         if not is_first and not hello.heard:
-            self._outbound.say_hello(record)
+            self._outbound.send_hello(record)
         self._store_hello(record, hello, size)
         self.table.detector.heard(record, now)
         groups, record.groups = record.groups, before
@@ -440,7 +440,7 @@ class ZreCore:
         record.name = hello.name
         record.headers = MappingProxyType(dict(hello.headers))
         record.status = hello.status
-        record.told = size
+        record.hello_size = size
         if record.interval is None:  # Otherwise announcements carry the flag; older nodes send it only there.
             record.has_no_subscriptions = bool(hello.has_no_subscriptions)
             record.subscriptions_unknown_since = (
@@ -486,10 +486,10 @@ class ZreCore:
             case PingOk():
                 if record.session.answered() >= record.question:
                     record.answer_by = inf
-            case Doubt(uuid=uuid):
+            case IndirectProbe(uuid=uuid):
                 if (heard_at := self.table.detector.confirmed_at(uuid, now)) is not None:
-                    self._outbound.send(record, Vouch(uuid, max(0.0, now - heard_at)))
-            case Vouch(uuid=uuid, age=age):
+                    self._outbound.send(record, IndirectAck(uuid, max(0.0, now - heard_at)))
+            case IndirectAck(uuid=uuid, age=age):
                 self.table.detector.vouched(uuid, now - age)
             case Goodbye():
                 self._outbound.departed(record.uuid, now)

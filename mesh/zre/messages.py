@@ -16,8 +16,8 @@ Every message is a first frame and, for WHISPER and SHOUT, content frames::
      8   ELECT     group string, challenger string       (Zyre only)
      9   LEADER    group string, leader string           (Zyre only)
     10   GOODBYE   -                                     (Zyre only)
-    11   DOUBT     uuid 16 bytes                        (covey only: indirect probe of that node)
-    12   VOUCH     uuid 16 bytes, age u32 ms            (covey only: when it was last heard)
+    11   PROBE     uuid 16 bytes                         (covey only: indirect probe of that node)
+    12   PROBE-OK  uuid 16 bytes, age u32 ms             (covey only: when it was last heard)
 
     string      length u8,  bytes (UTF-8)
     longstr     length u32, bytes (UTF-8)
@@ -145,15 +145,15 @@ class Goodbye(Value):
     id: ClassVar[int] = 10
 
 
-class Doubt(Value):
-    """An indirect probe: asks whether the receiver still hears a node. It replies only if it does."""
+class IndirectProbe(Value):
+    """Asks whether the receiver still hears a node. It replies only if it does."""
 
     id: ClassVar[int] = 11
     uuid: UUID
 
 
-class Vouch(Value):
-    """The reply to `Doubt`: the sender has recently heard that node."""
+class IndirectAck(Value):
+    """The reply to `IndirectProbe`: the sender has recently heard that node."""
 
     id: ClassVar[int] = 12
     uuid: UUID
@@ -172,8 +172,8 @@ Message: TypeAlias = (
     | Elect
     | Leader
     | Goodbye
-    | Doubt
-    | Vouch
+    | IndirectProbe
+    | IndirectAck
 )
 
 
@@ -214,9 +214,9 @@ def _encode_fields(message: Message) -> bytes:
             return _string(group) + _string(uuid)
         case Ping(has_no_subscriptions=flag) if flag is not None:
             return bytes((flag,))
-        case Doubt(uuid=node):
+        case IndirectProbe(uuid=node):
             return node.bytes
-        case Vouch(uuid=node, age=age):
+        case IndirectAck(uuid=node, age=age):
             return node.bytes + _U32.pack(min(round(age * 1000), _MAX_AGE))
     return b""
 
@@ -254,8 +254,8 @@ _DECODERS: dict[int, Callable[[Fields, tuple[bytes, ...]], Message]] = {
     Elect.id: lambda fields, content: Elect(fields.text(), fields.text()),
     Leader.id: lambda fields, content: Leader(fields.text(), fields.text()),
     Goodbye.id: lambda fields, content: Goodbye(),
-    Doubt.id: lambda fields, content: Doubt(UUID(bytes=fields.take(16))),
-    Vouch.id: lambda fields, content: Vouch(UUID(bytes=fields.take(16)), fields.number(4) / 1000),
+    IndirectProbe.id: lambda fields, content: IndirectProbe(UUID(bytes=fields.take(16))),
+    IndirectAck.id: lambda fields, content: IndirectAck(UUID(bytes=fields.take(16)), fields.number(4) / 1000),
 }
 
 

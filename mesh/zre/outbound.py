@@ -122,9 +122,9 @@ class Outbound:
         record.message_at = now
         self.table.actions.append(Connect(record.uuid, record.endpoint, record.public_key))
         record.session.hear(session)
-        self.say_hello(record)
+        self.send_hello(record)
 
-    def say_hello(self, record: PeerRecord) -> None:
+    def send_hello(self, record: PeerRecord) -> None:
         """Start a new session by sending HELLO, which resets the sequence."""
         self._sessions += 1
         record.session.begin(self._sessions)
@@ -152,7 +152,7 @@ class Outbound:
         """State whether this node subscribes to any topic, in future HELLOs and to connected covey nodes."""
         self._has_no_subscriptions = not subscribes
         for record in self.table.records.values():
-            if record.is_connected and (record.speaks_covey or not record.told):
+            if record.is_connected and (record.speaks_covey or not record.hello_size):
                 self.ping(record, has_no_subscriptions=not subscribes)
 
     def redial(self, record: PeerRecord) -> None:
@@ -186,7 +186,7 @@ class Outbound:
         if size <= SMALL_HELLO:
             return True
         records = self.table.records.values()
-        others = sum(one.told for one in records if one.told > SMALL_HELLO and one.uuid != uuid)
+        others = sum(one.hello_size for one in records if one.hello_size > SMALL_HELLO and one.uuid != uuid)
         return others + size <= HELLO_BUDGET
 
     # -- sessions

@@ -11,7 +11,7 @@
     CoveyError                            base of all errors; `help("covey.errors")` shows the tree
 """
 
-# ruff: noqa: I001 - one import a module, not one a name
+# ruff: noqa: I001 - one import per module, not per name
 
 from __future__ import annotations
 

@@ -93,7 +93,7 @@ def _zre_message(choose: _Choices) -> zre.Message:
         lambda: choose.one_of((zre.Elect("g", "x"), zre.Leader("g", "x"), zre.Goodbye())),
         lambda: choose.one_of((zre.WhisperMessage(()), zre.WhisperMessage((b"a", b"b")))),
         lambda: choose.one_of((zre.ShoutMessage("g", ()), zre.ShoutMessage("z", (b"a",)))),
-        lambda: choose.one_of((zre.Doubt(uuid), zre.Vouch(uuid, 5.0))),
+        lambda: choose.one_of((zre.IndirectProbe(uuid), zre.IndirectAck(uuid, 5.0))),
     )
 
 

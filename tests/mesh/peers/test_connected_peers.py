@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from covey.mesh.events import Entered, Evasive, Event, Exited
 from covey.mesh.peers.actions import Evidence, Probe, Send
-from covey.mesh.zre.messages import Doubt, Ping, Vouch, decode, encode
+from covey.mesh.zre.messages import IndirectAck, IndirectProbe, Ping, decode, encode
 from tests.mesh.simnet import Network, SimNode, next_event
 
 
@@ -44,7 +44,7 @@ def happened(node: SimNode) -> list[tuple[str, str]]:
     return short(events)
 
 
-def asked_by(one: SimNode, other: SimNode, question: Doubt, now: float) -> None:
+def asked_by(one: SimNode, other: SimNode, question: IndirectProbe, now: float) -> None:
     """Let a node be asked over its connection."""
     sequence = other.core.table.records[one.uuid].session._received + 1
     other.core.receive([b"\x01" + one.uuid.bytes, *encode(question, sequence)], now)
@@ -112,13 +112,15 @@ def test_indirect_probes_precede_the_verdict_and_can_prevent_it() -> None:
                 node.core.handle_timeout(net.now)
     actions(a)
     asked = silence(a, net, 1)
-    doubts = [one for one in asked if isinstance(one, Send) and decode(one.frames)[0] == Doubt(b.uuid)]
+    doubts = [
+        one for one in asked if isinstance(one, Send) and decode(one.frames)[0] == IndirectProbe(b.uuid)
+    ]
     assert [one.uuid for one in doubts] == [c.uuid]
     assert happened(a) == [("Evasive", "b")]
-    asked_by(a, c, Doubt(b.uuid), net.now)
+    asked_by(a, c, IndirectProbe(b.uuid), net.now)
     answers = [one for one in actions(c) if isinstance(one, Send) and one.uuid == a.uuid]
     said = [decode(answer.frames)[0] for answer in answers]
-    assert [one for one in said if isinstance(one, Vouch)] == [Vouch(b.uuid, net.now - 1005)]
+    assert [one for one in said if isinstance(one, IndirectAck)] == [IndirectAck(b.uuid, net.now - 1005)]
     for answer in answers:
         a.core.receive([b"\x01" + c.uuid.bytes, *answer.frames], net.now)
     for _ in range(20):
@@ -132,9 +134,9 @@ def test_indirect_probes_precede_the_verdict_and_can_prevent_it() -> None:
 def test_a_node_vouches_only_for_peers_that_it_hears() -> None:
     a, b, c, net = three()
     silence(c, net, 6)
-    asked_by(a, c, Doubt(b.uuid), net.now)
+    asked_by(a, c, IndirectProbe(b.uuid), net.now)
     assert [
-        one for one in actions(c) if isinstance(one, Send) and isinstance(decode(one.frames)[0], Vouch)
+        one for one in actions(c) if isinstance(one, Send) and isinstance(decode(one.frames)[0], IndirectAck)
     ] == []
 
 

@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from covey.errors import ProtocolError
-from covey.mesh.headers import SERVICE_WORD
+from covey.mesh.headers import SERVICE_PREFIX
 from covey.mesh.services.messages import (
     Answer,
     Failure,
@@ -35,7 +35,7 @@ said = st.one_of(
 @given(said)
 def test_what_is_said_survives(one: ServiceMessage) -> None:
     frames = encode(one)
-    assert frames[0] == SERVICE_WORD
+    assert frames[0] == SERVICE_PREFIX
     assert decode(frames) == one
     assert decode([frames[0], frames[1] + b"later additions", *frames[2:]]) == one
 
@@ -43,7 +43,7 @@ def test_what_is_said_survives(one: ServiceMessage) -> None:
 @given(st.binary(max_size=64), st.binary(max_size=8))
 def test_anything_is_something_or_a_protocol_error(head: bytes, data: bytes) -> None:
     try:
-        decode([SERVICE_WORD, head, data])
+        decode([SERVICE_PREFIX, head, data])
     except ProtocolError:
         pass
 
@@ -88,7 +88,7 @@ def test_a_service_name_is_never_cut(one: ServiceMessage) -> None:
         encode(one)
 
 
-@pytest.mark.parametrize("frames", [[], [SERVICE_WORD]])
+@pytest.mark.parametrize("frames", [[], [SERVICE_PREFIX]])
 def test_a_message_without_a_head_is_refused(frames: list[bytes]) -> None:
     with pytest.raises(ProtocolError):
         decode(frames)

@@ -23,7 +23,7 @@ from covey.errors import (
     StateError,
 )
 from covey.mesh import Call, Entered, Node, Offered, Whisper, Withdrew
-from covey.mesh.headers import SERVICE_WORD
+from covey.mesh.headers import SERVICE_PREFIX
 from covey.mesh.services import server as provider_module
 from covey.mesh.services.messages import Answer, Failure, Forget, Offers, Question, encode
 from covey.security.secret import Secret
@@ -285,18 +285,18 @@ async def test_peers_say_nothing_about_services_to_applications_and_nonsense_is_
     a, b = await enter("a"), await enter("b")
     await a.wait_for_peers(1, timeout=60)
     for frames in (
-        [SERVICE_WORD, b""],
-        [SERVICE_WORD, b"\x09"],
-        [SERVICE_WORD, b"\x01\xff\xff"],
-        [SERVICE_WORD, b"\x02short"],
-        [SERVICE_WORD, b"\x01\x00\x01\x05abc"],
+        [SERVICE_PREFIX, b""],
+        [SERVICE_PREFIX, b"\x09"],
+        [SERVICE_PREFIX, b"\x01\xff\xff"],
+        [SERVICE_PREFIX, b"\x02short"],
+        [SERVICE_PREFIX, b"\x01\x00\x01\x05abc"],
     ):
         await a.whisper("b", frames)
     await a.whisper("b", encode(Answer(7, b"")))
     await a.whisper("b", encode(Failure(7, 4, "")))
     await a.whisper("b", encode(Forget(7)))
-    await a.whisper("b", [SERVICE_WORD])
-    assert (await event_of(b.events(), Whisper)).frames == (SERVICE_WORD,)
+    await a.whisper("b", [SERVICE_PREFIX])
+    assert (await event_of(b.events(), Whisper)).frames == (SERVICE_PREFIX,)
     counters = b.statistics()
     assert (counters.malformed, counters.answers_late) == (5, 2)
 

@@ -12,10 +12,11 @@ from covey.errors import ProtocolError
 from covey.mesh.config import fits
 from covey.mesh.headers import MAX_GROUPS, MAX_HEADERS
 from covey.mesh.zre.messages import (
-    Doubt,
     Elect,
     Goodbye,
     Hello,
+    IndirectAck,
+    IndirectProbe,
     Join,
     Leader,
     Leave,
@@ -23,7 +24,6 @@ from covey.mesh.zre.messages import (
     Ping,
     PingOk,
     ShoutMessage,
-    Vouch,
     WhisperMessage,
     decode,
     encode,
@@ -42,8 +42,8 @@ EVERY_MESSAGE: list[Message] = [
     Elect("g", "F" * 32),
     Leader("g", "0" * 32),
     Goodbye(),
-    Doubt(UUID(int=7)),
-    Vouch(UUID(int=7), 1.25),
+    IndirectProbe(UUID(int=7)),
+    IndirectAck(UUID(int=7), 1.25),
 ]
 
 
