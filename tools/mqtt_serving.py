@@ -1,4 +1,4 @@
-"""Decides who may connect to a broker, and at which ports, from the security mode of the mesh."""
+"""Derives a broker's authentication and listening ports from the security mode of the mesh."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ class Tls(NamedTuple):
     description: str
     """Tells the user which certificate clients must trust."""
     is_optional: bool = False
-    """Whether to go on without TLS if its port is in use."""
+    """Whether to continue without TLS if its port is in use."""
 
 
 def load_tls(
@@ -82,11 +82,11 @@ def is_protected(options: MeshOptions) -> bool:
 
 
 def access_of(node: Node, options: MeshOptions, former_passwords: float | None = None) -> Access:
-    """Return who may connect to the broker of a node.
+    """Return the access policy for a node's broker.
 
     Args:
         node: the broker's node.
-        options: those of the node.
+        options: the node's options.
         former_passwords: seconds for which the passwords of a replaced secret stay valid; None for the default.
 
     Raises:
@@ -124,7 +124,7 @@ async def mqtt_ports(
 
     Args:
         server: the broker.
-        options: those of its node.
+        options: its node's options.
         port: for plain TCP. In a protected mesh it serves only this machine, unless `plain` is set.
         tls_port: for TLS.
         tls: None to leave `tls_port` closed.
@@ -162,7 +162,7 @@ async def _announce(options: MeshOptions, port: int) -> None:
         async with advertise(options.name, _SERVICE_TYPE, port, interfaces=options.interfaces):
             await asyncio.Event().wait()
     except CoveyError as error:
-        _log.info("devices do not find this MQTT broker by mDNS: %s", error)
+        _log.info("devices cannot find this MQTT broker by mDNS: %s", error)
 
 
 def _warn_of_former(warned: set[int], name: str) -> None:

@@ -19,7 +19,7 @@ _KINDS = {covey.Entered: "Join", covey.Exited: "Leave", covey.Joined: "Update"}
 
 
 async def run(name: str, options: dict[str, Any]) -> None:
-    """Run a node until it is told to leave. The options are those of `Node`, with paths for credentials."""
+    """Run a node until a command ends it. The options are those of `Node`, with paths for credentials."""
     logging.basicConfig(level=logging.ERROR)
     if "secret" in options:
         options["secret"] = covey.Secret.load(options["secret"])

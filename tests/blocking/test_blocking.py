@@ -514,4 +514,4 @@ def test_an_async_handler_is_told_to_be_a_plain_one() -> None:
 
 @pytest.mark.needs("ruff")
 def test_type_checkers_know_todays_classes() -> None:
-    assert stubs.FILE.read_text() == stubs.stubs(), "write them anew: python -m tests.blocking.stubs"
+    assert stubs.FILE.read_text() == stubs.stubs(), "regenerate them: python -m tests.blocking.stubs"

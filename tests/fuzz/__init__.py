@@ -1,1 +1,1 @@
-"""Every decoder and protocol core, with any input: in the tests for seconds, `python -m tests.fuzz` for hours."""
+"""Fuzz targets for all decoders and protocol cores. pytest runs them briefly, and `python -m tests.fuzz` for hours."""

@@ -1,12 +1,12 @@
-"""Try decoders and cores with inputs that reach new code, for as long as you like.
+"""Coverage-guided fuzzing of the decoders and protocol cores.
 
     pip install --group fuzz
-    python -m tests.fuzz --minutes 600               all targets in turn
+    python -m tests.fuzz --minutes 600               all targets, round-robin
     python -m tests.fuzz --minutes 10 certificate    one of them
     python -m tests.fuzz --replay build/fuzz/found/*
 
-Inputs that break a promise are saved in build/fuzz/found, the smallest for each place in the code. Inputs that reached
-new code are kept in build/fuzz/corpus, where the next run goes on.
+Failing inputs are saved in build/fuzz/found, the smallest one for each line of code. Inputs that reached
+new code are kept in build/fuzz/corpus, from which the next run continues.
 """
 
 from __future__ import annotations
@@ -29,9 +29,9 @@ from .target import TARGETS, Target
 FOLDER = Path("build/fuzz")
 _FOUND, _CORPUS, _LOGS = FOLDER / "found", FOLDER / "corpus", FOLDER / "log"
 _TURN = 60.0
-"""Seconds for a target until the next one has its turn."""
-_LONGEST_INPUT = 4096
-_LONGEST_RUN = 20
+"""Seconds for each target before the next one runs."""
+_MAX_INPUT_SIZE = 4096
+_MAX_RUN_SECONDS = 20
 """Seconds that one input may take."""
 
 
@@ -41,14 +41,14 @@ def _load() -> None:
 
 
 def _place(error: BaseException) -> str:
-    """Return what tells apart errors: their kind, and the last line of covey or of the target."""
+    """Return a key that identifies an error: its type, and the last line executed in covey or the target."""
     frames = traceback.extract_tb(error.__traceback__)
     ours = [frame for frame in frames if "/covey/" in frame.filename] or frames
     return f"{type(error).__name__} at {ours[-1].filename}:{ours[-1].lineno}"
 
 
 def _fuzz(target: Target, seconds: float) -> None:
-    """Try one target, and end this process."""
+    """Fuzz one target, and exit."""
     import atheris
 
     smallest: dict[str, int] = {}
@@ -70,8 +70,8 @@ def _fuzz(target: Target, seconds: float) -> None:
 
     options = [
         f"-max_total_time={seconds:.0f}",
-        f"-max_len={_LONGEST_INPUT}",
-        f"-timeout={_LONGEST_RUN}",
+        f"-max_len={_MAX_INPUT_SIZE}",
+        f"-timeout={_MAX_RUN_SECONDS}",
         f"-artifact_prefix={_FOUND}/{target.name}-",
         "-print_final_stats=1",
     ]
@@ -80,7 +80,7 @@ def _fuzz(target: Target, seconds: float) -> None:
 
 
 def _replay(files: list[str]) -> int:
-    """Check saved inputs again; return how many still break a promise."""
+    """Replay saved inputs, and return how many still fail."""
     _load()
     failed = 0
     for file in files:
@@ -96,7 +96,7 @@ def _replay(files: list[str]) -> int:
 
 
 def _run(names: list[str], minutes: float) -> int:
-    """Give each target its turns, each in a process of its own; return how many findings are saved."""
+    """Run the targets round-robin, each in its own process, and return the number of saved failures."""
     import atheris
 
     print("preparing all targets", flush=True)

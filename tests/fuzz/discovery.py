@@ -1,4 +1,4 @@
-"""What nodes, hubs, stores, name servers and kernels say about who is there."""
+"""Fuzz targets for discovery data from nodes, hubs, etcd, name servers and the kernel."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ ANNOUNCEMENT = Announcement(NODE, 5, ALICE.public_bytes)
 SECRET = Secret(b"s" * 32)
 _SEQUENCE = 7
 
-# -- of a mesh with a secret, and of members that know each other's keys
+# -- meshes with a secret, and with pinned keys
 
 _sealer = BeaconSealer(SECRET, "lab")
 _announcement_sealer = AnnouncementSealer(SECRET, "lab")
@@ -43,7 +43,7 @@ _sealed_records = SealedRecords(RecordSealer(SECRET, "lab", "etcd"), b"t" * 16, 
 
 
 class _Papers:
-    """Everybody is a member."""
+    """Accepts every node as a member."""
 
     def encoded_certificate(self) -> bytes:
         return b"certificate"
@@ -88,7 +88,7 @@ decoder(
 
 @target(SealedBeacon(NODE, 5, ALICE.public_bytes, _SEQUENCE).encode(), bytes(64))
 def beacon_of_a_member(data: bytes) -> None:
-    """A member seals any content of the usual size."""
+    """Arbitrary content of the usual size, sealed by a member."""
     content = data[:64].ljust(64, b"\0")
     _sealed_beacons.decode(_sealer.seal(content))
     SignedBeacons(_our_sealer, _SEQUENCE).decode(_their_sealer.seal(content))
@@ -141,7 +141,7 @@ decoder(
     )
 )
 def gossip_tuple(data: bytes) -> None:
-    """Key and value, on a line each."""
+    """A key and a value, on separate lines."""
     key, _, value = data.decode("utf-8", "surrogateescape").partition("\n")
     SealedTuples(_sealed_beacons, "t").decode(key, value)
     found = OpenTuples().decode(key, value)
@@ -214,7 +214,7 @@ def _lines(properties: dict[str, bytes]) -> bytes:
 
 @target(*(_lines(codec.encode(ANNOUNCEMENT)[1]) for codec in (OpenText("lab"), SealedText(_sealed_beacons))))
 def mdns_text(data: bytes) -> None:
-    """A property on each line."""
+    """One property per line."""
     pairs = (line.partition(b"=") for line in data.split(b"\n"))
     properties = {key.decode("ascii", "replace"): value for key, _, value in pairs}
     for codec in (OpenText(), OpenText("lab"), SealedText(_sealed_beacons)):

@@ -1,4 +1,4 @@
-"""Certificates, requests, revocations and key files, which people hand to each other."""
+"""Fuzz targets for certificates, requests, revocation lists and key files."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ LISTS = (
 
 
 def _signed(read: type[Certificate | RevocationList], *valid: bytes) -> None:
-    """Register a document that the authority signs: no other text may count as signed."""
+    """Register a document that the authority signs; no other text may verify."""
 
     def check(data: bytes) -> None:
         try:
@@ -74,7 +74,7 @@ decoder(
 
 @target(JoinRequest.make("name", ALICE).encode())
 def join_request_of_a_liar(data: bytes) -> None:
-    """Somebody signs any request with a right key."""
+    """An arbitrary request, signed with a valid key."""
     start, end = 5 + (data[4] if len(data) > 4 else 0) + 32, len(data) - 64
     body = data[:start] + AUTHORITY.public_bytes + data[start + 32 : end]
     try:
@@ -86,7 +86,7 @@ def join_request_of_a_liar(data: bytes) -> None:
 
 @target(Membership.grant(AUTHORITY, CERTIFICATE, LISTS[0], b"s" * 32))
 def membership(data: bytes) -> None:
-    """As it is, and signed by the authority."""
+    """The input unchanged, and signed by the authority."""
     for signature in (data[-64:], AUTHORITY.sign("membership 1", data[:-64])):
         try:
             Membership.decode(data[:-64] + signature)

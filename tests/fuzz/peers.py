@@ -1,4 +1,4 @@
-"""Peers that say anything at any time, to the protocol cores. Each octet of an input is one choice of such a peer."""
+"""Drives the protocol cores with arbitrary peer behaviour. Each input byte selects one action."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ T = TypeVar("T")
 
 
 class _Choices:
-    """Takes choices from octets, as long as there are some."""
+    """Reads choices from the input bytes."""
 
     def __init__(self, data: bytes) -> None:
         self._data = data
@@ -47,7 +47,7 @@ class _Choices:
         return self._at < len(self._data)
 
     def number(self, below: int) -> int:
-        """Return a number from 0 on; 0 when the octets are used up."""
+        """Return the next choice, or 0 when the input is exhausted."""
         self._at += 1
         return self._data[self._at - 1] % below if self._at <= len(self._data) else 0
 
@@ -99,7 +99,7 @@ def _zre_message(choose: _Choices) -> zre.Message:
 
 @target(*_SEEDS)
 def peers_of_a_node(data: bytes) -> None:
-    """Sightings, messages and silence of four peers; all endpoints that come out can be used."""
+    """Sightings, messages and silence from four peers; every resulting endpoint must be usable."""
     choose = _Choices(data)
     cluster = ClusterEndpoints("tipc://{7000, 1}@1.1.1", "tipc://{7001, 1}@1.1.1")
     own = OwnNode(
@@ -138,7 +138,7 @@ def peers_of_a_node(data: bytes) -> None:
 
 
 def _follow(core: ZreCore) -> None:
-    """Take all that the core wants or tells, and check the endpoints in it."""
+    """Drain the core's actions and events, and check their endpoints."""
     while (action := core.next_action()) is not None:
         _check_endpoint(getattr(action, "endpoint", ""))
     core.table.events.clear()
@@ -147,18 +147,18 @@ def _follow(core: ZreCore) -> None:
 
 
 def _check_endpoint(endpoint: str) -> None:
-    """The resolver takes the host, whether or not there is one of that name."""
+    """The resolver accepts the host name, whether or not it exists."""
     if endpoint.startswith("tcp://"):
         address = parse_tcp(endpoint, for_bind=False)
         try:
-            socket.getaddrinfo(address.host, address.port, flags=socket.AI_NUMERICHOST)  # looks up no name
+            socket.getaddrinfo(address.host, address.port, flags=socket.AI_NUMERICHOST)  # does no DNS lookup
         except OSError:
             assert not address.is_numeric or "%" in address.host
 
 
 @target(*_SEEDS)
 def peers_that_announce(data: bytes) -> None:
-    """Announcements of anybody, from anywhere, whole and cut."""
+    """Complete and truncated announcements from arbitrary senders and addresses."""
     choose, air = _Choices(data), Air(1)
     own, other = Speaker(air, 1), Speaker(air, 2, mesh=choose.one_of(("lab", "x")))
     air.announce(own)
@@ -238,7 +238,7 @@ _UPSTREAM = tuple(packet for packet in PACKETS if decode_header(packet).type in 
 
 @target(*_SEEDS)
 def peers_in_a_multicast_group(data: bytes) -> None:
-    """A sender and a receiver, losses, and somebody who forges packets without data: nothing else is delivered."""
+    """A sender and a receiver, with loss and forged control packets: only the sender's data is delivered."""
     choose, now = _Choices(data), 100.0
     session = SenderIdentity(SOURCE, 2000, 7500, ADDRESS, GROUP)
     parity = choose.one_of((None, ParitySettings(group_size=8)))

@@ -1,4 +1,4 @@
-"""PGM: packets, their options, and the messages that are cut into them."""
+"""Fuzz targets for PGM packets, their options, and fragmented messages."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ PACKETS = (
 
 
 def with_checksum(packet: bytes) -> bytes:
-    """Return the packet with a right checksum, without which nothing in it is looked at."""
+    """Return the packet with a valid checksum, so that it is parsed."""
     if len(packet) < constants.CHECKSUM_OFFSET + 2:
         return packet
     start = constants.CHECKSUM_OFFSET
@@ -97,7 +97,7 @@ def _sequence(*numbers: int) -> bytes:
     _sequence(12, 13, 14, 0),
 )
 def pgm_receiver(data: bytes) -> None:
-    """Packets, each behind the time that passes, flags and a length."""
+    """Packets, each preceded by a time step, flags and a length."""
     settings = ReceiverSettings(
         window_packets=64, window_octets=20_000, total_octets=30_000, max_sources=4, max_message=5000
     )
@@ -120,7 +120,7 @@ def pgm_receiver(data: bytes) -> None:
 
 @target(b"\2\0a\2\0a", b"\2\0a" * 40, b"\xff" + (300).to_bytes(8) + b"\0" + b"a" * 299, b"\2\1a\2\0b")
 def pgm_messages(data: bytes) -> None:
-    """Whatever the packets are that they come in, the messages are the same."""
+    """The messages do not depend on how they are split into packets."""
 
     def unpack(parts: list[bytes]) -> tuple[list[object], bool]:
         unpacker = Unpacker(1000)

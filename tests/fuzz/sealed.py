@@ -1,4 +1,4 @@
-"""Sealed connections on which somebody changes octets: each change is noticed, or has no effect."""
+"""Tampering with encrypted connections: every change is either detected or harmless."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ _METADATA = {"Socket-Type": b"PAIR"}
 _PAIR = ConnectionConfig("PAIR", frozenset({"PAIR"}))
 
 Change = Callable[[int, int, bytes], bytes]
-"""Takes the direction (0 to the server, 1 to the client), the octets sent so before, and the next ones."""
+"""Takes the direction (0 to the server, 1 to the client), the stream offset, and the next bytes."""
 
 
 def _curve() -> tuple[Mechanism, Mechanism]:
@@ -56,14 +56,14 @@ class _End:
         self._is_done = False
 
     def to_send(self) -> bytes:
-        octets = b"".join(map(bytes, self.connection.data_to_send()))
+        data = b"".join(map(bytes, self.connection.data_to_send()))
         if self.connection.state is ConnectionState.TRAFFIC and not self._is_done:
             self._is_done = True
-            octets += b"".join(map(bytes, self.connection.encode(_SENT)))
-        return octets
+            data += b"".join(map(bytes, self.connection.encode(_SENT)))
+        return data
 
-    def receive(self, octets: bytes) -> None:
-        self.received += self.connection.receive_data(octets, 0.0)
+    def receive(self, data: bytes) -> None:
+        self.received += self.connection.receive_data(data, 0.0)
         while (event := self.connection.next_event()) is not None:
             if isinstance(event, AuthenticationNeeded):
                 self.connection.authenticate(AuthenticationReply(200), 0.0)
@@ -73,21 +73,21 @@ class _End:
 
 
 def talk(seal: str, change: Change) -> tuple[int, int]:
-    """Have two ends send each other messages, and check that nothing else arrives.
+    """Exchange messages between two ends, and check that nothing else arrives.
 
     Returns:
-        How many octets went to the server and to the client.
+        How many bytes went to the server and to the client.
     """
     ends = [_End(mechanism) for mechanism in SEALS[seal]()]
     sizes = [0, 0]
     is_changed = is_noticed = False
     try:
         while any(waiting := [end.to_send() for end in ends]):
-            for direction, octets in enumerate(waiting):
-                if octets:
-                    arriving = change(direction, sizes[direction], octets)
-                    is_changed |= arriving != octets
-                    sizes[direction] += len(octets)
+            for direction, data in enumerate(waiting):
+                if data:
+                    arriving = change(direction, sizes[direction], data)
+                    is_changed |= arriving != data
+                    sizes[direction] += len(data)
                     ends[1 - direction].receive(arriving)
     except (ProtocolError, PeerRefused, AuthenticationFailed):
         is_noticed = True
@@ -99,28 +99,28 @@ def talk(seal: str, change: Change) -> tuple[int, int]:
 
 
 def conversation_size(seal: str) -> tuple[int, int]:
-    """Return how many octets go to the server and to the client when nobody changes any."""
-    return talk(seal, lambda direction, before, octets: octets)
+    """Return how many bytes go to the server and to the client without tampering."""
+    return talk(seal, lambda direction, before, data: data)
 
 
 def _edits(data: bytes) -> Iterator[tuple[int, int, int]]:
-    """Yield (direction, place, what to do there)."""
+    """Yield (direction, offset, edit)."""
     for at in range(0, len(data) - 3, 4):
         yield data[at] & 1, int.from_bytes(data[at + 1 : at + 3]), data[at + 3]
 
 
 def _tampered(seal: str, data: bytes) -> None:
-    """Change, insert, remove or repeat what the edits say."""
+    """Change, insert, remove or repeat bytes as the edits specify."""
 
-    def change(direction: int, before: int, octets: bytes) -> bytes:
-        changed = bytearray(octets)
+    def change(direction: int, before: int, chunk: bytes) -> bytes:
+        changed = bytearray(chunk)
         for which, place, what in _edits(data[:40]):
             at = place - before
-            if which != direction or not 0 <= at < len(octets):
+            if which != direction or not 0 <= at < len(chunk):
                 continue
             match what & 3:
                 case 0:
-                    changed[at : at + 1] = bytes((octets[at] ^ (what | 1),))
+                    changed[at : at + 1] = bytes((chunk[at] ^ (what | 1),))
                 case 1:
                     changed[at:at] = bytes((what,))
                 case 2:

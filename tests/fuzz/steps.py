@@ -1,4 +1,4 @@
-"""Work done by a function, counted in a way that is the same on every machine."""
+"""Measures the work of a function independently of the machine's speed."""
 
 from __future__ import annotations
 
@@ -9,12 +9,12 @@ from typing import Any
 
 __all__ = ["steps"]
 
-_OCTETS_A_STEP = 32
-"""Octets that are copied or searched in about the time of a line of Python."""
+_BYTES_PER_STEP = 32
+"""Bytes that can be copied or searched in about the time of one line of Python."""
 
 
 def steps(function: Callable[[Any], object], given: Any) -> int:
-    """Return how many lines of covey a call runs, and as many more as the data take that it copies to variables."""
+    """Return the number of lines of covey that a call executes, plus the equivalent cost of the data that it copies."""
     count = 0
     known: dict[int, object] = {id(given): given}
 
@@ -24,16 +24,16 @@ def steps(function: Callable[[Any], object], given: Any) -> int:
             return trace if "/covey/" in frame.f_code.co_filename else None
         count += 1
         for value in frame.f_locals.values():
-            if type(value) in (bytes, str) and len(value) >= _OCTETS_A_STEP and id(value) not in known:
+            if type(value) in (bytes, str) and len(value) >= _BYTES_PER_STEP and id(value) not in known:
                 known[id(value)] = value  # kept, so that no other object gets its id
-                count += len(value) // _OCTETS_A_STEP
+                count += len(value) // _BYTES_PER_STEP
         return trace
 
     before = sys.gettrace()
     sys.settrace(trace)
     try:
         function(given)
-    except Exception:  # refusing is as good, if it is quick
+    except Exception:  # a quick rejection is fine too
         pass
     finally:
         sys.settrace(before)

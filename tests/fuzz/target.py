@@ -1,4 +1,4 @@
-"""What is tried with any input, and the inputs to begin with."""
+"""The registry of fuzz targets and their seed inputs."""
 
 from __future__ import annotations
 
@@ -28,11 +28,11 @@ GROWTHS: list[Growth] = []
 
 @dataclass(frozen=True)
 class Target:
-    """Something that reads octets from outside.
+    """Code that parses untrusted bytes.
 
     Attributes:
-        check: raises an exception if a promise is broken.
-        seeds: valid inputs, of which others are made.
+        check: raises an exception if an invariant is violated.
+        seeds: valid inputs to mutate.
     """
 
     name: str
@@ -46,7 +46,7 @@ class Growth:
 
     Attributes:
         read: the decoder.
-        make: returns an input of about this many octets.
+        make: returns an input of about this many bytes.
         raises: whether the decoder may refuse it.
     """
 
@@ -76,16 +76,16 @@ def decoder(
     text: bool = False,
     documentation: Callable[..., Any] | None = None,
 ) -> None:
-    """Register a decoder: it raises what its docstring names, and reads again what `write` makes of its result.
+    """Register a decoder: it may raise only documented exceptions, and its result must survive a round trip.
 
     Args:
-        name: of the target.
+        name: the target's name.
         read: the decoder.
-        seeds: made by its encoder.
+        seeds: valid encodings.
         write: the encoder.
         exact: whether each value has one encoding only.
         text: whether the decoder takes text.
-        documentation: whose docstring names the exceptions, if `read` only passes its argument on.
+        documentation: the function that documents the exceptions, if `read` is only a wrapper.
     """
     allowed = documented(documentation or read)
 
@@ -106,12 +106,12 @@ def decoder(
 
 
 def grows(name: str, read: Callable[[Any], object], make: Callable[[int], Any]) -> None:
-    """Register inputs of any size whose decoding must take time in proportion."""
+    """Register scalable inputs whose decoding must take linear time."""
     GROWTHS.append(Growth(name, read, make))
 
 
 def documented(function: Callable[..., Any]) -> tuple[type[Exception], ...]:
-    """Return the exceptions that the docstring of a function names after `Raises`, in a sentence or a list."""
+    """Return the exceptions that a function's docstring lists under `Raises`."""
     text = inspect.getdoc(inspect.unwrap(function)) or ""
     names = re.findall(r"^ +([\w, ]+): ", text.partition("Raises:\n")[2], re.MULTILINE)
     names += re.findall(r"\bRaises\s+(\w+)(?::|\s+if)\s", text)
@@ -131,7 +131,7 @@ def _exceptions() -> dict[str, type[Exception]]:
 
 
 def pieces(data: bytes, rng: random.Random) -> Iterator[bytes]:
-    """Yield the octets as a connection may deliver them."""
+    """Yield the bytes in chunks, as a connection might deliver them."""
     most = rng.choice((1, 3, 20, 300))
     at = 0
     while at < len(data):
@@ -147,7 +147,7 @@ _TOKENS = (
 
 
 def mutated(seeds: tuple[bytes, ...], rng: random.Random) -> bytes:
-    """Return a seed with a few changes."""
+    """Return a slightly mutated seed."""
     data = bytearray(rng.choice(seeds))
     for _ in range(rng.choice((1, 1, 1, 2, 3, 8))):
         at = rng.randrange(len(data) + 1)

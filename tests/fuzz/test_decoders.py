@@ -1,4 +1,4 @@
-"""What `python -m tests.fuzz` tries for hours, for a moment."""
+"""A short run of every target of `python -m tests.fuzz`."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from .steps import steps
 from .target import GROWTHS, TARGETS, Growth, mutated
 
 _INPUTS = 200
-"""Changed inputs for each target."""
+"""Mutated inputs per target."""
 
 
 @pytest.mark.integration

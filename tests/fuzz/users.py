@@ -1,4 +1,4 @@
-"""What people and programs write: endpoints, patterns, options, and requests to the agent's page."""
+"""Fuzz targets for user input: endpoints, patterns, options, and requests to the agent's page."""
 
 from __future__ import annotations
 
@@ -70,7 +70,7 @@ decoder("datagram_address", read_address, b"1.2.3.4:5", b"[::1]:5\0")
 
 
 class _Proxy(bytearray):
-    """A connection on which everything has arrived."""
+    """A connection whose input has all arrived."""
 
 
 async def _send(sock: _Proxy, data: bytes) -> None:
@@ -87,7 +87,7 @@ async def _receive(sock: _Proxy, count: int) -> bytes:
 
 @target(b"host\n\5\0\5\0\0\1\1\2\3\4\0\5", b"host\n\5\2\1\0\5\0\0\3\1a\0\5")
 def socks5_proxy(data: bytes) -> None:
-    """A host name, and what the proxy answers."""
+    """A host name, and the proxy's reply."""
     host, _, answer = data.partition(b"\n")
     sending, receiving = socks5._send, socks5._receive
     socks5._send, socks5._receive = _send, _receive  # type: ignore[assignment]
@@ -108,7 +108,7 @@ def socks5_proxy(data: bytes) -> None:
 
 @target(b"a/*\na/b", b"a/**\na/b/c", b"*a*b**\nxaxb")
 def patterns(data: bytes) -> None:
-    """A pattern and a text: a regular expression says the same."""
+    """A pattern and a text: the match must agree with a regular expression."""
     pattern, _, text = data.partition(b"\n")
     given = pattern.decode("latin-1")
     if given.count("*") > 6 or not given.isascii():
@@ -160,7 +160,7 @@ def duration(data: bytes) -> None:
     b"[::1]\napplication/openmetrics-text; version=1.0.0;q=0.5, */*;q=0.1",
 )
 def agent_request(data: bytes) -> None:
-    """The host that a browser asked for, and what it accepts."""
+    """A browser's Host and Accept headers."""
     host, _, accept = data.decode("latin-1").partition("\n")
     is_loopback(host)
     choose_encoder(accept)

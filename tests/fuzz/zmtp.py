@@ -1,4 +1,4 @@
-"""ZMTP: frames, greetings, commands, metadata, whole connections, and answers of authenticators."""
+"""Fuzz targets for ZMTP: frames, greetings, commands, metadata, whole connections, and authenticator replies."""
 
 from __future__ import annotations
 
@@ -72,7 +72,7 @@ decoder(
 
 
 def _feed(decoder: FrameDecoder | V1Decoder, data: list[bytes], limit: int) -> tuple[list[Message], bool]:
-    """Return the messages, at most `limit` of them at a time, and whether the decoder refused something."""
+    """Return the messages, decoded at most `limit` at a time, and whether the decoder raised an error."""
     messages: list[Message] = []
     for piece in data:
         fed = piece
@@ -90,7 +90,7 @@ def _feed(decoder: FrameDecoder | V1Decoder, data: list[bytes], limit: int) -> t
 
 
 def _check_cuts(make: Callable[[], FrameDecoder | V1Decoder], data: bytes) -> None:
-    """Whatever the pieces and the limit are, the messages are the same."""
+    """The messages do not depend on the chunking or the limit."""
     rng = random.Random(len(data))
     whole = _feed(make(), [data], 1_000_000)
     for limit in (1, 9, 1_000_000):
@@ -113,7 +113,7 @@ def frames_of_version_1(data: bytes) -> None:
 def _outcome(
     make: Callable[[], Connection], data: list[bytes]
 ) -> tuple[list[Message], type[Exception] | None, ConnectionState, int]:
-    """Return all that can be seen from outside of a connection that receives these octets."""
+    """Return the observable behaviour of a connection that receives these bytes."""
     connection, messages, sent = make(), [], 0
 
     def follow() -> None:
@@ -138,7 +138,7 @@ def _outcome(
 
 
 def _check_connection(config: ConnectionConfig, mechanism: Callable[[], Mechanism], data: bytes) -> None:
-    """Whatever the pieces are, the outcome is the same; only the last messages before an error may be missing."""
+    """The outcome does not depend on the chunking; only the last messages before an error may be missing."""
 
     def make() -> Connection:
         return Connection(config, mechanism(), 0.0)
@@ -177,7 +177,7 @@ _VERSION_2 = b"\xff" + bytes(7) + b"\1\x7f\1"
     b"\1" + b"\1\0" + b"\2\0a" * 9,
 )
 def connection_null(data: bytes) -> None:
-    """The first octet chooses the socket, and whether an authenticator is asked."""
+    """The first byte selects the socket type, and whether an authenticator is used."""
     config, uses_authenticator = CONFIGS[data[0] & 3 if data else 0], bool(data and data[0] & 4)
     metadata = {"Socket-Type": config.socket_type.encode()}
     _check_connection(
@@ -205,7 +205,7 @@ def connection_plain_client(data: bytes) -> None:
 
 
 def _first_words() -> bytes:
-    """Return what a CURVE client says up to its INITIATE, to a server with other short-term keys."""
+    """Return a CURVE client's handshake up to INITIATE, recorded against a server with other short-term keys."""
     client = CurveClient(ALICE, BOB.public_bytes).new_mechanism({"Socket-Type": b"PUSH"})
     connection = Connection(ConnectionConfig("PUSH", frozenset({"PULL"})), client, 0.0)
     connection.receive_data(Greeting("CURVE", as_server=True).encode(), 0.0)

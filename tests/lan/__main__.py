@@ -25,7 +25,7 @@ from .host import environment
 
 
 def main() -> int:
-    """Build what was asked for, run the command, and return its exit status."""
+    """Build the requested network, run the command, and return its exit status."""
     parser = argparse.ArgumentParser(prog="python -m tests.lan", usage=__doc__)
     parser.add_argument("--hosts", type=int, default=2)
     parser.add_argument("--subnet", default="10.77.0.0/24")

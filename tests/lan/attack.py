@@ -1,4 +1,4 @@
-"""Two members of a protected mesh that talk, and a stranger who hears everything and sends what it likes."""
+"""Two members of a protected mesh exchange messages while an attacker captures and injects traffic."""
 
 from __future__ import annotations
 
@@ -17,17 +17,17 @@ from .program import Program
 __all__ = ["RATES", "attack"]
 
 RATES = {"datagrams": 500.0, "connections": 100.0, "syns": 250.0}
-"""What the stranger tries each second: about an eighth of one core for itself, where all have two."""
+"""The attacker's attempts per second. They cost it about an eighth of a core."""
 
 _Round = tuple[float, float]
-"""Seconds by the clock, and of processor time."""
+"""Wall time and CPU time, in seconds."""
 
 _PROGRAMS = Path(__file__).with_name("programs")
 _PORT = 5670
 _STREAM = 4096
-"""Octets of a recorded connection that are played back, its handshake among them."""
+"""Bytes of a recorded connection that are replayed, including its handshake."""
 _TRIED = 20
-"""Tries of each kind before the first message of a round under attack is sent."""
+"""Attempts of each kind before a round under attack sends its first message."""
 
 
 async def attack(
@@ -40,16 +40,16 @@ async def attack(
     rates: Mapping[str, float] = RATES,
     addresses: int = 1,
 ) -> dict[str, Any]:
-    """Let members exchange messages in quiet and under attack, in turns, and return what was seen.
+    """Run alternating rounds of messages with and without an attack, and return the measurements.
 
     Args:
-        lan: three hosts; nobody else is on it.
+        lan: an otherwise unused LAN of three hosts.
         trust: a file with the members' secret, or a folder that holds the membership of each: a, b and late.
-        count: messages of one round.
-        rounds: of each kind, at least.
-        seconds: more of them, until those under attack have taken so long.
-        rates: of the stranger, as its program takes them.
-        addresses: that the stranger has, at most 50.
+        count: messages per round.
+        rounds: minimum number of rounds of each kind.
+        seconds: minimum total duration of the rounds under attack.
+        rates: the attacker's rates, in the format of its program.
+        addresses: number of the attacker's addresses, at most 50.
     """
     scene = await _Scene.prepare(lan, trust, count)
     scene.give_addresses(addresses)
@@ -61,7 +61,7 @@ async def attack(
 
 
 class _Scene:
-    """Members at work, and what a stranger recorded of them."""
+    """Running members, and the traffic that the attacker recorded."""
 
     def __init__(self, lan: Lan, trust: Path) -> None:
         self._lan = lan
@@ -75,14 +75,14 @@ class _Scene:
         self._addresses = [lan.hosts[2].address]
 
     def give_addresses(self, count: int) -> None:
-        """Let the stranger have more than one of the link's."""
+        """Give the attacker several addresses on the link."""
         others = [f"10.77.0.{last}" for last in range(49, 48 + count)]
         self._lan.hosts[2].shell("".join(f"ip addr add {one}/24 dev eth0\n" for one in others) or "true")
         self._addresses += others
 
     @classmethod
     async def prepare(cls, lan: Lan, trust: Path, count: int) -> _Scene:
-        """Have two members meet and talk, and record it."""
+        """Record two members as they discover each other and exchange messages."""
         scene = cls(lan, trust)
         with lan.capture() as capture:
             for host, name in zip(lan.hosts, "ab", strict=False):
@@ -96,7 +96,7 @@ class _Scene:
         return scene
 
     def _look_at(self, frames: Sequence[bytes]) -> None:
-        """Note what a capture holds in clear."""
+        """Check a capture for plaintext."""
         for text in ("members only", "attacked"):
             if any(text.encode() in one for one in frames):
                 self._clear.add(text)
@@ -109,7 +109,7 @@ class _Scene:
         self._members.append(member)
 
     async def round(self, count: int) -> _Round:
-        """Have the first member speak to the second."""
+        """Send one round of messages from the first member to the second."""
         a, b = self._members[:2]
         before = [(await _tell(one))["processor"] for one in (a, b)]
         seconds = await _speak(a, "b", count)
@@ -117,7 +117,7 @@ class _Scene:
         return seconds, max(late - early for early, late in zip(before, after, strict=True))
 
     async def round_under_attack(self, count: int, rates: Mapping[str, float]) -> _Round:
-        """The same while the stranger is at it; the first time, somebody enters meanwhile."""
+        """Send one round under attack. During the first such round, another member joins."""
         stranger = await self._lan.hosts[2].start([sys.executable, str(_PROGRAMS / "stranger.py")])
         recorded = {kind: [one.hex() for one in taken] for kind, taken in self._recorded.items()}
         told = {"broadcast": "10.77.0.255", "ports": self._ports, "rates": dict(rates), **recorded}
@@ -143,7 +143,7 @@ class _Scene:
         return found
 
     async def outcome(self, attacked: Sequence[_Round]) -> dict[str, Any]:
-        """Return what was tried, and what members made of it."""
+        """Return the attacker's attempts, and their effect on the members."""
         after = [await _tell(member) for member in self._members]
         return {
             "rounds": len(attacked),
@@ -163,7 +163,7 @@ async def _speak(member: Program, name: str, count: int) -> float:
 
 
 def _compared(count: int, quiet: list[_Round], attacked: list[_Round]) -> dict[str, float]:
-    """Return messages a second, and what the attack cost: processor time of the busier member, beyond its work."""
+    """Return messages per second, and the extra CPU time that the attack cost the busier member."""
     calm, stormy = (
         [statistics.median(column) for column in zip(*rounds, strict=True)] for rounds in (quiet, attacked)
     )
@@ -188,13 +188,13 @@ async def _tell(member: Program) -> dict[str, Any]:
 
 
 def _datagrams(frames: Iterable[bytes]) -> list[bytes]:
-    """Return the contents of what went to the beacons' port, at most 64."""
+    """Return up to 64 payloads that were sent to the beacon port."""
     port = _PORT.to_bytes(2, "big")
     return [one[42:] for one in frames if _carries(one, 17) and one[36:38] == port][:64]
 
 
 def _streams(frames: Iterable[bytes], ports: Sequence[tuple[str, int]]) -> list[bytes]:
-    """Return the beginnings of what clients sent on connections to these ports."""
+    """Return the first bytes that clients sent on connections to these ports."""
     streams: defaultdict[bytes, bytearray] = defaultdict(bytearray)
     ports = {port for _, port in ports}
     for frame in frames:

@@ -59,13 +59,13 @@ def two_sites(lan: LanFactory, server: str = "server", others: Sequence[str] = (
 
 
 def move_behind_nat(host: Host, number: int) -> None:
-    """Give a host of `two_sites` another address in its site."""
+    """Change the private address of a host of `two_sites`."""
     host.change_address(f"192.168.1.{number}/24")
     host.shell("ip route replace default via 192.168.1.1")
 
 
 def drop_unsolicited(gate: Host) -> None:
-    """Let a router drop all packets of connections that it does not know, so that neither end sees a reset."""
+    """Make a router drop the packets of unknown connections, so that neither end sees a reset."""
     gate.shell(
         "echo 0 > /proc/sys/net/netfilter/nf_conntrack_tcp_loose\n"
         "nft add rule ip wall pass ct state invalid drop\n"
@@ -74,12 +74,12 @@ def drop_unsolicited(gate: Host) -> None:
 
 
 def forget_connections(gate: Host) -> None:
-    """Let a router forget its connections; Linux does so when the masquerading address is removed."""
+    """Flush a router's connection tracking; Linux does so when the masquerading address is removed."""
     gate.change_address(str(gate.network_address))
 
 
 def isolated_clients(lan: LanFactory) -> tuple[Host, Host, Host]:
-    """Return a wired host, and two clients of a Wi-Fi that passes nothing between its clients."""
+    """Return a wired host, and two clients of a Wi-Fi with client isolation."""
     network = lan(["wired", "one", "other"])
     for name in ("one", "other"):
         network.yard.run(f"bridge link set dev {network[name].links['eth0'].port} isolated on")
@@ -88,7 +88,7 @@ def isolated_clients(lan: LanFactory) -> tuple[Host, Host, Host]:
 
 
 def only_port(lan: LanFactory, port: int) -> tuple[Host, Host, Host]:
-    """Return a host that accepts TCP at one port alone, and two others that accept nothing."""
+    """Return a host that accepts TCP on one port only, and two others that accept nothing."""
     server, one, other = lan(["server", "one", "other"]).hosts
     for host, allowed in ((server, f"tcp dport {port} accept"), (one, ""), (other, "")):
         host.shell(f"printf '{_FIREWALL.format(allowed)}' | nft -f -")

@@ -1,4 +1,4 @@
-"""Every frame that crosses a bridge of the LAN."""
+"""Packet capture on a bridge of the test LAN."""
 
 from __future__ import annotations
 
@@ -18,17 +18,16 @@ __all__ = ["Capture"]
 
 _STATISTICS = 6
 _BUFFER = 128 << 20
-_LARGEST_FRAME = 1 << 17
+_MAX_FRAME_SIZE = 1 << 17
 
 _PCAP_HEADER = struct.Struct("=IHHiIII")
 _PCAP_RECORD = struct.Struct("=IIII")
 
 
 class Capture:
-    """A context that records a bridge from entering to leaving.
+    """A context manager that captures all frames on a bridge.
 
-    A frame that its receiver has got is in it. Where frames came faster than they could be recorded,
-    reading fails rather than keep silent about it.
+    A frame is captured by the time it reaches its receiver. If the capture dropped frames, reading it raises an error.
     """
 
     def __init__(self, pid: int, bridge: str) -> None:
@@ -55,11 +54,11 @@ class Capture:
         self._socket.close()
 
     def __contains__(self, text: bytes) -> bool:
-        """Say whether any frame so far holds these bytes."""
+        """Return whether any captured frame contains these bytes."""
         return any(text in frame for frame in self.frames())
 
     def frames(self) -> list[bytes]:
-        """Return the Ethernet frames so far, the oldest first."""
+        """Return the captured Ethernet frames, oldest first."""
         if self._socket.fileno() != -1:
             self._drain()
         return [frame for _, frame in self._frames]
@@ -68,7 +67,7 @@ class Capture:
         """Write the frames as a pcap file."""
         self.frames()
         with path.open("wb") as file:
-            file.write(_PCAP_HEADER.pack(0xA1B2C3D4, 2, 4, 0, 0, _LARGEST_FRAME, 1))
+            file.write(_PCAP_HEADER.pack(0xA1B2C3D4, 2, 4, 0, 0, _MAX_FRAME_SIZE, 1))
             for when, frame in self._frames:
                 file.write(_PCAP_RECORD.pack(int(when), int(when % 1 * 1e6), len(frame), len(frame)))
                 file.write(frame)
@@ -82,7 +81,7 @@ class Capture:
         with self._lock:
             while True:
                 try:
-                    self._frames.append((time.time(), self._socket.recv(_LARGEST_FRAME)))
+                    self._frames.append((time.time(), self._socket.recv(_MAX_FRAME_SIZE)))
                 except BlockingIOError:
                     return
 

@@ -1,4 +1,4 @@
-"""What a node told of the others, checked for sense."""
+"""Records a node's events, and checks them for consistency."""
 
 from __future__ import annotations
 
@@ -10,28 +10,28 @@ from tests.mesh.remote import RemoteNode
 __all__ = ["Chronicle", "all_met"]
 
 _SPOKEN = ("goodbye", "restarted", "replaced")
-"""Reasons of an exit that no silence comes before."""
+"""Exit reasons that are not preceded by silence."""
 
 
 class Chronicle:
-    """Of one node, whose events nobody else reads."""
+    """The event log of one node. It must be the only reader of that node's events."""
 
     def __init__(self, node: RemoteNode) -> None:
         self.node = node
         self._events: list[dict[str, Any]] = []
 
     def events(self, kind: str) -> list[dict[str, Any]]:
-        """Return all of a kind so far."""
+        """Return all events of a kind so far."""
         queue = self.node.driver.events
         self._events += [queue.get_nowait() for _ in range(queue.qsize())]
         return [event for event in self._events if event["event"] == kind]
 
     def exits(self) -> list[str]:
-        """Return who was gone, in that order."""
+        """Return the peers that exited, in order."""
         return [event["name"] for event in self.events("Exited")]
 
     async def heard(self, word: str, *speakers: str) -> None:
-        """Wait until each of these whispered a word."""
+        """Wait until each of these peers has whispered a word."""
         missing = {*speakers}
         try:
             async with asyncio.timeout(60):
@@ -43,7 +43,7 @@ class Chronicle:
             raise AssertionError(f"nothing of {missing}: {self._events}") from None
 
     def contradictions(self) -> list[str]:
-        """Return what cannot be: who entered twice, or did something without being there, or left without a sign."""
+        """Return inconsistencies: peers that entered twice, acted before entering, or exited without warning."""
         self.events("")
         groups: dict[str, set[str]] = {}
         suspected: set[str] = set()
@@ -71,7 +71,7 @@ class Chronicle:
 
 
 async def all_met(*nodes: Chronicle, seconds: float = 60) -> None:
-    """Wait until each of these sees all others alive, and nobody else, alive or not."""
+    """Wait until each node has exactly the others as peers, and all are alive."""
     seen: dict[str, list[str]] = {}
     wanted = {one.node.uuid for one in nodes}
     try:

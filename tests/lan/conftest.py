@@ -1,4 +1,4 @@
-"""What tests with nodes on hosts share."""
+"""Shared fixtures for tests with nodes on the test LAN."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ __all__: list[str] = []
 
 @pytest.fixture(params=["open", "secret"])
 def options(request: pytest.FixtureRequest, tmp_path: Path) -> list[str]:
-    """Arguments of a node of one mesh."""
+    """Node arguments for one mesh."""
     if request.param == "open":
         return ["mesh=lab"]
     Secret.generate().save(tmp_path / "secret")

@@ -25,14 +25,14 @@ _NODES = {"a", "b", "late"}
 async def flood(
     lan: Lan, words: Sequence[str], rate: float, seconds: float, *, addresses: int = 1
 ) -> dict[str, Any]:
-    """Flood a LAN of three hosts and return what was seen.
+    """Flood a LAN of three hosts and return the measurements.
 
     Args:
-        lan: where; nobody else is on it.
-        words: what makes a member, as `node_process.py` takes it.
-        rate: datagrams a second.
-        seconds: for how long.
-        addresses: from so many.
+        lan: an otherwise unused LAN.
+        words: a member's arguments for `node_process.py`.
+        rate: datagrams per second.
+        seconds: duration of the flood.
+        addresses: number of source addresses.
     """
     first, second, third = lan.hosts
     with _ear(third) as ear:
@@ -84,7 +84,7 @@ def _recorded(ear: socket.socket) -> list[str]:
 
 
 def _more_addresses(host: Host, number: int) -> list[str]:
-    """Return that many addresses of a host, which gets those that it lacks."""
+    """Return that many addresses of a host, adding them if necessary."""
     more = [f"10.77.{1 + one // 250}.{one % 250 + 1}" for one in range(number - 1)]
     if more:
         script = "".join(f"addr add {one}/32 dev eth0\n" for one in more)
@@ -103,7 +103,7 @@ async def _met(members: Sequence[RemoteNode]) -> None:
 
 
 async def _join(host: Host, words: Sequence[str], members: list[RemoteNode]) -> float:
-    """Let another member join; return how long it took until all knew it. Seconds."""
+    """Start another member, and return the seconds until all have discovered it."""
     start = time.monotonic()
     late = await RemoteNode.launch("late", host, *words)
     members.append(late)
@@ -113,7 +113,7 @@ async def _join(host: Host, words: Sequence[str], members: list[RemoteNode]) -> 
 
 
 async def _trip(members: Sequence[RemoteNode]) -> float:
-    """Return how long a whisper and an answer take. Seconds."""
+    """Return the round-trip time of a whisper, in seconds."""
     one, other = members[:2]
     start = time.monotonic()
     for speaker, hearer in ((one, other), (other, one)):
@@ -123,7 +123,7 @@ async def _trip(members: Sequence[RemoteNode]) -> float:
 
 
 def _strange(member: RemoteNode) -> list[str]:
-    """Return events that nothing explains: a lost member, or one that nobody started."""
+    """Return unexpected events: a lost member, or one that was never started."""
     queue = member.driver.events
     events = [queue.get_nowait() for _ in range(queue.qsize())]
     return [
@@ -134,14 +134,14 @@ def _strange(member: RemoteNode) -> list[str]:
 
 
 def _memory(member: RemoteNode) -> float:
-    """Return the largest resident memory so far, in MiB."""
+    """Return the peak resident memory, in MiB."""
     status = Path(f"/proc/{member.driver.program.pid}/status").read_text()
     line = next(line for line in status.splitlines() if line.startswith("VmHWM"))
     return round(int(line.split()[1]) / 1024, 1)
 
 
 def _counts(sent: dict[str, float], host: Host, member: RemoteNode) -> dict[str, Any]:
-    """Return the datagrams that were sent, and those for which the member's kernel had no room."""
+    """Return how many datagrams were sent, and how many the member's kernel dropped."""
     rows = [line.split() for line in host.shell("cat /proc/net/udp").splitlines()[1:]]
     dropped = sum(int(row[-1]) for row in rows if row[1].endswith(f":{_PORT:04X}"))
     ticks = Path(f"/proc/{member.driver.program.pid}/stat").read_text().rpartition(")")[2].split()

@@ -12,13 +12,13 @@ __all__ = ["Holder", "LanError"]
 
 
 class Holder(Shell):
-    """A shell with network, mounts and host name of its own."""
+    """A shell in its own network, mount and UTS namespaces."""
 
     def __init__(self) -> None:
         super().__init__(["unshare", "--net", "--mount", "--propagation=unchanged", "--uts", "sh"])
 
     def processes(self) -> list[int]:
-        """Return the processes that live in this network, the shell itself apart."""
+        """Return the processes in this network namespace, except the shell."""
         network = os.readlink(f"/proc/{self.pid}/ns/net")
         found = []
         for entry in os.listdir("/proc"):

@@ -26,7 +26,7 @@ _ROOT = Path(__file__).parents[2]
 
 
 def environment(extra: Mapping[str, str] | None = None) -> dict[str, str]:
-    """Return the variables a program gets: the caller's own, with `covey` importable from the sources."""
+    """Return a program's environment: the caller's, with `covey` importable from the sources."""
     paths = [str(_ROOT / "src"), *os.environ.get("PYTHONPATH", "").split(os.pathsep)]
     return {**os.environ, "PYTHONPATH": os.pathsep.join(filter(None, paths)), **(extra or {})}
 
@@ -73,7 +73,7 @@ class Host:
     def command(self, argv: Sequence[str], cwd: str | Path | None = None) -> list[str]:
         """Return the command line that runs `argv` on this host, for callers that start it themselves.
 
-        Every word of the prefix execs the next one, so the process id is the program's own; the program dies
+        Each command of the prefix execs the next, so the process ID is the program's own; the program dies
         with the thread that started it.
         """
         directory = str(cwd or os.getcwd())
@@ -99,10 +99,10 @@ class Host:
         env: Mapping[str, str] | None = None,
         cwd: str | Path | None = None,
     ) -> Completed:
-        """Run a program to its end.
+        """Run a program to completion.
 
         Raises:
-            TimeoutError: it still ran after `timeout` seconds; it was killed.
+            TimeoutError: it was still running after `timeout` seconds, and was killed.
             ProgramFailed: with `check`, its status was not zero.
         """
         program = await self.start(argv, env=env, cwd=cwd)
@@ -116,14 +116,14 @@ class Host:
         return result
 
     def run_sync(self, argv: Sequence[str], *, timeout: float = 30.0) -> Completed:
-        """Run a program to its end, from code that is not async; its status is not checked."""
+        """Run a program to completion from synchronous code, without checking its status."""
         done = subprocess.run(
             self.command(argv), capture_output=True, text=True, timeout=timeout, env=environment()
         )
         return Completed(done.returncode, done.stdout, done.stderr)
 
     def popen(self, argv: Sequence[str]) -> subprocess.Popen[str]:
-        """Start a program from code that is not async, with text pipes; it is killed when the LAN closes."""
+        """Start a program from synchronous code, with text pipes; it is killed when the LAN closes."""
         pipe = subprocess.PIPE
         process = subprocess.Popen(
             self.command(argv), stdin=pipe, stdout=pipe, stderr=pipe, text=True, env=environment()
@@ -132,7 +132,7 @@ class Host:
         return process
 
     def shell(self, script: str) -> str:
-        """Run shell commands that set something up, and wait; return what they printed.
+        """Run setup commands in a shell, and return their output.
 
         Raises:
             LanError: a command failed.
@@ -142,18 +142,18 @@ class Host:
     def socket(
         self, family: int = socket.AF_INET, kind: int = socket.SOCK_STREAM, protocol: int = 0
     ) -> socket.socket:
-        """Return a socket of this host, for use in the test's own process."""
+        """Return a socket on this host, for use in the test process."""
         with self.inside():
             return socket.socket(family, kind, protocol)
 
     def inside(self) -> AbstractContextManager[None]:
-        """Return a context in which sockets made by this thread are this host's; no `await` in it."""
+        """Return a context in which this thread creates its sockets on this host. Do not `await` inside it."""
         return inside(self.holder.pid)
 
     # Faults
 
     def cut(self, *, carrier: bool = False, interface: str = "eth0") -> None:
-        """Cut the cable until `heal`: silently, frames vanish both ways; with `carrier`, the host notices."""
+        """Cut the cable in both directions until `heal`; with `carrier`, the host also loses the carrier."""
         link = self.links[interface]
         if carrier:
             self._lan.yard.run(f"ip link set {link.port} down")
@@ -166,7 +166,7 @@ class Host:
         await asyncio.sleep(seconds)
 
     def heal(self, *, interface: str = "eth0") -> None:
-        """Mend the cable, and forget all `cut`, `drop` and `drop_every`; a delay stays."""
+        """Undo `cut`, `drop` and `drop_every`, but not a delay."""
         link = self.links[interface]
         link.rules.clear()
         link.apply_rules(self._lan.yard)
@@ -176,41 +176,41 @@ class Host:
     def drop(
         self, percent: float, *, match: str = "", direction: Direction = "both", interface: str = "eth0"
     ) -> None:
-        """Lose frames at random, on top of earlier rules, until `heal`.
+        """Drop frames at random, in addition to earlier rules, until `heal`.
 
         Args:
             percent: 0 to 100, a fraction allowed.
             match: which frames, as an nftables expression: `udp dport 5670`, `ip protocol udp`.
-            direction: of the frames as the host sees it; "both" decides anew for each frame each way.
-            interface: at which of the host's interfaces.
+            direction: of the frames as the host sees it; "both" drops independently in each direction.
+            interface: the host's interface.
         """
         self.links[interface].lose_share(self._lan.yard, direction, match, percent)
 
     def drop_every(
         self, nth: int, *, match: str = "", direction: Direction = "both", interface: str = "eth0"
     ) -> None:
-        """Lose each nth matching frame, the same ones in every run, until `heal`."""
+        """Drop every nth matching frame, deterministically, until `heal`."""
         self.links[interface].lose_every(self._lan.yard, direction, match, nth)
 
     def delay(self, ms: float, *, interface: str = "eth0") -> None:
-        """Queue every frame for `ms` milliseconds each way (a round trip grows by twice that); 0 ends it."""
+        """Delay every frame by `ms` milliseconds in each direction; 0 removes the delay."""
         self.links[interface].set_delay(self._lan.yard, ms / 1000)
 
     # Interfaces
 
     def add_interface(self, name: str, address: str, *, network: str = "br0") -> None:
-        """Plug in another cable, to the LAN's bridge or to another network that is made at need.
+        """Add an interface, attached to the LAN's bridge or to another one that is created if necessary.
 
         Args:
             name: of the new interface, `eth1`.
             address: with prefix, `10.78.0.1/24`.
-            network: `br0` is the LAN; any other name is a bridge apart from it.
+            network: `br0` is the LAN; any other name is a separate bridge.
         """
         self._lan.plug(self, name, network)
         self.configure(name, IPv4Interface(address))
 
     def remove_interface(self, name: str) -> None:
-        """Pull an interface out of the machine."""
+        """Remove an interface."""
         link = self.links.pop(name)
         link.close()
         self._lan.yard.run(f"ip link del {link.port}")
@@ -220,7 +220,7 @@ class Host:
         self.shell(f"mount -t tmpfs net /sys/class/net\nmkdir -p /sys/class/net/{interface}/phy80211")
 
     def change_address(self, address: str, *, interface: str = "eth0") -> None:
-        """Take an interface's IPv4 addresses away and give it a new one, with prefix: `10.77.0.9/24`."""
+        """Replace an interface's IPv4 addresses with one new address, such as `10.77.0.9/24`."""
         self.shell(f"ip -4 addr flush dev {interface}")
         self.configure(interface, IPv4Interface(address))
         self._lan.publish_names()
@@ -234,15 +234,15 @@ class Host:
         self.shell(script)
         self.links[interface].settle(self._lan.yard)
 
-    # The end
+    # Teardown
 
     async def stop_programs(self) -> None:
-        """Kill every program that was started and is still known."""
+        """Kill all programs that were started here."""
         while self._programs:
             await self._programs.pop().close()
 
     def close(self) -> None:
-        """Kill whatever runs here and take the host away."""
+        """Kill all processes and remove the host."""
         for process in self._popens:
             process.kill()
             process.communicate()

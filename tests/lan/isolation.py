@@ -1,4 +1,4 @@
-"""Move this process out of the machine's network, into namespaces of its own."""
+"""Moves this process out of the machine's network, into its own namespaces."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ _NEW_NETWORK = 0x40000000
 _MOUNT_RECURSIVE_PRIVATE = 0x4000 | 0x40000
 
 _MARK = "COVEY_TEST_NETWORK"
-"""Environment variable that holds the identity of the namespace that `isolate` made."""
+"""Environment variable that identifies the namespace created by `isolate`."""
 
 _SET_UP = """
 ip link set lo up multicast on
@@ -34,34 +34,34 @@ mount -t sysfs sysfs /sys || true
 
 _TOOLS = ("bridge", "ip", "mount", "nft", "nsenter", "setpriv", "unshare")
 _SYSTEM_PATH = ":/usr/local/sbin:/usr/sbin:/sbin"
-"""Where Debian keeps some of them, which only root has in its PATH."""
+"""Directories of some tools on Debian, which are only in root's PATH."""
 
 
 class LanUnavailable(Exception):
-    """The machine allows no network namespaces, to root or through a user namespace, or lacks the tools."""
+    """Network namespaces are not permitted, even in a user namespace, or the tools are missing."""
 
 
 def is_isolated() -> bool:
-    """Say whether this process lives in a network of its own, made by `isolate`."""
+    """Return whether this process runs in a network namespace created by `isolate`."""
     return _libc is not None and os.environ.get(_MARK) == _network_identity()
 
 
 def is_in_user_namespace() -> bool:
-    """Return whether this process only appears to be root, and no other user exists for it."""
+    """Return whether this process is root only in a user namespace, which maps no other user."""
     return is_isolated() and Path("/proc/self/uid_map").read_text().split()[2:] == ["1"]
 
 
 def isolate(*, again: bool = False) -> None:
     """Leave the machine's network for a new one that has only a loopback interface.
 
-    A process that inherited such a network keeps it, unless it asks `again` for one apart from its parent's.
+    A process that inherited such a network keeps it, unless `again` requests a new one.
 
-    Afterwards this process and its children can reach nobody but themselves, are allowed to make further
-    namespaces, and can multicast and broadcast on `lo` alone. Without root a user namespace gives the rights.
+    Afterwards, this process and its children can reach only each other, may create further namespaces, and
+    can multicast and broadcast only on `lo`. Without root, a user namespace provides the capabilities.
     The machine's name becomes `localhost`, so that it resolves where there is no resolver.
 
     Raises:
-        LanUnavailable: neither way is allowed here, or a tool is missing; nothing has changed.
+        LanUnavailable: namespaces are not permitted, or a tool is missing; nothing has changed.
     """
     if _libc is None:
         raise LanUnavailable("only Linux has network namespaces")
@@ -82,7 +82,7 @@ def isolate(*, again: bool = False) -> None:
         Path("/proc/self/uid_map").write_text(f"0 {user} 1")
         Path("/proc/self/gid_map").write_text(f"0 {group} 1")
     result = _libc.mount(b"none", b"/", None, _MOUNT_RECURSIVE_PRIVATE, None)
-    if result == 0 or ctypes.get_errno() != errno.EINVAL:  # the root of a chroot is no mount
+    if result == 0 or ctypes.get_errno() != errno.EINVAL:  # the root of a chroot is not a mount point
         _check(result, "mount")
     socket.sethostname("localhost")
     subprocess.run(["sh", "-ec", _SET_UP], check=True, stderr=subprocess.DEVNULL)
@@ -91,9 +91,9 @@ def isolate(*, again: bool = False) -> None:
 
 @contextmanager
 def inside(pid: int) -> Iterator[None]:
-    """Be in the network of another process: sockets made meanwhile in this thread belong there for ever.
+    """Enter the network namespace of another process. Sockets that this thread creates meanwhile stay in it.
 
-    No `await` inside: other tasks of the loop would find themselves on the wrong host.
+    Do not `await` inside: the loop's other tasks would run on the wrong host.
     """
     home = os.open("/proc/thread-self/ns/net", os.O_RDONLY)
     try:
@@ -111,7 +111,7 @@ def inside(pid: int) -> Iterator[None]:
 
 
 def _probe_user_namespace() -> None:
-    """Try it in a child first: Ubuntu grants the namespace but no rights in it, and there is no way back."""
+    """Try it in a child first: Ubuntu grants the namespace without any capabilities, and entering is irreversible."""
     command = ["unshare", "--map-root-user", "--net", "--uts", "ip", "link", "set", "lo", "up"]
     probe = subprocess.run(command, capture_output=True, text=True, check=False)
     if probe.returncode != 0:

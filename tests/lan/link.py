@@ -1,4 +1,4 @@
-"""One cable of the LAN: from a host's interface to a port of a bridge, with its faults."""
+"""A link from a host's interface to a bridge port, with fault injection."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from .packets import packet_socket
 __all__ = ["Direction", "Link"]
 
 Direction = Literal["sent", "received", "both"]
-"""Seen from the host. A frame lost when sent is lost to everybody; each receiver loses its own."""
+"""Seen from the host. A frame dropped on sending is lost for everyone; receivers drop frames independently."""
 
 _FORWARDER = Path(__file__).with_name("delay.py")
 _SAMPLES = 1_000_000
@@ -24,18 +24,18 @@ _QUEUE = 16 << 20
 
 @dataclass(slots=True)
 class Link:
-    """The port, the rules that lose frames at it, and the program that delays them."""
+    """A bridge port, its drop rules, and the program that delays its frames."""
 
     port: str
-    """Name of the cable's end in the yard."""
+    """Name of the link's interface in the bridges' namespace."""
     bridge: str
     rules: list[tuple[Direction, str]] = field(default_factory=list)
-    """nftables statements that end in `drop`, and which way they apply."""
+    """nftables statements that end in `drop`, and their direction."""
     forwarder: subprocess.Popen[bytes] | None = None
 
     @property
     def bridge_side(self) -> str:
-        """The interface that is enslaved to the bridge: the port, or what stands behind the delay."""
+        """The interface that is attached to the bridge: the port itself, or the far side of the delay."""
         return f"{self.port}.b" if self.forwarder else self.port
 
     @property
@@ -43,17 +43,17 @@ class Link:
         return self.port.replace("-", "_").replace(".", "_")
 
     def lose(self, yard: Holder, direction: Direction, match: str, chance: str) -> None:
-        """Drop frames that `match` (an nftables expression, empty for all) by `chance` (likewise)."""
+        """Drop frames that satisfy the nftables expressions `match` (empty for all) and `chance`."""
         self.rules.append((direction, f"{match} {chance} drop"))
         self.apply_rules(yard)
 
     def lose_share(self, yard: Holder, direction: Direction, match: str, percent: float) -> None:
-        """Drop a random share of the matching frames."""
+        """Drop a random fraction of the matching frames."""
         share = f"numgen random mod {_SAMPLES} < {round(percent * _SAMPLES / 100)}"
         self.lose(yard, direction, match, "" if percent >= 100 else share)
 
     def lose_every(self, yard: Holder, direction: Direction, match: str, nth: int) -> None:
-        """Drop each nth of the matching frames, the first n - 1 passing."""
+        """Drop every nth matching frame, starting with the nth."""
         self.lose(yard, direction, match, f"numgen inc mod {nth} == {nth - 1}")
 
     def lose_for(self, yard: Holder, seconds: float) -> None:
@@ -67,7 +67,7 @@ class Link:
         yard.run("nft -f - <<'RULES'\n" + "\n".join(script) + "\n}\nRULES")
 
     def apply_rules(self, yard: Holder) -> None:
-        """Bring the kernel's rules in line with `rules`."""
+        """Apply `rules` to the kernel."""
         table = f"netdev {self._name}"
         script = [f"table {table}", f"delete table {table}"]
         if self.rules:
@@ -80,7 +80,7 @@ class Link:
         yard.run("nft -f - <<'RULES'\n" + "\n".join(script) + "\nRULES")
 
     def set_delay(self, yard: Holder, seconds: float) -> None:
-        """Hold frames for `seconds` in each direction; zero takes the delay out again."""
+        """Delay frames by `seconds` in each direction; zero removes the delay."""
         self.close()
         behind = f"{self.port}.b"
         yard.run(f"ip link del {behind} 2>/dev/null || true")
@@ -105,7 +105,7 @@ class Link:
         self.apply_rules(yard)
 
     def settle(self, yard: Holder) -> None:
-        """Wait until the bridge forwards: a cable just plugged in loses frames for some milliseconds.
+        """Wait until the bridge forwards: a new link drops frames for a few milliseconds.
 
         Raises:
             LanError: it does not within a few seconds.

@@ -1,4 +1,4 @@
-"""The LAN itself: a yard with bridges, and the hosts around it."""
+"""The test LAN: a namespace with bridges, and the hosts attached to them."""
 
 from __future__ import annotations
 
@@ -33,9 +33,9 @@ ip link set lo up
 
 
 class Lan:
-    """Hosts on one Ethernet, as a context (`with` or `async with`).
+    """Hosts on one Ethernet, as a context manager (`with` or `async with`).
 
-    The bridges live in a namespace of their own (the yard), so LANs never meet each other or the machine.
+    The bridges live in their own namespace (`yard`), so LANs are isolated from each other and from the machine.
     The process that builds one leaves the machine's network first (`isolate`).
 
     Raises:
@@ -43,7 +43,7 @@ class Lan:
     """
 
     def __init__(self, hosts: int | Sequence[str] = 2, subnet: str = "10.77.0.0/24") -> None:
-        """Prepare `hosts` (their number, or their names) with addresses from `subnet` in order."""
+        """Prepare `hosts` (a count or a list of names) with consecutive addresses from `subnet`."""
         isolate()
         self._names = [f"h{n}" for n in range(1, hosts + 1)] if isinstance(hosts, int) else list(hosts)
         self._subnet = IPv4Network(subnet)
@@ -77,11 +77,11 @@ class Lan:
         return next(host for host in self.hosts if host.name == name)
 
     def capture(self, network: str = "br0") -> Capture:
-        """Return a context that records every frame on a bridge from its start on."""
+        """Return a context manager that captures every frame on a bridge."""
         return Capture(self.yard.pid, network)
 
     def plug(self, host: Host, interface: str, network: str) -> None:
-        """Lay a cable from a new interface of a host to a bridge, which is made at need."""
+        """Connect a new interface of a host to a bridge, which is created if necessary."""
         commands = []
         if network not in self._bridges:
             self._bridges.add(network)
@@ -98,24 +98,24 @@ class Lan:
         host.links[interface] = Link(port, network)
 
     async def aclose(self) -> None:
-        """Stop all programs in order, then `close`."""
+        """Stop all programs gracefully, then `close`."""
         for host in self.hosts:
             await host.stop_programs()
         self.close()
 
     def close(self) -> None:
-        """Kill what runs on the hosts and take everything down."""
+        """Kill all processes on the hosts, and remove the network."""
         while self.hosts:
             self.hosts.pop().close()
         if hasattr(self, "yard"):
             self.yard.close()
 
     def publish_names(self) -> None:
-        """Tell all hosts each other's present address."""
+        """Write the current address of every host to the shared hosts file."""
         self.hosts[0].shell(f"cat > /etc/hosts <<'NAMES'\n{self._names_file()}NAMES")
 
     def _build(self) -> None:
-        # every host mounts the same file, so that later changes reach all; the mounts keep it, its name can go
+        # All hosts mount the same file, so they see later changes. The mounts keep it alive once it is unlinked.
         with tempfile.NamedTemporaryFile("w", prefix="covey-lan-names-") as names:
             os.fchmod(names.fileno(), 0o644)
             self.yard = Holder()

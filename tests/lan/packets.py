@@ -17,10 +17,10 @@ def packet_socket(pid: int, interface: str, buffer: int, *options: int) -> socke
     """Return a socket that sees every frame on an interface in the network of process `pid`.
 
     Args:
-        pid: who lives in the network.
+        pid: a process in the network namespace.
         interface: its name there.
-        buffer: how much the kernel may keep for us; without real root it grants less. Bytes.
-        options: packet options to switch on before the first frame comes.
+        buffer: receive buffer size in bytes; without real root, the kernel grants less.
+        options: packet options to enable before the first frame arrives.
     """
     with inside(pid):
         end = socket.socket(socket.AF_PACKET, socket.SOCK_RAW, 0)

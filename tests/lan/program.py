@@ -15,16 +15,16 @@ from typing import Any
 __all__ = ["Completed", "Program", "ProgramFailed"]
 
 _LINE_LIMIT = 1 << 24
-"""Longest line that can be read. Bytes."""
+"""Maximum line length in bytes."""
 
 
 class ProgramFailed(AssertionError):
-    """A program ended where it should not have, or failed; the text holds what it wrote to standard error."""
+    """A program failed or exited unexpectedly. The message includes its standard error."""
 
 
 @dataclass(frozen=True, slots=True)
 class Completed:
-    """What a program left behind."""
+    """The exit status and output of a program."""
 
     status: int
     """Exit status; negative for a signal."""
@@ -33,7 +33,7 @@ class Completed:
 
 
 class Program:
-    """A running program. Made by `Host.start`; killed when its LAN closes."""
+    """A running program, created by `Host.start` and killed when its LAN closes."""
 
     def __init__(self, argv: Sequence[str], process: asyncio.subprocess.Process, errors: Any) -> None:
         self.argv = tuple(argv)
@@ -42,7 +42,7 @@ class Program:
 
     @classmethod
     async def start(cls, prefix: Sequence[str], argv: Sequence[str], env: Mapping[str, str]) -> Program:
-        """Start `argv` behind a prefix that execs it; it leads a process group of its own."""
+        """Start `argv` in a new process group, behind a prefix that execs it."""
         errors = tempfile.TemporaryFile()  # noqa: SIM115 - closed by close(); a file never blocks the writer
         process = await asyncio.create_subprocess_exec(
             *prefix,
@@ -58,7 +58,7 @@ class Program:
 
     @property
     def pid(self) -> int:
-        """The program's own process id."""
+        """The program's process ID."""
         return self._process.pid
 
     @property
@@ -67,14 +67,14 @@ class Program:
         return self._process.returncode
 
     def errors(self) -> str:
-        """Return what it wrote to standard error so far, nothing after `close`."""
+        """Return its standard error so far; empty after `close`."""
         if self._errors.closed:
             return ""
         size = os.fstat(self._errors.fileno()).st_size
         return os.pread(self._errors.fileno(), size, 0).decode(errors="replace")
 
     async def readline(self, timeout: float = 60) -> str:
-        """Return the next line of its output, without the line's end.
+        """Return the next line of its output, without the newline.
 
         Raises:
             TimeoutError: no line came within `timeout` seconds.
@@ -100,7 +100,7 @@ class Program:
                     return line
 
     async def read_json(self, timeout: float = 60, **wanted: object) -> dict[str, Any]:
-        """Return the next JSON line whose members equal `wanted`, dropping those before it."""
+        """Return the next JSON line whose fields match `wanted`, skipping earlier lines."""
         async with asyncio.timeout(timeout):
             while True:
                 value: dict[str, Any] = json.loads(await self.readline(timeout))
@@ -118,20 +118,20 @@ class Program:
         await self.write(json.dumps(value) + "\n")
 
     def send_signal(self, number: signal.Signals) -> None:
-        """Send a signal to the program alone."""
+        """Send a signal to the program, but not to its children."""
         self._process.send_signal(number)
 
     def terminate(self) -> None:
-        """Ask it to end (SIGTERM)."""
+        """Send SIGTERM."""
         self._process.terminate()
 
     def kill(self) -> None:
-        """End it and its children without asking (SIGKILL)."""
+        """Send SIGKILL to the program and its children."""
         with suppress(ProcessLookupError):
             os.killpg(self._process.pid, signal.SIGKILL)
 
     async def wait(self, timeout: float = 60) -> int:
-        """Wait until it ended by itself and return its status; its output stays readable.
+        """Wait for it to exit, and return its status; its output stays readable.
 
         Raises:
             TimeoutError: it still runs after `timeout` seconds.
@@ -143,7 +143,7 @@ class Program:
             raise TimeoutError(self._story(f"did not end within {timeout} s")) from None
 
     async def finish(self, timeout: float = 30.0, input: str = "") -> Completed:
-        """Give it `input`, close its standard input, and wait for its end.
+        """Give it `input`, close its standard input, and wait for it to exit.
 
         Raises:
             TimeoutError: it still runs after `timeout` seconds; it is killed.
@@ -158,7 +158,7 @@ class Program:
         return Completed(self._process.returncode, output.decode(errors="replace"), self.errors())
 
     async def close(self) -> None:
-        """Kill what is left of it and let its pipes go, even those that a child of it still holds."""
+        """Kill its remaining processes and close its pipes, even if a child still holds them."""
         self.kill()
         transport = self._process._transport  # type: ignore[attr-defined]
         for descriptor in (0, 1):  # before the wait, which would last until that child ends

@@ -1,4 +1,4 @@
-"""Hosts that hear nothing of each other, with a router between them."""
+"""Hosts on separate links, with a router between them."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ _ESTABLISHED = "01"
 
 
 def two_lans(lan: LanFactory) -> tuple[Host, Host, Host]:
-    """Return a host of the one, the router, which is at 10.78.0.1 too, and a host of the other, 10.78.0.2."""
+    """Return a host on the first link, the router (also at 10.78.0.1), and a host on the second link (10.78.0.2)."""
     left, router, right = lan(["left", "router", "right"]).hosts
     router.add_interface("eth1", "10.78.0.1/24", network="br1")
     router.shell("echo 1 > /proc/sys/net/ipv4/ip_forward")
@@ -27,9 +27,9 @@ def two_lans(lan: LanFactory) -> tuple[Host, Host, Host]:
 
 
 def pods(lan: LanFactory, count: int, name: str, *, ipv6: bool) -> list[Host]:
-    """Return hosts with networks of their own, as pods have; all their addresses stand for one name.
+    """Return hosts with separate networks, like pods. One name resolves to all of their addresses.
 
-    They have IPv6 alone, or IPv4 addresses with a prefix of 32 bits as on GCP and with Calico.
+    They have only IPv6, or IPv4 addresses with a 32-bit prefix, as on GCP and with Calico.
     """
     router, *hosts = lan(["router", *(f"pod{number}" for number in range(1, count + 1))]).hosts
     router.shell("echo 1 > /proc/sys/net/ipv4/ip_forward; echo 1 > /proc/sys/net/ipv6/conf/all/forwarding")
@@ -59,7 +59,7 @@ def pods(lan: LanFactory, count: int, name: str, *, ipv6: bool) -> list[Host]:
 
 
 def connections_to(address: str, host: Host) -> int:
-    """Return how many TCP connections of a host stand with another one."""
+    """Return the number of established TCP connections from one host to another."""
     lines = [line.split() for line in host.shell("cat /proc/net/tcp").splitlines()[1:]]
     raw = f"{struct.unpack('=I', IPv4Address(address).packed)[0]:08X}"
     return sum(line[3] == _ESTABLISHED and line[2].startswith(raw) for line in lines)

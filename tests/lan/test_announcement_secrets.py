@@ -1,4 +1,4 @@
-"""What members announce after somebody was put out, captured, beside all the keys that it kept."""
+"""A removed member cannot decrypt captured announcements with any of the keys that it kept."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ ANNOUNCED = (b"CVA\x03", b"CVA\x04", b"CVS\x01")
 
 
 def reader(folder: Path) -> Callable[[bytes], bool]:
-    """Return what tells whether a datagram can be read with what lies in a member's folder."""
+    """Return a predicate: whether the files in a member's folder can decrypt a datagram."""
     sealing = AuthorityTrust(Authority(folder), "lab")
     announcements, beacons = sealing.announcements(), sealing.beacons()
 
@@ -53,7 +53,7 @@ def announced(capture: Capture) -> list[bytes]:
 
 
 async def several(capture: Capture, can_read: Callable[[bytes], bool]) -> list[bytes]:
-    """Wait until several datagrams that can be read were captured; return them."""
+    """Wait until several decryptable datagrams were captured, and return them."""
 
     def readable() -> list[bytes]:
         return [datagram for datagram in announced(capture) if can_read(datagram)]
@@ -63,7 +63,7 @@ async def several(capture: Capture, can_read: Callable[[bytes], bool]) -> list[b
 
 
 async def until_unreadable(network: Lan, can_read: Callable[[bytes], bool]) -> None:
-    """Wait until members announce only what cannot be read."""
+    """Wait until no announcement can be decrypted any more."""
     readable = True
     while readable:
         with network.capture() as capture:
@@ -71,7 +71,7 @@ async def until_unreadable(network: Lan, can_read: Callable[[bytes], bool]) -> N
         readable = any(map(can_read, announced(capture)))
 
 
-async def test_who_was_put_out_reads_no_announcement_any_more(
+async def test_a_revoked_member_cannot_read_announcements(
     remote: RemoteFactory, lan: LanFactory, tmp_path: Path
 ) -> None:
     club = Club(tmp_path)
@@ -93,7 +93,7 @@ async def test_who_was_put_out_reads_no_announcement_any_more(
     a, b, bad = nodes
     for node in (a, b):
         assert (await node.wait_event("Exited", name="bad"))["reason"] == "revoked"
-    bad.driver.program.kill()  # it would announce itself all the time, and be heard by its own ears
+    bad.driver.program.kill()  # it would keep announcing itself, and could decrypt its own datagrams
     await until_unreadable(network, bad_can_read)
 
     with network.capture() as capture:
@@ -102,7 +102,7 @@ async def test_who_was_put_out_reads_no_announcement_any_more(
         said = await several(capture, reader(tmp_path / "a"))
     assert not any(map(bad_can_read, said))
 
-    # One that was away begins with the old secret, learns why it is not answered, and is as quiet as the others then.
+    # A member that was offline starts with the old secret, learns that it is outdated, and then stops using it.
     away = await remote("away", network.hosts[3], f"authority={tmp_path / 'away'}")
     assert {(await away.wait_event("Entered"))["name"] for _ in "ab"} == {"a", "b"}
     for node in (a, b):
@@ -117,10 +117,10 @@ async def test_who_was_put_out_reads_no_announcement_any_more(
 
 
 @pytest.mark.parametrize("by_seed", [False, True], ids=["on one link", "by a seed"])
-async def test_a_newcomer_and_a_member_that_heard_of_no_revocation_find_each_other(
+async def test_a_new_member_and_one_that_missed_a_revocation_find_each_other(
     remote: RemoteFactory, lan: LanFactory, tmp_path: Path, *, by_seed: bool
 ) -> None:
-    """The newcomer's membership brings the new list and its secret; nobody told the other one."""
+    """The newcomer's membership has the new revocation list and secret, which the other member has not received."""
     club = Club(tmp_path)
     unaware, bad = club.member("unaware"), club.member("bad")
     club.revoke(bad)

@@ -1,4 +1,4 @@
-"""A stranger with full capture and injection, for as long as two members have something to say."""
+"""An attacker captures and injects traffic while two members exchange messages."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ pytestmark = pytest.mark.lan
 
 
 @pytest.mark.parametrize(("mode", "addresses"), [("secret", 1), ("secret", 50), ("authority", 1)])
-async def test_members_go_on_and_believe_nothing_while_a_stranger_does_what_it_can(
+async def test_members_keep_working_and_accept_nothing_from_an_attacker(
     lan: LanFactory, tmp_path: Path, mode: str, addresses: int
 ) -> None:
     trust = tmp_path / "secret"

@@ -1,4 +1,4 @@
-"""Beacons between hosts, and beside the beacons of programs that none of us wrote."""
+"""Beacons between hosts, and interoperability with other implementations."""
 
 from __future__ import annotations
 
@@ -84,7 +84,7 @@ async def test_a_pinned_interface_neither_sends_nor_hears_elsewhere(lan: LanFact
     await other.read_json(uuid=str(one), endpoint=None)
 
 
-async def test_beacons_come_through_though_a_third_is_lost(lan: LanFactory) -> None:
+async def test_discovery_works_when_a_third_of_the_beacons_is_lost(lan: LanFactory) -> None:
     first, second = lan(2).hosts
     second.drop(33, match="udp dport 5670")
     one, two = uuid4(), uuid4()
@@ -96,7 +96,7 @@ async def test_beacons_come_through_though_a_third_is_lost(lan: LanFactory) -> N
 
 @pytest.mark.interop
 @pytest.mark.parametrize("name", ["pyre", "czmq"])
-async def test_foreign_beacons_and_ours_hear_each_other(lan: LanFactory, name: str) -> None:
+async def test_beacons_interoperate_with_other_implementations(lan: LanFactory, name: str) -> None:
     first, second = lan(2).hosts
     ours, theirs = uuid4(), uuid4()
     foreign = await foreign_beacon(second, name, theirs, 5002)
@@ -121,10 +121,10 @@ async def test_all_kinds_of_beacons_share_one_hosts_port(lan: LanFactory) -> Non
 
 
 @pytest.mark.interop
-async def test_czmq_in_multicast_mode_and_ours_hear_each_other(lan: LanFactory) -> None:
+async def test_beacons_interoperate_with_czmq_in_multicast_mode(lan: LanFactory) -> None:
     first, second = lan(2).hosts
     ours, theirs = uuid4(), uuid4()
-    # czmq 4.2.1 aborts in this mode when it is told an interface: its IP_MULTICAST_IF fails.
+    # czmq 4.2.1 aborts in this mode if it is given an interface, because its IP_MULTICAST_IF fails.
     variables = {"ZSYS_INTERFACE": "*", "ZSYS_IPV4_MCAST_ADDRESS": MULTICAST_V4}
     foreign = await foreign_beacon(second, "czmq", theirs, 5002, **variables)
     here = await covey_beacon(first, ours, 4001, modes="multicast4")
@@ -134,7 +134,7 @@ async def test_czmq_in_multicast_mode_and_ours_hear_each_other(lan: LanFactory) 
 
 
 @pytest.mark.interop
-async def test_czmq_over_ipv6_and_ours_hear_each_other(lan: LanFactory) -> None:
+async def test_beacons_interoperate_with_czmq_over_ipv6(lan: LanFactory) -> None:
     first, second = lan(2).hosts
     ours, theirs = uuid4(), uuid4()
     foreign = await foreign_beacon(
@@ -147,7 +147,7 @@ async def test_czmq_over_ipv6_and_ours_hear_each_other(lan: LanFactory) -> None:
     assert (await foreign.read_json(heard=heard))["source"].startswith(first.link_local)
 
 
-async def test_multicast_finds_where_broadcast_is_filtered(lan: LanFactory) -> None:
+async def test_multicast_works_where_broadcast_is_filtered(lan: LanFactory) -> None:
     first, second = lan(2).hosts
     for host in (first, second):
         host.drop(100, match="ip daddr 10.77.0.255")
@@ -158,7 +158,7 @@ async def test_multicast_finds_where_broadcast_is_filtered(lan: LanFactory) -> N
     await there.read_json(uuid=str(one))
 
 
-async def test_hosts_with_ipv6_alone_find_each_other(lan: LanFactory) -> None:
+async def test_ipv6_only_hosts_find_each_other(lan: LanFactory) -> None:
     first, second = lan(2).hosts
     for host in (first, second):
         host.shell("ip -4 addr flush dev eth0")
@@ -192,7 +192,7 @@ async def test_a_new_address_is_announced(lan: LanFactory) -> None:
     assert await there.read_json(uuid=str(one), endpoint="tcp://10.77.0.99:4001")
 
 
-async def test_a_removed_interface_leaves_the_others_at_work_and_may_return(lan: LanFactory) -> None:
+async def test_a_removed_interface_does_not_affect_the_others_and_may_return(lan: LanFactory) -> None:
     network = lan(2)
     first, second = network.hosts
     one = uuid4()
@@ -205,7 +205,7 @@ async def test_a_removed_interface_leaves_the_others_at_work_and_may_return(lan:
     assert here.status is None
 
 
-async def test_a_mended_cable_is_noticed(lan: LanFactory) -> None:
+async def test_a_restored_link_is_detected(lan: LanFactory) -> None:
     first, second = lan(2).hosts
     one = uuid4()
     await covey_beacon(first, one, 4001)

@@ -1,4 +1,4 @@
-"""Members of LANs that hear nothing of each other know each other without a connection, too."""
+"""Members on separate LANs know each other even without a connection."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ def trust(request: pytest.FixtureRequest, tmp_path: Path) -> dict[str, list[str]
 
 @pytest.fixture
 async def lans(lan: LanFactory, tmp_path: Path) -> AsyncIterator[tuple[Host, Host, Host, str]]:
-    """A host of each LAN, the router between them, and where that has an etcd."""
+    """A host on each LAN, the router between them, and the address of its etcd."""
     left, router, right = two_lans(lan)
     async with EtcdServer(tmp_path, host=router) as server:
         yield left, router, right, f"etcd={server.url}"
@@ -82,7 +82,7 @@ async def test_two_lans_with_an_etcd_are_a_mesh_without_connections(
 
 
 @pytest.mark.interop
-async def test_a_cut_between_the_lans_is_noticed_and_healed(
+async def test_a_partition_between_the_lans_is_detected_and_heals(
     remote: RemoteFactory, lans: tuple[Host, Host, Host, str]
 ) -> None:
     left, router, right, etcd = lans
@@ -117,9 +117,9 @@ async def meet(a: RemoteNode, b: RemoteNode) -> None:
 
 
 async def until_connected(left: Host) -> None:
-    """Wait until a node here and one on the other LAN have a connection each to the other.
+    """Wait until a node here and one on the other LAN are connected in both directions.
 
-    The one that is opened in answer may come after the first message.
+    The reverse connection may open after the first message.
     """
     await until(lambda: connections_to(RIGHT, left) == 2, interval=0.05)
 
@@ -132,7 +132,7 @@ async def liveness(*nodes: RemoteNode) -> set[str]:
 async def test_where_a_firewall_drops_datagrams_members_connect_and_stay_connected(
     remote: RemoteFactory, lans: tuple[Host, Host, Host, str]
 ) -> None:
-    """From the beginning, or later; on one way, or both."""
+    """From the start or later, in one direction or both."""
     left, router, right, etcd = lans
     router.drop(100, match="ip protocol udp", direction="sent", interface="eth1")
     a, b = await remote("a", left, "mesh=lab", etcd), await remote("b", right, "mesh=lab", etcd)
@@ -174,7 +174,7 @@ async def test_pods_meet_by_the_name_of_their_service(
 async def test_one_seed_makes_two_lans_one_mesh_without_connections(
     remote: RemoteFactory, lan: LanFactory
 ) -> None:
-    """Of each LAN one member knows of the seed; the others know nothing of it."""
+    """Only one member on each LAN is configured with the seed."""
     left, _, right = two_lans(lan)
     a = await remote("a", left, "mesh=lab", "gossip_bind=tcp://*:5670")
     b = await remote("b", left, "mesh=lab")
@@ -183,6 +183,6 @@ async def test_one_seed_makes_two_lans_one_mesh_without_connections(
     for node in (a, b, c, d):
         for _ in range(3):
             await node.wait_event("Entered")
-    assert connections_to(RIGHT, left) == 1  # that of the seed
+    assert connections_to(RIGHT, left) == 1  # the seed's
     await b.ask("whisper", uuid=d.uuid, frames=["hello"])
     assert (await d.wait_event("Whisper"))["name"] == "b"

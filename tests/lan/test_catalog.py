@@ -146,7 +146,7 @@ async def test_haproxy_loses_no_request_while_servers_stop_and_agents_restart(la
             await asyncio.sleep(0.02)
 
     async def served_by(*names):
-        """Wait for further responses of some servers."""
+        """Wait for more responses from some servers."""
         before = results.copy()
         await until(lambda: all(results[200, name] > before[200, name] + 20 for name in names))
 
@@ -173,7 +173,7 @@ async def test_haproxy_loses_no_request_while_servers_stop_and_agents_restart(la
     assert not await asyncio.to_thread(Path(f"/proc/{server_pid}").exists)
 
 
-async def test_ill_and_vanished_servers_leave_dns_but_not_prometheus(lan):
+async def test_unhealthy_and_vanished_servers_leave_dns_but_not_prometheus(lan):
     require("dig", "prometheus")
     monitor, first, second = lan(hosts=3).hosts
     offers = [

@@ -17,7 +17,7 @@ pytestmark = pytest.mark.lan
 
 
 async def talk(one: RemoteNode, other: RemoteNode, word: str) -> None:
-    """Have each whisper to the other."""
+    """Make each node whisper to the other."""
     for speaker, listener in ((one, other), (other, one)):
         await speaker.ask("whisper", uuid=listener.uuid, frames=[word])
         assert (await listener.wait_event("Whisper"))["frames"] == [word]
@@ -59,7 +59,7 @@ async def test_a_node_that_is_pinned_to_an_interface_is_reached_at_its_new_addre
     await talk(a, b, "moved")
 
 
-async def test_what_is_said_and_published_while_an_address_changes_arrives_and_nobody_is_lost(
+async def test_an_address_change_loses_no_messages_and_no_peers(
     remote: RemoteFactory, lan: LanFactory, options: list[str]
 ) -> None:
     hosts = lan(hosts=2).hosts
@@ -103,7 +103,7 @@ async def test_a_machine_that_left_the_network_is_heard_through_its_vpn(
     await b.ask("subscribe", topic="t")
     await a.ask("wait_subscribed", topic="t", count=1)
     laptop.cut()
-    laptop.change_address("192.168.9.2/24")  # by which its default route leads to nobody now
+    laptop.change_address("192.168.9.2/24")  # its default route now leads nowhere
     laptop.shell(f"ip route add {robot.address} dev wg0 src 10.99.0.2")
     published = asyncio.create_task(b.wait_event("message"))
     while not published.done():
@@ -142,7 +142,7 @@ async def test_a_removed_interface_leaves_the_other_one(
 
 
 @pytest.mark.parametrize("pinned", [(), ("interface=eth0",)])
-async def test_nodes_that_start_before_their_network_meet_when_it_comes(
+async def test_nodes_that_start_before_their_network_meet_when_it_comes_up(
     remote: RemoteFactory, lan: LanFactory, pinned: tuple[str, ...]
 ) -> None:
     hosts = lan(hosts=2).hosts

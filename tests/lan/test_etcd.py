@@ -1,4 +1,4 @@
-"""Two LANs that hear nothing of each other, joined by etcd alone."""
+"""Two separate LANs that are joined only by etcd."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ async def agent(host: Host, name: str, *words: str) -> Program:
     return program
 
 
-async def test_a_store_whose_machine_vanishes_is_missed(lan: LanFactory, tmp_path: Path) -> None:
+async def test_the_loss_of_the_etcd_host_is_detected(lan: LanFactory, tmp_path: Path) -> None:
     store, host = lan(["store", "here"]).hosts
     async with EtcdServer(tmp_path, host=store) as server:
         node = await host.start([sys.executable, "-c", FOLLOW, server.url])

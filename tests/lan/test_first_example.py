@@ -1,4 +1,4 @@
-"""The example that users see first, run as it stands."""
+"""The first example that users see, run unchanged."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ asyncio.run(main())
 """
 
 
-async def test_two_hosts_that_run_the_example_hear_of_each_other(lan: LanFactory, tmp_path: Path) -> None:
+async def test_two_hosts_that_run_the_example_discover_each_other(lan: LanFactory, tmp_path: Path) -> None:
     Secret.generate().save(tmp_path / "lab.secret")
     names = ("thermo-1", "thermo-2")
     programs = []

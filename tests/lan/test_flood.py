@@ -1,4 +1,4 @@
-"""Forged and mutated beacons by the ten thousand, as fast as one host can send them."""
+"""Tens of thousands of forged and mutated beacons, as fast as one host can send them."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Gossip between hosts that hear no broadcast, and beside czmq's zgossip."""
+"""Gossip between hosts on separate links, and interoperability with czmq's zgossip."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ async def czmq_gossip(host: Host, *words: str) -> Program:
     return program
 
 
-async def test_networks_joined_by_a_router_alone_are_one_through_a_hub(lan: LanFactory) -> None:
+async def test_routed_networks_form_one_mesh_through_a_hub(lan: LanFactory) -> None:
     left, router, right = two_lans(lan)
     one, two = str(uuid4()), str(uuid4())
     await covey_gossip(router, str(uuid4()), 4000, "--bind", "tcp://*:5672")
@@ -41,7 +41,7 @@ async def test_networks_joined_by_a_router_alone_are_one_through_a_hub(lan: LanF
     assert (await there.read_json(uuid=one))["endpoint"] == f"tcp://{left.address}:4001"
 
 
-async def test_a_new_address_is_told_to_the_hub_at_once(lan: LanFactory) -> None:
+async def test_a_new_address_is_sent_to_the_hub_immediately(lan: LanFactory) -> None:
     left, router, right = two_lans(lan)
     mover, late = str(uuid4()), str(uuid4())
     await covey_gossip(router, str(uuid4()), 4000, "--bind", "tcp://*:5672")
@@ -56,7 +56,7 @@ async def test_a_new_address_is_told_to_the_hub_at_once(lan: LanFactory) -> None
 
 
 @pytest.mark.interop
-async def test_a_hub_of_czmq_serves_us(lan: LanFactory) -> None:
+async def test_a_czmq_hub_serves_our_clients(lan: LanFactory) -> None:
     first, second = lan(2).hosts
     foreign = uuid4()
     hub = await czmq_gossip(second, "bind", "tcp://*:5672", foreign.hex.upper(), "tcp://10.77.0.9:1234")
@@ -71,8 +71,8 @@ async def test_a_hub_of_czmq_serves_us(lan: LanFactory) -> None:
 
 
 @pytest.mark.interop
-async def test_a_hub_of_czmq_that_forgot_us_is_told_again(lan: LanFactory) -> None:
-    """A hub of czmq forgets clients that were silent for its timeout, and says so only when asked."""
+async def test_records_are_resent_to_a_czmq_hub_that_expired_us(lan: LanFactory) -> None:
+    """A czmq hub expires idle clients, and reports that only when they send again."""
     first, second = lan(2).hosts
     await czmq_gossip(second, "bind", "tcp://*:5672")
     endpoint = f"tcp://{second.address}:5672"

@@ -19,7 +19,7 @@ pytestmark = pytest.mark.lan
 
 
 @pytest.mark.parametrize("is_secret", [False, True])
-async def test_nodes_with_ipv6_alone_are_one_mesh(
+async def test_ipv6_only_nodes_form_a_mesh(
     remote: RemoteFactory, lan: LanFactory, tmp_path: Path, is_secret: bool
 ) -> None:
     words = ["mesh=lab"]
@@ -43,9 +43,7 @@ async def test_nodes_with_ipv6_alone_are_one_mesh(
     assert (await a.wait_event("Whisper"))["frames"] == ["and back"]
 
 
-async def test_links_with_other_names_at_either_end_carry_ipv6(
-    remote: RemoteFactory, lan: LanFactory
-) -> None:
+async def test_ipv6_works_when_interface_names_differ(remote: RemoteFactory, lan: LanFactory) -> None:
     one, other = lan(2).hosts
     other.remove_interface("eth0")
     other.add_interface("lan7", "10.77.0.2/24")
@@ -60,9 +58,7 @@ async def test_links_with_other_names_at_either_end_carry_ipv6(
         assert f"%{link}]:" in (await listener.wait_event("Whisper"))["endpoint"]
 
 
-async def test_a_host_with_ipv6_alone_is_found_by_those_with_ipv4(
-    remote: RemoteFactory, lan: LanFactory
-) -> None:
+async def test_an_ipv6_only_host_is_found_by_hosts_with_ipv4(remote: RemoteFactory, lan: LanFactory) -> None:
     modern, usual, late = lan(3).hosts
     modern.shell("ip -4 addr flush dev eth0")
     a = await remote("a", modern, "mesh=lab", "discover=beacon")
@@ -90,7 +86,7 @@ async def test_containers_meet_the_programs_of_their_own_host(remote: RemoteFact
         assert (await peer.wait_event("Whisper"))["frames"] == ["there"]
 
 
-async def test_who_goes_by_a_name_is_told_an_address_that_leads_to_us(lan: LanFactory) -> None:
+async def test_our_mdns_name_resolves_to_a_reachable_address(lan: LanFactory) -> None:
     one, other = lan(2).hosts
     with one.inside():
         assert OwnAddresses().towards(other.name) == one.address
@@ -107,7 +103,7 @@ async def test_a_link_without_broadcast_is_used_when_asked_for(
     await b.wait_event("Entered", name="a")
 
 
-async def test_every_interface_is_told_with_the_reason(lan: LanFactory) -> None:
+async def test_every_interface_is_listed_with_a_reason(lan: LanFactory) -> None:
     (host,) = lan(1).hosts
     host.shell(
         "ip link add docker0 type bridge; ip addr add 172.17.0.1/16 dev docker0; ip link set docker0 up\n"

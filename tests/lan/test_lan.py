@@ -28,7 +28,7 @@ def _udp(host: Host, port: int = 0) -> socket.socket:
 
 
 def _queued(end: socket.socket) -> list[bytes]:
-    """What arrived already."""
+    """Return the datagrams that have already arrived."""
     end.setblocking(False)
     found = []
     while True:
@@ -72,7 +72,7 @@ async def test_ipv6_link_local_is_usable_at_once(lan: LanFactory) -> None:
         caller.connect((second.link_local, listener.getsockname()[1], 0, index))
 
 
-async def test_two_lans_do_not_meet(lan: LanFactory) -> None:
+async def test_two_lans_are_isolated(lan: LanFactory) -> None:
     here, there = lan(hosts=2), lan(hosts=2)
     with here.capture() as heard, there.capture() as unheard:
         with _udp(here.hosts[0]) as source, _udp(here.hosts[1], 5670) as sink:
@@ -82,7 +82,7 @@ async def test_two_lans_do_not_meet(lan: LanFactory) -> None:
         assert b"only here" not in unheard
 
 
-async def test_a_silent_cut_stops_both_ways_until_healed(lan: LanFactory) -> None:
+async def test_a_silent_cut_blocks_both_directions_until_healed(lan: LanFactory) -> None:
     first, second = lan(hosts=2).hosts
     with _udp(first, 9) as here, _udp(second, 9) as there:
         here.sendto(b"before", (second.address, 9))
@@ -139,7 +139,7 @@ async def test_drop_every_loses_the_same_frames_each_time(lan: LanFactory) -> No
         assert b"".join(sink.recv(9) for _ in range(6)) == bytes([0, 1, 3, 4, 6, 7])
 
 
-async def test_delay_holds_frames_each_way_and_keeps_tcp_whole(lan: LanFactory) -> None:
+async def test_delay_applies_in_both_directions_and_keeps_tcp_intact(lan: LanFactory) -> None:
     first, second = lan(hosts=2).hosts
     second.delay(40)
     with second.socket() as listener, first.socket() as caller:
@@ -203,7 +203,7 @@ async def test_a_changed_address_works_at_once(lan: LanFactory) -> None:
         sink.sendto(b"all", ("255.255.255.255", 7000))
 
 
-async def test_a_started_program_is_talked_to_by_lines_and_signals(lan: LanFactory) -> None:
+async def test_a_started_program_exchanges_lines_and_receives_signals(lan: LanFactory) -> None:
     (host,) = lan(hosts=1).hosts
     script = "import signal, sys; print('up', flush=True); print(input(), flush=True); signal.pause()"
     program = await host.start([sys.executable, "-c", script])
@@ -253,7 +253,7 @@ def test_the_command_runs_programs_on_hosts() -> None:
     assert done.stdout == "h1\nh2\n"
 
 
-def test_the_tests_themselves_live_apart_from_the_machine(loopback: str) -> None:
+def test_the_tests_are_isolated_from_the_machines_network(loopback: str) -> None:
     assert is_isolated()
     assert [name for _, name in socket.if_nameindex()] == [loopback]
     assert os.listdir("/sys/class/net") == [loopback]

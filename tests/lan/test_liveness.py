@@ -1,4 +1,4 @@
-"""Verdicts on nodes of other hosts: dead ones soon, living ones never."""
+"""Failure detection across hosts: dead nodes are removed quickly, and live ones never."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def exits(node: RemoteNode) -> list[str]:
 
 
 async def connect(one: RemoteNode, other: RemoteNode) -> None:
-    """Have two nodes that know each other by announcements connect."""
+    """Connect two nodes that know each other from announcements."""
     await one.ask("whisper", uuid=other.uuid, frames=["connected"])
     await other.wait_event("Whisper")
 
@@ -45,7 +45,7 @@ async def test_killed_nodes_are_gone_because_their_host_refuses_connections(
     assert {one["name"]: one["reason"] for one in gone} == dict.fromkeys(victims, "link lost")
 
 
-async def test_a_machine_that_vanishes_is_found_out_and_a_cable_out_for_a_moment_is_not(
+async def test_a_vanished_host_is_removed_but_a_briefly_unplugged_one_is_not(
     remote: RemoteFactory, lan: LanFactory
 ) -> None:
     hosts = lan(hosts=3).hosts
@@ -91,7 +91,9 @@ async def test_a_host_that_is_frozen_and_thawed_loses_nobody_and_is_not_lost(
         assert exits(node) == []
 
 
-async def test_an_overloaded_machine_accuses_nobody(remote: RemoteFactory, lan: LanFactory) -> None:
+async def test_an_overloaded_machine_reports_no_false_failures(
+    remote: RemoteFactory, lan: LanFactory
+) -> None:
     hosts = lan(hosts=3).hosts
     nodes = [await remote(f"n{number}", host, "mesh=lab") for number, host in enumerate(hosts)]
     for node in nodes:
@@ -107,7 +109,9 @@ async def test_an_overloaded_machine_accuses_nobody(remote: RemoteFactory, lan: 
         assert exits(node) == []
 
 
-async def test_intervals_may_be_a_tenth(remote: RemoteFactory, lan: LanFactory) -> None:
+async def test_failure_detection_works_with_ten_times_shorter_intervals(
+    remote: RemoteFactory, lan: LanFactory
+) -> None:
     hosts = lan(hosts=2).hosts
     a = await remote("a", hosts[0], "mesh=lab", "evasive=0.15", "expired=3")
     patient = await remote("patient", hosts[0], "mesh=lab", "evasive=30", "expired=90")

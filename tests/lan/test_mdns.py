@@ -1,4 +1,4 @@
-"""mDNS between hosts and beside Avahi."""
+"""mDNS between hosts, and interoperability with Avahi."""
 
 from __future__ import annotations
 
@@ -129,7 +129,7 @@ async def test_we_list_what_avahi_lists(lan: LanFactory) -> None:
     ]
     for name, kind, *text in published:
         await second.start(["avahi-publish", "-s", name, kind, "80", *text])
-    published.append(("Kitchen", "_http._tcp"))  # by a host with IPv6 alone
+    published.append(("Kitchen", "_http._tcp"))  # by an IPv6-only host
     browse = [sys.executable, "-m", "covey", "browse", "--json"]
     for kind in ("_http._tcp", "_androidtvremote2._tcp", "_nvstream_dbd._tcp"):
         done = await first.run([*browse, kind])

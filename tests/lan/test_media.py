@@ -1,4 +1,4 @@
-"""LANs that no broadcast joins, and nodes that meet all the same."""
+"""Discovery across LANs that share no broadcast domain."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ pytestmark = pytest.mark.lan
 
 @pytest.fixture
 def routed(lan: LanFactory) -> tuple[Host, Host, Host, Host]:
-    """Two hosts on the left LAN, two on the right one; `router` stands in both and is not among them."""
+    """Two hosts on the left LAN and two on the right; `router` is on both, and is not one of them."""
     network = lan(["left1", "left2", "router", "right1", "right2"])
     left1, left2, router, *right = network.hosts
     router.add_interface("eth1", "10.78.0.1/24", network="br1")
@@ -68,7 +68,7 @@ async def test_two_lans_joined_by_a_gossip_hub_are_one_mesh(
         assert await names_met(node, 3) == set("habc") - {name}
 
 
-async def test_a_node_that_is_told_a_place_later_meets_everybody(
+async def test_a_node_that_is_given_an_endpoint_later_finds_all_peers(
     remote: RemoteFactory, routed: tuple[Host, Host, Host, Host], options: list[str]
 ) -> None:
     left1, left2, right1, _ = routed

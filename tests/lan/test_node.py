@@ -1,4 +1,4 @@
-"""Nodes on hosts of their own: how they find, miss and lose each other, and what a stranger sees."""
+"""Nodes on separate hosts: discovery, failure detection, and what an eavesdropper sees."""
 
 from __future__ import annotations
 
@@ -146,7 +146,7 @@ def _queued(node: object) -> list[dict[str, object]]:
     return [queue.get_nowait() for _ in range(queue.qsize())]
 
 
-async def test_services_are_found_and_called_across_the_lan_and_a_killed_provider_is_told(
+async def test_services_are_found_and_called_across_the_lan_and_a_killed_provider_is_reported(
     remote: RemoteFactory, lan: LanFactory, options: list[str]
 ) -> None:
     hosts = lan(hosts=3).hosts
@@ -167,7 +167,7 @@ async def test_services_are_found_and_called_across_the_lan_and_a_killed_provide
     assert await a.ask("call", service="echo", data="4") == "c 4"
 
 
-async def test_a_capture_of_a_secret_mesh_holds_nothing_in_clear(
+async def test_a_capture_of_a_secret_mesh_contains_no_plaintext(
     remote: RemoteFactory, lan: LanFactory, tmp_path: Path
 ) -> None:
     Secret.generate().save(tmp_path / "secret")
@@ -187,8 +187,8 @@ async def test_a_capture_of_a_secret_mesh_holds_nothing_in_clear(
         await a.ask("serve", service="hushservice")
         await b.wait_event("Offered")
         assert "askedwords" in await b.ask("call", service="hushservice", data="askedwords")
-    octets = b"".join(capture.frames())
-    assert len(octets) > 1000
+    captured = b"".join(capture.frames())
+    assert len(captured) > 1000
     words = [
         "hushservice",
         "askedwords",
@@ -201,7 +201,7 @@ async def test_a_capture_of_a_secret_mesh_holds_nothing_in_clear(
         "publishedwords",
     ]
     for word in words:
-        assert word.encode() not in octets
+        assert word.encode() not in captured
     for uuid in (a.uuid, b.uuid):
-        assert bytes.fromhex(uuid) not in octets
-        assert uuid.encode() not in octets.lower()
+        assert bytes.fromhex(uuid) not in captured
+        assert uuid.encode() not in captured.lower()

@@ -1,4 +1,4 @@
-"""Protected meshes over each medium of discovery: what a capture holds, and revoked members."""
+"""Protected meshes on each discovery backend: what a capture reveals, and revoked members."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ MEDIA = ["mdns", "gossip", "etcd"]
 
 
 class Medium:
-    """Gives nodes the options with which they find each other by one medium alone."""
+    """Provides node options that enable only one discovery backend."""
 
     def __init__(self, name: str, network: Lan, folder: Path, stack: AsyncExitStack) -> None:
         self._name = name
@@ -38,7 +38,7 @@ class Medium:
         self._url = ""
 
     async def options(self) -> list[str]:
-        """Return those of the next node."""
+        """Return the options of the next node."""
         self._count += 1
         if self._name == "mdns":
             return ["discover=mdns"]
@@ -77,7 +77,7 @@ def members_of(mode: str, folder: Path, names: tuple[str, ...]) -> list[list[str
 
 @pytest.mark.parametrize("name", MEDIA)
 @pytest.mark.parametrize("mode", ["secret", "pinned", "authority"])
-async def test_a_capture_of_any_medium_holds_nothing_in_clear(
+async def test_a_capture_of_any_medium_contains_no_plaintext(
     remote: RemoteFactory, lan: LanFactory, tmp_path: Path, stack: AsyncExitStack, mode: str, name: str
 ) -> None:
     names = ("nodename-a", "nodename-b")
@@ -99,17 +99,17 @@ async def test_a_capture_of_any_medium_holds_nothing_in_clear(
         await b.ask("wait_subscribed", topic="secrettopic/1", count=1)
         await b.ask("publish", topic="secrettopic/1", data="publishedwords")
         await a.wait_event("message")
-    octets = b"".join(capture.frames())
-    assert len(octets) > 1000
+    captured = b"".join(capture.frames())
+    assert len(captured) > 1000
     clear = ("nodename", "hostname", "hushmesh", "roleheader", "secrettopic", "hushgroup", "words")
-    assert [word for word in clear if word.encode() in octets] == []
+    assert [word for word in clear if word.encode() in captured] == []
     for node in nodes:
-        assert bytes.fromhex(node.uuid) not in octets
-        assert node.uuid.encode() not in octets.lower()
+        assert bytes.fromhex(node.uuid) not in captured
+        assert node.uuid.encode() not in captured.lower()
 
 
 @pytest.mark.parametrize("name", MEDIA)
-async def test_who_is_revoked_is_out_by_any_medium(
+async def test_a_revoked_member_is_excluded_on_every_medium(
     remote: RemoteFactory, lan: LanFactory, tmp_path: Path, stack: AsyncExitStack, name: str
 ) -> None:
     club = Club(tmp_path)
@@ -131,5 +131,7 @@ async def test_who_is_revoked_is_out_by_any_medium(
     for node in honest:
         assert (await node.wait_event("Exited", name="bad"))["reason"] == "revoked"
     assert await nodes["a"].ask("publish", topic="t", data="for members") == 2
-    while await nodes["bad"].ask("publish", topic="t", data="lies"):  # until it knows that all hung up
+    while await nodes["bad"].ask(
+        "publish", topic="t", data="lies"
+    ):  # until it has noticed that all disconnected
         pass

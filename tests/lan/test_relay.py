@@ -26,7 +26,7 @@ async def meet(remote, server, others, options=(), more=()):
 
 
 async def talk(nodes):
-    """Let each pair whisper and publish both ways."""
+    """Exchange whispers and published messages in both directions between all pairs."""
     for sender in nodes:
         for receiver in nodes:
             if sender is not receiver:
@@ -43,7 +43,7 @@ async def talk(nodes):
 
 
 @pytest.mark.parametrize("layout", [two_sites, isolated_clients, lambda lan: only_port(lan, 5670)])
-async def test_members_that_no_connection_joins_talk_through_a_seed(remote, lan, options, layout):
+async def test_members_that_cannot_connect_talk_through_a_seed(remote, lan, options, layout):
     server, *others = layout(lan)
     seed, *others = await meet(remote, server, others, options)
     await talk([seed, *others])
@@ -60,7 +60,7 @@ async def test_relaying_can_be_forbidden(remote, lan):
     assert [peer["name"] for peer in await nodes[1].ask("peers")] == ["seed"]
 
 
-async def test_the_direct_way_is_taken_as_soon_as_it_works(remote, lan, options):
+async def test_a_direct_connection_is_used_as_soon_as_it_works(remote, lan, options):
     wired, *others = isolated_clients(lan)
     nodes = await meet(remote, wired, others, options)
     network = wired._lan

@@ -1,4 +1,4 @@
-"""Sealed RADIO and DISH over EPGM between hosts that lose packets: repairs carry what was sealed once."""
+"""Sealed RADIO and DISH over lossy EPGM: retransmissions carry the original ciphertext."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ pytestmark = pytest.mark.lan
 _PROGRAM = str(Path(__file__).with_name("programs") / "sealed_group.py")
 
 
-async def test_losses_are_repaired_and_nothing_is_readable_on_the_way(lan: LanFactory) -> None:
+async def test_losses_are_repaired_and_nothing_is_readable_on_the_wire(lan: LanFactory) -> None:
     network = lan(2)
     first, second = network.hosts
     endpoints = [f"epgm://{host.address};239.192.7.7:17171" for host in network.hosts]

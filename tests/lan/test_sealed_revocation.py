@@ -1,4 +1,4 @@
-"""Sealed multicast, once a member is out: it keeps its keys, its process and its socket, and they are worth nothing."""
+"""Sealed multicast after a member is removed: its keys, process and socket are useless to it."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ NAMES = ("a", "b", "bad")
 
 
 def pinned(folder: Path) -> tuple[list[list[str]], Callable[[], None]]:
-    """Return the options of members with pinned keys, and what puts `bad` out."""
+    """Return the options of members with pinned keys, and a function that removes `bad`."""
     pins = Pins(folder)
     for name in NAMES:
         pins.member(name)
@@ -33,7 +33,7 @@ def pinned(folder: Path) -> tuple[list[list[str]], Callable[[], None]]:
 
 
 def certified(folder: Path) -> tuple[list[list[str]], Callable[[], None]]:
-    """Return the options of members with certificates, and what puts `bad` out."""
+    """Return the options of members with certificates, and a function that removes `bad`."""
     club = Club(folder)
     members = {name: club.member(name) for name in NAMES}
 
@@ -45,7 +45,7 @@ def certified(folder: Path) -> tuple[list[list[str]], Callable[[], None]]:
 
 
 async def start(remote: RemoteFactory, lan: LanFactory, options: list[list[str]]) -> list[RemoteNode]:
-    """Start the members, each on a host of its own, and have all in one sealed group."""
+    """Start each member on its own host, and join all to one sealed group."""
     nodes = []
     for name, host, choice in zip(NAMES, lan(hosts=3).hosts, options, strict=True):
         nodes.append(node := await remote(name, host, *choice))
@@ -59,7 +59,7 @@ async def start(remote: RemoteFactory, lan: LanFactory, options: list[list[str]]
 @pytest.mark.parametrize(
     ("mode", "reason"), [(certified, "revoked"), (pinned, "unpinned")], ids=["revoked", "unpinned"]
 )
-async def test_who_is_out_reads_and_says_nothing_though_it_keeps_its_keys(
+async def test_a_removed_member_can_neither_read_nor_send_with_its_old_keys(
     remote: RemoteFactory,
     lan: LanFactory,
     tmp_path: Path,
@@ -89,7 +89,7 @@ async def test_who_is_out_reads_and_says_nothing_though_it_keeps_its_keys(
     await bad.ask("seal_send", data="lies")
     await b.ask("seal_send", data="the end")
     assert (await a.wait_event("sealed"))["data"] == "the end"
-    # A datagram of its own came to each of them for which it has no key: "lies", or what members said.
+    # Each of them received a datagram for which it has no key: "lies", or a message of the members.
     for node, opened in ((a, 2), (b, 3), (bad, 1)):
 
         async def has_unreadable_record(node: RemoteNode = node) -> bool:

@@ -1,4 +1,4 @@
-"""The newcomer's way of docs/authority.md, command by command as it stands there."""
+"""Follows the walkthrough of docs/authority.md, command by command."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ PROMPTS = {
     "join approve": ("Does the machine show the same words?", "y", *_PASSPHRASE),
     "authority revoke": _PASSPHRASE,
 }
-"""What the owner is asked, and types."""
+"""The prompts that the owner sees, and the replies."""
 REFUSALS = {
     ("kitchen", "pub", "alarm"): "publish on temp/**, not 'alarm'",
     ("kitchen", "serve", "safe"): "offer services oven, not 'safe'",
@@ -80,7 +80,7 @@ class Story:
     async def run(self, name: str, command: str) -> Completed | Program:
         """Run a command of the guide on its machine; one that ends in & is left running.
 
-        The owner is asked, and types: also whether the words are alike, which `--yes` would have said.
+        The owner answers all prompts, including the comparison of the words that `--yes` would skip.
         """
         host = self.hosts[name]
         if command.endswith("&"):
@@ -93,7 +93,7 @@ class Story:
         return await program.finish()
 
 
-async def test_a_newcomer_founds_joins_restricts_and_revokes(lan: LanFactory, tmp_path: Path) -> None:
+async def test_the_guide_creates_joins_restricts_and_revokes(lan: LanFactory, tmp_path: Path) -> None:
     commands = _LINE.findall(GUIDE.read_text())
     counts = [len([1 for host, _ in commands if host == name]) for name in ("owner", "kitchen", "cellar")]
     assert counts == [9, 7, 5]
@@ -123,7 +123,7 @@ async def test_a_newcomer_founds_joins_restricts_and_revokes(lan: LanFactory, tm
 
 
 async def _check(verb: str, done: Completed, running: dict[str, Program]) -> None:
-    """See that members did what they were told, and no more."""
+    """Check that the members did what they were permitted to, and nothing else."""
     if verb == "pub" and not done.status:
         assert await running["sub"].readline() == "temp/oven 180"
     elif verb == "call":

@@ -17,7 +17,7 @@ pytestmark = pytest.mark.lan
 PROGRAM = str(Path(__file__).parent / "programs/topics.py")
 
 
-async def test_every_message_is_heard_or_counted_as_missed(lan: LanFactory) -> None:
+async def test_every_message_is_received_or_counted_as_missed(lan: LanFactory) -> None:
     first, second = lan(hosts=2).hosts
     publisher = await first.start([sys.executable, PROGRAM, "publish", "3600"])
     await publisher.read_until("published")
@@ -36,7 +36,7 @@ async def test_every_message_is_heard_or_counted_as_missed(lan: LanFactory) -> N
             states.append(news)
         else:
             report = news
-    # It was given up, and came back.
+    # It was declared dead, and came back.
     assert states in ([], [{"state": "dead", "kept": False}, {"state": "running", "kept": True}])
     assert report["first"] + report["heard"] + report["missed"] - 1 == report["last"]
     publisher.kill()

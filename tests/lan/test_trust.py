@@ -1,4 +1,4 @@
-"""Meshes of pinned and of certified members on hosts of their own."""
+"""Meshes with pinned keys and with certificates, on separate hosts."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ pytestmark = pytest.mark.lan
 
 
 @pytest.mark.parametrize("mode", ["pinned", "authority"])
-async def test_a_capture_holds_nothing_in_clear(
+async def test_a_capture_contains_no_plaintext(
     remote: RemoteFactory, lan: LanFactory, tmp_path: Path, mode: str
 ) -> None:
     pins, club = Pins(tmp_path), Club(tmp_path, "hushmesh")
@@ -50,15 +50,15 @@ async def test_a_capture_holds_nothing_in_clear(
         await a.ask("serve", service="hushservice")
         await b.wait_event("Offered")
         assert "askedwords" in await b.ask("call", service="hushservice", data="askedwords")
-    octets = b"".join(capture.frames())
-    assert len(octets) > 1000
+    captured = b"".join(capture.frames())
+    assert len(captured) > 1000
     for word in ("nodename", "hushmesh", "roleheader", "secrettopic", "hushgroup", "hushservice", "words"):
-        assert word.encode() not in octets
+        assert word.encode() not in captured
     for uuid in (a.uuid, b.uuid):
-        assert bytes.fromhex(uuid) not in octets
+        assert bytes.fromhex(uuid) not in captured
     for each in keys:
-        assert each.public.encode() not in octets
-        assert each.public_bytes not in octets
+        assert each.public.encode() not in captured
+        assert each.public_bytes not in captured
 
 
 async def test_pins_take_effect_while_nodes_run(
@@ -100,7 +100,9 @@ async def test_a_revoked_member_is_cut_off(remote: RemoteFactory, lan: LanFactor
     for node in honest:
         assert (await node.wait_event("Exited", name="bad"))["reason"] == "revoked"
     assert await nodes["a"].ask("publish", topic="t", data="for members") == 2
-    while await nodes["bad"].ask("publish", topic="t", data="lies"):  # until it knows that all hung up
+    while await nodes["bad"].ask(
+        "publish", topic="t", data="lies"
+    ):  # until it has noticed that all disconnected
         pass
     assert (await nodes["c"].wait_event("message"))["data"] == "for members"
     refused = await nodes["a"].wait_event("Refused", offence="revoked")
@@ -109,7 +111,7 @@ async def test_a_revoked_member_is_cut_off(remote: RemoteFactory, lan: LanFactor
 
 
 @pytest.mark.parametrize("mode", ["pinned", "authority"])
-async def test_members_on_one_link_know_and_miss_each_other_without_a_connection(
+async def test_members_on_one_link_track_each_other_without_a_connection(
     remote: RemoteFactory, lan: LanFactory, tmp_path: Path, mode: str
 ) -> None:
     names, options = ("a", "b", "c"), {}
@@ -146,9 +148,9 @@ async def test_members_on_one_link_know_and_miss_each_other_without_a_connection
 
 
 def _conversations(frames: list[bytes]) -> list[bytes]:
-    """Return the ends of TCP connections over IPv4 in which both sides sent data.
+    """Return the endpoints of the IPv4 TCP connections on which both sides sent data.
 
-    A node checks that others accept connections, and closes this one without a word.
+    This leaves out the probes by which a node checks that its peers accept connections.
     """
     spoke = set()
     for frame in frames:

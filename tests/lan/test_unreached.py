@@ -1,4 +1,4 @@
-"""Nodes that are announced, but cannot be reached, are named with the reason."""
+"""Nodes that are announced but unreachable are reported with the reason."""
 
 from __future__ import annotations
 
@@ -31,14 +31,14 @@ async def test_isolated_clients_learn_of_each_other_and_why_they_do_not_meet(rem
 
 
 async def reason_at(node):
-    """Return the only node that it does not reach, and why, as soon as it knows."""
+    """Wait for the only unreachable node, and return it with the reason."""
     while not (unreached := await node.ask("unreached")):
         pass
     ((place, why),) = unreached.items()
     return place, why
 
 
-async def test_nodes_that_only_datagrams_reach_are_no_peers(remote, lan):
+async def test_nodes_reachable_only_by_udp_are_not_peers(remote, lan):
     one, other = no_connections(lan, "one", "other")
     nodes = [await remote("one", one), await remote("other", other)]
     for node, host in zip(nodes, (other, one), strict=True):

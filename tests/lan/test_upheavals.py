@@ -1,4 +1,4 @@
-"""Several things that go wrong at once, or one after the other, and what nodes tell of it."""
+"""Simultaneous and consecutive faults, and the events that nodes report."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def crowd(remote: RemoteFactory, options: list[str]) -> Crowd:
 
 
 async def talk(nodes: Sequence[Chronicle], word: str) -> None:
-    """Have everybody whisper to everybody."""
+    """Make every node whisper to every other."""
     for one in nodes:
         for other in nodes:
             if one is not other:
@@ -47,7 +47,7 @@ async def talk(nodes: Sequence[Chronicle], word: str) -> None:
 
 
 def assert_calm(nodes: Sequence[Chronicle]) -> None:
-    """Nobody was lost, and what was told makes sense."""
+    """Check that no node was lost, and that the events are consistent."""
     assert [one.exits() for one in nodes] == [[] for _ in nodes]
     assert [one.contradictions() for one in nodes] == [[] for _ in nodes]
 
@@ -64,7 +64,7 @@ async def test_nodes_killed_at_once_on_several_hosts_are_gone(lan: LanFactory, c
         assert one.contradictions() == []
 
 
-async def test_two_halves_that_lost_each_other_are_one_again(lan: LanFactory, crowd: Crowd) -> None:
+async def test_a_partition_heals(lan: LanFactory, crowd: Crowd) -> None:
     hosts = lan(4).hosts
     nodes = await crowd(hosts)
     addresses = [host.shell("cat /sys/class/net/eth0/address").strip() for host in hosts]
@@ -107,7 +107,7 @@ async def test_addresses_may_change_twice_and_be_exchanged(lan: LanFactory, crow
     assert_calm(nodes)
 
 
-async def test_of_two_networks_either_may_fall_silent(lan: LanFactory, crowd: Crowd) -> None:
+async def test_either_of_two_networks_may_fail(lan: LanFactory, crowd: Crowd) -> None:
     hosts = lan(2).hosts
     for number, host in enumerate(hosts, 1):
         host.add_interface("eth1", f"10.79.0.{number}/24", network="br1")
@@ -122,7 +122,7 @@ async def test_of_two_networks_either_may_fall_silent(lan: LanFactory, crowd: Cr
     assert_calm(nodes)
 
 
-async def test_groups_that_changed_while_a_cable_was_out_are_known_after(
+async def test_groups_that_changed_during_an_outage_are_known_afterwards(
     lan: LanFactory, crowd: Crowd
 ) -> None:
     hosts = lan(3).hosts

@@ -1,4 +1,4 @@
-"""A Zyre node beside ours, by beacons and in gossip mode, where either is the hub."""
+"""Interoperability with Zyre, by beacons and in gossip mode with either side as the hub."""
 
 from __future__ import annotations
 

@@ -186,7 +186,7 @@ with zmq.Context() as context:
 
 
 def test_the_descriptor_is_quiet_when_idle_even_if_the_system_never_polls_again() -> None:
-    """As on macOS, where a selector's descriptor stays readable until that selector has found nothing."""
+    """As on macOS, where a selector's descriptor stays readable until a poll of that selector finds nothing."""
     program = """
 import select, selectors
 class Kqueue(selectors.EpollSelector):

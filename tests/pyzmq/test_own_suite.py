@@ -1,4 +1,4 @@
-"""pyzmq's own tests, which `.ci/run` takes from its source distribution: what passes with libzmq passes with covey."""
+"""pyzmq's test suite, which `.ci/run` takes from its sdist: every test that passes with libzmq must pass with covey."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ _SUITE = Path("build/pyzmq").absolute()
 _COUNT_REFERENCES = {"test_above_30", "test_lifecycle1", "test_lifecycle2"}
 """Tests that count the references that pyzmq's C code holds."""
 _ELSEWHERE = {"test_mypy.py", "test_cython.py", "test_draft.py", "test_cffi_backend.py"}
-"""Tests of type checkers, compilers and what libzmq leaves out."""
+"""Tests of type checkers, compilers and features that libzmq omits."""
 _FILES = sorted({path.name for path in _SUITE.glob("tests/test_*.py")} - _ELSEWHERE)
 
 

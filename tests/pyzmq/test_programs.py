@@ -1,4 +1,4 @@
-"""Programs from PyPI that use pyzmq run unchanged on covey: distributed ones, each with processes of its own."""
+"""Distributed, multi-process programs from PyPI that use pyzmq run unchanged on covey."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ pytestmark = pytest.mark.interop
 
 
 def _run(folder: Path, needs: str, program: str) -> str:
-    """Return what a shell script prints that starts programs with covey's back end."""
+    """Run a shell script with covey as pyzmq's backend, and return its output."""
     if find_spec(needs) is None:
         missing(f"{needs} is not installed")
     settings = {

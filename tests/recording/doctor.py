@@ -1,4 +1,4 @@
-"""Finds in a file what MCAP's own checker, `mcap doctor`, reports as an error or a warning."""
+"""Reports the same errors and warnings as MCAP's own checker, `mcap doctor`."""
 
 from __future__ import annotations
 
@@ -86,7 +86,7 @@ class _Doctor:
 
 
 def complaints(path: Path) -> list[str]:
-    """Return what is wrong with a file."""
+    """Return the problems found in a file."""
     doctor = _Doctor()
     content = path.read_bytes()
     assert content.startswith(MAGIC)

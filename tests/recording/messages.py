@@ -15,7 +15,7 @@ from tests.tools.fakes import peer
 __all__ = ["BEGIN", "message", "write"]
 
 BEGIN = 1_700_000_000
-"""When the messages were published. Seconds since 1970."""
+"""Unix time at which the messages were published."""
 
 
 def message(topic: str, value: object, number: int = 0, **more: Any) -> TopicMessage[Any]:

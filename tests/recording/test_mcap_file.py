@@ -35,7 +35,7 @@ while True:
 
 
 def times(path: Path) -> list[int]:
-    """Return when messages were received, as read from the end of the file and from its beginning."""
+    """Return the receive times of the messages, read both backwards and forwards."""
     assert complaints(path) == []
     found = []
     for reader in (make_reader, NonSeekingReader):

@@ -35,7 +35,7 @@ def messages() -> list[Message]:
 
 
 def written(form: str, them: list[Message]) -> bytes:
-    """Return a file with these messages, as the package mcap writes it."""
+    """Return a file with these messages, written by the mcap package."""
     file = BytesIO()
     writer = Writer(file, chunk_size=2000, **FORMS[form])
     writer.start()
@@ -59,7 +59,7 @@ def sample(form: str) -> bytes:
 
 
 def read(content: bytes, begin: int = 0, end: int = 2 * BEGIN) -> tuple[list[Message], str]:
-    """Return the messages of a file, and why they end early."""
+    """Return the messages of a file, and the reason if it is truncated."""
     found: list[Message] = []
     try:
         for one in McapReader(BytesIO(content), lambda channel: channel.topic).messages(begin, end):
@@ -129,6 +129,6 @@ def test_a_file_without_chunks_is_not_read_into_memory(tmp_path: Path) -> None:
 
 def test_a_chunk_that_claims_to_be_huge_is_refused() -> None:
     content = bytearray(sample("zstd"))
-    at = content.index(b"zstd") - 16  # the size of the first chunk without compression
+    at = content.index(b"zstd") - 16  # the uncompressed size of the first chunk
     content[at : at + 8] = (1 << 40).to_bytes(8, "little")
     assert read(bytes(content)) == ([], f"the record at byte {at - 25} exceeds 1024 MiB")

@@ -15,7 +15,7 @@ from tests.recording.messages import message, write
 
 
 class Publisher:
-    """A node that notes what it publishes."""
+    """A fake node that records what it publishes."""
 
     def __init__(self) -> None:
         self.topics: list[str] = []

@@ -22,7 +22,7 @@ NOW = BEGIN * 10**9
 
 @contextmanager
 def limited_files(size: int) -> Iterator[None]:
-    """Let no file become larger, as some file systems do."""
+    """Limit the size of files, as some file systems do."""
     former = resource.getrlimit(resource.RLIMIT_FSIZE)
     resource.setrlimit(resource.RLIMIT_FSIZE, (size, former[1]))
     try:

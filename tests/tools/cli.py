@@ -1,4 +1,4 @@
-"""Run `covey` as a user does: as a process of its own."""
+"""Runs `covey` in a subprocess, as a user would."""
 
 from __future__ import annotations
 
@@ -19,12 +19,12 @@ def covey_command(*arguments: str) -> list[str]:
 
 
 def covey_environment() -> dict[str, str]:
-    """Return an environment in which that command is the covey under test."""
+    """Return an environment in which that command runs the covey under test."""
     return environment()
 
 
 def run_covey(*arguments: str, text: str = "") -> subprocess.CompletedProcess[str]:
-    """Run a command to its end, with `text` as its input."""
+    """Run a command to completion, with `text` as its input."""
     return subprocess.run(
         covey_command(*arguments),
         env=covey_environment(),

@@ -1,4 +1,4 @@
-"""A node that says what a test wants."""
+"""A fake node with scripted peers and events."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def peer(name: str = "thermo-1", number: int = 1, groups: Iterable[str] = ()) ->
 
 
 class FakeSubscription:
-    """Gives what it was made with, then waits."""
+    """Yields the given items, then blocks."""
 
     dropped = 0
 
@@ -58,7 +58,7 @@ class FakeSubscription:
 
 
 class FakeNode:
-    """Knows some peers, tells some events, counts its subscribers."""
+    """Has fixed peers and events, and counts its subscribers."""
 
     def __init__(
         self,
@@ -94,7 +94,7 @@ class FakeNode:
         self.is_entered = False
 
     def add_peer(self, new: Peer) -> None:
-        """Let somebody enter, and subscribe."""
+        """Add a peer that subscribes."""
         self._peers.append(new)
         self.subscribers += 1
         self.changed.set()

@@ -12,7 +12,7 @@ from covey.tools.advice import one_line, printable
 
 
 @pytest.mark.parametrize(
-    ("number", "mending"),
+    ("number", "advice"),
     [
         (errno.EADDRINUSE, "stop that program"),
         (errno.EACCES, "as a user with permission"),
@@ -20,8 +20,8 @@ from covey.tools.advice import one_line, printable
         (errno.EMFILE, "ulimit"),
     ],
 )
-def test_an_os_error_is_reported_with_advice(number: int, mending: str) -> None:
-    assert mending in one_line(ResourceError("udp port 5670", "refused", number))
+def test_an_os_error_is_reported_with_advice(number: int, advice: str) -> None:
+    assert advice in one_line(ResourceError("udp port 5670", "refused", number))
 
 
 def test_the_errno_of_the_cause_is_used_too() -> None:

@@ -43,7 +43,7 @@ async def test_killing_an_exited_child_is_harmless() -> None:
 
 
 async def test_killing_a_just_exited_child_is_harmless_on_windows(monkeypatch: pytest.MonkeyPatch) -> None:
-    """There, the system refuses to end a process that has ended, while others still refer to it."""
+    """On Windows, terminating a process fails if it has already exited and others still hold a handle to it."""
 
     def terminate(_process: int, _number: int) -> None:
         raise PermissionError(errno.EACCES, "Access is denied")

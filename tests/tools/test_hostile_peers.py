@@ -1,4 +1,4 @@
-"""No name, value or error of a peer controls the terminal, whichever command shows it."""
+"""No command lets a peer's name, value or error send control sequences to the terminal."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ PATIENCE = 60
 
 
 class Run(NamedTuple):
-    """A command, and the text after which it is interrupted; without one, it ends by itself."""
+    """A command, and the text after which it is interrupted; without one, it exits by itself."""
 
     words: str
     until: str = ""
@@ -71,21 +71,21 @@ RUNS: dict[str, list[Run]] = {
     "keys": [Run("keys show {folder}/key"), Run("keys show {folder}/key --json"), Run("keys list {folder}")],
     "browse": shows("browse _evil._tcp --wait 3"),
     "doctor": [Run("doctor --wait 1"), Run("doctor --wait 1 --json")],
-    # These show nothing of others, or only papers whose texts must be printable.
+    # These print nothing from peers, or only signed documents whose strings must be printable.
     **{
         verb: []
         for verb in ("secret", "invite", "join", "authority", "interfaces", "demo", "simulate", "bench")
     },
 }
-"""Each command as it is run beside a hostile peer."""
+"""How each command is run against a hostile peer."""
 SILENT = {"pub", "record", "keep", "doctor", "mqtt"}
-"""Commands that do not show what others say."""
+"""Commands that print nothing from peers."""
 PLACE = {"keys": (), "browse": ("--interface", "lo"), "play": ("--interface", "lo")}
-"""Options of commands that do not enter the mesh."""
+"""Options of commands that do not join the mesh."""
 
 
 async def annoy(node: covey.Node) -> None:
-    """Whisper to whoever enters, and call its service."""
+    """Whisper to every new peer, and call its service."""
     async for event in node.events():
         with suppress(covey.CoveyError, LookupError):
             if isinstance(event, covey.Entered):
@@ -96,7 +96,7 @@ async def annoy(node: covey.Node) -> None:
 
 @pytest.fixture
 async def hostile(tmp_path: Path) -> AsyncIterator[None]:
-    """Run a peer whose every text would control a terminal."""
+    """Run a peer that puts control sequences in all of its strings."""
 
     def fail(_call: Any) -> bytes:
         raise ServiceError(WILD)
@@ -131,7 +131,7 @@ def test_every_command_is_run_with_a_hostile_peer() -> None:
 
 
 async def result_of(run: Run, folder: Path) -> tuple[str, str]:
-    """Return what a command prints as its result, and its notices if these are apart."""
+    """Return a command's standard output, and its notices if they are separate."""
     words = [word.format(folder=folder, wild=WILD) for word in run.words.split()]
     words += PLACE.get(words[0], ("--mesh", "lab", "--interface", "lo"))
     words += ("--", "cat") if words[0] == "serve" else ()
@@ -191,7 +191,7 @@ async def test_text_from_peers_is_always_escaped(verb: str, tmp_path: Path) -> N
 
 
 def texts_in(value: object) -> Iterator[str]:
-    """Yield the texts of a JSON value."""
+    """Yield the strings in a JSON value."""
     if isinstance(value, str):
         yield value
     elif isinstance(value, (list, dict)):

@@ -92,7 +92,7 @@ def test_names_are_only_text(name: str, capsys: pytest.CaptureFixture[str]) -> N
 async def test_the_live_view_ends_with_the_node(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setenv("FORCE_COLOR", "1")  # has the renderer take the output for a terminal
+    monkeypatch.setenv("FORCE_COLOR", "1")  # makes the renderer treat the output as a terminal
     monkeypatch.setenv("TERM", "xterm")
     events = [Entered(peer()), Exited(peer(), "goodbye")]
     await report_live(FakeNode([peer()], events), Machine({}, "no TIPC here"))

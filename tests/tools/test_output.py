@@ -74,7 +74,7 @@ def test_progress_is_replaced_and_cleared_by_lines(
         write_progress("")
         lines = ["recording 9", r"\x1b[2Jdone", "x" * width, " " * width, "covey: it is over", "\n"]
         output = b""
-        while not output.endswith(b"\n"):  # the system passes it on in pieces
+        while not output.endswith(b"\n"):  # the kernel delivers it in pieces
             output += shown.read(1000)
         assert output.decode() == "\r" + "\r".join(lines)
 

@@ -19,7 +19,7 @@ TAKES_THE_SCREEN, GIVES_IT_BACK = b"\x1b[?1049h", b"\x1b[?1049l"
 
 
 async def read_until(terminal: int, text: bytes) -> bytes:
-    """Return what a terminal shows up to a text."""
+    """Return the terminal's output up to the given text."""
     loop, shown, found = asyncio.get_running_loop(), bytearray(), asyncio.Event()
 
     def read() -> None:

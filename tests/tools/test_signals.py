@@ -66,7 +66,7 @@ def test_a_cancellation_without_a_signal_propagates() -> None:
 
 def test_a_signal_before_anything_runs_is_not_lost() -> None:
     def main() -> Coroutine[Any, Any, int]:
-        os.kill(os.getpid(), signal.SIGTERM)  # the loop is there, its task is not
+        os.kill(os.getpid(), signal.SIGTERM)  # the loop exists, but its task does not yet
         return wait()
 
     async def wait() -> int:

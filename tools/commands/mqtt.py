@@ -31,9 +31,13 @@ def access_options(command: Command) -> Command:
         click.option(
             "--certificate",
             metavar="FILE",
-            help="Certificate for TLS, in PEM format. Default: in a protected mesh, one is made for this machine.",
+            help="TLS certificate in PEM format. Default: in a protected mesh, one is generated for this machine.",
         ),
-        click.option("--certificate-key", metavar="FILE", help="Its key, unless that is in the same file."),
+        click.option(
+            "--certificate-key",
+            metavar="FILE",
+            help="Private key of the certificate, if it is in a separate file.",
+        ),
         click.option(
             "--plain",
             is_flag=True,
@@ -78,20 +82,23 @@ class _MqttCommand(click.Group, MeshCommand):
     " mesh that uses mDNS.",
 )
 @click.option(
-    "--keep-alive", type=Duration(), default=0, help="Longest silence of a client. Default: as clients want."
+    "--keep-alive",
+    type=Duration(),
+    default=0,
+    help="Maximum keepalive interval of a client. Default: the client's choice.",
 )
 @click.option(
     "--session-expiry",
     type=Duration(),
     default="1d",
     show_default=True,
-    help="How long messages wait for an absent client of MQTT 3.1.1.",
+    help="How long messages are queued for a disconnected MQTT 3.1.1 client.",
 )
 @click.option(
     "--store",
     type=click.Path(dir_okay=False),
     metavar="FILE",
-    help="File in which retained messages outlive a restart of all brokers.",
+    help="File that stores retained messages, so that they survive a restart of all brokers.",
 )
 @click.option(
     "--retain-for",
@@ -102,7 +109,7 @@ class _MqttCommand(click.Group, MeshCommand):
     "--max-packet",
     type=click.IntRange(1024, 256 << 20),
     default=16 << 20,
-    help="Largest packet. Default: 16 MiB.",
+    help="Maximum packet size. Default: 16 MiB.",
 )
 @click.option(
     "--broker",
@@ -139,7 +146,7 @@ class _MqttCommand(click.Group, MeshCommand):
 def command(context: click.Context, /, options: MeshOptions, **given: Any) -> None:
     """Let MQTT clients publish and subscribe in the mesh.
 
-    This node answers as an MQTT broker, for MQTT 3.1.1 and 5. Several such nodes serve the same clients, without any
+    This node acts as a broker for MQTT 3.1.1 and 5. Several such nodes form a cluster without any
     configuration. In a protected mesh, clients need a password: `covey mqtt password NAME`.
     """
     if context.invoked_subcommand is not None:
@@ -233,7 +240,7 @@ def _run_bridge(options: MeshOptions, given: dict[str, Any]) -> None:
 
 
 def _site_of(options: MeshOptions) -> str:
-    """Return all that can separate two meshes with one name on this machine.
+    """Return the settings that distinguish two meshes with the same name on this machine.
 
     A bridge clears the leftovers of earlier bridges of its site, so it must not mistake another mesh for its own.
     """
@@ -250,7 +257,7 @@ def _site_of(options: MeshOptions) -> str:
 
 
 def _typed(names: Collection[str]) -> list[str]:
-    """Return the flags of those options that are on the command line."""
+    """Return the flags of the options that were given on the command line."""
     context = click.get_current_context()
     return [
         one.opts[0] for one in context.command.params if one.name in names and _is_typed(context, one.name)
@@ -272,7 +279,7 @@ def _warn(names: Collection[str], reason: str) -> None:
 
 
 class _Subcommand(MeshCommand):
-    """Also takes the mesh's options from before its name, as in `covey mqtt --mesh lab password thermo`."""
+    """Also accepts mesh options before its name, as in `covey mqtt --mesh lab password thermo`."""
 
     def invoke(self, ctx: click.Context) -> Any:
         if (parent := ctx.parent) is not None:
@@ -286,7 +293,7 @@ class _Subcommand(MeshCommand):
 @click.argument("client")
 @mesh_options
 def password(client: str, options: MeshOptions) -> None:
-    """Print the password of the client with the name CLIENT, which every member of the mesh accepts."""
+    """Print the password of the client named CLIENT, which every member of the mesh accepts."""
     from covey.mqtt.access import password_of
     from covey.security.secret import Secret
 

@@ -330,7 +330,7 @@ def multicast_sniffer(interface: Interface, port: int) -> Iterator[socket.socket
             link = stack.enter_context(packet_socket())
             _attach_filter(link, program)
             set_receive_buffer(link, 4 << 20)
-            # A network card drops the frames of other groups unless it is told to pass all multicast.
+            # A network card drops the frames of other groups unless it is in all-multicast mode.
             membership = struct.pack("iHH8x", interface.index, _ALL_MULTICAST, 0)
             link.setsockopt(_SOL_PACKET, _ADD_MEMBERSHIP, membership)
             link.bind((interface.name, layout.ether_type))

@@ -1,8 +1,8 @@
 """A member of a protected mesh that whispers numbers: `exchange.py NAME SECRET_FILE`, or a membership's folder.
 
-It says `{"ready": PORT, "topics": PORT}`, then `{"met": NAME}` for everybody who enters. A line `NAME COUNT` makes it
-whisper so many numbered messages to that peer, which answers the last one; it says how long that took. Whatever
-nothing explains (a message out of order, one from elsewhere, a member lost) is in `strange`.
+It prints `{"ready": PORT, "topics": PORT}`, then `{"met": NAME}` for each peer that enters. On the input line `NAME
+COUNT`, it whispers that many numbered messages to the peer, waits for the reply to the last one, and prints the elapsed
+time. Anomalies (a reordered message, an unknown sender, a lost member) are listed in `strange`.
 """
 
 from __future__ import annotations
@@ -31,13 +31,13 @@ def say(**line: Any) -> None:
 
 
 def peak_memory() -> int:
-    """Return the most that this program had resident, MiB; `ru_maxrss` would begin with what its parent had."""
+    """Return this program's peak resident memory in MiB; `ru_maxrss` would include its parent's."""
     status = Path("/proc/self/status").read_text()
     return next(int(line.split()[1]) for line in status.splitlines() if line.startswith("VmHWM")) // 1024
 
 
 class Member:
-    """Hears whispers and counts them."""
+    """Receives and counts whispers."""
 
     def __init__(self, node: covey.Node) -> None:
         self.node = node

@@ -1,7 +1,7 @@
 """One end of a sealed multicast group over EPGM: `sealed_group.py radio|dish ENDPOINT`, driven by hex lines.
 
-The radio prints what makes the dish a reader and then sends numbered messages; the dish takes it, and prints what it
-got, and how many packets it had repaired and lost.
+The radio prints the key material for the dish, and then sends numbered messages. The dish reads it, and prints the
+messages that it received and the numbers of repaired and lost packets.
 """
 
 from __future__ import annotations

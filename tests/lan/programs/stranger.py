@@ -26,7 +26,7 @@ __all__: list[str] = []
 _PORT = 5670
 _TICK = 0.01
 _KEPT = 600
-"""Connections that it keeps open at a time, more than a node lets be unfinished."""
+"""Concurrent connections; more than a node's limit for pending handshakes."""
 _SIZE = struct.Struct("!Q")
 
 
@@ -39,8 +39,8 @@ def command(name: bytes, data: bytes) -> bytes:
     return b"\x06" + _SIZE.pack(len(body)) + body
 
 
-def changed(octets: bytes) -> bytes:
-    copy = bytearray(octets or b"\0")
+def changed(data: bytes) -> bytes:
+    copy = bytearray(data or b"\0")
     copy[random.randrange(len(copy))] ^= 1 << random.randrange(8)
     return bytes(copy[: random.randrange(1, len(copy) + 1)]) if random.random() < 0.3 else bytes(copy)
 
@@ -70,24 +70,24 @@ def oversized() -> bytes:
     return greeting(random.choice((b"NOISE", b"CURVE"))) + b"\x06" + _SIZE.pack(1 << 40) + os.urandom(1000)
 
 
-def checksum(octets: bytes) -> int:
-    total: int = sum(struct.unpack(f"!{len(octets) // 2}H", octets))
+def checksum(data: bytes) -> int:
+    total: int = sum(struct.unpack(f"!{len(data) // 2}H", data))
     total = (total >> 16) + (total & 0xFFFF)
     return ~(total + (total >> 16)) & 0xFFFF
 
 
 def syn(source: bytes, target: bytes, port: int) -> bytes:
-    """Return an IP packet whose TCP segment opens a connection from an address that is somebody else's."""
+    """Return a TCP SYN with a spoofed source address."""
     head = struct.pack(
         "!HHIIBBHHH", random.randrange(1024, 65536), port, random.getrandbits(32), 0, 0x50, 2, 1024, 0, 0
     )
-    mended = checksum(source + target + struct.pack("!HH", 6, len(head)) + head)
-    segment = head[:16] + struct.pack("!H", mended) + head[18:]
+    tcp_checksum = checksum(source + target + struct.pack("!HH", 6, len(head)) + head)
+    segment = head[:16] + struct.pack("!H", tcp_checksum) + head[18:]
     return struct.pack("!BBHHHBBH", 0x45, 0, 40, 0, 0, 64, 6, 0) + source + target + segment
 
 
 class Stranger:
-    """All that it keeps: sockets, and what it has tried."""
+    """Holds the sockets and counts the attempts."""
 
     def __init__(self, told: dict[str, Any]) -> None:
         self.told = told
@@ -129,7 +129,7 @@ class Stranger:
             self.kept.popleft()[0].close()
 
     def go_on(self) -> None:
-        """Say the next word wherever there is one, slow ones an octet at a time."""
+        """Send the next data on each connection; slow ones get one byte at a time."""
         for one, words in self.kept:
             if words:
                 try:

@@ -1,7 +1,7 @@
-"""Types at a terminal: `typist.py PROMPT REPLY [PROMPT REPLY...] -- COMMAND...` runs COMMAND on one of its own.
+"""Types into a terminal: `typist.py PROMPT REPLY [PROMPT REPLY...] -- COMMAND...` runs COMMAND on a pty.
 
-Each REPLY is typed when its PROMPT shows (the text may show again later; the pairs come in order). What the terminal
-shows goes to standard output, and the status is the command's; 70 when it ended before the last prompt.
+Each REPLY is typed when its PROMPT appears, in the given order. The terminal's output goes to standard output. The exit
+status is the command's, or 70 if it exited before the last prompt.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""Shows covey's modules, and nobody else, Python's standard library and sockets as macOS has them.
+"""Emulates macOS' standard library and sockets, for covey's modules only.
 
-Python imports this by its name when this folder is on PYTHONPATH, also in the programs that are started from there.
+Python imports this module automatically when its folder is on PYTHONPATH, including in subprocesses.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ LACKS = {
     "signal": r"SIG(CLD|POLL|PWR|RTMAX|RTMIN|STKFLT)|pidfd_send_signal|sigtimedwait|sigwaitinfo",
     "select": r"epoll|EPOLL.*|POLL(MSG|RDHUP)",
 }
-"""The names that are missing there."""
+"""The names that macOS lacks."""
 
 LINUX_ONLY = {
     (socket.SOL_SOCKET, 33),  # SO_RCVBUFFORCE
@@ -56,22 +56,22 @@ TCP_RXT_CONNDROPTIME = (socket.IPPROTO_TCP, 0x80)
 SO_NWRITE = (socket.SOL_SOCKET, 0x1024)
 SO_ACCEPTCONN, SO_SNDBUF = (socket.SOL_SOCKET, socket.SO_ACCEPTCONN), (socket.SOL_SOCKET, socket.SO_SNDBUF)
 LOCAL_PEERCRED, LOCAL_PEERPID = (0, 1), (0, 2)
-LARGEST_DATAGRAM = {socket.AF_INET: 9216, socket.AF_INET6: 9216, socket.AF_UNIX: 2048}
+MAX_DATAGRAM_SIZE = {socket.AF_INET: 9216, socket.AF_INET6: 9216, socket.AF_UNIX: 2048}
 """Default sizes of the send buffer, which limits datagrams (net.inet.udp.maxdgram, net.local.dgram.maxdgram)."""
 LOOPBACK_BROADCAST = "127.255.255.255"
 CLOSED = 7  # a state of `struct tcp_info`
 F_FULLFSYNC = 51
 OPEN_FILES = 256
-"""What programs may open unless they ask for more."""
+"""The default soft limit on open files."""
 
 
 def refuse(number: int) -> None:
-    """Fail as the system does."""
+    """Raise the error that the system would."""
     raise OSError(number, os.strerror(number))
 
 
 class MacSocket(socket.socket):
-    """A socket of Linux that takes the options of macOS."""
+    """A Linux socket that accepts macOS' options."""
 
     def __init__(
         self, family: int = -1, kind: int = -1, protocol: int = -1, fileno: int | None = None
@@ -79,7 +79,7 @@ class MacSocket(socket.socket):
         if kind > 0 and kind & ~0xF:
             refuse(errno.EPROTONOSUPPORT)  # flags such as SOCK_NONBLOCK
         super().__init__(family, kind, protocol, fileno)
-        self._largest = LARGEST_DATAGRAM.get(self.family, 0)
+        self._largest = MAX_DATAGRAM_SIZE.get(self.family, 0)
         self._had_peer = fileno is not None
 
     def accept(self) -> tuple[socket.socket, Any]:
@@ -88,7 +88,7 @@ class MacSocket(socket.socket):
         return MacSocket(self.family, self.type, self.proto, fileno=descriptor), address
 
     def bind(self, address: Any) -> None:
-        """Bind; there is one address on the loopback, and no abstract name."""
+        """Bind; the loopback has only one address, and there are no abstract names."""
         if self.family == socket.AF_UNIX:
             self._check_path(address)
         elif str(address[0]).startswith("127.") and address[0] != "127.0.0.1":
@@ -109,9 +109,9 @@ class MacSocket(socket.socket):
 
     @staticmethod
     def _check_path(address: str | bytes) -> None:
-        octets = os.fsencode(address)
-        if octets.startswith(b"\0") or len(octets) > 103:
-            refuse(errno.ENOENT if len(octets) < 104 else errno.ENAMETOOLONG)
+        encoded = os.fsencode(address)
+        if encoded.startswith(b"\0") or len(encoded) > 103:
+            refuse(errno.ENOENT if len(encoded) < 104 else errno.ENAMETOOLONG)
 
     def setsockopt(self, level: int, option: int, value: Any, *length: int) -> None:
         """Set an option by macOS' number."""
@@ -154,7 +154,7 @@ class MacSocket(socket.socket):
         return super().getsockopt(level, option, *length)
 
     def sendmsg(self, buffers: Any, ancillary: Sequence[Any] = (), *rest: Any) -> int:
-        """Send; what comes along has Linux's numbers, and is refused."""
+        """Send; ancillary data uses Linux's numbers, and is refused."""
         if ancillary:
             refuse(errno.EINVAL)
         self._check_size(sum(map(len, buffers)))
@@ -166,7 +166,7 @@ class MacSocket(socket.socket):
         return super().send(data, *flags)
 
     def sendto(self, data: Any, *rest: Any) -> int:
-        """Send, unless it is too large; nobody hears what is broadcast on the loopback."""
+        """Send, unless it is too large; broadcasts on the loopback are not delivered."""
         self._check_size(len(data))
         return len(data) if rest[-1][0] == LOOPBACK_BROADCAST else super().sendto(data, *rest)
 
@@ -175,19 +175,19 @@ class MacSocket(socket.socket):
             refuse(errno.EMSGSIZE)
 
     def _is_closed(self) -> bool:
-        """Whether the other end has closed or reset the connection, and nothing can be sent any more."""
+        """Whether the other end has closed or reset the connection."""
         if self.family == socket.AF_UNIX:
             return False
         return super().getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 1)[0] == CLOSED
 
 
 def no_ioctl(*_: Any) -> None:
-    """Know none of Linux's numbers."""
+    """Reject Linux's request numbers."""
     refuse(errno.ENOTTY)
 
 
 def control_file(file: Any, command: int, *arguments: Any) -> Any:
-    """Control a file, or make its disk write all that it holds."""
+    """Control a file, or flush its disk."""
     return os.fsync(file) if command == F_FULLFSYNC else fcntl.fcntl(file, command, *arguments)
 
 
@@ -215,7 +215,7 @@ def set_limit(what: int, limits: tuple[int, int]) -> None:
 
 
 def usage_of(who: int) -> SimpleNamespace:
-    """Return the most memory that was used, in octets; Linux counts KiB."""
+    """Return the peak memory use in bytes; Linux reports KiB."""
     return SimpleNamespace(ru_maxrss=resource.getrusage(who).ru_maxrss * 1024)
 
 
@@ -227,11 +227,11 @@ HAS: dict[str, dict[str, Any]] = {
     "resource": {"getrlimit": limit_of, "setrlimit": set_limit, "getrusage": usage_of},
     "fcntl": {"ioctl": no_ioctl, "fcntl": control_file, "F_FULLFSYNC": F_FULLFSYNC},
 }
-"""What is different there."""
+"""The attributes that differ on macOS."""
 
 
 class Shown(ModuleType):
-    """A module as macOS has it."""
+    """The macOS version of a module."""
 
     def __init__(self, real: ModuleType) -> None:
         super().__init__(real.__name__)
@@ -257,7 +257,7 @@ resource.setrlimit(resource.RLIMIT_NOFILE, (OPEN_FILES, resource.getrlimit(resou
 
 
 def import_shown(name: str, globals: Any = None, *rest: Any, **options: Any) -> ModuleType:
-    """Import as Python does, and show covey what macOS has."""
+    """Import as usual, but give covey the macOS versions of modules."""
     found = import_module(name, globals, *rest, **options)
     if globals is None or globals.get("__name__", "").partition(".")[0] != "covey":
         return found

@@ -1,4 +1,4 @@
-"""covey with Python's standard library and sockets as macOS has them (`sitecustomize.py`)."""
+"""Tests under the emulation of macOS in `sitecustomize.py`."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ ROOT = Path(__file__).parents[3]
 MACOS = environment({"PYTHONPATH": f"{Path(__file__).parent}{os.pathsep}{ROOT / 'src'}"})
 ONLY_ON_LINUX = (
     "abstract_namespace",
-    "a_receiver_that_died",  # the kernel tells who refused a datagram
+    "a_receiver_that_died",  # the kernel reports who refused a datagram
     "a_source_address",  # 127.0.0.2, as in the next three
     "a_name_may_resolve",
     "changes_of_a_name",
@@ -56,7 +56,7 @@ def test_what_holds_on_linux_holds_there(tests: str) -> None:
     assert done.returncode == 0, done.stdout + done.stderr
 
 
-def test_covey_takes_the_system_for_macos() -> None:
+def test_covey_detects_the_emulation_as_macos() -> None:
     program = """
 import sys, covey.system.sockets as sockets
 assert sys.platform == "linux" and sockets.sys.platform == "darwin"

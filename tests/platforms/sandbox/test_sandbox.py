@@ -1,4 +1,4 @@
-"""covey where the system forbids netlink, by which Linux tells of its network interfaces."""
+"""Tests in a sandbox that forbids netlink, which Linux uses to list network interfaces."""
 
 from __future__ import annotations
 

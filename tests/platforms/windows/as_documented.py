@@ -1,4 +1,4 @@
-"""What Microsoft documents and wine does not do by itself. Import this, or run it as `covey`.
+"""Adds documented Windows behaviour that wine lacks. Import this module, or run it in place of `covey`.
 
 In the second case, a line on standard input closes the console.
 """
@@ -21,13 +21,13 @@ end_process = os.kill
 
 
 def close_console() -> None:
-    """Call the handlers in a thread of their own until one returns true, and then end the program at once."""
+    """Call the handlers in a separate thread until one returns true, and then exit immediately."""
     ctypes.windll.kernelbase.CtrlRoutine(CTRL_CLOSE_EVENT)
     system.TerminateProcess(wintypes.HANDLE(-1), 1)
 
 
 def kill(process: int, number: int) -> None:
-    """Refuse to end a process that has ended, while others still refer to it (TerminateProcess)."""
+    """Fail to terminate a process that has exited while others still hold a handle to it (TerminateProcess)."""
     handle, status = system.OpenProcess(PROCESS_QUERY_LIMITED_INFORMATION, 0, process), wintypes.DWORD()
     if system.GetExitCodeProcess(handle, ctypes.byref(status)) and status.value != STILL_ACTIVE:
         raise PermissionError(errno.EACCES, "Access is denied", None, 5)

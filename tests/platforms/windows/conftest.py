@@ -1,4 +1,4 @@
-"""Windows' Python, run by wine in the tests' own network, beside programs of Linux."""
+"""Runs Python for Windows under wine on the test network, alongside Linux programs."""
 
 from __future__ import annotations
 
@@ -19,12 +19,12 @@ __all__ = ["remote"]
 _HOME = Path(__file__).parents[3] / "build" / "windows"
 _SERVER, _WINE = "/usr/lib/wine/wineserver64", "/usr/lib/wine/wine64"
 _WITH_PIPES = 'exec "$@" 2> >(exec cat >&2)'
-"""Python does not start there if one of its streams is a file."""
+"""Python does not start under wine if one of its streams is a file."""
 
 
 @pytest.hookimpl(wrapper=True, tryfirst=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> Iterator[None]:
-    """Run these tests in one process: they share a Windows."""
+    """Run these tests in one process, because they share a wine prefix."""
     for item in items:
         if item.path.is_relative_to(Path(__file__).parent):
             item.add_marker(pytest.mark.xdist_group("windows"))
@@ -51,7 +51,7 @@ def windows() -> Iterator[Sequence[str]]:
 
 @pytest.fixture
 async def windows_host(windows: Sequence[str], lan: LanFactory) -> AsyncIterator[tuple[Host, Host]]:
-    """Return a host on which Windows runs meanwhile, and a usual one."""
+    """Return a host that runs Windows programs, and a Linux host."""
     host, other = lan(2).hosts
     _start_server(host)
     yield host, other
@@ -59,7 +59,7 @@ async def windows_host(windows: Sequence[str], lan: LanFactory) -> AsyncIterator
 
 
 def _start_server(host: Host | None = None) -> None:
-    _end_server()  # one that is left from another network is of no use
+    _end_server()  # one left over from another network namespace is unusable
     _server("-p", host)
 
 

@@ -1,4 +1,4 @@
-"""Sends back what it gets, on sockets of covey or libzmq: `echo.py tcp covey|libzmq`, `echo.py datagrams FROM TO`."""
+"""An echo server on covey or libzmq sockets: `echo.py tcp covey|libzmq`, `echo.py datagrams FROM TO`."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ async def echo_covey() -> None:
 
 
 def echo_libzmq() -> None:
-    """Have a REP of libzmq answer covey's REQ, and pass on what it answers."""
+    """Forward each message from covey's REQ to a libzmq REP, and return its reply."""
     import zmq
 
     rep = zmq.Context().socket(zmq.REP)

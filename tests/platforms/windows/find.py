@@ -1,6 +1,6 @@
-"""Enters one mesh after the other and waits for a peer there: `find.py OPTIONS...`, JSON objects.
+"""Joins several meshes in sequence and waits for a peer in each: `find.py OPTIONS...` (JSON objects).
 
-In the last mesh it leaves last words, and ends without a goodbye when it reads a line.
+In the last mesh it sets last words, and exits without a goodbye when it reads a line.
 """
 
 from __future__ import annotations

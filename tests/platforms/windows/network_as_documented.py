@@ -1,4 +1,4 @@
-"""What Microsoft documents of sockets and files, and wine does not do by itself: run this first."""
+"""Adds documented Windows behaviour of sockets and files that wine lacks. Run this first."""
 
 from __future__ import annotations
 
@@ -18,12 +18,12 @@ open_any = io.open
 
 
 class WindowsSocket(socket.socket):
-    """A socket of Linux, as wine shows it, with Windows' rules."""
+    """A Linux socket under wine, with Windows' rules."""
 
     _hears_this_machine = True
 
     def bind(self, address: Any) -> None:
-        """Bind; a port that another program holds for itself is forbidden (SO_EXCLUSIVEADDRUSE)."""
+        """Bind; a port that another program holds exclusively is forbidden (SO_EXCLUSIVEADDRUSE)."""
         try:
             super().bind(address)
         except OSError as error:
@@ -32,7 +32,7 @@ class WindowsSocket(socket.socket):
             raise PermissionError(errno.EACCES, TEXT, None, 10013) from None
 
     def setsockopt(self, level: int, option: int, *value: Any) -> None:
-        """Set an option; whether groups are heard on the same machine is up to the receiver (IP_MULTICAST_LOOP)."""
+        """Set an option; multicast loopback is controlled by the receiver (IP_MULTICAST_LOOP)."""
         if (level, option) in MULTICAST_LOOP:
             self._hears_this_machine = bool(value[0])
         else:

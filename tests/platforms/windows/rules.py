@@ -1,4 +1,4 @@
-"""Tries what Windows documents and Linux does otherwise; prints a line for each."""
+"""Checks the documented differences between Windows and Linux, and prints a line for each."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The command line on Windows, beside that on Linux."""
+"""The command line on Windows, together with the one on Linux."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ Start = Callable[..., Awaitable[Program]]
 
 @pytest.fixture
 async def start() -> AsyncIterator[Start]:
-    """Start `covey` commands of either system; they are gone when the test is over."""
+    """Start `covey` commands on either system, and stop them after the test."""
     started: list[Program] = []
 
     async def start_one(python: Sequence[str], *arguments: str) -> Program:

@@ -1,4 +1,4 @@
-"""Commands on a console of Windows, and programs that they start there."""
+"""Commands on a Windows console, and the programs that they start."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ class Console:
         os.write(self._terminal, text.encode())
 
     async def until(self, text: str) -> None:
-        """Wait until it shows a text."""
+        """Wait until it displays the text."""
         loop, changed = asyncio.get_running_loop(), asyncio.Event()
 
         def read() -> None:
@@ -95,13 +95,13 @@ def console(windows: Sequence[str]) -> Iterator[Callable[..., Console]]:
         one.close()
 
 
-async def test_the_console_shows_every_letter(console: Callable[..., Console]) -> None:
+async def test_the_console_shows_every_character(console: Callable[..., Console]) -> None:
     async with covey.Node("lin", mesh="lab", interface="lo") as node:
         await node.publish("temp/küche", "21.5 °C, Zürich", keep=True)
         await console("sub", "temp/").until("temp/küche 21.5 °C, Zürich")
 
 
-async def test_typed_letters_are_published_as_they_are(console: Callable[..., Console]) -> None:
+async def test_typed_characters_are_published_unchanged(console: Callable[..., Console]) -> None:
     async with covey.Node("lin", mesh="lab", interface="lo") as node, node.subscribe("typed") as messages:
         publishing = console("pub", "typed", "-")
         publishing.type("grün à la °C\r")
@@ -143,7 +143,7 @@ async def test_a_batch_file_answers_calls(windows: Sequence[str], tmp_path: Path
         await serving.close()
 
 
-async def test_a_child_that_has_just_ended_can_be_ended(windows: Sequence[str]) -> None:
+async def test_a_child_that_has_just_exited_can_be_terminated(windows: Sequence[str]) -> None:
     code = f"import sys; sys.path.append({str(Path(__file__).parent)!r})\n{END_AN_ENDED_CHILD}"
     program = await Program.start([*windows, "-c"], [code], environment())
     try:

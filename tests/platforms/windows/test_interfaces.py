@@ -1,4 +1,4 @@
-"""Windows' network interfaces: their names differ between what people see and what its calls take."""
+"""Network interfaces on Windows, where the display names differ from the names that the API takes."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from tests.mesh.conftest import RemoteFactory
 pytestmark = pytest.mark.lan
 
 
-async def test_nodes_with_ipv6_alone_reach_each_other(
+async def test_ipv6_only_nodes_reach_each_other(
     remote: RemoteFactory, windows: Sequence[str], windows_host: tuple[Host, Host]
 ) -> None:
     for host in windows_host:

@@ -1,4 +1,4 @@
-"""A node on Windows and one on Linux meet on one loopback, and use what a mesh offers."""
+"""A Windows node and a Linux node join one mesh on a loopback, and use its features."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def membership(mode: str, folder: Path) -> dict[str, list[str]]:
 
 
 @pytest.mark.parametrize("mode", ["open", "secret", "pinned", "authority"])
-async def test_both_publish_call_and_speak_in_groups(
+async def test_both_publish_call_and_shout(
     remote: RemoteFactory, windows: Sequence[str], tmp_path: Path, mode: str
 ) -> None:
     options = membership(mode, tmp_path)
@@ -62,7 +62,7 @@ async def test_both_publish_call_and_speak_in_groups(
         assert (await other.wait_event("Shout"))["frames"] == ["everybody"]
 
 
-async def test_windows_finds_linux_by_every_way_and_leaves_last_words(
+async def test_windows_finds_linux_by_every_medium_and_leaves_last_words(
     windows: Sequence[str], tmp_path: Path
 ) -> None:
     async with EtcdServer(tmp_path) as etcd, AsyncExitStack() as stack:

@@ -83,7 +83,7 @@ async def test_windows_own_rules_are_followed(windows: Sequence[str]) -> None:
 
 
 async def until_heard(send: Callable[[bytes], Awaitable[None]], receiver: covey.Sub | covey.Dish) -> bytes:
-    """Send until something comes back: nobody hears what is multicast before he joined."""
+    """Send until a reply arrives, because multicast that is sent before the receiver joins is lost."""
     answer = asyncio.create_task(receiver.recv())
     async with asyncio.timeout(30):
         while not answer.done():

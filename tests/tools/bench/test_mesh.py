@@ -1,4 +1,4 @@
-"""Topics beside zenoh."""
+"""The mesh benchmark, which compares covey with zenoh."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Every case with every implementation, for a moment: that it works, not how fast."""
+"""Smoke tests: every case runs briefly with every implementation. Speed is not checked."""
 
 from __future__ import annotations
 

@@ -16,7 +16,7 @@ from covey.tools.bench.spec import (
 
 
 class Clock:
-    """A clock that moves on by a step each time somebody looks."""
+    """A clock that advances by one step each time it is read."""
 
     def __init__(self, step: float) -> None:
         self._times = (100 + step * number for number in itertools.count())
@@ -35,7 +35,7 @@ def test_fixed_count_is_measured_exactly_after_a_warm_up(monkeypatch: pytest.Mon
     bursts = list(iter(meter.next_burst, 0))
     assert sum(bursts) == 1000 + 1000 // 10 + 1
     assert meter.measured == 1000
-    # Three whole bursts and a rest: four intervals of half a second.
+    # Three full bursts and a remainder make four intervals of half a second.
     assert meter.rate == pytest.approx(1000 / 2.0)
 
 

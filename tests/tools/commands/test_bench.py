@@ -50,7 +50,7 @@ def test_profiles_of_both_workers_are_written(tmp_path: Path) -> None:
 
 @pytest.fixture
 def figures(monkeypatch: pytest.MonkeyPatch) -> list[Plan]:
-    """Give figures without measuring, none for req-rep, and keep the plans."""
+    """Return fake results, none for req-rep, and record the plans."""
     plans: list[Plan] = []
 
     async def run_case(plan: Plan, _report: Any) -> Summary:

@@ -45,7 +45,7 @@ async def test_avahi_services_are_listed(lan: LanFactory) -> None:
         80,
         {"path": "/index"},
     )
-    # Whoever multicast a record within the last second need not do it again (RFC 6762, section 6).
+    # A responder does not repeat a record that it multicast within the last second (RFC 6762, section 6).
     listed = await first.run([*command, "_http._tcp", "--wait", "4"])
     assert [json.loads(line)["name"] for line in listed.output.splitlines()] == ["Küche"]
     types = await first.run([*command, "--wait", "5"])

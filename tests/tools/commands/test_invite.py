@@ -1,4 +1,4 @@
-"""A machine invites another one; both commands run as processes, with homes of their own."""
+"""One machine invites another; both commands run as processes with separate home directories."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def machine(tmp_path, monkeypatch, loopback):
 
 @contextmanager
 def invited(machine, *options):
-    """Let a machine invite; yield the process and the codes."""
+    """Run `covey invite` on a machine; yield the process and the codes."""
     with machine("kitchen", "invite", "--json", *options) as inviting:
         try:
             line = inviting.stdout.readline()

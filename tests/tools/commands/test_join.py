@@ -27,7 +27,7 @@ Covey = Callable[..., "Outcome"]
 
 
 class Outcome:
-    """What a command did."""
+    """The result of a command."""
 
     def __init__(self, status: int, output: str, errors: str) -> None:
         self.status = status
@@ -36,14 +36,14 @@ class Outcome:
 
     @property
     def fields(self) -> dict[str, Any]:
-        """What it printed as JSON."""
+        """Its output, parsed as JSON."""
         found: dict[str, Any] = json.loads(self.output)
         return found
 
 
 @pytest.fixture
 def covey(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> Covey:
-    """Run covey in a folder and a home of the test's own."""
+    """Run covey in a temporary working directory and home."""
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path / "config"))
     monkeypatch.setattr("covey.tools.passphrases._TERMINAL", str(tmp_path / "no terminal"))
@@ -59,7 +59,7 @@ def covey(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.Captur
 
 @pytest.fixture
 def lab(covey: Covey, tmp_path: Path) -> Path:
-    """Found the authority of mesh lab; return its folder."""
+    """Create the authority of the mesh `lab`, and return its folder."""
     covey("authority", "new", "lab", "--no-passphrase")
     return tmp_path / "lab.authority"
 
@@ -93,16 +93,16 @@ def test_two_commands_make_a_member(covey: Covey, lab: Path) -> None:
 @pytest.mark.integration
 def test_unlimited_permissions_are_reported(covey: Covey, lab: Path) -> None:
     covey("join", "request", "--dir", "m", "--name", "m")
-    told = covey("join", "approve", "m/request", "--yes", "--valid", "90d").errors
-    assert "m may do everything until 20" in told
-    assert "approve it again with --publish, --subscribe, --group, --service, --call, --whisper or" in told
+    notice = covey("join", "approve", "m/request", "--yes", "--valid", "90d").errors
+    assert "m may do everything until 20" in notice
+    assert "approve it again with --publish, --subscribe, --group, --service, --call, --whisper or" in notice
     options = [word for name in ("publish", "subscribe", "group", "service") for word in (f"--{name}", "x")]
-    told = covey("join", "approve", "m/request", "--yes", *options).errors
-    assert "m may call, whisper without limits" in told
-    told = covey(
+    notice = covey("join", "approve", "m/request", "--yes", *options).errors
+    assert "m may call, whisper without limits" in notice
+    notice = covey(
         "join", "approve", "m/request", "--yes", *options, "--call", "", "--whisper", "cellar"
     ).errors
-    assert "without limits" not in told
+    assert "without limits" not in notice
     assert Authority("m").papers.membership.certificate.permissions.whisper.given == ("cellar",)
 
 
@@ -134,8 +134,8 @@ def test_documents_that_powershell_redirected_are_read(
     text = covey("join", "request", "--dir", "m", "--name", "m").output
     Path("request").write_bytes(text.replace("\n", "\r\n").encode("utf-16"))
     covey("join", "approve", "request", "--yes")
-    octets = Path("membership").read_text().encode("utf-16")
-    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(octets)))
+    encoded = Path("membership").read_text().encode("utf-16")
+    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(encoded)))
     assert covey("join", "accept", "-", "--dir", "m", "--json").fields["name"] == "m"
     monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(b"\xff\x00")))
     assert "standard input: not a text file" in covey("join", "accept", "-", "--dir", "m", status=2).errors
@@ -199,7 +199,7 @@ def test_an_older_membership_does_not_replace_a_newer_one(covey: Covey, lab: Pat
 
 
 def test_a_machine_does_not_change_its_authority_by_accepting(covey: Covey, lab: Path) -> None:
-    """Public keys are no secret: anybody can found an authority of the same name and certify them."""
+    """Public keys are not secret: anyone can create an authority with the same name and certify them."""
     join(covey, "m")
     os.rename("m/membership", "good")
     covey("join", "accept", "good", "--dir", "m")
@@ -208,7 +208,7 @@ def test_a_machine_does_not_change_its_authority_by_accepting(covey: Covey, lab:
     refused = covey("join", "accept", "bad", "--dir", "m", status=2)
     assert Issuer.load("evil", None).fingerprint.words in refused.errors
     assert Path("m/membership").read_text() == Path("good").read_text()
-    os.unlink("m/membership")  # as it says
+    os.unlink("m/membership")  # as the message suggests
     covey("join", "accept", "bad", "--dir", "m")
 
 
@@ -277,9 +277,9 @@ def test_a_copy_that_was_changed_separately_is_reported_and_merged(covey: Covey,
         join(covey, name)
     shutil.copytree(lab, "copy")
     assert "separately" not in covey("authority", "revoke", "lost", "--authority", "copy").errors
-    told = covey("authority", "revoke", "stolen", "--authority", str(lab)).errors
+    notice = covey("authority", "revoke", "stolen", "--authority", str(lab)).errors
     copy = Path("copy").absolute()
-    assert f"{copy} is a copy of this authority, and was changed separately" in told
+    assert f"{copy} is a copy of this authority, and was changed separately" in notice
     merged = covey("authority", "merge", str(copy), "--authority", str(lab), "--json").fields
     assert merged["number"] == 2
     assert "changed separately" not in covey("authority", "list", "--authority", str(lab)).errors
@@ -308,7 +308,7 @@ def test_errors_are_reported_before_and_during_the_passphrase_prompt(
     )
 
     def prompt(*_: object, **__: object) -> str:
-        return b"p\xe4ss".decode()  # as a terminal sends it that does not know UTF-8
+        return b"p\xe4ss".decode()  # as sent by a terminal that does not use UTF-8
 
     monkeypatch.setattr("click.prompt", prompt)
     monkeypatch.setattr("sys.stdin.isatty", lambda: True, raising=False)
@@ -387,13 +387,15 @@ def test_keys_are_never_locked_silently(covey: Covey, lab: Path, monkeypatch: py
     monkeypatch.setattr(
         "covey.security.os_key_store._keyring", lambda: SimpleNamespace(set_password=lambda *_: None)
     )
-    told = "is locked with the passphrase from passphrase: anything that uses these keys needs it"
-    assert f"m/key {told}" in covey("join", "request", "--dir", "m").errors
-    assert told not in covey("join", "request", "--dir", "m").errors  # which has its keys already
-    assert f"k {told}" in covey("keys", "new", "k").errors
-    assert f"other.authority {told}" in covey("authority", "new", "other").errors
+    notice = "is locked with the passphrase from passphrase: anything that uses these keys needs it"
+    assert f"m/key {notice}" in covey("join", "request", "--dir", "m").errors
+    assert notice not in covey("join", "request", "--dir", "m").errors  # which has its keys already
+    assert f"k {notice}" in covey("keys", "new", "k").errors
+    assert f"other.authority {notice}" in covey("authority", "new", "other").errors
     for arguments in (("join", "request", "--dir", "n"), ("keys", "new", "l")):
-        assert told not in covey(*arguments, "--keyring").errors  # what is typed goes before the environment
+        assert (
+            notice not in covey(*arguments, "--keyring").errors
+        )  # the command line overrides the environment
     covey("authority", "new", "open", "--no-passphrase")
     monkeypatch.delenv("COVEY_PASSPHRASE_FILE")
     assert Issuer.load("open.authority", None).mesh == "open"
@@ -456,11 +458,11 @@ def test_the_authority_is_located_before_the_fingerprint_prompt(covey: Covey) ->
 
 def test_a_permission_that_looks_like_a_prefix_gets_a_warning(covey: Covey, lab: Path) -> None:
     covey("join", "request", "--dir", "m", "--name", "m")
-    told = covey(
+    notice = covey(
         "join", "approve", "m/request", "--yes", "--publish", "temp/", "--subscribe", "temp/**"
     ).errors
-    assert "'temp/' permits only this exact name; to permit everything below it: 'temp/**'" in told
-    assert told.count("permits only") == 1
+    assert "'temp/' permits only this exact name; to permit everything below it: 'temp/**'" in notice
+    assert notice.count("permits only") == 1
 
 
 def test_a_membership_for_previous_keys_gets_advice(covey: Covey, lab: Path) -> None:
@@ -545,7 +547,7 @@ def test_only_lists_that_a_members_authority_signed_reach_its_folder(covey: Cove
     refused = covey("authority", "revoke", "n", "--through", "m", "--authority", "stolen", status=2).errors
     assert "signed with a key that the authority has replaced" in refused
     assert Authority("m").papers.revocations == Issuer.load(lab, None).revocations()
-    # Also if somebody puts it there by hand, with the public proof of the new key.
+    # It is also refused if it is copied there by hand, with the public proof of the new key.
     forged = Path("stolen/revocations").read_text() + Path(lab, "rotation").read_text()
     Path("m/revocations").write_text(forged)
     assert Authority("m").papers.revocations.revoked == frozenset()

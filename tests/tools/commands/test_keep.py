@@ -15,13 +15,13 @@ from covey.mesh import Node
 from tests.tools.cli import covey_command, covey_environment
 
 LIMIT = 150_000
-"""Octets that each file of the keeper can have."""
+"""Size limit of the keeper's files, in bytes."""
 
 
 @pytest.mark.integration
-@pytest.mark.parametrize("is_mended", [False, True])
+@pytest.mark.parametrize("is_space_freed", [False, True])
 async def test_a_stopped_keeper_reports_unstored_messages(
-    loopback: str, tmp_path: Path, *, is_mended: bool
+    loopback: str, tmp_path: Path, *, is_space_freed: bool
 ) -> None:
     path = tmp_path / "a.db"
     keeper = await asyncio.create_subprocess_exec(
@@ -44,7 +44,7 @@ async def test_a_stopped_keeper_reports_unstored_messages(
             await node.publish("t", bytes(LIMIT))
         while b"cannot be stored" not in await keeper.stderr.readline():
             pass
-        if is_mended:
+        if is_space_freed:
             resource.prlimit(
                 keeper.pid, resource.RLIMIT_FSIZE, (resource.RLIM_INFINITY, resource.RLIM_INFINITY)
             )
@@ -55,7 +55,7 @@ async def test_a_stopped_keeper_reports_unstored_messages(
     with sqlite3.connect(path) as file:
         stored = file.execute("SELECT count(*) FROM messages").fetchone()[0]
     file.close()
-    if is_mended:
+    if is_space_freed:
         assert (keeper.returncode, stored) == (0, 32)
     else:
         assert keeper.returncode not in (0, None)

@@ -1,4 +1,4 @@
-"""The verbs together, as processes on a loopback of their own."""
+"""The commands used together, as processes on a private loopback."""
 
 from __future__ import annotations
 
@@ -19,11 +19,11 @@ pytestmark = pytest.mark.integration
 
 Start = Callable[..., "Running"]
 WAITING = ["--wait", "30"]
-"""For commands that end as soon as they found what they look for."""
+"""For commands that exit as soon as they find what they are looking for."""
 
 
 class Running:
-    """A command at work, its output read line by line."""
+    """A running command whose output is read line by line."""
 
     def __init__(self, *arguments: str) -> None:
         self.process = subprocess.Popen(
@@ -48,12 +48,12 @@ class Running:
         raise AssertionError(f"the agent ended before anything {kind}")
 
     def signal(self, number: signal.Signals) -> int:
-        """Send a signal, wait for the command's end and return its status."""
+        """Send a signal, wait for the command to exit, and return its status."""
         self.process.send_signal(number)
         return self.process.wait(PATIENCE)
 
     def end(self) -> None:
-        """Make sure that it is gone."""
+        """Kill the command if it is still running."""
         if self.process.poll() is None:
             self.process.kill()
         self.process.communicate()
@@ -61,7 +61,7 @@ class Running:
 
 @pytest.fixture
 def options(loopback: str, tmp_path: Path) -> list[str]:
-    """Name a secret mesh of the test's own."""
+    """Return the options of a secret mesh that only this test uses."""
     path = str(tmp_path / "lab.secret")
     assert run_covey("secret", "new", path).returncode == 0
     return ["--interface", loopback, "--mesh", f"test-{os.getpid()}", "--secret-file", path]
@@ -69,7 +69,7 @@ def options(loopback: str, tmp_path: Path) -> list[str]:
 
 @pytest.fixture
 def start(options: list[str]) -> Iterator[Start]:
-    """Start commands in that mesh; they are gone when the test is over."""
+    """Start commands in that mesh, and stop them after the test."""
     with ExitStack() as stack:
 
         def start_one(*arguments: str) -> Running:
@@ -81,7 +81,7 @@ def start(options: list[str]) -> Iterator[Start]:
 
 
 def list_peers(options: list[str], count: int = 1) -> list[dict[str, Any]]:
-    """List the other nodes, anew until there are so many."""
+    """List the other nodes, retrying until there are enough."""
     found: list[dict[str, Any]] = []
     while len(found) < count:
         result = run_covey("peers", "--wait", "0.7", "--json", *options)

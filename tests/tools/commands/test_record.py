@@ -25,7 +25,7 @@ Start = Callable[..., Running]
 
 
 def wait_recorded(running: Running, messages: int) -> None:
-    """Wait until so many messages are in the file."""
+    """Wait until the file has the given number of messages."""
     while json.loads(running.line())["messages"] < messages:
         pass
 

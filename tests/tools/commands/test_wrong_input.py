@@ -1,4 +1,4 @@
-"""Wrong input and a refusing machine: one line that says what and how to mend it, status 2."""
+"""Invalid input and system errors produce one line with the problem and its fix, and exit status 2."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ VERBS = [
 
 
 def complaint_of(*arguments: str) -> str:
-    """Run a command that must refuse, and return its one line."""
+    """Run a command that must fail, and return its one-line error."""
     result = run_covey(*arguments)
     assert result.returncode == 2, result.stderr
     assert result.stderr.startswith("covey: ")
@@ -38,7 +38,7 @@ def complaint_of(*arguments: str) -> str:
 
 @pytest.fixture
 def taken_port(loopback: str) -> Iterator[None]:
-    """Let somebody have the beacon's port who does not share it."""
+    """Bind the beacon port exclusively."""
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
         sock.bind(("0.0.0.0", BEACON_PORT))
         yield
@@ -82,7 +82,7 @@ def test_an_invalid_secret_is_refused(tmp_path: Path) -> None:
 def test_secret_that_cannot_be_read_is_refused(tmp_path: Path) -> None:
     path = tmp_path / "lab.secret"
     path.touch(0o000)
-    # Root may read everything unless it gives those capabilities up.
+    # Root can read every file unless it drops these capabilities.
     given_up = "-dac_override,-dac_read_search"
     powerless = ["setpriv", "--bounding-set", given_up, "--inh-caps", given_up] if os.geteuid() == 0 else []
     command = covey_command("agent", "--interface", "lo", "--secret-file", str(path))

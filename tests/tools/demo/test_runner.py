@@ -1,4 +1,4 @@
-"""The crew with real members on a loopback of its own, and what goes wrong on the way."""
+"""The demo with real members on a private loopback, including its failure cases."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def plan(loopback: str, tmp_path: Path) -> DemoPlan:
 
 
 def members() -> list[int]:
-    """Return the process ids of our children that play in a demo."""
+    """Return the process IDs of the demo's child processes."""
     children = Path(f"/proc/self/task/{os.getpid()}/children").read_text().split()
     return [
         int(child)
@@ -34,7 +34,7 @@ def members() -> list[int]:
 
 
 class AtPhase:
-    """Does something when a phase begins."""
+    """Runs a callback when a phase begins."""
 
     def __init__(self, phase: str) -> None:
         self._phase = phase

@@ -1,4 +1,4 @@
-"""A machine joins by a code, found by mDNS on the tests' own network."""
+"""A machine joins with a code, and finds the inviter by mDNS on the test network."""
 
 from __future__ import annotations
 
