@@ -145,7 +145,7 @@ ARP_FILTER = (
 
 
 @pytest.mark.parametrize(
-    ("harm", "check", "words"),
+    ("sabotage", "check", "words"),
     [
         ("ip link set eth0 arp off\nip neigh flush all", "arp", "ARP is disabled on eth0"),
         ("echo 8 > /proc/sys/net/ipv4/conf/all/arp_ignore", "arp", "does not answer ARP"),
