@@ -290,7 +290,7 @@ LanFactory = Callable[..., Lan]
 
 @pytest.fixture
 async def lan(request: pytest.FixtureRequest) -> AsyncIterator[LanFactory]:
-    """Make LANs that are taken down, with everything that runs on them, when the test is over."""
+    """Create LANs that are torn down after the test, with all of their processes."""
     if not is_isolated():
         missing(request.config.stash[_why_not_isolated])
     made: list[Lan] = []
@@ -322,7 +322,7 @@ def unused_tcp_port() -> int:
 
 @pytest.fixture
 def mount_read_only() -> Iterator[Callable[[str], None]]:
-    """Return what makes a folder read-only, as a container's secrets are, for root too."""
+    """Return a function that makes a folder read-only even for root, like a container's secrets."""
     if not is_isolated():
         missing("mounts of the tests' own")
     mounted: list[str] = []

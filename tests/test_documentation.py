@@ -1,4 +1,4 @@
-"""What the documentation names is there: pages, names of `covey`, commands with their options."""
+"""Everything that the documentation mentions exists: pages, names in `covey`, and commands with their options."""
 
 from __future__ import annotations
 
@@ -76,7 +76,7 @@ def test_commands_and_their_options_exist() -> None:
 
 
 def strange_words(line: str) -> list[str]:
-    """Return what a command line of covey names that does not exist."""
+    """Return the commands and options in a covey command line that do not exist."""
     _, verb, *words = shlex.split(line, comments=True)
     if verb.startswith("-"):
         return []

@@ -1,4 +1,4 @@
-"""The examples run, and what the documentation prints of them is the same program."""
+"""The examples run, and match their copies in the documentation."""
 
 from __future__ import annotations
 

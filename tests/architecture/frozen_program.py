@@ -1,4 +1,4 @@
-"""A program to freeze: it uses what covey loads late, and prints a line for each part."""
+"""A program to freeze. It uses everything that covey imports lazily, and prints a line for each part."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ ENDPOINTS = (
 
 
 async def main() -> None:
-    """Meet in a secret mesh, and bind to all kinds of endpoints."""
+    """Connect two nodes in a secret mesh, and bind to every kind of endpoint."""
     options = {"mesh": "lab", "secret": covey.Secret.generate(), "interface": "lo"}
     async with (
         covey.Node("one", **options) as one,

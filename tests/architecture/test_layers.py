@@ -19,10 +19,10 @@ CORES = (
     "covey.discovery.sighting",
     "covey.mesh.zre",
 )
-"""Packages and modules that do no I/O, know no clock and draw no randomness."""
+"""Packages and modules that use no I/O, clock or randomness."""
 
 CORE_FILES = frozenset({"codec", "constants", "core", "messages", "pace", "replay", "wire"})
-"""Modules of any discovery medium and of the mesh that are cores by their name."""
+"""Modules of the discovery backends and the mesh whose names mark them as protocol cores."""
 
 FORBIDDEN = frozenset(
     {

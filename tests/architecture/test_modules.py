@@ -17,7 +17,7 @@ from tests.lan.host import environment
 
 pytestmark = pytest.mark.integration
 
-# What many modules import from elsewhere is there before: it takes most of the time.
+# Common dependencies are imported first, because they take most of the time.
 _IMPORT_EACH_ALONE = """
 import asyncio, importlib, json, os, sys
 import aiohttp, click, cryptography.x509, msgspec, nacl.bindings, rich.console, zeroconf.asyncio
@@ -67,7 +67,7 @@ def test_every_module_imports_alone_in_a_fresh_process(part: str) -> None:
 
 
 def test_types_in_quotes_stand_in_one_string() -> None:
-    """Pyright takes a type that is joined of several strings for unknown, and with it whatever uses it."""
+    """Pyright treats an annotation that is concatenated from several strings as unknown."""
     joined = [
         f"{name}: {node.lineno}"
         for name, path in modules().items()

@@ -65,7 +65,7 @@ def test_the_source_distribution_holds_no_links(built: Path) -> None:
 def test_a_checkout_with_text_files_for_links_works_and_gives_the_same_wheel(
     built: Path, tmp_path: Path
 ) -> None:
-    """As git makes it on Windows, where users may not create links."""
+    """A checkout as git creates it on Windows, where users may not create symlinks."""
     checkout = tmp_path / "checkout"
     parts = [entry for entry in SOURCE.iterdir() if entry.is_symlink()]
     for part in parts:

@@ -1,4 +1,4 @@
-"""What there is to check: the modules of the package as files and by name."""
+"""Lists the package's modules, as files and by name."""
 
 from __future__ import annotations
 

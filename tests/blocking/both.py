@@ -1,4 +1,4 @@
-"""One text of a test for both APIs: the blocking one runs it without `await` and `async`."""
+"""Runs one test against both APIs, by removing `await` and `async` for the blocking one."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def on_asyncio(scenario: Callable[..., Coroutine[Any, Any, None]], *arguments: o
 
 
 def on_blocking(scenario: Callable[..., Coroutine[Any, Any, None]], *arguments: object) -> None:
-    """Run what is left of a scenario without `await`."""
+    """Run a scenario with `await` and `async` removed."""
     tree = ast.parse(textwrap.dedent(inspect.getsource(scenario)))
     tree.body[0].decorator_list = []  # type: ignore[attr-defined]
     plain = ast.fix_missing_locations(_WithoutAwait().visit(tree))

@@ -1,4 +1,4 @@
-"""What only the blocking API has to do: threads, Ctrl-C, forks, notebooks, and programs that are busy."""
+"""Concerns of the blocking API only: threads, Ctrl-C, forks, notebooks and busy programs."""
 
 from __future__ import annotations
 
@@ -362,7 +362,7 @@ def test_a_program_ends_quietly_if_its_objects_outlive_covey() -> None:
 
 @pytest.mark.integration
 def test_a_program_ends_quietly_before_its_node_has_loaded_all() -> None:
-    """What a node loads later starts threads, which Python refuses by then."""
+    """A node's lazy imports start threads, which Python refuses during shutdown."""
     run(
         """
         import covey.blocking as covey

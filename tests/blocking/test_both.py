@@ -1,4 +1,4 @@
-"""What covey does with `await`, it does without: each scenario runs on both APIs."""
+"""Scenarios that run on both the asyncio and the blocking API."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What only blocking iterators have to do; tests/contract has what they share with asyncio."""
+"""Behaviour specific to blocking iterators; tests/contract covers what they share with asyncio."""
 
 from __future__ import annotations
 

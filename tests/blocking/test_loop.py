@@ -1,4 +1,4 @@
-"""An event loop that is turned by the threads that wait in it."""
+"""An event loop that is driven by the threads that wait on it."""
 
 from __future__ import annotations
 

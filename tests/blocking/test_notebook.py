@@ -65,7 +65,7 @@ start()
 )
 @pytest.mark.usefixtures("end_of_program")
 def test_a_cell_that_runs_again_replaces_what_it_made(cell: str) -> None:
-    """Nobody is answered by a function that the user has changed."""
+    """A handler that the user has redefined no longer answers calls."""
     notebook = {"covey": covey, "secret": covey.Secret.generate()}
     if cell is SERVICE:
         exec(NODE.replace("{name}", ""), notebook)

@@ -1,4 +1,4 @@
-"""Signals of the main thread while it is at work in an event loop, or waits there."""
+"""Signals that reach the main thread while it runs an event loop or waits on it."""
 
 from __future__ import annotations
 

@@ -81,7 +81,7 @@ def reopen(create):
 
 
 def soon(receive):
-    """Return what a call that does not wait returns, once it does."""
+    """Retry a non-blocking call until it succeeds, and return its result."""
 
     def attempt():
         try:

@@ -42,7 +42,7 @@ class Certificates:
 
 
 class EtcdServer:
-    """One etcd, in the test's own network or on a host of its LAN; a context that kills it at the end."""
+    """An etcd server on the test network or a host of the test LAN; a context manager that kills it on exit."""
 
     def __init__(
         self, folder: Path, *, host: Host | None = None, port: int = 2379, tls: Certificates | None = None
@@ -57,7 +57,7 @@ class EtcdServer:
 
     @property
     def url(self) -> str:
-        """Where it serves."""
+        """Its client URL."""
         return f"{'https' if self._tls else 'http'}://{self._address}:{self._port}"
 
     async def __aenter__(self) -> EtcdServer:
@@ -82,7 +82,7 @@ class EtcdServer:
         await waiter.close()
 
     async def kill(self) -> None:
-        """End it as a power cut would."""
+        """Kill it, as a power failure would."""
         if self._program is not None:
             program, self._program = self._program, None
             await program.close()

@@ -22,7 +22,7 @@ COMMANDS = listing.commands()
 
 
 def calls(arguments: listing.Arguments) -> Iterator[tuple[list[Any], dict[str, Any]]]:
-    """Yield calls that fit: with what must be given, with everything, by position and by name."""
+    """Yield valid calls: with only the required arguments and with all, by position and by keyword."""
     needed = [name for name, kind, must in arguments if must and kind == "POSITIONAL_OR_KEYWORD"]
     by_position = [
         name for name, kind, _ in arguments if kind in ("POSITIONAL_ONLY", "POSITIONAL_OR_KEYWORD")
@@ -65,7 +65,7 @@ def test_scripts_find_every_command_and_option(line: str) -> None:
 
 @pytest.fixture
 def data(tmp_path: Path) -> Path:
-    """A copy of the files, readable by their owner alone, as covey demands."""
+    """A copy of the files that only their owner can read, as covey requires."""
     copy = shutil.copytree(HERE / "data", tmp_path / "data")
     for path in (copy, *copy.rglob("*")):
         path.chmod(0o700 if path.is_dir() else 0o600)

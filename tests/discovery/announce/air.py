@@ -1,4 +1,4 @@
-"""Announcers in one room: datagrams by hand, a clock by hand, loss and recordings on demand."""
+"""Announcers on a simulated link with a manual clock, packet loss and capture."""
 
 from __future__ import annotations
 
@@ -72,7 +72,7 @@ class Speaker:
 
 
 class Air:
-    """Everybody hears broadcasts; answers go to the port that they are addressed to."""
+    """Broadcasts reach everyone; replies go to the port that they are addressed to."""
 
     def __init__(self, seed: int = 1) -> None:
         self.rng = random.Random(seed)
@@ -89,7 +89,7 @@ class Air:
         return datagram
 
     def settle(self) -> int:
-        """Carry answers until there are no more; return how many there were."""
+        """Deliver replies until there are none left, and return their number."""
         carried = 0
         while True:
             going = [(one, *each) for one in self.speakers for each in one.announcer.datagrams_to_send()]
@@ -102,7 +102,7 @@ class Air:
                         self._carry(datagram, sender.place, other)
 
     def pass_time(self, seconds: float) -> None:
-        """Let time pass in steps, repeating what is to be repeated."""
+        """Advance the clock in steps, running retransmissions."""
         end = self.now + seconds
         while self.now < end:
             self.now += 0.05

@@ -1,4 +1,4 @@
-"""Who is believed to be there, and who is not."""
+"""Which nodes an announcer accepts as present, and which it rejects."""
 
 from __future__ import annotations
 
@@ -70,7 +70,7 @@ def test_a_node_that_forgot_us_gets_a_reply_to_every_query(
     air.settle()
     b.announcer.forget(a.uuid, air.now)
     del b.peers[a.uuid]
-    losses = iter([False, True])  # the first question arrives, what is said to it does not
+    losses = iter([False, True])  # the first query arrives, but the reply does not
     air.lost = lambda _: next(losses, False)
     for _ in range(2):
         a.announcer.ask(b.uuid, air.now)

@@ -1,4 +1,4 @@
-"""Members with lasting keys get to know each other, and nobody else learns who they are."""
+"""Members with long-term keys discover each other without revealing their identities to others."""
 
 from __future__ import annotations
 
@@ -96,7 +96,7 @@ def test_changes_are_requested_and_disclosed_only_to_members(air: Air) -> None:
     assert (b.peers[a.uuid].groups, b.peers[a.uuid].services) == (("g", "hush"), ("oven",))
     air.recorded.clear()
     a.say(replace(a.announcer.advertisement, interval=4.0))
-    assert len(air.recorded) == 1  # an interval is not worth a question
+    assert len(air.recorded) == 1  # a new interval does not justify a query
     for speaker in (a, b):
         for datagram, _ in air.recorded:
             opened = speaker.member.announcements.open_from(datagram)
@@ -154,7 +154,7 @@ def test_a_member_that_has_not_heard_of_the_newest_list_is_connected_to(air: Air
 
     a.met = connects  # type: ignore[assignment, method-assign]
     air.announce(away)
-    assert air.settle() == 0  # it could read no question
+    assert air.settle() == 0  # it could not decrypt a query
     assert met == [(away.uuid, True)]
     away.member.epochs.learn(top)
     away.member.epochs.sealing_number = 1
@@ -226,7 +226,7 @@ def test_an_unsigned_sequence_is_ignored(air: Air) -> None:
     )
     b.hear(MemberSpeaker(air, 3).member.announcements.seal(forged), Place("10.0.0.3", 1, "eth0", 2))
     air.settle()
-    air.announce(b)  # a asks b; what b asked of the forger's place delays nothing
+    air.announce(b)  # a queries b; b's query to the forger's address causes no delay
     air.settle()
     assert b.peers[a.uuid].port == 7000
 

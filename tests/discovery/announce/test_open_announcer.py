@@ -1,4 +1,4 @@
-"""What others can do in somebody's name where there is no secret."""
+"""Spoofing in meshes without a secret."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def pair() -> tuple[Air, Speaker, Speaker]:
 
 
 def altered(datagram: bytes, at: slice, octets: bytes) -> bytes:
-    """Return a datagram that says something else, with a checksum that is right."""
+    """Return a modified datagram with a valid checksum."""
     body = bytearray(datagram[:-4])
     body[at] = octets
     return bytes(body) + zlib.crc32(body).to_bytes(4, "big")
@@ -40,7 +40,7 @@ def test_forged_future_sequences_do_not_silence_a_node(
     for speaker, listener in ((a, b), (b, a)):
         forged = altered(speaker.announcer.announcement(air.now), SEQUENCE, b"\x7f" * 8)
         listener.hear(forged, speaker.place if source == "its own address" else ELSEWHERE)
-    for speaker, listener in ((a, b), (b, a)):  # as who is not heard is asked
+    for speaker, listener in ((a, b), (b, a)):  # as a silent node is queried
         speaker.announcer.ask(listener.uuid, air.now)
         air.settle()
     signs = a.signs, b.signs

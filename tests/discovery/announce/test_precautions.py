@@ -1,4 +1,4 @@
-"""What strangers may have us do."""
+"""Limits on the work that unauthenticated hosts can cause."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def test_all_addresses_share_a_global_limit() -> None:
 
 
 def after(*seconds: float) -> RttEstimator:
-    """Return what was observed when answers took so long, at time 100."""
+    """Return the state at time 100, after replies with this delay."""
     promptness = RttEstimator()
     for took in seconds:
         promptness.answered(100.0 - took, 100.0)
@@ -60,6 +60,6 @@ def test_the_delay_grows_until_replies_arrive_within_it() -> None:
     for _ in range(400):
         now += 0.01
         pause = max(0.05, promptness.delay(now))
-        # Questions are repeated until an answer comes that takes two seconds, more or less.
+        # Queries are repeated until a reply arrives, which takes about two seconds.
         promptness.answered(now - rng.uniform(1.5, 2.5) % pause, now)
     assert promptness.delay(now) > 2.5

@@ -1,4 +1,4 @@
-"""Nodes that know of each other by hearsay, and meet by datagram or not at all."""
+"""Nodes that learn of each other from a third party, and verify that by datagram."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from .air import Air, Speaker
 
 
 class Told:
-    """One speaker that is told of others."""
+    """An announcer that receives referrals."""
 
     def __init__(self, air: Air, number: int, phase: float = 0.0) -> None:
         self.air = air
@@ -26,7 +26,7 @@ class Told:
 
     @property
     def record(self) -> Sighting:
-        """What a registry says of it."""
+        """Its record in a registry."""
         place = self.speaker.place
         return Sighting(self.speaker.uuid, "etcd", f"tcp://{place.host}:{place.port}")
 

@@ -90,7 +90,7 @@ async def test_a_node_has_one_key() -> None:
 
 @pytest.fixture
 def names(monkeypatch: pytest.MonkeyPatch) -> dict[str, Callable[[], list[str]]]:
-    """What tells the addresses of names that no name server knows."""
+    """A fake resolver for names that are not in DNS."""
     known: dict[str, Callable[[], list[str]]] = {}
 
     async def fake_lookup(host: str, port: int) -> list[SocketAddress]:
@@ -105,7 +105,7 @@ def names(monkeypatch: pytest.MonkeyPatch) -> dict[str, Callable[[], list[str]]]
 
 @asynccontextmanager
 async def pods(count: int, port: int, **times: float) -> AsyncIterator[tuple[list[UUID], list[Ear]]]:
-    """Nodes at 127.0.0.1, 127.0.0.2 ..., each a hub and told the name `members` alone."""
+    """Nodes at 127.0.0.1, 127.0.0.2 ..., each a hub that is configured only with the name `members`."""
     uuids, ears = [uuid4() for _ in range(count)], [Ear() for _ in range(count)]
     async with AsyncExitStack() as stack:
         for number, (uuid, ear) in enumerate(zip(uuids, ears, strict=True), 1):

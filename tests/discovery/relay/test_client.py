@@ -1,4 +1,4 @@
-"""Two members and a hub on the loopback: calls that are answered directly, by the relay, or not at all."""
+"""Two members and a hub on the loopback: calls that are answered directly, through the relay, or not at all."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A hub joins two connections on the loopback, and passes what they send."""
+"""A hub splices two connections on the loopback, and forwards their data."""
 
 from __future__ import annotations
 
