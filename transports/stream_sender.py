@@ -89,6 +89,7 @@ class StreamSender:
 
     Attributes:
         sent: the number of bytes that the kernel has accepted.
+        max_batch_bytes: roughly the most that should be written in one piece; see `reserve_send_buffer`.
         memory: shared memory for large frames, if both ends have it.
     """
 
@@ -99,12 +100,12 @@ class StreamSender:
         "_control",
         "_core",
         "_loop",
-        "_max_batch_bytes",
         "_sock",
         "_unsent",
         "_wants_memory",
         "_watcher",
         "_written",
+        "max_batch_bytes",
         "memory",
         "sent",
     )
@@ -119,7 +120,7 @@ class StreamSender:
         self._control = 0  # how many of those bytes are protocol traffic
         self._batch: list[Message] = []  # messages whose bytes are in _unsent
         self._batch_limit = _FIRST_BATCH
-        self._max_batch_bytes = sys.maxsize
+        self.max_batch_bytes = sys.maxsize
         self._written = 0  # bytes of that batch that the kernel has accepted
         self._wants_memory = False
         self.sent = 0
@@ -168,7 +169,7 @@ class StreamSender:
         """
         with suppress(OSError):
             size = max(send_buffer_size(self._sock), largest_send_buffer(_MAX_SEND_BUFFER))
-            self._max_batch_bytes = size // 4  # A batch that was begun must be completed first.
+            self.max_batch_bytes = size // 4  # A batch that was begun must be completed first.
             limit_unsent(self._sock, size // 2)
 
     def release_send_buffer(self) -> None:
@@ -193,7 +194,8 @@ class StreamSender:
             while outbox and not self._unsent and not self._closed:
                 waiting, limit = len(outbox), self._batch_limit
                 if waiting > 1 and self.memory is None:  # The messages may be larger than the last ones.
-                    limit = min(limit, self._max_batch_bytes // wire_size(outbox[0]) or 1)
+                    size = max(wire_size(outbox[0]), wire_size(outbox[min(limit, waiting) - 1]))
+                    limit = min(limit, self.max_batch_bytes // size or 1)
                 if waiting <= limit:
                     batch = [*outbox]
                     outbox.clear()
@@ -224,7 +226,7 @@ class StreamSender:
     def _adapt_batches(self, count: int, size: int) -> None:
         """Size the next batch from the message count and byte count of the last one."""
         max_bytes = min(
-            self._max_batch_bytes, _SEALED_BATCH_BYTES if self._core.seals_stream else _BATCH_BYTES
+            self.max_batch_bytes, _SEALED_BATCH_BYTES if self._core.seals_stream else _BATCH_BYTES
         )
         self._batch_limit = max(1, min(_BATCH_MESSAGES, self._batch_limit * 8, max_bytes * count // size))
 

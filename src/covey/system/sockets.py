@@ -162,9 +162,16 @@ def largest_send_buffer(wanted: int) -> int:
 
 
 def limit_unsent(sock: socket.socket, size: int) -> None:
-    """Limit the bytes that a TCP socket accepts beyond those in transit; 0 removes the limit. Only Linux has one."""
-    if sys.platform == "linux" and sock.family in (socket.AF_INET, socket.AF_INET6):
+    """Limit the bytes that a stream socket accepts beyond those in transit. Only Linux supports this.
+
+    0 removes the limit of a TCP socket. That of a Unix socket is its send buffer.
+    """
+    if sys.platform != "linux":
+        return
+    if sock.family in (socket.AF_INET, socket.AF_INET6):
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, size)
+    elif sock.family == socket.AF_UNIX and 0 < size < send_buffer_size(sock):
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, size // 2)  # Linux doubles the value.
 
 
 def unacknowledged(sock: socket.socket) -> int:

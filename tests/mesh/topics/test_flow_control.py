@@ -207,15 +207,17 @@ async def test_what_a_closing_publisher_cannot_send_is_counted_on_both_sides(
 
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux can reserve part of a send buffer")
 @pytest.mark.parametrize("is_declared_dead", [False, True], ids=["present", "dead"])
+@pytest.mark.parametrize("endpoint", ["tcp://127.0.0.1:*", "ipc://*"])
 @pytest.mark.parametrize("size", [1000, 100_000])
 async def test_a_frozen_reader_finds_the_loss_report_with_the_usual_socket_buffers(
-    subscribe, reader, publisher, monkeypatch, size, is_declared_dead
+    subscribe, reader, publisher, monkeypatch, size, is_declared_dead, endpoint
 ):
     monkeypatch.setattr("covey.transports.stream_sender._MAX_SEND_BUFFER", 208 << 10)
+    monkeypatch.setattr("covey.transports.ipc._SEND_BUFFER", 208 << 10)
+    reader.peer_entered(PEER, await publisher.bind(endpoint))
     heard, count, link = await subscribe("t"), 20_000_000 // size, link_of(reader)
     link.pause_reading()
-    for _ in range(count):
-        publisher.publish("t", bytes(size))
+    publish_numbers(publisher, "t", count, size)
     await publisher.drain(bool)
     if is_declared_dead:
         publisher.peer_lost(reader.host.uuid.bytes)
