@@ -16,11 +16,17 @@ from .jobs import JobResult
 R = TypeVar("R")
 
 
-def addressees(peers: Sequence[Peer], providers: Collection[Peer], tags: Collection[str]) -> list[Peer]:
+def addressees(
+    peers: Sequence[Peer],
+    providers: Collection[Peer],
+    tags: Collection[str],
+    *,
+    has_certificates: bool = False,
+) -> list[Peer]:
     """Return the peers to call: all providers, or with tags all peers that have them, even without the service.
 
     The tags of an agent also apply to the other providers on its machine, such as `covey serve`, which then answer in
-    its place.
+    its place. With certificates they must be the same member, which is the one that was permitted the tags.
     """
     wanted = frozenset(tags)
     if not wanted:
@@ -29,6 +35,7 @@ def addressees(peers: Sequence[Peer], providers: Collection[Peer], tags: Collect
     for peer in peers:
         if wanted <= peer.groups:
             beside = [one for one in providers if _is_beside_agent(one, peer)]
+            beside = [one for one in beside if not has_certificates or one.public_key == peer.public_key]
             chosen |= dict.fromkeys(beside if beside and peer not in providers else [peer, *beside])
     return list(chosen)
 

@@ -24,7 +24,10 @@ J = TypeVar("J")
 class Services:
     """Validates and encodes the application's requests, and passes them to the dispatcher."""
 
-    def __init__(self, dispatcher: ServiceDispatcher, links: Links, hub: EventHub) -> None:
+    def __init__(
+        self, dispatcher: ServiceDispatcher, links: Links, hub: EventHub, *, has_certificates: bool
+    ) -> None:
+        self._has_certificates = has_certificates
         self._dispatcher = dispatcher
         self._links = links
         self._hub = hub
@@ -84,7 +87,8 @@ class Services:
         async def choose() -> list[Peer]:
             await wait_settled()
             peers, providers = self._links.peers(), set(self._dispatcher.providers(service))
-            if not (chosen := addressees(peers, [one for one in peers if one in providers], tags)):
+            offering = [one for one in peers if one in providers]
+            if not (chosen := addressees(peers, offering, tags, has_certificates=self._has_certificates)):
                 raise NoService(service)
             return chosen
 

@@ -72,6 +72,7 @@ if TYPE_CHECKING:
         Left as Left,
         Missed as Missed,
         Offered as Offered,
+        Recovered as Recovered,
         Shout as Shout,
         Whisper as Whisper,
         Withdrew as Withdrew,
@@ -138,7 +139,7 @@ else:
             """,
             ".mesh.events": (
                 "Entered Evasive Exited Joined Left LinkDown LinkUp Missed NodeDown "
-                "NodeUp Offered Refused Shout Whisper Withdrew"
+                "NodeUp Offered Recovered Refused Shout Whisper Withdrew"
             ),
             ".mesh.catalog.instance": "Instance",
             ".mesh.catalog.offer": "Offer",

@@ -172,7 +172,7 @@ def report_failure(
     if as_json:
         name = "NoRoute" if isinstance(error, LookupError) else type(error).__name__
         write_json({**_origin(service, provider), "error": name, "reason": reason})
-    write_notice(reason if provider is None else f"{provider}: {reason}")
+    write_notice(reason if provider is None or provider in reason else f"{provider}: {reason}")
 
 
 def _origin(service: str, provider: str | None) -> dict[str, str]:

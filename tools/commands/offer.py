@@ -91,6 +91,7 @@ def command(
                 status = await process.wait()
             except asyncio.CancelledError:
                 await offer.__aexit__()
+                write_notice(f"withdrew {settings.name}; stopping its program in {drain:g} s")
                 await asyncio.wait([asyncio.ensure_future(process.wait())], timeout=drain)
                 raise
             return status if status >= 0 else 128 - status
