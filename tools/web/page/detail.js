@@ -174,7 +174,7 @@ export class Detail {
 
   topic(topic) {
     const { mesh } = this, value = make("p"), plot = topicPlot(mesh, topic);
-    const [list, said] = facts([["Publisher", this.link(mesh.publisher(topic))], ["Rate", ""], ["Volume", ""], ["Age", ""]]);
+    const [list, said] = facts([["Publisher", this.link(mesh.publisher(topic))], ["Rate", ""], ["Volume", ""], ["Multicast", ""], ["Age", ""]]);
     const readers = make("div"), refresh = this.seldom(readers, () => {
       const count = topic.readers.length + topic.others;
       const others = topic.others ? [make("p", { className: "faint" }, `${topic.others} that do not say who they are`)] : [];
@@ -189,6 +189,7 @@ export class Detail {
       plot.update();
       say(said.Rate, often(topic.rate));
       say(said.Volume, perSecond(topic.volume));
+      say(said.Multicast, topic.multicast ? `to ${topic.multicast} of ${topic.readers.length + topic.others} subscribers` : "not used");
       say(said.Age, ago(mesh.age(topic)) + (mesh.isLate(topic) ? ", late" : ""));
       refresh();
     }];

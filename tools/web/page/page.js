@@ -45,7 +45,9 @@ const names = (nodes, others = 0) => {
   if (!count) return "nobody";
   return nodes.length ? `${nodes[0].name}${count > 1 ? ` +${count - 1}` : ""}` : `${count} unknown`;
 };
-const readers = (topic) => names(mesh.readers(topic), topic.others);
+const readers = (topic) => (topic.multicast
+  ? `${topic.readers.length + topic.others} (${topic.multicast} multicast)`
+  : names(mesh.readers(topic), topic.others));
 const publisher = (topic) => mesh.publisher(topic)?.name ?? "unknown";
 
 /** Return the node that an event or a refusal is about. */
