@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 
+from covey.mesh.topics.multicast.wire import PORT
+
 from .facts import Finding, MulticastFacts, ProbeResults, note, ok, warning
-from .multicast import PORT
 
 _STOP_FLOODING = (
     "enable IGMP snooping and an IGMP querier on the switch; or set COVEY_MULTICAST=0 on the publishers"

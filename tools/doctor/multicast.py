@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from covey.errors import ProtocolError, ResourceError
+from covey.mesh.topics.multicast.wire import PORT, group_of
 from covey.system.datagrams import receive
 from covey.system.interface import Interface
 from covey.system.interfaces import is_wireless
@@ -28,14 +29,6 @@ from covey.transports.transport import StreamOptions
 from .facts import MulticastFacts, ProbeResults
 from .link_layer import multicast_sniffer, sniffed_groups
 from .protocol import MAGIC
-
-PORT = 5668
-
-
-def group_of(feed: int, family: int = 4) -> str:
-    """Return one of the groups that topics use."""
-    return f"239.254.{feed >> 8 & 255}.{feed & 255}" if family == 4 else f"ff12::c0:{feed & 0xFFFF:x}"
-
 
 Request = Callable[[dict[str, Any]], Awaitable[dict[str, Any]]]
 
