@@ -1,0 +1,31 @@
+"""The benchmarks in the repository keep running."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+
+def fan_out(*arguments: str) -> list[list[str]]:
+    command = [sys.executable, "-m", "benchmarks.fan_out", "--smoke", *arguments]
+    printed = subprocess.check_output(command, text=True, cwd=Path(__file__).parents[1])
+    return [[cell.strip() for cell in line.strip("|").split("|")] for line in printed.splitlines()]
+
+
+@pytest.mark.lan
+@pytest.mark.needs("cyclonedds")
+@pytest.mark.needs("lcm")
+@pytest.mark.needs("zenoh")
+def test_the_fan_out_benchmark_runs_every_program() -> None:
+    heading, _, wire_bytes, *_ = fan_out("12")
+    assert heading[3:] == ["covey", "covey-tcp", "cyclonedds", "lcm", "zenoh"]
+    assert all(float(ratio) > 0 for ratio in wire_bytes[3:])
+
+
+@pytest.mark.lan
+def test_the_fan_out_benchmark_applies_its_faults() -> None:
+    scenarios = ["loss", "full-link", "forgotten", "1"]
+    assert {row[0] for row in fan_out(*scenarios, "--programs", "covey")[2:]} == set(scenarios)
