@@ -167,6 +167,18 @@ async def test_large_messages_with_wait_queue_up_only_a_few_megabytes(subscribe,
     assert 4 < count < 16
 
 
+async def test_a_frozen_reader_gets_the_whole_queue(subscribe, reader, publisher, monkeypatch):
+    monkeypatch.setattr("covey.mesh.topics.publishing.publisher._FROZEN_AFTER", 0.02)
+    heard = await subscribe("t")
+    link_of(reader).pause_reading()
+    for number in range(40):
+        await publisher.wait_for_room("t")
+        publisher.publish("t", number.to_bytes(4).ljust(2 << 20), WAITED)
+    link_of(reader).resume_reading()
+    await publisher.flush(bool)
+    assert numbers(heard.take_all()) == [*range(40)]
+
+
 async def test_flush_works_with_a_subscriber_that_does_not_acknowledge(subscribe, publisher, monkeypatch):
     monkeypatch.setattr(source, "ACKS_PROPERTY", "X-Unknown")
     heard, found = await subscribe("t"), []
