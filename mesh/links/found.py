@@ -26,6 +26,7 @@ from uuid import UUID
 from msgspec.structs import replace
 
 from covey.discovery.announce.announcer import AnnouncementListener
+from covey.discovery.announce.precautions import TokenBucket
 from covey.discovery.announce.wire import Advertisement, Suspicion, Word
 from covey.discovery.beacon.pace import phase_of
 from covey.discovery.sighting import Place, Sighting, announces
@@ -47,6 +48,9 @@ _MAX_NOTIFIED = 256
 """Maximum peers notified of a new address; the rest notice it within a minute."""
 _MAX_HUB_QUERIES = 32
 """Maximum concurrent hub queries about lost nodes; the rest wait for their next retry."""
+_PEER_QUERY_LIMIT = (0.2, 8.0)
+"""Rate per second and burst of unsuccessful hub queries that include the hubs among the peers. Each takes several
+connections, and a partition loses many nodes at once."""
 _FORGEABLE = frozenset({"beacon", "etcd"})
 """Backends whose goodbyes are verified in an open mesh, because they may be forged."""
 
@@ -81,6 +85,7 @@ class FoundNodes(AnnouncementListener):
         self._silent: dict[UUID, Sighting] = {}
         """The reported nodes whose port is being checked because they do not answer datagrams."""
         self._hub_queries: dict[UUID, asyncio.Task[None]] = {}
+        self._peer_query_limit = TokenBucket(*_PEER_QUERY_LIMIT)
         self._timer = EarliestTimer(self._due)
 
     def close(self) -> None:
@@ -181,7 +186,9 @@ class FoundNodes(AnnouncementListener):
     async def _call_if_at_hub(self, sighting: Sighting, failure: OSError) -> None:
         """Connect to a lost node only if a hub knows it, because most lost nodes have exited."""
         with contained("a lost node"):
-            if await self.links.open().routes.is_at_hub(sighting.uuid):
+            ask_peers = self._peer_query_limit.take(self._loop.time())
+            if await self.links.open().routes.is_at_hub(sighting.uuid, ask_peers=ask_peers):
+                self._peer_query_limit = TokenBucket(*_PEER_QUERY_LIMIT)
                 self._call(sighting, failure)
 
     def _call(self, sighting: Sighting, failure: OSError) -> None:

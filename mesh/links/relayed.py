@@ -305,12 +305,16 @@ class RelayRoutes:
 
     # -- probing
 
-    async def is_at_hub(self, uuid: UUID) -> bool:
-        """Whether a node is registered at one of this node's hubs, even if it does not answer now."""
+    async def is_at_hub(self, uuid: UUID, *, ask_peers: bool = True) -> bool:
+        """Whether a node is registered at a hub, even if it does not answer now.
+
+        Args:
+            ask_peers: also ask some peers that are hubs, besides this node's own hubs.
+        """
         if (client := self._client()) is None:
             return False
         try:
-            sock, _ = await client.call(uuid, Target.MAILBOX, self._hubs_among_peers())
+            sock, _ = await client.call(uuid, Target.MAILBOX, self._hubs_among_peers() if ask_peers else ())
         except OSError as error:
             return isinstance(error, ConnectionAbortedError)
         sock.close()
