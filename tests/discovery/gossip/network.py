@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter, defaultdict
+from collections.abc import Iterable
 
 from covey.discovery.gossip.core import GossipCore
 
@@ -12,20 +13,19 @@ TTL = 60.0
 class Network:
     """Nodes are numbered; each publishes one tuple, whose key is its number."""
 
-    def __init__(self, value: str = "tcp://10.0.0.1:49152") -> None:
+    def __init__(self) -> None:
         self.now = 0.0
         self.cores: dict[int, GossipCore] = {}
         self.traffic: Counter[int] = Counter()
         """Bytes that each node has sent and received."""
         self.reported: defaultdict[int, list[str]] = defaultdict(list)
         """The new and refreshed keys at each node."""
-        self._value = value
         self._count = 0
 
     def add(self, *hubs: int, sends_interest: bool = True) -> int:
         node, self._count = self._count, self._count + 1
         self.cores[node] = GossipCore()
-        self.cores[node].publish(str(node), self._value, self.now, TTL)
+        self.cores[node].publish(str(node), "tcp://10.0.0.1:49152", self.now, TTL)
         for hub in hubs:
             self.connect(node, hub, sends_interest=sends_interest)
         return node
@@ -71,3 +71,14 @@ class Network:
         newcomer = self.add(hub)
         self.kill(newcomer)
         return set(map(int, self.reported[newcomer]))
+
+
+def seed_traffic_at_rest(seeds: int, members: Iterable[Iterable[int]]) -> float:
+    """Return the bytes per second of the busiest seed. Each member is given as the numbers of its seeds."""
+    network = Network()
+    for hubs in [()] * seeds + list(members):
+        network.add(*hubs)
+    network.run(61)
+    network.traffic.clear()
+    network.run(20)
+    return max(network.traffic[seed] for seed in range(seeds)) / 20

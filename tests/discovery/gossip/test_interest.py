@@ -9,7 +9,7 @@ import pytest
 from covey.discovery.gossip.core import GossipCore
 from covey.discovery.gossip.wire import MAX_WATCHED, ControlMessage, Interest, Publish, decode, encode
 from covey.errors import ProtocolError
-from tests.discovery.gossip.network import Network
+from tests.discovery.gossip.network import Network, seed_traffic_at_rest
 
 LAYOUTS = {
     "one seed": lambda number: (0,),
@@ -18,21 +18,11 @@ LAYOUTS = {
 }
 
 
-def seed_traffic_at_rest(layout: str, nodes: int) -> int:
-    network = Network()
-    seeds = [network.add() for _ in range(3)]
-    for number in range(nodes):
-        network.add(*LAYOUTS[layout](number))
-    network.run(61)
-    network.traffic.clear()
-    network.run(20)
-    return max(network.traffic[seed] for seed in seeds)
-
-
 @pytest.mark.integration
 @pytest.mark.parametrize("layout", LAYOUTS)
 def test_the_traffic_of_a_seed_at_rest_is_linear(layout: str) -> None:
-    assert seed_traffic_at_rest(layout, 100) <= 11 * seed_traffic_at_rest(layout, 10)
+    small, large = (seed_traffic_at_rest(3, map(LAYOUTS[layout], range(nodes))) for nodes in (10, 100))
+    assert large <= 11 * small
 
 
 @pytest.mark.parametrize("seed", range(8))
