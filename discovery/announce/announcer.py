@@ -415,14 +415,14 @@ class Announcer:
             known.is_beyond = asked.is_beyond
             self.promptness.answered(asked.asked_at, now)
         self._known[uuid] = self._raw_known[uuid.bytes] = known
+        if not advertisement.probe_interval:
+            self._off_ring.add(uuid)
+            self.on_off_ring(now)
         if not self._listener.met(uuid, advertisement, place, partial=bool(notice.flags & PARTIAL)):
             self.forget(uuid, now)
             return
         if self.has_met(uuid):
             self.returned(uuid, now)
-        if not advertisement.probe_interval:
-            self._off_ring.add(uuid)
-            self.on_off_ring(now)
         if notice.flags & ASKS and (asked is None or asked.echo == NO_TOKEN):
             self._send_advertisement(uuid, place, self._flags, notice.token, now)
 

@@ -12,10 +12,9 @@ import logging
 from collections.abc import Callable, Mapping, Sequence
 from uuid import UUID
 
-from covey.discovery.beacon.pace import phase_of
 from covey.discovery.directory import Change, ChangeKind, Directory, NodeRecord
 from covey.discovery.sighting import Sighting
-from covey.timers import due_at
+from covey.timers import EarliestTimer
 from covey.unexpected import contained
 from covey.values import Value
 
@@ -23,6 +22,7 @@ from ..events import Entered, Event, Exited
 from ..headers import HEADER_MESH
 from ..peer import ExitReason, Liveness, Peer
 from ..streams import DropQueue
+from .retry_schedule import RetrySchedule
 
 _log = logging.getLogger(__name__)
 _REPEATING = frozenset({"beacon", "tipc"})
@@ -35,12 +35,6 @@ _FINAL_REASONS = frozenset(
 """Exit reasons after which covey does not try to reconnect."""
 _MAX_CHANGES = 10_000
 """Maximum changes queued per reader; beyond that, the oldest are dropped."""
-_MAX_RETRY = 60.0
-"""Maximum seconds between attempts to reach a lost node."""
-_BACKOFF = 1.25
-"""Backoff factor, chosen so that a returning peer is found within a fifth of its absence."""
-_MAX_RETRIED = 1024
-"""Maximum number of lost nodes that are retried."""
 _MIN_SWEEP = 1.0
 """Minimum seconds between sweeps for long-silent nodes."""
 
@@ -99,13 +93,12 @@ class PeerDirectory:
         retry_all: float = 2.0,
         namesake_after: float = 4.0,
     ) -> None:
-        self._first_retry = first_retry
-        self._retry_all = retry_all
         self._namesake_after = namesake_after
         self.directory = Directory()
         self._meet = meet
         self._readers: list[ChangeStream] = []
-        self._retries: dict[UUID, tuple[asyncio.TimerHandle, float]] = {}
+        self._retries = RetrySchedule(first_retry, retry_all)
+        self._retry_timer = EarliestTimer(self._retry)
         self._namesakes: dict[UUID, asyncio.TimerHandle] = {}
         self._loop = asyncio.get_running_loop()
         self._sweep: asyncio.TimerHandle | None = None
@@ -133,8 +126,8 @@ class PeerDirectory:
         """Handle an event of a peer."""
         if isinstance(event, Entered):
             peer = event.peer
-            if self._cancel_retry(peer.uuid):
-                self._retry_all_soon()
+            self._retries.returned(peer.uuid, now)
+            self._retry_timer.set(self._retries.next_timeout())
             hello = Sighting(peer.uuid, "hello", peer.endpoint, peer.public_key, headers=peer.headers)
             self.sighted(hello, now)
             self._report(self.directory.node_connected(peer.uuid, peer.name))
@@ -145,10 +138,11 @@ class PeerDirectory:
         """Stop all attempts, and end the streams of changes."""
         for reader in self._readers:
             reader.end()
-        for handle in (*self._namesakes.values(), *(handle for handle, _ in self._retries.values())):
+        for handle in self._namesakes.values():
             handle.cancel()
         self._namesakes.clear()
         self._retries.clear()
+        self._retry_timer.cancel()
         if self._sweep is not None:
             self._sweep.cancel()
 
@@ -157,39 +151,22 @@ class PeerDirectory:
             self._report(self.directory.node_departed(peer.uuid))
             return
         self.directory.node_disconnected(peer.uuid, now)
-        if reason != "restarted":
-            self._schedule_retry(peer.uuid, self._first_retry)
+        record = self.directory.get(peer.uuid)
+        if reason != "restarted" and record is not None and not _repeats(record):
+            self._retries.add(peer.uuid, now)
+            self._retry_timer.set(self._retries.next_timeout())
 
-    def _schedule_retry(self, uuid: UUID, delay: float) -> None:
-        record = self.directory.get(uuid)
-        if record is None or _repeats(record) or len(self._retries) >= _MAX_RETRIED:
-            return
-        self._retries[uuid] = (self._loop.call_later(jittered(delay, uuid), self._retry, uuid, delay), delay)
-
-    def _retry(self, uuid: UUID, delay: float) -> None:
-        del self._retries[uuid]
-        record = self.directory.get(uuid)
-        if record is None or record.is_connected:
-            return
-        _log.debug("trying %s again", uuid)
-        self._schedule_retry(uuid, next_retry_delay(delay))
-        for sighting in _sightings(record):
-            self._meet(sighting)
-
-    def _cancel_retry(self, uuid: UUID) -> bool:
-        """Cancel further attempts to reach a node; return whether there were any."""
-        retry = self._retries.pop(uuid, None)
-        if retry is not None:
-            retry[0].cancel()
-        return retry is not None
-
-    def _retry_all_soon(self) -> None:
-        soon = self._loop.time() + self._retry_all
-        late = [(uuid, retry) for uuid, retry in self._retries.items() if due_at(retry[0]) > soon]
-        for number, (uuid, (handle, delay)) in enumerate(late):
-            handle.cancel()
-            turn = self._retry_all * number / len(late)
-            self._retries[uuid] = (self._loop.call_later(turn, self._retry, uuid, delay), delay)
+    def _retry(self) -> None:
+        for uuid in self._retries.pop_due(self._loop.time()):
+            record = self.directory.get(uuid)
+            if record is None or record.is_connected:
+                self._retries.cancel(uuid)
+                continue
+            _log.debug("trying %s again", uuid)
+            with contained("the retry of a lost peer"):
+                for sighting in _sightings(record):
+                    self._meet(sighting)
+        self._retry_timer.set(self._retries.next_timeout())
 
     def _schedule_sweep(self, now: float) -> None:
         due = self.directory.next_timeout()
@@ -206,7 +183,7 @@ class PeerDirectory:
     def _report(self, changes: list[Change]) -> None:
         for change in changes:
             if change.kind is ChangeKind.DEPARTED:
-                self._cancel_retry(change.record.uuid)
+                self._retries.cancel(change.record.uuid)
             elif change.kind is ChangeKind.CONFLICT:
                 _log.warning("two nodes claim the uuid %s; the second one is ignored", change.record.uuid)
             elif change.kind is ChangeKind.NAMESAKE:
@@ -224,16 +201,6 @@ class PeerDirectory:
         if record is not None and self.directory.has_namesake(uuid):
             _log.warning("more than one node has the name %r", record.name)
             self._emit(Change(ChangeKind.NAMESAKE, record))
-
-
-def next_retry_delay(delay: float) -> float:
-    """Return the delay that follows a failed attempt to reach a lost node."""
-    return min(_BACKOFF * delay, _MAX_RETRY)
-
-
-def jittered(delay: float, uuid: UUID) -> float:
-    """Shorten a delay by up to half, so that nodes lost together are retried in turn and a repair is noticed soon."""
-    return delay * (1 - phase_of(uuid) / 2)
 
 
 def _repeats(record: NodeRecord) -> bool:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from math import isfinite
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import click
 from msgspec.structs import asdict
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 _MAX_NODES = 20_000
 _HEADING = (
-    " nodes   99 % of all  all nodes   peak/s  steady/s   KiB/s   answers a node   a death is noticed    healed"
+    " nodes  all found  sent/s  broadcasts/s  detected: median      99%  slowest    healed"
     "  suspected  false  wrong"
 )
 
@@ -44,18 +44,33 @@ _HEADING = (
 )
 @click.option(
     "--cut",
+    "partition",
     type=click.FloatRange(0, 60),
     default=30.0,
     show_default=True,
     metavar="SECONDS",
     help="How long the network is split into two halves.",
 )
+@click.option("--vanish", is_flag=True, help="Killed nodes lose their machines too, as in a power cut.")
+@click.option("--routed", is_flag=True, help="Simulate a routed network with a seed instead of one link.")
+@click.option(
+    "--latency",
+    type=click.FloatRange(0, 1000),
+    default=0.0,
+    metavar="MILLISECONDS",
+    help="One-way delay of every packet.",
+)
+@click.option(
+    "--full",
+    type=click.IntRange(0),
+    default=0,
+    metavar="COUNT",
+    help="Nodes that run the complete protocol; by default all of up to 45, and at least 8.",
+)
 @click.option("--seed", type=int, default=1, show_default=True, help="Random seed.")
 @json_option
-def command(
-    nodes: tuple[int, ...], busy: float, loss: float, churn: float, cut: float, seed: int, *, as_json: bool
-) -> None:
-    """Simulate discovery among NODES nodes on one network; give several numbers for several runs.
+def command(nodes: tuple[int, ...], *, as_json: bool, **options: Any) -> None:
+    """Simulate discovery and failure detection among NODES nodes; give several numbers for several runs.
 
     All nodes start at once. After a minute, nodes are killed, leave, freeze and join for a while, and midway
     through the network is partitioned. No packets are sent, and the same seed gives the same results.
@@ -64,11 +79,12 @@ def command(
     from covey.tools.simulate.scenario import Scenario
     from covey.tools.simulate.simulation import simulate
 
+    for name, divisor in (("loss", 100), ("churn", 100), ("latency", 1000)):
+        options[name] /= divisor
     if not as_json:
         write_line(_HEADING)
     for count in nodes or (10, 100, 1000):
-        scenario = Scenario(count, busy, loss=loss / 100, churn=churn / 100, partition=cut, seed=seed)
-        outcome = simulate(scenario)
+        outcome = simulate(Scenario(count, **options))
         if as_json:
             write_json(outcome_fields(outcome))
         else:
@@ -86,12 +102,10 @@ def outcome_fields(outcome: Outcome) -> dict[str, object]:
 
 def outcome_line(outcome: Outcome) -> str:
     """Return an outcome as a row of the table."""
-    noticed = f"{_seconds(outcome.detected_median)} ({_seconds(outcome.detected_worst)})"
     return (
-        f"{outcome.nodes:6} {_seconds(outcome.known_99):>13} {_seconds(outcome.known_all):>10}"
-        f" {outcome.beacons_peak:8} {outcome.beacons_steady:9.1f} {outcome.octets_steady / 1024:7.2f}"
-        f" {outcome.answers_start:7.0f} {outcome.answers_busy:6.2f}/s"
-        f" {noticed:>20} {_seconds(outcome.healed):>9}"
+        f"{outcome.nodes:6} {_seconds(outcome.known_all):>10} {outcome.sent_steady:7.1f}"
+        f" {outcome.beacons_steady:13.1f} {_seconds(outcome.detected_median):>17}"
+        f" {_seconds(outcome.detected_99):>8} {_seconds(outcome.detected_worst):>8} {_seconds(outcome.healed):>9}"
         f" {outcome.suspicions:10} {outcome.false_verdicts:6} {outcome.missing + outcome.ghosts:6}"
     )
 

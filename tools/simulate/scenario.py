@@ -1,8 +1,7 @@
-"""Scenarios, counters and results of simulations."""
+"""Scenarios and results of simulations."""
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Iterable
 from math import inf
 from statistics import median
@@ -10,8 +9,8 @@ from uuid import UUID
 
 from covey.values import Value
 
-_PROBE_GRACE = 30.0
-"""Seconds allowed for outstanding probes to finish."""
+_QUIET_TIME = 70.0
+"""Seconds without faults at the end, which is more than the longest announcement interval."""
 
 
 class Scenario(Value):
@@ -33,14 +32,20 @@ class Scenario(Value):
     """Fraction of the nodes that are killed, leave or freeze each minute; they are replaced."""
     partition: float = 30.0
     """Duration of the partition; 0 for none."""
-    listeners: int = 0
+    full: int = 0
     """Number of fully simulated nodes, 0 for automatic; the others share one view for each half."""
     seed: int = 1
+    vanish: bool = False
+    """Whether a killed node's machine is gone too, so that it does not refuse connections."""
+    routed: bool = False
+    """Whether nodes find each other through a seed, and receive no broadcasts."""
+    latency: float = 0.0
+    """Extra one-way delay of every packet."""
 
     @property
-    def watched(self) -> int:
+    def full_nodes(self) -> int:
         """Number of fully simulated nodes."""
-        chosen = self.listeners or max(8, 2000 // self.nodes)
+        chosen = self.full or max(8, 2000 // self.nodes)
         return min(self.nodes, chosen)
 
     @property
@@ -53,34 +58,38 @@ class Scenario(Value):
         """When nodes stop joining and leaving."""
         return self.calm + self.busy
 
-    def ends(self, interval: float) -> float:
-        """Return the end time, given the maximum beacon interval."""
-        return self.churn_ends + _PROBE_GRACE + 3 * interval
+    @property
+    def ends(self) -> float:
+        """When the simulation ends."""
+        return self.churn_ends + _QUIET_TIME
 
 
 class Outcome(Value):
-    """The results of a scenario. Times are seconds, infinite for never. A listener is a fully simulated node."""
+    """The results of a scenario. Times are seconds, infinite for never. An observer is a fully simulated node."""
 
     nodes: int
     known_99: float
-    """Time until the median listener knew 99% of the other nodes."""
+    """Time until the median observer knew 99% of the other nodes."""
     known_all: float
-    """Time until the slowest listener knew all other nodes."""
+    """Time until the slowest observer knew all other nodes."""
     beacons_peak: int
     """Datagrams in the busiest second, on the whole network."""
     beacons_steady: float
     """Datagrams per second before churn begins."""
     octets_steady: float
     """Bytes per second, including all headers."""
+    sent_steady: float
+    """Datagrams that each node sends per second before churn begins."""
     answers_start: float
     """Unicast datagrams that each node sends before churn begins."""
     answers_busy: float
     """Unicast datagrams per node per second from then on."""
     detected_median: float
-    """Time from a kill until a listener detected it."""
+    """Time from a kill until an observer detected it."""
+    detected_99: float
     detected_worst: float
     healed: float
-    """Time from the end of the partition until the slowest listener knew all nodes again; 0 without one."""
+    """Time from the end of the partition until the slowest observer knew all nodes again; 0 without one."""
     verdicts: int
     """Correct detections of nodes that were killed or cut off."""
     suspicions: int
@@ -88,15 +97,15 @@ class Outcome(Value):
     false_verdicts: int
     """False positives: nodes declared dead although they were reachable and alive, or only frozen."""
     missing: int
-    """Live nodes missing from listeners' peer tables at the end."""
+    """Live nodes missing from observers' peer tables at the end."""
     ghosts: int
-    """Dead nodes still in listeners' peer tables at the end."""
+    """Dead nodes still in observers' peer tables at the end."""
     overrun: int
     """Datagrams dropped because a receive buffer was full."""
 
 
-class Waiting:
-    """Tracks convergence: the nodes that each listener has yet to discover."""
+class Convergence:
+    """Tracks the nodes that each observer has yet to discover."""
 
     def __init__(self, since: float) -> None:
         self._since = since
@@ -105,79 +114,41 @@ class Waiting:
         self._all: list[float] = []
         self._most: dict[UUID, float] = {}
 
-    def add(self, listener: UUID, awaited: Iterable[UUID], now: float) -> None:
-        """Add nodes that a listener has to find."""
+    def add(self, observer: UUID, awaited: Iterable[UUID], now: float) -> None:
+        """Add nodes that an observer has to find."""
         missing = set(awaited)
-        self._awaited[listener] = missing
-        self._sizes[listener] = len(missing)
-        self._check(listener, now)
+        self._awaited[observer] = missing
+        self._sizes[observer] = len(missing)
+        self._check(observer, now)
 
-    def heard(self, listener: UUID, uuid: UUID, now: float) -> None:
-        """Note that a listener found a node."""
-        missing = self._awaited.get(listener)
+    def found(self, observer: UUID, uuid: UUID, now: float) -> None:
+        """Note that an observer found a node."""
+        missing = self._awaited.get(observer)
         if missing and uuid in missing:
             missing.discard(uuid)
-            self._check(listener, now)
+            self._check(observer, now)
 
     def died(self, uuid: UUID, now: float) -> None:
-        """Remove a dead node, both as a listener and as a node to be discovered."""
+        """Remove a dead node, both as an observer and as a node to be discovered."""
         self._awaited.pop(uuid, None)
-        for listener in list(self._awaited):
-            self.heard(listener, uuid, now)
+        for observer in list(self._awaited):
+            self.found(observer, uuid, now)
 
-    def _check(self, listener: UUID, now: float) -> None:
-        missing = self._awaited[listener]
-        if len(missing) <= self._sizes[listener] // 100:
-            self._most.setdefault(listener, now - self._since)
+    def _check(self, observer: UUID, now: float) -> None:
+        missing = self._awaited[observer]
+        if len(missing) <= self._sizes[observer] // 100:
+            self._most.setdefault(observer, now - self._since)
         if not missing:
-            del self._awaited[listener]
+            del self._awaited[observer]
             self._all.append(now - self._since)
 
     @property
     def most(self) -> float:
-        """Time until the median listener had found 99 %."""
+        """Time until the median observer had found 99 %."""
         times = [*self._most.values(), *(inf for each in self._awaited if each not in self._most)]
         return median(times) if times else 0.0
 
     @property
     def complete(self) -> float:
-        """Time until the last listener had found all."""
+        """Time until the last observer had found all."""
         return inf if self._awaited else max(self._all, default=0.0)
-
-
-class SimulatedTraffic:
-    """Counters of one run."""
-
-    def __init__(self) -> None:
-        self.started = Waiting(0.0)
-        self.healed = Waiting(0.0)
-        self.beacons: Counter[int] = Counter()
-        """Broadcast and multicast datagrams in each second."""
-        self.answers: Counter[int] = Counter()
-        """Unicast datagrams from listeners in each second."""
-        self.octets: Counter[int] = Counter()
-        self.detected: list[float] = []
-        self.others: Counter[str] = Counter(
-            verdicts=0, suspicions=0, false_verdicts=0, missing=0, ghosts=0, overrun=0
-        )
-        """Counters, keyed by their field names in `Outcome`."""
-
-    def outcome(self, nodes: int, watched: int, calm: float, end: float) -> Outcome:
-        """Return the results; the steady state is `calm` without its first quarter."""
-        steady = range(int(calm / 4), int(calm))
-        early = sum(number for second, number in self.answers.items() if second < calm)
-        late = sum(self.answers.values()) - early
-        return Outcome(
-            nodes=nodes,
-            known_99=self.started.most,
-            known_all=self.started.complete,
-            beacons_peak=max(self.beacons.values(), default=0),
-            beacons_steady=sum(self.beacons[each] for each in steady) / len(steady),
-            octets_steady=sum(self.octets[each] for each in steady) / len(steady),
-            answers_start=early / watched,
-            answers_busy=late / watched / max(1.0, end - calm),
-            detected_median=median(self.detected) if self.detected else inf,
-            detected_worst=max(self.detected, default=inf),
-            healed=self.healed.complete,
-            **self.others,
-        )

@@ -7,11 +7,25 @@ import pytest
 
 from covey.tools.commands.simulate import outcome_fields, outcome_line
 from covey.tools.main import run
-from covey.tools.simulate.scenario import SimulatedTraffic
+from covey.tools.simulate.scenario import Scenario
+from covey.tools.simulate.simulation import simulate
 
 
 def test_a_row_and_json_are_printed(capsys: pytest.CaptureFixture[str]) -> None:
-    words = ["simulate", "3", "--busy", "90", "--churn", "0", "--seed", "7"]
+    words = [
+        "simulate",
+        "3",
+        "--busy",
+        "90",
+        "--churn",
+        "0",
+        "--seed",
+        "7",
+        "--routed",
+        "--vanish",
+        "--latency",
+        "20",
+    ]
     assert run(words) == 0
     heading, row = capsys.readouterr().out.splitlines()
     assert heading.split()[0] == "nodes"
@@ -22,10 +36,10 @@ def test_a_row_and_json_are_printed(capsys: pytest.CaptureFixture[str]) -> None:
 
 
 def test_events_that_never_happened_are_shown_as_never() -> None:
-    outcome = SimulatedTraffic().outcome(2, 2, 60.0, 100.0)
+    outcome = simulate(Scenario(2, busy=0.0, calm=5.0, churn=0.0, partition=0.0))
     assert outcome.detected_median == inf
     assert outcome_fields(outcome)["detected_median"] is None
-    assert "never (never)" in outcome_line(outcome)
+    assert outcome_line(outcome).count("never") == 3
 
 
 def test_a_segment_of_one_is_refused(capsys: pytest.CaptureFixture[str]) -> None:

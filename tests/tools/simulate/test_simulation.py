@@ -3,6 +3,7 @@ from __future__ import annotations
 from statistics import median
 
 import pytest
+from msgspec.structs import replace
 
 from covey.tools.simulate.scenario import Scenario
 from covey.tools.simulate.simulation import simulate
@@ -29,18 +30,20 @@ def test_discovery_converges_quickly_for_any_seed(loss: float, most: float) -> N
 def test_discovery_converges_without_false_positives(loss: float) -> None:
     outcome = simulate(Scenario(12, busy=90.0, calm=20.0, loss=loss, churn=1.0, partition=0.0, seed=3))
     assert (outcome.missing, outcome.ghosts) == (0, 0)
-    # Who stands still and whose packets are lost may look dead.
-    assert outcome.false_verdicts == 0 or loss > 0
+    assert outcome.false_verdicts == 0
     assert outcome.verdicts > 20
     assert outcome.detected_median < (2.0 if loss == 0 else 5.0)
     assert outcome.answers_start > 11
 
 
-def test_a_crowd_keeps_the_rate_of_its_segment() -> None:
-    outcome = simulate(Scenario(150, busy=0.0, calm=40.0, churn=0.0, partition=0.0, listeners=2))
-    assert outcome.known_all < 1.0
-    assert 10 < outcome.beacons_steady < 35
-    assert (outcome.verdicts, outcome.missing, outcome.ghosts, outcome.overrun) == (0, 0, 0, 0)
+@pytest.mark.parametrize("routed", [False, True])
+def test_a_large_lossy_mesh_detects_vanished_machines_quickly_at_a_constant_cost(*, routed: bool) -> None:
+    scenario = Scenario(200, busy=30.0, calm=50.0, churn=0.3, partition=0.0, full=2, vanish=True)
+    outcome = simulate(replace(scenario, routed=routed, loss=0.3))
+    assert outcome.verdicts > 10
+    assert outcome.detected_median < 4.0
+    assert outcome.sent_steady < 10
+    assert (outcome.false_verdicts, outcome.ghosts, outcome.overrun) == (0, 0, 0)
 
 
 def test_partitioned_halves_rediscover_each_other() -> None:
