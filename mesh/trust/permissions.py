@@ -86,7 +86,11 @@ REQUIRED_PERMISSIONS: Final[Mapping[type | Kind, Action | str | None]] = {
     Kind.SYNC: None,
     Kind.HELD: None,
     Kind.END: None,
-    # and from subscribers
+    # Multicast: the frames that a feed carries are checked like those of the connection.
+    **dict.fromkeys((Kind.OFFER, Kind.KEY, Kind.REPAIR, Kind.POLL, Kind.REST, Kind.STOP)),
+    **dict.fromkeys((Kind.AFTER, Kind.GO, Kind.FENCE)),
+    # Topics, from subscribers
+    Kind.REPORT: None,
     Kind.SUBSCRIBE: Action.SUBSCRIBE,
     Kind.HELLO: None,
     Kind.ENTERING: None,
