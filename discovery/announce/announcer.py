@@ -357,6 +357,9 @@ class Announcer:
     def _handle_notice(self, notice: Notice, place: Place, now: float) -> None:
         uuid = notice.uuid
         known = self._known.get(uuid)
+        if known is not None and notice.kind == KIND_REPORT and notice.flags & BRIEF:
+            self._handle_broadcast_report(known, notice)
+            return
         if notice.sequence <= (known.highest if known else self._departed.sequence(uuid)):
             self.discarded += 1
             # This older datagram was either replayed or reordered in transit.
@@ -378,6 +381,14 @@ class Announcer:
             self._meet(notice, place, now)
         else:
             self._challenge(notice, place, now)
+
+    def _handle_broadcast_report(self, known: ProvenNode, notice: Notice) -> None:
+        """Accept each report once. They are ordered separately, because the sender's pings often overtake them."""
+        if notice.sequence <= known.last_report:
+            self.discarded += 1
+            return
+        known.last_report = notice.sequence
+        self._listener.reported(notice.uuid, *decode_report(notice.content))
 
     def _challenged_again(self, uuid: UUID, now: float) -> None:
         """Handle a challenge from a known node, which shows that it has dropped us."""

@@ -121,6 +121,7 @@ class ProvenNode:
         "content",
         "highest",
         "is_beyond",
+        "last_report",
         "met_at",
         "place",
         "seen_at",
@@ -132,7 +133,7 @@ class ProvenNode:
         self.place = place
         self.met_at = self.seen_at = now
         self.is_beyond = False
-        self.highest = highest
+        self.highest = self.last_report = highest
         self.content = content
         self._past = self._recent = -1
         self._marked_at = now

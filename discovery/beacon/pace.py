@@ -180,7 +180,7 @@ class Pace:
         interval, previous = self.interval, self._last_pause
         if self._is_on_ring and (pause := self._backoff * self._round()) * _GROWTH < interval:
             self._backoff *= 1.0 if self._burst else _BACKOFF
-            self._last_pause = pause
+            self._last_pause = 0.0
             return pause * (1 - self._phase / 2)
         self._last_pause = interval
         return interval if interval <= _GROWTH * previous else interval * (1 - self._phase)

@@ -16,7 +16,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Collection, Sequence
-from math import inf
+from math import floor, inf
 from types import TracebackType
 from typing import TYPE_CHECKING, Self
 
@@ -34,7 +34,7 @@ from ..medium import Announcement, SightingSink
 from ..sighting import Place
 from .codec import PORT, BeaconCodec, OpenBeacons
 from .core import BeaconCore, BeaconStatistics
-from .pace import BeaconSettings
+from .pace import BeaconSettings, phase_of
 from .routes import Mode, Route, plan_routes
 from .sockets import BeaconSockets
 from .udp import Datagram
@@ -104,6 +104,7 @@ class BeaconService:
         """Whether beacons are the only backend. If not, an interface that cannot carry them is not an error."""
         self._core = BeaconCore(announcement, codec or OpenBeacons(), settings)
         self._sink = sink
+        self._phase = phase_of(announcement.uuid)
         self._pins = tuple(interfaces)
         self._modes = modes
         self._routes: tuple[Route, ...] = ()
@@ -358,7 +359,9 @@ class BeaconService:
             self._timer.cancel()
             self._timer = None
         if deadline < inf:
-            self._timer = loop.call_at(min(max(deadline, now), now + _SUSPEND_CHECK_INTERVAL), self._due)
+            # The failure detector wakes the process at this phase of each second anyway.
+            check_at = floor(now - self._phase + _SUSPEND_CHECK_INTERVAL) + self._phase
+            self._timer = loop.call_at(min(max(deadline, now), check_at), self._due)
 
 
 def _addresses(routes: tuple[Route, ...]) -> set[str]:

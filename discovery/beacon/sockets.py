@@ -80,6 +80,8 @@ class BeaconSockets:
         self._flood_pause = flood_pause
         self._unanswered: BoundedTable[str, int] = BoundedTable(_MAX_HOSTS)
         """The number of datagrams sent to each host since one arrived from it."""
+        self._send_indexes: BoundedTable[tuple[str, int], int] = BoundedTable(_MAX_HOSTS)
+        """Caches `_interface_for`, because parsing an address costs more than sending a datagram."""
         self._names: dict[int, str] = {}
         self._addresses: dict[str, tuple[str, int]] = {}
         self._interfaces: list[Interface] = []
@@ -111,6 +113,7 @@ class BeaconSockets:
                 if family not in self._own:
                     self._own[family] = self._read(_open(family, self._port, self._own_port))
         self._interfaces = interfaces = [route.interface for route in (*routes, *heard)]
+        self._send_indexes.clear()
         self._names = {one.index: one.name for one in interfaces}
         self._addresses = {one.address: (one.name, one.index) for one in interfaces}
         for udp in self._shared.values():
@@ -181,8 +184,12 @@ class BeaconSockets:
         """
         if ":" in place.host:
             return place.index  # it matters only for link-local addresses
-        networks = (one for one in self._interfaces if one.index == place.index and one.family == 4)
-        return place.index if any(one.reaches(place.host) for one in networks) else 0
+        if (index := self._send_indexes.get(key := (place.host, place.index))) is None:
+            networks = (one for one in self._interfaces if one.index == place.index and one.family == 4)
+            index = self._send_indexes[key] = (
+                place.index if any(one.reaches(place.host) for one in networks) else 0
+            )
+        return index
 
     def _read(self, udp: UdpSocket) -> UdpSocket:
         socket_watcher(asyncio.get_running_loop()).add_reader(udp.fileno(), self._readable, udp)

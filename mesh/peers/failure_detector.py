@@ -52,6 +52,8 @@ _BATCH_SIZE = 25         # peers        that are pinged together when all have t
 _BATCH_DELAY = 0.05      # seconds      between those batches
 # Probes.
 _PROBE_TIMEOUT = 0.6     # intervals    until a probe fails and is retried
+_EARLY_PROBE_PINGS = 5   # pings        after which a neighbour's port is checked, to leave time for the report
+_EARLY_TIMEOUT = 0.2     # intervals    until that check ends; it only looks for a refusal
 _PROBES = 3              # probes       that must fail, because a lossy link drops probes too
 _PINGS_PER_PROBE = 8     # pings        that must go unanswered for each of these probes
 _INDIRECT_PINGS = 3      # members      that are asked whether they heard the peer
@@ -293,7 +295,7 @@ class FailureDetector:
                 self._peers.exit(record, "link lost")
         elif record.leaving_since < inf:
             self._goodbye_probed(record, found, now)
-        elif record.is_evasive or record.report is not None:
+        elif record.is_evasive or record.report is not None or (record.pings and found is Evidence.REFUSED):
             record.evidence, record.probe_at, record.report_stall_at = found, inf, inf
             if found is Evidence.REFUSED:
                 self._port_closed(record, now)
@@ -538,11 +540,19 @@ class FailureDetector:
     def _retry(self, record: PeerRecord, now: float) -> None:
         if now >= record.probe_at and not self._relies_on_neighbours(record):
             self._probe(record)
+        elif record.pings == _EARLY_PROBE_PINGS and self._needs_early_probe(record):
+            timeout = _EARLY_TIMEOUT * self._schedule.interval(record)
+            self._peers.actions.append(Probe(record.uuid, record.endpoint, timeout))
         if now >= record.report_stall_at:
             record.report_stall_at = inf
             self._reporter.tell_everyone(record.uuid, Suspicion.STALLED)
         self._ping(record, now)
         self._plan_by(record, record.report_stall_at)
+
+    def _needs_early_probe(self, record: PeerRecord) -> bool:
+        """Whether other nodes depend on our report. The death of a connected peer breaks its connection anyway."""
+        is_undecided = not record.is_evasive and record.report is None and not record.is_connected
+        return record.is_neighbour and is_undecided and len(self.ring.members) > len(self.ring.neighbours)
 
     def _advance_goodbye(self, record: PeerRecord, now: float) -> None:
         """Ping a peer that said goodbye, and remove it if it does not reply."""

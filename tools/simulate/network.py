@@ -155,12 +155,12 @@ class Network:
         """Send what a host's process has queued, and set its timer."""
         schedule = self.schedule
         packets, second = host.process.packets_to_send(schedule.now), int(schedule.now)
+        # One trip time keeps the datagrams in order, as a real network usually does.
+        arrival = schedule.now + self.trip_time() if packets.broadcast or packets.unicast else inf
         for mode, datagram in packets.broadcast:
             self.broadcasts[second] += 1
             self.broadcast_bytes[second] += len(datagram) + _HEADER_SIZE
-            schedule.after(self.trip_time(), self._broadcast, host, datagram, mode)
-        # One trip time keeps the datagrams in order, as a real network usually does.
-        arrival = schedule.now + self.trip_time() if packets.unicast else inf
+            schedule.at(arrival, self._broadcast, host, datagram, mode)
         for place, datagram in packets.unicast:
             schedule.at(arrival, self._deliver, host, self._by_address[place.host], datagram, Mode.BROADCAST)
         if host.is_full:
