@@ -72,7 +72,8 @@ class FullNode(AnnouncementListener):
         self._host = host
         self._on_event = on_event
         self._on_ring = on_ring
-        self._probing: set[UUID] = set()
+        self._probing: dict[UUID, bool] = {}
+        """The running probes, and whether each has a connection."""
         self._goodbyes: list[tuple[Place, bytes]] = []
         self._referrals_due = self._referrals.next_timeout(0.0)
 
@@ -160,16 +161,23 @@ class FullNode(AnnouncementListener):
                 self.announcer.doubt(witness, Word(uuid), now)
             case SendReport(uuid=uuid, suspicion=suspicion, recipients=recipients, broadcast=broadcast):
                 self.announcer.report(uuid, suspicion, recipients, now, broadcast=broadcast)
-            case Probe(uuid=uuid, patience=patience) if uuid not in self._probing:
-                self._probing.add(uuid)
-                self._network.probe(
-                    self._host, self._network.hosts[uuid], patience, partial(self._probed, uuid)
-                )
+            case Probe(uuid=uuid, patience=patience):
+                self._probe(uuid, patience)
+
+    def _probe(self, uuid: UUID, timeout: float) -> None:
+        """Start a probe, or repeat the interim result of a running one, as `Prober` does."""
+        if uuid not in self._probing:
+            self._probing[uuid] = False
+            self._network.probe(self._host, self._network.hosts[uuid], timeout, partial(self._probed, uuid))
+        elif self._probing[uuid]:
+            self._clock.after(0.0, self._probed, uuid, Evidence.ACCEPTS)
 
     def _probed(self, uuid: UUID, found: Evidence) -> None:
         if self._network.is_running(self._host):
             if found is not Evidence.ACCEPTS:
-                self._probing.discard(uuid)
+                self._probing.pop(uuid, None)
+            elif uuid in self._probing:
+                self._probing[uuid] = True
             self._detector.evidence(uuid, found, self._clock.now)
             self._network.flush(self._host)
         elif self._host.is_alive:

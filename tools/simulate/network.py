@@ -65,7 +65,7 @@ class Host:
     timer = inf
     overrun = 0
     """Datagrams that were dropped because its receive buffer was full."""
-    queue_length = read_at = 0.0
+    queue_length = read_at = last_arrival = 0.0
 
     def __init__(self, uuid: UUID, place: Place, side: int, *, is_full: bool) -> None:
         self.uuid = uuid
@@ -155,8 +155,10 @@ class Network:
         """Send what a host's process has queued, and set its timer."""
         schedule = self.schedule
         packets, second = host.process.packets_to_send(schedule.now), int(schedule.now)
-        # One trip time keeps the datagrams in order, as a real network usually does.
-        arrival = schedule.now + self.trip_time() if packets.broadcast or packets.unicast else inf
+        if packets.broadcast or packets.unicast:
+            # A host's datagrams stay in order, as they usually do in a real network.
+            host.last_arrival = max(host.last_arrival, schedule.now + self.trip_time())
+        arrival = host.last_arrival
         for mode, datagram in packets.broadcast:
             self.broadcasts[second] += 1
             self.broadcast_bytes[second] += len(datagram) + _HEADER_SIZE

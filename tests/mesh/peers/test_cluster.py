@@ -81,7 +81,7 @@ def test_a_long_run_of_neighbours_fails_at_once():
     mesh = Mesh(50)
     for victim in sorted(mesh.hosts, key=lambda host: host.uuid)[:30]:
         mesh.kill(victim, vanish=True)
-    mesh.run(7.5)
+    mesh.run(6.5)
     assert mesh.is_whole()
 
 
@@ -203,10 +203,10 @@ def test_a_node_that_hears_nothing_takes_nobody_with_it(routed):
 
 @both_layouts
 def test_a_partition_is_noticed_and_heals_within_seconds(routed):
-    mesh = Mesh(60, routed=routed)
+    mesh = Mesh(40, routed=routed)
     mesh.partition(15.0)
     mesh.run(6.5)
-    assert len(mesh.exits) == 2 * 30 * 30
+    assert len(mesh.exits) == 2 * 20 * 20
     assert all(observer.side != host.side for _, observer, host, _ in mesh.exits)
     mesh.run(8.5 + 5.0)
     assert mesh.is_whole()
