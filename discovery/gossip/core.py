@@ -318,7 +318,6 @@ class GossipCore:
         if change is TupleChange.REFRESHED:
             hubs = {remote.hub_id for remote in remotes.values()}
             clients = self.clients.recipients_of_refresh(message.key, origin, hubs)
-        recipients: list[bytes | int] = [to for to in (*clients, *remotes) if to != origin]
-        if recipients:
-            frame = encode(message)
-            self._outgoing.extend(Outgoing(to, frame) for to in recipients)
+        recipients: list[bytes | int] = [*clients, *remotes]
+        frame = encode(message)
+        self._outgoing.extend(Outgoing(to, frame) for to in recipients if to != origin)
