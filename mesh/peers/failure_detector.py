@@ -164,7 +164,8 @@ class FailureDetector:
 
     def _update_neighbours(self, now: float) -> None:
         for record in self._lost_neighbours:
-            self._reporter.repeat_at(record.uuid, now + _REPEAT_AFTER * self._schedule.interval(record))
+            if self._may_report(record, now):
+                self._reporter.repeat_at(record.uuid, now + _REPEAT_AFTER * self._schedule.interval(record))
         self._lost_neighbours.clear()
         self.wake_at = min(self.wake_at, max(now, self._reporter.next_timeout()))
         for record in self.ring.update():

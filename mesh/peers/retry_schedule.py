@@ -11,7 +11,7 @@ _BACKOFF = 1.25
 """Backoff factor, chosen so that a returning peer is found within a fifth of its absence."""
 _MAX_DELAY = 60.0
 _MAX_PEERS = 4096
-_RATE, _BURST = 2.0, 5.0
+_RATE, _BURST = 1.0, 5.0
 """Attempts per second for all peers together. After a partition, any one of them shows that it has healed."""
 _MIN_SCAN_INTERVAL = 0.05
 

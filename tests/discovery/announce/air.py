@@ -7,7 +7,7 @@ from collections.abc import Callable
 from uuid import UUID
 
 from covey.discovery.announce.announcer import Announcer, OpenAnnouncer
-from covey.discovery.announce.wire import Advertisement, AnnouncementSealing, OpenSealing, Word
+from covey.discovery.announce.wire import Advertisement, AnnouncementSealing, OpenSealing, Suspicion, Word
 from covey.discovery.sighting import Place, new_uuid
 
 __all__ = ["Air", "Speaker"]
@@ -38,6 +38,7 @@ class Speaker:
         self.places: dict[UUID, Place] = {}
         self.words: list[tuple[str, Word]] = []
         self.calls: list[tuple[UUID, bytes, int]] = []
+        self.reports: list[tuple[UUID, UUID, Suspicion]] = []
         self.welcome = True
         air.speakers.append(self)
 
@@ -63,6 +64,12 @@ class Speaker:
 
     def vouched(self, witness: UUID, word: Word) -> None:
         self.words.append(("vouch", word))
+
+    def reported(self, reporter: UUID, uuid: UUID, suspicion: Suspicion) -> None:
+        self.reports.append((reporter, uuid, suspicion))
+
+    def rejoined(self) -> None:
+        pass
 
     def called(self, caller: UUID, ticket: bytes, target: int) -> None:
         self.calls.append((caller, ticket, target))

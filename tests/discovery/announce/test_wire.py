@@ -13,12 +13,15 @@ from covey.discovery.announce.wire import (
     NO_TOKEN,
     Advertisement,
     OpenSealing,
+    Suspicion,
     Word,
     decode_advertisement,
     decode_notice,
+    decode_report,
     decode_word,
     encode_advertisement,
     encode_notice,
+    encode_report,
     encode_word,
 )
 from covey.errors import ProtocolError
@@ -36,6 +39,7 @@ advertisements = st.builds(
     st.integers(0, 3_600_000).map(lambda ms: ms / 1000),
     st.none() | st.integers(1, 2**255 - 20).map(lambda key: key.to_bytes(32, "little")),
     st.lists(names, max_size=5).map(tuple),
+    probe_interval=st.integers(0, 3_600_000).map(lambda ms: ms / 1000),
 )
 
 
@@ -44,7 +48,7 @@ advertisements = st.builds(
 def test_an_advertisement_survives_a_round_trip(advertisement: Advertisement) -> None:
     encoded = encode_advertisement(advertisement)
     assert encoded is not None
-    assert decode_advertisement(encoded + b"later additions") == advertisement
+    assert decode_advertisement(encoded + b"\0later additions") == advertisement
 
 
 def test_an_advertisement_without_a_services_field_has_none() -> None:
@@ -135,3 +139,14 @@ VECTOR = (
     "0006000003e8000000010000000000000000000000000000000000000000000000000000000000000000016e036c6162"
     "0001016b000176000101670000f25b25b0"
 )
+
+
+@pytest.mark.parametrize("suspicion", Suspicion)
+def test_a_report_survives_a_round_trip(suspicion: Suspicion) -> None:
+    assert decode_report(encode_report(UUID(int=7), suspicion)) == (UUID(int=7), suspicion)
+
+
+@pytest.mark.parametrize("content", [bytes(19), bytes(19) + b"\x02"], ids=["short", "unknown suspicion"])
+def test_a_malformed_report_is_refused(content: bytes) -> None:
+    with pytest.raises(ProtocolError):
+        decode_report(content)

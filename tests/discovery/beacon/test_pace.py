@@ -128,3 +128,18 @@ def test_phases_of_random_uuids_are_spread() -> None:
     phases = sorted(phase_of(uuid4()) for _ in range(1000))
     assert phases[0] < 0.05
     assert 0.95 < phases[-1] < 1.0
+
+
+def test_a_large_ring_announces_rarely_after_backing_off_and_early_again_after_a_partition() -> None:
+    pace = Pace(BeaconSettings(burst=()))
+    pace.nodes_known(99, 99, on_ring=True)
+    pace.start(0.0)
+    assert sent_times(pace, 100.0) == pytest.approx([0, 4, 20, 74.76], abs=0.01)
+    pace.healed(100.0)
+    assert sent_times(pace, 130.0) == pytest.approx([100, 101, 105, 121])
+
+
+def test_a_small_ring_keeps_announcing_every_second() -> None:
+    pace = Pace(BeaconSettings())
+    pace.nodes_known(24, 24, on_ring=True)
+    assert pace.interval == 1.0

@@ -8,6 +8,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
 
+import pytest
+
 from covey.discovery.beacon.routes import Mode, plan_routes
 from covey.discovery.beacon.sockets import BeaconSockets
 from covey.discovery.beacon.udp import Datagram
@@ -105,3 +107,16 @@ async def test_a_flood_is_read_with_pauses(loopback: str) -> None:
         await listener.hears(many[:128])
         await a_few_iterations()
         assert len(listener.heard) == 128
+
+
+async def test_a_congested_socket_serves_only_hosts_that_answer(
+    loopback: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    listener, place = Listener(0.0), Place("127.0.0.1", PORT, "", 0)
+    with sockets(loopback, listener) as board:
+        udp = board._own[4]
+        assert not udp.is_congested()
+        monkeypatch.setattr(udp, "is_congested", lambda: True)
+        assert [board.answer(b"ping", place) for _ in range(3)] == [True, True, False]
+        await listener.hears([b"ping", b"ping"])
+        assert board.answer(b"ping", place)

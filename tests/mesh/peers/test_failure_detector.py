@@ -15,6 +15,8 @@ from covey.mesh.headers import key_text
 from covey.mesh.peer import Liveness, Timings
 from covey.mesh.peers.actions import AskWitness, Evidence, Probe
 from covey.mesh.peers.ping_schedule import OwnIntervals
+from covey.mesh.peers.record import LinkState
+from covey.mesh.peers.session import PeerSession
 from covey.mesh.peers.table import PeerTable
 
 ADVERTISEMENT = Advertisement("peer", 7000, 7001, interval=1.0)
@@ -536,3 +538,52 @@ def test_a_machine_that_is_gone_has_time_for_three_probes_in_a_crowd() -> None:
     assert len(watch.probed) == 3
     assert watch.names() == ["Entered", "Evasive", "Exited expired"]
     assert watch.happened[-1][0] - 100.0 == pytest.approx(3.55 * 40, abs=1.0)
+
+
+def test_a_late_indirect_ack_does_not_overrule_a_closed_port() -> None:
+    watch = Watch()
+    watch.meet(ONE)
+    record = watch.table.records[ONE]
+    record.link, record.session = LinkState.LOST, PeerSession()
+    watch.detector.link_lost(record, watch.now)
+    watch.detector.evidence(ONE, Evidence.REFUSED, watch.now)
+    watch.pass_time(0.2)
+    watch.detector.vouched(ONE, watch.now)
+    watch.pass_time(0.2)
+    assert watch.names() == ["Entered", "Evasive", "Exited link lost"]
+
+
+def test_a_flood_of_false_reports_costs_one_ping_per_interval_and_no_probe() -> None:
+    watch = Watch()
+    watch.meet(ONE)
+    for _ in range(100):
+        watch.detector.reported(ONE, TWO, Suspicion.UNREACHABLE, watch.now)
+        watch.pass_time(0.045, lambda: True)
+    assert watch.asked <= 6
+    assert (watch.probed, watch.names()) == ([], ["Entered"])
+
+
+@pytest.mark.parametrize(
+    ("reporters", "probes"), [([TWO, TWO], 2), ([TWO, "etcd"], 1), ([TWO, "etcd", "mdns"], 1)]
+)
+def test_each_of_two_distinct_reporters_replaces_a_probe(reporters: list[UUID | str], probes: int) -> None:
+    watch = Watch(interval=40.0)
+    watch.meet(ONE, replace(ADVERTISEMENT, interval=40.0))
+    watch.machine = (Evidence.SILENT, inf)
+    for reporter in reporters:
+        watch.detector.reported(ONE, reporter, Suspicion.UNREACHABLE, watch.now)
+    watch.pass_time(2.0)
+    assert (watch.names()[-1], len(watch.probed)) == ("Exited expired", probes)
+
+
+def test_a_distant_ring_member_is_monitored_while_its_connection_awaits_a_reply() -> None:
+    watch = Watch(interval=40.0)
+    for number in (1, 2, 3, 4, 5):
+        watch.meet(UUID(int=number), replace(ADVERTISEMENT, interval=40.0, probe_interval=1.0))
+        if number != 3:
+            watch.beats[UUID(int=number)] = 0.5
+    watch.pass_time(10.0)
+    assert "Evasive" not in watch.names()
+    watch.detector.expect_reply(watch.table.records[UUID(int=3)], watch.now)
+    watch.pass_time(2.0)
+    assert watch.names()[-1] == "Evasive"
