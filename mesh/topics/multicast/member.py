@@ -19,7 +19,10 @@ TICK: Final = 0.025
 """Seconds."""
 _POLL_AFTER, _POLL_LATE = 12, 40
 """Ticks after which a member that seems to hear nothing is asked over its connection. The longer time applies if
-nothing waits for the answer, or if the link is congested."""
+the link is congested."""
+_SLOW_PROBE_INTERVAL, _MAX_UNREACHED = 8, 1200
+"""Ticks between probes for an offer that seems unreachable, and until it is withdrawn. While it stands, multicast can
+begin without a frame on the connection, which copies may have filled by then."""
 _MAX_STUCK, _MAX_STUCK_CONGESTED = 40, 400
 """Ticks without progress. Keys and repairs take long on a connection that still has a backlog."""
 _MAX_HOLDING = 16
@@ -84,6 +87,17 @@ class Member:
     def is_overdue(self) -> bool:
         """Whether it should have answered the last request for a report, which may have been lost."""
         return 1 < self._deaf < _POLL_LATE
+
+    @property
+    def seems_unreached(self) -> bool:
+        """Whether it has been in the group for a while without hearing a probe."""
+        return not self.is_reached and self._deaf >= _POLL_LATE
+
+    @property
+    def needs_probe(self) -> bool:
+        """Whether to send a probe in this tick."""
+        is_due = not self.seems_unreached or self._deaf % _SLOW_PROBE_INTERVAL == 0
+        return self.has_joined and not self.is_reached and is_due
 
     def start(self, number: int) -> None:
         """Set the datagram at which its first frame begins."""
@@ -154,6 +168,9 @@ class Member:
         if not self.is_reached:
             self._deaf += self.has_joined
             self._stuck += is_admitted
+            if not is_admitted:
+                self.failure = Failure.UNREACHED if self._deaf > _MAX_UNREACHED else None
+                return False
         elif self.is_started:
             self._deaf = self._deaf + 1 if self.heard < asked else 0
             self._stuck = self._stuck + 1 if self.received < asked else 0
@@ -165,7 +182,7 @@ class Member:
             self.failure = Failure.STUCK
         elif self.holding > _MAX_HOLDING:
             self.failure = Failure.SLOW
-        patience = _POLL_AFTER if is_admitted and not self.is_congested else _POLL_LATE
+        patience = _POLL_AFTER if not self.is_congested else _POLL_LATE
         if self._deaf < patience or self._is_polled:
             return False
         self._is_polled = True

@@ -126,10 +126,11 @@ class FeedReceiver:
     def leave(self, status: Status) -> None:
         """Give up on multicast, and ask for the rest of the feed."""
         if self.is_listening:
-            self._stop_listening()
+            self.stop_listening()
             self.status = self._report_due = status
 
-    def _stop_listening(self) -> None:
+    def stop_listening(self) -> None:
+        """Discard all that is not verified, because the publisher sends the rest of the feed."""
         self.is_listening, self._report_due = False, None
         self._stored, self._pieces, self._gaps = {}, [], []
         self._records.clear()
@@ -151,7 +152,7 @@ class FeedReceiver:
         elif kind == Kind.REST:
             self._handle_rest(frame)
         elif kind == Kind.STOP:
-            self._stop_listening()
+            self.stop_listening()
             self.is_stopped = True
             if self._merger.waiting:
                 raise ProtocolError("a feed ended while frames were waiting for it")
@@ -195,7 +196,7 @@ class FeedReceiver:
 
     def _handle_rest(self, rest: Message) -> None:
         self._open_records()
-        self._stop_listening()
+        self.stop_listening()
         first, frames = wire.decode_rest(rest)
         if first > self._merger.fed:
             raise ProtocolError("the rest of a feed has a gap")

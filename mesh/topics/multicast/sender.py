@@ -293,7 +293,7 @@ class FeedSender:
         for member in lagging:
             if member.tick(self._asked, holds_others=member in holding):
                 self._send_urgent(member, bytes((Kind.POLL,)))
-            self._wants_probe |= member.has_joined and not member.is_reached
+            self._wants_probe |= member.needs_probe
             self._wants_heartbeat |= member.is_reached and member.is_overdue and self._ticks % 2 == 0
         self._check_idle()
         return [one for one in lagging if one.failure is not None]

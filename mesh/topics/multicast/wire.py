@@ -151,3 +151,8 @@ def rest_as_missed(rest: Message) -> tuple[Message, int]:
     """Replace the messages in a REST frame with loss reports. Return the new frame and the number of messages."""
     first, frames = decode_rest(rest)
     return encode_rest(first, [*map(as_missed, frames)]), sum(published_in(one)[1] for one in frames)
+
+
+def kind_of(frame: Message) -> int:
+    """Return the first byte of a frame."""
+    return (frame if isinstance(frame, bytes) else frame[0])[0]

@@ -34,6 +34,13 @@ _FULL_FOR, _CONTENDED_FOR = 0.2, 30.0
 time. Such a loss may have happened in the interface's own queue, which reports it only for single datagrams."""
 
 
+def can_be_offered(subscriber: TopicSubscriber) -> bool:
+    """Return whether a subscriber is free for a feed. An offer may overtake the end of one earlier feed only."""
+    if subscriber.membership is not None or subscriber.backlog.is_behind or subscriber.pipe is None:
+        return False
+    return subscriber.pipe.outbox.count(bytes((Kind.STOP,))) <= 1
+
+
 class Membership:
     """A subscriber's place in a feed. Implements `subscriber.Membership`."""
 
@@ -42,9 +49,6 @@ class Membership:
         self.member = Member(member_id)
         self.published_before = 0
         """The messages that the feed had carried when the subscriber was admitted."""
-        stops = [at for at, frame in enumerate(pipe.outbox, 1) if frame == bytes((Kind.STOP,))]
-        self._urgent_until = pipe.sent + max(stops, default=0)
-        """The position on the connection that urgent frames must not overtake."""
 
     @property
     def is_admitted(self) -> bool:
@@ -72,7 +76,7 @@ class Membership:
         pipe.at_once = False  # A flush could call back, and write other frames ahead of the caller's.
         if is_urgent:
             subscriber.extra += 1
-            self._urgent_until = pipe.write_ahead(frame, behind=self._urgent_until)
+            subscriber.urgent_until = pipe.write_ahead(frame, behind=subscriber.urgent_until)
             pipe.full |= subscriber.backlog.is_behind
         else:
             subscriber.queue_control(frame)

@@ -18,8 +18,9 @@ from covey.transports.link import Message, message_size
 from ..host import TopicHost
 from ..multicast import network
 from ..multicast.grouping import group
+from ..multicast.member import Failure
 from ..properties import WAITED
-from .feed import Feed, Membership
+from .feed import Feed, Membership, can_be_offered
 from .shedding import Shedder
 from .subscriber import TopicSubscriber
 from .table import TopicTable
@@ -216,6 +217,9 @@ class Feeds:
         self._busy = busy
         self._loads.clear()
         self._routes.clear()
+        for one in (one for feed in self._feeds for one in feed.memberships.values()):
+            if one.member.seems_unreached:
+                self._explain(one.subscriber, Failure.UNREACHED.value)
         self._timer = self._loop.call_later(_REVIEW_INTERVAL, self._review) if busy else None
         if not self._is_leaving:
             self._regroup(is_urgent=False)
@@ -238,7 +242,7 @@ class Feeds:
         for feed in unused:
             self._close(feed)
         for link, subscribers, existing in plans:
-            newcomers = [one for one in subscribers if one.membership is None and not one.backlog.is_behind]
+            newcomers = [one for one in subscribers if can_be_offered(one)]
             if newcomers and (feed := existing or self._open(link, newcomers)) is not None:
                 for one in newcomers:
                     admit = is_urgent and existing is None and not self._candidates[one].retry_delay
@@ -334,6 +338,8 @@ class Feeds:
             return
         if membership.member.failure is not None:
             self._retry_later(subscriber, membership.member.failure.value)
+        if membership.member.failure is Failure.UNREACHED:
+            self._candidates[subscriber].retry_at = 0.0  # A standing offer delays no message.
         if subscriber in self._candidates:
             self._report_losses(membership)
         self._on_room()

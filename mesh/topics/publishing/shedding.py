@@ -15,8 +15,8 @@ from covey.transports.stream import StreamLink
 
 from ..multicast.member import Member
 from ..multicast.send_queue import SendQueue
-from ..multicast.wire import as_missed
-from ..wire import published_in
+from ..multicast.wire import as_missed, decode_rest, encode_rest, kind_of
+from ..wire import Kind, published_in
 from .subscriber import TopicSubscriber
 from .table import TopicTable
 from .topic import Topic
@@ -109,6 +109,9 @@ class Shedder:
         backlog.measured_at, backlog.delivered = now, delivered
 
     def _shed(self, frame: Message, subscriber: TopicSubscriber, pipe: Pipe) -> Message:
+        if kind_of(frame) == Kind.REST:
+            first, frames = decode_rest(frame)
+            return encode_rest(first, [self._shed(one, subscriber, pipe) for one in frames])
         topic, count = self._droppable(frame)
         if topic is None or pipe in topic.conflated:
             return frame

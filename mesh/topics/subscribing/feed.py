@@ -17,7 +17,7 @@ from covey.transports.multicast.group import GroupReceiver
 from ..host import TopicHost
 from ..multicast import network
 from ..multicast.receiver import FeedReceiver
-from ..multicast.wire import MAX_WINDOW, Status
+from ..multicast.wire import MAX_WINDOW, Status, kind_of
 from ..wire import WITH_LONG_NUMBER, Kind, published_in
 
 _log = logging.getLogger("covey.mesh.topics.multicast")
@@ -27,10 +27,11 @@ _COALESCE_DELAY, _MIN_COALESCING_WINDOW = 0.003, 512
 """Without receive offload, each datagram of a large message would wake the process. So a member whose socket buffer
 holds that many datagrams lets them accumulate for a few milliseconds."""
 _BLOCKED_DELAY = 0.01
+_URGENT = frozenset((Kind.KEY, Kind.REPAIR, Kind.POLL))
 
 
 class FeedReader:
-    """Merges the feeds of one connection into its frames. It is in at most one feed at a time.
+    """Merges the feeds of one connection into its frames. It listens to one feed at a time.
 
     Args:
         pipe: the connection.
@@ -47,7 +48,9 @@ class FeedReader:
     ) -> None:
         self._pipe, self._host, self._deliver, self._is_blocked = pipe, host, deliver, is_blocked
         self._source = network.peer_host(pipe)
-        self.receiver: FeedReceiver | None = None
+        self._receiver: FeedReceiver | None = None
+        self._previous: FeedReceiver | None = None
+        """An earlier feed whose end the newest offer has overtaken. It gets all frames that are not urgent."""
         self._socket: GroupReceiver | None = None
         self._timer: asyncio.TimerHandle | None = None
         self.received = 0
@@ -60,7 +63,7 @@ class FeedReader:
     @property
     def is_receiving(self) -> bool:
         """Whether a part of a message has arrived."""
-        return self.receiver is not None and self.receiver.is_receiving
+        return self._receiver is not None and self._receiver.is_receiving
 
     def merge(self, frames: list[Message]) -> list[Message]:
         """Take frames of the connection, and return those of both streams whose turn has come.
@@ -70,18 +73,24 @@ class FeedReader:
         """
         ready: list[Message] = []
         for frame in frames:
-            if isinstance(frame, bytes) and frame[0] == Kind.OFFER:
+            kind = kind_of(frame)
+            if kind == Kind.OFFER and isinstance(frame, bytes):
+                ready += [] if self._receiver is None else self._take(self._receiver)
                 self._join(frame)
-            elif self.receiver is None:
+            elif self._receiver is None:
                 ready.append(frame)
+            elif self._previous is not None and kind not in _URGENT:
+                self._previous.receive_frame(frame)
+                ready += self._previous.take_frames()
+                self._previous = None if self._previous.is_stopped else self._previous
             else:
-                if frame == bytes((Kind.POLL,)):
-                    self._read_socket()  # The publisher will take this answer as proof of what has arrived.
-                self.receiver.receive_frame(frame)
-                if self.receiver.is_stopped:
-                    ready += self._take(self.receiver)
-                    self.receiver = None
-        return ready if self.receiver is None else ready + self._take(self.receiver)
+                if kind == Kind.POLL:
+                    self._read_socket()  # The publisher will take the answer as proof of what has arrived.
+                self._receiver.receive_frame(frame)
+                if self._receiver.is_stopped:
+                    ready += self._take(self._receiver)
+                    self._receiver = None
+        return ready if self._receiver is None else ready + self._take(self._receiver)
 
     def _take(self, receiver: FeedReceiver) -> list[Message]:
         frames = receiver.take_frames()
@@ -103,10 +112,15 @@ class FeedReader:
             self._prefix = (frame if isinstance(frame, bytes) else frame[0])[: 3 + len(topic)]
 
     def _join(self, offer: bytes) -> None:
-        if self.receiver is not None:
-            raise ProtocolError("a feed was offered before the previous one ended")
-        self.receiver = receiver = FeedReceiver(offer)
-        self._topics, self._prefix = set(), b"\0"
+        if self._previous is not None:
+            raise ProtocolError("a feed was offered before two earlier ones had ended")
+        if self._receiver is None:
+            self._topics, self._prefix = set(), b"\0"
+        else:
+            self._previous = self._receiver
+            self._previous.stop_listening()
+            self.close()
+        self._receiver = receiver = FeedReceiver(offer)
         try:
             if (link := network.shared_link(self._pipe, interface_addresses())) is None:
                 raise ResourceError(self._pipe.address, "it is not on a link that has multicast")
@@ -123,13 +137,13 @@ class FeedReader:
             return
         is_trickling = self._read_socket()
         self._deliver()
-        receiver = self.receiver
+        receiver = self._receiver
         if is_trickling and receiver and receiver.is_in_record and receiver.window >= _MIN_COALESCING_WINDOW:
             self._pause(_COALESCE_DELAY)
 
     def _read_socket(self) -> bool:
         """Pass waiting datagrams to the receiver. Return whether that emptied the socket, and they came singly."""
-        if self._socket is None or (receiver := self.receiver) is None:
+        if self._socket is None or (receiver := self._receiver) is None:
             return False
         sock, limit, segment = self._socket.sockets[0], self.received + _MAX_READ_BYTES, 0
         try:
@@ -166,22 +180,21 @@ class FeedReader:
             self._read_socket()
         self.close()
 
+    def _receivers(self) -> list[FeedReceiver]:
+        return [one for one in (self._previous, self._receiver) if one is not None]
+
     def waiting_notices(self) -> list[Message]:
         """Return the changes of last words that wait behind a gap in the feed."""
-        waiting = [] if self.receiver is None else self.receiver.waiting
-        return [one for one in waiting if _kind_of(one) in (Kind.WILL, Kind.FORGOTTEN)]
+        waiting = (frame for receiver in self._receivers() for frame in receiver.waiting)
+        return [one for one in waiting if kind_of(one) in (Kind.WILL, Kind.FORGOTTEN)]
 
     def salvage(self) -> list[Message]:
         """Return a MISSED frame for the messages that cannot be repaired now, and the frames that waited for them."""
-        if self.receiver is None:
-            return []
-        # A checkpoint would claim that nothing before it is missing.
-        frames = [one for one in self.receiver.waiting if _kind_of(one) not in (Kind.MARK, Kind.END)]
-        if missing := self.receiver.count_missing():
-            topic = next(iter(self._topics)) if len(self._topics) == 1 else b""
-            frames.insert(0, WITH_LONG_NUMBER.pack(Kind.MISSED, missing) + topic)
+        topic = next(iter(self._topics)) if len(self._topics) == 1 else b""
+        frames: list[Message] = []
+        for receiver in self._receivers():
+            if missing := receiver.count_missing():
+                frames.append(WITH_LONG_NUMBER.pack(Kind.MISSED, missing) + topic)
+            # A checkpoint would claim that nothing before it is missing.
+            frames += [one for one in receiver.waiting if kind_of(one) not in (Kind.MARK, Kind.END)]
         return frames
-
-
-def _kind_of(frame: Message) -> int:
-    return (frame if isinstance(frame, bytes) else frame[0])[0]

@@ -98,8 +98,20 @@ def test_a_subscriber_that_hears_no_probe_stays_on_its_connection(admit):
         feed.offer(one, admit=admit)
     feed.publish()
     assert feed.finish() < (0.5 if admit else 0.02)
-    feed.run_until(lambda: deaf.failures)
+    feed.run_until(lambda: deaf.failures, seconds=35)
     assert (deaf.failures, feed.admitted) == ([Failure.UNREACHED], [other])
+
+
+def test_an_offer_stands_at_little_cost_until_multicast_works():
+    feed = Simulation(1)
+    (one,) = feed.subscribers
+    one.loss = 1
+    feed.offer(one)
+    feed.step(2000)
+    assert one.member.seems_unreached
+    assert len(feed.sent) < 100
+    one.loss = 0
+    assert feed.run_until(lambda: feed.admitted) < 0.3
 
 
 @pytest.mark.parametrize("stalled", [1, 3])
