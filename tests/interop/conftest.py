@@ -1,4 +1,4 @@
-"""Foreign programs as fixtures. Absent ones are failures where COVEY_REQUIRE_PEERS=1, skips elsewhere."""
+"""Fixtures for third-party programs. A missing one is a failure if COVEY_REQUIRE_PEERS=1, and a skip otherwise."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from tests.lan import Host
 __all__: list[str] = []
 
 LibzmqFactory = Callable[..., Awaitable[Libzmq]]
-"""`await libzmq()` starts a process beside the test, `await libzmq(host)` on a host of a LAN."""
+"""`await libzmq()` starts a process on the test's network, and `await libzmq(host)` on a host of a LAN."""
 
 PyreFactory = Callable[..., Awaitable[PyreNode]]
 """`await pyre("name", host, headers={...})` prepares a node; start it with `await node.start()`."""
@@ -45,7 +45,7 @@ async def libzmq(request: pytest.FixtureRequest) -> AsyncIterator[LibzmqFactory]
 
 @pytest.fixture
 async def debian_libzmq() -> AsyncIterator[LibzmqFactory]:
-    """Start processes of Debian's libzmq alone, which has pgm, tipc and norm compiled in."""
+    """Start only Debian's libzmq, which is built with PGM, TIPC and NORM."""
     async for factory in _libzmq("debian"):
         yield factory
 

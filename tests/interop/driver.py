@@ -19,7 +19,7 @@ PEERS = Path(__file__).with_name("peers")
 
 
 class PeerError(Exception):
-    """A foreign program refused a request; `errno` is its own error number, if it had one."""
+    """A third-party program refused a request; `errno` is its error number, if any."""
 
     def __init__(self, text: str, errno: int | None) -> None:
         super().__init__(text)
@@ -27,7 +27,7 @@ class PeerError(Exception):
 
 
 class Driver:
-    """Requests go out with a number and come back with it; lines without a number are events."""
+    """Matches replies to requests by ID; lines without an ID are events."""
 
     def __init__(self, program: Program) -> None:
         self.program = program
@@ -38,22 +38,22 @@ class Driver:
 
     @classmethod
     async def launch(cls, argv: Sequence[str], host: Host | None = None) -> Driver:
-        """Start a program on a host of a LAN, or beside the test."""
+        """Start a program on a host of a LAN, or on the test's network."""
         if host is not None:
             return cls(await host.start(argv))
         return cls(await Program.start([], argv, environment()))
 
     async def ask(self, op: str, *, patience: float = 60, **arguments: Any) -> Any:
-        """Send a request and return what the program made of it.
+        """Send a request and return the program's reply.
 
         Args:
             op: name of the request.
-            patience: how long the program may take. Seconds.
-            arguments: of the request; values that JSON can carry.
+            patience: timeout in seconds.
+            arguments: the request's JSON-serializable arguments.
 
         Raises:
-            TimeoutError: the program had to wait for something that did not come.
-            PeerError: it could not do it.
+            TimeoutError: the program timed out.
+            PeerError: the request failed.
         """
         number = next(self._numbers)
         future = asyncio.get_running_loop().create_future()

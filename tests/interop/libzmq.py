@@ -37,7 +37,7 @@ _PROBES: dict[Origin, list[str]] = {
 
 @cache
 def find_libzmq(origin: Origin) -> str:
-    """Return what stands in the way of using that libzmq, empty if nothing does."""
+    """Return why that libzmq cannot be used, or an empty string."""
     try:
         subprocess.run(_PROBES[origin], check=True, capture_output=True)
     except (OSError, subprocess.CalledProcessError) as error:
@@ -46,7 +46,7 @@ def find_libzmq(origin: Origin) -> str:
 
 
 class Libzmq:
-    """A process with any number of libzmq sockets. Made by the `libzmq` fixture."""
+    """A process with any number of libzmq sockets, created by the `libzmq` fixture."""
 
     def __init__(self, origin: Origin, driver: Driver) -> None:
         self.origin = origin
@@ -55,7 +55,7 @@ class Libzmq:
 
     @classmethod
     async def launch(cls, origin: Origin, host: Host | None = None) -> Libzmq:
-        """Start one, on a host of a LAN or beside the test."""
+        """Start one on a host of a LAN, or on the test's network."""
         return cls(origin, await Driver.launch(_COMMANDS[origin], host))
 
     async def versions(self) -> dict[str, Any]:
@@ -93,7 +93,7 @@ class Libzmq:
 
 
 class LibzmqSocket:
-    """One libzmq socket; sockets of one process work side by side, calls on one socket in order."""
+    """One libzmq socket. Calls on different sockets run concurrently, and calls on one socket in order."""
 
     def __init__(self, driver: Driver, name: str) -> None:
         self._driver = driver
@@ -123,7 +123,7 @@ class LibzmqSocket:
         await self._ask("connect", endpoint=endpoint)
 
     async def disconnect(self, endpoint: str) -> None:
-        """Stop being connected."""
+        """Disconnect."""
         await self._ask("disconnect", endpoint=endpoint)
 
     async def send(self, *frames: bytes, repeat: int = 1, **extra: int | str) -> None:
@@ -154,11 +154,11 @@ class LibzmqSocket:
         return answer
 
     async def echo(self, count: int = 1, timeout: float = 60.0) -> int:
-        """Send the next messages back as they came; return when done."""
+        """Echo the next messages, and return when done."""
         return int(await self._ask("echo", timeout, count=count, timeout=timeout))
 
     async def poll(self, timeout: float) -> bool:
-        """Wait until a message is there, and say whether one is."""
+        """Wait for a message, and return whether one is available."""
         return bool(await self._ask("poll", timeout, timeout=timeout))
 
     async def watch(self) -> None:

@@ -1,4 +1,4 @@
-"""A covey socket and a foreign libzmq socket that talk: how to open them, and what each pair can exchange."""
+"""Compatible pairs of a covey and a libzmq socket: how to open them, and what they can exchange."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ PAIRS = [
 
 @dataclass
 class Match:
-    """A covey socket and a libzmq socket that can talk, and what stands in front of a message each way."""
+    """A compatible pair of sockets, and the frames that precede a message in each direction."""
 
     ours: Any
     theirs: LibzmqSocket
@@ -112,14 +112,14 @@ async def _subscribe(ours: Any, theirs: LibzmqSocket, kinds: tuple[str, str]) ->
     if kind in ("Pub", "XPub"):
         told = asyncio.create_task(ours.wait_subscribed(b""))
         while not told.done():
-            await theirs.poll(0.02)  # a libzmq subscriber speaks only when its application calls
+            await theirs.poll(0.02)  # a libzmq subscriber sends only when its application calls it
         await told
     if kind == "XPub":
         assert await soon(ours.recv()) == b"\x01"
 
 
 async def _until_heard(ours: Any, theirs: LibzmqSocket) -> None:
-    """A libzmq PUB cannot say when it was subscribed to: try until something arrives."""
+    """A libzmq PUB does not report subscriptions, so retry until a message arrives."""
     heard = asyncio.create_task(ours.recv())
     while not heard.done():
         await theirs.send(b"probe")
@@ -145,7 +145,7 @@ def _envelopes(kinds: tuple[str, str]) -> tuple[list[bytes], list[bytes]]:
 
 
 async def exchange(pair: Match, kinds: tuple[str, str], body: list[bytes]) -> None:
-    """Send a message there, back, or both, as the two types can."""
+    """Send a message in each direction that the two types support."""
     kind, their_kind = kinds
     ours, theirs = pair.ours, pair.theirs
     if kind in ("Push", "Pub", "XPub"):

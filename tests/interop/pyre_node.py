@@ -15,7 +15,7 @@ __all__ = ["PyreNode"]
 
 
 class PyreNode:
-    """A node in a process of its own. Made by the `pyre` fixture. UUIDs are 32 hex digits."""
+    """A node in its own process, created by the `pyre` fixture. UUIDs are 32 hex digits."""
 
     def __init__(self, driver: Driver) -> None:
         self.driver = driver
@@ -25,13 +25,13 @@ class PyreNode:
     async def launch(
         cls, name: str, host: Host | None = None, headers: Mapping[str, str] | None = None
     ) -> PyreNode:
-        """Prepare a node on a host of a LAN or beside the test; it is silent until `start`."""
+        """Prepare a node on a host of a LAN or on the test's network; it is silent until `start`."""
         pairs = [f"{key}={value}" for key, value in (headers or {}).items()]
         command = [sys.executable, "-W", "ignore", str(PEERS / "pyre_peer.py"), name, *pairs]
         return cls(await Driver.launch(command, host))
 
     async def start(self) -> None:
-        """Go on the network."""
+        """Start the node."""
         self.uuid = await self.driver.ask("start")
 
     async def stop(self) -> None:

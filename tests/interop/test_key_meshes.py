@@ -1,4 +1,4 @@
-"""Programs with libzmq among members with lasting keys: by CURVE, if their key is pinned, or certified as a guest's."""
+"""libzmq programs join meshes with long-term keys by CURVE, if their key is pinned or has a guest certificate."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ from tests.waiting import event_of
 pytestmark = pytest.mark.interop
 
 Mode = Callable[[Path, CurveKeys], tuple[Pinned | Authority, Path, Callable[[], None]]]
-"""From a folder and a guest's keys to a member's trust, the file that lets the guest in, and what writes that."""
+"""Takes a folder and a guest's keys; returns a member's trust, the file that admits the guest, and its writer."""
 TEMPERATURES = Permissions(NOTHING, Patterns(("temp/**",)), NOTHING, NOTHING, NOTHING)
 
 
@@ -81,7 +81,7 @@ async def test_libzmqs_sub_reads_a_members_topics_while_its_key_is_let_in(
         await sub.connect(f"tcp://127.0.0.1:{node.topics_port}")
         refused = await event_of(events, Refused, offence=Offence.HANDSHAKE)
         assert "wants mechanism CURVE" in refused.reason
-        let_in()  # libzmq goes on trying
+        let_in()  # libzmq keeps retrying
         receiving = asyncio.create_task(sub.recv(), name="recv")  # or libzmq does not subscribe again
         await node.wait_subscribed("temp/oven", timeout=60)
         if mode is certified:

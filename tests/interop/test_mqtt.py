@@ -1,4 +1,4 @@
-"""Kept values and last words beside MQTT's retained messages and wills: mosquitto with paho-mqtt."""
+"""Compares kept values and last words with MQTT's retained messages and wills, using mosquitto and paho-mqtt."""
 
 from __future__ import annotations
 
@@ -69,7 +69,7 @@ async def accepts(host: str, port: int) -> None:
 
 
 async def heard(peer: Driver, last: str) -> list[tuple[str, str, bool]]:
-    """Return topic, text and whether it was kept, of the messages until one has the text `last`."""
+    """Return (topic, text, kept) of each message, up to the one whose text is `last`."""
     messages: list[Any] = []
     async with asyncio.timeout(30):
         while not messages or messages[-1][1] != last:

@@ -1,4 +1,4 @@
-"""Brokers of a mesh, used as Home Assistant and Node-RED use one, by the libraries that these use."""
+"""Tests the brokers of a mesh with the client libraries and usage patterns of Home Assistant and Node-RED."""
 
 from __future__ import annotations
 

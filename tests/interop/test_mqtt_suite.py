@@ -1,4 +1,4 @@
-"""A broker, judged by the public tests of brokers for MQTT 5 that paho-mqtt's source package brings."""
+"""Runs the MQTT 5 broker tests from paho-mqtt's source package against our broker."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Our multicast sockets beside libzmq's, between hosts of a LAN."""
+"""Interoperability of our multicast sockets with libzmq's, between hosts of a LAN."""
 
 from __future__ import annotations
 

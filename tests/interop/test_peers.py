@@ -1,4 +1,4 @@
-"""The foreign programs among themselves: what a test of ours that fails can rely on."""
+"""The third-party programs among themselves, as a baseline for failures in the other tests."""
 
 from __future__ import annotations
 

@@ -18,7 +18,7 @@ pytestmark = pytest.mark.lan
 GROUP = "239.192.1.1"
 FAST = {"rate": 1_000_000, "recovery_ivl": 1000}
 PGM_TYPE = "@th,96,8"
-"""Octet 4 of a PGM packet in UDP, for nftables."""
+"""Byte 4 of a PGM packet in UDP, for nftables."""
 
 PgmFactory = Callable[[Host], Awaitable[PgmProcess]]
 

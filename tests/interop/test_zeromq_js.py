@@ -1,4 +1,4 @@
-"""zeromq.js, another language: every stable type over tcp and ipc, in clear and by CURVE, and the draft types."""
+"""Interoperability with zeromq.js: every stable type over TCP and IPC, with NULL and CURVE, and the draft types."""
 
 from __future__ import annotations
 
@@ -99,7 +99,7 @@ async def test_radio_and_dish_cross(zeromq_js: LibzmqFactory, curve: bool) -> No
         await ours.connect(await their_radio.bind())
         await soon(ours.wait_connected())
         heard = asyncio.create_task(ours.recv_with_group())
-        while not heard.done():  # a RADIO cannot say when it was joined
+        while not heard.done():  # a RADIO does not report joins
             await their_radio.send(b"again", group="news")
             await asyncio.wait([heard], timeout=0.02)
         assert heard.result() == ("news", b"again")

@@ -1,4 +1,4 @@
-"""The least ZMTP that carries a mechanism over a blocking socket, to test mechanisms alone against libzmq."""
+"""A minimal blocking ZMTP implementation, to test security mechanisms against libzmq in isolation."""
 
 from __future__ import annotations
 

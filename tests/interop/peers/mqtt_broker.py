@@ -1,4 +1,4 @@
-"""A broker with the settings that public test suites of MQTT want: `mqtt_broker.py PORT`."""
+"""A broker with the settings that public MQTT test suites expect: `mqtt_broker.py PORT`."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from covey.mqtt.server import MqttServer
 
 
 class _Visitor(Guest):
-    """May read everything but the topic whose subscription the suites want to fail."""
+    """May read everything except the topic whose subscription the suites expect to fail."""
 
     def may_subscribe(self, name: str) -> bool:
         """Whether it may subscribe to a filter."""

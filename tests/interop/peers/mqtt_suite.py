@@ -52,7 +52,7 @@ class _OurBroker(suite._TestBase):  # type: ignore[misc, name-defined]
 
 for name in ("_start_broker", "tearDownClass", "_reboot_broker"):
     setattr(suite._TestBase, name, vars(_OurBroker)[name])
-# This one wants to hear no reason, but our broker gives one.
+# This one expects no reason string, but our broker sends one.
 suite.Test.test_subscribe_failure = unittest.expectedFailure(suite.Test.test_subscribe_failure)
 
 

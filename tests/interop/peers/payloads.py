@@ -7,7 +7,7 @@ from typing import Any
 
 
 def pattern(size: int, seed: int = 0) -> bytes:
-    """Return `size` bytes that follow from the seed."""
+    """Return `size` pseudorandom bytes derived from the seed."""
     block = hashlib.sha256(seed.to_bytes(8, "big")).digest()
     return (block * (size // len(block) + 1))[:size]
 

@@ -1,4 +1,4 @@
-"""Our PGM links at the other end of a pipe, driven by JSON lines; `zmq_peer.py` has the manners.
+"""Our PGM links at the other end of a pipe, driven by JSON lines; `zmq_peer.py` describes the protocol.
 
 Requests: `sender` (link, endpoint, options), `receiver` (link, endpoint, options), `send_pattern` (link, size, count,
 frames, seed, prefix), `digest` (link, count, timeout), `digests` (link, count, timeout), `events` (link), `statistics`
@@ -113,7 +113,7 @@ def _options(request: Request) -> StreamOptions:
 async def _answer(peer: Peer, request: Request) -> None:
     try:
         reply = {"id": request["id"], "ok": await getattr(peer, f"do_{request['op']}")(request)}
-    except Exception as error:  # everything that fails here is the answer
+    except Exception as error:  # any exception becomes the reply
         number = getattr(error, "errno", None)
         reply = {"id": request["id"], "error": f"{type(error).__name__}: {error}", "errno": number}
     sys.stdout.write(json.dumps(reply, default=repr) + "\n")

@@ -3,9 +3,9 @@
 `pyre_peer.py NAME [KEY=VALUE...]` prepares a node with those headers. Requests are lines
 `{"id": 1, "op": ...}`: `start`, `stop`, `join` and `leave` (group), `shout` (group, frames), `whisper` (uuid
 as hex, frames), `peers`, `peers_by_group` (group), `own_groups`, `peer_groups`, `peer_address` (uuid),
-`peer_headers` (uuid). Answers are `{"id": 1, "ok": value}`. What pyre reports comes unasked as
+`peer_headers` (uuid). Answers are `{"id": 1, "ok": value}`. pyre's events are printed as
 `{"event": "ENTER", "uuid": hex, "name": ..., "rest": [...]}`, `rest` being the further frames (of ENTER the
-headers as an object, then the endpoint). Bytes travel as text, one character a byte (latin-1).
+headers as an object, then the endpoint). Bytes travel as text, one character per byte (latin-1).
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ Request = dict[str, Any]
 
 
 class Node:
-    """The node and what can be asked of it. Requests and events share one thread, as pyre needs."""
+    """The node and its request handlers. Requests and events share one thread, as pyre requires."""
 
     def __init__(self, name: str, headers: list[str]) -> None:
         self.context = zmq.Context()

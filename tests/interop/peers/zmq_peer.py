@@ -1,11 +1,11 @@
 """A libzmq at the other end of a pipe: pyzmq driven by JSON lines. Run by any Python that has `zmq`.
 
 Each request is one line `{"id": 1, "op": ..., ...}`; each gets one answer, `{"id": 1, "ok": value}` or
-`{"id": 1, "error": text, "errno": number}`. A socket works in a thread of its own, so requests to different
-sockets run side by side, and those to one socket in order. Bytes travel as latin-1 text.
+`{"id": 1, "error": text, "errno": number}`. Each socket has its own thread, so requests to different
+sockets run concurrently, and those to one socket in order. Bytes travel as latin-1 text.
 
 Requests to the process: `versions`; `open` (socket, type, options); `curve_keypair`; `authenticate`
-(passwords, keys), which starts a ZAP handler: without keys it lets any CURVE key in.
+(passwords, keys), which starts a ZAP handler: without keys it accepts any CURVE key.
 
 Requests to a socket (member "socket"): `set` (option, value); `get` (option); `bind`, `unbind`, `connect`,
 `disconnect` (endpoint); `send` (frames, repeat); `send_pattern` (count, size, frames, seed, prefix);
@@ -143,7 +143,7 @@ class Worker:
 
 
 class Process:
-    """The requests that belong to no socket."""
+    """Handlers of requests that concern no socket."""
 
     def __init__(self) -> None:
         self.context = zmq.Context()
@@ -185,7 +185,7 @@ def answer(request: Request, handle: Any) -> None:
     """Carry out a request and print its answer."""
     try:
         reply = {"id": request["id"], "ok": handle(request)}
-    except Exception as error:  # everything that fails here is the answer
+    except Exception as error:  # any exception becomes the reply
         number = getattr(error, "errno", None)
         reply = {"id": request["id"], "error": f"{type(error).__name__}: {error}", "errno": number}
     sys.stdout.write(json.dumps(reply) + "\n")
@@ -206,7 +206,7 @@ def main() -> None:
 
 if __name__ == "__main__":
     main()
-    # sockets may still sit in other threads; ending at once is what a test wants
+    # other threads may still use sockets, and tests need an immediate exit
     import os
 
     os._exit(0)
