@@ -160,6 +160,8 @@ class Zenoh:
     def _open(self, role: str, address: str) -> Any:
         settings = {
             "scouting": {"multicast": {"enabled": False}, "gossip": {"enabled": False}},
+            # The hosts share a kernel, so zenoh would bypass the network.
+            "transport": {"shared_memory": {"enabled": False}},
             role: {"endpoints": [f"tcp/{address}:7447"]},
         }
         return self._zenoh.open(self._zenoh.Config.from_json5(json.dumps(settings)))
