@@ -44,11 +44,17 @@ async def listening(
     if not interfaces:
         yield await listen(None, port)
         return
+
+    async def find_addresses() -> Sequence[str]:
+        return (await asyncio.to_thread(routable_addresses, interfaces))[0]
+
+    # Look first, so that all addresses work as soon as the loopback does.
+    first = await find_addresses()
     port = await listen(_LOOPBACK, port)
     served, failed = {_LOOPBACK}, set[str]()
 
-    async def add_new_addresses() -> None:
-        for address in (await asyncio.to_thread(routable_addresses, interfaces))[0]:
+    async def add_new(addresses: Sequence[str]) -> None:
+        for address in addresses:
             try:
                 if address not in served:
                     await listen(address, port)
@@ -62,9 +68,9 @@ async def listening(
     async def follow() -> None:
         while True:
             await asyncio.sleep(_POLL_INTERVAL)
-            await add_new_addresses()
+            await add_new(await find_addresses())
 
-    await add_new_addresses()
+    await add_new(first)
     task = asyncio.create_task(keep_running("the addresses of a listener", follow), name="new addresses")
     try:
         yield port
