@@ -6,7 +6,7 @@
       ▲                                                    │
       └────────────────────── heard ───────────────────────┘
 
-A silent peer is pinged, by datagram or over its connection (`ping_schedule.py` says when). If it stays silent, it
+A silent peer is pinged, by datagram or over its connection (`ping_schedule.py`, `pinger.py`). If it stays silent, it
 becomes evasive (suspect). Its TCP port is then probed, and other members are asked whether they still hear it.
 The peer's kernel gives the strongest evidence: it refuses connections if the process is dead, and accepts them
 if the process is merely stopped.
@@ -32,9 +32,11 @@ from covey.discovery.announce.wire import Advertisement, Suspicion
 from covey.unexpected import note
 
 from ..peer import ExitReason, Timings
-from .actions import Action, Ask, AskWitness, Evidence, Probe
+from .actions import Action, Ask, Evidence, Probe
 from .fixed_times import fixed_times, has_fixed_times
+from .goodbyes import GoodbyeChecks
 from .ping_schedule import PING_AFTER, RETRY, SUSPECT_AFTER, OwnIntervals, PingSchedule
+from .pinger import PROBE_TIMEOUT, REPORTED_RETRY, Pinger
 from .record import LinkState, PeerRecord, PeerState
 from .reporter import Reporter
 from .ring import Ring
@@ -42,40 +44,21 @@ from .timer_heap import TimerHeap
 
 # fmt: off
 #                          unit         meaning
-# Pings.
 _SUSPECT_PINGS = 10      # pings        unanswered before a peer is suspect
 _REPORTED_PINGS = 4      # pings        the same, if another member has reported it
-_FIRST_RETRY = 0.15      # intervals    after a routine ping, so that a slow round trip seldom costs a second one
-_REPORTED_RETRY = 0.075  # intervals    between pings to a reported peer, which all nodes send at once
-_MAX_FAST_PINGS = 100    # pings        after which a peer is pinged only once per interval
-_BATCH_SIZE = 25         # peers        that are pinged together when all have to be
-_BATCH_DELAY = 0.05      # seconds      between those batches
-# Probes.
-_PROBE_TIMEOUT = 0.6     # intervals    until a probe fails and is retried
-_EARLY_PROBE_PINGS = 5   # pings        after which a neighbour's port is checked, to leave time for the report
-_EARLY_TIMEOUT = 0.2     # intervals    until that check ends; it only looks for a refusal
 _PROBES = 3              # probes       that must fail, because a lossy link drops probes too
 _PINGS_PER_PROBE = 8     # pings        that must go unanswered for each of these probes
-_INDIRECT_PINGS = 3      # members      that are asked whether they heard the peer
-_NEWER = 0.1             # intervals    by which they must have heard it later than we did
+_MAX_REPORTERS = 2       # members      whose reports each replace a probe
+_NEWER = 0.1             # intervals    by which another member must have heard the peer later than we did
 _AFTER_GREETING = 2.0    # intervals    until a peer that greeted is probed again, if it stays silent
 _BUSY_PROBE = 30.0       # seconds      at most between two probes of a busy peer with pending calls
 _RECONNECT = 4.5         # seconds      at least, if the connection broke and probes are inconclusive
 _MOVE_GRACE = 0.3        # intervals    in which a connected peer that moved must announce its new address
-# Reports.
-_MAX_REPORTERS = 2       # members      whose reports each replace a probe
-_REPEAT_AFTER = 3.0      # intervals    after a neighbour's exit at which it is reported again
-_LARGE_RING = 25         # members      above which short stalls are not reported, as all would ping the peer
-_STALL_GRACE = 2.0       # intervals    for which a suspect must then stay stalled
-# A goodbye that may be forged.
-_GOODBYE_TIMEOUT = 0.3   # intervals    in which the peer can refute the goodbye
-_GOODBYE_EXPIRY = 1.0    # intervals    after which the goodbye is ignored if the peer's port is still open
-_CLOSING = 0.1           # intervals    until a port that still greeted is probed again; it may be closing
+_BATCH_SIZE = 25         # peers        that are pinged together when all have to be
+_BATCH_DELAY = 0.05      # seconds      between those batches
 _EARLY_GOODBYES = 64     # nodes        whose goodbye came before they entered
-# This process.
-_PAUSED = 0.5            # seconds      of timer lateness after which it counts as having been paused
+_PAUSED = 0.5            # seconds      of timer lateness after which this process counts as having been paused
 # fmt: on
-_TIPC = "tipc://"
 
 
 class Peers(Protocol):
@@ -122,10 +105,10 @@ class FailureDetector:
         self._timings = timings
         self._rtt = rtt
         self._schedule = PingSchedule(own, self.ring, timings, intervals, rtt)
-        self._reporter = Reporter(self.ring, peers.records, peers.actions)
+        self._reporter = Reporter(self.ring, self._schedule, peers.records, peers.actions)
+        self._pinger = Pinger(self.ring, self._schedule, peers.records, peers.actions)
+        self._goodbyes = GoodbyeChecks(self._schedule, peers.actions)
         self._timers = TimerHeap()
-        self._heard_any_at = -inf
-        self._indirect_turn = 0
         self._lost_neighbours: list[PeerRecord] = []
         self._early_goodbyes: deque[UUID] = deque(maxlen=_EARLY_GOODBYES)
         """Nodes whose goodbye arrived before they entered; the reply that proved their presence may predate it."""
@@ -164,8 +147,7 @@ class FailureDetector:
 
     def _update_neighbours(self, now: float) -> None:
         for record in self._lost_neighbours:
-            if self._may_report(record, now):
-                self._reporter.repeat_at(record.uuid, now + _REPEAT_AFTER * self._schedule.interval(record))
+            self._reporter.departed(record, now)
         self._lost_neighbours.clear()
         self.wake_at = min(self.wake_at, max(now, self._reporter.next_timeout()))
         for record in self.ring.update():
@@ -175,7 +157,7 @@ class FailureDetector:
 
     def heard(self, record: PeerRecord, now: float) -> None:
         """Handle a packet that provably came from a peer just now."""
-        self._heard_any_at = record.heard_at = record.silent_since = now
+        self._reporter.heard_any_at = record.heard_at = record.silent_since = now
         record.is_pinged = False
         record.awaited_since = inf
         if record.is_calm:
@@ -242,7 +224,7 @@ class FailureDetector:
             self._peers.actions.append(Probe(record.uuid, record.endpoint))
             self.plan(record, min(fixed_times(record, self._timings)))
         elif record.is_evasive:
-            self._probe(record)
+            self._pinger.probe(record)
         else:
             since = now - PING_AFTER * self._schedule.interval(record)
             record.awaited_since = record.silent_since = max(record.silent_since, since)
@@ -279,10 +261,8 @@ class FailureDetector:
         if record is None:
             self._early_goodbyes.append(uuid)
         elif record.leaving_since == inf:
-            record.leaving_since, record.evidence = now, None
+            self._goodbyes.start(record, now)
             self.plan(record, now)
-            timeout = _GOODBYE_TIMEOUT * self._schedule.interval(record)
-            self._peers.actions.append(Probe(uuid, record.endpoint, timeout))
 
     # -- evidence
 
@@ -295,7 +275,8 @@ class FailureDetector:
             if found is Evidence.REFUSED and record.is_ready and record.link is LinkState.LOST:
                 self._peers.exit(record, "link lost")
         elif record.leaving_since < inf:
-            self._goodbye_probed(record, found, now)
+            if self._goodbyes.probed(record, found, now):
+                self._peers.exit(record, "goodbye")
         elif record.is_evasive or record.report is not None or (record.pings and found is Evidence.REFUSED):
             record.evidence, record.probe_at, record.report_stall_at = found, inf, inf
             if found is Evidence.REFUSED:
@@ -304,13 +285,6 @@ class FailureDetector:
                 self._probe_failed(record, now)
             else:
                 self._port_open(record, now)
-
-    def _goodbye_probed(self, record: PeerRecord, found: Evidence, now: float) -> None:
-        record.evidence, record.probe_at = found, inf
-        if found is Evidence.REFUSED:
-            self._peers.exit(record, "goodbye")
-        elif found is Evidence.GREETS:
-            record.probe_at = now + _CLOSING * self._schedule.interval(record)
 
     def _port_closed(self, record: PeerRecord, now: float) -> None:
         """Remove a peer. A connected one that was heard recently gets a moment to announce a new address."""
@@ -328,9 +302,9 @@ class FailureDetector:
             self._declare_dead(record, now)
             return
         if record.is_neighbour and record.failed_probes == _PROBES - 1:
-            self._report_unreachable(record, now)  # All nodes then make the last probe together.
-        self._probe(record)
-        self._plan_by(record, now + _REPORTED_RETRY * self._schedule.interval(record))
+            self._reporter.unreachable(record, now)  # All nodes then make the last probe together.
+        self._pinger.probe(record)
+        self._plan_by(record, now + REPORTED_RETRY * self._schedule.interval(record))
 
     def _port_open(self, record: PeerRecord, now: float) -> None:
         record.failed_probes, interval = 0, self._schedule.interval(record)
@@ -338,8 +312,7 @@ class FailureDetector:
             record.report, record.reporters = None, ()
             record.suspected_at, record.probe_at = now, now + _AFTER_GREETING * interval
         elif record.is_neighbour and record.is_evasive:
-            grace = _STALL_GRACE if len(self.ring.members) > _LARGE_RING else RETRY
-            record.report_stall_at = now + grace * interval
+            self._reporter.stalled(record, now)
         if record.is_evasive:
             # A stopped process gets this time only once, however often it is probed.
             record.deadline = max(record.deadline, record.suspected_at + 2 * self._timings.expired)
@@ -369,32 +342,33 @@ class FailureDetector:
 
     def _suspect(self, record: PeerRecord, now: float) -> None:
         interval = self._schedule.interval(record)
-        if record.is_open or self._relies_on_neighbours(record):
+        # In a TIPC cluster, the kernel reports when a peer is gone.
+        if (
+            record.is_open
+            or record.is_left_to_neighbours
+            or (record.is_on_tipc and record.link is LinkState.UP)
+        ):
             timeout = 2 * self._timings.expired
         elif record.link is LinkState.LOST:
             timeout = max(_RECONNECT, interval)
         else:
-            timeout = max(self._timings.expired, _PROBES * _PROBE_TIMEOUT * interval)
+            timeout = max(self._timings.expired, _PROBES * PROBE_TIMEOUT * interval)
         record.suspected_at, record.deadline = now, now + timeout
         self.plan(record, now + RETRY * interval)
         self._peers.suspect(record)
         if record.report is None:
-            self._probe(record)
-        elif not self._relies_on_neighbours(record):
-            self._ping_indirectly(record)  # Its probe has started already.
+            self._pinger.probe(record)
+        elif not record.is_left_to_neighbours:
+            self._pinger.probe_indirectly(record)  # Its probe has started already.
         if record.is_neighbour:
             self._update_neighbours(now)
-
-    def _relies_on_neighbours(self, record: PeerRecord) -> bool:
-        """Whether a peer is reported as stalled, and only its neighbours need to hold connections to its port."""
-        return record.report is Suspicion.STALLED and not record.is_neighbour and not record.is_connected
 
     def _is_unreachable(self, record: PeerRecord, now: float) -> bool:
         """Whether enough probes and pings have failed. Only the time since a report counts towards its discount."""
         if not record.failed_probes:
             return False
         needed = _PROBES - len(record.reporters)
-        if now < record.reported_at + needed * _PROBE_TIMEOUT * self._schedule.interval(record):
+        if now < record.reported_at + needed * PROBE_TIMEOUT * self._schedule.interval(record):
             needed = _PROBES
         return record.failed_probes >= needed and self._schedule.was_pinged(record, needed * _PINGS_PER_PROBE)
 
@@ -403,78 +377,17 @@ class FailureDetector:
         if record.is_open and self.has_calls(record.uuid):
             record.evidence = None
             record.deadline = now + min(self._timings.expired, _BUSY_PROBE)
-            self._probe(record)
-            self._ping(record, now)
+            self._pinger.probe(record)
+            self.plan(record, self._pinger.ping(record, now))
         else:
             self._declare_dead(record, now)
 
     def _declare_dead(self, record: PeerRecord, now: float) -> None:
         is_lost = record.link is LinkState.LOST or record.evidence is Evidence.REFUSED
         self._peers.exit(record, "link lost" if is_lost else "expired")
+        self._reporter.unreachable(record, now)
         if record.is_neighbour:
-            self._report_unreachable(record, now)
             self._update_neighbours(now)
-        elif record.is_on_ring and self._may_report(record, now):
-            self._reporter.tell_neighbours(record.uuid)
-
-    def _report_unreachable(self, record: PeerRecord, now: float) -> None:
-        if not record.was_reported_by_us and self._may_report(record, now):
-            record.was_reported_by_us = True
-            self._reporter.tell_everyone(record.uuid, Suspicion.UNREACHABLE)
-
-    def _may_report(self, record: PeerRecord, now: float) -> bool:
-        """Whether this node's own network works; a node that hears nobody is probably the one that failed."""
-        silence = SUSPECT_AFTER * self._schedule.interval(record) + self._schedule.delay
-        return record.evidence is Evidence.REFUSED or now - self._heard_any_at < silence
-
-    # -- pings and probes
-
-    def _ping(self, record: PeerRecord, now: float) -> None:
-        interval, due = self._schedule.interval(record), now + self._schedule.delay
-        if record.is_routine:
-            # Silence does not count while this process was paused, or expected nothing from the peer.
-            record.silent_since = max(record.silent_since, now - PING_AFTER * interval)
-            if not record.needs_ping:
-                due = max(due, record.silent_since + PING_AFTER * interval)
-        record.pings += 1
-        record.pinged_at, record.needs_ping = now, False
-        due = max(due, now + self._retry_delay(record) * interval)
-        self.plan(record, min(due, record.deadline))
-        self._peers.actions.append(Ask(record.uuid))
-
-    def _retry_delay(self, record: PeerRecord) -> float:
-        """Return the intervals until the next ping. A stalled process will answer the pings that it has queued."""
-        is_stalled = record.is_evasive and (record.is_open or self._relies_on_neighbours(record))
-        if is_stalled or record.pings >= _MAX_FAST_PINGS:
-            return 1.0
-        if record.report is not None:
-            return _REPORTED_RETRY
-        return _FIRST_RETRY if record.pings == 1 and record.is_on_ring else RETRY
-
-    def _probe(self, record: PeerRecord) -> None:
-        """Probe a peer's port; if it is suspect, also ask other members about it."""
-        record.probe_at = inf
-        if not record.endpoint.startswith(_TIPC):
-            timeout = max(_PROBE_TIMEOUT * self._schedule.interval(record), self._schedule.delay)
-            self._peers.actions.append(Probe(record.uuid, record.endpoint, timeout))
-        elif record.link is LinkState.UP and record.is_evasive:
-            # In a TIPC cluster, the kernel reports when a peer is gone.
-            record.deadline = max(record.deadline, record.suspected_at + 2 * self._timings.expired)
-        if record.is_evasive:
-            self._ping_indirectly(record)
-
-    def _ping_indirectly(self, record: PeerRecord) -> None:
-        """Ask a few members whether they hear a peer, preferably its neighbours, which monitor it."""
-        around = self.ring.around(record.uuid) if record.is_on_ring else []
-        others = [one for one in around if not one.is_evasive][: _INDIRECT_PINGS + 1]
-        if len(others) < _INDIRECT_PINGS:
-            records = self._peers.records.values()
-            others = [one for one in records if one.state is PeerState.ALIVE and one.speaks_covey]
-        for _ in range(min(_INDIRECT_PINGS, len(others))):
-            self._indirect_turn += 1
-            self._peers.actions.append(
-                AskWitness(others[self._indirect_turn % len(others)].uuid, record.uuid)
-            )
 
     # -- time
 
@@ -539,35 +452,15 @@ class FailureDetector:
         return is_silent and self._schedule.was_pinged(record, _SUSPECT_PINGS)
 
     def _retry(self, record: PeerRecord, now: float) -> None:
-        if now >= record.probe_at and not self._relies_on_neighbours(record):
-            self._probe(record)
-        elif record.pings == _EARLY_PROBE_PINGS and self._needs_early_probe(record):
-            timeout = _EARLY_TIMEOUT * self._schedule.interval(record)
-            self._peers.actions.append(Probe(record.uuid, record.endpoint, timeout))
-        if now >= record.report_stall_at:
-            record.report_stall_at = inf
-            self._reporter.tell_everyone(record.uuid, Suspicion.STALLED)
-        self._ping(record, now)
-        self._plan_by(record, record.report_stall_at)
-
-    def _needs_early_probe(self, record: PeerRecord) -> bool:
-        """Whether other nodes depend on our report. The death of a connected peer breaks its connection anyway."""
-        is_undecided = not record.is_evasive and record.report is None and not record.is_connected
-        return record.is_neighbour and is_undecided and len(self.ring.members) > len(self.ring.neighbours)
+        self._pinger.probe_if_due(record, now)
+        self._reporter.report_stall_if_due(record, now)
+        self.plan(record, min(self._pinger.ping(record, now), record.report_stall_at))
 
     def _advance_goodbye(self, record: PeerRecord, now: float) -> None:
-        """Ping a peer that said goodbye, and remove it if it does not reply."""
-        interval = self._schedule.interval(record)
-        timeout = _GOODBYE_TIMEOUT * interval
-        if now >= record.leaving_since + timeout and not record.is_open:
+        if self._goodbyes.advance(record, now):
             self._peers.exit(record, "goodbye")
-            return
-        if now >= record.leaving_since + _GOODBYE_EXPIRY * interval:
-            record.leaving_since = inf
-        elif now >= record.probe_at:
-            record.probe_at = inf
-            self._peers.actions.append(Probe(record.uuid, record.endpoint, timeout))
-        self._ping(record, now)
+        else:
+            self.plan(record, self._pinger.ping(record, now))
 
     def _advance_fixed(self, record: PeerRecord, now: float) -> None:
         ping_at, evasive_at, expires_at = fixed_times(record, self._timings)

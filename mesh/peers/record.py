@@ -20,11 +20,12 @@ from types import MappingProxyType
 from typing import TYPE_CHECKING
 from uuid import UUID
 
+from covey.discovery.announce.wire import Suspicion
+
 from ..headers import HEADER_MESH, MAX_GROUPS
 from .actions import Evidence
 
 if TYPE_CHECKING:
-    from covey.discovery.announce.wire import Suspicion
     from covey.discovery.sighting import Sighting
 
     from ..events import Event
@@ -166,6 +167,11 @@ class PeerRecord:
         """Whether it is off-link, so that neither node receives the other's broadcasts."""
         return self.interval is not None and self.via != "beacon"
 
+    @property
+    def is_on_tipc(self) -> bool:
+        """Whether it is reached over TIPC, and so has no TCP port to probe."""
+        return self.endpoint.startswith("tipc://")
+
     # -- suspicion
 
     @property
@@ -187,6 +193,11 @@ class PeerRecord:
     def is_open(self) -> bool:
         """Whether its port was open at the last probe."""
         return self.evidence is Evidence.ACCEPTS or self.evidence is Evidence.GREETS
+
+    @property
+    def is_left_to_neighbours(self) -> bool:
+        """Whether it is reported as stalled, and only its neighbours need to hold connections to its port."""
+        return self.report is Suspicion.STALLED and not self.is_neighbour and not self.is_connected
 
     def clear_suspicion(self) -> None:
         """Forget all pings, probes and reports, because it was heard."""

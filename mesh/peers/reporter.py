@@ -13,35 +13,61 @@ from uuid import UUID
 
 from covey.discovery.announce.wire import Suspicion
 
-from .actions import Action, SendReport
+from .actions import Action, Evidence, SendReport
+from .ping_schedule import RETRY, SUSPECT_AFTER, PingSchedule
 from .record import PeerRecord
 from .ring import Ring
 
+# fmt: off
+#                          unit         meaning
+_REPEAT_AFTER = 3.0      # intervals    after a neighbour's exit at which it is reported again
+_LARGE_RING = 25         # members      above which short stalls are not reported, as all would ping the peer
+_STALL_GRACE = 2.0       # intervals    for which a suspect must then stay stalled
+# fmt: on
+
 
 class Reporter:
-    """Queues one node's reports in `actions`. All times are monotonic seconds."""
+    """Queues one node's reports in `actions`. All times are monotonic seconds.
 
-    def __init__(self, ring: Ring, records: Mapping[UUID, PeerRecord], actions: deque[Action]) -> None:
+    Attributes:
+        heard_any_at: when any peer was last heard.
+    """
+
+    def __init__(
+        self, ring: Ring, schedule: PingSchedule, records: Mapping[UUID, PeerRecord], actions: deque[Action]
+    ) -> None:
+        self.heard_any_at = -inf
         self._ring = ring
+        self._schedule = schedule
         self._records = records
         self._actions = actions
         self._repeats: deque[tuple[float, UUID]] = deque()
 
-    def tell_everyone(self, uuid: UUID, suspicion: Suspicion) -> None:
-        """Report a peer by one broadcast on the link, and by unicast beyond it."""
-        others = [one for one in self._ring.members if not one.is_evasive]
-        off_link = [one.uuid for one in others if one.is_beyond]
-        if others:
-            self._actions.append(SendReport(uuid, suspicion, off_link, broadcast=len(off_link) < len(others)))
+    def unreachable(self, record: PeerRecord, now: float) -> None:
+        """Report a neighbour to everyone, once; report any other ring member to our neighbours."""
+        if not record.is_on_ring or record.was_reported_by_us or not self._is_credible(record, now):
+            return
+        record.was_reported_by_us = True
+        if record.is_neighbour:
+            self._tell_everyone(record.uuid, Suspicion.UNREACHABLE)
+        elif recipients := [one.uuid for one in self._ring.neighbours if one.is_ready and not one.is_evasive]:
+            self._actions.append(SendReport(record.uuid, Suspicion.UNREACHABLE, recipients))
 
-    def tell_neighbours(self, uuid: UUID) -> None:
-        """Pass a verified failure on."""
-        if recipients := [one.uuid for one in self._ring.neighbours if one.is_ready and not one.is_evasive]:
-            self._actions.append(SendReport(uuid, Suspicion.UNREACHABLE, recipients))
+    def stalled(self, record: PeerRecord, now: float) -> None:
+        """Plan to report a neighbour whose port accepts connections, unless it greets or answers first."""
+        grace = _STALL_GRACE if len(self._ring.members) > _LARGE_RING else RETRY
+        record.report_stall_at = now + grace * self._schedule.interval(record)
 
-    def repeat_at(self, uuid: UUID, due: float) -> None:
-        """Report a departed peer to everyone later, unless it has returned by then."""
-        self._repeats.append((due, uuid))
+    def report_stall_if_due(self, record: PeerRecord, now: float) -> None:
+        """Send the report that `stalled` has planned."""
+        if now >= record.report_stall_at:
+            record.report_stall_at = inf
+            self._tell_everyone(record.uuid, Suspicion.STALLED)
+
+    def departed(self, record: PeerRecord, now: float) -> None:
+        """Plan to report a former neighbour to everyone, unless it has returned by then."""
+        if self._is_credible(record, now):
+            self._repeats.append((now + _REPEAT_AFTER * self._schedule.interval(record), record.uuid))
 
     def next_timeout(self) -> float:
         """Return when to call `handle_timeout`; infinite for never."""
@@ -52,4 +78,16 @@ class Reporter:
         while self.next_timeout() <= now:
             _, uuid = self._repeats.popleft()
             if uuid not in self._records:
-                self.tell_everyone(uuid, Suspicion.UNREACHABLE)
+                self._tell_everyone(uuid, Suspicion.UNREACHABLE)
+
+    def _is_credible(self, record: PeerRecord, now: float) -> bool:
+        """Whether this node's own network works; a node that hears nobody is probably the one that failed."""
+        silence = SUSPECT_AFTER * self._schedule.interval(record) + self._schedule.delay
+        return record.evidence is Evidence.REFUSED or now - self.heard_any_at < silence
+
+    def _tell_everyone(self, uuid: UUID, suspicion: Suspicion) -> None:
+        """Report a peer by one broadcast on the link, and by unicast beyond it."""
+        others = [one for one in self._ring.members if not one.is_evasive]
+        off_link = [one.uuid for one in others if one.is_beyond]
+        if others:
+            self._actions.append(SendReport(uuid, suspicion, off_link, broadcast=len(off_link) < len(others)))

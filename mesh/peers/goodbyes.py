@@ -1,0 +1,53 @@
+"""Verifies unauthenticated goodbyes. If one is forged, the peer still answers pings, or its port is open."""
+
+from __future__ import annotations
+
+from collections import deque
+from math import inf
+
+from .actions import Action, Evidence, Probe
+from .ping_schedule import PingSchedule
+from .record import PeerRecord
+
+# fmt: off
+#                          unit         meaning
+_TIMEOUT = 0.3           # intervals    in which the peer can refute the goodbye
+_EXPIRY = 1.0            # intervals    after which the goodbye is ignored if the peer's port is still open
+_CLOSING = 0.1           # intervals    until a port that still greeted is probed again; it may be closing
+# fmt: on
+
+
+class GoodbyeChecks:
+    """Queues the probes of peers that said goodbye in `actions`; the caller keeps pinging them."""
+
+    def __init__(self, schedule: PingSchedule, actions: deque[Action]) -> None:
+        self._schedule = schedule
+        self._actions = actions
+
+    def start(self, record: PeerRecord, now: float) -> None:
+        """Start verifying a goodbye."""
+        record.leaving_since, record.evidence = now, None
+        self._probe(record)
+
+    def probed(self, record: PeerRecord, found: Evidence, now: float) -> bool:
+        """Handle the result of a probe; return whether it confirms the goodbye."""
+        record.evidence = found
+        record.probe_at = (
+            now + _CLOSING * self._schedule.interval(record) if found is Evidence.GREETS else inf
+        )
+        return found is Evidence.REFUSED
+
+    def advance(self, record: PeerRecord, now: float) -> bool:
+        """Take the next step; return whether the peer's silence confirms the goodbye."""
+        interval = self._schedule.interval(record)
+        if now >= record.leaving_since + _TIMEOUT * interval and not record.is_open:
+            return True
+        if now >= record.leaving_since + _EXPIRY * interval:
+            record.leaving_since = inf
+        elif now >= record.probe_at:
+            self._probe(record)
+        return False
+
+    def _probe(self, record: PeerRecord) -> None:
+        record.probe_at = inf
+        self._actions.append(Probe(record.uuid, record.endpoint, _TIMEOUT * self._schedule.interval(record)))

@@ -1,0 +1,94 @@
+"""Requests the pings and probes of a silent peer, and paces them."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Mapping
+from math import inf
+from uuid import UUID
+
+from .actions import Action, Ask, AskWitness, Probe
+from .ping_schedule import PING_AFTER, RETRY, PingSchedule
+from .record import PeerRecord, PeerState
+from .ring import Ring
+
+# fmt: off
+#                          unit         meaning
+PROBE_TIMEOUT = 0.6      # intervals    until a probe fails and is retried
+REPORTED_RETRY = 0.075   # intervals    between pings to a reported peer, which all nodes send at once
+_FIRST_RETRY = 0.15      # intervals    after a routine ping, so that a slow round trip seldom costs a second one
+_MAX_FAST_PINGS = 100    # pings        after which a peer is pinged only once per interval
+_EARLY_PROBE_PINGS = 5   # pings        after which a neighbour's port is checked, to leave time for the report
+_EARLY_TIMEOUT = 0.2     # intervals    until that check ends; it only looks for a refusal
+_INDIRECT_PROBES = 3     # members      that are asked whether they heard the peer
+# fmt: on
+
+
+class Pinger:
+    """Queues pings and probes in `actions`. All times are monotonic seconds."""
+
+    def __init__(
+        self, ring: Ring, schedule: PingSchedule, records: Mapping[UUID, PeerRecord], actions: deque[Action]
+    ) -> None:
+        self._ring = ring
+        self._schedule = schedule
+        self._records = records
+        self._actions = actions
+        self._turn = 0
+
+    def ping(self, record: PeerRecord, now: float) -> float:
+        """Ping a peer, and return when to check it again."""
+        interval, due = self._schedule.interval(record), now + self._schedule.delay
+        if record.is_routine:
+            # Silence does not count while this process was paused, or expected nothing from the peer.
+            record.silent_since = max(record.silent_since, now - PING_AFTER * interval)
+            if not record.needs_ping:
+                due = max(due, record.silent_since + PING_AFTER * interval)
+        record.pings += 1
+        record.pinged_at, record.needs_ping = now, False
+        self._actions.append(Ask(record.uuid))
+        return min(max(due, now + _retry_delay(record) * interval), record.deadline)
+
+    def probe(self, record: PeerRecord) -> None:
+        """Probe a peer's port; if it is suspect, also probe it indirectly."""
+        record.probe_at = inf
+        if not record.is_on_tipc:
+            timeout = max(PROBE_TIMEOUT * self._schedule.interval(record), self._schedule.delay)
+            self._actions.append(Probe(record.uuid, record.endpoint, timeout))
+        if record.is_evasive:
+            self.probe_indirectly(record)
+
+    def probe_if_due(self, record: PeerRecord, now: float) -> None:
+        """Start a planned probe, or the early check of a neighbour's port."""
+        if now >= record.probe_at and not record.is_left_to_neighbours:
+            self.probe(record)
+        elif record.pings == _EARLY_PROBE_PINGS and self._needs_early_probe(record):
+            timeout = _EARLY_TIMEOUT * self._schedule.interval(record)
+            self._actions.append(Probe(record.uuid, record.endpoint, timeout))
+
+    def _needs_early_probe(self, record: PeerRecord) -> bool:
+        """Whether other nodes depend on our report. The death of a connected peer breaks its connection anyway."""
+        is_undecided = not record.is_evasive and record.report is None and not record.is_connected
+        return record.is_neighbour and is_undecided and len(self._ring.members) > len(self._ring.neighbours)
+
+    def probe_indirectly(self, record: PeerRecord) -> None:
+        """Ask a few members whether they hear a peer, preferably its neighbours, which monitor it."""
+        around = self._ring.around(record.uuid) if record.is_on_ring else []
+        others = [one for one in around if not one.is_evasive][: _INDIRECT_PROBES + 1]
+        if len(others) < _INDIRECT_PROBES:
+            others = [
+                one for one in self._records.values() if one.state is PeerState.ALIVE and one.speaks_covey
+            ]
+        for _ in range(min(_INDIRECT_PROBES, len(others))):
+            self._turn += 1
+            self._actions.append(AskWitness(others[self._turn % len(others)].uuid, record.uuid))
+
+
+def _retry_delay(record: PeerRecord) -> float:
+    """Return the intervals until the next ping. A stalled process will answer the pings that it has queued."""
+    is_stalled = record.is_evasive and (record.is_open or record.is_left_to_neighbours)
+    if is_stalled or record.pings >= _MAX_FAST_PINGS:
+        return 1.0
+    if record.report is not None:
+        return REPORTED_RETRY
+    return _FIRST_RETRY if record.pings == 1 and record.is_on_ring else RETRY
