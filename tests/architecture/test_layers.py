@@ -18,6 +18,10 @@ CORES = (
     "covey.discovery.directory",
     "covey.discovery.sighting",
     "covey.mesh.zre",
+    *(
+        f"covey.mesh.topics.multicast.{name}"
+        for name in ("grouping", "member", "merger", "receiver", "sealing", "send_queue", "sender")
+    ),
 )
 """Packages and modules that use no I/O, clock or randomness."""
 

@@ -10,9 +10,9 @@ from contextlib import AsyncExitStack, suppress
 import pytest
 
 import covey
-from covey.system.interfaces import interface_addresses
 from tests.contract.apis import APIS
 from tests.mesh.paths import PATHS, firewall, path
+from tests.mesh.topics.multicast.loopback import multicast_on_loopback
 from tests.waiting import until
 
 __all__ = ["firewall", "path"]
@@ -69,13 +69,9 @@ def _knows(node, other):
 
 @pytest.fixture(params=[*PATHS, "multicast"])
 def topic_path(request, monkeypatch):
-    """The path for topics. On the path "multicast", even one message for one subscriber on loopback starts a feed."""
+    """The path for topics. Calls have no multicast."""
     if request.param == "multicast":
-        link = next(one for one in interface_addresses() if one.address == "127.0.0.1")
-        monkeypatch.setattr("covey.mesh.topics.multicast.network.shared_link", lambda *_: link)
-        monkeypatch.setattr("covey.mesh.topics.publishing.publisher._MIN_FEED_MEMBERS", 1)
-        for name, value in (("_BUSY_LOAD", 0), ("_HEAVY_WRITE", 0), ("_MIN_REMAINING", 1)):
-            monkeypatch.setattr(f"covey.mesh.topics.publishing.feeds.{name}", value)
+        multicast_on_loopback(monkeypatch)
     return request.param
 
 

@@ -84,6 +84,7 @@ def settings_of(node):
         "name": None if config.name.endswith(str(os.getpid())) else config.name,
         "interfaces": config.interfaces,
         "relay": config.relay,
+        "multicast": config.multicast,
         **{key: getattr(config.discover, key) for key in ("media", "seeds", "gossip_bind", "gossip_connect")},
         "etcd": (store := config.discover.etcd) and (store.endpoints, store.user, store.password),
     }
@@ -96,6 +97,7 @@ DEFAULTS = {
     "name": None,
     "interfaces": (),
     "relay": True,
+    "multicast": None,
     "media": ("beacon", "mdns", "tipc"),
     "seeds": (),
     "gossip_bind": "",
@@ -338,3 +340,14 @@ def test_a_test_network_survives_a_cleared_environment(read):
         os.environ.update(variables)
         found = settings_of(read())
     assert (found["interfaces"], found["seeds"]) == (("127.0.0.1",), ())
+
+
+@pytest.mark.parametrize("make", [covey.Node, covey.Node.from_environment])
+def test_the_multicast_variable_applies_to_every_node_unless_the_argument_is_given(make, monkeypatch) -> None:
+    monkeypatch.setenv("COVEY_MULTICAST", "0")
+    assert (make()._config.multicast, make(multicast=True)._config.multicast) == (False, True)
+    with pytest.raises(OptionError, match="must be True, False or None"):
+        make(multicast="no")
+    monkeypatch.setenv("COVEY_MULTICAST", "sometimes")
+    with pytest.raises(OptionError, match="COVEY_MULTICAST must be yes or no"):
+        make()

@@ -8,7 +8,6 @@ from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
 
 from covey.messaging.pipe import Pipe
 from covey.system.interface import Flag, Interface
-from covey.system.interfaces import is_wireless
 from covey.transports.authentication import without_port
 from covey.transports.multicast.endpoint import MulticastEndpoint, group_endpoint
 from covey.transports.multicast.group import GroupReceiver, GroupSender
@@ -54,27 +53,10 @@ def shared_link(pipe: Pipe, interfaces: Sequence[Interface]) -> Interface | None
     return None
 
 
-def wifi_objection(
-    link: Interface, interfaces: Sequence[Interface], members: Iterable[tuple[str, str]]
-) -> str:
-    """Return why multicast on a link could saturate Wi-Fi; empty if nothing suggests that.
-
-    Args:
-        link: the interface that a feed would use.
-        interfaces: all addresses of this machine.
-        members: the name and the address of each member of the mesh that uses Wi-Fi. A link-local address has the
-            zone in which this node reaches it.
-    """
-    if (is_wifi := is_wireless(link)) is not False:
-        return (
-            f"{link.name} is Wi-Fi" if is_wifi else f"the system does not tell whether {link.name} is Wi-Fi"
-        )
-    networks = [one for one in interfaces if one.index == link.index]
-    for name, address in members:
-        zone = address.partition("%")[2]
-        if zone in ("", link.name, str(link.index)) and any(_contains(one, address) for one in networks):
-            return f"{name!r} at {address} may use Wi-Fi"
-    return ""
+def is_on_link(address: str, link: Interface, interfaces: Iterable[Interface]) -> bool:
+    """Return whether an address is in one of a link's subnets. A link-local one must have the link's zone."""
+    is_in_zone = address.partition("%")[2] in ("", link.name, str(link.index))
+    return is_in_zone and any(one.index == link.index and _contains(one, address) for one in interfaces)
 
 
 def _endpoint(link: Interface, feed: int) -> MulticastEndpoint:

@@ -1,7 +1,7 @@
 """The publisher's end of a feed. It does no I/O.
 
 After each call, the owner must write `output` to the members' connections, send what `next_datagrams` returns, and
-`dismiss` the members that have a `failure`. It calls `tick` every `TICK` seconds while `needs_ticks`.
+`dismiss` the members that have a `failure`. While `needs_ticks`, it calls `tick` after `ticks_to_sleep`.
 
 Frames are sealed only when they are sent. So a member that was dismissed cannot read what was still queued, and one
 that was admitted cannot read what was queued before.
@@ -41,9 +41,9 @@ if TYPE_CHECKING:
 
 _ASK_INTERVAL = 20
 """Ticks between two requests for reports. Each costs the publisher an acknowledgement per member."""
-_TAIL_TICKS, _BURST = 4, 16
+_TAIL_TICKS, _BURST_TAIL_TICKS, _BURST = 4, 2, 16
 """A heartbeat reveals that the last datagrams were lost. It follows after that many idle ticks, so that a steady
-stream needs none, or after one if at least `_BURST` datagrams were sent in a row."""
+stream needs none, or sooner if at least `_BURST` datagrams were sent within a tick."""
 _KEY_TICKS, _KEY_DATAGRAMS = 4800, 1 << 22
 """The longest use of one key: two minutes, or 6 GB."""
 _REST_BYTES = 64 << 10
@@ -95,7 +95,7 @@ class FeedSender:
         self._held: list[_Record] = []
         self._epoch = bytes(EPOCH_SIZE)
         self._next = self._asked = self._announced = self._sent_at_tick = self._burst_start = 1
-        """Datagram numbers: the next one, and what it was at the last request, heartbeat, tick and idle tick."""
+        """Datagram numbers: the next one, and what it was at the last request, heartbeat, tick and calm tick."""
         self._limit = self._ask_step = self._told_published = self._ask_until = 0
         self._ticks = self._idle_ticks = self._ask_at = self._key_ticks = self._key_end = 0
         self._wants_heartbeat = self._wants_probe = False
@@ -284,9 +284,15 @@ class FeedSender:
         asked = self._asked
         return [one for one in self.members if one.received < asked or one.holding or not one.is_reached]
 
-    def tick(self) -> list[Member]:
-        """Advance all timeouts, and return the members that have failed."""
-        self._ticks += 1
+    @property
+    def ticks_to_sleep(self) -> int:
+        """How long the next `tick` may wait. A steady stream without trouble needs few."""
+        is_busy = self.queue or self._next - self._burst_start >= _BURST or self.lagging()
+        return 1 if is_busy else _TAIL_TICKS
+
+    def tick(self, elapsed: int = 1) -> list[Member]:
+        """Advance all timeouts, and return the members that have failed. Theirs advance by one tick only."""
+        self._ticks += elapsed
         if self._ticks >= self._key_ticks:
             self._key_end = 0
         holding, lagging = self._holding_others(), self.lagging()
@@ -295,16 +301,20 @@ class FeedSender:
                 self._send_urgent(member, bytes((Kind.POLL,)))
             self._wants_probe |= member.needs_probe
             self._wants_heartbeat |= member.is_reached and member.is_overdue and self._ticks % 2 == 0
-        self._check_idle()
+        self._check_idle(elapsed)
         return [one for one in lagging if one.failure is not None]
 
-    def _check_idle(self) -> None:
+    def _check_idle(self, elapsed: int) -> None:
         """Send a heartbeat after the last datagrams, and eventually ask for reports of them."""
-        self._idle_ticks = self._idle_ticks + 1 if self._next == self._sent_at_tick else 0
+        self._idle_ticks = self._idle_ticks + elapsed if self._next == self._sent_at_tick else 0
         self._sent_at_tick = self._next
         if not self._idle_ticks:
+            if self._next - self._burst_start < _BURST:
+                self._burst_start = self._next
             return
-        is_burst, self._burst_start = self._next - self._burst_start >= _BURST, self._next
+        is_burst = self._idle_ticks >= _BURST_TAIL_TICKS and self._next - self._burst_start >= _BURST
+        if is_burst:
+            self._burst_start = self._next
         if self._idle_ticks >= _TAIL_TICKS and self._ticks >= self._ask_at and self._asked < self._next:
             self._asked, self._ask_at, self._wants_heartbeat = self._next, self._ticks + _ASK_INTERVAL, True
         elif self._announced < self._next and (is_burst or self._idle_ticks >= _TAIL_TICKS):

@@ -47,6 +47,7 @@ class Membership:
     def __init__(self, feed: Feed, subscriber: TopicSubscriber, pipe: Pipe, member_id: int) -> None:
         self.feed, self.subscriber, self.pipe = feed, subscriber, pipe
         self.member = Member(member_id)
+        self.is_connected = True
         self.published_before = 0
         """The messages that the feed had carried when the subscriber was admitted."""
 
@@ -154,12 +155,12 @@ class Feed:
         self._shedder.watch(membership.subscriber, membership.member)
         self._on_change(membership)
 
-    def dismiss(self, membership: Membership, *, is_connected: bool = True) -> None:
+    def dismiss(self, membership: Membership) -> None:
         """Return a subscriber to its connection, with all frames that it has not reported."""
         self.conflator.release_all()
         if membership.member not in self.sender.members:  # Its connection broke while frames were written.
             return
-        self.sender.dismiss(membership.member, is_connected=is_connected)
+        self.sender.dismiss(membership.member, is_connected=membership.is_connected)
         self.write_output()
         del self.memberships[membership.member]
         membership.subscriber.membership = None
@@ -267,18 +268,19 @@ class Feed:
                 shedder.is_link_full, self._blocked_at = True, self._loop.time()
         self.write_output()
         if self._timer is None and sender.needs_ticks:
-            self._timer = self._loop.call_later(TICK, self._tick)
+            ticks = 1 if shedder.has_backlogs else sender.ticks_to_sleep
+            self._timer = self._loop.call_later(ticks * TICK, self._tick, ticks)
         if self._is_waited_for and sender.queue.taken > taken:
             self._is_waited_for = False
             self._on_room(self)
 
-    def _tick(self) -> None:
+    def _tick(self, ticks: int) -> None:
         self._timer, now = None, self._loop.time()
         self._is_contended &= now < self._contended_at + _CONTENDED_FOR
         is_link_full = self._socket.is_blocked or now < self._blocked_at + _FULL_FOR
         for member in self.sender.lagging():
             member.is_congested = is_link_full or _is_congested(self.memberships[member].pipe)
-        for member in self.sender.tick():
+        for member in self.sender.tick(ticks):
             self.dismiss(self.memberships[member])
         self._shedder.check(self.sender.queue, now)
         self._acknowledge()

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Sequence
 from itertools import count
@@ -12,21 +11,19 @@ from typing import NamedTuple
 from covey.errors import ResourceError
 from covey.messaging.pipe import Pipe
 from covey.system.interface import Interface
-from covey.system.interfaces import interface_addresses
 from covey.transports.link import Message, message_size
 
 from ..host import TopicHost
-from ..multicast import network
 from ..multicast.grouping import group
 from ..multicast.member import Failure
 from ..properties import WAITED
+from .eligibility import Eligibility
 from .feed import Feed, Membership, can_be_offered
 from .shedding import Shedder
 from .subscriber import TopicSubscriber
 from .table import TopicTable
 from .topic import Topic
 
-_log = logging.getLogger("covey.mesh.topics.multicast")
 _REVIEW_INTERVAL = 0.5
 _COST_OF_WRITE, _BUSY_LOAD = 2000, 20_000
 """The bytes that each write counts as besides its own, and the bytes per review interval that make a topic busy."""
@@ -37,8 +34,6 @@ _HEAVY_WRITE = 128 << 10
 _MIN_REMAINING = 2
 """Members with which a feed continues."""
 _MAX_FEEDS, _MAX_AUDIENCES = 16, 64
-_FIRST_RETRY, _MAX_RETRY, _FORGIVEN_AFTER = 1.0, 60.0, 60.0
-"""Seconds until a subscriber for which multicast failed is tried again. They double unless it worked for a while."""
 _LEAVING_GRACE = 0.1
 """Seconds for which a leaving node waits for the last reports, before it sends the rest over the connections."""
 
@@ -80,15 +75,6 @@ class _Load(NamedTuple):
     until: float
 
 
-class _Candidate:
-    """What is known about multicast to one subscriber."""
-
-    def __init__(self) -> None:
-        self.link: Interface | None = None
-        self.retry_at = self.retry_delay = 0.0
-        self.logged = ""
-
-
 class Feeds:
     """The feeds of one publisher. Implements `writer.Multicast`.
 
@@ -115,7 +101,7 @@ class Feeds:
         self._loads: dict[_Audience, int] = {}
         """Bytes since the last review."""
         self._busy: dict[_Audience, _Load] = {}
-        self._candidates: defaultdict[TopicSubscriber, _Candidate] = defaultdict(_Candidate)
+        self._eligibility = Eligibility(host)
         self._member_ids = count(1)
         self._loop = asyncio.get_running_loop()
         self._timer: asyncio.TimerHandle | None = None
@@ -219,7 +205,7 @@ class Feeds:
         self._routes.clear()
         for one in (one for feed in self._feeds for one in feed.memberships.values()):
             if one.member.seems_unreached:
-                self._explain(one.subscriber, Failure.UNREACHED.value)
+                self._eligibility.explain(one.subscriber, Failure.UNREACHED.value)
         self._timer = self._loop.call_later(_REVIEW_INTERVAL, self._review) if busy else None
         if not self._is_leaving:
             self._regroup(is_urgent=False)
@@ -245,15 +231,14 @@ class Feeds:
             newcomers = [one for one in subscribers if can_be_offered(one)]
             if newcomers and (feed := existing or self._open(link, newcomers)) is not None:
                 for one in newcomers:
-                    admit = is_urgent and existing is None and not self._candidates[one].retry_delay
+                    admit = is_urgent and existing is None and not self._eligibility.has_failed(one)
                     feed.offer(one, next(self._member_ids), admit=admit)
 
     def _groups(self) -> list[tuple[Interface, set[TopicSubscriber]]]:
         loads = sorted(self._busy.values(), key=lambda one: -one.size * len(one.topic.pipes))[:_MAX_AUDIENCES]
         subscribers = self._table.subscribers
-        links = self._usable_links(
-            {subscribers[pipe] for one in loads for pipe in one.topic.pipes if pipe in subscribers}
-        )
+        wanting = {subscribers[pipe] for one in loads for pipe in one.topic.pipes if pipe in subscribers}
+        links = self._eligibility.links(wanting, self._loop.time())
         audiences: defaultdict[Interface, list[tuple[set[TopicSubscriber], int]]] = defaultdict(list)
         for topic, size, _ in loads:
             parts: defaultdict[tuple[Interface, bool], set[TopicSubscriber]] = defaultdict(set)
@@ -265,7 +250,7 @@ class Feeds:
         groups = [(link, one) for link, its in audiences.items() for one in group(its, self._is_worthwhile)]
         groups = sorted(groups, key=lambda one: -len(one[1]))[:_MAX_FEEDS]
         for one in set(links).difference(*(members for _, members in groups)):
-            self._explain(
+            self._eligibility.explain(
                 one, f"fewer than {self._min_members} subscribers on its link can share a feed with it"
             )
         return groups
@@ -273,38 +258,6 @@ class Feeds:
     def _is_worthwhile(self, subscribers: set[TopicSubscriber]) -> bool:
         members = sum(one.membership is not None for one in subscribers)
         return len(subscribers) >= self._min_members or members >= _MIN_REMAINING
-
-    def _usable_links(self, subscribers: set[TopicSubscriber]) -> dict[TopicSubscriber, Interface]:
-        """Return the subscribers that may get multicast now, each with its link."""
-        try:
-            interfaces = interface_addresses() if subscribers else []
-        except OSError:  # The process has no free descriptors.
-            return {one.subscriber: feed.link for feed in self._feeds for one in feed.memberships.values()}
-        links, objections, now = {}, dict[Interface, str](), self._loop.time()
-        for subscriber in subscribers:
-            candidate = self._candidates[subscriber]
-            if not subscriber.takes_multicast:
-                self._explain(subscriber, "it has multicast turned off, or is an older version")
-                continue
-            if now < candidate.retry_at or subscriber.pipe is None:
-                continue
-            if candidate.link not in interfaces:
-                candidate.link = network.shared_link(subscriber.pipe, interfaces)
-            if (link := candidate.link) is None:
-                self._explain(subscriber, "it is on this machine, or not on a link that has multicast")
-                continue
-            if link not in objections:
-                is_forced = self._host.multicast
-                objections[link] = (
-                    "" if is_forced else network.wifi_objection(link, interfaces, self._host.wifi_members())
-                )
-            if objections[link]:
-                self._explain(
-                    subscriber, f"{objections[link]}; multicast=True or COVEY_MULTICAST=yes overrides this"
-                )
-            else:
-                links[subscriber] = link
-        return links
 
     def _open(self, link: Interface, subscribers: list[TopicSubscriber]) -> Feed | None:
         try:
@@ -317,7 +270,9 @@ class Feeds:
             )
         except ResourceError as error:
             for one in subscribers:
-                self._retry_later(one, f"this node cannot send multicast: {error}")
+                self._eligibility.record_failure(
+                    one, f"this node cannot send multicast: {error}", self._loop.time()
+                )
             return None
         self._feeds.append(feed)
         return feed
@@ -331,43 +286,25 @@ class Feeds:
         self._routes.clear()
         subscriber = membership.subscriber
         if subscriber.membership is membership:
-            self._candidates[subscriber].logged = ""
-            _log.debug(
-                "subscriber %s enters a feed on %s", self._describe(subscriber), membership.feed.link.name
-            )
+            self._eligibility.record_admission(subscriber, membership.feed.link)
             return
-        if membership.member.failure is not None:
-            self._retry_later(subscriber, membership.member.failure.value)
-        if membership.member.failure is Failure.UNREACHED:
-            self._candidates[subscriber].retry_at = 0.0  # A standing offer delays no message.
-        if subscriber in self._candidates:
+        if (failure := membership.member.failure) is not None:
+            # An offer to an unreached subscriber delays no message, so it is renewed at once.
+            backs_off = failure is not Failure.UNREACHED
+            self._eligibility.record_failure(
+                subscriber, failure.value, self._loop.time(), backs_off=backs_off
+            )
+        if membership.is_connected:
             self._report_losses(membership)
         self._on_room()
 
-    def _retry_later(self, subscriber: TopicSubscriber, reason: str) -> None:
-        candidate, now = self._candidates[subscriber], self._loop.time()
-        is_first = not candidate.retry_delay or now > candidate.retry_at + _FORGIVEN_AFTER
-        candidate.retry_delay = _FIRST_RETRY if is_first else min(2 * candidate.retry_delay, _MAX_RETRY)
-        candidate.retry_at = now + candidate.retry_delay
-        self._explain(subscriber, reason)
-
-    def _explain(self, subscriber: TopicSubscriber, reason: str) -> None:
-        candidate = self._candidates[subscriber]
-        if candidate.logged != reason:
-            candidate.logged = reason
-            _log.info("subscriber %s gets its topics by TCP: %s", self._describe(subscriber), reason)
-
-    def _describe(self, subscriber: TopicSubscriber) -> str:
-        name = self._host.peer_name(subscriber.node)
-        return f"{name!r} at {subscriber.pipe.address if subscriber.pipe else '?'}"
-
     def remove(self, subscriber: TopicSubscriber) -> None:
         """Forget a subscriber whose connection is gone."""
-        self._candidates.pop(subscriber, None)
         self._routes.clear()
         if isinstance(membership := subscriber.membership, Membership):
-            membership.member.failure = None
-            membership.feed.dismiss(membership, is_connected=False)
+            membership.is_connected = False
+            membership.feed.dismiss(membership)
+        self._eligibility.forget(subscriber)
 
     # -- leaving
 

@@ -90,7 +90,7 @@ class Simulation:
         self.subscribers = [Subscriber(window) for _ in range(subscribers)]
         self.reordering = 0.0
         self.sent = []
-        self.now = self.wire_bytes = 0
+        self.now = self.wire_bytes = self._ticks = self._tick_at = 0
         self._numbers = count(1)
 
     def start(self):
@@ -150,6 +150,9 @@ class Simulation:
             self.wire_bytes += len(data)
             self.multicast(data)
         self._write_output()
+        if not self._ticks and self.sender.needs_ticks:
+            self._ticks = self.sender.ticks_to_sleep
+            self._tick_at = self.now + 5 * self._ticks
 
     def multicast(self, data):
         datagrams = split(data)
@@ -171,8 +174,9 @@ class Simulation:
             for one in self.subscribers:
                 for report in [] if one.is_stalled else one.run(self.now):
                     self._handle_report(one, Report.decode(report))
-            if self.now % 5 == 0 and self.sender.needs_ticks:
-                self.sender.tick()
+            if self._ticks and self.now >= self._tick_at:
+                self.sender.tick(self._ticks)
+                self._ticks = 0
             for one in self.subscribers:
                 if one.member is not None and one.member.failure is not None:
                     one.failures.append(one.member.failure)

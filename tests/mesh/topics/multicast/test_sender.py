@@ -71,7 +71,7 @@ def test_a_loss_at_the_end_is_repaired_without_further_messages():
     feed.subscribers[0].loss = 1
     feed.publish()
     feed.subscribers[0].loss = 0
-    assert feed.finish() < 0.2
+    assert feed.finish() < 0.25
     assert len(feed.admitted) == 4
 
 

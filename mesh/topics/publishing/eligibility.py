@@ -1,0 +1,125 @@
+"""Decides which subscribers may get topics by multicast at present, and logs why the others may not."""
+
+from __future__ import annotations
+
+import logging
+from collections import defaultdict
+from collections.abc import Iterable
+from contextlib import suppress
+from math import inf
+
+from covey.system.interface import Interface
+from covey.system.interfaces import interface_addresses, is_wireless
+
+from ..host import TopicHost
+from ..multicast import network
+from .subscriber import TopicSubscriber
+
+_log = logging.getLogger("covey.mesh.topics.multicast")
+_FIRST_RETRY, _MAX_RETRY, _FORGIVEN_AFTER = 1.0, 60.0, 60.0
+"""Seconds until a subscriber for which multicast failed is tried again. They double unless it worked for a while."""
+_INTERFACES_MAX_AGE = 3.0
+"""Seconds for which the list of this machine's interfaces is reused."""
+
+
+class _Candidate:
+    """What is known about multicast to one subscriber."""
+
+    def __init__(self) -> None:
+        self.link: Interface | None = None
+        self.failed_at = self.retry_at = -inf
+        self.retry_delay = 0.0
+        self.logged = ""
+
+
+class Eligibility:
+    """Applies the node's multicast setting and the Wi-Fi policy, and backs off after failures."""
+
+    def __init__(self, host: TopicHost) -> None:
+        self._host = host
+        self._candidates: defaultdict[TopicSubscriber, _Candidate] = defaultdict(_Candidate)
+        self._interfaces: list[Interface] = []
+        self._is_wifi: dict[Interface, bool | None] = {}
+        self._listed_at = -inf
+
+    def links(self, subscribers: Iterable[TopicSubscriber], now: float) -> dict[TopicSubscriber, Interface]:
+        """Return those of some subscribers that may get multicast, each with its link."""
+        if now > self._listed_at + _INTERFACES_MAX_AGE:
+            with suppress(OSError):  # The process is out of file descriptors.
+                self._interfaces, self._is_wifi, self._listed_at = interface_addresses(), {}, now
+        links, objections = {}, dict[Interface, str]()
+        for subscriber in subscribers:
+            if (link := self._link_to(subscriber, now)) is None:
+                continue
+            if link not in objections:
+                objections[link] = "" if self._host.multicast else self._wifi_objection(link)
+            if objections[link]:
+                self.explain(
+                    subscriber, f"{objections[link]}; multicast=True or COVEY_MULTICAST=yes overrides this"
+                )
+            else:
+                links[subscriber] = link
+        return links
+
+    def _link_to(self, subscriber: TopicSubscriber, now: float) -> Interface | None:
+        candidate = self._candidates[subscriber]
+        if not subscriber.takes_multicast:
+            self.explain(subscriber, "it has multicast turned off, or is an older version")
+            return None
+        if now < candidate.retry_at or subscriber.pipe is None:
+            return None
+        if candidate.link not in self._interfaces:
+            candidate.link = network.shared_link(subscriber.pipe, self._interfaces)
+        if candidate.link is None:
+            self.explain(subscriber, "it is on this machine, or not on a link that has multicast")
+        return candidate.link
+
+    def _wifi_objection(self, link: Interface) -> str:
+        """Return why multicast on a link could saturate Wi-Fi; empty if nothing suggests that."""
+        if link not in self._is_wifi:
+            self._is_wifi[link] = is_wireless(link)
+        if self._is_wifi[link] is None:
+            return f"the system does not tell whether {link.name} is Wi-Fi"
+        if self._is_wifi[link]:
+            return f"{link.name} is Wi-Fi"
+        for name, address in self._host.wifi_members():
+            if network.is_on_link(address, link, self._interfaces):
+                return f"{name!r} at {address} may use Wi-Fi"
+        return ""
+
+    def has_failed(self, subscriber: TopicSubscriber) -> bool:
+        """Return whether multicast has ever failed for a subscriber's connection."""
+        return self._candidates[subscriber].retry_delay > 0
+
+    def record_failure(
+        self, subscriber: TopicSubscriber, reason: str, now: float, *, backs_off: bool = True
+    ) -> None:
+        """Log why multicast failed for a subscriber. With `backs_off`, it is not eligible for a while."""
+        candidate = self._candidates[subscriber]
+        is_first = now > candidate.failed_at + candidate.retry_delay + _FORGIVEN_AFTER
+        candidate.failed_at = now
+        candidate.retry_delay = (
+            _FIRST_RETRY if is_first or not backs_off else min(2 * candidate.retry_delay, _MAX_RETRY)
+        )
+        candidate.retry_at = now + candidate.retry_delay if backs_off else now
+        self.explain(subscriber, reason)
+
+    def record_admission(self, subscriber: TopicSubscriber, link: Interface) -> None:
+        """Log that a subscriber has entered a feed."""
+        self._candidates[subscriber].logged = ""
+        _log.debug("subscriber %s enters a feed on %s", self._describe(subscriber), link.name)
+
+    def explain(self, subscriber: TopicSubscriber, reason: str) -> None:
+        """Log why a subscriber gets no multicast, unless that is known."""
+        candidate = self._candidates[subscriber]
+        if candidate.logged != reason:
+            candidate.logged = reason
+            _log.info("subscriber %s gets its topics by TCP: %s", self._describe(subscriber), reason)
+
+    def _describe(self, subscriber: TopicSubscriber) -> str:
+        name = self._host.peer_name(subscriber.node)
+        return f"{name!r} at {subscriber.pipe.address if subscriber.pipe else '?'}"
+
+    def forget(self, subscriber: TopicSubscriber) -> None:
+        """Remove a subscriber whose connection is gone."""
+        self._candidates.pop(subscriber, None)
