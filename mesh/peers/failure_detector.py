@@ -383,6 +383,8 @@ class FailureDetector:
             self._declare_dead(record, now)
 
     def _declare_dead(self, record: PeerRecord, now: float) -> None:
+        if not record.is_evasive:
+            self._peers.suspect(record)  # Applications see `Evasive` before every failure.
         is_lost = record.link is LinkState.LOST or record.evidence is Evidence.REFUSED
         self._peers.exit(record, "link lost" if is_lost else "expired")
         self._reporter.unreachable(record, now)

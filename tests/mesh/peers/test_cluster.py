@@ -64,6 +64,7 @@ def test_a_failure_is_known_to_all_within_seconds(routed, vanish, limit):
         mesh.kill(victim, vanish=vanish)
         mesh.run(limit)
         assert mesh.is_whole()
+    assert {entry[1:3] for entry in mesh.exits} <= {entry[1:] for entry in mesh.suspicions}
     assert not mesh.false_exits()
 
 
