@@ -163,7 +163,7 @@ class HubConnections:
 
     Args:
         process: the process ID that this node's own hub announces.
-        hubs_changed: called when a hub has disconnected, and before tuples are sent to a new one.
+        hub_connected: called before tuples are sent to a new hub, which may reach this node at another address.
         flush: called when the core has something to send or to report.
         relays: makes this node reachable through these hubs; None to opt out of relaying.
         synced: called when a hub has sent all its tuples, or the first attempt at every name has failed.
@@ -173,7 +173,7 @@ class HubConnections:
         self,
         core: GossipCore,
         process: bytes,
-        hubs_changed: Callable[[], None],
+        hub_connected: Callable[[], None],
         flush: Callable[[], None],
         relays: RelayClient | None,
         timings: HubTimings,
@@ -185,7 +185,7 @@ class HubConnections:
         self._timings = timings
         self._core = core
         self._process = process
-        self._hubs_changed = hubs_changed
+        self._hub_connected = hub_connected
         self._flush = flush
         self._relays = relays
         self._contained = contained("gossip with a hub")
@@ -305,7 +305,6 @@ class HubConnections:
             self._links.pop(link.number, None)
             self._forget_relay(link)
             self._core.remote_removed(link.number)
-            self._hubs_changed()
             if not link.is_visit:
                 choice.connected.discard(link.address)
 
@@ -344,7 +343,6 @@ class HubConnections:
                 link.process = None
                 self._forget_relay(link)
                 self._core.remote_disconnected(link.number)
-                self._hubs_changed()
                 self._flush()
                 choice.connected.discard(link.address)
                 self._wake_waiters()
@@ -357,7 +355,7 @@ class HubConnections:
         if self._relays is not None and RELAY in metadata:
             # This comes first, so that the node can be called as soon as others learn of it.
             self._use_relay(link, self._relays, metadata[RELAY], tasks)
-        self._hubs_changed()
+        self._hub_connected()
         now = asyncio.get_running_loop().time()
         self._core.remote_connected(link.number, now, link.process, accepts_interest=UPSTREAM in metadata)
         self._flush()

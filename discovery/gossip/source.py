@@ -112,7 +112,7 @@ class GossipSource:
         self._hubs = HubConnections(
             self._core,
             self._process,
-            self._handle_hubs_changed,
+            self._handle_hub_connected,
             self._flush,
             relays,
             timings,
@@ -201,8 +201,12 @@ class GossipSource:
             self._core.publish(*self._codec.encode(self._announcement, host), self._now(), _TTL)
             self._announced = host
 
-    def _handle_hubs_changed(self) -> None:
+    def _handle_hub_connected(self) -> None:
         self._announce()
+        self._advertise_upstream()
+
+    def _advertise_upstream(self) -> None:
+        """Name our current hubs in the handshake with future clients."""
         if self._router is not None:
             self._router.metadata = self._router.metadata | {UPSTREAM: self._hubs.upstream}
 
@@ -346,6 +350,7 @@ class GossipSource:
 
     def _handle_timeout(self) -> None:
         with self._contained:
+            self._advertise_upstream()
             self._core.watch(self.reporter.watched_keys(self._now()))
             self._core.handle_timeout(self._now())
         if self._core.store.displaced and not self._is_full:
