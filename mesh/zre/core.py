@@ -37,7 +37,7 @@ from covey.unexpected import note
 from ..events import Event, Joined, Left, Shout, Whisper
 from ..headers import HEADER_KEY, HEADER_MESH
 from ..peer import Peer, Timings
-from ..peers.actions import Action, Ask, AskWitness, Evidence
+from ..peers.actions import Action, Ask, AskWitness, Evidence, Introduce
 from ..peers.connection_checks import ConnectionChecks
 from ..peers.record import LinkState, OwnGroups, PeerRecord, PeerState
 from ..peers.session import FIRST_SEQUENCE, PeerSession
@@ -428,6 +428,9 @@ class ZreCore:
         self._outbound.adopt_session(record, hello.session)
         if not is_first and not hello.heard:
             self._outbound.send_hello(record)
+        if not is_first:
+            # The peer has dropped its record of us, and skips our retransmitted offers as duplicates.
+            self.table.actions.append(Introduce(record.uuid))
         self._store_hello(record, hello, size)
         self.table.detector.heard(record, now)
         groups, record.groups = record.groups, before
@@ -476,7 +479,7 @@ class ZreCore:
         is_new = record.session.accept(sequence, may_repeat=record.session.heard > 0)
         record.message_at = now
         self.table.detector.heard(record, now)
-        if not is_new or not self._accepts(record, message):
+        if not (is_new or _is_missing_change(record, message)) or not self._accepts(record, message):
             return
         match message:
             case Ping(has_no_subscriptions=flag):
@@ -589,6 +592,11 @@ class ZreCore:
         for record in self.table.records.values():
             if record.is_connected and (record.speaks_covey or not record.is_ready or record.via != "beacon"):
                 self._outbound.send(record, Goodbye())
+
+
+def _is_missing_change(record: PeerRecord, message: Message) -> bool:
+    """Whether a duplicate is the next change of groups, which a record that began with a retransmitted HELLO lacks."""
+    return isinstance(message, Join | Leave) and message.status == (record.status + 1) % 256
 
 
 def _can_resume(record: PeerRecord, hello: Hello, now: float) -> bool:

@@ -130,3 +130,17 @@ async def test_probing_a_hub_does_not_affect_the_registration_there(pair, monkey
     seen_at = await until(lambda: first.seen_at)
     await connect(*connections[0], is_visit=True).task
     assert first.seen_at == seen_at
+
+
+@pytest.mark.parametrize("secret", [None])
+@pytest.mark.parametrize("path", ["relayed"])
+async def test_a_peer_that_gave_a_node_up_alone_learns_its_services_again(pair):
+    first, second = await pair()
+    async with first.serve("echo", lambda call: call.data):
+        await second.wait_for_service("echo", timeout=60)
+        # The first node only loses its connection, and retransmits a session that the second one knows.
+        second._running.links.core.abandon(first.uuid)
+        first._running.links.outgoing.connect_again(second.uuid)
+        second._running.links.process_actions()
+        assert "echo" not in second.services()
+        await second.wait_for_service("echo", timeout=20)

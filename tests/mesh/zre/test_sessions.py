@@ -139,6 +139,18 @@ def test_messages_from_before_a_peer_was_dropped_are_not_duplicated() -> None:
     assert whispers_to(b, "not responding") == [b"once"]
 
 
+def test_a_peer_that_dropped_us_gets_our_present_groups_although_our_hello_is_stale() -> None:
+    a, b, net = met()
+    a.core.join("left")
+    a.core.join("g")
+    a.core.leave("left")
+    net.settle()
+    b.core.abandon(a.uuid)
+    a.core.link_lost(b.uuid, net.now)
+    net.settle()
+    assert (b.members("g"), b.members("left")) == ([a.uuid], [])
+
+
 def test_late_messages_from_an_old_connection_do_not_affect_a_new_session() -> None:
     a, b, net = met()
     a.core.whisper(b.uuid, [b"delayed"])
