@@ -68,5 +68,5 @@ def test_the_tags_of_an_agent_apply_to_the_other_providers_on_its_machine():
     peers = [agent, beside, other_agent, lonely_agent, elsewhere]
     assert addressees(peers, [beside, other_agent, elsewhere], ["gpu"]) == [beside, lonely_agent]
     assert addressees(peers, [agent, beside], ["gpu"]) == [agent, beside, lonely_agent]
-    stranger = replace(beside, public_key=b"another member")
-    assert addressees([agent, stranger], [stranger], ["gpu"], has_certificates=True) == [agent]
+    other_member = replace(beside, public_key=b"another member")
+    assert addressees([agent, other_member], [other_member], ["gpu"], has_certificates=True) == [agent]
