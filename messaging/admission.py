@@ -48,8 +48,9 @@ class _Source(msgspec.Struct):
     at: float
     """When `tokens` was last updated, in monotonic seconds."""
     since: float = 0.0
+    """Start of the window in which `recent_failures` are counted."""
     recent_failures: int = 0
-    """Failures since then, and since the last success."""
+    """Failures in the current window; a successful handshake resets the count."""
     unreported: int = 0
     """Refused connections that have not been reported yet."""
     report_at: float = 0.0
@@ -89,9 +90,9 @@ class Admission:
         known = self._sources.get(source)
         if known is None:
             return True
-        is_good = known.recent_failures < _RECENT_FAILURE_LIMIT or now - known.since >= _RECENT_WINDOW
+        is_exempt = known.recent_failures < _RECENT_FAILURE_LIMIT or now - known.since >= _RECENT_WINDOW
         if self._refilled(known, now).tokens >= 1.0 and (
-            is_good or self._global_failures(now) <= GLOBAL_BURST
+            is_exempt or self._global_failures(now) <= GLOBAL_BURST
         ):
             return True
         self.refused += 1
@@ -118,7 +119,7 @@ class Admission:
             known.recent_failures = 0
 
     def due_report(self, source: str, now: float) -> Refusals | None:
-        """Return a report about a source after a refusal, None if the last report is too recent."""
+        """Return a report about a source after a refusal, or None if the last report is too recent."""
         known = self._sources.get(source)
         if known is None or not known.unreported or now < max(known.report_at, self._report_at):
             return None
@@ -200,8 +201,8 @@ class Handshakes:
     """The unfinished handshakes of one socket, and the limits on them.
 
     Args:
-        monitor: receives an event about refusals, at most once per ten seconds per source, as does the log.
-        guarded: whether failures count. They do not without authentication, as there is nothing to guess.
+        monitor: receives refusal events, which are also logged; at most one per source every ten seconds.
+        guarded: whether failures are rate-limited. Without authentication there is nothing to brute-force.
     """
 
     __slots__ = ("_admission", "_guarded", "_half_open", "_monitor")

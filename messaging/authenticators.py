@@ -41,8 +41,8 @@ class Passwords:
         name = user.decode("utf-8", "replace")
         known = self._table.get(name)
         # Compare in constant time, and for unknown users as well, so that response timing reveals nothing.
-        is_right = hmac.compare_digest(given, (known or "").encode())
-        if known is None or not is_right:
+        is_correct = hmac.compare_digest(given, (known or "").encode())
+        if known is None or not is_correct:
             return _refused("wrong user or password")
         return AuthenticationReply(200, "OK", user_id=name)
 
@@ -92,7 +92,7 @@ class CertificateDirectory:
             with os.scandir(self._path) as entries:
                 files = [(entry, entry.stat()) for entry in entries if entry.is_file()]
         except OSError as error:
-            _log.warning("cannot read the directory of certificates: %s", error)
+            _log.warning("cannot read the certificate directory: %s", error)
             return []
         return files[:_MAX_CERTIFICATES]
 

@@ -47,7 +47,7 @@ class Connections:
 
     Args:
         socket: supplies the options, and is notified when pipes are added and removed.
-        host: receives the pipes' callbacks. It is the same socket, so that messages do not pass through this class.
+        host: receives the pipes' callbacks. This is the same socket, so that messages bypass this class.
         security: the default for connections that do not have their own.
 
     Attributes:
@@ -175,7 +175,7 @@ class Connections:
         link.start()
 
     def link_settings(self, pipe: Pipe | None = None) -> LinkSettings:
-        """Return the settings for a new link, with the security of `pipe` if that has its own."""
+        """Return the settings for a new link, using the pipe's own security if it has any."""
         socket = self.socket
         if self.security is None:
             self.security = Null()
@@ -269,7 +269,7 @@ class Connections:
             self.monitor.emit(socket_events.HandshakeFailure(pipe.endpoint, pipe.address, str(cause), cause))
         else:
             self.monitor.emit(socket_events.Disconnected(pipe.endpoint, pipe.address, reason, error))
-        self.count_dropped(pipe, lost, f"being sent when the connection broke: {reason}")
+        self.count_dropped(pipe, lost, f"in flight when the connection broke: {reason}")
         if pipe.leaving:
             dialer = self.leaving.get(pipe)
             if dialer is None or not pipe.unsent:
@@ -376,9 +376,7 @@ class Connections:
             self.socket.pipe_detached(pipe)
 
     async def close_all_gracefully(self, linger: int) -> None:
-        """Detach every pipe and wait until their messages are sent, for at most `linger` milliseconds if it is
-        positive.
-        """
+        """Detach every pipe and wait until all messages are sent, or until a positive `linger` (ms) expires."""
         for pipe in dict.fromkeys([*self.handshakes.waiting, *self.pipes]):  # some are in both
             self.close_gracefully(pipe, _CLOSED, linger)
         with suppress(TimeoutError, SocketClosed):  # another call has closed it in the meantime

@@ -52,8 +52,8 @@ class Router(Probing, SendsHello, AddressedSender, Receiver[list[bytes]]):
 
         async with covey.Router() as echo:
             await echo.bind("tcp://127.0.0.1:5555")
-            async for peer, *question in echo:
-                await echo.send_multipart([peer, *question])
+            async for peer, *request in echo:
+                await echo.send_multipart([peer, *request])
 
     A simple broker has two ROUTERs. Clients (`Req`) send requests to one. Workers (`Dealer`) send b"ready" to the
     other, receive requests that begin with the client's routing id, and send replies that begin with it, too::
@@ -64,25 +64,25 @@ class Router(Probing, SendsHello, AddressedSender, Receiver[list[bytes]]):
                 await workers.bind(workers_at)
                 free = asyncio.Queue()
 
-                async def hand_out():
-                    async for client, *question in clients:
+                async def dispatch():
+                    async for client, *request in clients:
                         while True:
                             worker = await free.get()
                             try:
-                                await workers.send_multipart([worker, client, *question])
+                                await workers.send_multipart([worker, client, *request])
                                 break
                             except covey.NoRoute:
-                                pass                              # it has left: try the next
+                                pass                              # it is gone; try the next one
 
-                async def bring_back():
+                async def collect():
                     async for worker, *frames in workers:
                         if frames != [b"ready"]:
-                            await clients.send_multipart(frames)  # client, envelope, answer
+                            await clients.send_multipart(frames)  # client, envelope, reply
                         free.put_nowait(worker)
 
                 async with asyncio.TaskGroup() as tasks:
-                    tasks.create_task(hand_out())
-                    tasks.create_task(bring_back())
+                    tasks.create_task(dispatch())
+                    tasks.create_task(collect())
 
     `examples/broker.py` is this broker, with a worker and a client to try it; `docs/sockets/router.md` explains it.
 
@@ -134,7 +134,7 @@ class Router(Probing, SendsHello, AddressedSender, Receiver[list[bytes]]):
             self.inject(pipe, [pipe.identity, b""])
 
     def pipe_dialling(self, pipe: Pipe) -> None:
-        """Give the peer the routing id that `connect_routing_id` sets.
+        """Assign `connect_routing_id`, if it is set, to the new peer.
 
         Raises:
             UsageError: another peer has it.
@@ -213,7 +213,7 @@ class Router(Probing, SendsHello, AddressedSender, Receiver[list[bytes]]):
         return cast("Sequence[list[bytes]]", await super().recv_many(limit))
 
     def peer_address(self, identity: bytes) -> str:
-        """Return the address of the peer with a routing id, for tcp `host:port`; empty if there is none."""
+        """Return the address of the peer with a routing id, such as `host:port`; empty if the id is unknown."""
         pipe = self._routes.get(identity)
         return "" if pipe is None else pipe.address
 
@@ -247,11 +247,11 @@ class Router(Probing, SendsHello, AddressedSender, Receiver[list[bytes]]):
 
     async def send(self, data: Payload) -> None:
         """Raise an error: a ROUTER needs an address; use `send_multipart([routing_id, data])`."""
-        raise UsageError("a ROUTER sends to an address: send_multipart([routing_id, data])")
+        raise UsageError("a ROUTER needs a routing id; use send_multipart([routing_id, data])")
 
     def send_nowait(self, data: Payload) -> None:
         """Raise an error: a ROUTER needs an address; use `send_multipart_nowait([routing_id, data])`."""
-        raise UsageError("a ROUTER sends to an address: send_multipart_nowait([routing_id, data])")
+        raise UsageError("a ROUTER needs a routing id; use send_multipart_nowait([routing_id, data])")
 
     async def send_many(self, messages: Iterable[Sequence[Payload]]) -> int:
         """Send many messages, each in the form used by `send_multipart`, and return their number."""
@@ -264,7 +264,7 @@ class Router(Probing, SendsHello, AddressedSender, Receiver[list[bytes]]):
     def _split_address(self, frames: Sequence[Payload]) -> tuple[bytes, Message]:
         message = as_message(frames)
         if isinstance(message, bytes):
-            raise UsageError("a ROUTER sends a routing id and at least one more frame")
+            raise UsageError("a ROUTER message needs a routing id and at least one more frame")
         return message[0], message[1] if len(message) == 2 else message[1:]
 
     def _route(self, identity: bytes, message: Message) -> bool:

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 
 class Dgram(AddressedSender, Receiver[list[bytes]]):
-    """Sends and receives `[address, body]`, the address as `192.0.2.1:5555` or `[2001:db8::1]:5555`.
+    """Sends and receives `[address, body]`. An address looks like `192.0.2.1:5555` or `[2001:db8::1]:5555`.
 
     ::
 
@@ -48,7 +48,7 @@ class Dgram(AddressedSender, Receiver[list[bytes]]):
         Cancel: nothing was sent.
 
         Raises:
-            UsageError: there are not two frames, or the first is not an address.
+            UsageError: the message does not have exactly two frames, or the first is not an address.
             MessageTooLarge: the body has more than 65507 bytes.
             StateError: the socket is not bound to an address of that family.
             SocketClosed: the socket was closed.

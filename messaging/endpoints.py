@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from covey.transports.sealed_group_link import SealedGroupLink
 
 _SEALED_GROUP = "GROUP"
-_UNBOUND = "the socket no longer listens there"
+_UNBOUND = "the endpoint was unbound"
 
 
 def checked_security(security: Security | None) -> Security | None:
@@ -73,7 +73,7 @@ class Endpoints:
         """Maps each endpoint passed to `bind` to its resolved form."""
 
     async def bind(self, endpoint: str) -> str:
-        """Listen on an endpoint, and return it resolved."""
+        """Listen on an endpoint, and return its resolved form."""
         group = group_transport(endpoint, by_group=self._socket.by_group)
         if group is not None:
             return self._open_group(group, endpoint, for_bind=True)
@@ -161,7 +161,7 @@ class Endpoints:
             self._connections.close_gracefully(pipe, "disconnected on request", self._socket.linger)
 
     async def stop_listening(self) -> None:
-        """Accept no more connections."""
+        """Stop accepting connections on all endpoints."""
         for binding in [one for bindings in self.bindings.values() for one in bindings]:
             await binding.close()
 

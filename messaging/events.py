@@ -60,7 +60,7 @@ class HandshakeFailure(SocketEvent):
 
 
 class Refused(SocketEvent):
-    """Connections were closed on accept: `count` since the last such event for this peer's address."""
+    """Connections were closed on accept; `count` is their number since the last such event for this address."""
 
     peer_address: str
     count: int
@@ -68,7 +68,7 @@ class Refused(SocketEvent):
 
 
 class Disconnected(SocketEvent):
-    """A connection ended after its handshake; `error` is the reason if this end closed it."""
+    """A connection ended after its handshake; `error` is the cause if this end closed it."""
 
     peer_address: str
     reason: str
@@ -258,6 +258,6 @@ class SocketStatistics(Value):
     malformed: int = 0
     """Invalid datagrams, which were dropped."""
     missed: int = 0
-    """Messages that publishers dropped because this socket was too slow; libzmq's do not report them."""
+    """Messages that publishers dropped because this socket was too slow; libzmq publishers do not report them."""
     refused: int = 0
     """Connections closed on accept because too many handshakes from their address had failed."""

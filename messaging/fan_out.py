@@ -28,13 +28,13 @@ class FanOut:
     def __init__(self, table: SubscriptionTable[Pipe]) -> None:
         self._table = table
         self._pipes: tuple[Pipe, ...] = ()
-        self._full_at = 0  # number of messages that every pipe of the run can take without being flushed
+        self._full_at = 0  # number of messages that every pipe of the run can accept without being flushed
         self._is_for_all = False
         self._loop: asyncio.AbstractEventLoop | None = None
         self.messages: list[Message] = []
         """The messages of the run."""
         self.open_until = 0
-        """While the run has fewer messages, small ones may be appended to `messages` regardless of topic."""
+        """Fast-path limit: while the run is shorter than this, small messages of any topic may be appended directly."""
 
     @property
     def is_exhausted(self) -> bool:

@@ -1,8 +1,8 @@
 """Connects to a name: one connection to each socket that is bound to it, as such sockets come and go.
 
-One pipe is created by `connect`, so that a program may send before any socket is bound. Pipes for further sockets are
-added when their connection is ready. When a socket is gone, its pipe connects to a new socket. If there is no new one,
-but others are connected, one of them receives the messages that have not been sent yet.
+`connect` creates the first pipe, so that a program may send before any socket is bound. Pipes for further sockets are
+added when their connection is ready. When a socket disappears, its pipe connects to a new one. If there is none, its
+unsent messages go to one of the sockets that are still connected.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from .pipe import Pipe
 
 _INITIAL_RETRY_DELAY, _MAX_RETRY_DELAY = 0.1, 10.0
 """Bounds of the retry delay, in seconds, for an announced socket that does not answer while others do."""
-_SOCKET_GONE = "the socket that was bound there is gone"
+_SOCKET_GONE = "the bound socket is gone"
 
 
 class NamedPeers:
@@ -50,8 +50,8 @@ class NamedPeers:
 
     def dialer(self, pipe: Pipe) -> NamedDialer:
         """Return a new dialer for a pipe."""
-        made = self.dialers[pipe] = NamedDialer(self, pipe)
-        return made
+        dialer = self.dialers[pipe] = NamedDialer(self, pipe)
+        return dialer
 
     def _found(self, bound: Sequence[BoundSocket]) -> None:
         """Replace the list of bound sockets, skipping those of incompatible types."""
@@ -169,7 +169,7 @@ class NamedDialer:
         self._peers.schedule_assignment()
 
     def switch_to(self, target: BoundSocket | None) -> None:
-        """Switch to `target`, or to no socket if it is None."""
+        """Stop the current connection attempt, and connect to `target` unless it is None."""
         if self._connector is not None:
             self._connector.stop()
             self._connector = None

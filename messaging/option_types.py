@@ -1,4 +1,4 @@
-"""The options of sockets for editors and type checkers, which cannot read the declarations. Not used at run time."""
+"""Socket options as a `TypedDict`, for editors and type checkers. Not used at run time."""
 
 from __future__ import annotations
 

@@ -10,7 +10,7 @@ from .sending import BalancedSender
 
 
 class Pair(BalancedSender, Receiver[Any]):
-    """Exchanges messages with exactly one other PAIR; further ones are refused until that one is gone.
+    """Exchanges messages with exactly one other PAIR; other peers are refused while it is connected.
 
     If you connect it to several endpoints, it uses the first, and the next one after `disconnect`.
 
@@ -29,7 +29,7 @@ class Pair(BalancedSender, Receiver[Any]):
         return "this PAIR already has a peer" if self._pipes.keys() - {pipe} else ""
 
     def pipe_detached(self, pipe: Pipe) -> None:
-        """Use the next endpoint, if there is one."""
+        """Connect to the next endpoint, if there is one."""
         super().pipe_detached(pipe)
         if self._connections.dialers and not self.closed and not self.immediate:
             waiting, dialer = next(iter(self._connections.dialers.items()))

@@ -190,11 +190,11 @@ class Pipe:
         self._limits = limits
         self._loop = asyncio.get_running_loop()
         self.created_at = self._loop.time()
-        """For an accepted connection, this is before the peer could send anything but its greeting."""
+        """Loop time of creation. For an accepted connection, it precedes everything but the peer's greeting."""
         self.outbox: deque[Message] = deque()
         self.inbox: deque[Any] = deque()
         self._dequeued = 0  # total number of messages that have left the outbox
-        # Large messages in the outbox: number of earlier messages, size.
+        # The (position, size) of each large message in the outbox.
         self._large: deque[tuple[int, int]] = deque()
         self._large_bytes = 0
         self._inbox_start = 0  # the link's count of received bytes when the inbox was last empty
@@ -208,9 +208,7 @@ class Pipe:
         self._capacity = 0  # the high-water mark minus the messages in the link
         self._flush_at = 0  # number of messages in the outbox that triggers a flush
         self.open_until = 0
-        """While the outbox has fewer messages, small ones may be appended without `write`, because a flush is already
-        scheduled.
-        """
+        """Fast-path limit: while the outbox is shorter than this, small messages may be appended without `write`."""
         self._update_capacity(0)
         self.full = False
         self.link: Link | None = None
@@ -219,7 +217,7 @@ class Pipe:
         self.identity = b""
         self.state: Any = None
         self.tags_messages = False
-        self.uncounted = 0  # entries of the inbox that the mark does not count (subscriptions, at an XPUB)
+        self.uncounted = 0  # inbox entries exempt from the high-water mark (an XPUB's subscriptions)
         self._scheduled = False
         self.at_once = False
         """Whether each write is flushed immediately instead of in the next event loop iteration."""
@@ -250,7 +248,7 @@ class Pipe:
         outbox = self.outbox
         if type(message) is bytes:
             is_large = len(message) >= LARGE
-        else:  # the fastest way to compare the size of two frames
+        else:  # Exact for two frames; `_count_large` measures longer messages.
             is_large = len(message) > 2 or len(message[0]) + len(message[-1]) >= LARGE  # type: ignore[arg-type]
         if len(outbox) < self.open_until and not is_large:
             outbox.append(message)
@@ -277,9 +275,7 @@ class Pipe:
         return False
 
     def send_encoded(self, link: StreamLink, encoded: bytes, message: Message) -> None:
-        """Send an encoded message directly, bypassing the queue, which must be empty; the link's `is_plain` must be
-        true.
-        """
+        """Send an encoded message, bypassing the outbox. The outbox must be empty and `link.is_plain` true."""
         link.send_encoded(encoded, message)
         self.sent += 1
         self._dequeued += 1
@@ -311,11 +307,11 @@ class Pipe:
         self._dequeued -= 1
 
     def write_ahead(self, message: Message, *, behind: int) -> int:
-        """Queue a message ahead of the others, but behind an earlier one. Return its own position.
+        """Insert a priority message directly after position `behind`, and return its own position.
 
         Args:
-            message: it is not counted as large.
-            behind: the position of the earlier message: the value of `sent` once that has left the outbox.
+            message: a small message; its size is not counted.
+            behind: the position of an earlier message, that is, the value of `sent` once it has left the outbox.
         """
         index = max(0, behind - self.sent)
         position = self.sent + min(index, len(self.outbox)) + 1
@@ -327,7 +323,7 @@ class Pipe:
         return position
 
     def replace_queued(self, messages: list[Message]) -> None:
-        """Replace the messages in the outbox with as many others."""
+        """Replace the messages in the outbox with the same number of new ones."""
         self.outbox.clear()
         self.outbox.extend(messages)
         self._large.clear()
@@ -339,7 +335,7 @@ class Pipe:
         """Queue messages and flush, unless a flush is scheduled. There must be room for them.
 
         Args:
-            messages: in order.
+            messages: the messages, in sending order.
             has_large: whether one of them may have `LARGE` bytes or more.
         """
         messages = self.drop_oversized(messages)
@@ -373,7 +369,7 @@ class Pipe:
         except Exception as error:
             if not isinstance(link, StreamLink):
                 raise
-            link.fail_soon(error)  # which calls back
+            link.fail_soon(error)  # The link then calls `link_closed`.
 
     def _update_capacity(self, in_flight: int) -> None:
         """Recompute the outbox capacity after its marks or the number of messages in the link changed."""
@@ -507,7 +503,7 @@ class Pipe:
         return self._limits.received
 
     def link_drained(self, link: Link) -> None:
-        """Resume sending."""
+        """Resume sending, now that the link has room."""
         self.flush()
 
     def link_closed(self, link: Link, error: Exception | None) -> None:

@@ -139,14 +139,14 @@ class Proxy:
             raise
 
     async def _handle_control(self, control: Any) -> None:
-        answers = control.socket_type == "REP"
+        must_reply = control.socket_type == "REP"
         while True:
             command = await control.recv()
             if command == b"STATISTICS":
                 if hasattr(control, "send_multipart"):
                     await control.send_multipart(self._pack_counters())
                 continue
-            if answers:
+            if must_reply:
                 await control.send(b"")
             actions = {b"PAUSE": self.pause, b"RESUME": self.resume, b"TERMINATE": self.stop}
             action = actions.get(command)
@@ -155,12 +155,12 @@ class Proxy:
 
     def _pack_counters(self) -> list[bytes]:
         """Return eight counters as libzmq's steerable proxy sends them."""
-        counted = self.statistics()
+        stats = self.statistics()
         pairs = (
-            counted.frontend_received,
-            counted.frontend_sent,
-            counted.backend_received,
-            counted.backend_sent,
+            stats.frontend_received,
+            stats.frontend_sent,
+            stats.backend_received,
+            stats.backend_sent,
         )
         return [_COUNTERS.pack(number) for pair in pairs for number in pair]
 
@@ -172,8 +172,7 @@ def _can_forward(source: object, target: object) -> bool:
 async def proxy(
     frontend: Socket, backend: Socket, capture: Socket | None = None, control: Socket | None = None
 ) -> None:
-    """Forward messages between two sockets until cancelled, until `control` receives TERMINATE, or one of them is
-    closed.
+    """Forward messages between two sockets until cancelled, a socket is closed, or `control` receives TERMINATE.
 
     ::
 

@@ -56,7 +56,7 @@ class Publisher(AddressedSender):
         self.encode_messages = SharedEncoder().encode
 
     def chooses(self) -> bool:
-        """Return whether an option affects who receives a message."""
+        """Return whether an option changes the routing, so that topic matching alone does not select the peers."""
         return self.invert_matching or self.conflates()
 
     def option_changed(self, name: str) -> None:
@@ -69,7 +69,7 @@ class Publisher(AddressedSender):
     async def send(self, data: Payload) -> None:
         """Send a single-frame message, which starts with its topic, to every subscriber of that topic.
 
-        A subscriber with a full queue misses the message; that is counted and reported (`Dropped`).
+        If a subscriber's queue is full, its copy is dropped, counted and reported by a `Dropped` event.
         """
         run = self._run
         if type(data) is bytes and len(run.messages) < run.open_until and len(data) < LARGE:
@@ -204,7 +204,7 @@ class Publisher(AddressedSender):
         return [pipe for pipe in self._pipes if pipe not in matching]
 
     def give_out(self) -> None:
-        """Flush the current run of messages to every pipe."""
+        """Flush the current run (batch) of messages to every pipe."""
         self._run.flush()
 
     def pipe_writable(self, pipe: Pipe) -> None:
@@ -230,7 +230,7 @@ class Publisher(AddressedSender):
     # -- subscriptions ------------------------------------------------------------------------------------
 
     async def wait_subscribed(self, topic: Topic = b"", count: int = 1) -> None:
-        """Wait until messages with `topic` reach `count` subscribers; limit the time with `asyncio.timeout`."""
+        """Wait until `topic` has `count` connected subscribers. Use `asyncio.timeout` to limit the wait."""
         wanted = as_topic(topic)
         while sum(pipe.link is not None for pipe in self._table.match(wanted)) < count:
             await self._wait(self._subscribed)
@@ -382,7 +382,7 @@ class XPub(Publisher, Receiver[Any]):
         return self._last_sender
 
     def chooses(self) -> bool:
-        """Return whether an option affects who receives a message."""
+        """Extend the check to `xpub_manual_last_value`."""
         return super().chooses() or self.xpub_manual_last_value
 
     def _recipients(self, topic: bytes) -> Iterable[Pipe]:
@@ -409,8 +409,8 @@ class XPub(Publisher, Receiver[Any]):
     def pipe_received(self, pipe: Pipe, messages: list[Message]) -> list[Any]:
         """Apply or report subscriptions, and pass on other messages."""
         seen = super().pipe_received(pipe, messages)
-        is_delivered = sum(type(message) is bytes and message[:1] in (b"\x01", b"\x00") for message in seen)
-        pipe.uncounted = min(pipe.uncounted + is_delivered, _MAX_UNREAD_SUBSCRIPTIONS)
+        subscriptions = sum(type(message) is bytes and message[:1] in (b"\x01", b"\x00") for message in seen)
+        pipe.uncounted = min(pipe.uncounted + subscriptions, _MAX_UNREAD_SUBSCRIPTIONS)
         return [_SenderEntry(pipe, message) for message in seen] if self._is_manual else seen
 
     def wraps_entries(self) -> bool:
@@ -426,9 +426,7 @@ class XPub(Publisher, Receiver[Any]):
         return super()._deliver(message)
 
     def _topics_removed(self, pipe: Pipe) -> list[bytes]:
-        """Report cancellations; those of topics that still have subscribers are reported only with `xpub_verboser` or
-        `xpub_manual`.
-        """
+        """Report cancellations: of topics that lost their last subscriber, or of all in verboser or manual mode."""
         everything = (self._requested if self._is_manual else self._table).topics(pipe)
         self._requested.remove_peer(pipe)
         unique = super()._topics_removed(pipe)

@@ -32,7 +32,7 @@ def group_bytes(group: str | bytes) -> bytes:
     """Return a group's name in bytes, as it is sent.
 
     Raises:
-        OptionError: it has more than 255 bytes, or is neither str nor bytes.
+        OptionError: it is longer than 255 bytes, or is neither str nor bytes.
     """
     if not isinstance(group, (str, bytes)):
         raise OptionError("group", f"must be a str or bytes; got {type(group).__name__}")
@@ -134,7 +134,7 @@ class Radio(AddressedSender):
     async def send(self, data: Payload, group: str | bytes = "") -> None:
         """Send a message to every DISH in `group`.
 
-        A DISH with a full queue misses it, which is counted and reported (`Dropped`). With `xpub_nodrop`, and always
+        If a DISH's queue is full, its copy is dropped and reported (`Dropped`). With `xpub_nodrop`, and always
         for members of a TIPC communication group, the call waits instead.
 
         Cancel: the message was not sent.
@@ -175,7 +175,7 @@ class Radio(AddressedSender):
         return count
 
     async def wait_joined(self, group: str | bytes = "", count: int = 1) -> None:
-        """Wait until `count` connected peers are in `group`; limit the time with `asyncio.timeout`.
+        """Wait until `count` connected peers are in `group`. Use `asyncio.timeout` to limit the wait.
 
         A multicast address always counts as one peer, as its listeners are unknown.
         """
@@ -225,7 +225,7 @@ class Radio(AddressedSender):
 
     def _join(self, pipe: Pipe, group: bytes) -> None:
         if len(group) > MAX_GROUP:
-            raise ProtocolError(f"the name of a group has {len(group)} bytes, more than {MAX_GROUP}")
+            raise ProtocolError(f"a group name of {len(group)} bytes exceeds the limit of {MAX_GROUP}")
         if self._table.groups_of(pipe) >= _MAX_GROUPS_PER_PEER:
             raise ProtocolError(f"one peer joined more than {_MAX_GROUPS_PER_PEER} groups")
         self._table.join(group, pipe)
@@ -335,10 +335,12 @@ class Dish(Receiver[bytes]):
     def pipe_received(self, pipe: Pipe, messages: list[Message]) -> list[Any]:
         """Keep the messages of joined groups; drop and count messages without a group."""
         groups = self._groups
-        whole = [message for message in messages if type(message) is list and len(message) == 2]
-        if len(whole) < len(messages):
-            self.count_dropped(pipe, len(messages) - len(whole), "not a group and a body")
-        return [message for message in whole if message[0] in groups]
+        valid = [message for message in messages if type(message) is list and len(message) == 2]
+        if len(valid) < len(messages):
+            self.count_dropped(
+                pipe, len(messages) - len(valid), "the message does not consist of a group and a body"
+            )
+        return [message for message in valid if message[0] in groups]
 
     def is_wanted(self, message: Any) -> bool:
         """Return whether the message's group is still joined."""

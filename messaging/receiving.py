@@ -198,7 +198,7 @@ class Receiver(Socket, Generic[Item]):
         raise MultipartMessage(len(frames))
 
     def wraps_entries(self) -> bool:
-        """Return whether inbox entries are more than messages."""
+        """Return whether inbox entries wrap their messages and must be opened."""
         return self.peer_info
 
     def _open(self, entry: Any) -> list[bytes]:
@@ -229,7 +229,7 @@ class Receiver(Socket, Generic[Item]):
             pipe.inbox_consumed()
         elif len(readable) == 1:
             pipe = readable.popleft()
-            pipe.inbox, self.__dict__["_ready"] = self._ready, pipe.inbox  # bypasses the check for options
+            pipe.inbox, self.__dict__["_ready"] = self._ready, pipe.inbox  # bypasses the slow `__setattr__`
             pipe.inbox_consumed()
         else:
             self._interleave()

@@ -39,7 +39,7 @@ def _fast_path_peer(socket: Socket) -> tuple[Pipe, StreamLink] | None:
     link = pipe.link
     if type(link) is not StreamLink or pipe.outbox or pipe.inbox or pipe.tags_messages or not link.is_plain:
         return None
-    if pipe.peer_max_frame_size:  # its limit is checked only in the queues
+    if pipe.peer_max_frame_size:  # Only the queued path enforces this limit.
         return None
     return pipe, link
 
@@ -96,7 +96,7 @@ class Req(Probing, BalancedSender, _Lockstep):
     sends_identity = True
 
     req_correlate = Option(False, "Number the requests, so that late replies are recognized.", number=52)
-    req_relaxed = Option(False, "A new request may be sent before the reply to the last one.", number=53)
+    req_relaxed = Option(False, "A new request may be sent before the previous reply has arrived.", number=53)
 
     def __init__(self, **options: Unpack[Arguments]) -> None:
         super().__init__(**options)
@@ -112,7 +112,7 @@ class Req(Probing, BalancedSender, _Lockstep):
         if found is None or self.option_values.get("req_correlate"):
             return False
         pipe, link = found
-        own = self.__dict__  # bypasses the check for options
+        own = self.__dict__  # bypasses the slow `__setattr__`
         own["_pending_peer"], own["_waiting"] = pipe, True
         pipe.send_encoded(link, _EMPTY_FRAME + encode_frame_header(len(data)) + data, [b"", data])
         return True
@@ -130,7 +130,7 @@ class Req(Probing, BalancedSender, _Lockstep):
         return found[1]
 
     def exchange_receive(self, link: StreamLink) -> bytes | memoryview | None:
-        """Return the reply if nothing else has arrived; otherwise the next argument for the link's `deliver`."""
+        """Read the reply directly. If anything else arrived, return the data to pass to the link's `deliver`."""
         body = link.read_answer()
         if type(body) is bytes:
             assert self._pending_peer is not None
@@ -233,7 +233,7 @@ class Req(Probing, BalancedSender, _Lockstep):
         answers: list[Any] = []
         for message in messages:
             if isinstance(message, bytes) or _envelope_size(message) >= len(message):
-                raise ProtocolError("a reply without the empty frame that ends its envelope")
+                raise ProtocolError("a reply lacks the empty delimiter frame")
             if pipe is not self._pending_peer or message[:size] != envelope or len(message) == size:
                 continue
             self.__dict__["_pending_peer"] = None
@@ -292,7 +292,7 @@ class Rep(_Lockstep):
         return found[1] if found is not None else None
 
     def exchange_receive(self, link: StreamLink) -> bytes | memoryview | None:
-        """Return the next request if nothing else has arrived; otherwise the next argument for the link's `deliver`."""
+        """Read the next request directly. If anything else arrived, return the data to pass to the link's `deliver`."""
         body = link.read_answer()
         if type(body) is bytes:
             pipe = next(iter(self._pipes))
@@ -316,7 +316,7 @@ class Rep(_Lockstep):
         return self._request is not None
 
     def pipe_received(self, pipe: Pipe, messages: list[Message]) -> list[Any]:
-        """Split envelope and body; drop messages without an empty frame between them, as libzmq does."""
+        """Split envelope and body; drop messages without an empty delimiter frame, as libzmq does."""
         requests: list[Any] = []
         for message in messages:
             frames = [message] if isinstance(message, bytes) else message
@@ -324,7 +324,7 @@ class Rep(_Lockstep):
                 cut = frames.index(b"")
                 requests.append(_Request(pipe, frames[: cut + 1], frames[cut + 1 :]))
             else:
-                self.count_dropped(pipe, 1, "a request without the empty frame that ends the envelope")
+                self.count_dropped(pipe, 1, "a request lacks the empty delimiter frame")
         return requests
 
     def _deliver(self, message: Any) -> list[bytes]:

@@ -68,7 +68,7 @@ class AddressedSender(Socket):
 
     @property
     def can_send(self) -> bool:
-        """Whether a message can be sent now; that also depends on its receiver."""
+        """Always True, because whether sending has to wait depends on the recipient."""
         return True
 
     def pipe_writable(self, pipe: Pipe) -> None:
@@ -81,7 +81,7 @@ class AddressedSender(Socket):
         self._writers.wake_all()
 
     def socket_closed(self, error: SocketClosed) -> None:
-        """Wake the tasks waiting for room."""
+        """Raise `error` in all calls waiting for room."""
         super().socket_closed(error)
         self._writers.fail(error)
 

@@ -28,7 +28,9 @@ if TYPE_CHECKING:
 def keep_single(socket: Socket, pipe: Pipe, messages: list[Message]) -> list[Any]:
     """Return the single-frame messages; drop and count the others."""
     single = [message for message in messages if isinstance(message, bytes)]
-    socket.count_dropped(pipe, len(messages) - len(single), "a message of several frames")
+    socket.count_dropped(
+        pipe, len(messages) - len(single), "this socket type does not accept multipart messages"
+    )
     return single
 
 
@@ -155,10 +157,10 @@ class NumberedPeers(SendsHello, AddressedSender, Receiver[tuple[int, bytes]]):
             raise StopAsyncIteration from None
 
     async def send(self, data: Payload, *, routing_id: int) -> None:
-        """Send to the peer with that number; wait while its queue is full.
+        """Send to the peer with that routing id; wait while its queue is full.
 
         Raises:
-            NoRoute: no peer has that number.
+            NoRoute: no peer has that routing id.
         """
         message = as_payload(data)
         if next(self._yield_points):
@@ -167,10 +169,10 @@ class NumberedPeers(SendsHello, AddressedSender, Receiver[tuple[int, bytes]]):
             await self._wait(self._writers)
 
     def send_nowait(self, data: Payload, *, routing_id: int) -> None:
-        """Send to the peer with that number, without waiting.
+        """Send to the peer with that routing id, without waiting.
 
         Raises:
-            NoRoute: no peer has that number.
+            NoRoute: no peer has that routing id.
             WouldBlock: the peer's queue is full.
         """
         if not self._route(routing_id, as_payload(data)):
@@ -189,7 +191,7 @@ class NumberedPeers(SendsHello, AddressedSender, Receiver[tuple[int, bytes]]):
     # -- peers --------------------------------------------------------------------------------------------
 
     def pipe_attached(self, pipe: Pipe) -> None:
-        """Give the peer a number other than 0."""
+        """Assign the peer an unused, non-zero routing id."""
         super().pipe_attached(pipe)
         while self._next_number == 0 or self._next_number in self._routes:
             self._next_number = (self._next_number + 1) & 0xFFFFFFFF
@@ -198,14 +200,14 @@ class NumberedPeers(SendsHello, AddressedSender, Receiver[tuple[int, bytes]]):
         self._next_number = (self._next_number + 1) & 0xFFFFFFFF
 
     def pipe_detached(self, pipe: Pipe) -> None:
-        """Forget the peer's number."""
+        """Forget the peer's routing id."""
         super().pipe_detached(pipe)
         self._routes.pop(int.from_bytes(pipe.identity), None)
         if self.disconnect_msg and not pipe.connecting and not self.closed:
             self.inject(pipe, [pipe.identity, self.disconnect_msg])
 
     def pipe_received(self, pipe: Pipe, messages: list[Message]) -> list[Any]:
-        """Prepend the sender's number to each message; drop multipart messages."""
+        """Prepend the sender's routing id to each message; drop multipart messages."""
         return [[pipe.identity, message] for message in keep_single(self, pipe, messages)]
 
 
@@ -225,7 +227,7 @@ class Client(Hiccup, SendsHello, SingleFrameSender, SingleFrameReceiver):
 
 
 class Server(NumberedPeers):
-    """Receives from CLIENT peers and answers each by its number, which this socket assigns.
+    """Receives from CLIENT peers and addresses each by a numeric routing id, which this socket assigns.
 
     ::
 
@@ -240,7 +242,7 @@ class Server(NumberedPeers):
 
 
 class Peer(Hiccup, NumberedPeers):
-    """Exchanges messages with any number of other PEER sockets, each with a number that this socket assigns.
+    """Exchanges messages with any number of other PEER sockets, each addressed by a numeric routing id.
 
     ::
 
@@ -254,11 +256,11 @@ class Peer(Hiccup, NumberedPeers):
     peer_types = frozenset(("PEER",))
 
     def as_received(self, pipe: Pipe, message: bytes) -> Any:
-        """Prepend the peer's number."""
+        """Prepend the peer's routing id."""
         return [pipe.identity, message]
 
     async def connect_peer(self, endpoint: str, *, security: Security | None = None) -> int:
-        """Connect and return the peer's number; messages may be sent to it immediately.
+        """Connect and return the peer's routing id; messages may be sent to it immediately.
 
         Raises:
             EndpointError: the endpoint is invalid.

@@ -43,7 +43,7 @@ _CALLS = frozenset(
     wait_joined wait_subscribed
     """.split()  # noqa: SIM905 - a literal would need one line per name
 )
-"""The public methods and attributes, for tab completion, which adds the options."""
+"""The public methods and attributes. Tab completion shows these and the options."""
 _CANCELLED_LINGER = 1000  # maximum linger after a cancellation, in milliseconds
 
 
@@ -96,8 +96,7 @@ class Socket(SocketType):
         return await self._endpoints.bind(endpoint)
 
     async def connect(self, endpoint: str, *, security: Security | None = None) -> None:
-        """Connect to `endpoint` in the background, reconnecting whenever the connection is lost, until `disconnect` or
-        `close`.
+        """Connect to `endpoint` in the background, and keep reconnecting until `disconnect` or `close`.
 
         Args:
             endpoint: the address of the peer.
@@ -112,7 +111,7 @@ class Socket(SocketType):
         await self._endpoints.connect(endpoint, security)
 
     async def unbind(self, endpoint: str) -> None:
-        """Stop listening on an endpoint, given as to `bind` or as returned by it, and close its connections.
+        """Stop listening on an endpoint, as passed to `bind` or as returned by it, and close its connections.
 
         Queued messages are still sent, within `linger`. Connections of `inproc://` stay open.
 
@@ -170,9 +169,7 @@ class Socket(SocketType):
     # -- for socket types ---------------------------------------------------------------------------------
 
     def offer(self, pipe: Pipe, message: Message) -> None:
-        """Write to one of several receivers, which misses the message if its queue is full or the message is too
-        large.
-        """
+        """Write a message to one of several receivers; drop it if the queue is full or the message is too large."""
         if pipe.full:
             self._connections.count_dropped(pipe, 1, "the receiver's queue is full")
             return
@@ -263,7 +260,7 @@ class Socket(SocketType):
         return sum(pipe.unsent for pipe in [*self._pipes, *self._connections.leaving])
 
     async def wait_connected(self, count: int = 1) -> None:
-        """Wait until `count` peers have finished their handshake; limit the time with `asyncio.timeout`."""
+        """Wait until `count` peers have finished their handshake. Use `asyncio.timeout` to limit the wait."""
         while self.connected_count() < count:
             await self._wait(self._connections.changed)
 
@@ -283,10 +280,9 @@ class Socket(SocketType):
     # -- closing ------------------------------------------------------------------------------------------
 
     async def close(self, linger: int | None = None) -> int:
-        """Send queued messages for at most `linger` milliseconds (by default, the socket's option), then close the
-        socket.
+        """Close the socket, after sending queued messages for at most `linger` milliseconds.
 
-        If several tasks close it, the shortest `linger` applies.
+        `linger` defaults to the socket's option. If several tasks close the socket, the shortest `linger` applies.
 
         Returns:
             The number of messages that were not sent; 0 if another call closed the socket.
@@ -360,7 +356,7 @@ class Socket(SocketType):
             await self.close(self.linger if 0 <= self.linger < _CANCELLED_LINGER else _CANCELLED_LINGER)
 
     def __del__(self, warn: Callable[..., None] = warnings.warn) -> None:
-        # As asyncio's own transports do; the module `warnings` may be gone when the interpreter exits.
+        # `warn` is bound early, as in asyncio, because `warnings` may be gone when the interpreter exits.
         if hasattr(self, "_endpoints") and (self._endpoints.bindings or self._connections.dialers):
             warn(f"{self!r} was not closed; its unsent messages are lost", ResourceWarning, source=self)
 

@@ -126,7 +126,7 @@ class SocketOptions(OptionHolder):
     connect_timeout = Option(
         0, "How long one connection attempt may take; 0 for the system's limit.", unit="ms", number=79, low=0
     )
-    tcp_keepalive = Option(-1, "TCP keep-alive: 1 on, 0 off, -1 the system's.", number=34, low=-1, high=1)
+    tcp_keepalive = Option(-1, "TCP keep-alive: 1 on, 0 off, -1 OS default.", number=34, low=-1, high=1)
     tcp_keepalive_cnt = Option(
         -1, "Unanswered probes that close a connection; -1 for the OS default.", number=35, low=-1
     )
@@ -164,7 +164,7 @@ class SocketOptions(OptionHolder):
     multicast_maxtpdu = Option(1500, "Largest multicast packet.", unit="bytes", number=84, low=68)
     rate = Option(
         100,
-        "PGM rate limit; -1 to follow the speed of covey's receivers (libzmq's do not report theirs).",
+        "PGM rate limit; -1 to adapt to the receivers (only covey's report their speed).",
         unit="kbit/s",
         number=8,
         low=-1,
@@ -268,9 +268,7 @@ class SocketOptions(OptionHolder):
 
     @property
     def limits(self) -> Limits:
-        """The high-water marks of each pipe. If the message count is unlimited, bytes are limited only by an explicit
-        option.
-        """
+        """The high-water marks of each pipe. Without a message limit, a byte limit applies only if set explicitly."""
         given = self.option_values
         sent = self.sndhwm_bytes if self.sndhwm or "sndhwm_bytes" in given else 0
         received = self.rcvhwm_bytes if self.rcvhwm or "rcvhwm_bytes" in given else 0

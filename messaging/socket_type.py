@@ -18,9 +18,7 @@ from .socket_options import SocketOptions
 
 
 class SocketType(SocketOptions):
-    """The interface through which `Connections` and `Endpoints` see their socket. Socket types override these
-    defaults.
-    """
+    """The socket as seen by `Connections` and `Endpoints`. Socket types override these defaults."""
 
     socket_type: ClassVar[str]
     """The socket type's name on the wire, such as PUSH or PULL."""
@@ -33,9 +31,7 @@ class SocketType(SocketOptions):
     speaks_raw: ClassVar[bool] = False
     """Whether its connections carry raw bytes, without ZMTP."""
     sends_at_once: ClassVar[bool] = False
-    """Whether each message is sent immediately. REQ and REP do this, since no other message can follow to share the
-    system call.
-    """
+    """Whether each message is flushed immediately, as in REQ and REP, which have nothing to batch it with."""
     sends_in_turn: ClassVar[bool] = False
     """Whether a message that was queued for one peer may be sent to another."""
     connects_once: ClassVar[bool] = False
@@ -103,4 +99,4 @@ class SocketType(SocketOptions):
         """An outbox is no longer full."""
 
     def give_out(self) -> None:
-        """Flush any messages that the socket type is still holding into its pipes."""
+        """Flush any messages that the socket type has batched to its pipes."""

@@ -53,7 +53,7 @@ class Stream(AddressedSender, Receiver[list[bytes]]):
         self._next_identity = random.getrandbits(32)
 
     def pipe_dialling(self, pipe: Pipe) -> None:
-        """Give the connection the routing id that `connect_routing_id` sets.
+        """Assign `connect_routing_id`, if it is set, to the new connection.
 
         Raises:
             UsageError: another connection has it.
@@ -124,7 +124,7 @@ class Stream(AddressedSender, Receiver[list[bytes]]):
         self._check_open()
         message = as_message(frames)
         if isinstance(message, bytes) or len(message) != 2:
-            raise UsageError("a STREAM sends [routing id, bytes]")
+            raise UsageError("a STREAM message must be [routing id, bytes]")
         identity, data = message
         pipe = self._routes.get(identity)
         if pipe is None:

@@ -18,7 +18,7 @@ def as_topic(topic: Topic) -> bytes:
     """Return a topic as bytes; text is encoded in UTF-8.
 
     Raises:
-        TypeError: the topic is neither str nor bytes-like; `bytes(5)` would be five zeros.
+        TypeError: the topic is neither str nor bytes-like.
     """
     if isinstance(topic, str):
         return topic.encode()
@@ -28,7 +28,7 @@ def as_topic(topic: Topic) -> bytes:
 
 
 class SubscriptionTable(Generic[P]):
-    """The topic prefixes of many peers; a set for each peer, as in libzmq.
+    """The topic prefixes of many peers. As in libzmq, each peer has a set, so duplicates do not count.
 
     To match a message, its topic is truncated to each prefix length in use and looked up. The cost depends on the
     number of distinct lengths, not on the number of prefixes.
@@ -114,7 +114,7 @@ class SubscriptionTable(Generic[P]):
 
     @property
     def everybody(self) -> tuple[P, ...] | None:
-        """All peers, if each is subscribed to every message; otherwise None."""
+        """All subscribers, if the empty prefix is the only subscription; otherwise None."""
         return self.match(b"") if self._order in ((), (0,)) else None
 
     def match(self, topic: bytes) -> tuple[P, ...]:

@@ -1,4 +1,4 @@
-"""Coroutines and the event loop: waiting for a socket's state, yielding to other tasks, and background tasks."""
+"""Event loop helpers for sockets: wait queues, cooperative yielding and background tasks."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ _YIELD_INTERVAL = 256
 def yield_points() -> Iterator[bool]:
     """Return an endless iterator that is True at every 256th message, when the sender must yield to the event loop.
 
-    Otherwise a coroutine that never has to wait would block all other tasks, and the sending of its own messages.
+    Otherwise a coroutine that never has to wait would starve all other tasks, and its own messages would never be flushed.
     """
     return cycle([False] * (_YIELD_INTERVAL - 1) + [True])
 
@@ -40,7 +40,7 @@ class WaitQueue:
     async def wait(self) -> None:
         """Suspend until woken.
 
-        Cancel: a wake-up that came at the same moment goes to the next coroutine.
+        Cancel: a simultaneous wake-up is passed on to the next coroutine.
 
         Raises:
             Exception: the error given to `fail`.
@@ -97,9 +97,7 @@ class _Waiter(asyncio.Future[None]):
         super().add_done_callback(callback, context=context)
 
     def resume(self) -> None:
-        """Complete the wait. If no task is running, the waiting task runs up to its next suspension before this
-        returns.
-        """
+        """Complete the wait. Outside a task, run the waiter up to its next suspension before returning."""
         callback, context = self._resume
         if context is None or asyncio.current_task(self.get_loop()) is not None:
             self.set_result(None)

@@ -46,7 +46,7 @@ class MechanismChoice(Mechanism):
 
     def receive_command(self, body: bytes) -> NoReturn:
         """Raise HandshakeFailed: the peer must not send a command before its greeting."""
-        raise HandshakeFailed("a command before the greeting")
+        raise HandshakeFailed("the peer sent a command before its greeting")
 
 
 class ServerChoice:

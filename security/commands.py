@@ -37,10 +37,10 @@ def make_command(name: bytes, data: bytes = b"") -> bytes:
 def split_command(body: bytes) -> tuple[bytes, bytes]:
     """Return (name, data) of a command body. Raises ProtocolError if the body is empty, or shorter than its name."""
     if not body:
-        raise ProtocolError("an empty command")
+        raise ProtocolError("empty command")
     end = 1 + body[0]
     if len(body) < end:
-        raise ProtocolError(f"a command truncated inside its name, {len(body)} of {end} bytes")
+        raise ProtocolError(f"command truncated inside its name: {len(body)} of {end} bytes")
     return body[1:end], body[end:]
 
 
@@ -57,7 +57,7 @@ def decode_error(data: bytes) -> str:
         ProtocolError: the length does not match the data.
     """
     if not data or len(data) != 1 + data[0]:
-        raise ProtocolError("a malformed ERROR command")
+        raise ProtocolError("malformed ERROR command")
     return printable(data[1:])
 
 
@@ -99,7 +99,9 @@ def encode_metadata(properties: Mapping[str, bytes]) -> bytes:
         encoded += _LENGTH.pack(len(value))
         encoded += value
     if len(properties) > MAX_PROPERTIES or len(encoded) > MAX_METADATA:
-        raise OptionError("metadata", f"at most {MAX_PROPERTIES} properties and {MAX_METADATA} bytes")
+        raise OptionError(
+            "metadata", f"must have at most {MAX_PROPERTIES} properties and {MAX_METADATA} bytes"
+        )
     return bytes(encoded)
 
 
@@ -115,7 +117,7 @@ def decode_metadata(data: bytes) -> dict[str, bytes]:
     """
     size = len(data)
     if size > MAX_METADATA:
-        raise ProtocolError(f"metadata of {size} bytes, more than {MAX_METADATA}")
+        raise ProtocolError(f"metadata of {size} bytes exceeds the limit of {MAX_METADATA}")
     properties: dict[str, bytes] = {}
     offset = count = 0
     while offset < size:
@@ -126,13 +128,13 @@ def decode_metadata(data: bytes) -> dict[str, bytes]:
         stop = start + data[offset]
         begin = stop + _LENGTH.size
         if begin > size:
-            raise ProtocolError(f"metadata cut short in the property at byte {offset}")
+            raise ProtocolError(f"metadata truncated in the property at byte {offset}")
         offset = begin + _LENGTH.unpack_from(data, stop)[0]
         if offset > size:
             if begin == size:
                 break
-            raise ProtocolError(f"a metadata value longer than the metadata, at byte {begin}")
+            raise ProtocolError(f"the metadata value at byte {begin} is truncated")
         name, value = data[start:stop].decode("latin-1"), data[begin:offset]
         if properties.setdefault(name, value) != value and name == "Socket-Type":
-            raise ProtocolError("two socket types")
+            raise ProtocolError("the metadata has two socket types")
     return properties

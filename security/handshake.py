@@ -50,7 +50,7 @@ class CommandHandshake(Mechanism):
 
     @property
     def max_command_size(self) -> int:
-        """The size limit for the peer's next command, which is small until the peer has proved something."""
+        """The size limit for the peer's next command, which is small for commands that carry no metadata."""
         return _MAX_SIZE_WITHOUT_METADATA if self._expected in _WITHOUT_METADATA else MAX_COMMAND_SIZE
 
     def next_command(self) -> bytes | None:
@@ -74,7 +74,7 @@ class CommandHandshake(Mechanism):
     def authenticate(self, reply: AuthenticationReply) -> None:
         """Apply the verdict on `authentication_request`; see `Mechanism`."""
         if self.state is not MechanismState.AUTHENTICATING:
-            raise StateError(f"{self.name} awaits no verdict")
+            raise StateError(f"{self.name} is not waiting for a verdict")
         self.authentication_request = None
         if reply.status != ACCEPTED:
             self._fail()

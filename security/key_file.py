@@ -107,17 +107,17 @@ def write_key_file(path: str | os.PathLike[str], text: str, *, secret: bool, ove
     """
     target = os.fspath(path)
     folder, name = os.path.split(target)
-    place = os.path.join(folder, f".{name}.{os.urandom(8).hex()}") if overwrite else target
+    scratch = os.path.join(folder, f".{name}.{os.urandom(8).hex()}") if overwrite else target
     flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL
     try:
-        descriptor = os.open(place, flags, _SECRET_MODE if secret else _PUBLIC_MODE)
+        descriptor = os.open(scratch, flags, _SECRET_MODE if secret else _PUBLIC_MODE)
         try:
             _write_and_close(descriptor, text, secret=target if secret else "")
             if overwrite:
-                replace_file(place, target)
+                replace_file(scratch, target)
         except BaseException:
             with contextlib.suppress(FileNotFoundError):
-                os.unlink(place)
+                os.unlink(scratch)
             raise
         _sync_folder(folder)
         if secret:
@@ -165,15 +165,15 @@ STATE_VARIABLE = "COVEY_STATE_DIR"
 def state_path(*names: str) -> str:
     """Return the path of a file in this user's state folder.
 
-    The folder is `COVEY_STATE_DIR`, else that of systemd's `StateDirectory=` or of `XDG_STATE_HOME`, else
-    `%LOCALAPPDATA%\\covey` on Windows and `~/.local/state/covey` elsewhere.
+    The folder is the first that is set of `COVEY_STATE_DIR`, systemd's `StateDirectory=` and `$XDG_STATE_HOME/covey`.
+    The default is `%LOCALAPPDATA%\\covey` on Windows and `~/.local/state/covey` elsewhere.
     """
-    given = os.environ.get(STATE_VARIABLE) or os.environ.get("STATE_DIRECTORY", "").partition(":")[0]
-    if not given:
+    folder = os.environ.get(STATE_VARIABLE) or os.environ.get("STATE_DIRECTORY", "").partition(":")[0]
+    if not folder:
         base = os.environ.get("XDG_STATE_HOME") or os.environ.get("LOCALAPPDATA")
         base = base or os.path.join(os.path.expanduser("~"), ".local", "state")
-        given = os.path.join(base, "covey")
-    return os.path.join(given, *names)
+        folder = os.path.join(base, "covey")
+    return os.path.join(folder, *names)
 
 
 _TAB_WIDTH = 4
@@ -182,7 +182,7 @@ _NAME = re.compile(r"[A-Za-z0-9$\-_@.&+/]+")
 
 
 def parse_zpl(text: str) -> dict[str, str]:
-    """Return the values in ZPL (RFC 4), indented lines `name = value`, by path, such as `curve/public-key`.
+    """Parse ZPL (RFC 4), indented `name = value` lines, into a dict keyed by path, such as `curve/public-key`.
 
     If a path occurs several times, the first value wins. A name without a value opens a section. The specification
     requires 4 spaces per level; other indentation, as editors leave it, is accepted too.

@@ -65,16 +65,14 @@ class MechanismState(enum.Enum):
 
 
 class AuthenticationRequest(Value):
-    """The input to an authenticator's decision (RFC 27), supplied partly by the mechanism and partly by the
-    connection.
-    """
+    """The input to an authenticator (RFC 27), filled in partly by the mechanism and partly by the connection."""
 
     _unshown: ClassVar = frozenset({"credentials"})
 
     mechanism: str
     """NULL, PLAIN, CURVE or NOISE."""
     credentials: tuple[bytes, ...] = ()
-    """PLAIN: user, password. CURVE and NOISE: the peer's public key, 32 bytes, proven."""
+    """PLAIN: user, password. CURVE and NOISE: the peer's authenticated 32-byte public key."""
     metadata: Mapping[str, bytes] = field(default_factory=dict)
     """Properties that the peer sent inside its (authenticated) handshake."""
     domain: str = ""
@@ -185,9 +183,7 @@ class Mechanism(ABC):
         return bytes(self.seal_all((flags,), (payload,), _no_header))
 
     def open(self, body: bytes) -> tuple[int, bytes]:
-        """Return (flags, payload) of one sealed frame body. Raises ProtocolError if it fails authentication or is a
-        replay.
-        """
+        """Return (flags, payload) of one sealed frame body. Raises ProtocolError if it is forged or replayed."""
         flags, payloads = bytearray(), list[bytes]()
         self.open_all((body,), flags, payloads)
         return flags[0], payloads[0]
@@ -204,8 +200,9 @@ class Mechanism(ABC):
     def open_records(
         self, data: bytes | bytearray | memoryview, opened: list[memoryview], room: BufferFactory = new_buffer
     ) -> None:
-        """Append to `opened` the contents of all records that `data` completes (Sealing.STREAM): one contiguous view of
-        `room`.
+        """Decrypt all records that `data` completes (Sealing.STREAM), and append the plaintext to `opened`.
+
+        The plaintext is one contiguous view of the buffer from `room`.
 
         Raises:
             ProtocolError: a record cannot be opened; the contents before it have been appended.

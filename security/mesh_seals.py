@@ -1,4 +1,4 @@
-"""Encryption of a secret mesh's beacons, announcements and records, with keys that only its members can derive.
+"""Encryption of a shared-secret mesh's beacons, announcements and records, with keys that only its members can derive.
 
 ::
 
@@ -61,7 +61,7 @@ class _Sealer:
 
 
 class RecordSealer(_Sealer):
-    """Seals the records for one purpose that a mesh stores on other servers (`docs/wire/etcd.md`)."""
+    """Seals the records that a mesh stores on external servers, with one key per purpose (`docs/wire/etcd.md`)."""
 
     def __init__(self, secret: Secret, mesh: str, purpose: str, random: RandomBytes = os.urandom) -> None:
         super().__init__(b"CVR\x01", AeadKey(secret.derive(purpose, mesh)), random)
@@ -85,7 +85,7 @@ class RequestSealer(_Sealer):
         )
 
     def open(self, data: bytes, location: bytes = b"") -> bytes | None:
-        """Return the content, or None if the node with the uuid at its beginning did not send it."""
+        """Return the content, or None unless it is signed by the node whose uuid it starts with."""
         opened = super().open(data, location)
         if opened is None or len(opened) < _REQUEST_OFFSET + _UUID_SIZE:
             return None
@@ -206,5 +206,5 @@ class SealedBeacon(Value):
             raise ProtocolError(f"a sealed beacon has {BEACON_SIZE} bytes, not {len(content)}")
         uuid, public_key, sequence, port, flags = _BEACON.unpack(content)
         if not is_canonical_key(public_key):
-            raise ProtocolError("a sealed beacon without a valid public key")
+            raise ProtocolError("a sealed beacon has an invalid public key")
         return cls(UUID(bytes=uuid), port, public_key, sequence, flags)

@@ -40,7 +40,10 @@ def fetch_secret(path: str, name: str) -> str:
     except Exception as error:  # whatever a backend raises
         raise _store_error(error) from None
     if not isinstance(secret, str):
-        raise KeyFileError(path, "its secret is not in this user's key store; was it made elsewhere?")
+        raise KeyFileError(
+            path,
+            "its secret is not in this user's key store; was it created by another user or on another machine?",
+        )
     return secret
 
 
@@ -50,7 +53,7 @@ def delete_secret(name: str) -> None:
     try:
         keyring.delete_password(_SERVICE, name)
     except Exception as error:  # whatever a backend raises
-        _log.info("the key store keeps an old secret: %s", type(error).__name__)
+        _log.info("cannot delete an old secret from the key store: %s", type(error).__name__)
 
 
 def _keyring() -> Any:

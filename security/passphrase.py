@@ -86,8 +86,7 @@ def read_passphrase(path: str) -> bytes:
 def ask(passphrase: PassphraseSource | None, path: str) -> bytes:
     """Return the passphrase for the file at `path`.
 
-    Raises KeyFileError if no passphrase source was given. Raises OptionError if it is not a function that returns
-    bytes.
+    Raises KeyFileError if no passphrase source was given, and OptionError if it is not a function returning bytes.
     """
     if passphrase is None:
         raise KeyFileError(path, "is protected by a passphrase, and none was given")

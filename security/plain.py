@@ -148,12 +148,12 @@ class PlainServerMechanism(CommandHandshake):
 def _field(name: str, text: str) -> bytes:
     raw = text.encode("utf-8")
     if len(raw) > _MAX_FIELD_LENGTH:
-        raise OptionError(name, f"at most {_MAX_FIELD_LENGTH} bytes, not {len(raw)}")
+        raise OptionError(name, f"must have at most {_MAX_FIELD_LENGTH} bytes; got {len(raw)}")
     return bytes((len(raw),)) + raw
 
 
 def _split_field(data: bytes) -> tuple[bytes, bytes]:
     if not data or len(data) < 1 + data[0]:
-        raise HandshakeFailed("PLAIN: HELLO cut short")
+        raise HandshakeFailed("PLAIN: truncated HELLO")
     stop = 1 + data[0]
     return data[1:stop], data[stop:]

@@ -130,11 +130,11 @@ class SealedGroup:
         """
         group, key_message = decode(message)
         if group != self._encoded_name:
-            raise ProtocolError("a message with keys of another group")
+            raise ProtocolError("the key message is for another group")
         replies: list[KeyDelivery] = []
         if isinstance(key_message, Key):
             if not may_speak():
-                raise ProtocolError("keys for sending from a member that may only read")
+                raise ProtocolError("a read-only member sent sender keys")
             key_id = self.receiver.add_key(member, key_message, now)
             replies.append((member, encode(group, Have(key_id))))
             for watcher in self._watchers:
@@ -162,7 +162,7 @@ class SealedGroup:
         return lambda: self._watchers.remove(changed)
 
     def counts(self) -> GroupCounts:
-        """Return how many records were accepted, and how many refused for which reason."""
+        """Return the counts of accepted records, and of refused records by reason."""
         return self.receiver.counts()
 
     # -- Security

@@ -17,7 +17,7 @@ from .sodium import AeadKey
 from .tracebacks import scrub_traceback
 
 SECRET_SIZE = 32
-"""Bytes of a secret."""
+"""Size of a secret in bytes."""
 
 _TAG = "covey-secret-1"
 _COMMENT = "# A covey mesh secret. Whoever can read this file is a member of the mesh."
@@ -31,14 +31,14 @@ _NONCE_SIZE = 24
 _SALT = b"covey secret 1"
 _MAX_PURPOSE_BYTES = 255
 MAX_OVERLAP = 366 * 86_400
-"""Maximum number of seconds until a successor begins."""
+"""Maximum time in seconds from the announcement of a successor until members start to use it."""
 _MAX_GRACE = 86_400
-"""Maximum number of seconds from then until the old secret ends."""
+"""Maximum time in seconds for which the old secret is still accepted after that."""
 _MAX_TIME_DIGITS = 18
 
 
 class Successor(Value):
-    """The secret that replaces another one. All members accept both until the old one ends.
+    """The next secret in a key rotation. Members accept both secrets until the old one expires.
 
     Any member can announce a successor. Of several, the value with the highest rank wins, but the earliest times
     apply. So members converge in any order of arrival, and none of them can postpone a rotation.
@@ -86,7 +86,7 @@ class Secret:
 
     The file is text: one line has `covey-secret-1` and 64 hexadecimal digits, and lines that begin with
     `#` are comments. The bytes do not leak by accident: `repr` hides them, comparison takes constant
-    time, and there is no hash.
+    time, and the object is not hashable.
 
     Raises:
         OptionError: not exactly 32 bytes.
@@ -107,7 +107,7 @@ class Secret:
         """The secrets that members accept; they send with the first."""
 
     def turn(self, now: float) -> None:
-        """Update `in_use` for the time `now`, Unix seconds: this secret, its successor, or both."""
+        """Advance the rotation to Unix time `now`: set `in_use` to this secret, its successor, or both."""
         successor = self.successor
         if successor is None:
             wanted: tuple[bytes, ...] = (self._value,)
@@ -119,7 +119,7 @@ class Secret:
             self.in_use = tuple(self if one == self._value else Secret(one) for one in wanted)
 
     def succeed(self, successor: Successor, now: float = inf) -> bool:
-        """Set the successor, or merge it with the present one; return whether anything changed.
+        """Set the successor, or merge it with the current one; return whether anything changed.
 
         `now` is a Unix time, here and in the following methods; without it, start times have no upper limit.
         """
@@ -134,7 +134,7 @@ class Secret:
         return self.successor if self.successor is not None and self.successor.is_due(now) else None
 
     def tell_successor(self, now: float = inf) -> bytes:
-        """Return the successor for other members, sealed with this secret; empty if there is none."""
+        """Encode the successor for other members, encrypted with this secret; empty if there is none."""
         one = self.following(now)
         if one is None:
             return b""
@@ -252,7 +252,7 @@ class Secret:
         """
         label = purpose.encode("utf-8")
         if len(label) > _MAX_PURPOSE_BYTES:
-            raise OptionError("purpose", f"at most {_MAX_PURPOSE_BYTES} bytes")
+            raise OptionError("purpose", f"must have at most {_MAX_PURPOSE_BYTES} bytes")
         return expand(
             self._key, bytes((len(label),)) + label + mesh.encode("utf-8", "surrogatepass"), SECRET_SIZE
         )
@@ -295,7 +295,7 @@ class KeysInUse:
         self._mesh = mesh
         self._used: tuple[Secret, ...] = ()
         self._keys: list[AeadKey] = []
-        self._all()  # derived now, not while a datagram waits
+        self._all()  # Derive the keys now, to keep that off the receive path.
 
     def _all(self) -> list[AeadKey]:
         if self._used is not self._secret.in_use:

@@ -1,6 +1,4 @@
-"""Scrubs local variables from tracebacks, because stack frames hold keys and passphrases that crash reports would
-reveal.
-"""
+"""Scrubs local variables from tracebacks, so that crash reports cannot reveal keys and passphrases."""
 
 from __future__ import annotations
 

@@ -28,7 +28,7 @@ def encode_z85(data: bytes) -> str:
     Spec: RFC 32, section "Formal Specification".
     """
     if len(data) % 4:
-        raise ValueError(f"Z85 takes a multiple of 4 bytes, not {len(data)}")
+        raise ValueError(f"Z85 input must be a multiple of 4 bytes, not {len(data)}")
     text = bytearray()
     for start in range(0, len(data), 4):
         word = int.from_bytes(data[start : start + 4], "big")
@@ -47,16 +47,16 @@ def decode_z85(text: str | bytes) -> bytes:
     """
     symbols = text.encode("utf-8") if isinstance(text, str) else text
     if len(symbols) % 5:
-        raise ValueError(f"Z85 text has a multiple of 5 characters, not {len(symbols)}")
+        raise ValueError(f"Z85 text must have a multiple of 5 characters, not {len(symbols)}")
     data = bytearray()
     for start in range(0, len(symbols), 5):
         word = 0
         for symbol in symbols[start : start + 5]:
             value = _VALUES.get(symbol)
             if value is None:
-                raise ValueError("a character that Z85 does not use")
+                raise ValueError("invalid character in Z85 text")
             word = word * 85 + value
         if word > _MAX_WORD:
-            raise ValueError("a Z85 group that exceeds 32 bits")
+            raise ValueError("a Z85 group exceeds 32 bits")
         data += word.to_bytes(4, "big")
     return bytes(data)

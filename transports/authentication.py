@@ -49,11 +49,11 @@ def authenticate_peer(
     if authenticator is None:
         on_verdict(AuthenticationReply(500, "there is no authenticator"))
         return
-    full = replace(
+    request = replace(
         request, domain=settings.zap_domain, address=without_port(address), identity=settings.routing_id
     )
     try:
-        reply = authenticator(full)
+        reply = authenticator(request)
     except Exception:
         on_verdict(_report_failure(address))
         return

@@ -22,10 +22,10 @@ class BaseGroupLink:
 
     def _notify_ready(self, largest: int = 0, *, waits: bool = False) -> None:
         """Notify the owner that it may send; for `largest` and `waits` see `PeerProperties`."""
-        where = self.address.partition("://")[2]
+        address = self.address.partition("://")[2]
         self._owner.link_ready(
             self,
-            PeerProperties("", b"", "NULL", "", 0, {}, where, everybody=True, largest=largest, waits=waits),
+            PeerProperties("", b"", "NULL", "", 0, {}, address, everybody=True, largest=largest, waits=waits),
         )
 
     @property

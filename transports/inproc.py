@@ -32,7 +32,7 @@ class _Names:
 
 
 _names: WeakKeyDictionary[asyncio.AbstractEventLoop, _Names] = WeakKeyDictionary()
-_lock = threading.Lock()  # guards that table; each entry belongs to its loop's thread
+_lock = threading.Lock()  # guards `_names`; each entry belongs to its loop's thread
 
 
 def _names_of_this_loop() -> _Names:
@@ -42,7 +42,7 @@ def _names_of_this_loop() -> _Names:
 
 
 def loop_of(endpoint: str) -> asyncio.AbstractEventLoop | None:
-    """Return the event loop in which a socket is bound to an endpoint, this one if possible, or None."""
+    """Return the event loop in which an endpoint is bound, preferring the current one; None if it is unbound."""
     if endpoint in _names_of_this_loop().bound:
         return asyncio.get_running_loop()
     with _lock:
@@ -51,13 +51,13 @@ def loop_of(endpoint: str) -> asyncio.AbstractEventLoop | None:
 
 
 class InprocTransport:
-    """The scheme `inproc`. Implements `LinkTransport`."""
+    """Implements `LinkTransport` for `inproc://`."""
 
     def check(self, endpoint: str, *, for_bind: bool) -> str:
         """Return the endpoint unchanged. Raises EndpointError if its name is too long."""
         _, name = split_endpoint(endpoint)
         if len(name.encode()) > _NAME_MAX:
-            raise EndpointError(endpoint, f"a name has at most {_NAME_MAX} bytes")
+            raise EndpointError(endpoint, f"a name must have at most {_NAME_MAX} bytes")
         return endpoint
 
     async def bind(
@@ -255,7 +255,7 @@ class InprocLink:
                 self.peer.owner.link_drained(self.peer)
 
     async def finish(self) -> None:
-        """Close: the other end has all messages."""
+        """Close at once, because no messages are ever in flight."""
         self.close()
 
     def close(self) -> None:

@@ -1,4 +1,4 @@
-"""`ipc://`: unix sockets, at a path, in the abstract namespace (`ipc://@name`), or in a new folder (`ipc://*`).
+"""`ipc://`: unix sockets, at a path, in the abstract namespace (`ipc://@name`), or in a temporary directory (`ipc://*`).
 
 A peer's address contains its user, group and process, `localhost:UID:GID:PID`, which is also what libzmq passes to an
 authenticator.
@@ -39,7 +39,7 @@ _SEND_BUFFER = 1 << 20
 
 
 class IpcTransport:
-    """The scheme `ipc`. Implements `StreamTransport`."""
+    """Implements `StreamTransport` for `ipc://`."""
 
     def check(self, endpoint: str, *, for_bind: bool) -> str:
         """Return the endpoint unchanged. Raises EndpointError if it is not a valid unix socket address."""
@@ -47,9 +47,9 @@ class IpcTransport:
             raise EndpointError(endpoint, "Python has no ipc:// on Windows; use tcp://127.0.0.1:PORT")
         _, path = split_endpoint(endpoint)
         if path == "*" and not for_bind:
-            raise EndpointError(endpoint, "* is only for bind; use a path to connect")
+            raise EndpointError(endpoint, "* is valid only for bind; use a path to connect")
         if len(os.fsencode(path)) > MAX_PATH_LENGTH:
-            raise EndpointError(endpoint, f"a unix socket's path has at most {MAX_PATH_LENGTH} bytes")
+            raise EndpointError(endpoint, f"a unix socket's path must have at most {MAX_PATH_LENGTH} bytes")
         if "\0" in path or path == "@":
             raise EndpointError(endpoint, "not a path or an abstract name")
         if path.startswith("@") and not HAS_ABSTRACT_NAMES:
@@ -163,11 +163,11 @@ def _is_stale(path: str) -> bool:
 
 def _make_cleanup(path: str, directory: str | None) -> Callable[[], None]:
     """Return a function that removes the socket file, unless another program has replaced it."""
-    mine = os.stat(path).st_ino
+    inode = os.stat(path).st_ino
 
     def remove() -> None:
         try:
-            if os.stat(path).st_ino == mine:
+            if os.stat(path).st_ino == inode:
                 os.unlink(path)
             if directory is not None:
                 os.rmdir(directory)

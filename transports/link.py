@@ -80,14 +80,14 @@ class LinkSettings(Value):
     raw: bool = False
     """Whether to send and receive raw bytes (STREAM)."""
     report: Reporter | None = None
-    """Called with events on multicast links other than messages."""
+    """Called with a multicast link's reports, such as packet loss."""
 
 
 class Link(Protocol):
     """One connection, from the owner's side."""
 
     received: int
-    """Bytes that arrived so far; always 0 for datagrams, which are limited by their number."""
+    """Total bytes received. Always 0 on datagram links, whose queues are limited by count only."""
 
     @property
     def in_flight(self) -> int:

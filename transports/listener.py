@@ -76,7 +76,7 @@ class Listener:
         )
 
     async def close(self) -> None:
-        """Stop accepting and release the address; only removing a socket file takes a moment."""
+        """Stop accepting and release the address. This suspends only to remove a socket file."""
         if self._resume is not None:
             self._resume.cancel()
         self._watcher.remove_reader(self._sock.fileno())

@@ -2,7 +2,7 @@
 
 asyncio looks names up in its default thread pool, which also reads files, and waits for that pool at the end of the
 program. With an unresponsive name server, that takes ten seconds or more per name. So lookups have their own threads:
-at most `MAX_THREADS`, and one per name. A cancelled lookup delays nothing.
+at most `MAX_THREADS`, and one per name. Nothing waits for a cancelled lookup.
 """
 
 from __future__ import annotations

@@ -57,7 +57,7 @@ class NameService(Protocol):
             endpoint: the name to publish.
             socket_type: the type to advertise for the socket.
             node: the socket's `node=` argument.
-            refuse: called with the user id of a peer that may no longer be connected.
+            refuse: called with the user id of a peer that must be disconnected, because it has left the mesh.
 
         Raises:
             CoveyError: the name cannot be published.
@@ -70,6 +70,6 @@ class NameService(Protocol):
         """Call `found` with the sockets bound to a name, now and on each change; return a function that unsubscribes.
 
         Raises:
-            CoveyError: sockets cannot be found.
+            CoveyError: discovery cannot start.
         """
         ...

@@ -39,5 +39,5 @@ class NearbyTransport(TcpTransport):
 
     def peer_address(self, sock: socket.socket) -> str:
         """Return the address of the other end."""
-        is_near = sock.family not in (socket.AF_INET, socket.AF_INET6)
-        return self._ipc.peer_address(sock) if is_near else super().peer_address(sock)
+        is_local = sock.family not in (socket.AF_INET, socket.AF_INET6)
+        return self._ipc.peer_address(sock) if is_local else super().peer_address(sock)

@@ -22,7 +22,7 @@ def encode_datagram(group: bytes, body: bytes) -> bytes:
 
 
 def decode_datagram(datagram: bytes | memoryview) -> tuple[bytes, bytes]:
-    """Return group and body, copied.
+    """Return copies of the group name and the body.
 
     Raises:
         ProtocolError: the datagram is empty or ends within the name.

@@ -1,4 +1,4 @@
-"""Raw bytes over a stream socket, for STREAM: no greeting, no frames. Has the same interface as `zmtp.connection`."""
+"""Raw bytes over a stream socket, for STREAM: no greeting, no frames. It has the interface of `zmtp.connection`."""
 
 from __future__ import annotations
 

@@ -23,7 +23,7 @@ STREAM_SCHEMES = {
 LINK_SCHEMES = {
     "inproc": ("covey.transports.inproc", "InprocTransport"),
 }
-"""Schemes with their own kind of links."""
+"""Schemes that create their links directly, without a stream socket."""
 
 GROUP_SCHEMES = {
     "udp": ("covey.transports.udp.transport", "UdpTransport"),
@@ -46,10 +46,10 @@ def _load(module: str, name: str) -> object:
 
 
 def link_transport(endpoint: str) -> LinkTransport | None:
-    """Return the transport of an endpoint whose scheme has its own kind of links, or None.
+    """Return the transport of an endpoint whose scheme is in `LINK_SCHEMES`, or None.
 
     Raises:
-        EndpointError: no scheme.
+        EndpointError: the scheme is missing.
     """
     scheme, _ = split_endpoint(endpoint)
     found = LINK_SCHEMES.get(scheme)
@@ -60,7 +60,7 @@ def name_service(endpoint: str) -> NameService | None:
     """Return the service that finds the sockets bound to an endpoint, or None if it is an address.
 
     Raises:
-        EndpointError: no scheme.
+        EndpointError: the scheme is missing.
     """
     found = NAME_SCHEMES.get(split_endpoint(endpoint)[0])
     return cast("NameService", _load(*found)) if found is not None else None
@@ -74,7 +74,7 @@ def group_transport(endpoint: str, *, by_group: bool) -> GroupTransport | None:
         by_group: whether it is for a RADIO or DISH, for which a TIPC service is a multicast address.
 
     Raises:
-        EndpointError: no scheme.
+        EndpointError: the scheme is missing.
     """
     scheme, address = split_endpoint(endpoint)
     found = GROUP_SCHEMES.get(scheme)
@@ -94,6 +94,6 @@ def stream_transport(endpoint: str) -> StreamTransport:
         known = ", ".join(
             f"{name}://" for name in (*STREAM_SCHEMES, *LINK_SCHEMES, *GROUP_SCHEMES, *NAME_SCHEMES)
         )
-        reason = f"no transport is called {scheme!r}; use one of {known}"
+        reason = f"unknown transport {scheme!r}; use one of {known}"
         raise EndpointError(endpoint, reason, EPROTONOSUPPORT)
     return cast("StreamTransport", _load(*STREAM_SCHEMES[scheme]))

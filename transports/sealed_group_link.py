@@ -67,13 +67,11 @@ class SealedGroupLink:
         self._overhead = extra
         self._max_content_size = max(datagram - extra, 0) if datagram else _MAX_RECORD_SIZE
         self._records: deque[Message] = deque()
-        self._messages_per_record: deque[int] = (
-            deque()
-        )  # number of messages in each record that was not sent yet
+        self._messages_per_record: deque[int] = deque()  # one count for each record in `_records`
         self._timer: asyncio.TimerHandle | None = None
         self._unwatch = group.watch(self._on_keys)
 
-    # -- LinkOwner, towards the underlying link------------------------------------------------------------
+    # -- LinkOwner, towards the underlying link -----------------------------------------------------------
 
     def link_ready(self, link: Link, properties: PeerProperties) -> None:
         """Notify the owner that the link is ready, with the maximum message size reduced by the overhead."""
@@ -190,7 +188,7 @@ class SealedGroupLink:
         """Do nothing: receivers do their own filtering."""
 
     def pause_reading(self) -> None:
-        """Leave records in the kernel."""
+        """Stop reading, and let the kernel buffer incoming records."""
         if self._inner is not None:
             self._inner.pause_reading()
 
@@ -232,7 +230,7 @@ class SealedGroupLink:
 def sealed_owner(
     endpoint: str, group: SealedGroup, settings: LinkSettings, options: StreamOptions, owner: LinkOwner
 ) -> SealedGroupLink:
-    """Return an owner for the link to a multicast endpoint that seals the messages with `group`."""
+    """Wrap `owner`, so that its messages to and from a multicast endpoint are encrypted with `group`."""
     is_fragmented = not endpoint.startswith("udp://")
     datagram = 0 if is_fragmented else max(options.multicast_maxtpdu - _IP_UDP_HEADER_SIZE, 0)
     return SealedGroupLink(group, owner, datagram, settings.report)

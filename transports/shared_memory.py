@@ -1,7 +1,7 @@
-"""Shared memory for large frames of messages between two programs on one machine.
+"""A shared-memory ring buffer that carries large frames between two processes on one machine.
 
-One end writes, the other reads. In the stream, a reference replaces such a frame. The memory belongs to no file, and is
-freed when the last program that has mapped it ends. Only programs of the same user can open it.
+One end writes and the other reads. In the stream, each such frame is replaced by a reference. The memory is anonymous,
+and is freed when the last process that has mapped it exits. Only processes of the same user can open it.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ MIN_SHARED_SIZE = 16 * 1024
 _MAX_SHARED_SIZE = _SIZE // 4
 """Minimum and maximum size of a frame sent through shared memory."""
 _REFERENCE = Struct("=QQ")
-"""The number of bytes written before the frame, and its size."""
+"""A frame's offset, counted from the first byte ever written, and its size."""
 
 
 class MemoryWriter:
@@ -56,7 +56,7 @@ class MemoryWriter:
     def place(self, messages: list[Message]) -> list[Message]:
         """Return the messages with large frames replaced by references, stopping early if the memory is full.
 
-        A message that begins with an empty frame stands for one frame, given in pieces. It must be large enough.
+        An empty first frame means that the other frames are pieces of one, of at least `MIN_SHARED_SIZE` bytes.
         """
         placed: list[Message] = []
         for message in messages:
@@ -83,7 +83,7 @@ class MemoryReader:
     """The other end of a `MemoryWriter`.
 
     Args:
-        process: id of the writer's process, from the system.
+        process: the writer's pid, as reported by the kernel.
         descriptor: the writer's `descriptor`.
 
     Raises:
@@ -113,7 +113,7 @@ class MemoryReader:
             begin, size = _REFERENCE.unpack(message[-1])
             at = begin % _SIZE
             if at + size > _SIZE or not size:
-                raise ValueError(f"a frame of {size} bytes at {at} of the shared memory")
+                raise ValueError(f"invalid shared-memory reference: {size} bytes at offset {at}")
             view = self._view[at : at + size]
             yield [message[0], bytes(view)] if message[0] else view
             self._read[0] = begin + size

@@ -2,9 +2,9 @@
 
 ::
 
-    greeting   05 methods(1) method...          answer  05 method
-    password   01 ulen user plen password       answer  01 status
-    request    05 01 00 type address port(2)    answer  05 reply 00 type address port(2)
+    greeting   05 methods(1) method...          reply  05 method
+    password   01 ulen user plen password       reply  01 status
+    request    05 01 00 type address port(2)    reply  05 reply 00 type address port(2)
 """
 
 from __future__ import annotations
@@ -46,22 +46,20 @@ async def connect_through(
     await _send(sock, bytes((_VERSION, 1, method)))
     version, chosen = await _receive(sock, 2)
     if version != _VERSION or chosen != method:
-        other = (
-            "does not speak SOCKS5" if version != _VERSION else "requires another method of authentication"
-        )
-        raise ProxyRefused(f"the proxy {other}")
+        reason = "does not speak SOCKS5" if version != _VERSION else "requires another authentication method"
+        raise ProxyRefused(f"the proxy {reason}")
     if method == _PASSWORD:
         try:
-            user, word = username.encode(), password.encode()
+            user, secret = username.encode(), password.encode()
         except UnicodeEncodeError:
-            raise ProxyRefused("user and password for a proxy must be valid Unicode text") from None
-        if max(len(user), len(word)) > _MAX_FIELD_LENGTH:
+            raise ProxyRefused("the proxy user name and password must be valid Unicode text") from None
+        if max(len(user), len(secret)) > _MAX_FIELD_LENGTH:
             raise ProxyRefused(
-                f"user and password for a proxy may have at most {_MAX_FIELD_LENGTH} bytes each"
+                f"the proxy user name and password must have at most {_MAX_FIELD_LENGTH} bytes each"
             )
-        await _send(sock, bytes((1, len(user))) + user + bytes((len(word),)) + word)
+        await _send(sock, bytes((1, len(user))) + user + bytes((len(secret),)) + secret)
         if (await _receive(sock, 2))[1] != 0:
-            raise ProxyRefused("the proxy refused user and password")
+            raise ProxyRefused("the proxy rejected the user name or password")
     await _send(sock, bytes((_VERSION, _CONNECT, 0)) + _destination(host) + port.to_bytes(2))
     await _receive_reply(sock)
 
@@ -76,7 +74,7 @@ def _destination(host: str) -> bytes:
             raise ProxyRefused(f"{host!r} is not a host name") from None
         if len(name) > _MAX_FIELD_LENGTH:
             raise ProxyRefused(
-                f"a host name has at most {_MAX_FIELD_LENGTH} bytes, not {len(name)}"
+                f"a host name must have at most {_MAX_FIELD_LENGTH} bytes, not {len(name)}"
             ) from None
         return bytes((_NAME, len(name))) + name
     return bytes((_IPV4 if address.version == 4 else _IPV6,)) + address.packed
@@ -89,7 +87,7 @@ async def _receive_reply(sock: socket.socket) -> None:
     if reply != 0:
         raise ProxyRefused(f"the proxy could not connect: {_REPLY_TEXTS.get(reply, f'reply {reply}')}")
     if kind not in (_IPV4, _NAME, _IPV6):
-        raise ProxyRefused(f"the proxy's reply has an address of type {kind}")
+        raise ProxyRefused(f"the proxy's reply has the unknown address type {kind}")
     size = (await _receive(sock, 1))[0] if kind == _NAME else {_IPV4: 4, _IPV6: 16}[kind]
     await _receive(sock, size + 2)
 

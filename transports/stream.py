@@ -4,7 +4,7 @@
 
     readable ──► read ──► _feed ──► core.receive_data ──► owner.link_messages     if it is full: pause_reading
 
-`stream_sender.py` has the other direction.
+`stream_sender.py` implements the other direction.
 
 A connection has three stages: until `link_ready`, only the core sends; then messages flow; and one call of
 `link_closed` ends it. An exception while reading or writing ends it, too, because a partially read, sealed or sent
@@ -117,7 +117,7 @@ class StreamLink(StreamSender):
     # -- reading
 
     def direct_descriptor(self) -> int:
-        """Return the descriptor to wait for before `read`; -1 while only the event loop may read."""
+        """Return the descriptor that a blocked thread may poll before calling `read`; -1 while only the event loop may read."""
         return self._sock.fileno() if self._ready and not self._paused and not self._closed else -1
 
     @property
@@ -131,7 +131,7 @@ class StreamLink(StreamSender):
         )
 
     def read_answer(self) -> bytes | memoryview | None:
-        """Read, and return the body if exactly one message of an empty delimiter and a body has arrived.
+        """The REQ/REP fast path: read, and return the body if exactly one `[b"", body]` message has arrived.
 
         `is_plain` must be true.
 
@@ -370,8 +370,8 @@ class StreamLink(StreamSender):
 
 
 def _with_address(peer: PeerProperties, address: str) -> PeerProperties:
-    where = {"Peer-Address": without_port(address).encode()}
-    return replace(peer, address=address, metadata={**peer.metadata, **where})
+    extra = {"Peer-Address": without_port(address).encode()}
+    return replace(peer, address=address, metadata={**peer.metadata, **extra})
 
 
 def _make_core(settings: LinkSettings, now: float) -> Connection | RawConnection:

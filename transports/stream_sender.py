@@ -85,11 +85,11 @@ def closes_soon_on_error(method: Method) -> Method:
 class StreamSender:
     """Writes to a connected, non-blocking socket.
 
-    It is a base class of `StreamLink` and not a member, because delegation would add a call to every message.
+    `StreamLink` inherits from this class instead of holding an instance, because delegation would add a call to every message.
 
     Attributes:
         sent: the number of bytes that the kernel has accepted.
-        max_batch_bytes: roughly the most that should be written in one piece; see `reserve_send_buffer`.
+        max_batch_bytes: approximate limit on the size of one write; see `reserve_send_buffer`.
         memory: shared memory for large frames, if both ends have it.
     """
 
@@ -169,7 +169,7 @@ class StreamSender:
         """
         with suppress(OSError):
             size = max(send_buffer_size(self._sock), largest_send_buffer(_MAX_SEND_BUFFER))
-            self.max_batch_bytes = size // 4  # A batch that was begun must be completed first.
+            self.max_batch_bytes = size // 4  # A partially sent batch must be completed first.
             limit_unsent(self._sock, size // 2)
 
     def release_send_buffer(self) -> None:
@@ -267,7 +267,7 @@ class StreamSender:
         if self._unsent:
             self._control += sum(map(len, out))
             if self._control > _CONTROL_BACKLOG:
-                self._fail(ProtocolError("the peer sends requests but does not read the answers"))
+                self._fail(ProtocolError("the peer sends commands but does not read the replies"))
 
     def _write(self, buffers: Buffers) -> None:
         if self._unsent:
@@ -288,7 +288,7 @@ class StreamSender:
                 self._batch = []
                 return
             self._written += count
-            # Copied if it is in the shared buffer, which the next flush overwrites.
+            # Copy the rest if it is in the shared buffer, which the next flush overwrites.
             rest = memoryview(data)[count:]
             self._unsent.append(bytes(rest) if type(data) is memoryview else rest)
         else:

@@ -54,7 +54,7 @@ _BIND_ATTEMPTS = 16  # attempts to find a port that is free at all addresses of 
 
 
 class TcpTransport:
-    """The scheme `tcp`. Implements `StreamTransport`."""
+    """Implements `StreamTransport` for `tcp://`."""
 
     def check(self, endpoint: str, *, for_bind: bool) -> str:
         """Return the endpoint in canonical form."""
@@ -77,15 +77,15 @@ class TcpTransport:
         return [ListeningSocket(sock, f"tcp://{TcpAddress(*sock.getsockname()[:2])}") for sock in opened]
 
     async def dial(self, endpoint: str, options: StreamOptions) -> socket.socket:
-        """Try the host's addresses, starting one after the other; return the first connection that succeeds."""
+        """Race the host's addresses with staggered starts (Happy Eyeballs), and return the first connection."""
         address = parse_tcp(endpoint, for_bind=False)
         if options.socks_proxy:
             return await self._dial_through_proxy(address, options)
         found = _interleave(await _resolve_remote(address, options))
         if len(found) == 1:
             return await _connect(*found[0], address.source, options)
-        tries = [functools.partial(_connect, *one, address.source, options) for one in found]
-        winner, _, errors = await staggered_race(tries, _ATTEMPT_DELAY)
+        attempts = [functools.partial(_connect, *one, address.source, options) for one in found]
+        winner, _, errors = await staggered_race(attempts, _ATTEMPT_DELAY)
         if isinstance(winner, socket.socket):
             return winner
         raise next((error for error in errors if error), OSError(f"{address.host} has no address"))
@@ -161,7 +161,7 @@ async def _connect(
         async with asyncio.timeout(options.connect_timeout or None):
             await asyncio.get_running_loop().sock_connect(sock, where)
         if sock.getsockname() == sock.getpeername():
-            # A connect to a free local port can connect to itself (simultaneous open).
+            # A socket that connects to a free local port can end up connected to itself (simultaneous open).
             raise ConnectionRefusedError(errno.ECONNREFUSED, os.strerror(errno.ECONNREFUSED))
     except BaseException:
         sock.close()
@@ -216,7 +216,7 @@ async def _bind_addresses(endpoint: str, address: TcpAddress, options: StreamOpt
         names = [address.host]
         if not address.is_numeric:
             names = [one.scoped for one in interface_addresses(address.host)] or names
-        found = [place for name in names for place in await lookup(name, address.port)]
+        found = [entry for name in names for entry in await lookup(name, address.port)]
     except OSError as error:
         reason = f"{address.host!r} is neither an address nor an interface of this machine ({error.strerror})"
         raise EndpointError(endpoint, reason) from error

@@ -1,4 +1,4 @@
-"""The interfaces of transports: stream sockets for ZMTP, links of their own kind (inproc), or multicast links."""
+"""The three transport interfaces: stream sockets for ZMTP, direct links (inproc), and multicast."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ class StreamOptions(Value):
     recovery_ivl: int = 10_000
     """Milliseconds."""
     parity_group: int = 0
-    """Data packets of a parity group, 0 for no parity."""
+    """Number of data packets per parity group, 0 for no parity."""
     parity_packets: int = 0
     """Parity packets sent after every full group without a request."""
     join_history: bool = False
@@ -59,7 +59,7 @@ class ListeningSocket(Value):
 
 
 class StreamTransport(Protocol):
-    """A scheme over stream sockets."""
+    """A transport that carries ZMTP over stream sockets."""
 
     async def listen(self, endpoint: str, options: StreamOptions) -> list[ListeningSocket]:
         """Bind and listen; usually one socket.
@@ -134,7 +134,7 @@ class Dialer(Protocol):
 
 
 class LinkTransport(Protocol):
-    """A scheme with its own kind of links."""
+    """A transport that creates its links directly, without a stream socket."""
 
     def check(self, endpoint: str, *, for_bind: bool) -> str:
         """Return the endpoint in canonical form.
@@ -180,7 +180,7 @@ class GroupLink(Link, Protocol):
 
 
 class GroupTransport(Protocol):
-    """A scheme for multicast."""
+    """A multicast transport."""
 
     def check(self, endpoint: str, socket_type: str, *, for_bind: bool) -> str:
         """Return the endpoint in canonical form.

@@ -115,14 +115,14 @@ class _Query:
 
 def _read_reply(message: Message) -> AuthenticationReply:
     if isinstance(message, bytes) or len(message) != _REPLY_FRAMES:
-        return AuthenticationReply(500, "a ZAP reply has 7 frames")
+        return AuthenticationReply(500, "a ZAP reply must have 7 frames")
     empty, version, number, status, text, user, metadata = message
     if empty or version != _VERSION or number != _REQUEST_ID or status not in _STATUSES:
-        return AuthenticationReply(500, "a malformed ZAP reply")
+        return AuthenticationReply(500, "malformed ZAP reply")
     try:
         properties = decode_metadata(metadata)
     except ProtocolError:
-        return AuthenticationReply(500, "a ZAP reply with malformed metadata")
+        return AuthenticationReply(500, "malformed metadata in the ZAP reply")
     return AuthenticationReply(
         _STATUSES[status], text.decode("utf-8", "replace"), user.decode("utf-8", "replace"), properties
     )

@@ -6,7 +6,7 @@
     Entered, Exited, Shout, Whisper ...   the events of `Node.events`
     Secret, Pinned, Authority             which nodes a node trusts
     Pub, Sub, Push, Pull, Req, Rep ...    ZeroMQ's sockets, to and from libzmq
-    CurveServer, CurveClient ...          protection for a socket: its argument `security`
+    CurveServer, CurveClient ...          values for a socket's `security` argument
     browse, advertise                     any service that mDNS announces
     CoveyError                            base of all errors; `help("covey.errors")` shows the tree
 """

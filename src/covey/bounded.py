@@ -1,4 +1,4 @@
-"""A size-limited table, for entries whose creation untrusted peers control."""
+"""A size-limited table, for entries that untrusted peers can create."""
 
 from __future__ import annotations
 

@@ -4,7 +4,7 @@ Parsing is strict and happens once: the result of `parse_tcp` needs no further c
 libzmq accepts several spellings of an address, this module does, too, and returns the canonical one:
 
 ===================================  =========================================================================
-written                              read as
+input                                parsed as
 ===================================  =========================================================================
 `127.1`, `127.0.0.010`, `0x7f.0.0.1`  IPv4 as `inet_aton` reads it: 127.0.0.1, 127.0.0.8 (octal), 127.0.0.1
 `10.0.0.08`, `1.2.3.4.5`             refused: neither an IPv4 address nor a valid host name
@@ -103,11 +103,11 @@ def _parse_host_port(text: str, endpoint: str, *, wildcard: bool) -> TcpAddress:
     if not host:
         raise EndpointError(endpoint, "the host is missing; write tcp://HOST:PORT or tcp://*:PORT")
     if host == "*" and not wildcard:
-        raise EndpointError(endpoint, "* is only for bind; to connect, name a host")
-    usual = host if host == "*" else _ipv6(host) if ":" in host else _ipv4_or_name(host)
-    if usual is None:
+        raise EndpointError(endpoint, "* is valid only for bind; connect needs a host")
+    canonical = host if host == "*" else _ipv6(host) if ":" in host else _ipv4_or_name(host)
+    if canonical is None:
         raise EndpointError(endpoint, f"{host!r} is not a host name or address")
-    return TcpAddress(usual, _parse_port(port, endpoint, wildcard=wildcard))
+    return TcpAddress(canonical, _parse_port(port, endpoint, wildcard=wildcard))
 
 
 def _ipv6(host: str) -> str | None:
@@ -165,7 +165,7 @@ def parse_tcp(endpoint: str, *, for_bind: bool) -> TcpAddress:
         raise EndpointError(f"{endpoint[:40]}...", f"it has more than {_MAX_ENDPOINT_LENGTH} characters")
     source_text, separator, target = address.rpartition(";")
     if separator and for_bind:
-        raise EndpointError(endpoint, "a source address is only for connect")
+        raise EndpointError(endpoint, "a source address is valid only for connect")
     parsed = _parse_host_port(target, endpoint, wildcard=for_bind)
     if not separator:
         return parsed

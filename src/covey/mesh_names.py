@@ -1,8 +1,8 @@
 """`mesh://` endpoints: sockets that find each other by name in a mesh.
 
-A socket uses the node in its argument `node`. All other sockets share a node from `Node.from_environment`. It runs in
-the thread of `covey.blocking`, so it serves the sockets of every event loop and stays in its mesh while the program
-computes.
+A socket uses the node given as its `node` argument. Sockets without one share a node from `Node.from_environment`. That
+node runs in the thread of `covey.blocking`, so it serves the sockets of every event loop and stays in its mesh while
+the program is busy.
 """
 
 from __future__ import annotations
@@ -25,13 +25,13 @@ if TYPE_CHECKING:
     from covey.transports.names import BoundName, BoundSocket
 
 _MAX_NAME_BYTES: Final = 200
-"""Leaves room in the name of a service for the socket type and port."""
+"""Leaves room in the service name for the socket type and port."""
 _IDLE_TIMEOUT: Final = 10.0
 """Seconds after which an unused shared node leaves its mesh."""
 
 
 class MeshNames:
-    """The scheme `mesh`. Implements `NameService`."""
+    """Implements `NameService` for the `mesh://` scheme."""
 
     def check(self, endpoint: str, *, for_bind: bool) -> str:
         """Return the endpoint unchanged if it is a valid name.
@@ -57,7 +57,7 @@ class MeshNames:
     async def follow(
         self, endpoint: str, node: object, found: Callable[[Sequence[BoundSocket]], None]
     ) -> Callable[[], None]:
-        """Report the sockets that are bound to a name."""
+        """Call `found` with the sockets that are bound to a name; return a function that unsubscribes."""
         names = await _names_of(node)
         return await run_in(names.loop, names.follow(endpoint, asyncio.get_running_loop(), found))
 
@@ -82,7 +82,7 @@ async def _names_of(node: object) -> SocketNames:
 # -- nodes that several sockets share; all of this runs in the event loop of `covey.blocking`
 
 _shared_nodes: dict[tuple[Program, frozenset[tuple[str, str]]], asyncio.Task[SocketNames]] = {}
-"""Shared nodes by their environment variables."""
+"""Shared nodes, keyed by their environment variables."""
 
 
 async def _shared(running: Program) -> SocketNames:

@@ -1,8 +1,7 @@
-"""Socket options. A single declaration defines each option's attribute, its validation and its row in the
-documentation.
+"""Socket options. One declaration defines an option's attribute, its validation and its documentation.
 
-Names and units are ZeroMQ's, with names in lower case (`sndhwm`, `linger` in milliseconds, -1 for no limit), because
-users know them.
+Names (in lower case) and units are those of ZeroMQ, which users already know: `sndhwm`, `linger` in milliseconds, -1
+for no limit.
 """
 
 from __future__ import annotations
@@ -151,8 +150,8 @@ class OptionHolder:
                     Subclasses may have further attributes, unless their names resemble an option's.
             """
             if name[0] != "_" and name not in self.plain_attributes and not hasattr(type(self), name):
-                is_plain = type(self).__module__.startswith("covey.messaging.")
-                if is_plain or self._nearest(name, cutoff=0.75):
+                is_builtin = type(self).__module__.startswith("covey.messaging.")
+                if is_builtin or self._nearest(name, cutoff=0.75):
                     self.declared_option(name)
             object.__setattr__(self, name, value)
 
@@ -182,7 +181,7 @@ class OptionHolder:
 
     @classmethod
     def hint_for(cls, name: str) -> str:
-        """Return a suggestion to replace an option that does not exist."""
+        """Return a hint for the error message about an unknown option."""
         nearest = cls._nearest(name)
         return f"did you mean {nearest!r}?" if nearest else "see the table of options in the documentation"
 

@@ -13,7 +13,7 @@ def due_at(timer: asyncio.TimerHandle) -> float:
 
 
 class EarliestTimer:
-    """Fires once, at the earliest of the times that were set, so that a busy caller never postpones it.
+    """A one-shot timer that keeps its earliest deadline, so that setting it repeatedly never postpones it.
 
     Args:
         callback: called when the timer is due; it may set the timer again.
@@ -55,7 +55,7 @@ class EarliestTimer:
             self.handle.cancel()
 
     def was_late(self, within: float) -> bool:
-        """Whether the timer is late, or was in the last few seconds, because the process was busy or suspended."""
+        """Whether the timer is overdue, or was in the last `within` seconds: the process was busy or suspended."""
         self._note_if_late()
         return self._loop.time() < self._late_at + within
 

@@ -22,9 +22,9 @@ from typing import Any, TypeVar
 T = TypeVar("T")
 _log = logging.getLogger(__name__)
 _LOG_INTERVAL = 60.0
-"""Minimum interval in seconds between log entries about errors of the same type and place."""
+"""Minimum interval in seconds between log entries about errors of the same type and location."""
 _MAX_KINDS = 256
-"""Maximum number of (place, type) pairs that are tracked."""
+"""Maximum number of (location, type) pairs that are tracked."""
 _MIN_RESTART_DELAY, _MAX_RESTART_DELAY = 0.1, 30.0
 """Bounds of the delay in seconds before a failed task is restarted. The delay doubles each time."""
 
@@ -109,13 +109,13 @@ async def stop_task(task: asyncio.Task[Any]) -> None:
         note(task.get_name(), error)
 
 
-async def run_until_one_ends(*works: Coroutine[Any, Any, T]) -> T:
+async def run_until_one_ends(*coroutines: Coroutine[Any, Any, T]) -> T:
     """Run coroutines concurrently until one of them ends; then cancel the others, and return its result.
 
     Use this instead of a `TaskGroup` where the caller retries after an error. A group that is cancelled while one of
     its tasks fails raises only that error, so the caller would retry forever.
     """
-    tasks = [asyncio.create_task(work, name=getattr(work, "__qualname__", None)) for work in works]
+    tasks = [asyncio.create_task(coro, name=getattr(coro, "__qualname__", None)) for coro in coroutines]
     try:
         done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
     finally:

@@ -20,10 +20,10 @@ def _dataclass_fields(cls: type[msgspec.Struct]) -> dict[str, dataclasses.Field[
     described: list[Any] = [(name, object) for name in names[: len(names) - len(defaults)]]
     for name, default in zip(names[len(described) :], defaults, strict=True):
         factory = getattr(default, "factory", None)  # msgspec wraps factories
-        how = {"default": default} if factory is None else {"default_factory": factory}
-        described.append((name, object, dataclasses.field(**how)))
-    like: Any = dataclasses.make_dataclass(cls.__name__, described)
-    return dict(like.__dataclass_fields__)
+        options = {"default": default} if factory is None else {"default_factory": factory}
+        described.append((name, object, dataclasses.field(**options)))
+    equivalent: Any = dataclasses.make_dataclass(cls.__name__, described)
+    return dict(equivalent.__dataclass_fields__)
 
 
 class _DataclassFields:
@@ -49,7 +49,7 @@ class Value(msgspec.Struct, frozen=True, metaclass=_ValueType):
     """A frozen value. Its fields are the annotations of its class, in the same order."""
 
     _unshown: ClassVar[frozenset[str]] = frozenset()
-    """Fields that `repr` omits: secrets and long bytes."""
+    """Fields that `repr` omits: secrets and long byte strings."""
 
     if TYPE_CHECKING:
         __dataclass_fields__: ClassVar[dict[str, Any]]

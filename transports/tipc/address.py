@@ -128,9 +128,7 @@ def format_node(node: int) -> str:
 
 
 def parse(endpoint: str) -> TipcAddress:
-    """Parse a `tipc://` endpoint. Raises EndpointError if it has none of the forms above, or a number is out of
-    range.
-    """
+    """Parse a `tipc://` endpoint. Raises EndpointError if it is malformed or a number is out of range."""
     if not endpoint.startswith(SCHEME):
         raise EndpointError(endpoint, f"does not start with {SCHEME}")
     text = endpoint[len(SCHEME) :]
@@ -157,9 +155,11 @@ def parse_for_connect(endpoint: str) -> ServiceAddress | SocketAddress:
     """Parse an endpoint for connect. Raises EndpointError if it is malformed, `<*>` or a range."""
     address = parse(endpoint)
     if isinstance(address, Ephemeral):
-        raise EndpointError(endpoint, "<*> is only for bind")
+        raise EndpointError(endpoint, "<*> is valid only for bind")
     if isinstance(address, ServiceRange):
-        raise EndpointError(endpoint, "a range is only for bind; connect to one instance: {type,instance}")
+        raise EndpointError(
+            endpoint, "a range is valid only for bind; connect to one instance: {type,instance}"
+        )
     return address
 
 
@@ -176,7 +176,7 @@ def _parse_service(endpoint: str, text: str) -> ServiceRange | ServiceAddress:
     if match := _RANGE.match(text):
         kind, lower, upper = (_uint32(endpoint, number) for number in match.groups())
         if kind < RESERVED_TYPES:
-            raise EndpointError(endpoint, f"service types below {RESERVED_TYPES} are the kernel's")
+            raise EndpointError(endpoint, f"service types below {RESERVED_TYPES} are reserved for the kernel")
         if upper < lower:
             raise EndpointError(endpoint, "the upper end of the range is below the lower end")
         return ServiceRange(kind, lower, upper, scope)
@@ -186,7 +186,8 @@ def _parse_service(endpoint: str, text: str) -> ServiceRange | ServiceAddress:
             raise EndpointError(endpoint, f"service types up to {RESERVED_TYPES} cannot be used in this form")
         return ServiceAddress(kind, instance, domain, scope)
     raise EndpointError(
-        endpoint, "not {type,lower,upper}, {type,instance}, <zone.cluster.node:port> or <*> after tipc://"
+        endpoint,
+        "expected {type,lower,upper}, {type,instance}, <zone.cluster.node:port> or <*> after tipc://",
     )
 
 
@@ -200,7 +201,7 @@ def _parse_suffix(endpoint: str, text: str) -> tuple[int, Scope]:
             return 0, scope
     match = _DOMAIN.fullmatch(text, start)
     if match is None:
-        raise EndpointError(endpoint, "not @zone.cluster.node, @node or @cluster after the service")
+        raise EndpointError(endpoint, "expected @zone.cluster.node, @node or @cluster after the service")
     if match[4] and "}" in text[:start]:
         raise EndpointError(endpoint, "one closing brace too many")
     return _node(endpoint, *(_uint32(endpoint, number) for number in match.groups()[:3])), Scope.CLUSTER

@@ -131,8 +131,8 @@ def probe() -> Availability:
             node = own_node(sock)
     except ResourceError as error:
         installed = module_installed()
-        is_lacking = sys.platform == "linux" and not installed
-        hint = " (the running kernel's module is not installed)" if is_lacking else ""
+        is_missing = sys.platform == "linux" and not installed
+        hint = " (the running kernel's module is not installed)" if is_missing else ""
         return Availability(available=False, reason=error.reason + hint, module_installed=installed)
     try:
         bearers = sorted(_text(bearer[BEARER_NAME]) for bearer in _objects(BEARER_GET, BEARER))

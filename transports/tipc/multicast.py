@@ -130,9 +130,7 @@ class TipcGroupLink(BaseGroupLink):
     # -- lifecycle
 
     def start(self) -> None:
-        """Join or bind, and notify the owner that it may send. Raises ResourceError if TIPC is unavailable or a system
-        call fails.
-        """
+        """Join or bind, and notify the owner that it may send. Raises ResourceError if that fails."""
         self._loop = asyncio.get_running_loop()
         sock = open_socket(socket.SOCK_RDM)
         try:
@@ -165,10 +163,9 @@ class TipcGroupLink(BaseGroupLink):
     # -- sending
 
     def send_nowait(self, group: bytes, body: bytes) -> bool:
-        """Send to all; return False if the slowest member's window, or a link, has no room now.
+        """Send to all members; return False if the slowest member's window, or a link, is full.
 
-        Raises OptionError if the message is too large. Raises ResourceError if the socket is closed, or a system call
-        fails.
+        Raises OptionError if the message is too large, and ResourceError if the socket is closed or sending fails.
         """
         datagram = encode(group, body)
         if self._socket is None:
@@ -256,10 +253,10 @@ class TipcGroupLink(BaseGroupLink):
             except (BlockingIOError, InterruptedError):
                 return
             except OSError as error:
-                _log.warning("tipc: %s: reading: %s", self.address, error)
+                _log.warning("tipc: %s: cannot read: %s", self.address, error)
                 return
             if flags & MEMBERSHIP_EVENT and flags & MEMBER_LEFT:
-                self._wake()  # it may have been the slow one
+                self._wake()  # The member that left may have been the one blocking us.
                 self._report_membership(
                     VanishedReport(str(from_tuple(sender)), "left, died or is unreachable")
                 )
@@ -269,14 +266,12 @@ class TipcGroupLink(BaseGroupLink):
                 self._handle_datagram(view[:size])
 
     def _report_membership(self, report: LinkReport) -> None:
-        """Report a membership change in the communication group; the existing members are also reported when we
-        join.
-        """
+        """Report a membership change in the communication group. On joining, all existing members are reported."""
         if self._report is not None:
             self._report(self.address, report)
 
     def _handle_datagram(self, datagram: memoryview) -> None:
-        """Decode a message, and collect those of one event loop iteration."""
+        """Decode a message, and add it to the batch that is delivered in the next event loop iteration."""
         try:
             group, body = decode(datagram)
         except ProtocolError:
@@ -306,9 +301,7 @@ class TipcGroupTransport:
     """RADIO and DISH on `tipc://{...}`; bind and connect are equivalent. Implements `GroupTransport`."""
 
     def check(self, endpoint: str, socket_type: str, *, for_bind: bool) -> str:
-        """Return the endpoint in canonical form. Raises EndpointError if it is malformed, or not for a RADIO or
-        DISH.
-        """
+        """Return the canonical endpoint. Raises EndpointError if it is malformed or the socket type is wrong."""
         if socket_type not in ("RADIO", "DISH"):
             raise EndpointError(
                 endpoint, f"multicast over tipc:// is for RADIO and DISH, not for {socket_type}"

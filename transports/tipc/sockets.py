@@ -108,9 +108,7 @@ def own_node(sock: socket.socket) -> int:
 
 
 def listen(address: ServiceRange | Ephemeral, backlog: int) -> tuple[TipcSocket, SocketAddress]:
-    """Return a listening stream socket and its own address. Raises ResourceError if TIPC is unavailable or the address
-    is refused.
-    """
+    """Return a listening stream socket and its address. Raises ResourceError if that fails."""
     sock = open_socket()
     try:
         if isinstance(address, ServiceRange):

@@ -138,7 +138,7 @@ class Connection:
         self._early = b""
         self.failure: CoveyError | None = None
         self.missed = 0
-        """Messages that the peer could not send us; the owner resets it."""
+        """Number of messages that the peer dropped because we were too slow; the owner resets it."""
         first = mechanism.names[0]
         self._exchange = VersionExchange(
             Greeting(first),
@@ -263,13 +263,13 @@ class Connection:
             decoder = V1Decoder(self._config.max_message_size)
             self._decoder, self._encode = decoder, encode_v1
         else:
-            whole = split_frame(self._early, _MAX_IDENTITY_FRAME_SIZE)
-            if whole is None:
+            parts = split_frame(self._early, _MAX_IDENTITY_FRAME_SIZE)
+            if parts is None:
                 return
-            identity, self._early = whole
+            identity, self._early = parts
         self._admit(peer.socket_type, {"Identity": identity})
         if peer.consumed == 0 and self._config.takes_subscriptions:
-            self._injected.append(b"\x01")  # a SUB of 1.0 needs all messages, and filters them itself
+            self._injected.append(b"\x01")  # a ZMTP 1.0 SUB needs all messages, and filters them itself
 
     def _handshake_command(self, body: bytes) -> None:
         try:
@@ -430,9 +430,7 @@ class Connection:
 
     @property
     def seals_stream(self) -> bool:
-        """Whether a flush is sealed as a whole, so that no message can be requeued once part of the flush has been
-        sent.
-        """
+        """Whether each flush is sealed as a whole, so that its messages cannot be requeued individually."""
         return self._mechanism.sealing is Sealing.STREAM
 
     def overhead(self, message: Message) -> int:

@@ -22,11 +22,11 @@ class PeerProperties(Value):
     metadata: Mapping[str, bytes]
     """The metadata from the peer and the authenticator, and `Peer-Address`, without the port as in libzmq."""
     address: str = ""
-    """Its address, for tcp `host:port`; set by the link."""
+    """Its address, such as `host:port`; set by the link."""
     major: int = 3
     """The major version of ZMTP: 1, 2 or 3."""
     everybody: bool = False
-    """Whether this stands for all receivers at a multicast address, which get all messages."""
+    """Whether the peer is a multicast address, which receives every message regardless of subscriptions."""
     largest: int = 0
     """Maximum size in bytes of a message and its group together, 0 for no limit."""
     waits: bool = False

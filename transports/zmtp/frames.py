@@ -46,8 +46,8 @@ class _Skipped(bytes):
 
 
 SKIPPED: bytes = _Skipped()
-"""Stands for the last frame of a message if there was no memory for it. It follows the other frames, or the first 16
-bytes of that frame if there are no others.
+"""Replaces the last frame of a message if there was no memory for it. It is preceded by the other frames or, in a
+single-frame message, by the first 16 bytes of the skipped frame.
 """
 
 
@@ -104,7 +104,7 @@ def _encode_columns(columns: list[Sequence[bytes]]) -> list[bytes]:
         and sizes.count(sizes[0]) == count
         and all(len(head[0]) < _JOIN_LIMIT and head.count(head[0]) == count for head in heads)
     ):
-        # They differ only in the last frame, like those of one topic.
+        # The messages differ only in their last frame, as is typical within one topic.
         before = [encode_frame_header(len(head[0]), MORE) + head[0] for head in heads]
         return [b"".join((*before, encode_frame_header(sizes[0]))).join((b"", *bodies))]
     out = [b""] * (step * count)
@@ -169,7 +169,7 @@ def split_frame(data: bytes, max_size: int) -> tuple[bytes, bytes] | None:
             return None
         begin, size = _LONG_HEADER.size, _LONG_SIZE.unpack_from(data, 1)[0]
     if size > max_size:
-        raise ProtocolError(f"a frame of {size} bytes, of which at most {max_size} are allowed here")
+        raise ProtocolError(f"a frame of {size} bytes exceeds the limit of {max_size}")
     if len(data) < begin + size:
         return None
     return data[begin : begin + size], data[begin + size :]
@@ -219,7 +219,7 @@ class FrameDecoder:
         self._parts: list[bytes] | None = None  # frames of a message that is not complete
         self._body = BytesIO()  # the start of a large frame that is not complete
         self._missing = 0  # bytes that this frame still needs
-        self._more = 0  # its flags
+        self._more = 0  # that frame's flags
         self.at_limit = False  # whether the last feed stopped at the limit of messages
 
     @property
@@ -249,7 +249,7 @@ class FrameDecoder:
             and not (self._data or self._missing or self._parts)
             and not 0 <= self.max_size < SHORT_FRAME_MAX
         ):
-            # A single short message, or a short request or reply after its empty frame.
+            # Fast path: exactly one short message, or one short request or reply with its empty delimiter.
             if data[0] == 0 and data[1] == size - _SHORT_HEADER_SIZE:
                 messages.append(bytes(data[_SHORT_HEADER_SIZE:]))
                 return
@@ -360,9 +360,7 @@ class FrameDecoder:
         self._position = position
 
     def _begin_body(self, flags: int, size: int, begin: int) -> int:
-        """Buffer the start of a frame. Memory is allocated only for data received, never for the size that the header
-        claims.
-        """
+        """Buffer the start of a frame. Allocate only for received data, never for the size that the header claims."""
         self._check_sealed(flags)
         self._missing = size - self._body.write(self._data[begin:])
         self._more = flags
@@ -408,7 +406,7 @@ class FrameDecoder:
         self._check_sealed(flags)
         if flags & COMMAND:
             if flags & MORE:
-                raise ProtocolError("a command frame with the MORE bit")
+                raise ProtocolError("a command frame has the MORE bit set")
             self._on_command(body, messages)
             return
         if flags & MORE:
@@ -416,7 +414,7 @@ class FrameDecoder:
                 self._parts = [body]
                 return
             if len(self._parts) >= MAX_FRAMES_PER_MESSAGE:
-                raise ProtocolError(f"a message of more than {MAX_FRAMES_PER_MESSAGE} frames")
+                raise ProtocolError(f"a message has more than {MAX_FRAMES_PER_MESSAGE} frames")
             self._parts.append(body)
         elif self._parts is None:
             messages.append(body)
@@ -427,7 +425,7 @@ class FrameDecoder:
 
     def _check_sealed(self, flags: int) -> None:
         if self._is_sealed and flags & ~LONG:
-            raise Tampered(f"a frame with flags {flags:#04x} on a sealed connection: altered or inserted")
+            raise Tampered(f"a sealed frame has flags {flags:#04x}: it was altered or inserted")
 
     def _raise_too_large(self, size: int) -> None:
         if self._is_sealed and size > MAX_FRAME_SIZE:

@@ -60,7 +60,7 @@ def split_v1(data: bytes | bytearray, at: int, max_size: int) -> tuple[int, byte
             return None
         size, begin = _LONG_SIZE.unpack_from(data, at + 1)[0], at + 9
     if size == 0:
-        raise ProtocolError("a ZMTP 1.0 frame without flags")
+        raise ProtocolError("a ZMTP 1.0 frame has no flags")
     if size - 1 > MAX_FRAME_SIZE or 0 <= max_size < size - 1:
         raise ProtocolError(f"a frame of {size - 1} bytes, over maxmsgsize {max_size}")
     end = begin + size
@@ -102,7 +102,7 @@ class V1Decoder:
     def _handle_frame(self, flags: int, body: bytes, messages: list[Message]) -> None:
         if flags & MORE:
             if len(self._parts) >= MAX_FRAMES_PER_MESSAGE:
-                raise ProtocolError(f"a message of more than {MAX_FRAMES_PER_MESSAGE} frames")
+                raise ProtocolError(f"a message has more than {MAX_FRAMES_PER_MESSAGE} frames")
             self._parts.append(body)
         elif self._parts:
             messages.append([*self._parts, body])

@@ -1,4 +1,4 @@
-"""Splits runs of messages with the same layout, as in telemetry, many at a time in C."""
+"""Splits runs of messages with identical layout, typical of telemetry, in bulk with `struct`."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ LONG_HEADER_SIZE = 9
 """Size of a long frame's header. A short frame's header has two bytes."""
 _MAX_FRAMES = 8  # per message in a run
 _MAX_RUN_LENGTH = 4096
-_GROUP = 16  # single-frame messages that one call splits
+_GROUP = 16  # number of single-frame messages unpacked per call
 _LONG_SIZE = Struct(">Q")
 
 Layout = tuple[tuple[int, int], ...]
@@ -84,7 +84,7 @@ def split_bodies(data: bytes | memoryview, position: int, header: int, size: int
     grouped = position + count // _GROUP * _GROUP * stride
     groups = _splitter(((header, size),), _GROUP).iter_unpack(memoryview(data)[position:grouped])
     bodies = [*chain.from_iterable(groups)]
-    # An empty body begins at the very end of its frame: hence the 1.
+    # Add 1, because an empty body begins at the very end of its frame.
     end = position + count * stride + 1
     return bodies + [bytes(data[at : at + size]) for at in range(grouped + header, end, stride)]
 

@@ -26,7 +26,7 @@ class SealedStream:
     """Seals flushes in records, opens records, and decodes their contents.
 
     Args:
-        mechanism: seals and opens.
+        mechanism: encrypts and decrypts the records.
         room: returns the scratch buffer. Its contents are sent, copied or decoded before the next use.
     """
 
@@ -97,7 +97,7 @@ def split_handshake(data: bytes, mechanism: Mechanism) -> tuple[bytes, bytes] | 
     """
     frame = split_frame(data, mechanism.max_command_size)
     if frame is not None and mechanism.sealing is not Sealing.NONE and data[0] & ~LONG != COMMAND:
-        raise ProtocolError("a frame in the handshake that is not a command")
+        raise ProtocolError("a handshake frame is not a command")
     return frame
 
 
@@ -158,7 +158,7 @@ class SealedFrames:
         for flag, payload in zip(flags, payloads, strict=True):
             if flag & _INNER_COMMAND:
                 if flag & MORE:
-                    raise ProtocolError("a command frame with the MORE bit")
+                    raise ProtocolError("a command frame has the MORE bit set")
                 self._on_command(payload, opened)
             elif flag & MORE:
                 self._hold(payload)
@@ -172,5 +172,5 @@ class SealedFrames:
         if self._parts is None:
             self._parts = []
         elif len(self._parts) >= MAX_FRAMES_PER_MESSAGE:
-            raise ProtocolError(f"a message of more than {MAX_FRAMES_PER_MESSAGE} frames")
+            raise ProtocolError(f"a message has more than {MAX_FRAMES_PER_MESSAGE} frames")
         self._parts.append(payload)

@@ -35,7 +35,7 @@ class PeerVersion(Value):
     major: int
     """1, 2 or 3."""
     consumed: int
-    """Bytes of its greeting."""
+    """Size of its greeting in bytes."""
     greeting: Greeting | None = None
     """The greeting of a peer with ZMTP 3."""
     socket_type: str = ""
@@ -106,7 +106,7 @@ class VersionExchange:
                 return out, None
             return out + self._remaining_greeting(early), _version_3(early)
         if not self._may_downgrade:
-            raise HandshakeFailed(f"the peer speaks ZMTP revision {early[SIGNATURE_SIZE]}, too old")
+            raise HandshakeFailed(f"the peer speaks ZMTP revision {early[SIGNATURE_SIZE]}, which is too old")
         return self._receive_legacy(early, out)
 
     def _remaining_greeting(self, early: bytes) -> bytes:

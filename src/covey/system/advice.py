@@ -6,7 +6,7 @@ import sys
 from typing import Final
 
 HAS_LINUX_COMMANDS: Final = sys.platform == "linux"
-"""Whether commands such as `ip` and `sysctl` can fix problems."""
+"""Whether advice may suggest Linux commands such as `ip` and `sysctl`."""
 
 _ACCESS: Final = {
     "darwin": (

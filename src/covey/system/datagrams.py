@@ -1,7 +1,7 @@
 """Portable datagram and multicast operations.
 
-Linux sends and receives many datagrams in one system call (UDP_SEGMENT, UDP_GRO), and reports which addresses rejected
-a datagram and when a datagram arrived. On other systems, these functions handle single datagrams or return "unknown".
+Linux can send or receive a *run* of equal-sized datagrams in one system call (UDP GSO and GRO). It also reports ICMP
+errors and arrival timestamps. On other systems, these functions handle single datagrams or return "unknown".
 """
 
 from __future__ import annotations
@@ -22,11 +22,11 @@ BUSY: Final = frozenset((errno.EAGAIN, errno.EWOULDBLOCK, errno.ENOBUFS, errno.E
 BINDS_TO_GROUPS: Final = sys.platform != "win32"
 """Whether a socket can be bound to a group's address, so that it receives nothing else."""
 HAS_LOOPBACK_BROADCAST: Final = sys.platform != "darwin"
-"""Whether programs of one machine receive what is broadcast on its loopback."""
+"""Whether local programs receive broadcasts on the loopback interface."""
 SPARE_LOOPBACK: Final = "" if sys.platform == "darwin" else "127.0.0.2"
-"""An address that reaches sockets bound to all addresses, but none bound to one; macOS has only 127.0.0.1."""
+"""A loopback address that reaches only wildcard-bound sockets. Empty on macOS, which has only 127.0.0.1."""
 UNSUPPORTED: Final = frozenset((errno.EINVAL, errno.EIO, errno.ENOPROTOOPT, errno.EMSGSIZE, errno.EOPNOTSUPP))
-"""Errors of `send_run` that mean that it is not supported."""
+"""Errors from `send_run` that indicate a lack of GSO support."""
 
 # Linux constants that Python lacks
 _SOL_UDP: Final = 17
@@ -60,7 +60,7 @@ _MIN_BUFFER_SIZE: Final = 64 * 1024
 
 
 def enable_runs(sock: socket.socket) -> bool:
-    """Let one call receive several datagrams; return False if the system does not support it."""
+    """Enable GRO, so that one call can receive several datagrams; return False if the system does not support it."""
     return _IS_LINUX and _try_option(sock, _SOL_UDP, _UDP_GRO, 1)
 
 
@@ -92,7 +92,7 @@ def send_run(sock: socket.socket, data: bytes, size: int) -> None:
 
 
 def last_datagram_age(sock: socket.socket) -> float:
-    """Return how many seconds ago the last datagram that was read arrived, at most 0.25; 0.0 if unknown.
+    """Return the age in seconds of the most recently read datagram, capped at 0.25; 0.0 if unknown.
 
     The kernel starts recording arrival times at the first call.
     """
@@ -159,14 +159,14 @@ def path_mtu(sock: socket.socket) -> int:
 
 
 def share_port(sock: socket.socket) -> None:
-    """Let other programs that also call this bind to the same port."""
+    """Allow other sockets with the same options to bind to this socket's port."""
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
     if hasattr(socket, "SO_REUSEPORT"):
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
 
 
 def set_receive_buffer(sock: socket.socket, size: int) -> None:
-    """Make the system buffer up to `size` unread bytes, or as many as it allows."""
+    """Set the receive buffer to `size` bytes, or to the largest size that the system allows."""
     if _IS_LINUX and _try_option(sock, socket.SOL_SOCKET, _SO_RCVBUFFORCE, size):
         return
     while not _try_option(sock, socket.SOL_SOCKET, socket.SO_RCVBUF, size) and size > _MIN_BUFFER_SIZE:
@@ -174,13 +174,13 @@ def set_receive_buffer(sock: socket.socket, size: int) -> None:
 
 
 def join_group(sock: socket.socket, group: str, interface: str, index: int) -> None:
-    """Make a socket receive a group on one interface, and no groups that it did not join.
+    """Join a multicast group on one interface, and filter out groups that only other sockets have joined.
 
     Args:
         sock: a socket of the group's address family.
         group: the group's numeric address.
-        interface: an address of the interface. For IPv4, systems other than Linux find the interface by it.
-        index: the interface index. All systems find the interface by it for IPv6, and Linux for IPv4.
+        interface: an address of the interface; selects it for IPv4 on systems other than Linux.
+        index: the interface index; selects it for IPv6, and on Linux also for IPv4.
 
     Raises:
         OSError: joining the group failed.
@@ -219,7 +219,7 @@ def receive_only_from(sock: socket.socket, interface: str) -> None:
 
 
 def set_multicast_interface(sock: socket.socket, interface: str, index: int) -> None:
-    """Make a socket send to groups through one interface, given as in `join_group`."""
+    """Set the outgoing interface for multicast; the arguments are those of `join_group`."""
     if sock.family == socket.AF_INET6:
         sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_MULTICAST_IF, index)
     else:

@@ -31,7 +31,7 @@ ACCEPT_PAUSE: Final = 0.5
 
 _FD_SETSIZE: Final = 1024
 _HIGH_WATER: Final = 0.75
-"""The fraction of a limit that covey's sockets may use before it makes room."""
+"""The fraction of a limit that covey's sockets may use before covey raises the limit or moves them up."""
 
 _log = logging.getLogger(__name__)
 _reported: set[int] = set()
@@ -49,7 +49,7 @@ def accept_socket(listening: socket.socket) -> tuple[socket.socket, Any]:
 
 
 def _allocate(call: Callable[[], T]) -> T:
-    """Make a call that needs a descriptor, again if raising the limit provides one."""
+    """Call a function that allocates a descriptor; on EMFILE, raise the limit and retry."""
     try:
         return call()
     except OSError as error:
@@ -60,7 +60,10 @@ def _allocate(call: Callable[[], T]) -> T:
 
 
 def _make_room(sock: socket.socket) -> socket.socket:
-    """Act before the application's own calls fail. Descriptors are assigned lowest first, so a number is a count."""
+    """Raise the limit, or move the socket above FD_SETSIZE, before the application runs out of descriptors.
+
+    Descriptors are assigned lowest first, so the socket's number tells how many are in use.
+    """
     limit = file_limit()
     if limit is not None and sock.fileno() >= _HIGH_WATER * limit:
         _raise_limit()

@@ -30,13 +30,13 @@ def replace_file(source: str, target: str) -> None:
     Raises:
         OSError: the rename failed. On Windows, another program may have the file open.
     """
-    give_up = time.monotonic() + _REPLACE_TIMEOUT
+    deadline = time.monotonic() + _REPLACE_TIMEOUT
     while True:
         try:
             os.replace(source, target)
             return
         except PermissionError:
-            if sys.platform != "win32" or time.monotonic() > give_up:
+            if sys.platform != "win32" or time.monotonic() > deadline:
                 raise
         time.sleep(0.01)
 
@@ -157,7 +157,7 @@ def check_secret(name: str, status: os.stat_result, descriptor: int, *, is_known
             remedy = f"fix it with: {in_shell('chmod', '600', name)}"
             if (
                 status.st_mode & _EXECUTABLE
-            ):  # the mode that all files have on a file system without permissions
+            ):  # File systems without permissions show every file as executable.
                 remedy += f"; if that changes nothing, {_copy_advice(name)}"
         else:
             remedy = _copy_advice(name)
@@ -170,7 +170,7 @@ def check_secret(name: str, status: os.stat_result, descriptor: int, *, is_known
 def _is_mounted(status: os.stat_result, *, is_read_only: bool) -> bool:
     """Whether an administrator, Docker or Kubernetes has set the secret's mode, so that other readers are allowed.
 
-    Then it belongs to root, only root can write it, and either only its group can read it (0440) or it is mounted
+    Such a file belongs to root, is writable only by root, and either has mode 0440 or is mounted
     read-only.
     """
     if status.st_uid != 0 or status.st_mode & 0o033:

@@ -17,15 +17,14 @@ class Flag:
     LOOPBACK = 0x8
     POINT_TO_POINT = 0x10
     RUNNING = 0x40
-    """It has a link: a connected cable, or a joined Wi-Fi."""
+    """The link is up: a cable is plugged in, or Wi-Fi is associated."""
     NO_ARP = 0x80
-    """It does not use ARP."""
     SLAVE = 0x800
     MULTICAST = 0x1000
 
 
 class Hardware:
-    """Link kinds of Linux (ARPHRD_*, linux/if_arp.h)."""
+    """Hardware types of Linux (ARPHRD_*, linux/if_arp.h)."""
 
     ETHERNET = 1
     PPP = 512
@@ -40,7 +39,7 @@ class Hardware:
 
 
 class Interface(Value):
-    """One address of one interface; an interface without addresses has one row with an empty one."""
+    """One address of one interface; an interface without addresses appears once, with an empty address."""
 
     name: str
     index: int
@@ -56,9 +55,9 @@ class Interface(Value):
     kind: str = ""
     """`bridge`, `veth`, `tun` ...; empty for hardware, and if it was not looked up."""
     part_of: str = ""
-    """`bridge`, `bond` or `team` if it is a member of one, which then receives its packets."""
+    """`bridge`, `bond` or `team` if the interface is enslaved to such a device, which then receives its packets."""
     ports: tuple[str, ...] = ()
-    """Names of the interfaces that are part of it."""
+    """Names of the interfaces that are enslaved to this one."""
     label: str = ""
     """An alias: `eth0:1` if ifupdown assigned the address to it, `lo` for the loopback of any system, or what Windows
     calls the adapter."""

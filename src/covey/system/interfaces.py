@@ -14,7 +14,7 @@ from ipaddress import ip_address
 from .interface import Flag, Hardware, Interface
 
 _NEIGHBOURS = re.compile(r"(?:awdl|llw|anpi|ap)\d")
-"""macOS' links to nearby devices, which only the system itself uses."""
+"""Names of macOS' peer-to-peer interfaces, which are reserved for the system."""
 _TUNNEL = re.compile(r"(?:utun|ipsec|gif|stf)\d")
 
 
@@ -91,7 +91,7 @@ def _query_netifaces() -> Iterator[Interface]:
 
 
 def _interface(name: str, index: int, family: int, address: str, prefix_length: int) -> Interface:
-    """Return an interface of which only name and address are known."""
+    """Build an `Interface`, inferring its flags and hardware type from its name and address."""
     flags, hardware, label = Flag.MULTICAST | Flag.BROADCAST, Hardware.ETHERNET, ""
     if ip_address(address).is_loopback:
         flags, hardware, label = Flag.MULTICAST | Flag.LOOPBACK, Hardware.LOOPBACK, "lo"

@@ -18,9 +18,7 @@ _KEY_POLL_INTERVAL = 0.05
 _WINDOWS_KEYS = {38: "\x1b[A", 40: "\x1b[B", 33: "\x1b[5~", 34: "\x1b[6~", 36: "\x1b[H", 35: "\x1b[F"}
 """Maps Windows key codes to the escape sequences for up, down, page up, page down, home and end."""
 _FOREGROUND_POLL_INTERVAL = 0.25
-"""Polling interval in seconds for whether a background job is in the foreground again. Shells do not always signal
-it.
-"""
+"""Seconds between checks whether a background job has returned to the foreground, which shells do not always signal."""
 
 
 @contextmanager
@@ -131,9 +129,7 @@ else:
             self._loop.remove_signal_handler(signal.SIGCONT)
 
         def _leave(self) -> None:
-            """Restore the terminal's screen and settings. In the background, the settings belong to the shell and are
-            left alone.
-            """
+            """Restore the screen and, unless the shell owns the terminal by now, its settings."""
             if not self._is_ours:
                 return
             self._is_ours = False
@@ -149,8 +145,7 @@ else:
             """On Ctrl-Z, release the terminal to the shell and stop."""
             self._leave()
             os.kill(os.getpid(), signal.SIGTSTP)
-            # Some programs cannot be stopped and others keep running briefly, so do not retake the terminal
-            # immediately.
+            # SIGTSTP may be ignored or take effect late, so do not retake the terminal immediately.
             self._timer = self._loop.call_later(_FOREGROUND_POLL_INTERVAL, self.look)
 
         def _continue(self) -> None:

@@ -14,8 +14,8 @@ FILE_LIMIT_REMEDY: Final = (
     "or `--ulimit nofile=65536` for a container"
 )
 _MAX_FILES: Final = 10_240 if sys.platform == "darwin" else 65_536
-"""The open-file limit to request. macOS allows no more (OPEN_MAX), even where its hard limit is infinite. Some programs
-that covey starts close every descriptor up to the limit, which takes minutes where it is a billion.
+"""The open-file limit to request. macOS allows no more (OPEN_MAX), even if its hard limit is infinite. The cap
+matters elsewhere too: some child programs close every descriptor up to the limit, which takes minutes for a billion.
 """
 
 
@@ -61,7 +61,7 @@ def _working_set() -> int:
 
     counters = Counters(ctypes.sizeof(Counters))
     this_process = ctypes.c_void_p(-1)
-    ask = ctypes.windll.kernel32.K32GetProcessMemoryInfo
-    if not ask(this_process, ctypes.byref(counters), counters.size):
+    get_info = ctypes.windll.kernel32.K32GetProcessMemoryInfo
+    if not get_info(this_process, ctypes.byref(counters), counters.size):
         raise ctypes.WinError()
     return int(counters.sizes[1])

@@ -26,15 +26,13 @@ _IFLA_NAME, _IFLA_MASTER, _IFLA_LINKINFO, _IFLA_INFO_KIND, _IFLA_INFO_SLAVE_KIND
 _IFLA_LINK, _IFLA_LINK_NETNSID = 5, 37
 _IFA_ADDRESS, _IFA_LOCAL, _IFA_LABEL = 1, 2, 3
 _PLAIN = 2
-"""With at most this many interfaces (one card) there is nothing to choose, so their kinds are not looked up."""
+"""With at most this many interfaces (loopback and one NIC) there is nothing to choose, so their kinds are not looked up."""
 
 _SIOCGIFCONF, _SIOCGIFFLAGS, _SIOCGIFNETMASK, _SIOCGIFHWADDR = 0x8912, 0x8913, 0x891B, 0x8927
 _NAME, _FIRST, _ADDRESS = 16, slice(16, 18), slice(20, 24)
-"""Length of the name at the start of a request (`struct ifreq`, netdevice(7)), and the offsets of a number and an IPv4
-address in the response.
-"""
+"""In `struct ifreq` (netdevice(7)): the name's length, and the positions of a 16-bit result and an IPv4 address."""
 _REQUEST = calcsize("@16sLLHBBB0L")
-"""Size of a request in bytes. The longest response is a `struct ifmap`."""
+"""Size of `struct ifreq`, whose largest member is a `struct ifmap`."""
 _LIST = Struct("@iP")
 """Length and address of a list of requests (`struct ifconf`)."""
 _MAX_LISTED = 4096
@@ -84,7 +82,7 @@ def _query_netlink() -> list[Interface]:
         ports.setdefault(_number(attrs, _IFLA_MASTER), []).append(names[index])
     rows = []
     for index, (hardware, flags, attrs) in links.items():
-        about = attributes(attrs.get(_IFLA_LINKINFO, b"")) if len(links) > _PLAIN else {}
+        info = attributes(attrs.get(_IFLA_LINKINFO, b"")) if len(links) > _PLAIN else {}
         for version, address, prefix, label in sorted(addresses.get(index, [(4, "", 0, "")]), key=_family):
             rows.append(
                 Interface(
@@ -95,8 +93,8 @@ def _query_netlink() -> list[Interface]:
                     version,
                     address,
                     prefix,
-                    kind=_text(about, _IFLA_INFO_KIND),
-                    part_of=_text(about, _IFLA_INFO_SLAVE_KIND),
+                    kind=_text(info, _IFLA_INFO_KIND),
+                    part_of=_text(info, _IFLA_INFO_SLAVE_KIND),
                     ports=tuple(ports.get(index, ())),
                     label=label,
                 )

@@ -1,4 +1,4 @@
-"""Reads which TCP ports listen on Linux, without connecting to them."""
+"""Lists the listening TCP ports on Linux, without connecting to them."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ _TABLES = ("/proc/net/tcp", "/proc/net/tcp6")
 
 
 def listening_addresses() -> dict[int, set[str]]:
-    """Return the addresses at which each TCP port listens. Raises OSError if the system does not tell."""
+    """Return the addresses at which each TCP port listens. Raises OSError if that is unavailable."""
     sockets: list[tuple[int, bytes]] = []
     with suppress(OSError):
         sockets = list(from_netlink())
@@ -41,7 +41,7 @@ def from_netlink() -> Iterator[tuple[int, bytes]]:
 
 
 def from_proc() -> Iterator[tuple[int, bytes]]:
-    """Yield the same from /proc. This takes milliseconds, because the kernel scans its table of all connections."""
+    """Like `from_netlink`, but read /proc. This takes milliseconds, because the kernel scans all connections."""
     for table in _TABLES if os.path.exists(_TABLES[1]) else _TABLES[:1]:
         with open(table, "rb") as lines:
             next(lines, None)

@@ -42,7 +42,7 @@ def open_memory(process: int, descriptor: int, size: int) -> int:
     try:
         is_fixed = fcntl.fcntl(own, fcntl.F_GET_SEALS) & fcntl.F_SEAL_SHRINK
         if not is_fixed or os.fstat(own).st_size != size:
-            raise OSError("this is not memory for frames")
+            raise OSError("the descriptor is not sealed shared memory of the expected size")
     except BaseException:
         os.close(own)
         raise

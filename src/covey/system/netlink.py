@@ -47,15 +47,15 @@ _logger = logging.getLogger(__name__)
 
 
 def attributes(data: bytes) -> dict[int, bytes]:
-    """Return the attributes in a message or an attribute, the last of each type. Raises ProtocolError if a length is
-    invalid.
-    """
+    """Parse netlink attributes into a dict by type; the last one wins. Raises ProtocolError for a bad length."""
     found: dict[int, bytes] = {}
     offset = 0
     while offset + ATTRIBUTE.size <= len(data):
         length, kind = ATTRIBUTE.unpack_from(data, offset)
         if length < ATTRIBUTE.size or offset + length > len(data):
-            raise ProtocolError(f"a netlink attribute of {length} bytes at {offset} of {len(data)}")
+            raise ProtocolError(
+                f"invalid netlink attribute length {length} at offset {offset} of {len(data)}"
+            )
         found[kind & _TYPE_MASK] = data[offset + ATTRIBUTE.size : offset + length]
         offset += length + 3 & ~3
     return found
@@ -67,7 +67,7 @@ def messages(data: bytes) -> Iterator[tuple[int, bytes]]:
     while offset + HEADER.size <= len(data):
         length, kind, *_ = HEADER.unpack_from(data, offset)
         if length < HEADER.size or offset + length > len(data):
-            raise ProtocolError(f"a netlink message of {length} bytes at {offset} of {len(data)}")
+            raise ProtocolError(f"invalid netlink message length {length} at offset {offset} of {len(data)}")
         yield kind, data[offset + HEADER.size : offset + length]
         offset += length + 3 & ~3
 
@@ -121,5 +121,5 @@ def dump(request_type: int, request: bytes = bytes(16), protocol: int = _NETLINK
 
 def _open(protocol: int = _NETLINK_ROUTE) -> socket.socket:
     if sys.platform != "linux":
-        raise OSError("no netlink")
+        raise OSError("netlink is available only on Linux")
     return open_socket(socket.AF_NETLINK, socket.SOCK_RAW, protocol)

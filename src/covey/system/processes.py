@@ -1,4 +1,4 @@
-"""Starts programs in a process group of their own, never through a shell, and ends them with their children."""
+"""Starts programs in a process group of their own, never through a shell, and terminates them with their children."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ _PR_SET_PDEATHSIG = 1
 
 
 async def start_detached(program: Sequence[str], **options: Any) -> Process:
-    """Start a program. If asyncio itself were cancelled meanwhile, it would kill only the first process.
+    """Start a program. On cancellation, kill its whole process group; asyncio would kill only the leader.
 
     Args:
         options: as for `asyncio.create_subprocess_exec`.
@@ -61,7 +61,7 @@ async def running(program: Sequence[str], *, grace: float = 0.0, **options: Any)
 
 
 def ending_with_parent() -> dict[str, Any]:
-    """Return the options with which a child gets SIGTERM if this process is killed; only Linux has them."""
+    """Return subprocess options that send the child SIGTERM when this process dies (Linux only)."""
     if sys.platform != "linux":
         return {}
     import ctypes

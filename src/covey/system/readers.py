@@ -27,11 +27,11 @@ _ATTRIBUTE = "_covey_socket_watcher"
 _MAX_SOCKETS = 500
 """Maximum number of sockets per `select`; Python's limit on Windows is 512."""
 _PAUSE = 0.01
-"""Timeout in seconds for each chunk of sockets if there are more than that."""
+"""Timeout in seconds for each `select` if the sockets must be split over several."""
 
 
 class SocketWatcher(Protocol):
-    """The methods of asyncio's event loops with the same names."""
+    """The subset of asyncio's event loop interface that watches sockets."""
 
     def add_reader(self, fd: FileDescriptorLike, callback: Callable[[*Ts], Any], *args: *Ts) -> None:
         """Call `callback` whenever the socket is readable; it replaces an earlier one."""
@@ -128,7 +128,7 @@ class _ThreadWatcher:
 
 
 class _Thread:
-    """Waits for sockets; used by the loop's thread.
+    """The thread that calls `select`. Its public methods are called from the loop's thread.
 
     Attributes:
         is_waiting: whether it is waiting on the latest set of sockets and has not been woken.
@@ -175,13 +175,13 @@ class _Thread:
 
 
 def _wait(
-    ear: socket.socket, readers: list[int], writers: list[int]
+    wakeup: socket.socket, readers: list[int], writers: list[int]
 ) -> tuple[list[Any], list[int], set[int]]:
     """Return the readable, the writable and the closed sockets."""
     parts = 1 + max(len(readers), len(writers)) // _MAX_SOCKETS
     while True:
         for part in range(parts):
-            reading: list[Any] = [ear, *readers[part::parts]]
+            reading: list[Any] = [wakeup, *readers[part::parts]]
             writing = writers[part::parts]
             try:
                 readable, writable, failed = select.select(

@@ -23,7 +23,7 @@ _SO_NWRITE: Final = 0x1024
 _USER_TIMEOUT_OPTIONS: Final = {"darwin": (0x80, 1000), "win32": (5, 1000)}
 """TCP_RXT_CONNDROPTIME and TCP_MAXRT, with their unit in milliseconds."""
 _WSAENOPROTOOPT: Final = 10042
-"""WSAENOPROTOOPT; Windows has TCP_MAXRT."""
+"""Windows' error for an unsupported socket option."""
 _IP_BOUND_IF: Final = {socket.AF_INET: (socket.IPPROTO_IP, 25), socket.AF_INET6: (socket.IPPROTO_IPV6, 125)}
 """macOS: the option that binds a socket to an interface by index."""
 _INFO: Final = struct.Struct("=3xB20xI28xI")
@@ -48,7 +48,7 @@ def open_socket(family: int, kind: int, protocol: int = 0) -> socket.socket:
 
 
 def reserve_address(sock: socket.socket) -> None:
-    """Let a stream socket bind to an address that was in use until recently, but not to one in use.
+    """Let a stream socket bind to an address in TIME_WAIT, but not to one that is in use.
 
     Windows does this by default; there, SO_REUSEADDR would let two programs listen on one port.
     """
@@ -78,7 +78,7 @@ def set_traffic_class(sock: socket.socket, value: int) -> None:
     """Set the type of service of IPv4, or the traffic class of IPv6."""
     if sock.family == socket.AF_INET6:
         sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_TCLASS, value)
-        with suppress(OSError):  # it may carry IPv4, too, whose type of service macOS does not let it set
+        with suppress(OSError):  # A dual-stack socket also carries IPv4, but macOS refuses this option on it.
             sock.setsockopt(socket.IPPROTO_IP, socket.IP_TOS, value)
     else:
         sock.setsockopt(socket.IPPROTO_IP, socket.IP_TOS, value)
@@ -135,7 +135,7 @@ def set_option(sock: socket.socket, level: int, name: str, value: int | bytes) -
 
 
 def _send_joined(sock: socket.socket, buffers: Sequence[Buffer]) -> int:
-    """Send the first bytes of several buffers."""
+    """Emulate `sendmsg` by copying up to `_MAX_JOINED_BYTES` into one buffer."""
     joined = bytearray()
     for buffer in buffers:
         joined += memoryview(buffer)[: _MAX_JOINED_BYTES - len(joined)]
@@ -149,7 +149,7 @@ send_buffers: Callable[[socket.socket, Sequence[Any]], int] = getattr(socket.soc
 
 
 def send_buffer_size(sock: socket.socket) -> int:
-    """Return the present size of a socket's send buffer in bytes."""
+    """Return the current size of a socket's send buffer in bytes."""
     return sock.getsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF)
 
 
@@ -162,9 +162,9 @@ def largest_send_buffer(wanted: int) -> int:
 
 
 def limit_unsent(sock: socket.socket, size: int) -> None:
-    """Limit the bytes that a stream socket accepts beyond those in transit. Only Linux supports this.
+    """Limit the unsent bytes that the kernel queues for a stream socket. Only Linux supports this.
 
-    0 removes the limit of a TCP socket. That of a Unix socket is its send buffer.
+    For TCP, 0 removes the limit. For a Unix socket, the send buffer is reduced instead.
     """
     if sys.platform != "linux":
         return

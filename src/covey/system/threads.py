@@ -1,6 +1,6 @@
-"""Calls of application code that may block, in daemon threads.
+"""Runs application code that may block in daemon threads.
 
-There is no pool: calls waiting for each other could exhaust it, and a call that hangs must not keep the process from
+There is no pool: calls waiting for each other could exhaust it, and a hung call must not keep the process from
 exiting.
 """
 

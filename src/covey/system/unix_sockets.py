@@ -17,9 +17,7 @@ HAS_UNIX_SOCKETS: Final = hasattr(socket, "AF_UNIX")
 HAS_ABSTRACT_NAMES: Final = sys.platform == "linux"
 """Whether a name may begin with NUL. Such a name has no file and disappears with its socket."""
 DETECTS_BUSY_LISTENERS: Final = sys.platform == "linux"
-"""Whether a listener with a full backlog can be distinguished from no listener. On other systems, both refuse
-connections.
-"""
+"""Whether a listener with a full backlog can be told from a missing one. Other systems refuse in both cases."""
 MAX_PATH_LENGTH: Final = 107 if sys.platform == "linux" else 103
 """Maximum length of a name in bytes; `sun_path` has one more."""
 
@@ -66,7 +64,7 @@ def close_private(sock: socket.socket) -> None:
 
 
 def _remove(name: str) -> None:
-    """Remove a file, which may take some time."""
+    """Unlink a socket file. This runs in a thread, because it can block."""
     with suppress(OSError):
         os.unlink(name)
 
@@ -78,7 +76,7 @@ def is_own(sock: socket.socket) -> bool:
 
 
 def peer_process(sock: socket.socket) -> tuple[int, int, int] | None:
-    """Return user, group and process at the other end; None if the system does not report them."""
+    """Return the peer's (uid, gid, pid); None if the system does not report them."""
     try:
         if sys.platform == "darwin":
             raw = sock.getsockopt(_SOL_LOCAL, _LOCAL_PEERCRED, _MACOS_CREDENTIALS.size)

@@ -42,7 +42,7 @@ _HARDWARE = {23: Hardware.PPP, 24: Hardware.LOOPBACK, 131: Hardware.TUNNEL}
 _TUNNEL = re.compile(r"tunnel|\btap\b|\bvpn\b|wintun|zerotier|anyconnect|\bwan miniport", re.I)
 """Substrings in the names or descriptions of tunnels, many of which claim to be Ethernet."""
 _NEIGHBOURS = "Wi-Fi Direct"
-"""Part of the description of links to nearby devices, which only the system itself uses."""
+"""Part of the description of peer-to-peer adapters, which are reserved for the system."""
 
 
 class _SocketAddress(Structure):
@@ -103,7 +103,7 @@ def list_adapters() -> list[Interface]:
     if error == _NOTHING:
         return []
     if error:
-        raise OSError(error, "Windows does not list its network interfaces")
+        raise OSError(error, "cannot list the network interfaces")
     rows = []
     adapter = cast(data, POINTER(_Adapter))
     while adapter:
