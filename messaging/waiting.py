@@ -15,7 +15,7 @@ _YIELD_INTERVAL = 256
 def yield_points() -> Iterator[bool]:
     """Return an endless iterator that is True at every 256th message, when the sender must yield to the event loop.
 
-    Otherwise a coroutine that never has to wait would starve all other tasks, and its own messages would never be flushed.
+    Otherwise a sender that never has to wait would starve all other tasks, and never flush its own messages.
     """
     return cycle([False] * (_YIELD_INTERVAL - 1) + [True])
 

@@ -85,7 +85,7 @@ def closes_soon_on_error(method: Method) -> Method:
 class StreamSender:
     """Writes to a connected, non-blocking socket.
 
-    `StreamLink` inherits from this class instead of holding an instance, because delegation would add a call to every message.
+    `StreamLink` inherits from this class because delegation would add a call to every message.
 
     Attributes:
         sent: the number of bytes that the kernel has accepted.

@@ -59,8 +59,8 @@ class Audit:
         # Ignore the port, which changes with every attempt.
         host = _host(source)
         self._count(offence.value, host, reason)
-        what = (offence, host, who, reason)
-        reported_at, suppressed = self._reported.get(what, (-_REPORT_INTERVAL, 0))
+        key = (offence, host, who, reason)
+        reported_at, suppressed = self._reported.get(key, (-_REPORT_INTERVAL, 0))
         if (
             now - reported_at >= _REPORT_INTERVAL
             and self._source_limits.take(host, now)
@@ -70,7 +70,7 @@ class Audit:
             reported_at, suppressed = now, 0
         else:
             suppressed += 1
-        self._reported[what] = (reported_at, suppressed)
+        self._reported[key] = (reported_at, suppressed)
 
     def _count(self, offence: str, host: str, reason: str) -> None:
         tally = (offence, host, reason)

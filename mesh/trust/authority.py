@@ -249,8 +249,8 @@ class AuthorityTrust(KeyTrust):
             for key in dropped:
                 self._registry.forget(key)
                 self._expel(key, "certificate not kept")
-        gone = self._registry.apply_revocations(data)
-        if gone is None:
+        revoked = self._registry.apply_revocations(data)
+        if revoked is None:
             return False
         self.generation += 1
         self._applied_signatures.add(self._registry.revocations.signature)
@@ -268,7 +268,7 @@ class AuthorityTrust(KeyTrust):
                 self._mesh,
                 self._authority.directory,
             )
-        for key in gone:
+        for key in revoked:
             self._expel(key, "revoked")
         for key in self._registry.replaced():
             self.changed(key)  # it has no permissions until it presents its new certificate
@@ -296,16 +296,15 @@ class AuthorityTrust(KeyTrust):
                     has_changes.clear()
                     await self._reload()
             finally:
-                if (
-                    time.monotonic() - started > _LIST_TIMEOUT
-                ):  # short commands exit before the periodic check
+                # Short commands exit before the periodic check has run.
+                if time.monotonic() - started > _LIST_TIMEOUT:
                     self._warn_if_list_withheld()
 
     async def _reload(self) -> None:
         try:
             documents = await asyncio.to_thread(self._authority.read)
         except (KeyFileError, OptionError) as error:
-            if str(error) != self._read_error:  # read twice a second while the folder is missing
+            if str(error) != self._read_error:  # A missing folder is polled twice a second; log it once.
                 self._read_error = str(error)
                 _log.warning("%s; covey continues with the files that it read before", error)
             return
@@ -374,10 +373,7 @@ class AuthorityTrust(KeyTrust):
         self._documents = documents
         self.generation += 1
         self.changed(None)
-        _log.info(
-            "certificate renewed until %s",
-            _date(found.not_after),
-        )
+        _log.info("certificate renewed until %s", _date(found.not_after))
 
     async def _save(self) -> None:
         while True:

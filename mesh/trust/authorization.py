@@ -216,10 +216,8 @@ class Authorization:
 
     def add_counters(self, counters: NodeStatistics) -> NodeStatistics:
         """Return a node's statistics with the refusal counters and certificate expiry filled in."""
-        audit, handle_whisper = self._audit, self.trust.members_heard()
-        counters = replace(
-            counters, offences=audit.counts(), refusals=audit.refusals(), members_heard=handle_whisper
-        )
+        audit, heard = self._audit, self.trust.members_heard()
+        counters = replace(counters, offences=audit.counts(), refusals=audit.refusals(), members_heard=heard)
         own = self.trust.certificate
         if own is None:
             return counters
@@ -234,13 +232,13 @@ class Authorization:
         times = f", {refused.count} times" if refused.count > 1 else ""
         # For this node's own actions, the caller already gets an exception.
         level = logging.DEBUG if refused.source == "self" else logging.WARNING
-        what = (refused.offence.value, refused.source, who, refused.reason, times)
-        _log.log(level, "refused: %s from %s%s: %s%s", *what)
+        details = (refused.offence.value, refused.source, who, refused.reason, times)
+        _log.log(level, "refused: %s from %s%s: %s%s", *details)
         self._hub.emit(refused)
 
     async def _watch(self, stream: SocketEvents) -> None:
         async for event in stream:
-            with contained("an event of a connection"):
+            with contained("a connection event"):
                 if isinstance(event, HandshakeFailure):
                     self._handshake_failed(event)
                 elif isinstance(event, TurnedAway):
@@ -258,7 +256,7 @@ class Authorization:
             self._handshake_failed(event)
 
     def _log_refused_by(self, endpoint: str) -> None:
-        """Log once per member that it refuses this node, so that a revoked node learns why it has no peers."""
+        """Log the first refusal from each member, so that a revoked node learns why it has no peers."""
         if endpoint not in self.refused_by and len(self.refused_by) < _MAX_LOGGED_REFUSERS:
             self.refused_by.add(endpoint)
             _log.warning(
@@ -316,7 +314,7 @@ async def _check_keys_periodically(
 def _is_offence(error: Exception) -> bool:
     """Whether this node refused the peer, as opposed to a broken connection or a refusal by the peer.
 
-    A handshake also times out when a member is stopped, or its NAT forgets the connection.
+    A handshake also times out when a member is suspended or its NAT mapping expires, which is no offence.
     """
     return isinstance(error, RemoteError) and not isinstance(error, PeerRefused | HandshakeTimeout)
 

@@ -44,16 +44,16 @@ class DuplicateKeyCheck:
             mark = peer.headers.get(HEADER_MACHINE)
             if mark is not None and peer.public_key is not None and peer.liveness is Liveness.ALIVE:
                 machines.setdefault(peer.public_key, {}).setdefault(mark, peer.endpoint)
-        duplicates = {key: places for key, places in machines.items() if len(places) > 1}
+        duplicates = {key: endpoints for key, endpoints in machines.items() if len(endpoints) > 1}
         self._found = {key: self._found.get(key, 0) + 1 for key in duplicates}
-        for key, places in duplicates.items():
+        for key, endpoints in duplicates.items():
             if self._found[key] == _COPY_THRESHOLD:
                 _log.warning(
                     "the key of %s is in use on %d machines at once (%s); if you did not copy it there, "
                     "somebody else did: revoke it, and give the machine new keys",
                     self._name_of(key) or "a member",
-                    len(places),
-                    ", ".join(places.values()),
+                    len(endpoints),
+                    ", ".join(endpoints.values()),
                 )
 
 

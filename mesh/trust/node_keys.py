@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     from covey.security.trust.authority import Authority
 
 _MAX_ANNOUNCED_CERTIFICATE = 700
-"""Maximum bytes of a certificate in an announcement; a member with a larger one is discovered by connecting."""
+"""Maximum size of a certificate in an announcement; a member with a larger one is discovered by connecting."""
 _TAG_SIZE = _NAME_SIZE = 16
 _MAX_HEARD = 8192
 _RESPONSE_TIMEOUT = 0.8
@@ -298,7 +298,7 @@ class PinnedTrust(KeyTrust):
         except OptionError as error:
             # An unreadable directory pins no key, so no node is accepted.
             pins, faults, read_error = {}, self._faults, str(error)
-            if read_error != self._read_error:  # read twice a second while it is missing
+            if read_error != self._read_error:  # A missing folder is polled twice a second; log it once.
                 _log.warning("%s; no node is accepted", read_error)
         self._read_error = read_error
         gone = [key for key in self._pins if key not in pins and key != self.keys.public_bytes]

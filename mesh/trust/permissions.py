@@ -59,7 +59,7 @@ REQUIRED_PERMISSIONS: Final[Mapping[type | Kind, Action | str | None]] = {
     group_messages.Key: Action.GROUP,
     group_messages.Have: Action.GROUP,
     group_messages.Want: Action.GROUP,
-    # Topics, from publishers: `topics/wire.py` says where each has its topic.
+    # Topics, from publishers: `topics/wire.py` defines the topic's position in each frame.
     Kind.MESSAGE: Action.PUBLISH,
     Kind.BLOCK: Action.PUBLISH,
     Kind.KEPT: Action.PUBLISH,
@@ -105,7 +105,7 @@ REQUIRED_PERMISSIONS: Final[Mapping[type | Kind, Action | str | None]] = {
 }
 """What a peer's certificate must permit for each request; None if every member may send it."""
 _MAX_REPORTED_LENGTH = 100
-"""Maximum characters of a topic in a report. Peers choose the topic, so it is truncated to bound memory."""
+"""Maximum length of a topic in a report. Peers choose the topic, so it is truncated to bound memory."""
 _MAX_CACHED = 4096
 """Maximum (member, topic) pairs in the permission cache."""
 
@@ -128,7 +128,7 @@ class PermissionChecks:
     # -- this node
 
     def demand(self, action: Action | str, subject: str) -> None:
-        """Check that this node may do something; `action` is an `Action` or its value, `shout` or `keep`.
+        """Check that this node may do something; `action` is an `Action`, its value, `shout` or `keep`.
 
         Raises:
             PermissionDenied: its certificate does not permit it.
@@ -139,7 +139,7 @@ class PermissionChecks:
         if action == "shout":
             if not own.may_shout_to(subject):
                 self._refuse(_SHOUT, subject, own.groups)
-        elif action == "keep":  # to store messages and to publish them again
+        elif action == "keep":  # A keeper republishes what it stores.
             if not own.of(Action.PUBLISH).overlaps(subject):
                 self._refuse(_VERBS[Action.PUBLISH], subject, own.of(Action.PUBLISH))
         elif not own.allow(action := Action(action), subject):
@@ -196,9 +196,9 @@ class PermissionChecks:
 
     def denied(self, action: Action | str, subject: str, source: str, who: str) -> None:
         """Report that a peer tried something without permission."""
-        words = _VERBS[action] if isinstance(action, Action) else action
+        verb = _VERBS[action] if isinstance(action, Action) else action
         shown = subject if len(subject) <= _MAX_REPORTED_LENGTH else f"{subject[:_MAX_REPORTED_LENGTH]}..."
-        self._note(Offence.PERMISSION, source, who, f"may not {words} {shown!r}")
+        self._note(Offence.PERMISSION, source, who, f"may not {verb} {shown!r}")
 
     def may_receive_from(self, sender: Peer, topic: bytes) -> bool:
         """Whether a peer may publish on a topic, and this node may subscribe to it."""
@@ -207,10 +207,10 @@ class PermissionChecks:
         if self._generation != self.trust.generation or len(self._cache) >= _MAX_CACHED:
             self._generation = self.trust.generation
             self._cache.clear()
-        what = (sender.public_key, topic)
-        is_allowed = self._cache.get(what)
+        key = (sender.public_key, topic)
+        is_allowed = self._cache.get(key)
         if not is_allowed:  # refusals are counted each time
-            is_allowed = self._cache[what] = self._may_receive(sender, topic)
+            is_allowed = self._cache[key] = self._may_receive(sender, topic)
         return is_allowed
 
     def may_publish(self, sender: Peer, prefix: bytes) -> bool:

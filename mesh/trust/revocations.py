@@ -205,7 +205,7 @@ class Renewals:
         else:
             self._apply_peer(public_key)
         for watcher in tuple(self._permissions.watchers):
-            with contained("a certificate that changed"):
+            with contained("a certificate change"):
                 watcher(public_key)
 
     # -- this node's certificate
@@ -240,7 +240,7 @@ class Renewals:
     # -- certificates of peers
 
     def _apply_peer(self, public_key: bytes) -> None:
-        """Stop what the owner of a key may no longer do."""
+        """Withdraw the groups, services and calls that a peer's new certificate no longer permits."""
         links = self._links
         links.topics.permissions_changed()
         permissions = self._trust.permissions_of(public_key)

@@ -58,7 +58,7 @@ class MemberTrust(MeshTrust, Trust):
         return self._secret
 
     def __call__(self, request: AuthenticationRequest, /) -> AuthenticationReply:
-        """Decide whether to accept a connection with a proven key."""
+        """Decide whether to accept a connection whose key has been authenticated."""
         reply, (key,) = super().__call__(request), request.credentials
         if reply.status != 200 or all(self.may_claim(uuid, key) for uuid in claimed_ids(request)):
             return reply
@@ -110,7 +110,7 @@ class MemberTrust(MeshTrust, Trust):
 
     @property
     def data(self) -> bytes:
-        """The next secret, sealed with the present one."""
+        """The next secret, sealed with the current one."""
         return self._secret.tell_successor(time.time())
 
     def apply_list(self, data: bytes, rotation: bytes = b"") -> bool:

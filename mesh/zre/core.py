@@ -2,7 +2,7 @@
 
 How two nodes become peers over connections::
 
-    report ──► Connect, Send HELLO ────────────────► peer: HELLO from an unknown node
+    sighting ──► Connect, Send HELLO ──────────────► peer: HELLO from an unknown node
     HELLO from the peer ◄────────────────────────── peer: Connect, Send HELLO
     Entered                                          Entered, as its connection is established
 
@@ -122,7 +122,7 @@ class ZreCore:
                 record = records.get(action.uuid)
                 if record is None:
                     continue
-                is_routine = record.is_on_ring and record.pings == 1  # The datagram usually suffices.
+                is_routine = record.is_on_ring and record.pings == 1  # The UDP probe usually suffices.
                 if record.is_connected and not record.is_pinged and not is_routine:
                     self._outbound.ping(record)
                 if record.interval is None:
@@ -194,8 +194,8 @@ class ZreCore:
         elif sighting.via == "beacon" and not self._unknown_nodes.take(sighting.source or "", now):
             return
         self.table.replace_at(endpoint, unless_up=True)
-        proven = key if self._own.secret else None
-        self._wake_for(self._outbound.greet(uuid, endpoint, now, via=sighting.via, key=proven))
+        authenticated = key if self._own.secret else None
+        self._wake_for(self._outbound.greet(uuid, endpoint, now, via=sighting.via, key=authenticated))
 
     def _handle_departure(self, sighting: Sighting, record: PeerRecord | None, now: float) -> None:
         if sighting.out_of_reach:
@@ -205,10 +205,9 @@ class ZreCore:
         if record is not None and record.link is not LinkState.LOST:
             if sighting.via in EXPIRING_BACKENDS and record.link is LinkState.UP:
                 return
-            # In an open mesh the goodbye may be forged, and a covey node's last messages may still be in
-            # flight.
-            is_early = record.speaks_covey or not self._own.secret
-            if record.is_ready and sighting.via == "beacon" and is_early:
+            # In an open mesh the goodbye may be forged, and a covey node's last messages may still be in flight.
+            must_confirm = record.speaks_covey or not self._own.secret
+            if record.is_ready and sighting.via == "beacon" and must_confirm:
                 self._checks.left(record, now)
                 self._wake_for(record)
                 return
@@ -280,8 +279,7 @@ class ZreCore:
     def _missed_hello(self, record: PeerRecord, now: float) -> None:
         """Resend HELLO to a node whose messages arrive without one, which means that it was lost.
 
-        Waits first, because the previous connection's last messages may arrive while the new one is being set
-        up.
+        Waits first, because the previous connection's last messages may arrive while the new one is being set up.
         """
         if now >= record.met_at + self._timings.evasive:
             self.table.drop(record)
@@ -334,7 +332,7 @@ class ZreCore:
             try:
                 self._check_connection(record, now)
             except Exception as error:  # an error with one peer must not stop the checks of others
-                note("the timer of a connection", error)
+                note("a connection timer", error)
                 self.table.exit(record, "not responding")
 
     def _check_connection(self, record: PeerRecord, now: float) -> None:
@@ -457,7 +455,7 @@ class ZreCore:
         record = self.table.records.get(uuid)
         key = (record.public_key if record is not None else None) or self._claims.get(uuid)
         if key is None or hello.headers.get(HEADER_KEY, "") != encode_z85(key):
-            raise ProtocolError("ZRE HELLO without the key that its connection proved")
+            raise ProtocolError("ZRE HELLO lacks the key with which its connection was authenticated")
         if not self._own.admits(key):
             raise ProtocolError("ZRE HELLO with a key that is no longer accepted")
         return key
@@ -600,7 +598,7 @@ def _is_missing_change(record: PeerRecord, message: Message) -> bool:
 
 
 def _can_resume(record: PeerRecord, hello: Hello, now: float) -> bool:
-    """Whether a present peer can start a new session without losing anything.
+    """Whether an existing peer can start a new session without losing anything.
 
     This applies when the peer has dropped this node, but is still in our table. It has not restarted, because
     a restarted covey node has a new UUID. Our services are sent as whispers, so only a peer that receives our
@@ -608,5 +606,5 @@ def _can_resume(record: PeerRecord, hello: Hello, now: float) -> bool:
     """
     if not record.speaks_covey:
         return False
-    has_all = record.session.is_confirmed and record.via == "beacon"
-    return hello.heard > 0 or has_all or now < record.met_at + _HELLO_GRACE
+    is_up_to_date = record.session.is_confirmed and record.via == "beacon"
+    return hello.heard > 0 or is_up_to_date or now < record.met_at + _HELLO_GRACE

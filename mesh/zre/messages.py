@@ -29,7 +29,7 @@ numbers to HELLO (session u32 and heard u32) and the session to other messages b
 RFC 36, "TCP Protocol Grammar"; Zyre's zre_msg for 8 to 10.
 
 HELLO, after its two numbers, and PING, before the session, may have one more byte: 1 if the sender subscribes to no
-topic, else 0. Peers that receive no announcements learn it in this way.
+topic, else 0. This informs peers that receive no announcements.
 """
 
 from __future__ import annotations
@@ -73,7 +73,7 @@ class Hello(Value):
     heard: int = 0
     """Number of the receiver's session, from its HELLO; 0 if the sender has not received that."""
     has_no_subscriptions: bool | None = None
-    """None from a node that does not say."""
+    """Whether the sender subscribes to no topic; None if it does not report that."""
 
 
 class WhisperMessage(Value):
@@ -114,7 +114,7 @@ class Ping(Value):
 
     id: ClassVar[int] = 6
     has_no_subscriptions: bool | None = None
-    """None unless it has changed."""
+    """Whether the sender subscribes to no topic; None if that is unchanged."""
 
 
 class PingOk(Value):
@@ -267,7 +267,7 @@ def decode(frames: Sequence[bytes]) -> tuple[Message, int]:
     """
     first = frames[0] if frames else b""
     if not _HEADER.size <= len(first) <= MAX_HELLO:
-        raise ProtocolError(f"ZRE first frame of {len(first)} bytes")
+        raise ProtocolError(f"invalid size of a ZRE first frame: {len(first)} bytes")
     signature, number, version, sequence = _HEADER.unpack_from(first)
     if signature != SIGNATURE or version != VERSION:
         raise ProtocolError(f"not a ZRE version {VERSION} message: starts with {first[:4].hex()}")

@@ -85,7 +85,7 @@ class Outbound:
             session.doubtful_until = self.ping(record)
 
     def retransmit(self, record: PeerRecord, former: PeerSession) -> None:
-        """Retransmit the messages that a plain ZRE peer skipped, if it restarted its session over pyre's wraparound."""
+        """Retransmit the messages that a plain ZRE peer skipped, after pyre's sequence wraparound reset its session."""
         if former.doubtful is not None:
             record.session.count_as_pyre()
             for message in former.doubtful:

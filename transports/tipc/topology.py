@@ -62,7 +62,7 @@ class ServicePublished(_ServiceEvent):
 
 
 class ServiceWithdrawn(_ServiceEvent):
-    """A socket is no longer bound: unbound, closed, its process dead or its node unreachable."""
+    """A binding is gone: its socket was unbound or closed, its process died, or its node is unreachable."""
 
 
 class _NodeEvent(Value):
@@ -83,11 +83,11 @@ class _LinkEvent(Value):
 
 
 class LinkUp(_LinkEvent):
-    """A link of ours to that node works."""
+    """A link from this node to `node` is up."""
 
 
 class LinkDown(_LinkEvent):
-    """A link of ours to that node has failed or was closed."""
+    """A link from this node to `node` has failed or was closed."""
 
 
 TopologyEvent = ServicePublished | ServiceWithdrawn | NodeUp | NodeDown | LinkUp | LinkDown
@@ -101,10 +101,10 @@ def encode_subscription(service_type: int) -> bytes:
 def decode_event(packet: bytes) -> TopologyEvent:
     """Return the event in a packet of the service. Raises ProtocolError if it is not an event."""
     if len(packet) != EVENT_SIZE:
-        raise ProtocolError(f"a topology event of {len(packet)} bytes, not {EVENT_SIZE}")
+        raise ProtocolError(f"a topology event has {len(packet)} bytes instead of {EVENT_SIZE}")
     kind, lower, upper, port, node, service = _EVENT.unpack(packet)
     if kind not in (PUBLISHED, WITHDRAWN):
-        raise ProtocolError(f"a topology event of unknown kind {kind}")
+        raise ProtocolError(f"unknown topology event {kind}")
     if service == TYPE_NODE_STATE:
         return (NodeUp if kind == PUBLISHED else NodeDown)(lower)
     if service == TYPE_LINK_STATE:

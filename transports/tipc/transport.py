@@ -1,4 +1,4 @@
-"""The scheme `tipc` for connections."""
+"""`tipc://`: stream connections over TIPC."""
 
 from __future__ import annotations
 
@@ -31,8 +31,8 @@ class TipcTransport:
 
     async def listen(self, endpoint: str, options: StreamOptions) -> list[ListeningSocket]:
         """Bind and listen; as in libzmq, the resolved endpoint is always the socket's own address."""
-        sock, where = listen(parse_for_bind(endpoint), options.backlog)
-        return [ListeningSocket(sock, str(where))]
+        sock, address = listen(parse_for_bind(endpoint), options.backlog)
+        return [ListeningSocket(sock, str(address))]
 
     async def dial(self, endpoint: str, options: StreamOptions) -> socket.socket:
         """Connect once. Raises OSError if no socket is bound there yet, or it refuses; a later attempt may succeed."""

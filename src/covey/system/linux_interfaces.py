@@ -26,7 +26,7 @@ _IFLA_NAME, _IFLA_MASTER, _IFLA_LINKINFO, _IFLA_INFO_KIND, _IFLA_INFO_SLAVE_KIND
 _IFLA_LINK, _IFLA_LINK_NETNSID = 5, 37
 _IFA_ADDRESS, _IFA_LOCAL, _IFA_LABEL = 1, 2, 3
 _PLAIN = 2
-"""With at most this many interfaces (loopback and one NIC) there is nothing to choose, so their kinds are not looked up."""
+"""With only loopback and one NIC there is nothing to choose from, so interface kinds are not looked up."""
 
 _SIOCGIFCONF, _SIOCGIFFLAGS, _SIOCGIFNETMASK, _SIOCGIFHWADDR = 0x8912, 0x8913, 0x891B, 0x8927
 _NAME, _FIRST, _ADDRESS = 16, slice(16, 18), slice(20, 24)
