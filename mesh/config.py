@@ -41,9 +41,9 @@ Payload: TypeAlias = "bytes | bytearray | memoryview"
 """Data to send. Mutable data is copied, so it may be changed after the call."""
 
 _MAX_USER_HEADERS = MAX_HEADERS - 16
-"""Headers that an application may set; the node adds its own."""
+"""Maximum number of headers that an application may set; the node adds its own."""
 _MAX_HEADERS_BYTES = MAX_HELLO // 2
-"""Bytes of all headers together; the other half of HELLO is for groups, certificates and the rest."""
+"""Maximum total size of the headers; the other half of HELLO is for groups, certificates and the rest."""
 _MAX_MESH_BYTES = 4096
 
 DEFAULT_MESH = "covey"
@@ -73,7 +73,7 @@ class NodeOptions(TypedDict, total=False):
 
 
 class Discover(Value):
-    """The checked options for discovery."""
+    """The validated discovery options."""
 
     media: tuple[MediumName, ...] = MEDIA
     seeds: tuple[str, ...] = ()
@@ -83,7 +83,7 @@ class Discover(Value):
     gossip_connect: tuple[str, ...] = ()
     """Gossip hubs to connect to."""
     etcd: EtcdStore | None = None
-    """The etcd through which nodes find each other, with its credentials."""
+    """The etcd cluster through which nodes find each other, with its credentials."""
 
     @property
     def has_explicit_media(self) -> bool:
@@ -108,12 +108,12 @@ class Discover(Value):
 
     @property
     def has_only_tipc(self) -> bool:
-        """Whether TIPC is the only medium."""
+        """Whether TIPC is the only discovery backend."""
         return self.media == ("tipc",) and not self.asks_others
 
 
 class NodeConfig(Value):
-    """The checked options of a node."""
+    """The validated options of a node."""
 
     uuid: UUID
     name: str
@@ -153,10 +153,10 @@ def checked_discovery(
     gossip_connect: str | Sequence[str],
     etcd: EtcdStore | str | Sequence[str] | None = None,
 ) -> Discover:
-    """Return the checked options for discovery.
+    """Return the validated discovery options.
 
     Raises:
-        OptionError: an unknown medium.
+        OptionError: a backend is unknown.
         EndpointError: an endpoint is invalid.
     """
     names: tuple[MediumName, ...] = (media,) if isinstance(media, str) else tuple(media)
@@ -258,9 +258,9 @@ def checked_headers(headers: Mapping[str, str] | None) -> dict[str, str]:
             )
         size += len(name.encode())
     if len(checked) > _MAX_USER_HEADERS:
-        raise OptionError("headers", f"must be at most {_MAX_USER_HEADERS}; got {len(checked)}")
+        raise OptionError("headers", f"must have at most {_MAX_USER_HEADERS} entries; got {len(checked)}")
     if size > _MAX_HEADERS_BYTES:
-        raise OptionError("headers", f"must have at most {_MAX_HEADERS_BYTES} bytes together; got {size}")
+        raise OptionError("headers", f"must have at most {_MAX_HEADERS_BYTES} bytes in total; got {size}")
     return checked
 
 
@@ -274,7 +274,7 @@ def checked_group(group: str) -> str:
 def checked_service(name: str) -> str:
     """Return a service's name. Raises OptionError if it is empty or too long."""
     if not fits("service", name) or not name:
-        raise OptionError("name", f"of a service must have 1 to 255 bytes of UTF-8; got {name[:40]!r}")
+        raise OptionError("name", f"a service name must have 1 to 255 bytes of UTF-8; got {name[:40]!r}")
     return name
 
 
@@ -306,7 +306,7 @@ def frames(data: Payload | Sequence[Payload]) -> list[bytes]:
     """Return the frames of a message.
 
     Raises:
-        TypeError: it is neither bytes nor a sequence of them.
+        TypeError: it is neither bytes-like nor a sequence of such objects.
         MessageTooLarge: a frame has more than `MAX_FRAME_SIZE` bytes.
     """
     if isinstance(data, (bytes, bytearray, memoryview)):

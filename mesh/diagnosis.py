@@ -28,7 +28,7 @@ _MAX_BACKOFF = 60.0
 _REFUSED_GRACE = 75.0
 """Seconds before a node that refuses connections is reported; its announcements outlive it by a minute."""
 _MAX_LOGGED = 256
-"""Maximum explanations logged and remembered, because members may announce any number of nodes."""
+"""Maximum number of logged explanations, because members may announce any number of nodes."""
 _MAX_DATAGRAMS = 256
 """Number of recent datagrams kept for diagnosis."""
 _RECENT_WINDOW = 2.5
@@ -163,7 +163,7 @@ class Diagnosis:
     def _foreign_meshes(self) -> str:
         if not self._foreign_datagrams:
             return ""
-        from covey.discovery.strangers import (  # loading this takes as long as starting a node
+        from covey.discovery.strangers import (  # slow to import
             NearbyNodes,
             foreign_nodes,
         )

@@ -121,7 +121,7 @@ def read_options(given: Mapping[str, Any], passphrase: Callable[[str], bytes] | 
 
     Raises:
         OptionError: a value is invalid, or the settings contradict each other.
-        EndpointError: the address of an etcd is invalid.
+        EndpointError: an etcd endpoint is invalid.
         KeyFileError: the folder of the membership cannot be read.
     """
     named_mesh = _setting(given, "mesh")
@@ -199,18 +199,18 @@ def _stored_mode(mesh: str) -> str:
 
 
 def _playback_secret() -> str | None:
-    """Return the secret file of this machine's usual mesh, so that its recordings are not played in the clear."""
-    usual = _setting({}, "mesh")
-    if usual in (None, PLAYBACK_MESH):
-        usual = DEFAULT_MESH
-    modes = stored_modes(usual)
+    """Return the secret file of this machine's default mesh, so that its recordings are not played in the clear."""
+    mesh = _setting({}, "mesh")
+    if mesh in (None, PLAYBACK_MESH):
+        mesh = DEFAULT_MESH
+    modes = stored_modes(mesh)
     if modes == ("authority",):
         raise OptionError(
             "trust",
-            f"this machine's certificate for {usual!r} is not valid in the mesh {PLAYBACK_MESH!r}; "
+            f"this machine's certificate for {mesh!r} is not valid in the mesh {PLAYBACK_MESH!r}; "
             "give --secret-file FILE, or `--trust open` for no encryption",
         )
-    return secret_path(usual) if modes else None
+    return secret_path(mesh) if modes else None
 
 
 def _setting(given: Mapping[str, Any], key: str) -> Any:
@@ -312,7 +312,7 @@ def open_mesh_warning(mesh: str) -> str:
 
 
 def isolated(config: NodeConfig) -> NodeConfig:
-    """Inside `covey.testing`, replace all discovery by beacons on the test's own loopback port."""
+    """Inside `covey.testing`, replace all discovery with beacons on the test's own loopback port."""
     if config.test_port or not (port := isolation_port()):
         return config
     return replace(

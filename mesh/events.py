@@ -177,7 +177,7 @@ ClusterEvent: TypeAlias = NodeUp | NodeDown | LinkUp | LinkDown
 PeerEvent: TypeAlias = (
     "Entered | Exited | Evasive | Recovered | Joined | Left | Offered | Withdrew | Whisper | Shout"
 )
-"""An event of one peer."""
+"""An event that concerns one peer."""
 
 Event: TypeAlias = "PeerEvent | Missed | ClusterEvent | Refused"
 """Anything that `Node.events` yields."""

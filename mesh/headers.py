@@ -15,7 +15,7 @@ HEADER_HUB = "X-COVEY-HUB"
 HEADER_MQTT = "X-COVEY-MQTT"
 """HELLO header: the TCP port of the sender's MQTT broker."""
 HEADER_HOST = "X-COVEY-HOST"
-"""HELLO header: the sender stands for its machine in the catalog, and this is the machine's host name."""
+"""HELLO header: the host name of the machine that the sender represents in the catalog."""
 HEADER_ADDRESS = "X-COVEY-ADDRESS"
 """HELLO header: the machine's IP address, for peers that know only its link-local or loopback address."""
 HEADER_WIFI = "X-COVEY-WIFI"
@@ -25,9 +25,9 @@ MAX_FRAME_SIZE = 256 << 20
 """Maximum frame size in bytes. A node closes a connection that sends a larger frame."""
 
 MAX_STRING = 255
-"""Maximum bytes in a ZRE `string` (one-byte length): names, endpoints, and groups in SHOUT, JOIN and LEAVE."""
+"""Maximum size of a ZRE `string` (one-byte length): names, endpoints, and groups in SHOUT, JOIN and LEAVE."""
 MAX_HELLO = 1 << 20
-"""Maximum bytes in a message's first frame; the largest is HELLO with all its groups and headers."""
+"""Maximum size of a message's first frame; the largest is HELLO with all its groups and headers."""
 MAX_GROUPS = 1024
 """Maximum groups per peer; any more are ignored."""
 MAX_HEADERS = 256

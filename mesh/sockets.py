@@ -226,4 +226,6 @@ def _describe(key: str, host: str, trust: Trust | None, public_key: bytes | None
 
 
 def _reject_call(call: Call) -> bytes:
-    raise ServiceError(f"this is a socket: connect one to {call.service.partition(' ')[0]}")
+    raise ServiceError(
+        f"this name is a socket, not a service; connect a socket to {call.service.partition(' ')[0]}"
+    )

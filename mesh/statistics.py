@@ -63,4 +63,4 @@ class NodeStatistics(Value):
     certificate_renewal: int = 0
     """When the certificate enters the last tenth of its lifetime and should be renewed."""
     multicast_subscribers: int = 0
-    """Subscribers that get topics of this node by multicast at present."""
+    """Subscribers that currently receive this node's topics by multicast."""

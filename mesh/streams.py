@@ -207,9 +207,8 @@ class EventHub:
 
     def emit(self, event: Event) -> None:
         """Deliver an event to every reader, and wake the tasks that are waiting for a change."""
-        if self._interceptors and sum(
-            intercept(event) for intercept in self._interceptors
-        ):  # `sum`, so that all are called
+        # A list rather than a generator, so that every interceptor is called.
+        if self._interceptors and any([intercept(event) for intercept in self._interceptors]):  # noqa: C419
             return
         for stream in self._streams:
             stream.put(event)

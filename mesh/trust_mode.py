@@ -78,7 +78,7 @@ class Trust(MediaCodecs, ABC):
         return ""
 
     async def follow(self, connect: Callable[[], object], timings: Timings) -> None:
-        """Watch the data that members share, from node startup on. `connect` opens the connections to send it over."""
+        """Keep the members' shared list in sync until cancelled. `connect` opens the connections that carry it."""
 
     async def watch(self, expel: Expel, timings: Timings) -> None:
         """Watch for changes, and call `expel` for members that are no longer accepted, until cancelled."""

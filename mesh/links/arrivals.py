@@ -1,6 +1,6 @@
 """Tracks nodes that have been announced but not reached yet.
 
-Reaching a node behind NAT takes a check, a call through a hub in each direction, and handshakes. Everything that would
+Reaching a node behind NAT takes a port check, a relay request in each direction, and handshakes. Everything that would
 give up without such a node waits here first: `get`, `call`, `wait_for_listeners`, the commands, and leaving.
 """
 

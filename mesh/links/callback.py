@@ -27,7 +27,7 @@ from covey.unexpected import contained
 _TIMEOUT = 2.0
 """Timeout in seconds, both for waiting for the connection and for making it."""
 _MAX_ANSWERS = 64
-"""Maximum number of calls answered concurrently."""
+"""Maximum number of reverse connections being made at the same time."""
 
 
 class Callbacks:
@@ -67,7 +67,7 @@ class Callbacks:
 
     async def _answer(self, caller: str, ticket: bytes, target: int) -> None:
         address = parse_tcp(caller, for_bind=False)
-        with contained("the answer to a call"), suppress(OSError):
+        with contained("a reverse connection"), suppress(OSError):
             target_address = (await lookup(address.host, address.port))[0]
             async with asyncio.timeout(_TIMEOUT):
                 sock = await connect(target_address)

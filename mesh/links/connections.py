@@ -78,7 +78,7 @@ class PeerConnections:
             self._reconnect,
             self.callbacks if config.relay else None,
         )
-        outgoing.transport_for = lambda uuid, usual: routes.transport(uuid, Target.MAILBOX, usual)
+        outgoing.transport_for = lambda uuid, direct: routes.transport(uuid, Target.MAILBOX, direct)
         outgoing.silent_for = self._silent_for
         if config.relay:
             listener.router.shares_port = MAGIC, hubs.answers.accept

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from ..zre.core import ZreCore
 
 _BACKLOG_TIME = 10.0
-"""Seconds that it may take to read the datagrams that piled up while the process was stalled."""
+"""Seconds allowed for reading the datagrams that piled up while the process was stalled."""
 
 
 class PeerDriver:
@@ -80,7 +80,7 @@ class PeerDriver:
         try:
             self._on_event(event)
         except Exception as error:
-            note("an event of a peer", error)
+            note("a peer event", error)
             if isinstance(event, Entered) or (
                 isinstance(event, Whisper) and not is_application_message(event.frames)
             ):
@@ -100,7 +100,7 @@ class PeerDriver:
         self.timer.set(max(self._next_timeout(), now))
 
     def move_timer(self) -> None:
-        """Like `set_timer`, but also postpone a timer that has become needless."""
+        """Like `set_timer`, but also postpone a timer that would now fire too early."""
         self.timer.postpone(self._next_timeout())
         self.set_timer(self._loop.time())
 
@@ -110,7 +110,7 @@ class PeerDriver:
 
     def _on_timer(self) -> None:
         now = self._loop.time()
-        with contained("the timer of peers"):
+        with contained("the peer timer"):
             (self.table.detector if self.core is None else self.core).handle_timeout(now)
         with contained("actions for peers"):
             self.process_actions()

@@ -61,7 +61,7 @@ class FoundNodes(AnnouncementListener):
     Args:
         config: the node's options.
         directory: receives the addresses that announcements have verified.
-        permitted: returns an advertisement without the groups and services that its node is not permitted.
+        permitted: returns an advertisement without the groups and services that its node may not use.
 
     Attributes:
         links: the peers; set it before anything is reported.
@@ -152,17 +152,17 @@ class FoundNodes(AnnouncementListener):
     def _due(self) -> None:
         """Connect to the nodes that did not answer."""
         referrals, now = self._referrals, self._loop.time()
-        assert referrals is not None, "only they set the timer"
+        assert referrals is not None, "the timer is set only for referrals"
         silent: list[Sighting] = []
-        with contained("nodes that others told of"):
+        with contained("referred nodes"):
             silent = referrals.handle_timeout(now)
             for sighting, place in referrals.to_check(now):
                 if self._silent.setdefault(sighting.uuid, sighting) is sighting:
                     self._port_checks.check(sighting.uuid, place, place.port)
         for sighting in silent:
-            with contained("a node that others told of"):
+            with contained("a referred node"):
                 self.links.sighted(sighting)
-        with contained("questions to nodes that others told of"):
+        with contained("queries to referred nodes"):
             self.links.announcer.transmit()
         self._timer.set(referrals.next_timeout(now))
 
@@ -317,7 +317,7 @@ class FoundNodes(AnnouncementListener):
         self.links.process_actions()
 
     def rejoined(self) -> None:
-        """Ping all peers, to find those that have dropped this node, and those that failed while it was away."""
+        """Ping all peers, to find those that have dropped this node, and those that failed while it was offline."""
         self.links.table.detector.ping_all(self._loop.time(), on_link=True)
         self.links.process_actions()
 

@@ -1,6 +1,7 @@
-"""Chooses the path of each connection to a peer: direct, called back, or relayed by a hub that both reach.
+"""Chooses the path of each connection to a peer: direct, reversed, or relayed by a hub that both can reach.
 
-Every connection to a peer is dialed here, and gets the same socket options whichever path wins.
+Every connection to a peer is dialed here, and gets the same socket options whichever path wins. To *call* a peer is to
+ask it, by datagram or through hubs, for a reverse or relayed connection.
 """
 
 from __future__ import annotations
@@ -42,11 +43,11 @@ _FIRST_RETRY, _LAST_RETRY = 10.0, 600.0
 """Seconds until the direct path is retried, doubling up to the maximum."""
 _MAX_FAILURES = 1000
 _MAX_HUBS = 4
-"""Hubs among the peers through which others are called."""
+"""Maximum number of peers that are used as hubs for one call."""
 _REACHED_WITHIN = 1.2
 """Seconds within which a node is usually reached after it was announced."""
 _RELAYED_WITHIN = 2.5
-"""The same through hubs. Commands wait less by default, because hubs list exited commands for a minute."""
+"""Likewise through hubs. Commands wait less by default, because hubs list exited commands for a minute."""
 _SILENT_HUB_GRACE = 2.0
 """Seconds for which a hub must stay evasive before the topics that it forwards move to another hub."""
 _SHORT_LIVED = 5.0
@@ -84,7 +85,7 @@ class RelayRoutes:
         self._connect_again = connect_again
         self._callbacks = callbacks
         self._indirect: dict[tuple[UUID, Target], Hub | None] = {}
-        """The connections that were not made directly, each with its hub, or None if it was called back."""
+        """The connections that were not made directly, each with its hub, or None for a reverse connection."""
         self._retries: dict[tuple[UUID, Target], asyncio.Task[None]] = {}
         self._silent_hubs: dict[UUID, asyncio.TimerHandle] = {}
         self._network_changed = asyncio.Event()
@@ -114,8 +115,8 @@ class RelayRoutes:
         record = self._table.records.get(uuid)
         if record is None or record.endpoint.startswith("tipc://"):
             return False
-        is_near = record.via == "beacon" or record.endpoint.startswith("tcp://127.")
-        return not is_near or (uuid, Target.MAILBOX) in self._indirect
+        is_on_link = record.via == "beacon" or record.endpoint.startswith("tcp://127.")
+        return not is_on_link or (uuid, Target.MAILBOX) in self._indirect
 
     def unreached(self) -> dict[str, str]:
         """Return why nodes that were announced cannot be reached, by endpoint."""
@@ -148,7 +149,7 @@ class RelayRoutes:
             timer.cancel()
 
     def handle_evasive(self, uuid: UUID) -> None:
-        """Plan to move the topics that a silent peer forwards.
+        """Schedule a failover for the topic connections that an evasive hub relays.
 
         The kernel of a stopped hub keeps its connections alive. PINGs reveal that on a mailbox connection, but a topics
         connection has none, because backpressure may pause it for any length of time.
@@ -250,7 +251,7 @@ class RelayRoutes:
         timeout: float | None = None,
         ringing: Callable[[], None] = lambda: None,
     ) -> _Connection:
-        """Ask a peer for a connection, through hubs and by datagram; `timeout` is for the latter.
+        """Ask a peer for a connection, through hubs and by datagram; `timeout` applies to the datagram request.
 
         Raises:
             OSError: as `RelayClient.call`.
@@ -286,15 +287,15 @@ class RelayRoutes:
 
     async def _retry_direct(self, uuid: UUID, target: Target, direct: _Dial) -> None:
         """Try the direct path from time to time, and move a relayed connection to it once it works."""
-        pause = _FIRST_RETRY
+        delay = _FIRST_RETRY
         with contained("a relayed peer"):
             while True:
                 self._network_changed.clear()
                 try:
-                    async with asyncio.timeout(pause):
+                    async with asyncio.timeout(delay):
                         await self._network_changed.wait()
                 except TimeoutError:
-                    pause = min(2 * pause, _LAST_RETRY)
+                    delay = min(2 * delay, _LAST_RETRY)
                 with suppress(OSError):
                     (await direct()).close()
                     break
@@ -329,7 +330,7 @@ class RelayRoutes:
     ) -> Evidence:
         """Probe a silent peer by the path of its connection. Implements `ProbeRoute`.
 
-        What answers at the address of a peer behind NAT is a router, or another machine. So such a peer is called
+        The address of a peer behind NAT leads to a router or another machine. So such a peer is called
         instead, and its registration at a hub, which its kernel keeps alive, takes the place of its open port.
         """
         if (uuid, Target.MAILBOX) not in self._indirect:
@@ -355,8 +356,8 @@ class RelayRoutes:
 class _PeerTransport:
     """Dials one connection to a peer, and again after each loss. Implements `StreamTransport`."""
 
-    def __init__(self, ways: RelayRoutes, uuid: UUID, target: Target, direct: StreamTransport) -> None:
-        self._ways = ways
+    def __init__(self, routes: RelayRoutes, uuid: UUID, target: Target, direct: StreamTransport) -> None:
+        self._routes = routes
         self._uuid = uuid
         self._target = target
         self._direct = direct
@@ -377,7 +378,7 @@ class _PeerTransport:
 
     async def dial(self, endpoint: str, options: StreamOptions) -> socket.socket:
         clock = asyncio.get_running_loop().time
-        sock, is_direct = await self._ways.dial(
+        sock, is_direct = await self._routes.dial(
             self._uuid,
             self._target,
             lambda: self._direct.dial(endpoint, options),
@@ -386,7 +387,7 @@ class _PeerTransport:
         if is_direct:
             self._direct_since = clock()
         if sock.family in (socket.AF_INET, socket.AF_INET6):
-            is_watched = not is_direct or self._ways.is_remote(self._uuid)
+            is_watched = not is_direct or self._routes.is_remote(self._uuid)
             try:
                 TcpTransport().prepare(sock, _watched(options) if is_watched else options)
             except OSError:

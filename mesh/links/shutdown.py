@@ -18,7 +18,7 @@ _FLUSH_RESERVE = 0.2
 
 
 class Shutdown:
-    """Keeps leaving within `timeout` seconds, plus the time for remote subscribers and `wait=True` messages."""
+    """Limits shutdown to `timeout` seconds, plus the time for remote subscribers and `wait=True` messages."""
 
     def __init__(self, timeout: float) -> None:
         self._timeout = timeout

@@ -1,6 +1,6 @@
-"""Tracks which members use Wi-Fi, which multicast topics could saturate if a switch floods them.
+"""Tracks which members use Wi-Fi, because multicast topics that a switch floods could saturate it.
 
-A node lists the addresses of its Wi-Fi interfaces in a header. Others can tell from them which of its links are meant,
+A node lists the addresses of its Wi-Fi interfaces in a header. These tell others which of its links are wireless,
 so a robot with Wi-Fi to the office may still use multicast on its internal Ethernet.
 """
 
@@ -42,7 +42,7 @@ class WifiMembers:
     def __init__(self, table: PeerTable) -> None:
         self._table = table
         self._announced: WeakKeyDictionary[PeerRecord, str] = WeakKeyDictionary()
-        """From the newest advertisements. They take precedence, because a HELLO is not updated."""
+        """The header in each peer's latest advertisement. It takes precedence, because a HELLO is not updated."""
 
     def update(self, record: PeerRecord, headers: Mapping[str, str]) -> None:
         """Record the headers of a peer's advertisement."""
