@@ -152,7 +152,7 @@ async def test_an_invalid_proxy_is_detected_on_connect() -> None:
     [
         (b"\x04\x00", "does not speak SOCKS5"),
         (b"\x05\x00\x04\x00\x00\x01", "does not speak SOCKS5"),
-        (b"\x05\x00\x05\x00\x00\x07", "address of type 7"),
+        (b"\x05\x00\x05\x00\x00\x07", "unknown address type 7"),
     ],
 )
 async def test_a_proxy_that_sends_garbage_fails_the_connection(answer: bytes, reason: str) -> None:

@@ -106,7 +106,7 @@ async def test_a_reply_without_delimiter_ends_the_connection() -> None:
         events = req.events()
         await router.send_multipart([who, b"no delimiter"])
         event = await soon(events.__anext__())
-        assert "empty frame" in event.reason
+        assert "empty delimiter frame" in event.reason
 
 
 async def test_a_reply_to_a_departed_peer_is_counted() -> None:

@@ -110,7 +110,7 @@ def test_two_socket_types_are_an_error() -> None:
 
 
 def test_a_length_beyond_the_data_is_an_error() -> None:
-    with pytest.raises(ProtocolError, match="longer than"):
+    with pytest.raises(ProtocolError, match="is truncated"):
         decode_metadata(b"\x01A\xff\xff\xff\xff1")
 
 

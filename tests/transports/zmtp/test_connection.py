@@ -193,7 +193,7 @@ def test_only_a_short_hello_is_buffered_for_an_unauthenticated_peer(name: str) -
     server = End(config("ROUTER"), security)
     server.take(Greeting(name).encode())
     server.take(b"\x06" + (1025).to_bytes(8, "big"))
-    assert "at most 1024" in str(server.error)
+    assert "limit of 1024" in str(server.error)
 
 
 def test_data_after_hello_is_bounded_too() -> None:
@@ -203,7 +203,7 @@ def test_data_after_hello_is_bounded_too() -> None:
     wire.right.take(wire.left.drain()[64:])
     assert wire.right.error is None
     wire.right.take(b"\x06" + (16_385).to_bytes(8, "big"))
-    assert "at most 16384" in str(wire.right.error)
+    assert "limit of 16384" in str(wire.right.error)
 
 
 def test_a_peer_that_keeps_sending_before_it_is_accepted_is_disconnected() -> None:
