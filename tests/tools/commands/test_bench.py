@@ -41,10 +41,10 @@ def test_table_and_plot_are_made(tmp_path: Path, capsys: pytest.CaptureFixture[s
 def test_profiles_of_both_workers_are_written(tmp_path: Path) -> None:
     assert run(["bench", "push-pull", *QUICK, "--only", "covey", "--json", "--profile", str(tmp_path)]) == 0
     assert sorted(path.name for path in tmp_path.iterdir()) == [
-        "push-pull-covey-away.prof",
-        "push-pull-covey-home.prof",
+        "push-pull-covey-client.prof",
+        "push-pull-covey-server.prof",
     ]
-    seen = pstats.Stats(str(tmp_path / "push-pull-covey-home.prof")).get_stats_profile().func_profiles
+    seen = pstats.Stats(str(tmp_path / "push-pull-covey-server.prof")).get_stats_profile().func_profiles
     assert "drain" in seen
 
 
