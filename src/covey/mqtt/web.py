@@ -1,4 +1,4 @@
-"""Topics and services by HTTP, for web pages and shells (`docs/http.md`). Requests pass the broker's gates."""
+"""The HTTP API for topics and services (`docs/http.md`). Requests use the broker's access control."""
 
 from __future__ import annotations
 
