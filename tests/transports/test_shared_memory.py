@@ -84,5 +84,5 @@ def test_an_invalid_reference_is_refused() -> None:
     writer = MemoryWriter()
     reader = MemoryReader(os.getpid(), writer.descriptor)
     writer.release()
-    with pytest.raises(ValueError, match="shared memory"):
+    with pytest.raises(ValueError, match="shared-memory reference"):
         restored(reader, [[b"head", b"\xff" * 16]])
