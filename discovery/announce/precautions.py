@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
+from math import inf
 from uuid import UUID
 
 from covey.bounded import BoundedTable
@@ -19,6 +20,8 @@ RETRIES = (0.25, 0.5, 0.75, 1.0, 1.25)
 """Timeout in seconds for each successive query; after the last one, covey connects to the node."""
 _REFERRED = 3
 """Queries sent to an off-link node that has never replied, before covey connects to it."""
+_ANNOUNCED = 12
+"""Queries sent to a node whose own datagram arrived. Its next announcement may be a minute away."""
 _UNANSWERED = 10.0
 """Seconds during which an unresponsive node is queried again only if it announces itself."""
 _CROSSING_TIME = 0.04
@@ -180,17 +183,19 @@ class Asked:
     @property
     def is_at_end(self) -> bool:
         """Whether all retries have been used."""
-        return self.tries >= (_REFERRED if self.is_beyond and self.echo == NO_TOKEN else len(RETRIES))
+        if self.echo != NO_TOKEN:
+            return self.tries >= _ANNOUNCED
+        return self.tries >= (_REFERRED if self.is_beyond else len(RETRIES))
 
     def again(self, now: float, delay: float) -> bool:
         """Count a timeout and return whether to retry; `delay` is the current extra wait for slow replies."""
         self.tries += 1
+        self.has_failed = self.has_failed or self.is_at_end or self.tries >= len(RETRIES)
         if self.is_at_end:
-            self.has_failed = True
             self.due = now + _UNANSWERED
             return False
         self.asked_at = now
-        self.due = self._quiet_until = now + RETRIES[self.tries] + delay
+        self.due = self._quiet_until = now + RETRIES[min(self.tries, len(RETRIES) - 1)] + delay
         return True
 
     def was_just_asked(self, now: float, *, asks: bool) -> bool:
@@ -269,17 +274,23 @@ class RttEstimator:
     recent query, because an earlier query or its reply may have been lost.
     """
 
-    __slots__ = ("_samples",)
+    __slots__ = ("_samples", "_slow_until")
 
     def __init__(self) -> None:
         self._samples: deque[tuple[float, float]] = deque(maxlen=_SAMPLES)
+        self._slow_until = -inf
+        """When the newest slow sample expires."""
 
     def answered(self, asked_at: float, now: float) -> None:
         """Record a reply from a node that was last queried at `asked_at`."""
         self._samples.append((now, now - asked_at))
+        if now - asked_at >= _MIN_RTT:
+            self._slow_until = now + _SAMPLE_TTL
 
     def delay(self, now: float) -> float:
         """Return how many seconds to add to the usual retry timeout."""
+        if now >= self._slow_until:
+            return 0.0
         times = sorted(took for at, took in self._samples if now - at < _SAMPLE_TTL)
         if len(times) < _SAMPLES or times[_PERCENTILE_INDEX] < _MIN_RTT:
             return 0.0

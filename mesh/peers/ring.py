@@ -70,16 +70,21 @@ class Ring:
     def _side(self, uuid: UUID, indexes: Iterable[int]) -> Iterator[PeerRecord]:
         """Yield the neighbours on one side.
 
-        Two more step in for each suspect one, so a long run of failed nodes is covered in logarithmic time.
+        The next one steps in for a suspect neighbour. While all nearer ones are suspect, two do, so that a long run of
+        failed nodes is covered in logarithmic time.
         """
-        wanted = _NEIGHBOURS_PER_SIDE
+        wanted, healthy = _NEIGHBOURS_PER_SIDE, 0
         for index in islice(indexes, _MAX_PER_SIDE):
             record = self.members[index]
-            if record.uuid.int != uuid.int:
-                yield record
-                wanted += 1 if record.is_evasive else -1
-                if not wanted:
-                    return
+            if record.uuid.int == uuid.int:
+                continue
+            yield record
+            if not record.is_evasive:
+                healthy += 1
+            elif not healthy:
+                wanted += 1
+            if healthy == wanted:
+                return
 
     def is_ahead(self, record: PeerRecord) -> bool:
         """Whether a peer is in the half of the ring that follows this node; that holds for one node of each pair."""

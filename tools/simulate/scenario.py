@@ -9,8 +9,9 @@ from uuid import UUID
 
 from covey.values import Value
 
-_QUIET_TIME = 70.0
-"""Seconds without faults at the end, which is more than the longest announcement interval."""
+_QUIET_TIME = 10.0
+"""Seconds without faults at the end, plus about one announcement interval."""
+_MAX_INTERVAL = 60.0
 
 
 class Scenario(Value):
@@ -61,7 +62,7 @@ class Scenario(Value):
     @property
     def ends(self) -> float:
         """When the simulation ends."""
-        return self.churn_ends + _QUIET_TIME
+        return self.churn_ends + _QUIET_TIME + min(self.nodes / 2, _MAX_INTERVAL)
 
 
 class Outcome(Value):

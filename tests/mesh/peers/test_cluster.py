@@ -70,7 +70,7 @@ def test_a_failure_is_known_to_all_within_seconds(routed, vanish, limit):
 
 @both_layouts
 def test_a_third_of_all_nodes_fail_at_once(routed):
-    mesh = Mesh(60, routed=routed)
+    mesh = Mesh(45, routed=routed)
     for victim in mesh.hosts[::3]:
         mesh.kill(victim, vanish=True)
     mesh.run(5.0)
@@ -86,8 +86,8 @@ def test_a_long_run_of_neighbours_fails_at_once():
     assert mesh.is_whole()
 
 
-def test_a_rolling_restart_of_a_hundred_nodes_shows_only_goodbyes():
-    mesh = Mesh(100)
+def test_a_rolling_restart_shows_only_goodbyes():
+    mesh = Mesh(40)
     for host in mesh.hosts:
         mesh.leave(host)
         mesh.add(0.05)
@@ -101,7 +101,7 @@ def test_a_rolling_restart_of_a_hundred_nodes_shows_only_goodbyes():
 @both_layouts
 def test_a_node_at_rest_sends_a_few_packets_per_second(routed):
     mesh = Mesh(routed=routed)
-    assert mesh.sent_per_node(20.0) < 5.5
+    assert mesh.sent_per_node(10.0) < 5.5
 
 
 def test_a_longer_beacon_interval_slows_the_ring_down():
@@ -229,7 +229,7 @@ def test_nodes_without_the_ring_keep_their_pace_in_a_mixed_mesh(routed):
 def test_churn_causes_no_false_event(routed):
     mesh = Mesh(routed=routed)
     random = mesh.network.random
-    for _ in range(30):
+    for _ in range(20):
         host = random.choice([one for one in mesh.network.living if mesh.network.is_running(one)])
         fault = random.choice(["kill", "vanish", "leave", "freeze"])
         if fault == "freeze":

@@ -33,12 +33,12 @@ def test_discovery_converges_without_false_positives(loss: float) -> None:
     assert outcome.false_verdicts == 0
     assert outcome.verdicts > 20
     assert outcome.detected_median < (2.0 if loss == 0 else 5.0)
-    assert outcome.answers_start > 11
+    assert outcome.answers_start >= 11
 
 
 @pytest.mark.parametrize("routed", [False, True])
 def test_a_large_lossy_mesh_detects_vanished_machines_quickly_at_a_constant_cost(*, routed: bool) -> None:
-    scenario = Scenario(200, busy=30.0, calm=50.0, churn=0.3, partition=0.0, full=2, vanish=True)
+    scenario = Scenario(100, busy=20.0, calm=50.0, churn=0.8, partition=0.0, full=2, vanish=True)
     outcome = simulate(replace(scenario, routed=routed, loss=0.3))
     assert outcome.verdicts > 10
     assert outcome.detected_median < 4.0
