@@ -11,8 +11,10 @@ from __future__ import annotations
 import struct
 import sys
 from collections import deque
+from collections.abc import Callable
 from contextlib import suppress
 from functools import lru_cache
+from operator import itemgetter
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from covey.errors import ProtocolError
@@ -60,9 +62,9 @@ class _Epoch(NamedTuple):
 
 
 @lru_cache(128)
-def _pieces_of(size: int, count: int) -> struct.Struct:
-    """Return the layout that extracts the pieces of `count` full datagrams."""
-    return struct.Struct(f"{_HEADER}x{size - _HEADER}s" * count)
+def _pieces_of(size: int, count: int) -> Callable[[memoryview], tuple[memoryview, ...]]:
+    """Return a function that extracts the pieces of `count` datagrams, which must be at least two."""
+    return itemgetter(*[slice(at + _HEADER, at + size) for at in range(0, count * size, size)])
 
 
 class FeedReceiver:
@@ -210,33 +212,37 @@ class FeedReceiver:
         """Handle one datagram, or several of `size` bytes each, of which the last may be shorter."""
         if not size or size >= len(data):
             self._receive_datagram(data)
-        elif not self._receive_run(data, size):
+        elif not self._receive_record(data, size):
             for at in range(0, len(data), size):
                 self._receive_datagram(data[at : at + size])
 
-    def _receive_run(self, data: bytes, size: int) -> bool:
-        """Take consecutive datagrams of one record in one step, if they are the next ones. Return whether they were."""
-        full, first = (len(data) - 1) // size, self._next
-        last_at, end = full * size, first + full + 1
+    def _receive_record(self, data: bytes, size: int) -> bool:
+        """Take the datagrams of the next record in one step, if that is what they are. Return whether it was."""
+        first, full = self._next, (len(data) - 1) // size
+        last_at, low = full * size, first & 255
         if (
             size != self._size
             or first != self._heard
-            or len(data) - last_at < _HEADER
-            or not self._has_room(end - 1)
+            or self._pieces
+            or full >= MAX_PIECES
+            or len(data) - last_at <= _HEADER
+            or not self._has_room(first + full)
         ):
             return False
         feed, number, flags = DATAGRAM.unpack_from(data, last_at)
         if (
-            (feed, number) != (self.feed, end - 1)
-            or flags & ~(LAST | ASK)
-            or len(self._pieces) + full >= MAX_PIECES
-            or data[_FLAGS_AT - 1 : last_at : size] != _LOW_BYTES[first & 255 : (first & 255) + full]
-            or data[_FLAGS_AT:last_at:size] != bytes((not self._pieces,)).ljust(full, b"\0")
+            feed != self.feed
+            or number != first + full
+            or flags & ~ASK != LAST
+            or data[_FLAGS_AT - 1 : last_at : size] != _LOW_BYTES[low : low + full]
+            or data[_FLAGS_AT] != FIRST
         ):
             return False
-        self._pieces += _pieces_of(size, full).unpack_from(data)
-        self._next = self._heard = end - 1
-        self._receive_datagram(data[last_at:])
+        self._next = self._heard = end = number + 1
+        if flags & ASK:
+            self._ask(end)
+        self._records.append((first, end, b"".join(_pieces_of(size, full + 1)(memoryview(data)))))
+        self._open_records()
         return True
 
     def _has_room(self, number: int) -> bool:
@@ -309,6 +315,7 @@ class FeedReceiver:
         if flags & LAST:
             self._records.append((self._next - len(pieces), self._next, b"".join(pieces)))
             pieces.clear()
+            self._open_records()  # The data is still in the CPU's cache.
 
     # -- results
 

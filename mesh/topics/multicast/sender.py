@@ -44,6 +44,8 @@ _ASK_INTERVAL = 20
 _TAIL_TICKS, _BURST_TAIL_TICKS, _BURST = 4, 2, 16
 """A heartbeat reveals that the last datagrams were lost. It follows after that many idle ticks, so that a steady
 stream needs none, or sooner if at least `_BURST` datagrams were sent within a tick."""
+_LONG_BURST = 256
+"""Datagrams after which reports are requested as soon as the queue is empty."""
 _KEY_TICKS, _KEY_DATAGRAMS = 4800, 1 << 22
 """The longest use of one key: two minutes, or 6 GB."""
 _REST_BYTES = 64 << 10
@@ -166,7 +168,7 @@ class FeedSender:
         received = min([one.received for one in started], default=self._next)
         del self._held[: bisect_right(self._held, received, key=_END_OF)]
         self._limit = min([one.limit for one in started], default=self._next + MAX_WINDOW)
-        self._ask_step = min([one.window for one in started], default=MAX_WINDOW) // 3
+        self._ask_step = min([one.window for one in started], default=MAX_WINDOW) // 2
 
     def _send_urgent(self, member: Member, frame: bytes) -> None:
         self.output.append(Output(member, frame, is_urgent=True))
@@ -254,11 +256,15 @@ class FeedSender:
         content = b"".join((RECORD.pack(queue.completed, queue.published - queue.completed), *parts))
         record = self._epoch + (content if sealer is None else sealer.seal(first, content))
         self._next, self._told_published = first + -(-len(record) // piece), queue.published
-        flags = LAST
-        is_requested = taken < self._ask_until and entries
-        if is_requested or self._next - self._asked >= self._ask_step or self._ticks >= self._ask_at:
-            flags |= ASK
-            self._asked, self._ask_at = self._next, self._ticks + _ASK_INTERVAL
+        flags, unasked = LAST, self._next - self._asked
+        if (
+            (taken < self._ask_until and entries)
+            or unasked >= (self._ask_step if queue else min(self._ask_step, _LONG_BURST))
+            or self._ticks >= self._ask_at
+        ):
+            flags |= ASK  # This needs no heartbeat, because a missing report reveals a loss at the end.
+            self._asked = self._announced = self._next
+            self._ask_at = self._ticks + _ASK_INTERVAL
         datagrams = _split(self.feed, first, record, piece, flags)
         self._held.append(_Record(first, self._next, datagrams, entries))
         return datagrams

@@ -59,6 +59,9 @@ class FeedReader:
         self._prefix = b"\0"
         """How the frames of the most recent topic begin."""
         self._is_connected = True
+        self._is_trickling = False
+        self._reads_due = 0
+        """How often `merge` must read the socket. It does so itself, because a feed may hold invalid frames."""
 
     @property
     def is_receiving(self) -> bool:
@@ -72,6 +75,9 @@ class FeedReader:
             ProtocolError, struct.error, IndexError, ValueError: a frame is invalid.
         """
         ready: list[Message] = []
+        while self._reads_due:
+            self._reads_due -= 1
+            self._is_trickling = self._read_socket()
         for frame in frames:
             kind = kind_of(frame)
             if kind == Kind.OFFER and isinstance(frame, bytes):
@@ -135,10 +141,15 @@ class FeedReader:
         if self._is_blocked():
             self._pause(_BLOCKED_DELAY)
             return
-        is_trickling = self._read_socket()
+        self._reads_due = 1
         self._deliver()
         receiver = self._receiver
-        if is_trickling and receiver and receiver.is_in_record and receiver.window >= _MIN_COALESCING_WINDOW:
+        if (
+            self._is_trickling
+            and receiver
+            and receiver.is_in_record
+            and receiver.window >= _MIN_COALESCING_WINDOW
+        ):
             self._pause(_COALESCE_DELAY)
 
     def _read_socket(self) -> bool:
@@ -174,10 +185,10 @@ class FeedReader:
             self._socket = None
 
     def disconnect(self) -> None:
-        """Read the last datagrams and close the socket, because the connection is gone. Call `merge` afterwards."""
+        """Deliver the last datagrams and close the socket, because the connection is gone."""
         self._is_connected = False
-        for _ in range(MAX_WINDOW // _MAX_READS + 1):
-            self._read_socket()
+        self._reads_due = MAX_WINDOW // _MAX_READS + 1
+        self._deliver()
         self.close()
 
     def _receivers(self) -> list[FeedReceiver]:
