@@ -133,6 +133,7 @@ async def test_a_busy_topic_survives_loss_a_cut_and_a_stall(studio):
     single.drop(100, match=f"udp dport {PORT}")
     await studio.wait_logged("'viewer' at 10.77.0.3:")
     await studio.wait_logged("by TCP: multicast no longer reaches it")
+    await studio.wait_multicast(3)
     await studio.flow()
     single.heal()
     await studio.wait_multicast(4)

@@ -12,6 +12,7 @@ from covey.errors import ResourceError
 from covey.messaging.pipe import Pipe
 from covey.system.interface import Interface
 from covey.transports.link import Message, message_size
+from covey.transports.stream import StreamLink
 
 from ..host import TopicHost
 from ..multicast.grouping import group
@@ -34,6 +35,8 @@ _HEAVY_WRITE = 128 << 10
 _MIN_REMAINING = 2
 """Members with which a feed continues."""
 _MAX_FEEDS, _MAX_AUDIENCES = 16, 64
+_KERNEL_BACKLOG = 256 << 10
+"""Unsent bytes in the kernel for a subscriber that multicast fails to reach. They cannot be shed later."""
 _LEAVING_GRACE = 0.1
 """Seconds for which a leaving node waits for the last reports, before it sends the rest over the connections."""
 
@@ -288,15 +291,22 @@ class Feeds:
         if subscriber.membership is membership:
             self._eligibility.record_admission(subscriber, membership.feed.link)
             return
-        if (failure := membership.member.failure) is not None:
-            # An offer to an unreached subscriber delays no message, so it is renewed at once.
-            backs_off = failure is not Failure.UNREACHED
-            self._eligibility.record_failure(
-                subscriber, failure.value, self._loop.time(), backs_off=backs_off
-            )
         if membership.is_connected:
+            if membership.member.failure is not None:
+                self._handle_failure(membership, membership.member.failure)
             self._report_losses(membership)
         self._on_room()
+
+    def _handle_failure(self, membership: Membership, failure: Failure) -> None:
+        """Back off, or else renew the offer before copies fill the connection. A standing offer delays no message."""
+        subscriber, link = membership.subscriber, membership.pipe.link
+        is_first_cut = failure is Failure.CUT and not self._eligibility.has_failed(subscriber)
+        renews = is_first_cut or failure is Failure.UNREACHED
+        self._eligibility.record_failure(subscriber, failure.value, self._loop.time(), backs_off=not renews)
+        if failure in (Failure.CUT, Failure.UNREACHED) and isinstance(link, StreamLink):
+            link.limit_kernel_backlog(_KERNEL_BACKLOG)
+        if renews and not self._is_leaving and can_be_offered(subscriber):
+            membership.feed.offer(subscriber, next(self._member_ids), admit=False)
 
     def remove(self, subscriber: TopicSubscriber) -> None:
         """Forget a subscriber whose connection is gone."""

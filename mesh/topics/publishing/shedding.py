@@ -28,6 +28,8 @@ _MAX_DRAIN_TIME = 1.0
 _MAX_AGE, _MAX_RECOVERY_TIME = 0.25, 10.0
 """While the unavoidable rest of such a backlog is being sent, the feed drops what has waited for the first number of
 seconds. It does so at most for the second."""
+_AFTERMATH = 1.0
+"""Seconds for which it goes on doing so, because the link's queue and the members still have to catch up."""
 _SMALL_BACKLOG = 64 << 10
 
 
@@ -66,6 +68,7 @@ class Shedder:
         self._members: dict[TopicSubscriber, Member] = {}
         self._backlogs: dict[TopicSubscriber, _Backlog] = {}
         self.is_link_full = self.has_priority = False
+        self._sheds_until = 0.0
 
     @property
     def has_backlogs(self) -> bool:
@@ -92,6 +95,8 @@ class Shedder:
         shed = sum(now < one.shed_until for one in self._backlogs.values())
         self.has_priority = 2 * shed > len(self._members)
         if shed:
+            self._sheds_until = now + _AFTERMATH
+        if now < self._sheds_until:
             self._shed_feed(queue, now)
 
     def _measure(self, subscriber: TopicSubscriber, backlog: _Backlog, now: float) -> None:
