@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 class Announcement(Value):
     """What a node announces about itself on all backends."""
 
-    _unshown: ClassVar = frozenset({"announcer"})
+    _hidden_fields: ClassVar = frozenset({"announcer"})
 
     uuid: UUID
     port: int

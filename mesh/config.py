@@ -97,19 +97,19 @@ class Discover(Value):
         return {**headers, HEADER_HUB: bound} if is_hub else headers
 
     @property
-    def wants_hubs(self) -> bool:
+    def queries_local_hubs(self) -> bool:
         """Whether to ask hubs on the link for nodes beyond it, because no seed or hub was configured."""
         return not (self.seeds or self.gossip_bind or self.gossip_connect or self.has_explicit_media)
 
     @property
-    def asks_others(self) -> bool:
+    def uses_servers(self) -> bool:
         """Whether nodes are also found through seeds, hubs or etcd."""
         return bool(self.seeds or self.gossip_bind or self.gossip_connect or self.etcd)
 
     @property
     def has_only_tipc(self) -> bool:
         """Whether TIPC is the only discovery backend."""
-        return self.media == ("tipc",) and not self.asks_others
+        return self.media == ("tipc",) and not self.uses_servers
 
 
 class NodeConfig(Value):
@@ -332,7 +332,7 @@ def content(data: Payload) -> bytes:
     return payload
 
 
-def short_mesh(mesh: str) -> str:
+def announced_mesh_name(mesh: str) -> str:
     """Return a mesh's name for announcements: the name itself, or a checksum if it is too long."""
     if fits("mesh", mesh):
         return mesh

@@ -62,11 +62,11 @@ class ListeningMedium(ABC):
         """Create a source of sightings."""
 
     @abstractmethod
-    def places(self, uuid: UUID) -> ClusterEndpoints:
+    def listen_endpoints(self, uuid: UUID) -> ClusterEndpoints:
         """Return the endpoints that a node binds."""
 
     @abstractmethod
-    def reached_at(self, uuid: UUID, bound: str) -> ClusterEndpoints:
+    def connect_endpoints(self, uuid: UUID, bound: str) -> ClusterEndpoints:
         """Return the endpoints that peers connect to, given the endpoint that the node's mailbox was bound to."""
 
 
@@ -81,7 +81,7 @@ class DiscoveryContext(Value):
     name: str = ""
     replayed: Callable[[str], None] | None = None
     """Called with the source of a replayed announcement."""
-    crowd: Callable[[], int] = lambda: 0
+    peer_count: Callable[[], int] = lambda: 0
     """Returns the current number of peers."""
     overheard: Callable[[Datagram, Place], None] | None = None
     """Called with every datagram that reaches the beacon's port."""

@@ -90,7 +90,7 @@ class NodeGroup:
         present = [peer for peer in self._node.peers() if self._group in peer.groups]
         authorization = self._authorization()
         if authorization is not None:
-            self.keys.sender.may_sign |= authorization.trust.restricts
+            self.keys.sender.may_sign |= authorization.trust.enforces_permissions
             authorization.permissions.watchers.add(self._apply_certificate)
         self._hub.add_interceptor(self._handle_event)
         self._hub.at_end.append(self._changed.set)

@@ -108,7 +108,7 @@ class EventStream:
         """Number of events that were dropped because this reader was too slow."""
         return self._queue.dropped
 
-    def has_reader(self) -> None:
+    def attach_reader(self) -> None:
         """Switch to the normal byte limit, now that the stream has a reader."""
         self._queue.set_max_bytes(_MAX_BYTES)
 
@@ -195,7 +195,7 @@ class EventHub:
         """
         if self._early is not None:
             stream, self._early = self._early, None
-            stream.has_reader()
+            stream.attach_reader()
             return stream
         stream = EventStream(self)
         for event in present:

@@ -39,7 +39,7 @@ class Trust(MediaCodecs, ABC):
     """Whether members have long-term keys, pinned or certified, that survive a restart."""
     machine = ""
     """The `machine_mark` of this machine and our key; empty if keys are ephemeral."""
-    restricts = False
+    enforces_permissions = False
     """Whether there is an authority, which certifies members and their permissions."""
     shares_list = True
     """Whether members send each other a list: the revocations, or the next secret."""
@@ -159,15 +159,15 @@ class Trust(MediaCodecs, ABC):
     # -- the list that members send each other
 
     has_ordered_numbers = True
-    """Whether a newer list always has a higher `number`. If not, peers exchange lists whenever their numbers differ."""
+    """Whether a newer list always has a higher `list_number`. If not, peers exchange lists on any difference."""
 
     @property
-    def number(self) -> int:
+    def list_number(self) -> int:
         """The number of the newest list; 0 for none."""
         return 0
 
     @property
-    def data(self) -> bytes:
+    def list_data(self) -> bytes:
         """The newest list, signed or sealed."""
         return b""
 

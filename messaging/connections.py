@@ -87,7 +87,7 @@ class Connections:
         kind = ConflatingPipe if socket.conflates() else Pipe
         pipe = kind(self._host, endpoint, connecting=connecting, limits=socket.limits)
         pipe.tags_messages = socket.peer_info
-        pipe.at_once = socket.sends_at_once
+        pipe.flushes_immediately = socket.sends_at_once
         return pipe
 
     def dial(self, pipe: Pipe, dialer: Dialer) -> None:

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
     from .option_types import Arguments
 
-_LOCALLY_NAMED = object()  # marks a pipe whose routing id this socket chose
+_LOCAL_ROUTING_ID = object()  # marks a pipe whose routing id this socket chose
 _HANDED_OVER = "its routing id was handed over to a newer connection"
 _SUPERSEDED = object()  # marks a pipe whose routing id now belongs to a newer connection
 
@@ -145,7 +145,7 @@ class Router(Probing, SendsHello, AddressedSender, Receiver[list[bytes]]):
         if name in self._routes:
             raise UsageError(f"routing id {name!r} is taken")
         pipe.identity = name
-        pipe.state = _LOCALLY_NAMED
+        pipe.state = _LOCAL_ROUTING_ID
         self._routes[name] = pipe
         self.connect_routing_id = b""
 
@@ -154,7 +154,7 @@ class Router(Probing, SendsHello, AddressedSender, Receiver[list[bytes]]):
         if pipe.state is _SUPERSEDED:
             pipe.state = None  # the pipe has reconnected
         if pipe.identity and self._routes.get(pipe.identity) is pipe:
-            if pipe.state is _LOCALLY_NAMED or identity in (b"", pipe.identity):
+            if pipe.state is _LOCAL_ROUTING_ID or identity in (b"", pipe.identity):
                 return
             del self._routes[pipe.identity]
         if identity and identity in self._routes:

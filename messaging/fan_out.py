@@ -23,13 +23,13 @@ _MAX_RUN_LENGTH = 1023
 class FanOut:
     """Accumulates the current run of messages."""
 
-    __slots__ = ("_full_at", "_is_for_all", "_loop", "_pipes", "_table", "messages", "open_until")
+    __slots__ = ("_full_at", "_loop", "_matches_all", "_pipes", "_table", "messages", "open_until")
 
     def __init__(self, table: SubscriptionTable[Pipe]) -> None:
         self._table = table
         self._pipes: tuple[Pipe, ...] = ()
         self._full_at = 0  # number of messages that every pipe of the run can accept without being flushed
-        self._is_for_all = False
+        self._matches_all = False
         self._loop: asyncio.AbstractEventLoop | None = None
         self.messages: list[Message] = []
         """The messages of the run."""
@@ -39,7 +39,7 @@ class FanOut:
     @property
     def is_exhausted(self) -> bool:
         """Whether a run without topic matching is full, so that the sender must yield to the event loop."""
-        return self._is_for_all and bool(self.messages) and len(self.messages) >= self.open_until
+        return self._matches_all and bool(self.messages) and len(self.messages) >= self.open_until
 
     def add(self, message: Message, pipes: tuple[Pipe, ...]) -> bool:
         """Queue a message for `pipes`; return False if the caller must write it to each of them.
@@ -65,14 +65,14 @@ class FanOut:
         """Begin a new run; return False if a pipe may have no room."""
         self.flush()
         pipes = self._pipes
-        self._is_for_all = self._table.everybody is pipes
-        if len(pipes) < (1 if self._is_for_all else _MIN_PIPES) or any(pipe.full for pipe in pipes):
+        self._matches_all = self._table.everybody is pipes
+        if len(pipes) < (1 if self._matches_all else _MIN_PIPES) or any(pipe.full for pipe in pipes):
             return False
         room = min(pipe.room for pipe in pipes) - 1
         if room <= 0:
             return False
         self._full_at = room
-        if self._is_for_all:
+        if self._matches_all:
             self._full_at = min(room, _MAX_RUN_LENGTH)
             self.open_until = self._full_at - 1
         if self._loop is None:

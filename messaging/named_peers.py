@@ -38,7 +38,7 @@ class NamedPeers:
         self._backing_off: dict[str, asyncio.TimerHandle] = {}
         self._retry_delays: dict[str, float] = {}
         self._stop_following: Callable[[], None] = lambda: None
-        self._is_due = False
+        self._is_scheduled = False
 
     async def follow(self, service: NameService, node: object) -> None:
         """Start watching for bound sockets.
@@ -61,12 +61,12 @@ class NamedPeers:
 
     def schedule_assignment(self) -> None:
         """Assign sockets to pipes in the next event loop iteration."""
-        if not self._is_due:
-            self._is_due = True
+        if not self._is_scheduled:
+            self._is_scheduled = True
             self._loop.call_soon(self._assign)
 
     def _assign(self) -> None:
-        self._is_due = False
+        self._is_scheduled = False
         if not self.dialers:
             return
         known = {key: one for key, one in self._bound.items() if key not in self._backing_off}

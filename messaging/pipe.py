@@ -159,11 +159,11 @@ class Pipe:
         "_scheduled",
         "_sent_waiter",
         "address",
-        "at_once",
         "connecting",
         "created_at",
         "dropped",
         "endpoint",
+        "flushes_immediately",
         "full",
         "host",
         "identity",
@@ -219,7 +219,7 @@ class Pipe:
         self.tags_messages = False
         self.uncounted = 0  # inbox entries exempt from the high-water mark (an XPUB's subscriptions)
         self._scheduled = False
-        self.at_once = False
+        self.flushes_immediately = False
         """Whether each write is flushed immediately instead of in the next event loop iteration."""
         self.sent = 0
         self.received = 0
@@ -257,7 +257,7 @@ class Pipe:
             raise MessageTooLarge(
                 size, self.peer_max_frame_size, "a frame for this peer (its option maxmsgsize)"
             )
-        if not self._scheduled and not self.at_once:
+        if not self._scheduled and not self.flushes_immediately:
             schedule(self._loop, self.flush)
             self._scheduled = True
         outbox.append(message)
@@ -267,7 +267,7 @@ class Pipe:
             self.flush()
             self.full = self.room <= 0
             return True
-        if self.at_once:
+        if self.flushes_immediately:
             if not self._scheduled:
                 self.flush()
             return False

@@ -51,7 +51,7 @@ class Publisher(AddressedSender):
         self._table: SubscriptionTable[Pipe] = SubscriptionTable()
         self._subscribed = WaitQueue()
         self._has_custom_routing = self.chooses()
-        self._waits_for_room = self.xpub_nodrop
+        self._blocks_when_full = self.xpub_nodrop
         self._run = FanOut(self._table)
         self.encode_messages = SharedEncoder().encode
 
@@ -64,7 +64,7 @@ class Publisher(AddressedSender):
         super().option_changed(name)
         self.give_out()
         self._has_custom_routing = self.chooses()
-        self._waits_for_room = self.xpub_nodrop
+        self._blocks_when_full = self.xpub_nodrop
 
     async def send(self, data: Payload) -> None:
         """Send a single-frame message, which starts with its topic, to every subscriber of that topic.
@@ -140,7 +140,7 @@ class Publisher(AddressedSender):
     def _distribute_run(self, run: list[Message], pipes: Sequence[Pipe]) -> int:
         """Send messages to all of `pipes` until a full queue requires waiting; return how many."""
         self.give_out()
-        if not self._waits_for_room:
+        if not self._blocks_when_full:
             for pipe in pipes:
                 self._write_or_drop(pipe, run)
             return len(run)
@@ -186,7 +186,7 @@ class Publisher(AddressedSender):
             if self._run.add(message, matching):
                 return True
             pipes = matching
-        if self._waits_for_room:
+        if self._blocks_when_full:
             for pipe in pipes:
                 if pipe.full:
                     return False

@@ -131,7 +131,7 @@ class Req(Probing, BalancedSender, _Lockstep):
 
     def exchange_receive(self, link: StreamLink) -> bytes | memoryview | None:
         """Read the reply directly. If anything else arrived, return the data to pass to the link's `deliver`."""
-        body = link.read_answer()
+        body = link.read_delimited_body()
         if type(body) is bytes:
             assert self._pending_peer is not None
             self._pending_peer.received += 1
@@ -293,7 +293,7 @@ class Rep(_Lockstep):
 
     def exchange_receive(self, link: StreamLink) -> bytes | memoryview | None:
         """Read the next request directly. If anything else arrived, return the data to pass to the link's `deliver`."""
-        body = link.read_answer()
+        body = link.read_delimited_body()
         if type(body) is bytes:
             pipe = next(iter(self._pipes))
             pipe.received += 1

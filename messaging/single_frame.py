@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from .option_types import Arguments
 
 
-def keep_single(socket: Socket, pipe: Pipe, messages: list[Message]) -> list[Any]:
+def single_frame_only(socket: Socket, pipe: Pipe, messages: list[Message]) -> list[Any]:
     """Return the single-frame messages; drop and count the others."""
     single = [message for message in messages if isinstance(message, bytes)]
     socket.count_dropped(
@@ -74,7 +74,7 @@ class SingleFrameReceiver(Receiver[bytes]):
 
     def pipe_received(self, pipe: Pipe, messages: list[Message]) -> list[Any]:
         """Keep single-frame messages."""
-        return keep_single(self, pipe, messages)
+        return single_frame_only(self, pipe, messages)
 
 
 class Scatter(SingleFrameSender):
@@ -208,7 +208,7 @@ class NumberedPeers(SendsHello, AddressedSender, Receiver[tuple[int, bytes]]):
 
     def pipe_received(self, pipe: Pipe, messages: list[Message]) -> list[Any]:
         """Prepend the sender's routing id to each message; drop multipart messages."""
-        return [[pipe.identity, message] for message in keep_single(self, pipe, messages)]
+        return [[pipe.identity, message] for message in single_frame_only(self, pipe, messages)]
 
 
 class Client(Hiccup, SendsHello, SingleFrameSender, SingleFrameReceiver):

@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from .option_types import Options
 
 _log = logging.getLogger(__name__)
-_CALLS = frozenset(
+_PUBLIC_NAMES = frozenset(
     """
     bind close closed connect connect_peer disconnect events groups join leave recv recv_from recv_from_nowait recv_many
     recv_message recv_multipart recv_multipart_nowait recv_nowait recv_with_group send send_many send_multipart
@@ -66,7 +66,7 @@ class Socket(SocketType):
 
     _loop: asyncio.AbstractEventLoop | None = None
     _failure: BaseException | None = None
-    _has_ended = False
+    _is_finalized = False
     """Whether `close` has closed all connections."""
     _dropped_before = 0
     """Messages dropped before `close` was called."""
@@ -80,7 +80,7 @@ class Socket(SocketType):
         self._pipes = self._connections.pipes
 
     def __dir__(self) -> list[str]:
-        offered = _CALLS | {option.name for option in self.declared_options()}
+        offered = _PUBLIC_NAMES | {option.name for option in self.declared_options()}
         return [name for name in super().__dir__() if name.startswith("_") or name in offered]
 
     # -- endpoints ----------------------------------------------------------------------------------------
@@ -289,7 +289,7 @@ class Socket(SocketType):
 
         Cancel: the socket closes immediately and drops its queued messages.
         """
-        if self._has_ended:
+        if self._is_finalized:
             return 0
         self.give_out()
         if not self._connections.closed:
@@ -324,9 +324,9 @@ class Socket(SocketType):
         )
 
     def _close_now(self) -> int:
-        if self._has_ended:
+        if self._is_finalized:
             return 0
-        self._has_ended = True
+        self._is_finalized = True
         self._endpoints.bindings.clear()
         self._connections.close_all()
         abandoned = self._connections.dropped - self._dropped_before
@@ -367,5 +367,5 @@ class Socket(SocketType):
                 pipe.set_limits(self.limits)
 
     def __repr__(self) -> str:
-        state = "closed" if self._has_ended else f"{self.connected_count()} connected"
+        state = "closed" if self._is_finalized else f"{self.connected_count()} connected"
         return f"<covey.{type(self).__name__} {state}>"

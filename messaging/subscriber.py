@@ -142,8 +142,8 @@ class XSub(_Subscriber):
 
     def pipe_received(self, pipe: Pipe, messages: list[Message]) -> list[Any]:
         """Keep all messages from a connection, and matching ones from multicast."""
-        is_for_all = pipe.properties is not None and pipe.properties.everybody
-        return super().pipe_received(pipe, messages) if is_for_all else messages
+        is_multicast = pipe.properties is not None and pipe.properties.everybody
+        return super().pipe_received(pipe, messages) if is_multicast else messages
 
     async def send(self, data: Payload) -> None:
         """Send byte 01 or 00 and a topic, or another message, to the publishers."""

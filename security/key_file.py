@@ -14,10 +14,10 @@ from covey.errors import KeyFileError
 from covey.system.files import (
     check_new_secret,
     check_secret,
-    in_shell,
     replace_file,
+    shell_command,
     sync_file,
-    warn_unchecked,
+    warn_if_unprotected,
 )
 
 MAX_KEY_FILE = 65_536
@@ -32,15 +32,15 @@ def read_key_file(
     *,
     secret: bool,
     limit: int = MAX_KEY_FILE,
-    made_by: Sequence[str] = (),
+    create_command: Sequence[str] = (),
     mark: str = "",
 ) -> str:
     """Return the text of a key file or pipe, up to `limit` bytes.
 
     With `secret`, a file that other users own or can read is refused, and a warning is logged if they can replace it
     (not on Windows). These checks are skipped for a file without `mark`, the text that every such secret contains: it
-    is the wrong file, and its permissions are not the problem. `made_by` is the command line that creates such a file,
-    shown in the error if the file is missing.
+    is the wrong file, and its permissions are not the problem. `create_command` creates such a file; it is suggested
+    in the error if the file is missing.
 
     Raises KeyFileError if the file is missing, unreadable, too large, unsafe, or not a regular text file.
     """
@@ -61,7 +61,7 @@ def read_key_file(
             return text
     except FileNotFoundError as error:
         has_folder = os.path.isdir(os.path.dirname(name) or ".")
-        advice = f"make one with: {in_shell(*made_by)}" if made_by and has_folder else ""
+        advice = f"make one with: {shell_command(*create_command)}" if create_command and has_folder else ""
         raise KeyFileError(name, _reason(error), advice) from error
     except OSError as error:
         raise KeyFileError(name, _reason(error)) from error
@@ -121,7 +121,7 @@ def write_key_file(path: str | os.PathLike[str], text: str, *, secret: bool, ove
             raise
         _sync_folder(folder)
         if secret:
-            warn_unchecked(target)
+            warn_if_unprotected(target)
     except FileExistsError as error:
         raise KeyFileError(target, "already exists; not overwritten") from error
     except OSError as error:

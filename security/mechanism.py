@@ -67,7 +67,7 @@ class MechanismState(enum.Enum):
 class AuthenticationRequest(Value):
     """The input to an authenticator (RFC 27), filled in partly by the mechanism and partly by the connection."""
 
-    _unshown: ClassVar = frozenset({"credentials"})
+    _hidden_fields: ClassVar = frozenset({"credentials"})
 
     mechanism: str
     """NULL, PLAIN, CURVE or NOISE."""
@@ -134,7 +134,7 @@ class Mechanism(ABC):
         return MAX_COMMAND_SIZE
 
     @property
-    def early_max(self) -> int:
+    def max_early_bytes(self) -> int:
         """The buffer limit before the peer is accepted: one command, plus messages if the peer may send them early."""
         return 2 * self.max_command_size
 

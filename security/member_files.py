@@ -9,7 +9,7 @@ from typing import Final
 
 from covey.errors import KeyFileError, OptionError
 from covey.system.file_names import file_name
-from covey.system.files import in_shell
+from covey.system.files import shell_command
 
 from .key_file import read_key_file, write_key_file
 
@@ -117,7 +117,7 @@ def membership_advice(mesh: str, *, for_python: bool = True) -> str:
         return f"this machine is a member of {mesh!r}: omit --trust, COVEY_TRUST and trust= to use that membership"
     listed = ", ".join(map(repr, names[:_MAX_LISTED])) + (", ..." if len(names) > _MAX_LISTED else "")
     which = "it" if len(names) == 1 else "one"
-    advice = f"this machine is a member of {listed}: select {which} with --mesh {in_shell(names[0])}"
+    advice = f"this machine is a member of {listed}: select {which} with --mesh {shell_command(names[0])}"
     return f"{advice} (in Python, mesh={names[0]!r})" if for_python else advice
 
 

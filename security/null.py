@@ -32,7 +32,7 @@ class Null:
         return "Null()" if self.authenticator is None else f"Null({self.authenticator!r})"
 
 
-_EARLY_MAX = 128 * 1024
+_MAX_EARLY_BYTES = 128 * 1024
 
 
 class NullMechanism(CommandHandshake):
@@ -45,9 +45,9 @@ class NullMechanism(CommandHandshake):
     name: ClassVar[str] = "NULL"
 
     @property
-    def early_max(self) -> int:
+    def max_early_bytes(self) -> int:
         """The buffer limit while the authenticator decides; libzmq sends messages as soon as it has our READY."""
-        return _EARLY_MAX
+        return _MAX_EARLY_BYTES
 
     def __init__(self, metadata: Mapping[str, bytes], *, uses_authenticator: bool) -> None:
         super().__init__()

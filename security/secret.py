@@ -44,7 +44,7 @@ class Successor(Value):
     apply. So members converge in any order of arrival, and none of them can postpone a rotation.
     """
 
-    _unshown: ClassVar = frozenset({"value"})
+    _hidden_fields: ClassVar = frozenset({"value"})
 
     value: bytes
     """32 bytes."""
@@ -185,8 +185,10 @@ class Secret:
         Raises:
             KeyFileError: the file is missing, malformed, or accessible to other users.
         """
-        made_by = ("covey", "secret", "new", os.fspath(path))
-        secret = cls.read(read_key_file(path, secret=True, made_by=made_by, mark=_TAG), os.fspath(path))
+        create_command = ("covey", "secret", "new", os.fspath(path))
+        secret = cls.read(
+            read_key_file(path, secret=True, create_command=create_command, mark=_TAG), os.fspath(path)
+        )
         secret.path = os.path.abspath(path) if os.path.isfile(path) else ""
         return secret
 

@@ -25,7 +25,7 @@ class Point(Value):
     tags: Mapping[str, int] = field(default_factory=dict)
     secret: str = "s"
 
-    _unshown: ClassVar = frozenset({"secret"})
+    _hidden_fields: ClassVar = frozenset({"secret"})
 
     @property
     def sum(self) -> int:

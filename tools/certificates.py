@@ -26,7 +26,7 @@ from covey.security.trust.issuer import REVOCATIONS_TITLE, SIGNING_KEY_FILE, Iss
 from covey.security.trust.patterns import EVERYTHING, Patterns
 from covey.security.trust.permissions import Action, Permissions
 from covey.security.trust.signing import dearmor, find_armored
-from covey.system.files import in_shell, locked
+from covey.system.files import locked, shell_command
 from covey.tools.advice import printable
 from covey.tools.output import write_line, write_notice
 
@@ -97,7 +97,7 @@ def save_revocation_list(data: bytes, folder: str, rotation: bytes = b"") -> Non
         if existing is not None:
             raise click.UsageError(
                 f"list {RevocationList.decode(data).number} would be ignored: {path} is list {existing.number}; the "
-                f"authority's folder is an old or a different copy: run covey authority merge {in_shell(path)}, "
+                f"authority's folder is an old or a different copy: run covey authority merge {shell_command(path)}, "
                 "then try again"
             )
         write_key_file(path, text, secret=False, overwrite=True)
@@ -189,7 +189,7 @@ def _compare_copies(issuer: Issuer) -> None:
     if sys.stdin.isatty() and click.confirm("Add the changes that were made there?", default=True, err=True):
         issuer.merge(other, int(time.time()))
     else:
-        write_notice(f"add the changes that were made there: covey authority merge {in_shell(other)}")
+        write_notice(f"add the changes that were made there: covey authority merge {shell_command(other)}")
 
 
 def permission_options(command: Command) -> Command:
@@ -210,7 +210,8 @@ def _warn_about_prefix(
     for pattern in patterns:
         if pattern.endswith("/"):
             write_notice(
-                f"{pattern!r} permits only this exact name; to permit everything below it: {in_shell(pattern + '**')}"
+                f"{pattern!r} permits only this exact name; "
+                f"to permit everything below it: {shell_command(pattern + '**')}"
             )
     return patterns
 
@@ -261,7 +262,7 @@ def report_namesakes(issuer: Issuer, certificate: Certificate) -> None:
         fingerprint = certificate_fields(one)["fingerprint"]
         write_notice(
             f"there is another {printable(one.name)}, {fingerprint}; if that is this machine's previous key, "
-            f"revoke it: {in_shell('covey', 'authority', 'revoke', fingerprint)}"
+            f"revoke it: {shell_command('covey', 'authority', 'revoke', fingerprint)}"
         )
 
 
@@ -271,7 +272,7 @@ def report_withdrawn(issuer: Issuer) -> None:
         write_notice(
             "the previous certificate had more permissions or roles, a later expiry or another name, so it is "
             "withdrawn; this takes effect when the machine "
-            f"uses the new one, or when any running member has {in_shell(issuer.revocations_path)} in its folder"
+            f"uses the new one, or when any running member has {shell_command(issuer.revocations_path)} in its folder"
         )
 
 

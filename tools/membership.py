@@ -28,8 +28,8 @@ from covey.security.trust.membership import JoinRequest, Membership
 from covey.security.trust.registry import CLOCK_SKEW
 from covey.security.trust.signing import Signer
 from covey.security.z85 import encode_z85
-from covey.system.files import in_shell
 from covey.system.files import locked as locked_folder
+from covey.system.files import shell_command
 from covey.tools.certificates import date, document_in, permissions_of, read_document, write_document
 from covey.tools.passphrases import Passphrases
 
@@ -104,7 +104,7 @@ def save_membership(text: str, source: str, folder: str | None) -> tuple[Members
     certificate = membership.certificate
     directory = folder or member_folder(certificate.mesh)
     if not os.path.lexists(os.path.join(directory, KEY_FILE)):
-        mesh = in_shell(certificate.mesh)
+        mesh = shell_command(certificate.mesh)
         raise click.UsageError(
             f"no request was made in {directory}, so this membership is for another machine or folder "
             f"(--dir); to add this machine, begin with: covey join request --mesh {mesh}"

@@ -63,10 +63,10 @@ def catalog_of(node: Node) -> Catalog:
 
 def secret_of(node: Node) -> Secret | None:
     """Return the node's own secret, which follows rotations while it runs; None in the other security modes."""
-    from covey.mesh.trust.secret import MemberTrust
+    from covey.mesh.trust.secret import SecretTrust
 
     trust = node._config.trust
-    return trust.secret if isinstance(trust, MemberTrust) else None
+    return trust.secret if isinstance(trust, SecretTrust) else None
 
 
 async def wait_until_found(

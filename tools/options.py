@@ -12,7 +12,7 @@ from covey.errors import OptionError
 from covey.mesh.config import DEFAULT_MESH
 from covey.mesh.environment import ETCD_VARIABLES, VARIABLES, MeshOptions, read_options
 from covey.mesh.trust.choice import MODES
-from covey.system.files import in_shell
+from covey.system.files import shell_command
 
 from .passphrases import Passphrases, passphrase_options
 
@@ -177,7 +177,7 @@ def mesh_options(command: Command) -> Command:
 
 def mesh_argument(mesh: str) -> str:
     """Return ` --mesh NAME` for a suggested command; empty for the default mesh."""
-    return "" if mesh == DEFAULT_MESH else f" --mesh {in_shell(mesh)}"
+    return "" if mesh == DEFAULT_MESH else f" --mesh {shell_command(mesh)}"
 
 
 def json_option(command: Command) -> Command:

@@ -15,7 +15,7 @@ from rich.console import Console
 from rich.live import Live
 from rich.text import Text
 
-from covey.system.keyboard import typed_keys
+from covey.system.keyboard import read_keys
 
 from .advice import printable
 
@@ -104,7 +104,7 @@ def full_screen(press: Callable[[str], None], note: Callable[[str], None]) -> It
         else:
             live.stop()
 
-    with _logged_to(note), typed_keys(press, use_screen):
+    with _logged_to(note), read_keys(press, use_screen):
         yield live
 
 

@@ -8,7 +8,7 @@ from collections.abc import Callable, Coroutine
 from types import FrameType
 from typing import Any
 
-from covey.system.terminal import when_closed
+from covey.system.terminal import on_console_close
 
 GRACE = 0.8
 """Seconds allowed for cleanup after a signal, before the cleanup itself is cancelled."""
@@ -38,7 +38,7 @@ def run_interruptible(
         for number in numbers
         if signal.getsignal(number) is not signal.SIG_IGN
     }
-    when_closed(lambda: stop(signal.SIGTERM, None))
+    on_console_close(lambda: stop(signal.SIGTERM, None))
     try:
         return asyncio.run(_run_main(main, stopped, stop))
     finally:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import socket
 
-from covey.system.unix_sockets import is_own
+from covey.system.unix_sockets import is_same_user
 
 from .ipc import IpcTransport
 from .tcp import TcpTransport
@@ -32,7 +32,7 @@ class NearbyTransport(TcpTransport):
             sock = await self._ipc.dial(self._name, options)
         except OSError:
             return await super().dial(endpoint, options)
-        if is_own(sock):
+        if is_same_user(sock):
             return sock
         sock.close()  # another user may have taken the name
         return await super().dial(endpoint, options)

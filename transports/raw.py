@@ -19,7 +19,7 @@ class RawConnection:
     """Each chunk that arrives is a message; messages are sent without framing."""
 
     seals_stream = is_plain = False
-    holds_messages = False
+    has_buffered_messages = False
     missed = 0
     out = ()
 

@@ -37,7 +37,7 @@ NAME_SCHEMES = {
 }
 """Schemes whose addresses are names of sockets."""
 
-_GROUPS_OF_STREAMS = {"tipc": ("covey.transports.tipc.multicast", "TipcGroupTransport")}
+_STREAM_GROUP_SCHEMES = {"tipc": ("covey.transports.tipc.multicast", "TipcGroupTransport")}
 
 
 @cache
@@ -79,7 +79,7 @@ def group_transport(endpoint: str, *, by_group: bool) -> GroupTransport | None:
     scheme, address = split_endpoint(endpoint)
     found = GROUP_SCHEMES.get(scheme)
     if found is None and by_group and address.startswith("{"):
-        found = _GROUPS_OF_STREAMS.get(scheme)
+        found = _STREAM_GROUP_SCHEMES.get(scheme)
     return cast("GroupTransport", _load(*found)) if found is not None else None
 
 

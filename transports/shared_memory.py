@@ -30,7 +30,7 @@ class MemoryWriter:
 
     Attributes:
         descriptor: the file descriptor through which the peer opens the memory; -1 once it has done so.
-        takes_blocks: whether the other end also accepts references for messages of one frame.
+        accepts_blocks: whether the other end also accepts references for messages of one frame.
 
     Raises:
         OSError: a system call fails.
@@ -45,7 +45,7 @@ class MemoryWriter:
             raise
         self._read = memoryview(self._memory)[_SIZE : _SIZE + 8].cast("Q")
         self._written = 0
-        self.takes_blocks = False
+        self.accepts_blocks = False
 
     def release(self) -> None:
         """Prevent further programs from opening the memory."""
@@ -61,7 +61,7 @@ class MemoryWriter:
         placed: list[Message] = []
         for message in messages:
             if isinstance(message, bytes):
-                head, pieces, size = b"", [message], len(message) if self.takes_blocks else 0
+                head, pieces, size = b"", [message], len(message) if self.accepts_blocks else 0
             else:
                 head, pieces, size = message[0], message[1:], sum(map(len, message)) - len(message[0])
             if not MIN_SHARED_SIZE <= size <= _MAX_SHARED_SIZE:

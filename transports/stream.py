@@ -130,7 +130,7 @@ class StreamLink(StreamSender):
             and self._core.is_plain
         )
 
-    def read_answer(self) -> bytes | memoryview | None:
+    def read_delimited_body(self) -> bytes | memoryview | None:
         """The REQ/REP fast path: read, and return the body if exactly one `[b"", body]` message has arrived.
 
         `is_plain` must be true.
@@ -153,7 +153,7 @@ class StreamLink(StreamSender):
 
     @closes_on_error
     def deliver(self, data: memoryview | None) -> None:
-        """Process the data from `read_answer` that was not a body."""
+        """Process the data from `read_delimited_body` that was not a body."""
         if data is None:
             self.read()  # sees the EOF or the error again
         else:
@@ -224,7 +224,7 @@ class StreamLink(StreamSender):
                 raise core.failure
             if owner.link_capacity() <= 0:
                 self.pause_reading()
-            if not core.holds_messages or self._paused or self._closed:
+            if not core.has_buffered_messages or self._paused or self._closed:
                 return
             data = b""
 
@@ -264,7 +264,7 @@ class StreamLink(StreamSender):
     def _continue_reading(self) -> None:
         self._paused = False
         self._watcher.add_reader(self._sock.fileno(), self.read)
-        if self._core.holds_messages:
+        if self._core.has_buffered_messages:
             self._feed(b"")
 
     def _notify_drained(self) -> None:

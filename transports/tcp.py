@@ -73,7 +73,7 @@ class TcpTransport:
                 break
             except OSError as error:
                 if error.errno != errno.EADDRINUSE or not attempts_left:
-                    raise refusal(endpoint, error) from error
+                    raise bind_error(endpoint, error) from error
         return [ListeningSocket(sock, f"tcp://{TcpAddress(*sock.getsockname()[:2])}") for sock in opened]
 
     async def dial(self, endpoint: str, options: StreamOptions) -> socket.socket:
@@ -297,7 +297,7 @@ async def _resolve_remote(address: TcpAddress, options: StreamOptions) -> list[S
     return await lookup(address.host, address.port, family=family)
 
 
-def refusal(endpoint: str, error: OSError) -> ResourceError:
+def bind_error(endpoint: str, error: OSError) -> ResourceError:
     """Return the error for a failed `bind_port`."""
     if error.errno == errno.EADDRINUSE:
         return ResourceError(endpoint, f"the port is {error.strerror}", error.errno, "choose another or *")

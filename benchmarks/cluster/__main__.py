@@ -20,7 +20,7 @@ from contextlib import closing
 from math import inf
 from pathlib import Path
 
-from covey.system.limits import allow_many_files
+from covey.system.limits import raise_file_limit
 from tests.lan import Lan, LanUnavailable, isolate
 
 from .members import Cluster
@@ -149,7 +149,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     """Run the benchmark, print the table, and return the exit status."""
     arguments = _parse(argv)
     signal.signal(signal.SIGTERM, signal.default_int_handler)
-    allow_many_files()
+    raise_file_limit()
     try:
         isolate()
         columns = _run(arguments)

@@ -41,7 +41,7 @@ class EtcdStore(Value):
         OptionError: a user without a password, certificate files without TLS, or a lifetime out of range.
     """
 
-    _unshown: ClassVar = frozenset({"password"})
+    _hidden_fields: ClassVar = frozenset({"password"})
 
     endpoints: tuple[str, ...]
     """`https://10.0.0.1:2379`, `10.0.0.1:2379` or `10.0.0.1`; servers of one cluster, tried in order. One string may

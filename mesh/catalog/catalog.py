@@ -257,7 +257,7 @@ class Catalog:
             UNRESTRICTED,
             self._config.trust,
         )
-        if trust is not None and trust.restricts:
+        if trust is not None and trust.enforces_permissions:
             key = None if peer.uuid == self._config.uuid else peer.public_key or b""
             certificate = trust.certificate_of(key)
             name, permissions = certificate.name if certificate else "", trust.permissions_of(key)

@@ -101,7 +101,7 @@ class OwnOffers:
     """What the offers of one node share.
 
     Args:
-        demand: takes an action and its subject, and raises PermissionDenied unless this node's certificate permits it.
+        require: takes an action and its subject, and raises PermissionDenied unless this node's certificate permits it.
             None in an open mesh.
     """
 
@@ -110,14 +110,14 @@ class OwnOffers:
         catalog: Catalog,
         services: ServiceDispatcher,
         tasks: asyncio.TaskGroup,
-        demand: Callable[[str, str], object] | None,
+        require: Callable[[str, str], object] | None,
     ) -> None:
         self.catalog = catalog
         self.services = services
         self.tasks = tasks
         self.checker = Checker()
         self.active: dict[tuple[str, str, int], Offer] = {}
-        self._demand = demand
+        self._require = require
 
     def create(self, name: str, port: int, **options: Any) -> Offer:
         """Implement `Node.offer`."""
@@ -125,10 +125,10 @@ class OwnOffers:
 
     def authorize(self, settings: OfferSettings) -> OfferSettings:
         """Return the settings. Raises PermissionDenied unless the certificate permits the port and its tags."""
-        if self._demand is not None:
-            self._demand("service", settings.service(is_up=True))
+        if self._require is not None:
+            self._require("service", settings.service(is_up=True))
             for tag in settings.tags:
-                self._demand("group", tag)
+                self._require("group", tag)
         return settings
 
     async def close(self) -> None:

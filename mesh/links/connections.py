@@ -109,7 +109,7 @@ class PeerConnections:
             self.routes.forget(action.uuid)
         elif isinstance(action, Connect) and action.uuid not in self._table:
             self._arrivals.announced(action.uuid)
-        self.outgoing.do(action)
+        self.outgoing.perform(action)
 
     def _replace_relayed(self, action: Redial) -> bool:
         """Replace the relayed connections to a peer that is unresponsive on them; return whether that was done."""
@@ -119,7 +119,7 @@ class PeerConnections:
         if not self.outgoing.replace_unconfirmed(uuid, action.endpoint, record.session.in_flight):
             return False
         if self.routes.relay_of(uuid, Target.TOPICS) is not None:
-            self._topics.connect_again(uuid)
+            self._topics.reconnect_peer(uuid)
         return True
 
     def _post(self, uuid: UUID, frames: list[bytes]) -> None:
@@ -144,7 +144,7 @@ class PeerConnections:
 
     def _reconnect(self, uuid: UUID, target: Target) -> None:
         """Move a relayed connection to the direct path, which works now."""
-        (self._topics if target else self.outgoing).connect_again(uuid)
+        (self._topics if target else self.outgoing).reconnect_peer(uuid)
 
     def _request_callback(self, uuid: UUID, ticket: bytes, target: int) -> bool:
         """Ask a peer by datagram to connect to this node; return False if no datagram reaches it."""

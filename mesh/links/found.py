@@ -79,14 +79,14 @@ class FoundNodes(AnnouncementListener):
         self._directory = directory
         self._permitted = permitted
         self._loop = asyncio.get_running_loop()
-        self._reach_checks = ReachChecks(self._checked)
+        self._reach_checks = ReachChecks(self._on_reach_checked)
         self._referrals: Referrals | None = None
-        self._port_checks = ReachChecks(self._port_checked)
+        self._port_checks = ReachChecks(self._on_port_checked)
         self._silent: dict[UUID, Sighting] = {}
         """The reported nodes whose port is being checked because they do not answer datagrams."""
         self._hub_queries: dict[UUID, asyncio.Task[None]] = {}
         self._peer_query_limit = TokenBucket(*_PEER_QUERY_LIMIT)
-        self._timer = EarliestTimer(self._due)
+        self._timer = EarliestTimer(self._on_timer)
 
     def close(self) -> None:
         """Stop all queries and checks."""
@@ -102,14 +102,14 @@ class FoundNodes(AnnouncementListener):
         """Handle a sighting by querying the node or connecting to it, if necessary."""
         links = self.links
         if sighting.endpoint is None:
-            if not self._departed(sighting) and links.is_open:
+            if not self._handle_departure(sighting) and links.is_open:
                 links.sighted(sighting)
             return
         record = links.table.records.get(sighting.uuid)
-        if (record is None or record.is_connected) and not self._asks(sighting):
+        if (record is None or record.is_connected) and not self._query_by_datagram(sighting):
             links.sighted(sighting)
 
-    def _departed(self, sighting: Sighting) -> bool:
+    def _handle_departure(self, sighting: Sighting) -> bool:
         """Handle a reported departure; return whether it needs no further handling."""
         uuid, links, now = sighting.uuid, self.links, self._loop.time()
         is_connected = links.is_connected(uuid)
@@ -132,11 +132,16 @@ class FoundNodes(AnnouncementListener):
             links.process_actions()
         return False
 
-    def _asks(self, sighting: Sighting) -> bool:
+    def _query_by_datagram(self, sighting: Sighting) -> bool:
         """Query a reported node by datagram; return False if it needs a connection instead, or already has one."""
         uuid, links, now = sighting.uuid, self.links, self._loop.time()
         announcer = links.announcer
-        if uuid in links.table or uuid in links.unanswering or not announcer.is_served or not announces(uuid):
+        if (
+            uuid in links.table
+            or uuid in links.datagram_failures
+            or not announcer.is_served
+            or not announces(uuid)
+        ):
             return False
         if self._referrals is None:
             from covey.discovery.announce.referrals import Referrals
@@ -149,7 +154,7 @@ class FoundNodes(AnnouncementListener):
         self._timer.set(self._referrals.next_timeout(now))
         return is_asked
 
-    def _due(self) -> None:
+    def _on_timer(self) -> None:
         """Connect to the nodes that did not answer."""
         referrals, now = self._referrals, self._loop.time()
         assert referrals is not None, "the timer is set only for referrals"
@@ -166,7 +171,7 @@ class FoundNodes(AnnouncementListener):
             self.links.announcer.transmit()
         self._timer.set(referrals.next_timeout(now))
 
-    def _port_checked(self, uuid: UUID, failure: OSError | None) -> None:
+    def _on_port_checked(self, uuid: UUID, failure: OSError | None) -> None:
         """Handle the port check of a silent node. If it failed, the node needs a hub even if datagrams pass."""
         links, sighting = self.links, self._silent.pop(uuid, None)
         if sighting is None or uuid in links.table.records or self._referrals is None:
@@ -203,7 +208,7 @@ class FoundNodes(AnnouncementListener):
         if not self._admits(uuid, advertisement.public_key):
             return False
         links, now = self.links, self._loop.time()
-        table, where = links.table, _whereabouts(uuid, advertisement, place, self._found_by(uuid))
+        table, where = links.table, _as_sighting(uuid, advertisement, place, self._found_by(uuid))
         advertisement = self._permitted(advertisement, where)
         self._directory.sighted(where, now)
         record = table.records.get(uuid)
@@ -239,7 +244,7 @@ class FoundNodes(AnnouncementListener):
             return "beacon"
         return (self._referrals.told_by(uuid) if self._referrals is not None else None) or "hello"
 
-    def _checked(self, uuid: UUID, failure: OSError | None) -> None:
+    def _on_reach_checked(self, uuid: UUID, failure: OSError | None) -> None:
         """Handle the port check of a new node. If it failed, try a hub or a reverse connection."""
         record = self.links.table.records.get(uuid)
         if record is None or record.is_ready or record.is_connected:
@@ -257,7 +262,7 @@ class FoundNodes(AnnouncementListener):
         record = links.table.records.get(uuid)
         if record is None or record.place is None:
             return
-        record.place = where = _whereabouts(uuid, advertisement, place, record.place.via)
+        record.place = where = _as_sighting(uuid, advertisement, place, record.place.via)
         self._directory.sighted(where, now)
         links.table.moved(uuid, advertisement, place)
         if links.is_open and (peer := links.peer(uuid)):
@@ -297,7 +302,7 @@ class FoundNodes(AnnouncementListener):
             if not partial:
                 links.wifi.update(record, advertisement.headers)
             if not advertisement.is_silent:
-                links.publishers.not_silent(uuid)
+                links.publishers.mark_publishing(uuid)
             if not record.is_connected:
                 advertisement = self._permitted(advertisement, where)
         if record.failed_probes:
@@ -335,7 +340,7 @@ class FoundNodes(AnnouncementListener):
         self.links.table.detector.vouched(word.uuid, self._loop.time() - word.age)
 
 
-def _whereabouts(uuid: UUID, advertisement: Advertisement, place: Place, via: str) -> Sighting:
+def _as_sighting(uuid: UUID, advertisement: Advertisement, place: Place, via: str) -> Sighting:
     """Return an announcement as a sighting."""
     return Sighting(
         uuid,

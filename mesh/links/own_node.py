@@ -13,7 +13,7 @@ from ..config import NodeConfig
 from ..headers import HEADER_KEY, HEADER_TOPICS
 from ..medium import ClusterEndpoints
 from ..peer import Peer
-from ..zre.identity import TIPC, OwnNode, is_reachable
+from ..zre.identity import TIPC, OwnNode, is_valid_endpoint
 from .addresses import OwnAddresses
 from .ports import Ports
 from .wifi import wifi_headers
@@ -60,7 +60,7 @@ def own_node(
     )
 
 
-def origin(own: OwnNode, endpoint: str) -> str:
+def source_address(own: OwnNode, endpoint: str) -> str:
     """Return the address of this node from which it reaches a peer's endpoint; empty in a TIPC cluster."""
     if endpoint.startswith(TIPC):
         return ""
@@ -73,7 +73,7 @@ def topics_endpoint(peer: Peer) -> str | None:
     if announced is None:
         return None
     if announced.startswith("tipc://") and peer.endpoint.startswith("tipc://"):
-        return announced if is_reachable(announced) else None
+        return announced if is_valid_endpoint(announced) else None
     try:
         port = parse_tcp(announced, for_bind=False).port
         host = parse_tcp(peer.endpoint, for_bind=False).host

@@ -171,7 +171,7 @@ def addresses_of(interfaces: Sequence[str]) -> list[str]:
     return [one.address for one in usable_interfaces(interfaces) if one.family == 4 and one.address]
 
 
-def first_addresses(interfaces: Sequence[str]) -> list[str]:
+def initial_addresses(interfaces: Sequence[str]) -> list[str]:
     """Like `addresses_of`, but fall back to loopback if the interfaces are missing at startup."""
     from covey.discovery.interfaces import InterfaceUnavailable
 

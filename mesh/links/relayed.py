@@ -63,7 +63,7 @@ class RelayRoutes:
 
     Args:
         client: returns the relay client; None if relaying is disabled, or no hub has been used yet.
-        connect_again: called with a peer that can be reached directly now, and which connection to replace.
+        reconnect_peer: called with a peer that can be reached directly now, and which connection to replace.
         callbacks: requests reverse connections; None if they are disabled.
 
     Attributes:
@@ -75,14 +75,14 @@ class RelayRoutes:
         client: Callable[[], RelayClient | None],
         table: PeerTable,
         arrivals: Arrivals,
-        connect_again: Callable[[UUID, Target], None],
+        reconnect_peer: Callable[[UUID, Target], None],
         callbacks: Callbacks | None,
     ) -> None:
         self.failures: BoundedTable[UUID, OSError] = BoundedTable(_MAX_FAILURES)
         self._client = client
         self._table = table
         self._arrivals = arrivals
-        self._connect_again = connect_again
+        self._reconnect = reconnect_peer
         self._callbacks = callbacks
         self._indirect: dict[tuple[UUID, Target], Hub | None] = {}
         """The connections that were not made directly, each with its hub, or None for a reverse connection."""
@@ -175,7 +175,7 @@ class RelayRoutes:
             return
         with contained("a silent hub"):
             for uuid in self._topics_through(hub_uuid):
-                self._connect_again(uuid, Target.TOPICS)
+                self._reconnect(uuid, Target.TOPICS)
 
     def _forget_path(self, uuid: UUID, target: Target) -> None:
         self._indirect.pop((uuid, target), None)
@@ -302,7 +302,7 @@ class RelayRoutes:
             del self._retries[uuid, target]
             if (client := self._client()) is not None:
                 client.reached(uuid)
-            self._connect_again(uuid, target)
+            self._reconnect(uuid, target)
 
     # -- probing
 

@@ -126,7 +126,7 @@ class Sources:
 
     @property
     def _wants_hubs(self) -> bool:
-        return self._config.media is None and self._config.discover.wants_hubs
+        return self._config.media is None and self._config.discover.queries_local_hubs
 
 
 async def usual_media(discover: Discover, context: DiscoveryContext) -> tuple[Medium, ...]:
@@ -137,7 +137,7 @@ async def usual_media(discover: Discover, context: DiscoveryContext) -> tuple[Me
     """
     media: list[Medium] = []
     if "beacon" in discover.media:
-        media.append(beacons(context, is_only_backend=not discover.asks_others))
+        media.append(beacons(context, is_only_backend=not discover.uses_servers))
     if "tipc" in discover.media:
         media += await _tipc_media(discover, context)
     if discover.seeds or discover.gossip_bind or discover.gossip_connect:
@@ -228,7 +228,7 @@ class DelayedMdns:
             await asyncio.sleep(remaining)
 
     def _max_jitter(self) -> float:
-        return min(_JITTER * self._context.crowd() ** 2, _MAX_JITTER)
+        return min(_JITTER * self._context.peer_count() ** 2, _MAX_JITTER)
 
 
 def knows_tipc() -> bool:

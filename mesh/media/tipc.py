@@ -35,11 +35,11 @@ class TipcCluster(ListeningMedium):
         codec = self._sealing.beacons() if self._sealing is not None else None
         return TipcSource(announcement, sink, names=self._names, codec=codec, watch=self._on_event)
 
-    def places(self, uuid: UUID) -> ClusterEndpoints:
+    def listen_endpoints(self, uuid: UUID) -> ClusterEndpoints:
         """Return the TIPC services that a node binds."""
         return ClusterEndpoints(self._names.mailbox(uuid), self._names.topics(uuid))
 
-    def reached_at(self, uuid: UUID, bound: str) -> ClusterEndpoints:
+    def connect_endpoints(self, uuid: UUID, bound: str) -> ClusterEndpoints:
         """Return the same services with the address of the TIPC node that bound them."""
         address = parse(bound)
         node = address.node if isinstance(address, SocketAddress) else 0

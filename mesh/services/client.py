@@ -59,9 +59,9 @@ class Post:
         self._links.reach(uuid)
         return self._links.outgoing.has_room(uuid)
 
-    async def wait_room(self, uuid: UUID) -> None:
+    async def wait_for_room(self, uuid: UUID) -> None:
         """Connect to a peer if necessary, and wait until its queue has room, or it is gone."""
-        await self._links.wait_room(uuid)
+        await self._links.wait_for_room(uuid)
 
     def send(self, uuid: UUID, message: ServiceMessage) -> bool:
         """Send a message to a peer; return False if it is not there."""
@@ -207,7 +207,7 @@ class Caller:
     async def _call_provider(self, peer: Peer, question: Question, deadline: asyncio.Timeout) -> Answer:
         self.providers.rotate(peer.uuid, question.service)
         if not self._post.has_room(peer.uuid):
-            await self._post.wait_room(peer.uuid)
+            await self._post.wait_for_room(peer.uuid)
         ends = deadline.when()
         timeout = max(ends - asyncio.get_running_loop().time(), 0.001) if ends is not None else 0.0
         number, answer = self.send(peer, question, timeout)

@@ -115,7 +115,7 @@ class Topics:
             self._is_publishing = True
             self._host.announce_publishing()
             if self._settle:
-                self.publisher.table.expect_newcomers(max(self._settle, _FIRST_MESSAGE_GRACE))
+                self.publisher.table.restart_settling(max(self._settle, _FIRST_MESSAGE_GRACE))
         return self.publisher.table
 
     async def publish_many(self, topic: str, runs: Sequence[tuple[int, list[bytes]]], *, wait: bool) -> int:
@@ -221,9 +221,9 @@ class Topics:
         except TimeoutError:
             raise TimeoutError("not all peers that subscribe to topics have connected") from None
 
-    def expect_newcomers(self) -> None:
+    def restart_settling(self) -> None:
         """Hold recent messages for peers that have just entered and may be about to subscribe."""
-        self.publisher.table.expect_newcomers(self._settle)
+        self.publisher.table.restart_settling(self._settle)
 
     async def wait_for_newcomers(self, may_come: Callable[[], bool]) -> None:
         """Before leaving, wait for subscribers that are still connecting; `may_come` says whether more may enter."""
@@ -349,9 +349,9 @@ class Topics:
         """Stop reading from a peer that is no longer trusted, and discard its last words."""
         self._reader.peer_exited(uuid, at_once=True)
 
-    def connect_again(self, uuid: UUID) -> None:
+    def reconnect_peer(self, uuid: UUID) -> None:
         """Replace the connection to a publisher, because there is a better route to it."""
-        self._reader.connect_again(uuid)
+        self._reader.reconnect_peer(uuid)
 
     def relocated(self) -> None:
         """Replace the connections that use an address which this node may have lost."""

@@ -24,7 +24,7 @@ from covey.security.trust.registry import (
     Refusal,
     Rejection,
 )
-from covey.system.files import in_shell
+from covey.system.files import shell_command
 
 from ..peer import Timings
 from ..trust_mode import Expel
@@ -45,7 +45,7 @@ _STALE_LIST_AGE = 90 * 86_400
 class AuthorityTrust(KeyTrust):
     """Accepts nodes that hold a certificate issued by the authority."""
 
-    restricts = True
+    enforces_permissions = True
 
     def __init__(self, authority: Authority, mesh: str, clock: Callable[[], float] = time.time) -> None:
         if mesh != authority.mesh:
@@ -74,7 +74,7 @@ class AuthorityTrust(KeyTrust):
         """The last logged error from reading the directory."""
         self._applied_signatures = {documents.revocations.signature}
         """Signatures of every list that has been in effect since startup."""
-        self._own = -1, _NO_PERMISSIONS
+        self._own_permissions = -1, _NO_PERMISSIONS
         """The generation of this node's permissions, and the permissions."""
         self._load_guests(documents.guests)
 
@@ -201,12 +201,12 @@ class AuthorityTrust(KeyTrust):
     def permissions_of(self, public_key: bytes | None) -> Permissions:
         """Return the permissions of the newest certificate; none without a valid one."""
         if public_key is None:
-            if self._own[0] != self.generation:  # cached, as this is called for every message
-                self._own = (
+            if self._own_permissions[0] != self.generation:  # cached, as this is called for every message
+                self._own_permissions = (
                     self.generation,
                     _NO_PERMISSIONS if self.certificate_problem() else _permissions_in(self.certificate),
                 )
-            return self._own[1]
+            return self._own_permissions[1]
         certificate = self._registry.certificate_of(public_key, self._now())
         return _permissions_in(certificate) if certificate is not None else _NO_PERMISSIONS
 
@@ -229,11 +229,11 @@ class AuthorityTrust(KeyTrust):
     # -- revocations
 
     @property
-    def number(self) -> int:
+    def list_number(self) -> int:
         return self._registry.revocations.number
 
     @property
-    def data(self) -> bytes:
+    def list_data(self) -> bytes:
         return self._registry.revocations.encode()
 
     @property
@@ -256,7 +256,7 @@ class AuthorityTrust(KeyTrust):
         self._applied_signatures.add(self._registry.revocations.signature)
         self._signed = float("-inf"), 0.0  # the authority's clock may have been wrong before
         self._record_signed_time(self.certificate.not_before)
-        _log.info("revocation list %d of mesh %r is now in effect", self.number, self._mesh)
+        _log.info("revocation list %d of mesh %r is now in effect", self.list_number, self._mesh)
         self._must_save.set()
         self._add_secret(secret_in(self._registry.revocations, self.keys))
         if self._registry.revocations.revokes_key(self.keys.public_bytes):
@@ -334,7 +334,7 @@ class AuthorityTrust(KeyTrust):
                 "an old or different copy: update it from this one (covey authority merge), then copy its list here",
                 self._authority.directory,
                 found.number,
-                self.number,
+                self.list_number,
             )
         self._must_save.set()
 
@@ -380,7 +380,7 @@ class AuthorityTrust(KeyTrust):
             await self._must_save.wait()
             self._must_save.clear()
             try:
-                await asyncio.to_thread(self._authority.save_revocations, self.data, self.rotation)
+                await asyncio.to_thread(self._authority.save_revocations, self.list_data, self.rotation)
             except KeyFileError as error:
                 _log.warning("the revocation list cannot be saved: %s", error)
 
@@ -389,7 +389,7 @@ class AuthorityTrust(KeyTrust):
             await self._has_new_secret.wait()
             self._has_new_secret.clear()
             # A list signed with a retired key may have had a higher number.
-            newest = min(self._epochs.newest, self.number)
+            newest = min(self._epochs.newest, self.list_number)
             await asyncio.sleep(self._timings.new_secret)
             self._epochs.sealing_number = newest
 
@@ -413,7 +413,7 @@ class AuthorityTrust(KeyTrust):
                     "this node's certificate expires at %s; renew it before then: covey authority renew %s, "
                     "then covey join accept",
                     _date(self.certificate.not_after),
-                    in_shell(self.certificate.name),
+                    shell_command(self.certificate.name),
                 )
             await asyncio.sleep(self._timings.certificate_check)
 
@@ -450,7 +450,7 @@ class AuthorityTrust(KeyTrust):
             "refuse it until %s contains a new one: covey authority renew %s, then covey join accept",
             self._mesh,
             self._authority.directory,
-            in_shell(self.certificate.name),
+            shell_command(self.certificate.name),
         )
 
     def _warn_once(self, document: bytes, text: str, *args: str) -> None:
@@ -465,7 +465,7 @@ def _remedy(refused: Rejection, now: float) -> str:
     if refused.refusal is Refusal.EARLY:
         return "check the clocks of this machine and of the authority"
     if refused.refusal is Refusal.EXPIRED:
-        renew = f"covey authority renew {in_shell(refused.name)}, then covey join accept"
+        renew = f"covey authority renew {shell_command(refused.name)}, then covey join accept"
         return f"if it really is {_date(now)}, renew it: {renew}; otherwise correct the clock"
     if refused.refusal is Refusal.REVOKED:
         return "request a certificate for new keys: covey join request --new-keys"

@@ -81,13 +81,17 @@ class Authorization:
 
     def topic_access(self) -> AccessPolicy:
         """Return the policy that enforces certificates on topics."""
-        return _CertifiedAccess(self.trust, self.permissions) if self.trust.restricts else UNRESTRICTED
+        return (
+            _CertifiedAccess(self.trust, self.permissions)
+            if self.trust.enforces_permissions
+            else UNRESTRICTED
+        )
 
     def protect(self, own: OwnNode) -> OwnNode:
         """Return a copy of `own` that checks permissions of peers; its headers are kept up to date."""
         self._headers = dict(own.headers)
         own = replace(own, headers=self._headers, admits=self.trust.admits)
-        return replace(own, permits=self.permissions.permits) if self.trust.restricts else own
+        return replace(own, permits=self.permissions.permits) if self.trust.enforces_permissions else own
 
     def start(
         self,
@@ -108,7 +112,7 @@ class Authorization:
             links.send(uuid, frames)
 
         links.outgoing.on_event = self._on_outgoing_event
-        if trust.restricts:
+        if trust.enforces_permissions:
             self._renewals = Renewals(self.permissions, links, dispatcher, set_header)
         if trust.shares_list:
             self._exchange = RevocationExchange(
@@ -162,10 +166,10 @@ class Authorization:
                 self.report_ignored_node(event.peer.endpoint, reason)
             if reason is not None:
                 return True
-        before = self.trust.number
+        before = self.trust.list_number
         is_consumed = self._exchange.handle_whisper(event.peer, event.frames)
         is_consumed = is_consumed or not self.permissions.may_whisper(event.peer)
-        if self.trust.number != before:
+        if self.trust.list_number != before:
             # Delay forwarding, because most peers will get the list from the same sender.
             self._loop.call_later(_FORWARD_DELAY, self._exchange.broadcast)
         return is_consumed
@@ -303,7 +307,7 @@ async def _check_keys_periodically(
     """Periodically check for copied keys and for the removal of this machine's key."""
     own = trust.keys.public_bytes
     checks = [DuplicateKeyCheck(own, trust.machine, peers, trust.name_of).check]
-    if not trust.restricts:  # an authority's members learn more from revocation lists
+    if not trust.enforces_permissions:  # an authority's members learn more from revocation lists
         checks.append(ExclusionCheck(own, trust.members_heard, peers).check)
     while True:
         await asyncio.sleep(interval)

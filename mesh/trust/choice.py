@@ -147,9 +147,9 @@ def trust_of(credentials: Credentials | None, mesh: str) -> Trust | None:
     from covey.security.secret import Secret
 
     if isinstance(credentials, Secret):
-        from .secret import MemberTrust
+        from .secret import SecretTrust
 
-        return MemberTrust(credentials, mesh)
+        return SecretTrust(credentials, mesh)
     from covey.security.trust.authority import Authority
     from covey.security.trust.pinned import Pinned
 

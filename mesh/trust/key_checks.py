@@ -74,13 +74,13 @@ class ExclusionCheck:
 
     def check(self) -> None:
         """Run the check. The warning is not repeated until a member has responded again."""
-        text = exclusion_text(self._own, self._heard(), self._peers())
+        text = explain_exclusion(self._own, self._heard(), self._peers())
         self._missed = self._missed + 1 if text else 0
         if self._missed == _EXCLUSION_THRESHOLD:
             _log.warning("%s", text)
 
 
-def exclusion_text(own: bytes | None, members: int, peers: Iterable[Peer]) -> str:
+def explain_exclusion(own: bytes | None, members: int, peers: Iterable[Peer]) -> str:
     """Return a line explaining why no member responds; empty if one does, or if none is announcing itself.
 
     Args:

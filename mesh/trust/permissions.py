@@ -127,7 +127,7 @@ class PermissionChecks:
 
     # -- this node
 
-    def demand(self, action: Action | str, subject: str) -> None:
+    def require(self, action: Action | str, subject: str) -> None:
         """Check that this node may do something; `action` is an `Action`, its value, `shout` or `keep`.
 
         Raises:
@@ -145,15 +145,15 @@ class PermissionChecks:
         elif not own.allow(action := Action(action), subject):
             self._refuse(_VERBS[action], subject, own.of(action))
 
-    def demand_whisper(self, peer: Peer | None, frames: Sequence[bytes]) -> None:
+    def require_whisper(self, peer: Peer | None, frames: Sequence[bytes]) -> None:
         """Check that this node may whisper to a peer whose name is known. The receiver's check is authoritative.
 
         Raises:
             PermissionDenied: this node's certificate does not permit it.
         """
         name = "" if peer is None else self.trust.name_of(peer.public_key or b"")
-        if self.trust.restricts and name and group_of(frames[0]) is None:
-            self.demand(Action.WHISPER, name)
+        if self.trust.enforces_permissions and name and group_of(frames[0]) is None:
+            self.require(Action.WHISPER, name)
 
     def _refuse(self, action: str, subject: str, patterns: Patterns) -> NoReturn:
         self._note(Offence.PERMISSION, "self", "", f"{action} {subject!r}")

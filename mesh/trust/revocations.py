@@ -102,7 +102,7 @@ class RevocationExchange:
         if is_new:
             self._forget_numbers()
             # Unordered lists are merged, so the result may be new to the sender.
-            self._known[peer.uuid] = self._trust.number if self._trust.has_ordered_numbers else 0
+            self._known[peer.uuid] = self._trust.list_number if self._trust.has_ordered_numbers else 0
             self._advertise_number()
         return True
 
@@ -131,17 +131,17 @@ class RevocationExchange:
             self._send_if_outdated(peer.uuid)
 
     def _advertise_number(self) -> None:
-        if self._trust.number:
-            self._set_header(HEADER_REVOCATIONS, str(self._trust.number))
+        if self._trust.list_number:
+            self._set_header(HEADER_REVOCATIONS, str(self._trust.list_number))
 
     def _send_if_outdated(self, uuid: UUID) -> None:
         rotation = self._trust.rotation
-        theirs, ours = self._known.get(uuid, 0), self._trust.number
+        theirs, ours = self._known.get(uuid, 0), self._trust.list_number
         is_current = theirs >= ours if self._trust.has_ordered_numbers else ours in (0, theirs)
         if is_current or (rotation and uuid in self._legacy_peers):
             return
-        self._known[uuid] = self._trust.number
-        data = self._trust.data
+        self._known[uuid] = self._trust.list_number
+        data = self._trust.list_data
         self._whisper(
             uuid, [ROTATED_REVOCATIONS_PREFIX, data, rotation] if rotation else [REVOCATIONS_PREFIX, data]
         )
@@ -214,10 +214,12 @@ class Renewals:
         """Enforce our new certificate, send it to all peers, and advertise groups and services again."""
         links, dispatcher = self._links, self._dispatcher()
         for group in sorted(links.membership.groups):
-            if not self._may(Action.GROUP, group):
+            if not self._is_permitted(Action.GROUP, group):
                 links.leave(group)
         if dispatcher is not None:
-            dispatcher.give_up(partial(self._may, Action.OFFER), partial(self._may, Action.CALL))
+            dispatcher.give_up(
+                partial(self._is_permitted, Action.OFFER), partial(self._is_permitted, Action.CALL)
+            )
         certificate = self._trust.encoded_certificate()
         self._set_header(HEADER_CERTIFICATE, f"{crc32(certificate):08x}")
         # A certificate that is too large for announcements is sent to all peers.
@@ -229,9 +231,9 @@ class Renewals:
             dispatcher.repeat_offers()
         links.process_actions()
 
-    def _may(self, action: Action, subject: str) -> bool:
+    def _is_permitted(self, action: Action, subject: str) -> bool:
         try:
-            self._permissions.demand(action, subject)
+            self._permissions.require(action, subject)
         except PermissionDenied as denied:
             _log.warning("stopped, because %s", denied)
             return False

@@ -35,7 +35,7 @@ _log = logging.getLogger(__name__)
 _TAG_SIZE = _NAME_SIZE = 16
 
 
-class MemberTrust(MeshTrust, Trust):
+class SecretTrust(MeshTrust, Trust):
     """Accepts nodes that have the secret, each only with the uuid that belongs to its key."""
 
     has_ordered_numbers = False
@@ -103,13 +103,13 @@ class MemberTrust(MeshTrust, Trust):
     # -- the next secret, which members exchange like revocation lists
 
     @property
-    def number(self) -> int:
+    def list_number(self) -> int:
         """Identifies the next secret and its start time; 0 if there is none."""
         following = self._secret.following(time.time())
         return 0 if following is None else max(1, following.begins - following.advance)
 
     @property
-    def data(self) -> bytes:
+    def list_data(self) -> bytes:
         """The next secret, sealed with the current one."""
         return self._secret.tell_successor(time.time())
 
@@ -127,7 +127,7 @@ class MemberTrust(MeshTrust, Trust):
         """Switch to the next secret on time, and keep the secret's file and the peers in sync."""
         must_announce = True
         while True:
-            if must_announce and self.number:  # The number is 0 while this machine's clock is wrong.
+            if must_announce and self.list_number:  # The number is 0 while this machine's clock is wrong.
                 must_announce = False
                 connect()
                 self.list_changed()

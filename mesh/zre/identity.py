@@ -81,7 +81,7 @@ class OwnNode(Value):
 
     def can_connect_to(self, endpoint: str) -> bool:
         """Whether this node can connect to `endpoint`: to TIPC only if it is in a cluster."""
-        return is_reachable(endpoint) and (self.cluster is not None or not endpoint.startswith(TIPC))
+        return is_valid_endpoint(endpoint) and (self.cluster is not None or not endpoint.startswith(TIPC))
 
     def endpoint_towards(self, endpoint: str) -> str:
         """Return the endpoint of our mailbox for the peer at `endpoint`."""
@@ -128,7 +128,7 @@ def is_link_local(endpoint: str) -> bool:
     return endpoint.lower().startswith("tcp://[fe80:")
 
 
-def is_reachable(endpoint: str) -> bool:
+def is_valid_endpoint(endpoint: str) -> bool:
     """Whether `endpoint` is TIPC, or `tcp://host:port` without a source address, which a peer must not choose."""
     if not endpoint.startswith(("tcp://", "tipc://")):
         return False

@@ -84,18 +84,18 @@ def decode_public_key(name: str, key: str | bytes) -> bytes:
 
 
 def read_certificate(
-    path: str | os.PathLike[str], *, secret: bool, made_by: Sequence[str] = ()
+    path: str | os.PathLike[str], *, secret: bool, create_command: Sequence[str] = ()
 ) -> dict[str, str]:
     """Return the values of a certificate file by path, such as `metadata/name`.
 
-    `made_by` is the command line that creates such a file, shown in the error if the file is missing. Raises
+    `create_command` is the command line that creates such a file, shown in the error if the file is missing. Raises
     KeyFileError if the file is missing, malformed or, with `secret`, accessible to other users.
     """
     from ..key_file import parse_zpl
 
     name = os.fspath(path)
     try:
-        return parse_zpl(read_key_file(name, secret=secret, made_by=made_by, mark=_MARK))
+        return parse_zpl(read_key_file(name, secret=secret, create_command=create_command, mark=_MARK))
     except ValueError as error:
         raise KeyFileError(name, f"not a certificate: {error}") from error
 

@@ -82,8 +82,8 @@ class CurveKeys:
         name = os.fspath(path)
         if not name.endswith(SECRET_SUFFIX) and os.path.lexists(name + SECRET_SUFFIX):
             name += SECRET_SUFFIX
-        made_by = ("covey", "keys", "new", name.removesuffix(SECRET_SUFFIX))
-        values = read_certificate(name, secret=True, made_by=made_by)
+        create_command = ("covey", "keys", "new", name.removesuffix(SECRET_SUFFIX))
+        values = read_certificate(name, secret=True, create_command=create_command)
         public = public_key_in(name, values)
         if SECRET_PATH not in values and PROTECTED_PATH in values:
             from .protection import recover_secret

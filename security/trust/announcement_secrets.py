@@ -52,7 +52,7 @@ _RANDOM_SIZE = 22
 class EpochSecret(Value):
     """The secret of one revocation list, from which those of all earlier lists can be derived."""
 
-    _unshown: ClassVar = frozenset({"value"})
+    _hidden_fields: ClassVar = frozenset({"value"})
 
     number: int
     """The list's number."""

@@ -20,7 +20,7 @@ from typing import Final
 from msgspec import field
 
 from covey.errors import KeyFileError, OptionError, ProtocolError
-from covey.system.files import in_shell, locked, why_changeable
+from covey.system.files import locked, shell_command, why_writable_by_others
 from covey.values import Value
 
 from ..curve.keys import SECRET_SUFFIX, CurveKeys
@@ -122,7 +122,7 @@ class Authority:
                 "no membership yet; have the authority's owner approve the request here, then: covey join accept",
             )
         try:
-            reason = why_changeable(path)
+            reason = why_writable_by_others(path)
             text = _read(path)
             membership = Membership.decode(dearmor(MEMBERSHIP_TITLE, text))
         except ProtocolError as error:
@@ -164,7 +164,7 @@ class Authority:
             return
         if known != membership.authority and (rotation is None or known not in rotation.keys):
             words, previous = (Fingerprint.of(one).words for one in (membership.authority, known))
-            remedy = in_shell("covey", "join", "accept", path, "--dir", self.directory)
+            remedy = shell_command("covey", "join", "accept", path, "--dir", self.directory)
             raise OptionError(
                 "membership",
                 f"{path} is from a different authority ({words}) than before ({previous}); if its owner confirms these "

@@ -130,7 +130,7 @@ class RevocationList(Document):
     """
 
     purpose: ClassVar = "revocations 2"
-    _unshown: ClassVar = frozenset({"sheet", "signature"})
+    _hidden_fields: ClassVar = frozenset({"sheet", "signature"})
     mesh: str
     number: int
     """Increases with every list; 0 for the empty one, which needs no signature."""

@@ -127,7 +127,9 @@ class Issuer:
         path = os.path.join(name, SIGNING_KEY_FILE)
         try:
             values = parse_zpl(
-                read_key_file(path, secret=True, made_by=("covey", "authority", "new", "MESH"), mark="kept")
+                read_key_file(
+                    path, secret=True, create_command=("covey", "authority", "new", "MESH"), mark="kept"
+                )
             )
             mesh, kept = values["metadata/mesh"], values["authority/kept"]
             public = bytes.fromhex(values["authority/public-key"])

@@ -33,7 +33,7 @@ _INITIAL_SIGNATURE = bytes(SIGNATURE_SIZE)
 class Entry(Value):
     """One command, with everything needed to replay it."""
 
-    _unshown: ClassVar = frozenset({"certificates"})
+    _hidden_fields: ClassVar = frozenset({"certificates"})
 
     action: str
     """`approved`, `revoked`, `merged`, `confirmed`, `rotated`, or `began` for the state before the journal."""

@@ -44,7 +44,7 @@ _MAX_REQUEST_SIZE = len(_REQUEST_MAGIC) + 256 + 64 + SIGNATURE_SIZE
 class Membership(Value):
     """A membership whose signatures are valid for the authority's key in it."""
 
-    _unshown: ClassVar = frozenset({"sealed_secret"})
+    _hidden_fields: ClassVar = frozenset({"sealed_secret"})
 
     authority: bytes
     """The authority's Ed25519 public key, 32 bytes. Users must check that it is the right one."""

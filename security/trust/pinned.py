@@ -6,7 +6,7 @@ import os
 from collections.abc import Callable, Mapping
 
 from covey.errors import KeyFileError, OptionError
-from covey.system.files import why_changeable
+from covey.system.files import why_writable_by_others
 from covey.values import Value
 
 from ..curve.keys import SECRET_SUFFIX, CurveKeys
@@ -62,7 +62,7 @@ class Pinned:
         """
         try:
             names = sorted(os.listdir(self.directory))
-            reason = why_changeable(self.directory)
+            reason = why_writable_by_others(self.directory)
         except OSError as error:
             reason = (error.strerror or str(error)).lower()
             raise OptionError(
@@ -100,7 +100,9 @@ class Pinned:
 def _read_pin(path: str) -> Pin:
     info = describe(path, is_public=True)
     try:
-        reason = why_changeable(path, folders=os.path.islink(path))  # otherwise `read` has checked them
+        reason = why_writable_by_others(
+            path, folders=os.path.islink(path)
+        )  # otherwise `read` has checked them
     except OSError as error:
         raise KeyFileError(path, (error.strerror or str(error)).lower()) from error
     if reason:

@@ -168,7 +168,7 @@ class Document(Value, kw_only=True):
 
     purpose: ClassVar[str]
     """The purpose that the signature is bound to."""
-    _unshown: ClassVar = frozenset({"signature"})
+    _hidden_fields: ClassVar = frozenset({"signature"})
     signature: bytes = b""
     """The signature over `body`."""
 

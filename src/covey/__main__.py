@@ -9,10 +9,10 @@ import sys
 def main() -> int:
     """Run the command line and return its exit status."""
     gc.set_threshold(50_000)  # imports create many long-lived objects, which every collection would traverse
-    from covey.system.limits import allow_many_files
+    from covey.system.limits import raise_file_limit
     from covey.tools.main import run
 
-    allow_many_files()
+    raise_file_limit()
     status = run(sys.argv[1:])
     gc.freeze()  # otherwise the final collection at exit would traverse everything that the imports created
     return status

@@ -48,7 +48,7 @@ class _ValueType(msgspec.StructMeta):
 class Value(msgspec.Struct, frozen=True, metaclass=_ValueType):
     """A frozen value. Its fields are the annotations of its class, in the same order."""
 
-    _unshown: ClassVar[frozenset[str]] = frozenset()
+    _hidden_fields: ClassVar[frozenset[str]] = frozenset()
     """Fields that `repr` omits: secrets and long byte strings."""
 
     if TYPE_CHECKING:
@@ -57,7 +57,9 @@ class Value(msgspec.Struct, frozen=True, metaclass=_ValueType):
         __dataclass_fields__ = _DataclassFields()
 
     def __rich_repr__(self) -> list[tuple[str, Any]]:
-        return [(name, getattr(self, name)) for name in self.__struct_fields__ if name not in self._unshown]
+        return [
+            (name, getattr(self, name)) for name in self.__struct_fields__ if name not in self._hidden_fields
+        ]
 
     def __repr__(self) -> str:
         inside = ", ".join(f"{name}={value!r}" for name, value in self.__rich_repr__())

@@ -37,7 +37,7 @@ _RETURNED = {"Jobs", "Keeper", "Offer", "Serving", "Subscription", "TrafficWatch
 """Public classes whose objects only a node creates."""
 _INTERNAL = {
     "DropQueue": "clear end get_nowait put set_max_bytes wait",
-    "EventStream": "end has_reader put",
+    "EventStream": "end attach_reader put",
     "Keeper": "deliver_to find forget",
     "Offer": "reconfigure stop_checks",
     "Serving": "capacity end is_full run start",

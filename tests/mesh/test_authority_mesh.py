@@ -374,7 +374,7 @@ async def test_whispers_that_a_certificate_does_not_permit_are_refused_at_both_e
     await meet(robot, display, sensor)
     with pytest.raises(PermissionDenied, match=r"whisper to disp\*, not 'robot'"):
         await sensor.whisper(robot.uuid, b"stop all motors")
-    monkeypatch.setattr("covey.mesh.trust.permissions.PermissionChecks.demand_whisper", lambda *_: None)
+    monkeypatch.setattr("covey.mesh.trust.permissions.PermissionChecks.require_whisper", lambda *_: None)
     events, shown = robot.events(), display.events()
     await sensor.whisper(robot.uuid, b"stop all motors")
     refused = await event_of(events, Refused, offence=Offence.PERMISSION)
@@ -608,12 +608,12 @@ async def test_a_key_rotation_overrides_a_high_numbered_list_from_a_stolen_key(
     former = club.issuer.revocations()
     forged = replace(former, number=999).signed(club.issuer._signer)
     members[1].save_revocations(forged.encode())
-    await until(lambda: a._config.trust.number == b._config.trust.number == 999)
+    await until(lambda: a._config.trust.list_number == b._config.trust.list_number == 999)
     club.issuer.rotate(None, int(time.time()))
     newest = club.issuer.revocations()
     text = document_text(REVOCATIONS_TITLE, newest.encode(), club.issuer.rotation_data)
     (club.folder / "a" / REVOCATIONS_FILE).write_text(text)
-    await until(lambda: b._config.trust.data == newest.encode())
+    await until(lambda: b._config.trust.list_data == newest.encode())
     await until(lambda: members[1].read().revocations == newest)
 
 
@@ -631,5 +631,5 @@ async def test_a_revoked_machine_logs_its_revocation(
     away = await enter(members["away"])  # it has the old list, too, but is given the new one
     await away.wait_for_peers(1, timeout=60)
     await until(lambda: "its key was probably revoked" in caplog.text)
-    assert away._config.trust.number == 1
+    assert away._config.trust.list_number == 1
     assert away._config.trust._epochs.missing() == 0

@@ -97,7 +97,7 @@ async def test_its_whispers_reach_no_application_disguised_as_keys_of_a_sealed_g
         for member in (club.member("robot"), club.member("unruly", LIMITED), club.member("boss"))
     ]
     await meet(robot, unruly, boss)
-    monkeypatch.setattr("covey.mesh.trust.permissions.PermissionChecks.demand_whisper", lambda *_: None)
+    monkeypatch.setattr("covey.mesh.trust.permissions.PermissionChecks.require_whisper", lambda *_: None)
     events, disguise = robot.events(), encode(b"no such group", Want())
     for frames in ([disguise, b"stop"], [disguise], [disguise[:2], disguise[2:], b"stop"], [b"stop"]):
         await unruly.whisper(robot.uuid, frames)

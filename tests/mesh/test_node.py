@@ -15,7 +15,7 @@ import pytest
 from covey.errors import InterfaceError, NoRoute, OptionError, StateError
 from covey.mesh import Entered, Event, Exited, Joined, Left, Node, Shout, Subscription, TopicMessage, Whisper
 from covey.mesh.peers.record import PeerState
-from covey.mesh.trust.secret import MemberTrust
+from covey.mesh.trust.secret import SecretTrust
 from covey.mesh.zre.messages import WhisperMessage, encode
 from covey.messaging import Dealer, Sub
 from covey.messaging.events import HandshakeFailure
@@ -299,7 +299,7 @@ async def test_a_member_cannot_impersonate_another(loopback: str) -> None:
         await event_of(events, Entered)
         (victim,) = b.peers()
         assert victim.public_key is not None
-        thief = MemberTrust(secret, "lab")
+        thief = SecretTrust(secret, "lab")
         stolen = Dealer(
             routing_id=b"\x01" + b.uuid.bytes, security=thief.client_security(victim.public_key), linger=0
         )

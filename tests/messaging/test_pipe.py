@@ -131,7 +131,7 @@ async def test_a_message_may_be_appended_only_while_a_flush_is_due_and_there_is_
 async def test_a_pipe_that_flushes_immediately_never_allows_appending() -> None:
     """REQ relies on it: it looks at every question."""
     pipe, _ = ready_pipe(FakeLink(accepts=0))
-    pipe.at_once = True
+    pipe.flushes_immediately = True
     for _ in range(3):
         pipe.write(b"question")
         assert pipe.open_until == 0

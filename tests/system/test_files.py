@@ -13,7 +13,7 @@ import pytest
 
 from covey.errors import KeyFileError
 from covey.system import files
-from covey.system.files import locked, replace_file, warn_unchecked
+from covey.system.files import locked, replace_file, warn_if_unprotected
 
 
 def test_a_lock_lets_one_writer_in_at_a_time(tmp_path: Path) -> None:
@@ -80,11 +80,11 @@ def test_a_secret_outside_the_user_folder_warns_where_permissions_cannot_be_chec
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setenv("HOME", str(tmp_path / "home"))
-    warn_unchecked(str(tmp_path / "s"))
+    warn_if_unprotected(str(tmp_path / "s"))
     monkeypatch.setattr(files.sys, "platform", "win32")  # type: ignore[attr-defined]
-    warn_unchecked(str(tmp_path / "home" / "s"))
+    warn_if_unprotected(str(tmp_path / "home" / "s"))
     assert caplog.text == ""
-    warn_unchecked(str(tmp_path / "s"))
+    warn_if_unprotected(str(tmp_path / "s"))
     assert "other users may be able to read this secret" in caplog.text
 
 
@@ -124,4 +124,4 @@ def test_commands_in_advice_suit_both_shells_of_windows(
     word: str, quoted: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(sys, "platform", "win32")
-    assert files.in_shell("covey", "secret", "new", word) == f"covey secret new {quoted}"
+    assert files.shell_command("covey", "secret", "new", word) == f"covey secret new {quoted}"

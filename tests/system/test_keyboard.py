@@ -17,14 +17,14 @@ from tests.waiting import blocking_until
 
 PROGRAM = """
 import asyncio, os, signal, sys
-from covey.system.keyboard import typed_keys
+from covey.system.keyboard import read_keys
 
 def tell(*words):
     print(*words, file=told, flush=True)
 
 async def main():
     asyncio.get_running_loop().add_signal_handler(signal.SIGUSR1, tell, "alive")
-    with typed_keys(lambda keys: tell("typed", keys), lambda is_ours: tell("ours" if is_ours else "theirs")):
+    with read_keys(lambda keys: tell("typed", keys), lambda is_ours: tell("ours" if is_ours else "theirs")):
         tell("runs as", os.getpid())
         await asyncio.sleep(60)
 

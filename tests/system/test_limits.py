@@ -4,7 +4,7 @@ import resource
 
 import pytest
 
-from covey.system.limits import allow_many_files
+from covey.system.limits import raise_file_limit
 
 MANY = 65_536
 
@@ -25,7 +25,7 @@ def test_a_program_may_open_many_files_but_not_a_billion(
     asked: list[tuple[int, int]] = []
     monkeypatch.setattr(resource, "getrlimit", lambda _: (soft, hard))
     monkeypatch.setattr(resource, "setrlimit", lambda _, limits: asked.append(limits))
-    allow_many_files()
+    raise_file_limit()
     assert asked == ([(wanted, hard)] if wanted else [])
 
 
@@ -35,4 +35,4 @@ def test_a_sandbox_that_forbids_more_files_is_tolerated(monkeypatch: pytest.Monk
 
     monkeypatch.setattr(resource, "getrlimit", lambda _: (256, 4096))
     monkeypatch.setattr(resource, "setrlimit", refuse)
-    allow_many_files()
+    raise_file_limit()

@@ -52,7 +52,7 @@ def test_single_frame_messages_are_placed_if_the_peer_accepts_them() -> None:
     reader = MemoryReader(os.getpid(), writer.descriptor)
     messages: list[Message] = [bytes([number]) * 200_000 for number in range(50)]
     assert writer.place(messages) == messages
-    writer.takes_blocks = True
+    writer.accepts_blocks = True
     placed = writer.place(messages)
     assert 0 < len(placed) < len(messages)
     assert all(isinstance(one, list) for one in placed)

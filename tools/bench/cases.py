@@ -13,7 +13,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from typing import Any
 
-from covey.system.limits import allow_many_files, resident_memory
+from covey.system.limits import raise_file_limit, resident_memory
 
 from . import mesh
 from .spec import Reporter, ThroughputMeter, WorkerSpec, percentile
@@ -346,7 +346,7 @@ def resident() -> int:
 
 async def accept(adapter: Any, spec: WorkerSpec, reporter: Reporter) -> None:
     """Accept connections, and receive one message on each."""
-    allow_many_files()
+    raise_file_limit()
     sock, signal = adapter.open("pull"), adapter.open("push")
     endpoint = await adapter.bind(sock, LOOPBACK)
     reporter.ready(endpoint=endpoint, signal=await adapter.bind(signal, LOOPBACK))
@@ -362,7 +362,7 @@ async def accept(adapter: Any, spec: WorkerSpec, reporter: Reporter) -> None:
 
 async def connect(adapter: Any, spec: WorkerSpec, _reporter: Reporter) -> None:
     """Connect many PUSH sockets, send one message on each, and keep them open."""
-    allow_many_files()
+    raise_file_limit()
     signal = adapter.open("pull")
     await adapter.connect(signal, spec.rendezvous["signal"])
     socks = [adapter.open("push") for _ in range(WARM_UP_CONNECTIONS + spec.peers)]

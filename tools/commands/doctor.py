@@ -122,7 +122,7 @@ async def _check_as_member(
         own: the addresses of this host; None without seeds.
     """
     from covey.endpoint import parse_tcp
-    from covey.mesh.trust.key_checks import exclusion_text
+    from covey.mesh.trust.key_checks import explain_exclusion
     from covey.tools.doctor.facts import fault, note, ok, warning
     from covey.tools.nodes import open_node, unreached_lines, wait_for_announced
 
@@ -130,7 +130,7 @@ async def _check_as_member(
         await asyncio.sleep(wait)
         await wait_for_announced(node)
         seen, unreached = node.seen_at, unreached_lines(node)
-        exclusion = exclusion_text(node.public_key, node.statistics().members_heard, node.peers())
+        exclusion = explain_exclusion(node.public_key, node.statistics().members_heard, node.peers())
     findings = list(ours.membership)
     if exclusion:
         findings = [fault("certificate", exclusion, "contact the mesh's administrator")]

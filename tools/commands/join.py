@@ -21,7 +21,7 @@ from covey.security.trust.authority import (
 from covey.security.trust.fingerprint import Fingerprint
 from covey.security.trust.issuer import MEMBERSHIP_TITLE, REQUEST_TITLE
 from covey.security.trust.membership import JoinRequest
-from covey.system.files import in_shell
+from covey.system.files import shell_command
 from covey.tools.advice import printable
 from covey.tools.certificates import (
     STANDARD_INPUT,
@@ -205,7 +205,7 @@ def approve(
         write_json({**certificate_fields(certificate), "membership": target})
     elif target != STANDARD_INPUT:
         show_fields({**certificate_fields(certificate), "membership": target})
-        hint = f"covey join accept {in_shell(target)}"
+        hint = f"covey join accept {shell_command(target)}"
         write_notice(f"on that machine: {hint} (the file contains no secrets)")
         report_unlimited(certificate)
         report_withdrawn(issuer)
@@ -230,7 +230,7 @@ def accept(file: str, folder: str | None, *, as_json: bool) -> None:
     }
     show_fields(fields, as_json=as_json)
     if not as_json:
-        write_line(f"{'enter with':12} covey agent --authority {in_shell(directory)}")
+        write_line(f"{'enter with':12} covey agent --authority {shell_command(directory)}")
 
 
 def _confirm(file: str, *, yes: bool) -> None:

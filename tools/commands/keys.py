@@ -18,8 +18,8 @@ from covey.security.os_key_store import delete_secret
 from covey.security.trust.fingerprint import Fingerprint
 from covey.security.trust.signing import Signer
 from covey.security.z85 import encode_z85
-from covey.system.files import in_shell
 from covey.system.files import locked as locked_folder
+from covey.system.files import shell_command
 from covey.tools.advice import printable
 from covey.tools.options import json_option
 from covey.tools.output import show_fields, write_json, write_line, write_notice
@@ -130,7 +130,7 @@ def rotate(file: str, passphrases: Passphrases, *, as_json: bool) -> None:
         else:
             _replace(file, old, passphrases)
     show_fields(_fields(describe(file)), as_json=as_json)
-    revoke_old = f"covey keys revoke {in_shell(file + _OLD)} --from DIR"
+    revoke_old = f"covey keys revoke {shell_command(file + _OLD)} --from DIR"
     write_notice(f"copy {file} to the other machines, and remove the old key there: {revoke_old}")
 
 

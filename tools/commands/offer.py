@@ -12,7 +12,7 @@ import click
 
 from covey.errors import OptionError, ResourceError
 from covey.mesh.catalog.offer import CHECK_INTERVAL, CHECK_TIMEOUT, OfferSettings, offer_settings
-from covey.system.processes import ending_with_parent, running
+from covey.system.processes import parent_death_options, running
 from covey.tools.input import found_program
 from covey.tools.nodes import machine_headers, open_node
 from covey.tools.options import MeshCommand, MeshOptions, mesh_options
@@ -83,7 +83,7 @@ def command(
                 await node.forever()
                 return 0
             try:
-                starting = running(program, grace=_STOP_TIMEOUT, **ending_with_parent())
+                starting = running(program, grace=_STOP_TIMEOUT, **parent_death_options())
                 process = await stack.enter_async_context(starting)
             except OSError as error:
                 raise ResourceError.of(program[0], error) from error

@@ -34,7 +34,7 @@ def command(options: MeshOptions, wait: float, *, as_json: bool) -> int:
     If the output is not a terminal, each line has the name, uuid, endpoint, medium, groups and services between tabs.
     Offered ports are among the services, with their health.
     """
-    from covey.mesh.trust.key_checks import exclusion_text
+    from covey.mesh.trust.key_checks import explain_exclusion
 
     node = open_node(options, explains_itself=True)
     found: list[Peer] = []
@@ -54,7 +54,7 @@ def command(options: MeshOptions, wait: float, *, as_json: bool) -> int:
             found.extend(node.peers())
             alone = alone_text(node)
             unreached.extend(unreached_lines(node) if found else ())
-            exclusion = exclusion_text(node.public_key, node.statistics().members_heard, found)
+            exclusion = explain_exclusion(node.public_key, node.statistics().members_heard, found)
         return 0
 
     status = run_interruptible(look)

@@ -6,7 +6,7 @@ import time
 
 from covey.errors import OptionError
 from covey.mesh.trust_mode import Trust
-from covey.system.files import in_shell
+from covey.system.files import shell_command
 
 from .facts import Finding, fault, ok, warning
 
@@ -23,6 +23,6 @@ def diagnose_membership(trust: Trust, now: float) -> list[Finding]:
         return [fault("certificate", text, remedy)]
     ends = time.strftime("%Y-%m-%d %H:%M", time.localtime(certificate.not_after))
     if now >= certificate.renew_from:
-        remedy = f"covey authority renew {in_shell(certificate.name)}, then covey join accept"
+        remedy = f"covey authority renew {shell_command(certificate.name)}, then covey join accept"
         return [warning("certificate", f"this machine's certificate expires at {ends}", remedy)]
     return [ok("certificate", f"this machine's certificate, for {certificate.name!r}, is valid until {ends}")]

@@ -50,7 +50,7 @@ _MEMBERSHIP_FILES: Final = (SECRET_FILE, *MEMBER_FILES["authority"], REVOCATIONS
 class SecretOffer(Value):
     """The first message that the new machine receives."""
 
-    _unshown: ClassVar = frozenset({"secret"})
+    _hidden_fields: ClassVar = frozenset({"secret"})
 
     mesh: str
     seeds: tuple[str, ...] = ()

@@ -124,7 +124,7 @@ class TipcGroupLink(BaseGroupLink):
         self._paused = False
         self._arrived: list[Message] = []
         self._blocked = False
-        self._room: asyncio.Future[None] | None = None
+        self._writable: asyncio.Future[None] | None = None
         self._sent = self._received = self._malformed = self._unheard = self._waits = 0
 
     # -- lifecycle
@@ -189,17 +189,17 @@ class TipcGroupLink(BaseGroupLink):
         """Call `call` once, after `send_nowait` has returned False: when there is room, or the socket was closed."""
         assert self._socket is not None
         self._waits += 1
-        if self._room is None:
-            self._room = self._loop.create_future()
+        if self._writable is None:
+            self._writable = self._loop.create_future()
             self._loop.add_writer(self._socket, self._wake)
-        self._room.add_done_callback(lambda _: call())
+        self._writable.add_done_callback(lambda _: call())
 
     def _wake(self) -> None:
-        if self._room is not None:
+        if self._writable is not None:
             if self._socket is not None:
                 self._loop.remove_writer(self._socket)
-            self._room.set_result(None)
-            self._room = None
+            self._writable.set_result(None)
+            self._writable = None
 
     def transmit(self, outbox: deque[Message]) -> None:
         """Send until `outbox` is empty or the slowest member has no room."""

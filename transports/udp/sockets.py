@@ -19,7 +19,7 @@ from covey.transports.multicast.endpoint import MulticastAddress, MulticastEndpo
 from covey.transports.multicast.group import GroupReceiver, GroupSender
 from covey.transports.multicast.sockets import set_multicast
 from covey.transports.multicast.tracker import InterfaceTracker
-from covey.transports.tcp import refusal
+from covey.transports.tcp import bind_error
 from covey.transports.transport import StreamOptions
 
 from .address import UdpAddress
@@ -156,7 +156,7 @@ def _bind(endpoint: str, options: StreamOptions, host: str, port: int, *, sends:
             _set_send_buffer(sock, options)
     except OSError as error:
         sock.close()
-        raise refusal(endpoint, error) from error
+        raise bind_error(endpoint, error) from error
     return sock
 
 

@@ -71,7 +71,7 @@ class ConnectionConfig(Value):
     heartbeat_ttl: float = 0.0
     max_message_size: int = -1
     """Largest frame body in bytes, -1 for no limit."""
-    skips_large: bool = False
+    skips_oversized: bool = False
     """Whether the owner accepts `frames.SKIPPED` for a frame that does not fit in memory."""
     takes_subscriptions: bool = False
     """Whether to accept SUBSCRIBE and CANCEL (PUB, XPUB), or with `by_group` JOIN and LEAVE."""
@@ -132,7 +132,7 @@ class Connection:
         self._config = config
         self._set_mechanism(mechanism)
         self._decoder: FrameDecoder | V1Decoder = FrameDecoder(
-            self._traffic_command, config.max_message_size, skips=config.skips_large
+            self._traffic_command, config.max_message_size, skips=config.skips_oversized
         )
         self._events: list[ConnectionEvent] = []
         self._early = b""
@@ -208,7 +208,10 @@ class Connection:
             if self.state is ConnectionState.TRAFFIC:
                 self._heartbeat.start(now)
                 self._stream.start(now)
-            if self.state is not ConnectionState.TRAFFIC and len(self._early) > self._mechanism.early_max:
+            if (
+                self.state is not ConnectionState.TRAFFIC
+                and len(self._early) > self._mechanism.max_early_bytes
+            ):
                 raise HandshakeFailed("the peer sent too much before it was accepted")
         except (AuthenticationFailed, PeerRefused, HandshakeFailed):
             self.state = ConnectionState.CLOSED
@@ -424,7 +427,7 @@ class Connection:
         return self._decoder.buffered
 
     @property
-    def holds_messages(self) -> bool:
+    def has_buffered_messages(self) -> bool:
         """Whether `receive_data` stopped at its limit, so that calling it with empty data may return more messages."""
         return self._decoder.at_limit
 

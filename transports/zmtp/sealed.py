@@ -161,14 +161,14 @@ class SealedFrames:
                     raise ProtocolError("a command frame has the MORE bit set")
                 self._on_command(payload, opened)
             elif flag & MORE:
-                self._hold(payload)
+                self._append_part(payload)
             elif self._parts is None:
                 opened.append(payload)
             else:
                 opened.append([*self._parts, payload])
                 self._parts = None
 
-    def _hold(self, payload: bytes) -> None:
+    def _append_part(self, payload: bytes) -> None:
         if self._parts is None:
             self._parts = []
         elif len(self._parts) >= MAX_FRAMES_PER_MESSAGE:

@@ -80,7 +80,7 @@ class Backlog:
         pipe, size = self._pipe, 0
         if self._is_feeding or len(pipe.outbox) > _FEW:
             return
-        self._is_feeding, pipe.at_once = True, False
+        self._is_feeding, pipe.flushes_immediately = True, False
         while self._frames and size < _CHUNK_BYTES:
             first, messages = self._frames[0]
             frame = next(first, None) if isinstance(first, Iterator) else first

@@ -74,7 +74,9 @@ class Membership:
     def write(self, frame: Message, *, is_urgent: bool) -> None:
         """Write a frame that controls the feed."""
         pipe, subscriber = self.pipe, self.subscriber
-        pipe.at_once = False  # A flush could call back, and write other frames ahead of the caller's.
+        pipe.flushes_immediately = (
+            False  # A flush could call back, and write other frames ahead of the caller's.
+        )
         if is_urgent:
             subscriber.extra += 1
             subscriber.urgent_until = pipe.write_ahead(frame, behind=subscriber.urgent_until)

@@ -17,7 +17,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Final, TypeVar
 
-from .limits import FILE_LIMIT_REMEDY, allow_many_files, file_limit
+from .limits import FILE_LIMIT_REMEDY, file_limit, raise_file_limit
 
 if sys.platform != "win32":
     import fcntl  # A later import could fail for lack of a descriptor.
@@ -68,7 +68,7 @@ def _make_room(sock: socket.socket) -> socket.socket:
     if limit is not None and sock.fileno() >= _HIGH_WATER * limit:
         _raise_limit()
     if _HIGH_WATER * _FD_SETSIZE <= sock.fileno() < _FD_SETSIZE and not _loop_uses_select():
-        return _move_up(sock)
+        return _move_above_fd_setsize(sock)
     return sock
 
 
@@ -76,7 +76,7 @@ def _raise_limit() -> bool:
     """Raise the soft limit; return whether it changed."""
     before = file_limit()
     if not _loop_uses_select():
-        allow_many_files()
+        raise_file_limit()
     return file_limit() != before
 
 
@@ -88,7 +88,7 @@ def _loop_uses_select() -> bool:
         return False
 
 
-def _move_up(sock: socket.socket) -> socket.socket:
+def _move_above_fd_setsize(sock: socket.socket) -> socket.socket:
     """Return the socket with a descriptor beyond the range of select(), if one is free."""
     if sys.platform != "win32":
         with suppress(OSError):

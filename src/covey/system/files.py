@@ -18,7 +18,7 @@ from covey.errors import KeyFileError
 LOCK_FILE = ".lock"
 _log = logging.getLogger(__name__)
 _NOT_WRITABLE = (errno.EACCES, errno.EPERM, errno.EROFS)
-_OTHERS = 0o077
+_GROUP_AND_OTHERS = 0o077
 _EXECUTABLE = 0o111
 _REPLACE_TIMEOUT = 2.0
 """Seconds to keep retrying on Windows while another program has the target file open."""
@@ -108,7 +108,7 @@ def _lock(descriptor: int) -> None:
             flock(descriptor, LOCK_EX)
 
 
-def warn_unchecked(path: str) -> None:
+def warn_if_unprotected(path: str) -> None:
     """Log a warning if other users may be able to read a new secret and covey cannot check that."""
     home = os.path.join(os.path.realpath(os.path.expanduser("~")), "")
     if sys.platform == "win32" and not os.path.realpath(path).startswith(home):
@@ -123,7 +123,7 @@ def check_new_secret(name: str, descriptor: int) -> None:
     Raises:
         KeyFileError: the new file is readable by others although it was created owner-only.
     """
-    if sys.platform != "win32" and os.fstat(descriptor).st_mode & _OTHERS:
+    if sys.platform != "win32" and os.fstat(descriptor).st_mode & _GROUP_AND_OTHERS:
         raise KeyFileError(
             name,
             "other users could read a secret here, as this drive stores no permissions; use your home folder",
@@ -150,11 +150,11 @@ def check_secret(name: str, status: os.stat_result, descriptor: int, *, is_known
             name,
             f"belongs to {_user(status.st_uid)}, who can read and change this secret; {_copy_advice(name)}",
         )
-    if status.st_mode & _OTHERS and not _is_mounted(status, is_read_only=is_read_only):
+    if status.st_mode & _GROUP_AND_OTHERS and not _is_mounted(status, is_read_only=is_read_only):
         if is_read_only:
             remedy = "it is mounted read-only, so set its mode where that is configured: 0400 or 0440"
         elif is_known and os.geteuid() in (0, status.st_uid):
-            remedy = f"fix it with: {in_shell('chmod', '600', name)}"
+            remedy = f"fix it with: {shell_command('chmod', '600', name)}"
             if (
                 status.st_mode & _EXECUTABLE
             ):  # File systems without permissions show every file as executable.
@@ -163,8 +163,10 @@ def check_secret(name: str, status: os.stat_result, descriptor: int, *, is_known
             remedy = _copy_advice(name)
         raise KeyFileError(name, f"other users can read this secret; {remedy}")
     if not is_read_only and not stat.S_ISFIFO(status.st_mode):
-        for folder, reason in _open_folders(name):
-            _log.warning("%s: other users can replace this secret: %s %s", name, in_shell(folder), reason)
+        for folder, reason in _writable_parents(name):
+            _log.warning(
+                "%s: other users can replace this secret: %s %s", name, shell_command(folder), reason
+            )
 
 
 def _is_mounted(status: os.stat_result, *, is_read_only: bool) -> bool:
@@ -179,10 +181,10 @@ def _is_mounted(status: os.stat_result, *, is_read_only: bool) -> bool:
 
 
 def _copy_advice(name: str) -> str:
-    return f"make a copy that only you can read: {in_shell('install', '-m', '600', name, 'COPY')}"
+    return f"make a copy that only you can read: {shell_command('install', '-m', '600', name, 'COPY')}"
 
 
-def why_changeable(path: str, *, folders: bool = True) -> str:
+def why_writable_by_others(path: str, *, folders: bool = True) -> str:
     """Explain how other users could change or replace a file or directory, and how to fix it. Empty if they cannot.
 
     Like OpenSSH, it checks owners and modes, with `folders` also of all parent folders. Always empty on Windows.
@@ -196,16 +198,16 @@ def why_changeable(path: str, *, folders: bool = True) -> str:
     if not _is_trusted(status.st_uid):
         return (
             f"it belongs to {_user(status.st_uid)}, who can change it; "
-            f"fix it with: {in_shell('chown', str(os.geteuid()), path)}"
+            f"fix it with: {shell_command('chown', str(os.geteuid()), path)}"
         )
-    if _is_open_to_others(status):
-        return f"other users can change it; fix it with: {in_shell('chmod', 'go-w', path)}"
-    for folder, reason in _open_folders(path) if folders else ():
-        return f"other users can replace it: {in_shell(folder)} {reason}"
+    if _is_writable_by_others(status):
+        return f"other users can change it; fix it with: {shell_command('chmod', 'go-w', path)}"
+    for folder, reason in _writable_parents(path) if folders else ():
+        return f"other users can replace it: {shell_command(folder)} {reason}"
     return ""
 
 
-def _open_folders(name: str) -> list[tuple[str, str]]:
+def _writable_parents(name: str) -> list[tuple[str, str]]:
     """Return the parent folders in which other users can replace files, the nearest first, and how to fix that."""
     found: dict[str, str] = {}
     home = os.path.expanduser("~")
@@ -219,8 +221,10 @@ def _open_folders(name: str) -> list[tuple[str, str]]:
             path, status = folder, os.stat(folder)
             if not _is_trusted(status.st_uid):
                 found[path] = f"belongs to {_user(status.st_uid)}"
-            elif _is_open_to_others(status) and not status.st_mode & stat.S_ISVTX:
-                found[path] = f"can be written by other users; fix it with: {in_shell('chmod', 'go-w', path)}"
+            elif _is_writable_by_others(status) and not status.st_mode & stat.S_ISVTX:
+                found[path] = (
+                    f"can be written by other users; fix it with: {shell_command('chmod', 'go-w', path)}"
+                )
     return list(found.items())
 
 
@@ -245,14 +249,14 @@ def _user(number: int) -> str:
     return f"user {number}"
 
 
-def in_shell(*words: str) -> str:
+def shell_command(*words: str) -> str:
     """Return a command quoted for the shell; on Windows for both of its shells."""
     import shlex  # only needed for errors
 
-    return " ".join(map(_in_quotes, words)) if sys.platform == "win32" else shlex.join(words)
+    return " ".join(map(_quote_for_windows, words)) if sys.platform == "win32" else shlex.join(words)
 
 
-def _in_quotes(word: str) -> str:
+def _quote_for_windows(word: str) -> str:
     """Quote an argument for Windows programs, if either Windows shell requires it."""
     if re.fullmatch(r"[\w./\\:@+-]+", word):
         return word
@@ -262,7 +266,7 @@ def _in_quotes(word: str) -> str:
     return subprocess.list2cmdline([" " + word]).replace(" ", "", 1)
 
 
-def _is_open_to_others(status: os.stat_result) -> bool:
+def _is_writable_by_others(status: os.stat_result) -> bool:
     """Whether other users can write there. A group with the owner's id counts as the owner."""
     is_shared = status.st_mode & stat.S_IWGRP and status.st_gid != status.st_uid
     return bool(status.st_mode & stat.S_IWOTH or is_shared)

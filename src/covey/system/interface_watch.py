@@ -13,9 +13,9 @@ from .interfaces import list_interfaces
 from .netlink import RECEIVE_SIZE, is_change_notification, subscribe
 from .readers import socket_watcher
 
-_SETTLE = 0.1
+_DEBOUNCE = 0.1
 """Debounce time in seconds after the first notification, since a new interface causes several."""
-_PER_WAKEUP = 32
+_MAX_READS_PER_WAKEUP = 32
 
 _logger = logging.getLogger(__name__)
 
@@ -89,7 +89,7 @@ class InterfaceWatch:
 
     def _readable(self) -> None:
         assert self._socket is not None
-        for _ in range(_PER_WAKEUP):
+        for _ in range(_MAX_READS_PER_WAKEUP):
             try:
                 data = self._socket.recv(RECEIVE_SIZE)
             except BlockingIOError:
@@ -102,7 +102,7 @@ class InterfaceWatch:
 
     def _note_change(self) -> None:
         if self._pending is None:
-            self._pending = asyncio.get_running_loop().call_later(_SETTLE, self._settled)
+            self._pending = asyncio.get_running_loop().call_later(_DEBOUNCE, self._settled)
 
     def _settled(self) -> None:
         self._pending = None

@@ -13,7 +13,7 @@ from ipaddress import ip_address
 
 from .interface import Flag, Hardware, Interface
 
-_NEIGHBOURS = re.compile(r"(?:awdl|llw|anpi|ap)\d")
+_PEER_TO_PEER = re.compile(r"(?:awdl|llw|anpi|ap)\d")
 """Names of macOS' peer-to-peer interfaces, which are reserved for the system."""
 _TUNNEL = re.compile(r"(?:utun|ipsec|gif|stf)\d")
 
@@ -95,7 +95,7 @@ def _interface(name: str, index: int, family: int, address: str, prefix_length: 
     flags, hardware, label = Flag.MULTICAST | Flag.BROADCAST, Hardware.ETHERNET, ""
     if ip_address(address).is_loopback:
         flags, hardware, label = Flag.MULTICAST | Flag.LOOPBACK, Hardware.LOOPBACK, "lo"
-    elif _NEIGHBOURS.match(name):
+    elif _PEER_TO_PEER.match(name):
         flags = 0
     elif _TUNNEL.match(name):
         hardware = Hardware.TUNNEL

@@ -22,7 +22,7 @@ _FOREGROUND_POLL_INTERVAL = 0.25
 
 
 @contextmanager
-def typed_keys(press: Callable[[str], None], use_screen: Callable[[bool], object]) -> Iterator[None]:
+def read_keys(press: Callable[[str], None], use_screen: Callable[[bool], object]) -> Iterator[None]:
     """Report keystrokes during the block, whenever the program is in the foreground.
 
     Args:
@@ -31,7 +31,7 @@ def typed_keys(press: Callable[[str], None], use_screen: Callable[[bool], object
             and with False before it releases it.
     """
     terminal = _Terminal(press, use_screen)
-    terminal.look()
+    terminal.acquire()
     try:
         yield
     finally:
@@ -68,7 +68,7 @@ if sys.platform == "win32":
             self._loop = asyncio.get_running_loop()
             self._timer = self._loop.call_later(0, lambda: None)
 
-        def look(self) -> None:
+        def acquire(self) -> None:
             """Take over the console."""
             self._use_screen(True)
             if sys.stdin.isatty():
@@ -107,12 +107,12 @@ else:
             self._is_ours = False
             self._loop = asyncio.get_running_loop()
             self._timer = self._loop.call_later(0, lambda: None)
-            self._loop.add_signal_handler(signal.SIGCONT, self._continue)
+            self._loop.add_signal_handler(signal.SIGCONT, self._on_continue)
 
-        def look(self) -> None:
+        def acquire(self) -> None:
             """Take over the terminal, or check again later if another job has it."""
             if not is_in_foreground(self._screen):
-                self._timer = self._loop.call_later(_FOREGROUND_POLL_INTERVAL, self.look)
+                self._timer = self._loop.call_later(_FOREGROUND_POLL_INTERVAL, self.acquire)
                 return
             self._is_ours = True
             self._loop.add_signal_handler(signal.SIGTSTP, self._suspend)
@@ -125,10 +125,10 @@ else:
         def close(self) -> None:
             """Release the terminal."""
             self._timer.cancel()
-            self._leave()
+            self._release()
             self._loop.remove_signal_handler(signal.SIGCONT)
 
-        def _leave(self) -> None:
+        def _release(self) -> None:
             """Restore the screen and, unless the shell owns the terminal by now, its settings."""
             if not self._is_ours:
                 return
@@ -143,20 +143,20 @@ else:
 
         def _suspend(self) -> None:
             """On Ctrl-Z, release the terminal to the shell and stop."""
-            self._leave()
+            self._release()
             os.kill(os.getpid(), signal.SIGTSTP)
             # SIGTSTP may be ignored or take effect late, so do not retake the terminal immediately.
-            self._timer = self._loop.call_later(_FOREGROUND_POLL_INTERVAL, self.look)
+            self._timer = self._loop.call_later(_FOREGROUND_POLL_INTERVAL, self.acquire)
 
-        def _continue(self) -> None:
+        def _on_continue(self) -> None:
             """Check who owns the terminal after the program was stopped."""
             self._timer.cancel()
-            self._leave()
-            self.look()
+            self._release()
+            self.acquire()
 
         def _read(self, keyboard: int) -> None:
             if not is_in_foreground(self._screen):  # reading would stop the program
-                self._continue()
+                self._on_continue()
             elif data := os.read(keyboard, 1024):
                 self._press(self._decoder.decode(data))
             else:

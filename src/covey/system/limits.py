@@ -27,7 +27,7 @@ def file_limit() -> int | None:
     return None if soft == resource.RLIM_INFINITY else soft
 
 
-def allow_many_files() -> None:
+def raise_file_limit() -> None:
     """Raise the open-file limit if it is low and the OS allows it. The default on macOS is 256."""
     if sys.platform == "win32":
         return  # this system has no such limit

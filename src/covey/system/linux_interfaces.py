@@ -25,20 +25,20 @@ _ADDRESS_HEAD = Struct("=BB2xI")
 _IFLA_NAME, _IFLA_MASTER, _IFLA_LINKINFO, _IFLA_INFO_KIND, _IFLA_INFO_SLAVE_KIND = 3, 10, 18, 1, 4
 _IFLA_LINK, _IFLA_LINK_NETNSID = 5, 37
 _IFA_ADDRESS, _IFA_LOCAL, _IFA_LABEL = 1, 2, 3
-_PLAIN = 2
+_TRIVIAL_LINK_COUNT = 2
 """With only loopback and one NIC there is nothing to choose from, so interface kinds are not looked up."""
 
 _SIOCGIFCONF, _SIOCGIFFLAGS, _SIOCGIFNETMASK, _SIOCGIFHWADDR = 0x8912, 0x8913, 0x891B, 0x8927
-_NAME, _FIRST, _ADDRESS = 16, slice(16, 18), slice(20, 24)
+_NAME_SIZE, _RESULT, _ADDRESS = 16, slice(16, 18), slice(20, 24)
 """In `struct ifreq` (netdevice(7)): the name's length, and the positions of a 16-bit result and an IPv4 address."""
-_REQUEST = calcsize("@16sLLHBBB0L")
+_IFREQ_SIZE = calcsize("@16sLLHBBB0L")
 """Size of `struct ifreq`, whose largest member is a `struct ifmap`."""
-_LIST = Struct("@iP")
+_IFCONF = Struct("@iP")
 """Length and address of a list of requests (`struct ifconf`)."""
 _MAX_LISTED = 4096
 _IPV6_ADDRESSES = "/proc/net/if_inet6"
 _SYSFS = "/sys/class/net"
-_VIRTUAL_CABLES = ("veth", "netkit", "dummy")
+_VIRTUAL_LINKS = ("veth", "netkit", "dummy")
 _AGGREGATES = ("bridge", "bond", "team")
 
 
@@ -82,7 +82,7 @@ def _query_netlink() -> list[Interface]:
         ports.setdefault(_number(attrs, _IFLA_MASTER), []).append(names[index])
     rows = []
     for index, (hardware, flags, attrs) in links.items():
-        info = attributes(attrs.get(_IFLA_LINKINFO, b"")) if len(links) > _PLAIN else {}
+        info = attributes(attrs.get(_IFLA_LINKINFO, b"")) if len(links) > _TRIVIAL_LINK_COUNT else {}
         for version, address, prefix, label in sorted(addresses.get(index, [(4, "", 0, "")]), key=_family):
             rows.append(
                 Interface(
@@ -116,12 +116,12 @@ def _text(attrs: dict[int, bytes], kind: int) -> str:
 
 def _query_ioctls() -> Iterator[Interface]:
     """Yield the addresses of all interfaces, without their kinds."""
-    buffer = array.array("B", bytes(_MAX_LISTED * _REQUEST))
+    buffer = array.array("B", bytes(_MAX_LISTED * _IFREQ_SIZE))
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
-        listed = fcntl.ioctl(sock, _SIOCGIFCONF, _LIST.pack(len(buffer), buffer.buffer_info()[0]))
-        for at in range(0, _LIST.unpack(listed)[0], _REQUEST):
-            request = buffer[at : at + _REQUEST].tobytes()
-            label = request[:_NAME].partition(b"\0")[0].decode("ascii", "replace")
+        listed = fcntl.ioctl(sock, _SIOCGIFCONF, _IFCONF.pack(len(buffer), buffer.buffer_info()[0]))
+        for at in range(0, _IFCONF.unpack(listed)[0], _IFREQ_SIZE):
+            request = buffer[at : at + _IFREQ_SIZE].tobytes()
+            label = request[:_NAME_SIZE].partition(b"\0")[0].decode("ascii", "replace")
             address = socket.inet_ntoa(request[_ADDRESS])
             mask = int.from_bytes(fcntl.ioctl(sock, _SIOCGIFNETMASK, request)[_ADDRESS])
             yield _interface(sock, label, 4, address, mask.bit_count())
@@ -142,10 +142,10 @@ def _ipv6_addresses() -> list[str]:
 def _interface(sock: socket.socket, label: str, family: int, address: str, prefix_length: int) -> Interface:
     """Return an interface with the details that ioctls on any socket provide."""
     name = label.partition(":")[0]
-    request = name.encode().ljust(_REQUEST, b"\0")
-    flags = int.from_bytes(fcntl.ioctl(sock, _SIOCGIFFLAGS, request)[_FIRST], sys.byteorder)
+    request = name.encode().ljust(_IFREQ_SIZE, b"\0")
+    flags = int.from_bytes(fcntl.ioctl(sock, _SIOCGIFFLAGS, request)[_RESULT], sys.byteorder)
     try:
-        hardware = int.from_bytes(fcntl.ioctl(sock, _SIOCGIFHWADDR, request)[_FIRST], sys.byteorder)
+        hardware = int.from_bytes(fcntl.ioctl(sock, _SIOCGIFHWADDR, request)[_RESULT], sys.byteorder)
     except OSError:  # Android hides this from all programs
         hardware = Hardware.ETHERNET
     index = socket.if_nametoindex(name)
@@ -158,7 +158,7 @@ def list_devices() -> list[Device]:
     for body in dump(RTM_GETLINK):
         index, attrs = _LINK_HEAD.unpack_from(body)[1], attributes(body[_LINK_HEAD.size :])
         kind = _text(attributes(attrs.get(_IFLA_LINKINFO, b"")), _IFLA_INFO_KIND)
-        has_parent = _IFLA_LINK_NETNSID not in attrs and kind not in _VIRTUAL_CABLES
+        has_parent = _IFLA_LINK_NETNSID not in attrs and kind not in _VIRTUAL_LINKS
         parent = _number(attrs, _IFLA_LINK) if has_parent else 0
         devices.append(Device(_text(attrs, _IFLA_NAME), index, kind, _number(attrs, _IFLA_MASTER), parent))
     return devices
@@ -186,7 +186,7 @@ def _uses_wifi(device: Device, devices: list[Device]) -> bool | None:
         answers = {_uses_wifi(one, others) for one in below}
         return True if True in answers else None if None in answers else False
     if device.kind:
-        return False if device.kind in _VIRTUAL_CABLES else None
+        return False if device.kind in _VIRTUAL_LINKS else None
     return True if in_sysfs is None and device.name.startswith("wl") else in_sysfs
 
 

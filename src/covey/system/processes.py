@@ -60,7 +60,7 @@ async def running(program: Sequence[str], *, grace: float = 0.0, **options: Any)
                 await kill_group(process)
 
 
-def ending_with_parent() -> dict[str, Any]:
+def parent_death_options() -> dict[str, Any]:
     """Return subprocess options that send the child SIGTERM when this process dies (Linux only)."""
     if sys.platform != "linux":
         return {}

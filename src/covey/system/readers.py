@@ -26,7 +26,7 @@ _Calls = dict[int, _Call]
 _ATTRIBUTE = "_covey_socket_watcher"
 _MAX_SOCKETS = 500
 """Maximum number of sockets per `select`; Python's limit on Windows is 512."""
-_PAUSE = 0.01
+_SELECT_TIMEOUT = 0.01
 """Timeout in seconds for each `select` if the sockets must be split over several."""
 
 
@@ -74,11 +74,11 @@ class _ThreadWatcher:
         self._thread: _Thread | None = None
 
     def add_reader(self, fd: FileDescriptorLike, callback: Callable[[*Ts], Any], *args: *Ts) -> None:
-        self._readers[_number(fd)] = (callback, args, copy_context())
+        self._readers[_fileno(fd)] = (callback, args, copy_context())
         self._changed()
 
     def add_writer(self, fd: FileDescriptorLike, callback: Callable[[*Ts], Any], *args: *Ts) -> None:
-        self._writers[_number(fd)] = (callback, args, copy_context())
+        self._writers[_fileno(fd)] = (callback, args, copy_context())
         self._changed()
 
     def remove_reader(self, fd: FileDescriptorLike) -> bool:
@@ -88,7 +88,7 @@ class _ThreadWatcher:
         return self._remove(self._writers, fd)
 
     def _remove(self, calls: _Calls, fd: FileDescriptorLike) -> bool:
-        if calls.pop(_number(fd), None) is None:
+        if calls.pop(_fileno(fd), None) is None:
             return False
         self._changed()
         return True
@@ -168,7 +168,7 @@ class _Thread:
                     self._wake_reader.recv(1)
                 try:
                     self._loop.call_soon_threadsafe(
-                        self._report, self, _chosen(readers, readable), _chosen(writers, writable), closed
+                        self._report, self, _subset(readers, readable), _subset(writers, writable), closed
                     )
                 except RuntimeError:  # the loop was closed
                     return
@@ -185,7 +185,7 @@ def _wait(
             writing = writers[part::parts]
             try:
                 readable, writable, failed = select.select(
-                    reading, writing, writing, None if parts == 1 else _PAUSE
+                    reading, writing, writing, None if parts == 1 else _SELECT_TIMEOUT
                 )
             except (OSError, ValueError):
                 closed = {one for one in (*readers, *writers) if _is_closed(one)}
@@ -206,9 +206,9 @@ def _is_closed(number: int) -> bool:
     return False
 
 
-def _chosen(calls: _Calls, numbers: list[Any]) -> _Calls:
+def _subset(calls: _Calls, numbers: list[Any]) -> _Calls:
     return {number: calls[number] for number in numbers if number in calls}
 
 
-def _number(fd: FileDescriptorLike) -> int:
+def _fileno(fd: FileDescriptorLike) -> int:
     return fd if isinstance(fd, int) else fd.fileno()

@@ -32,7 +32,7 @@ acknowledgement.
 """
 _RETRANSMITS_AT: Final = 2
 """The offset of the number of consecutive retransmission timeouts in `tcp_info`."""
-_FIRST_FREE: Final = 1024
+_FIRST_UNPRIVILEGED_PORT: Final = 1024
 _ACK_TIMEOUT_MS: Final = 1000
 _MAX_JOINED_BYTES: Final = 256 * 1024
 
@@ -67,7 +67,9 @@ def bind_port(sock: socket.socket, address: tuple[Any, ...]) -> None:
     except OSError as error:
         if error.errno == errno.EADDRINUSE:
             reason = "in use by another program"
-        elif error.errno == errno.EACCES and (sys.platform == "win32" or address[1] >= _FIRST_FREE):
+        elif error.errno == errno.EACCES and (
+            sys.platform == "win32" or address[1] >= _FIRST_UNPRIVILEGED_PORT
+        ):
             reason = "in use by another program, or reserved by the system"
         else:
             raise

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from io import RawIOBase
 from typing import Any, TextIO
 
-_CLOSED = (2, 5, 6)
+_CLOSE_EVENTS = (2, 5, 6)
 """The Windows event codes that end a console: its window is closed, the user logs off, the system shuts down."""
 _MAX_SHUTDOWN_TIME = 10.0
 """Maximum wait in seconds. Windows kills a program five seconds after its console is closed."""
@@ -38,7 +38,7 @@ def is_in_foreground(stream: TextIO) -> bool:
         return True
 
 
-def when_closed(close: Callable[[], object]) -> None:
+def on_console_close(close: Callable[[], object]) -> None:
     """On Windows, call `close` from another thread when the console closes, and let the program end by itself.
 
     Other systems send a signal.
@@ -47,7 +47,7 @@ def when_closed(close: Callable[[], object]) -> None:
         import ctypes
 
         def handle(event: int) -> int:
-            if event not in _CLOSED:
+            if event not in _CLOSE_EVENTS:
                 return 0
             close()
             time.sleep(_MAX_SHUTDOWN_TIME)  # Windows ends the program as soon as this returns

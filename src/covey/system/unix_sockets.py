@@ -69,7 +69,7 @@ def _remove(name: str) -> None:
         os.unlink(name)
 
 
-def is_own(sock: socket.socket) -> bool:
+def is_same_user(sock: socket.socket) -> bool:
     """Return whether the program at the other end certainly runs as this user or as root."""
     process = peer_process(sock)
     return sys.platform != "win32" and process is not None and process[0] in (os.getuid(), 0)

@@ -32,7 +32,7 @@ from .interface import Flag, Hardware, Interface
 _SKIP = 0x2 | 0x4 | 0x8
 """Flags that omit anycast addresses, multicast addresses and name servers."""
 _INCLUDE_GATEWAYS = 0x80
-_TOO_SMALL, _NOTHING = 111, 232
+_ERROR_BUFFER_OVERFLOW, _ERROR_NO_DATA = 111, 232
 """ERROR_BUFFER_OVERFLOW, ERROR_NO_DATA."""
 _FIRST_SIZE = 16 * 1024
 _NO_MULTICAST = 0x10
@@ -41,7 +41,7 @@ _HARDWARE = {23: Hardware.PPP, 24: Hardware.LOOPBACK, 131: Hardware.TUNNEL}
 """By interface type (IF_TYPE_*); the others are treated as Ethernet."""
 _TUNNEL = re.compile(r"tunnel|\btap\b|\bvpn\b|wintun|zerotier|anyconnect|\bwan miniport", re.I)
 """Substrings in the names or descriptions of tunnels, many of which claim to be Ethernet."""
-_NEIGHBOURS = "Wi-Fi Direct"
+_PEER_TO_PEER = "Wi-Fi Direct"
 """Part of the description of peer-to-peer adapters, which are reserved for the system."""
 
 
@@ -98,9 +98,9 @@ _Adapter._fields_ = [
 def list_adapters() -> list[Interface]:
     """Return every address of this host with its interface, IPv4 addresses first."""
     data, size = create_string_buffer(_FIRST_SIZE), c_uint32(_FIRST_SIZE)
-    while (error := _query_adapters(data, size)) == _TOO_SMALL:
+    while (error := _query_adapters(data, size)) == _ERROR_BUFFER_OVERFLOW:
         data = create_string_buffer(size.value)
-    if error == _NOTHING:
+    if error == _ERROR_NO_DATA:
         return []
     if error:
         raise OSError(error, "cannot list the network interfaces")
@@ -131,7 +131,7 @@ def _rows(adapter: Any) -> list[Interface]:
         flags, label = Flag.LOOPBACK | Flag.MULTICAST, "lo"
     elif _TUNNEL.search(f"{adapter.name} {label}"):
         hardware = Hardware.TUNNEL
-    elif _NEIGHBOURS in label:
+    elif _PEER_TO_PEER in label:
         flags = 0
     if adapter.status == _UP:
         flags |= Flag.UP | Flag.RUNNING

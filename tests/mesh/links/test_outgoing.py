@@ -134,12 +134,12 @@ async def test_a_peer_that_stops_reading_causes_backpressure_and_is_then_dropped
     assert not connection.has_room
     with pytest.raises(TimeoutError):
         async with asyncio.timeout(0.01):
-            await connection.wait_room()
+            await connection.wait_for_room()
     answers = [connection.post([b""]) for _ in range(QUEUE_LIMIT)]
     assert answers[0]
     assert not answers[-1]
     connection.close()
-    await connection.wait_room()
+    await connection.wait_for_room()
     await connection.run()
 
 
@@ -209,18 +209,18 @@ async def test_connects_sends_redirects_and_disconnects() -> None:
     async with Router(linger=0) as router, asyncio.TaskGroup() as tasks, asyncio.timeout(60):
         endpoint = await router.bind("tcp://127.0.0.1:*")
         outgoing = board(tasks, changes, [])
-        outgoing.do(Connect(PEER, "tcp://127.0.0.1:1", None))
-        outgoing.do(Send(PEER, [b"x"]))
-        outgoing.do(Connect(PEER, endpoint, None))
+        outgoing.perform(Connect(PEER, "tcp://127.0.0.1:1", None))
+        outgoing.perform(Send(PEER, [b"x"]))
+        outgoing.perform(Connect(PEER, endpoint, None))
         assert await router.recv_multipart() == [b"\x01me", b"x"]
         assert await changes.get()
         assert outgoing.has_room(PEER)
-        await outgoing.wait_room(PEER)
-        outgoing.do(Disconnect(PEER))
-        outgoing.do(Disconnect(PEER))
-        outgoing.do(Send(PEER, [b"to nobody"]))
+        await outgoing.wait_for_room(PEER)
+        outgoing.perform(Disconnect(PEER))
+        outgoing.perform(Disconnect(PEER))
+        outgoing.perform(Send(PEER, [b"to nobody"]))
         assert not outgoing.has_room(PEER)
-        await outgoing.wait_room(PEER)
+        await outgoing.wait_for_room(PEER)
         await outgoing.close()
     assert changes.empty()
 
@@ -229,9 +229,9 @@ async def test_a_peer_that_stops_reading_is_reported() -> None:
     stuck: list[UUID] = []
     async with asyncio.TaskGroup() as tasks:
         outgoing = board(tasks, asyncio.Queue(), stuck)
-        outgoing.do(Connect(PEER, "tcp://127.0.0.1:1", None))
+        outgoing.perform(Connect(PEER, "tcp://127.0.0.1:1", None))
         for _ in range(2 * QUEUE_LIMIT):
-            outgoing.do(Send(PEER, [b"x"]))
+            outgoing.perform(Send(PEER, [b"x"]))
         await outgoing.close()
     assert stuck == [PEER]
 
@@ -239,9 +239,9 @@ async def test_a_peer_that_stops_reading_is_reported() -> None:
 async def test_leaving_waits_for_live_peers_and_counts_unsent_messages() -> None:
     async with asyncio.TaskGroup() as tasks, asyncio.timeout(60):
         outgoing = board(tasks, asyncio.Queue(), [])
-        outgoing.do(Connect(PEER, "tcp://127.0.0.1:1", None))
-        outgoing.do(Send(PEER, [b"whisper", b"content"]))
-        outgoing.do(Send(PEER, [b"whisper", b"\0covey services 1", b"of the node itself"]))
+        outgoing.perform(Connect(PEER, "tcp://127.0.0.1:1", None))
+        outgoing.perform(Send(PEER, [b"whisper", b"content"]))
+        outgoing.perform(Send(PEER, [b"whisper", b"\0covey services 1", b"of the node itself"]))
         await outgoing.wait_reached(lambda uuid: uuid != PEER)
         with pytest.raises(TimeoutError):
             async with asyncio.timeout(0.01):
@@ -255,10 +255,10 @@ async def test_closing_counts_the_messages_that_a_stalled_peer_did_not_read() ->
     async with Router(linger=0, rcvhwm=1) as router, asyncio.TaskGroup() as tasks, asyncio.timeout(60):
         endpoint = await router.bind("tcp://127.0.0.1:*")
         outgoing = board(tasks, changes, [])
-        outgoing.do(Connect(PEER, endpoint, None))
+        outgoing.perform(Connect(PEER, endpoint, None))
         await changes.get()
         for _ in range(100):
-            outgoing.do(Send(PEER, [b"whisper", bytes(1 << 20)]))
+            outgoing.perform(Send(PEER, [b"whisper", bytes(1 << 20)]))
         await outgoing.close(0.01)
         assert 50 < outgoing.undelivered <= 100
 
@@ -266,8 +266,8 @@ async def test_closing_counts_the_messages_that_a_stalled_peer_did_not_read() ->
 async def test_messages_unconfirmed_by_a_lost_peer_count_as_undelivered() -> None:
     async with asyncio.TaskGroup() as tasks:
         outgoing = board(tasks, asyncio.Queue(), [])
-        outgoing.do(Connect(PEER, "tcp://127.0.0.1:1", None))
-        outgoing.do(Disconnect(PEER, unconfirmed=7))
+        outgoing.perform(Connect(PEER, "tcp://127.0.0.1:1", None))
+        outgoing.perform(Disconnect(PEER, unconfirmed=7))
         await outgoing.close()
     assert outgoing.undelivered == 7
 
@@ -277,9 +277,9 @@ async def test_closing_flushes_queued_messages() -> None:
     async with Router(linger=0) as router, asyncio.TaskGroup() as tasks, asyncio.timeout(60):
         endpoint = await router.bind("tcp://127.0.0.1:*")
         outgoing = board(tasks, changes, [])
-        outgoing.do(Connect(PEER, endpoint, None))
+        outgoing.perform(Connect(PEER, endpoint, None))
         await changes.get()
         for number in range(100):
-            outgoing.do(Send(PEER, [str(number).encode()]))
+            outgoing.perform(Send(PEER, [str(number).encode()]))
         await outgoing.close()
         assert [(await router.recv_multipart())[1] for _ in range(100)] == [b"%d" % n for n in range(100)]

@@ -140,7 +140,7 @@ async def test_a_peer_that_gave_a_node_up_alone_learns_its_services_again(pair):
         await second.wait_for_service("echo", timeout=60)
         # The first node only loses its connection, and retransmits a session that the second one knows.
         second._running.links.core.abandon(first.uuid)
-        first._running.links.outgoing.connect_again(second.uuid)
+        first._running.links.outgoing.reconnect_peer(second.uuid)
         second._running.links.process_actions()
         assert "echo" not in second.services()
         await second.wait_for_service("echo", timeout=20)

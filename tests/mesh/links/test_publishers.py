@@ -37,7 +37,7 @@ def test_a_silent_peer_is_connected_when_it_begins_to_publish() -> None:
     publishers = Publishers(two_peers(), lambda: None)
     publishers.start(reader)
     assert reader.connected == {TALKING}
-    publishers.not_silent(SILENT)
+    publishers.mark_publishing(SILENT)
     assert reader.connected == {TALKING, SILENT}
 
 

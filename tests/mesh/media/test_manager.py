@@ -111,7 +111,7 @@ async def test_mdns_waits_longer_when_more_peers_arrive(monkeypatch: pytest.Monk
         nonlocal now
         now += seconds
 
-    def crowd() -> int:
+    def peer_count() -> int:
         seen.append(min(seen[-1] + 1, 3))
         return seen[-1]
 
@@ -119,7 +119,7 @@ async def test_mdns_waits_longer_when_more_peers_arrive(monkeypatch: pytest.Monk
     monkeypatch.setattr("covey.mesh.media.manager.asyncio", clock)
     monkeypatch.setattr("random.random", lambda: 0.5)
     late = DelayedMdns(
-        Announcement(uuid4(), 4000), seen_by_nobody, DiscoveryContext((), None, "lab", crowd=crowd)
+        Announcement(uuid4(), 4000), seen_by_nobody, DiscoveryContext((), None, "lab", peer_count=peer_count)
     )
     await late._wait_jitter()
     assert now == pytest.approx(100 + 0.5 * 0.05 * 3**2)

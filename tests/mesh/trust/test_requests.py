@@ -12,7 +12,7 @@ from covey.discovery.relay.wire import Wait, decode, encode
 from covey.errors import ProtocolError
 from covey.mesh.trust.authority import AuthorityTrust
 from covey.mesh.trust.node_keys import PinnedTrust
-from covey.mesh.trust.secret import MemberTrust
+from covey.mesh.trust.secret import SecretTrust
 from covey.mesh.trust_mode import Trust
 from covey.security.secret import Secret
 from tests.mesh.key_helpers import Club, Pins
@@ -23,7 +23,7 @@ def join(request: pytest.FixtureRequest, tmp_path: Path) -> Callable[[str], Trus
     """Return a function that makes a member. None of them has met another one."""
     if request.param == "secret":
         value = os.urandom(32)
-        return lambda _: MemberTrust(Secret(value), "lab")
+        return lambda _: SecretTrust(Secret(value), "lab")
     if request.param == "authority":
         club = Club(tmp_path)
         return lambda name: AuthorityTrust(club.member(name), "lab")

@@ -13,7 +13,7 @@ import pytest
 from covey.mesh import Entered, Exited, Node
 from covey.mesh.peer import Timings
 from covey.mesh.topics.wire import NODE_PROPERTY
-from covey.mesh.trust.secret import MemberTrust
+from covey.mesh.trust.secret import SecretTrust
 from covey.security.commands import HELLO, make_command
 from covey.security.mechanism import AuthenticationRequest
 from covey.security.secret import Secret, Successor
@@ -31,7 +31,7 @@ def request(key: bytes, identity: bytes) -> AuthenticationRequest:
 
 
 def test_a_member_cannot_impersonate_another() -> None:
-    trust = MemberTrust(Secret.generate(), "lab")
+    trust = SecretTrust(Secret.generate(), "lab")
     trust.may_claim = lambda uuid, key: (uuid, key) == (UUID(int=5), KEY)
     assert trust(request(KEY, NODE)).status == 200
     assert trust(request(OTHER, NODE)).status == 400
@@ -39,7 +39,7 @@ def test_a_member_cannot_impersonate_another() -> None:
 
 
 def test_a_subscriber_claims_no_other_members_uuid() -> None:
-    trust = MemberTrust(Secret.generate(), "lab")
+    trust = SecretTrust(Secret.generate(), "lab")
     trust.may_claim = lambda uuid, key: (uuid, key) == (UUID(int=5), KEY)
     for uuid, status in ((UUID(int=5), 200), (UUID(int=6), 400)):
         claims = {"Identity": NODE, NODE_PROPERTY: uuid.bytes}
@@ -47,7 +47,7 @@ def test_a_subscriber_claims_no_other_members_uuid() -> None:
 
 
 def test_connections_without_a_nodes_identity_need_membership_only() -> None:
-    trust = MemberTrust(Secret.generate(), "lab")
+    trust = SecretTrust(Secret.generate(), "lab")
     trust.may_claim = lambda uuid, key: False
     for identity in (b"", b"\x02" + bytes(16), b"\x01short"):
         assert trust(request(KEY, identity)).status == 200
@@ -139,9 +139,9 @@ async def test_a_next_secret_received_under_a_wrong_clock_is_adopted_later(
     Secret(bytes(32)).save(path)
     with monkeypatch.context() as patch:
         patch.setattr("time.time", lambda: 1000.0)
-        trust = MemberTrust(Secret.load(path), "lab")
+        trust = SecretTrust(Secret.load(path), "lab")
         assert not trust.apply_list(sender.tell_successor(now))
-        assert trust.number == 0
+        assert trust.list_number == 0
     told = asyncio.Event()
     trust.list_changed = told.set
     task = asyncio.create_task(trust.follow(lambda: None, Timings(secret_check=0.05)))
@@ -149,7 +149,7 @@ async def test_a_next_secret_received_under_a_wrong_clock_is_adopted_later(
         await told.wait()
         await until(lambda: Secret.load(path).successor is not None)
     task.cancel()
-    assert trust.number == sender.successor.begins
+    assert trust.list_number == sender.successor.begins
 
 
 @pytest.mark.integration

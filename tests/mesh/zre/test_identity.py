@@ -7,7 +7,7 @@ from uuid import UUID
 import pytest
 
 from covey.mesh.medium import ClusterEndpoints
-from covey.mesh.zre.identity import Claims, OwnNode, Quarantine, is_link_local, is_reachable
+from covey.mesh.zre.identity import Claims, OwnNode, Quarantine, is_link_local, is_valid_endpoint
 
 
 def test_endpoints_are_those_that_the_peer_can_reach() -> None:
@@ -90,12 +90,12 @@ def test_a_flood_evicts_the_oldest_quarantined_node() -> None:
     "endpoint", ["tcp://10.0.0.1:1", "tcp://[fe80::1%eth0]:65535", "tcp://host.local:80"]
 )
 def test_tcp_endpoints_with_host_and_port_are_reachable(endpoint: str) -> None:
-    assert is_reachable(endpoint)
+    assert is_valid_endpoint(endpoint)
 
 
 @pytest.mark.parametrize("endpoint", ["tipc://{1073741825, 7}@1.1.2", "tipc://<1.1.2:77>"])
 def test_tipc_services_and_sockets_are_reachable(endpoint: str) -> None:
-    assert is_reachable(endpoint)
+    assert is_valid_endpoint(endpoint)
 
 
 @pytest.mark.parametrize(
@@ -117,7 +117,7 @@ def test_tipc_services_and_sockets_are_reachable(endpoint: str) -> None:
     ],
 )
 def test_other_endpoints_are_unreachable(endpoint: str) -> None:
-    assert not is_reachable(endpoint)
+    assert not is_valid_endpoint(endpoint)
 
 
 @pytest.mark.parametrize(

@@ -7,7 +7,7 @@ import time
 import pytest
 
 from covey.mesh.trust.authority import AuthorityTrust
-from covey.mesh.trust.secret import MemberTrust
+from covey.mesh.trust.secret import SecretTrust
 from covey.security.secret import Secret
 from covey.tools.doctor.facts import Verdict
 from covey.tools.doctor.membership import diagnose_membership
@@ -41,4 +41,4 @@ def test_a_revoked_machine_is_reported(tmp_path):
 
 
 def test_members_of_a_secret_mesh_have_no_certificate():
-    assert diagnose_membership(MemberTrust(Secret(bytes(range(32))), "lab"), 0.0) == []
+    assert diagnose_membership(SecretTrust(Secret(bytes(range(32))), "lab"), 0.0) == []

@@ -289,11 +289,11 @@ def test_the_limit_holds_messages_back(name: str) -> None:
     stream, more = (b"".join(wire.left.core.encode(some)) for some in (texts[:100], texts[100:]))
     core = wire.right.core
     assert core.receive_data(stream, 0.0, 30) == texts[:30]
-    assert core.holds_messages
+    assert core.has_buffered_messages
     assert core.receive_data(more, 0.0, 30) == texts[30:60]
-    assert core.holds_messages
+    assert core.has_buffered_messages
     assert core.receive_data(b"", 0.0, 50) == texts[60:]
-    assert not core.holds_messages
+    assert not core.has_buffered_messages
 
 
 def test_a_replayed_sealed_message_is_refused() -> None:

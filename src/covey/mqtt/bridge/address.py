@@ -14,7 +14,7 @@ _log = logging.getLogger(__name__)
 class BrokerAddress(Value):
     """A broker's host and port, and the credentials for it."""
 
-    _unshown = frozenset({"password"})
+    _hidden_fields = frozenset({"password"})
 
     host: str
     port: int
