@@ -107,11 +107,11 @@ SCENARIOS = (
 
 COVEY = ("covey", "covey-batch")
 _START = """
-import sys; sys.path.append(sys.argv[1])
+import sys; sys.path.insert(0, sys.argv[1]); import covey; sys.path.append(sys.path.pop(0))
 from covey.tools.bench.multicast import {} as peer, stream
 peer.{}(stream.PeerSpec.from_json(sys.stdin.readline()))
 """
-"""covey's directory goes last in the path, so that the interpreter imports its own zmq, not the one next to covey."""
+"""Imports this covey, not an installed one. Its directory then goes last, so that the interpreter uses its own zmq."""
 TESTS = {"libzmq": "import zmq; assert zmq.has('pgm')", "lcm": "import lcm"}
 PYTHONS = (sys.executable, "/usr/bin/python3")
 
