@@ -16,7 +16,7 @@ from covey.transports.udp.address import parse_udp
 from covey.transports.udp.links import read_address
 
 MANY_DIGITS = "1" * 4301
-"""More than `int` accepts."""
+"""More digits than `int` accepts."""
 
 
 @pytest.mark.parametrize(

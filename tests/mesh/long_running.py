@@ -98,7 +98,7 @@ async def main(mode: str, path: str) -> None:
             else:
                 taken = take_descriptors()
                 await next_of(events, covey.Entered)
-                await asyncio.sleep(1)  # what needs a connection fails meanwhile
+                await asyncio.sleep(1)  # Operations that need a connection fail in the meantime.
                 for one in taken:
                     os.close(one)
             await talk(node, "first")

@@ -1,16 +1,23 @@
-"""A covey node at the other end of a pipe, driven by JSON lines, in a process (and on a host) of its own.
+"""Runs a covey node in its own process, controlled by JSON lines on standard input and output.
 
-`node_process.py NAME [KEY=VALUE...]`: keys `mesh`, `secret` (a file), `authority` (a folder), `pinned`
-(DIRECTORY,KEYS), `interface` (repeatable), `seeds`, `gossip_bind`, `gossip_connect`, `discover`, `relay` (`no`
-forbids it), `evasive` and `expired` as `covey.Node` has them, `etcd` (a URL); any other is a header. The node enters at
-once and says so: `{"event": "ready", "uuid": ..., "topics_port": ...}`. Requests are lines `{"id": 1, "op": ...}`:
-`join`, `leave` (group), `shout` (group, frames), `whisper` (uuid, frames), `publish` (topic, data), `subscribe`
-(topic),
-`wait_subscribed` (topic, count), `seal_...` (see `SealedMember`), `serve` (service; answers the data behind the
-node's name), `call` (service, data, perhaps peer and timeout: the answer, or the name of the error), `connect`
-(endpoint, perhaps uuid and public_key), `peers`, `statistics`. Events come unasked: `{"event": "Entered", "uuid":
-..., "name": ...}`, topic messages as `{"event": "message", ...}`, sealed multicast as `{"event": "sealed", ...}`. It
-leaves when its input ends or on SIGTERM. Bytes travel as latin-1 text.
+Usage: `node_process.py NAME [KEY=VALUE...]`. The keys `mesh`, `interface` (repeatable), `seeds`, `gossip_bind`,
+`gossip_connect`, `discover`, `evasive` and `expired` are arguments of `covey.Node`. So are `secret` (a file),
+`authority` (a folder), `pinned` (DIRECTORY,KEYS), `etcd` (a URL) and `relay` (`no` disables it). Any other key becomes
+a header.
+
+The node starts at once and prints `{"event": "ready", "uuid": ..., "topics_port": ...}`. Each request is a line `{"id":
+1, "op": ...}` with one of these operations::
+
+    join, leave (group)         shout (group, frames)      whisper (uuid, frames)
+    publish (topic, data)       subscribe (topic)          wait_subscribed (topic, count)
+    peers, statistics           seal_... (see SealedMember)
+    connect (endpoint; optionally uuid, public_key)
+    serve (service)             replies with the node's name followed by the data
+    call (service, data; optionally peer, timeout)         returns the answer or the name of the error
+
+Events are printed as they occur: `{"event": "Entered", "uuid": ..., "name": ...}`, `{"event": "message", ...}` for
+topics, and `{"event": "sealed", ...}` for sealed multicast. Bytes are encoded as Latin-1 text. The node leaves at the
+end of its input, or on SIGTERM.
 """
 
 from __future__ import annotations
@@ -107,7 +114,7 @@ class SealedMember:
                 await self._group.wait_change()
 
     async def send(self, data: bytes) -> None:
-        """Multicast."""
+        """Send a message to the group."""
         await self._radio.send(data, group="g")
 
     def counts(self) -> dict[str, Any]:
@@ -235,7 +242,7 @@ class Program:
 async def serve(node: mesh.Node) -> None:
     loop = asyncio.get_running_loop()
     stop = asyncio.Event()
-    if hasattr(signal, "SIGHUP"):  # Windows' loop takes no signals, and SIGTERM just ends its programs
+    if hasattr(signal, "SIGHUP"):  # Windows' event loop has no signal handlers; SIGTERM kills the process.
         loop.add_signal_handler(signal.SIGTERM, stop.set)
     lines = lines_from(sys.stdin)
     async with node, asyncio.TaskGroup() as tasks:

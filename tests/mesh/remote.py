@@ -45,7 +45,7 @@ class RemoteNode:
         return await self.driver.ask(op, **members)
 
     async def wait_event(self, event: str, timeout: float = 60, **wanted: object) -> dict[str, Any]:
-        """Return the next event of that kind whose members equal `wanted`, dropping those before it."""
+        """Return the next event of that kind whose fields equal `wanted`, dropping those before it."""
         async with asyncio.timeout(timeout):
             while True:
                 found = await self.driver.events.get()

@@ -25,7 +25,7 @@ def next_event(core: ZreCore) -> Event | None:
 
 
 class SimNode:
-    """One core, its mailboxes at peers, and what it reported."""
+    """One core, with its connections to peers and the events that it reported."""
 
     def __init__(
         self,
@@ -59,7 +59,7 @@ class SimNode:
         return f"tcp://{self.host}:7000"
 
     def sighting(self, *, endpoint: str | None = "", via: str = "beacon") -> Sighting:
-        """A report about this node; `endpoint` None for a departure."""
+        """Return a sighting of this node; an `endpoint` of None means a departure."""
         return Sighting(self.uuid, via, self.endpoint if endpoint == "" else endpoint, self.key)
 
     def names(self) -> set[str]:

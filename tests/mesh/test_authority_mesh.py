@@ -126,7 +126,9 @@ async def test_a_revocation_in_one_folder_spreads_and_disconnects_the_member(
             gone = await event_of(stream, Exited, reason="revoked")
             assert gone.peer.name == "bad"
         assert await a.publish("t", b"secret") == 0
-        await bad.publish("t", b"lies")  # to nobody, or to those whose hanging up it has yet to notice
+        await bad.publish(
+            "t", b"lies"
+        )  # It reaches nobody, or only peers whose disconnect it has not noticed yet.
         for queue in (overheard, heard):
             with pytest.raises(TimeoutError):
                 async with asyncio.timeout(0.2):
@@ -368,7 +370,7 @@ def test_incomplete_folders_are_reported(club: Club, tmp_path: Path) -> None:
 async def test_whispers_that_a_certificate_does_not_permit_are_refused_at_both_ends(
     club: Club, enter: Factory, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The receiver refuses and counts them, also if the sender does not hold itself back."""
+    """The receiver refuses and counts them, even if the sender skips its own check."""
     robot, display = await enter(club.member("robot")), await enter(club.member("display"))
     sensor = await enter(club.member("sensor", Permissions(whisper=Patterns(("disp*",)))))
     await meet(robot, display, sensor)
@@ -565,7 +567,7 @@ async def test_a_missing_folder_is_reported_once(club: Club, caplog: pytest.LogC
 
 
 async def test_an_authority_key_rotation_spreads_without_exits(club: Club, enter: Factory) -> None:
-    """Also who was away, and who joins by the new key."""
+    """This includes members that were offline, and members that join with the new key."""
     a, b, away = club.member("a"), club.member("b"), club.member("away")
     first, second = await enter(a), await enter(b)
     await meet(first, second)
@@ -620,7 +622,7 @@ async def test_a_key_rotation_overrides_a_high_numbered_list_from_a_stolen_key(
 async def test_a_revoked_machine_logs_its_revocation(
     club: Club, enter: Factory, caplog: pytest.LogCaptureFixture, timings: dict[str, float]
 ) -> None:
-    """Also if nobody connects to it, and if its programs still see each other."""
+    """It does so even if nobody connects to it, and even if its own programs still see each other."""
     timings.update(new_secret=0.1, certificate_check=0.5)
     members = {name: club.member(name) for name in ("a", "away", "bad")}
     a, bad = await enter(members["a"]), await enter(members["bad"])

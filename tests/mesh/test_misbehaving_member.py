@@ -34,7 +34,7 @@ def club(tmp_path: Path) -> Club:
 
 @pytest.fixture
 async def enter(loopback: str, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Factory]:
-    """Enter nodes on loopback. The one called `unruly` does not check what it may do."""
+    """Enter nodes on loopback. The one called `unruly` skips its own permission checks."""
     async with AsyncExitStack() as stack:
 
         async def enter_one(member: Authority) -> Node:
@@ -52,7 +52,7 @@ async def meet(*nodes: Node) -> None:
 
 
 async def test_it_deletes_nothing_that_others_published(club: Club, enter: Factory, tmp_path: Path) -> None:
-    """Neither on topics that it may not publish, nor the values of others on those that it may."""
+    """This holds both for topics on which it may publish and for those on which it may not."""
     members = [club.member("keeper"), club.member("robot"), club.member("unruly", LIMITED)]
     keeper, robot, unruly = [await enter(member) for member in members]
     await meet(keeper, robot, unruly)
@@ -64,7 +64,7 @@ async def test_it_deletes_nothing_that_others_published(club: Club, enter: Facto
         await unruly.wait_subscribed("x")
         for topic in ("robot/pose", "x"):
             await unruly.forget(topic)
-        await unruly.publish("x", "the end")  # what came before has arrived when this has
+        await unruly.publish("x", "the end")  # Once this has arrived, so has everything before it.
         await until(lambda: kept.stored >= 3)
         stored = [(one.topic, one.value) for one in await keeper.get("**", since=1)]
     assert stored == [("robot/pose", "here"), ("x", "here"), ("x", "the end")]

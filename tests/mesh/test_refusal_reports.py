@@ -83,7 +83,7 @@ async def test_input_from_a_non_member_incriminates_no_member(node: Node) -> Non
 
 
 async def test_traffic_replayed_on_a_connection_is_reported(loopback: str) -> None:
-    """Somebody in the middle of two members repeats what the one says to the other."""
+    """A man in the middle replays the traffic from one member to the other."""
     options: dict[str, Any] = {
         "mesh": "lab",
         "secret": Secret.generate(),

@@ -40,7 +40,7 @@ _CONNECTING = (
     "nacl.bindings",
     "zeroconf",
 )
-"""What a node does not need to meet others."""
+"""Modules that a node does not need for discovery."""
 
 
 @pytest.mark.parametrize(
@@ -101,7 +101,7 @@ asyncio.run(main())
 
 
 def test_a_second_cancellation_while_leaving_ends_the_node() -> None:
-    """As `timeout covey agent` does it, and Ctrl-C twice; in a program of its own, because nothing stops a loop."""
+    """`timeout` and a double Ctrl-C cause this. It runs in a subprocess, because a failure would hang the loop."""
     done = subprocess.run(
         [sys.executable, "-W", "ignore", "-c", _LEAVE_TWICE], env=environment(), timeout=60, check=False
     )

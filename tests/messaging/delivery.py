@@ -95,7 +95,7 @@ class Delivery:
             self.sent += 1
 
     async def _send_batch(self, until: int) -> None:
-        # A cancelled send_many has queued all but what it took last.
+        # A cancelled send_many has queued all messages but the last one that it took.
         asked = self.sent
 
         def bodies() -> Iterator[bytes]:

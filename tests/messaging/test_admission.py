@@ -143,7 +143,7 @@ def test_the_oldest_handshake_of_the_largest_source_is_evicted() -> None:
 async def guarded(
     request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch
 ) -> AsyncIterator[tuple[Router, tuple[str, int]]]:
-    """A socket that tolerates three failed handshakes, and where it listens."""
+    """Yield a socket that tolerates three failed handshakes, and its address."""
     monkeypatch.setattr(doors, "Admission", lambda: Admission(burst=3, rate=0.0))
     kinds: dict[str, Security] = {
         "CURVE": CurveServer(SERVER),
@@ -158,7 +158,7 @@ async def guarded(
 async def test_a_source_that_fails_too_often_is_closed_on_accept_and_reported(
     guarded: tuple[Router, tuple[str, int]], caplog: pytest.LogCaptureFixture
 ) -> None:
-    """The first announces a frame larger than any handshake command, and is closed without waiting for it."""
+    """The first connection announces an oversized handshake frame, and is closed without waiting for its body."""
     router, where = guarded
     mechanism = cast("Security", router._connections.security).mechanism
     oversized = Greeting(mechanism).encode() + b"\x06" + (2**40).to_bytes(8, "big")

@@ -83,7 +83,7 @@ async def test_a_function_can_act_as_authenticator(function: Callable[..., Any],
 
 @asynccontextmanager
 async def zap_handler(answer: Callable[[list[bytes]], list[bytes]]) -> AsyncIterator[list[list[bytes]]]:
-    """A REP bound where ZAP handlers are; yields the requests it saw."""
+    """Bind a REP to the ZAP endpoint, and yield the requests that it receives."""
     seen: list[list[bytes]] = []
 
     async def serve(rep: Rep) -> None:

@@ -18,7 +18,7 @@ async def test_both_ends_send_and_receive() -> None:
 
 
 async def _until_only(third: Pair, one: Pair) -> None:
-    """Wait until `one` has kept the third: its events end with a handshake that nothing follows."""
+    """Wait until `one` has accepted the third socket, that is, until its last event is a successful handshake."""
     events = one.events()
     async for event in events:
         if isinstance(event, HandshakeSucceeded) and one.connected_count() == 1:

@@ -122,14 +122,14 @@ async def test_a_message_may_be_appended_only_while_a_flush_is_due_and_there_is_
     pipe.write(b"0")
     while len(pipe.outbox) < pipe.open_until:
         pipe.outbox.append(b"%d" % len(pipe.outbox))
-    assert len(pipe.outbox) == 9  # the tenth fills it, and is to be written
+    assert len(pipe.outbox) == 9  # The tenth message fills the pipe, so it must go through `write`.
     await asyncio.sleep(0)
     assert len(link.done) == 9
     assert pipe.open_until == 0
 
 
 async def test_a_pipe_that_flushes_immediately_never_allows_appending() -> None:
-    """REQ relies on it: it looks at every question."""
+    """REQ relies on this, because it must process every request."""
     pipe, _ = ready_pipe(FakeLink(accepts=0))
     pipe.flushes_immediately = True
     for _ in range(3):
@@ -144,7 +144,7 @@ async def test_a_full_pipe_is_writable_again_when_half_is_free() -> None:
     while not pipe.full:
         pipe.write(b"%d" % written)
         written += 1
-    assert written == 10  # what is in flight counts
+    assert written == 10  # Messages in flight count, too.
     link.batch.clear()
     link.accepts = 0
     pipe.flush()

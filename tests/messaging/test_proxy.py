@@ -1,4 +1,4 @@
-"""Proxies: both ways, captured, paused, counted, ended without loss."""
+"""Proxies: forwarding in both directions, capture, pausing, counters, and stopping without loss."""
 
 from __future__ import annotations
 

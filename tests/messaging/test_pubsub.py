@@ -51,9 +51,7 @@ async def test_subscriptions_are_resent_after_a_reconnect() -> None:
 
 
 async def test_a_filtering_subscriber_receives_matches_after_a_flood() -> None:
-    """A publisher that sends unsubscribed topics must not stall a filtering subscriber (the mark counts only kept
-    messages).
-    """
+    """A publisher that sends unsubscribed topics must not stall a subscriber: only matches count as queued."""
     async with connected(XPub(), Sub(rcvhwm=10)) as (pub, sub):
         sub.subscribe(b"a")
         await soon(pub.recv())

@@ -87,7 +87,7 @@ async def test_a_resumed_waiter_runs_before_the_call_returns() -> None:
         asyncio.get_running_loop().call_soon(resume)
         await settle()
         assert log == ["first", "returned", "second"]
-        queue.resume(1)  # in a task, which cannot be interrupted
+        queue.resume(1)  # Inside a task, the waiter cannot run immediately.
         assert log[3:] == []
         await settle()
         assert log[3:] == ["third"]

@@ -72,7 +72,7 @@ def test_windows_encodings_are_read(tmp_path: Path, encoding: str, line_end: str
 
 
 def test_a_pin_uses_its_public_certificate_regardless_of_sibling_files(tmp_path: Path) -> None:
-    """`zmq.auth` and czmq make both halves in one directory, and not all of them guard the secret one."""
+    """`zmq.auth` and czmq write both key files to one directory, and do not always protect the secret one."""
     pinned, other = CurveKeys.generate(), CurveKeys.generate()
     other.save(tmp_path / "one")
     (tmp_path / "one_secret").chmod(0o644)
@@ -123,7 +123,7 @@ def test_a_pin_directory_with_a_parent_writable_by_others_is_refused(tmp_path: P
 def test_secrets_mounted_in_containers_are_read(
     tmp_path: Path, mount_read_only: Callable[[str], None], mode: int, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """Kubernetes shows a link to a link in a folder that everyone could write, if it were not mounted read-only."""
+    """Kubernetes mounts a chain of symbolic links in a folder that is world-writable, but mounted read-only."""
     data = tmp_path / "secrets" / "..data"
     data.mkdir(parents=True)
     secret = Secret.generate()
@@ -152,7 +152,7 @@ def test_advice_for_a_mounted_secret_is_applicable(
 def test_a_secret_is_not_written_to_a_file_system_without_permissions(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """As on a drive of Windows in WSL, on memory cards, and on many network drives."""
+    """This is the case for Windows drives in WSL, memory cards and many network drives."""
     status = os.fstat
 
     def open_to_all(descriptor: int) -> os.stat_result:
@@ -218,7 +218,7 @@ def test_certificates_in_latin_1_and_with_tabs_are_read(tmp_path: Path) -> None:
 
 
 def test_folders_above_the_home_are_not_checked(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """As in OpenSSH: on Termux, for instance, they belong to another user."""
+    """OpenSSH does not check them either; on Termux, for instance, they belong to another user."""
     home = tmp_path / "shared" / "home"
     (home / "pins").mkdir(parents=True)
     (tmp_path / "shared").chmod(0o777)

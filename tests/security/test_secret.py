@@ -173,7 +173,7 @@ YEAR = 366 * 86_400
     ],
 )
 def test_no_member_can_postpone_the_next_secret(tmp_path: Path, begins: int, ends: int) -> None:
-    """It would take precedence over all that begin earlier, and last for as long as it likes."""
+    """Otherwise a late successor would override all earlier ones and keep the old secret valid indefinitely."""
     cheat, honest = Secret(bytes(32)), Secret(bytes(32))
     cheat.successor = Successor(b"X" * 32, begins, ends)
     with pytest.MonkeyPatch.context() as patch:
@@ -181,7 +181,7 @@ def test_no_member_can_postpone_the_next_secret(tmp_path: Path, begins: int, end
         sent = cheat.tell_successor(NOW)
     assert sent
     assert not honest.hear_successor(sent, NOW)
-    cheat.save(tmp_path / "s")  # as an earlier version saved what it heard
+    cheat.save(tmp_path / "s")  # An earlier version saved any successor that it received.
     found = Secret.load(tmp_path / "s")
     assert found.following(NOW) is None
     assert found.tell_successor(NOW) == b""

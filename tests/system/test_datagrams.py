@@ -26,7 +26,7 @@ from tests.conftest import missing
 
 @pytest.fixture
 def pair() -> Iterator[tuple[socket.socket, socket.socket]]:
-    """Yield a connected socket and the one that gets its datagrams."""
+    """Yield a connected socket and the socket that receives its datagrams."""
     with (
         socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as source,
         socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sink,
@@ -75,7 +75,7 @@ def test_icmp_errors_name_the_rejecting_address(pair: tuple[socket.socket, socke
 
 
 class _Recorder(socket.socket):
-    """Keeps the options that are set, and refuses buffers above a limit, as macOS does."""
+    """Records the options that are set, and refuses buffers above a limit, as macOS does."""
 
     most = 1 << 20
 

@@ -48,7 +48,7 @@ async def test_unanswered_lookups_do_not_block_others(asked: Counter[str]) -> No
     silent = [asyncio.create_task(lookup(f"away-{number}", 5)) for number in range(MAX_THREADS - 1)]
     await asyncio.sleep(0)
     assert await lookup("near", 7) == [(socket.AF_INET, ("10.0.0.1", 7))]
-    await asyncio.to_thread(int)  # nor files that are read in asyncio's threads
+    await asyncio.to_thread(int)  # They do not block asyncio's thread pool either.
     silent += [asyncio.create_task(lookup(f"late-{number}", 5)) for number in range(10)]
     await asyncio.sleep(0)
     assert await lookup("localhost", 7)

@@ -95,7 +95,7 @@ def test_a_list_of_an_old_key_never_replaces_one_of_the_new_key(club: Club) -> N
 
 
 async def test_setting_the_clock_back_does_not_revive_expired_certificates(club: Club) -> None:
-    """The authority signed something after the certificate had run out, so it is later than any clock says."""
+    """The authority signed a document after the certificate had expired, which proves that the time has passed."""
     robot, guest = club.member("robot"), club.member("guest", seconds=60)
     shown = {CERTIFICATE_PROPERTY: guest.papers.membership.certificate.encode()}
     clock = [time.time()]
@@ -170,7 +170,7 @@ async def test_a_certificate_that_expires_soon_is_reported_once(
 
 
 def test_an_expired_certificate_is_reported_with_the_current_time(club: Club) -> None:
-    """Which may be wrong."""
+    """The current time is shown because this machine's clock may be wrong."""
     trust = AuthorityTrust(club.member("robot", seconds=DAY), "lab", lambda: time.time() + 400 * DAY)
     year = time.localtime(time.time() + 400 * DAY).tm_year
     with pytest.raises(

@@ -57,7 +57,7 @@ def test_connections_without_a_nodes_identity_need_membership_only() -> None:
 async def test_a_non_members_hello_costs_no_curve_operation(
     loopback: str, monkeypatch: pytest.MonkeyPatch, mechanism: str
 ) -> None:
-    """On the port itself: CURVE, which has no gate, is not offered, and NOISE looks at the gate first."""
+    """CURVE, which has no cheap pre-check, is not offered, and NOISE verifies the HELLO's gate tag first."""
     used: list[str] = []
     for function in ("curve.mechanism.shared_key", "noise.mechanism.HandshakeState"):
         monkeypatch.setattr(f"covey.security.{function}", lambda *_, **__: used.append("curve"))
@@ -100,14 +100,14 @@ async def test_a_new_secret_spreads_and_takes_effect_without_exits(tmp_path: Pat
         events = b.events()
         await a.wait_for_peers(1, timeout=60)
         await change(tmp_path / "a", begins=15, ends=3600)
-        c = await enter("c")  # which was away, and has the old secret alone
+        c = await enter("c")  # This member was offline, and has only the old secret.
         await until(lambda: all(Secret.load(tmp_path / name).successor for name in "bc"))
         following = Secret.load(tmp_path / "c").successor
         assert following == Secret.load(tmp_path / "b").successor == Secret.load(tmp_path / "a").successor
         assert following is not None
         await asyncio.sleep(max(0, following.begins + 1 - time.time()))
         Secret(bytes(range(32))).save(tmp_path / "d")
-        d = await enter("d")  # which has the new secret alone
+        d = await enter("d")  # This member has only the new secret.
         await asyncio.gather(*(node.wait_for_peers(3, timeout=60) for node in (a, b, c, d)))
         async with d.subscribe("t") as heard:
             await a.wait_subscribed("t", timeout=60)
@@ -132,7 +132,7 @@ def test_the_old_secret_expires() -> None:
 async def test_a_next_secret_received_under_a_wrong_clock_is_adopted_later(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """As on a board without a clock, until it has asked for the time."""
+    """This happens on a board without a real-time clock, until NTP has set the time."""
     sender, path = Secret(bytes(32)), tmp_path / "s"
     now = time.time()
     assert sender.succeed(Successor(b"N" * 32, int(now + 5000), int(now + 6000)), now)

@@ -12,7 +12,7 @@ from covey.transports.tipc.availability import Availability, TipcLink, probe
 
 @pytest.fixture
 def _no_tipc(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Have the kernel refuse the family, as most do."""
+    """Simulate a kernel without the TIPC address family."""
 
     def refuse(*_: object) -> socket.socket:
         raise OSError(errno.EAFNOSUPPORT, "Address family not supported by protocol")

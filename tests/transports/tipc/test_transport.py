@@ -14,7 +14,7 @@ from covey.transports.transport import StreamOptions
 
 @pytest.fixture(autouse=True)
 def _no_tipc(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Have the kernel refuse TIPC and nothing else, as most do."""
+    """Simulate a kernel that lacks only the TIPC address family."""
     original = socket.socket.__init__
 
     def refuse(self: socket.socket, family: int = -1, *rest: int, **options: int) -> None:

@@ -1,4 +1,4 @@
-"""Frames: any cut of any stream decodes to the same messages, and nothing but ProtocolError escapes."""
+"""Frames: any chunking of any stream decodes to the same messages, and nothing but ProtocolError escapes."""
 
 from __future__ import annotations
 

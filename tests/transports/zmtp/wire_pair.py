@@ -23,7 +23,7 @@ def config(socket_type: str = "DEALER", **settings: object) -> ConnectionConfig:
 
 
 class End:
-    """One core, what it received and its outcome."""
+    """One core, with its received messages and its outcome."""
 
     def __init__(self, settings: ConnectionConfig, security: Security, now: float = 0.0) -> None:
         metadata = {"Socket-Type": settings.socket_type.encode(), **settings.metadata}
@@ -64,7 +64,7 @@ class End:
         self.received += self.core.receive_data(b"", self.now)
 
     def drain(self) -> bytes:
-        """Return what is to be sent."""
+        """Return the data to send."""
         return b"".join(self.core.data_to_send())
 
 
