@@ -102,7 +102,7 @@ def test_long_numbers_are_refused_in_every_kind_of_endpoint() -> None:
 
 
 @given(st.text("0123456789.xXaf", min_size=1, max_size=16))
-def test_ipv4_addresses_are_those_of_the_system(host: str) -> None:
+def test_ipv4_parsing_matches_inet_aton(host: str) -> None:
     try:
         address = parse_tcp(f"tcp://{host}:5", for_bind=False)
     except EndpointError:

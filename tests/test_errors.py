@@ -41,7 +41,7 @@ def test_errors_survive_pickle_and_copy(
 
 
 @pytest.mark.integration
-def test_a_traceback_names_the_module_that_users_know() -> None:
+def test_a_traceback_names_the_public_module() -> None:
     code = "import covey; raise covey.SocketClosed('bye')"
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=False)
     assert done.stderr.splitlines()[-1] == "covey.errors.SocketClosed: bye"

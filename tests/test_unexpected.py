@@ -12,7 +12,7 @@ from covey import unexpected
 pytestmark = pytest.mark.unexpected_errors
 
 
-def test_an_error_is_counted_and_logged_once_for_each_place_and_type(
+def test_an_error_is_counted_and_logged_once_per_location_and_type(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     before = unexpected.count()

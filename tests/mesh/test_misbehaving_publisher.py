@@ -15,7 +15,7 @@ __all__ = ["club", "enter"]
 
 
 @pytest.mark.integration
-async def test_it_reports_losses_and_answers_only_for_what_it_may_publish(club, enter):
+async def test_its_loss_reports_and_replies_count_only_for_permitted_topics(club, enter):
     reader, unruly = await enter(club.member("reader")), await enter(club.member("unruly", LIMITED))
     await meet(reader, unruly)
     async with reader.subscribe("robot/**") as heard, reader.subscribe("x") as others, asyncio.timeout(30):

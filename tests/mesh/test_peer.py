@@ -35,7 +35,7 @@ def test_content_of_several_frames_is_joined() -> None:
     assert Shout(peer, "g", ()).data == b""
 
 
-def test_peers_and_events_can_be_copied_pickled_and_made_dicts() -> None:
+def test_peers_and_events_can_be_copied_pickled_and_converted_to_dicts() -> None:
     peer = Peer(UUID(int=1), "a", "tcp://10.0.0.1:1", MappingProxyType({"role": "sensor"}))
     for again in (copy.deepcopy(peer), pickle.loads(pickle.dumps(Whisper(peer, (b"a",)))).peer):
         assert again == peer

@@ -70,13 +70,13 @@ async def test_an_immediate_close_ends_a_lingering_close() -> None:
 async def test_the_event_stream_of_a_closed_socket_ends() -> None:
     push = Push()
     await push.close()
-    assert await soon(_all_of(push.events())) == []
+    assert await soon(_read_all(push.events())) == []
 
 
 async def test_several_tasks_may_read_one_stream_of_events() -> None:
     push = Push()
     events = push.events()
-    readers = [asyncio.create_task(_all_of(events)) for _ in range(2)]
+    readers = [asyncio.create_task(_read_all(events)) for _ in range(2)]
     await asyncio.sleep(0)
     await push.close()
     assert sorted(await soon(asyncio.gather(*readers)), key=len) == [[], [Closed("", 0)]]
@@ -96,7 +96,7 @@ def test_an_unclosed_socket_warns() -> None:
         run()
 
 
-async def _all_of(events: EventStream) -> list[SocketEvent]:
+async def _read_all(events: EventStream) -> list[SocketEvent]:
     return [event async for event in events]
 
 

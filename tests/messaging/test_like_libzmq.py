@@ -230,7 +230,7 @@ def test_a_long_ttl_of_the_peer_does_not_replace_our_own_timeout() -> None:
     assert heartbeat.silence(3.0) == 3.0
 
 
-async def test_a_publisher_of_several_frames_is_heard_by_push_and_pull_too() -> None:
+async def test_iterating_over_a_pull_yields_multipart_messages() -> None:
     async with connected(Pull(), Push()) as (pull, push):
         await push.send_multipart([b"a", b"b"])
         assert await soon(anext(aiter(pull))) == [b"a", b"b"]

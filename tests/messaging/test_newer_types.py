@@ -12,7 +12,7 @@ from tests.messaging.helpers import connected, soon
 
 
 @pytest.mark.parametrize("endpoint", ["tcp://127.0.0.1:*", "inproc://newer"])
-async def test_a_server_answers_each_client_by_its_number(endpoint: str) -> None:
+async def test_a_server_answers_each_client_by_its_routing_id(endpoint: str) -> None:
     async with connected(Server(), Client(), Client(), endpoint=endpoint) as (server, one, two):
         await one.send(b"1?")
         await two.send(b"2?")
@@ -37,7 +37,7 @@ async def test_scatter_distributes_and_gather_collects() -> None:
         assert {await soon(gather.recv()), await soon(gather.recv())} == {b"1", b"2"}
 
 
-async def test_a_peer_can_be_sent_to_as_soon_as_it_is_connected_to() -> None:
+async def test_sending_to_a_peer_works_right_after_connect_peer() -> None:
     async with Peer() as one, Peer() as two:
         where = await one.bind("tcp://127.0.0.1:*")
         number = await two.connect_peer(where)

@@ -68,7 +68,7 @@ async def test_fifty_groups_stay_separate_and_each_dish_gets_its_own() -> None:
             assert taken == (f"g{number}", b"%d" % number)
 
 
-async def test_many_are_received_in_bulk_and_iterated_as_bodies() -> None:
+async def test_batches_and_iteration_yield_only_the_bodies() -> None:
     async with connected(Radio(), Dish()) as (radio, dish):
         dish.join("g")
         await soon(radio.wait_joined("g"))

@@ -93,7 +93,7 @@ async def test_an_outsider_receives_nothing_and_its_messages_are_reported() -> N
         assert listener.counts().forged + listener.counts().unknown >= 2
 
 
-async def test_records_that_came_before_their_key_are_delivered_when_it_comes() -> None:
+async def test_records_that_precede_their_key_are_delivered_once_it_arrives() -> None:
     speaker, listener = SealedGroup("lab"), SealedGroup("lab")
     listener.welcome("speaker")
     told = speaker.welcome("listener")

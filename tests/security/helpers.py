@@ -35,7 +35,7 @@ def decide(mechanism: Mechanism, verdict: Verdict = accept) -> None:
         mechanism.authenticate(verdict(request))
 
 
-def converse(one: Mechanism, two: Mechanism, verdict: Verdict = accept) -> list[bytes]:
+def run_handshake(one: Mechanism, two: Mechanism, verdict: Verdict = accept) -> list[bytes]:
     """Relay commands between two mechanisms until both are idle, and return the transcript."""
     said: list[bytes] = []
     decide(one, verdict)

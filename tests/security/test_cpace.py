@@ -14,7 +14,7 @@ SECRET_A = bytes.fromhex("21b4f4bd9e64ed355c3eb676a28ebedaf6d8f17bdc365995b31909
 SECRET_B = bytes.fromhex("848b0779ff415f0af4ea14df9dd1d3c29ac41d836c7808896c4eba19c51ac40a")
 
 
-def test_shares_and_key_are_those_of_the_draft():
+def test_shares_and_key_match_the_draft():
     first = CodeExchange(b"Password", CHANNEL, SESSION, SECRET_A)
     second = CodeExchange(b"Password", CHANNEL, SESSION, SECRET_B)
     assert first.share.hex() == "1d13c89278cdadd826f6d8d7f887701430f8380ddc17611cdd6dc989ce0c9f32"

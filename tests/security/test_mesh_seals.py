@@ -139,7 +139,7 @@ def test_a_body_round_trips_and_is_padded_to_few_sizes(size: int) -> None:
     assert is_sealed_announcement(datagram)
 
 
-def test_neither_damaged_nor_foreign_ones_are_opened() -> None:
+def test_damaged_and_foreign_announcements_are_refused() -> None:
     sealer = AnnouncementSealer(SECRET, "lab")
     datagram = sealer.seal(b"body")
     for at in range(len(datagram)):
@@ -151,7 +151,7 @@ def test_neither_damaged_nor_foreign_ones_are_opened() -> None:
     assert sealer.open(datagram[:-1]) is None
 
 
-def test_the_vector_of_an_announcement_is_that_of_the_specification() -> None:
+def test_an_announcement_matches_the_documented_vector() -> None:
     datagram = AnnouncementSealer(SECRET, "lab", bytes).seal(b"covey")
     assert datagram[28:60].hex() == "22ec325fb1cdf4295eeab9626604c17b29f87ba0c10f362ce70e02a8ab9ac6cc"
     assert datagram[-16:].hex() == "f7b4bc5bd16211bf10532d6b25eb62fc"
@@ -175,7 +175,7 @@ def test_a_record_opens_only_for_its_mesh_location_and_purpose() -> None:
     assert record_sealer(purpose="beacon").open(record, b"place") is None
 
 
-def test_the_vector_of_the_documentation_holds() -> None:
+def test_a_record_matches_the_documented_vector() -> None:
     sealed = record_sealer().seal(b"content", b"place")
     assert sealed.hex() == RECORD_VECTOR
 
@@ -189,6 +189,6 @@ def test_a_changed_byte_is_detected() -> None:
 
 @settings(max_examples=200)
 @given(st.binary(max_size=200))
-def test_no_record_escapes(raw: bytes) -> None:
+def test_arbitrary_records_raise_no_error(raw: bytes) -> None:
     assert record_sealer().open(raw, b"place") is None
     assert record_sealer().open(b"CVR\x01" + raw, b"place") is None

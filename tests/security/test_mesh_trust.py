@@ -11,7 +11,7 @@ from covey.security.mechanism import (
 )
 from covey.security.mesh_trust import MeshTrust
 from covey.security.secret import Secret
-from tests.security.helpers import are_ready, converse
+from tests.security.helpers import are_ready, run_handshake
 
 SECRET = Secret.generate()
 DEALER = {"Socket-Type": b"DEALER", "Identity": b"\x01" + bytes(16)}
@@ -22,7 +22,7 @@ def member(mesh: str = "lab", secret: Secret = SECRET) -> MeshTrust:
     return MeshTrust(secret, mesh)
 
 
-def speaking(security: Security, name: str, metadata: dict[str, bytes]) -> Mechanism:
+def mechanism_of(security: Security, name: str, metadata: dict[str, bytes]) -> Mechanism:
     """Return the mechanism `name` that a `Security` creates."""
     chosen = security.new_mechanism(metadata).for_peer(name)
     assert chosen is not None
@@ -38,8 +38,8 @@ def meet(client: Security, server: Security) -> tuple[Mechanism, Mechanism]:
         assert isinstance(reply, AuthenticationReply)
         return reply
 
-    one, two = speaking(client, "NOISE", DEALER), speaking(server, "NOISE", ROUTER)
-    converse(one, two, verdict)
+    one, two = mechanism_of(client, "NOISE", DEALER), mechanism_of(server, "NOISE", ROUTER)
+    run_handshake(one, two, verdict)
     return one, two
 
 

@@ -5,7 +5,7 @@ import pytest
 from covey.errors import AuthenticationFailed, HandshakeFailed, PeerRefused, StateError
 from covey.security.mechanism import AuthenticationReply, MechanismState, Sealing, Security
 from covey.security.null import Null, NullMechanism
-from tests.security.helpers import accept, are_ready, converse, decide, drain, refuse
+from tests.security.helpers import accept, are_ready, decide, drain, refuse, run_handshake
 
 PUSH = {"Socket-Type": b"PUSH"}
 PULL = {"Socket-Type": b"PULL"}
@@ -30,7 +30,7 @@ def test_sends_ready_immediately() -> None:
 
 def test_both_sides_receive_the_peers_metadata() -> None:
     one, two = Null().new_mechanism(PUSH), Null().new_mechanism(PULL)
-    converse(one, two)
+    run_handshake(one, two)
     assert are_ready(one, two)
     assert one.peer_metadata == PULL
     assert two.peer_metadata == PUSH
@@ -47,7 +47,7 @@ def test_authenticates_before_sending_anything() -> None:
 
 def test_two_authenticating_ends_do_not_deadlock() -> None:
     one, two = asking(), asking()
-    converse(one, two)
+    run_handshake(one, two)
     assert are_ready(one, two)
 
 
@@ -102,7 +102,7 @@ def test_keeps_the_peers_refusal_reason() -> None:
 
 
 @pytest.mark.parametrize("body", [b"", b"\x05REA", b"\x05HELLO", b"\x05READY\x00", b"\x05ERROR\x02"])
-def test_nonsense_fails_the_handshake(body: bytes) -> None:
+def test_an_invalid_command_fails_the_handshake(body: bytes) -> None:
     mechanism = Null().new_mechanism(PUSH)
     with pytest.raises(HandshakeFailed):
         mechanism.receive_command(body)

@@ -17,7 +17,7 @@ def test_the_first_line_of_a_file_is_the_passphrase(text: str, tmp_path: Path) -
 
 
 @pytest.mark.parametrize("text", [b"", b"\n", b"\r\n", b"\nsecond"])
-def test_an_empty_first_line_is_no_passphrase(text: bytes) -> None:
+def test_an_empty_first_line_is_refused(text: bytes) -> None:
     with pytest.raises(OptionError, match="first line"):
         first_line(text)
 

@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 from covey.errors import AuthenticationFailed, HandshakeFailed, OptionError, PeerRefused
 from covey.security.mechanism import MechanismState, Security
 from covey.security.plain import PlainClient, PlainClientMechanism, PlainServer, PlainServerMechanism
-from tests.security.helpers import REFUSALS, accept, are_ready, converse, decide, drain, refuse
+from tests.security.helpers import REFUSALS, accept, are_ready, decide, drain, refuse, run_handshake
 
 HELLO = b"\x05HELLO\x05admin\x06secret"
 INITIATE = b"\x08INITIATE\x0bSocket-Type\x00\x00\x00\x06DEALER"
@@ -31,7 +31,7 @@ def test_client_and_server_implement_security() -> None:
 
 def test_sends_what_libzmq_sends() -> None:
     one, two = client(), server()
-    said = converse(one, two)
+    said = run_handshake(one, two)
     assert are_ready(one, two)
     assert said == [HELLO, b"\x07WELCOME", INITIATE, b"\x05READY\x0bSocket-Type\x00\x00\x00\x06ROUTER"]
 
@@ -49,7 +49,7 @@ def test_the_authenticator_sees_user_and_password() -> None:
 def test_a_refused_user_receives_an_error() -> None:
     one, two = client(), server()
     with pytest.raises(AuthenticationFailed):
-        converse(one, two, refuse(400))
+        run_handshake(one, two, refuse(400))
     with pytest.raises(PeerRefused) as caught:
         one.receive_command(drain(two)[0])
     assert caught.value.reason == "400"

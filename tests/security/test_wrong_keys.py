@@ -11,7 +11,7 @@ from covey.security.curve.keys import CurveKeys
 from covey.security.curve.security import CurveClient, CurveServer
 from covey.security.noise.security import NoiseClient, NoiseServer
 from covey.security.z85 import is_canonical_key
-from tests.security.helpers import converse
+from tests.security.helpers import run_handshake
 
 
 @pytest.mark.parametrize("mechanism", [CurveServer, CurveClient, NoiseServer, NoiseClient])
@@ -49,4 +49,4 @@ def test_a_client_cannot_present_one_key_in_two_encodings(mechanism: Any, accept
     if mechanism is NoiseClient:
         security._plan.static.public = keys.public_bytes
     with pytest.raises(HandshakeFailed, match="encoding"):
-        converse(security.new_mechanism({}), accepts(server).new_mechanism({}))
+        run_handshake(security.new_mechanism({}), accepts(server).new_mechanism({}))

@@ -10,7 +10,7 @@ from tests.conftest import require_package
 RFC_BYTES = bytes.fromhex("864FD26FB559F75B")
 
 
-def test_gives_the_text_of_rfc_32() -> None:
+def test_matches_the_vector_of_rfc_32() -> None:
     assert encode_z85(RFC_BYTES) == "HelloWorld"
     assert decode_z85("HelloWorld") == RFC_BYTES
     assert decode_z85(b"HelloWorld") == RFC_BYTES

@@ -118,7 +118,7 @@ def test_a_receive_buffer_is_as_large_as_the_system_allows(monkeypatch: pytest.M
         assert sock.options[socket.SO_RCVBUF] == 1 << 20
 
 
-def test_elsewhere_datagrams_come_one_by_one(
+def test_other_systems_receive_one_datagram_per_call(
     pair: tuple[socket.socket, socket.socket], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(datagrams, "_IS_LINUX", False)

@@ -39,7 +39,7 @@ def test_a_folder_that_is_missing_cannot_be_locked(tmp_path: Path) -> None:
         pass
 
 
-def test_a_file_that_a_program_on_windows_has_open_is_replaced_when_it_is_closed(
+def test_replacing_an_open_file_is_retried_on_windows(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     real, refusals = os.replace, [PermissionError(13, "used by another process")] * 3
@@ -67,7 +67,7 @@ def test_files_are_written_in_place_without_pwritev(tmp_path: Path) -> None:
     assert (tmp_path / "f").read_bytes() == b"01ab45\n"
 
 
-def test_elsewhere_a_refusal_is_final(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_replacing_is_not_retried_on_other_systems(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     def replace(*_: str) -> None:
         raise PermissionError(13, "Permission denied")
 
@@ -89,9 +89,7 @@ def test_a_secret_outside_the_user_folder_warns_where_permissions_cannot_be_chec
 
 
 @pytest.mark.parametrize("has_it", [True, False])
-def test_files_reach_the_disk_itself_on_macos(
-    has_it: bool, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
-) -> None:
+def test_macos_uses_full_fsync(has_it: bool, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     done: list[str] = []
 
     def control(_: int, command: int) -> None:
@@ -120,7 +118,7 @@ def test_files_reach_the_disk_itself_on_macos(
         ("", '""'),
     ],
 )
-def test_commands_in_advice_suit_both_shells_of_windows(
+def test_suggested_commands_are_quoted_for_both_windows_shells(
     word: str, quoted: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(sys, "platform", "win32")

@@ -20,7 +20,7 @@ def test_the_loopback_has_its_addresses_ipv4_first() -> None:
     assert set(interface_addresses("lo")) <= set(interface_addresses())
 
 
-def test_an_unknown_interface_has_none() -> None:
+def test_an_unknown_interface_has_no_addresses() -> None:
     assert interface_addresses("nowhere0") == []
 
 

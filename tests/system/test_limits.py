@@ -19,7 +19,7 @@ MANY = 65_536
         (resource.RLIM_INFINITY, resource.RLIM_INFINITY, None),
     ],
 )
-def test_a_program_may_open_many_files_but_not_a_billion(
+def test_the_file_limit_is_raised_but_capped(
     soft: int, hard: int, wanted: int | None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     asked: list[tuple[int, int]] = []

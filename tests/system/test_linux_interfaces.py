@@ -59,7 +59,7 @@ def test_wifi_is_found_below_bridges_bonds_and_vlans(names, expected, tmp_path, 
     assert answers == dict.fromkeys(names.split(), expected)
 
 
-def test_other_systems_cannot_tell(monkeypatch) -> None:
+def test_wifi_is_unknown_on_other_systems(monkeypatch) -> None:
     monkeypatch.setattr(sys, "platform", "darwin")
     assert is_wireless(Interface("en0", 4, Flag.UP, Hardware.ETHERNET)) is None
 

@@ -13,7 +13,7 @@ import pytest
 from covey.system.readers import SocketWatcher, socket_watcher
 
 
-class UnableLoop(asyncio.SelectorEventLoop):
+class LoopWithoutReaders(asyncio.SelectorEventLoop):
     add_reader = asyncio.AbstractEventLoop.add_reader
     add_writer = asyncio.AbstractEventLoop.add_writer
     remove_reader = asyncio.AbstractEventLoop.remove_reader
@@ -22,7 +22,7 @@ class UnableLoop(asyncio.SelectorEventLoop):
 
 @pytest.fixture
 def runner() -> Iterator[asyncio.Runner]:
-    with asyncio.Runner(loop_factory=UnableLoop) as runner:
+    with asyncio.Runner(loop_factory=LoopWithoutReaders) as runner:
         yield runner
     for thread in threading.enumerate():
         if thread.name == "covey waits for sockets":

@@ -14,7 +14,7 @@ from covey.system.sockets import is_unacknowledged, keep_alive, open_socket, set
 
 
 @pytest.fixture
-def line() -> Iterator[tuple[socket.socket, socket.socket]]:
+def tcp_pair() -> Iterator[tuple[socket.socket, socket.socket]]:
     """Yield both ends of a TCP connection."""
     with (
         socket.create_server(("127.0.0.1", 0)) as server,
@@ -26,13 +26,13 @@ def line() -> Iterator[tuple[socket.socket, socket.socket]]:
 
 
 def test_a_host_that_acknowledges_data_counts_as_alive_even_if_nobody_reads(
-    line: tuple[socket.socket, socket.socket],
+    tcp_pair: tuple[socket.socket, socket.socket],
 ) -> None:
     with suppress(BlockingIOError):
-        while line[0].send(bytes(1 << 16)):
+        while tcp_pair[0].send(bytes(1 << 16)):
             continue
-    assert unacknowledged(line[0]) > 0
-    assert not is_unacknowledged(line[0])
+    assert unacknowledged(tcp_pair[0]) > 0
+    assert not is_unacknowledged(tcp_pair[0])
 
 
 def test_without_tcp_info_a_connection_may_be_dead() -> None:
@@ -63,9 +63,9 @@ def test_a_missing_option_is_named() -> None:
         assert raised.value.errno == errno.ENOPROTOOPT
 
 
-def test_buffers_leave_in_order_where_there_is_no_sendmsg(line: tuple[socket.socket, socket.socket]) -> None:
+def test_buffers_are_sent_in_order_without_sendmsg(tcp_pair: tuple[socket.socket, socket.socket]) -> None:
     large = bytes(range(256)) * 2048
     unsent = [b"", b"first", bytearray(b"second"), memoryview(large)]
-    count = sockets._send_joined(line[0], unsent)
+    count = sockets._send_joined(tcp_pair[0], unsent)
     assert 11 <= count <= sockets._MAX_JOINED_BYTES
-    assert line[1].recv(count, socket.MSG_WAITALL) == (b"firstsecond" + large)[:count]
+    assert tcp_pair[1].recv(count, socket.MSG_WAITALL) == (b"firstsecond" + large)[:count]

@@ -17,7 +17,7 @@ from covey.transports import ipc
 from tests.messaging.helpers import connected, soon
 
 
-async def test_messages_cross_a_socket_file_which_is_removed_at_the_end(tmp_path: Path) -> None:
+async def test_a_socket_file_carries_messages_and_is_removed_on_close(tmp_path: Path) -> None:
     path = tmp_path / "s"
     async with connected(Pull(), Push(), endpoint=f"ipc://{path}") as (pull, push):
         assert await asyncio.to_thread(path.is_socket)
@@ -26,7 +26,7 @@ async def test_messages_cross_a_socket_file_which_is_removed_at_the_end(tmp_path
     assert not await asyncio.to_thread(path.exists)
 
 
-async def test_messages_cross_the_abstract_namespace() -> None:
+async def test_an_abstract_socket_carries_messages() -> None:
     name = f"ipc://@covey-test-{os.getpid()}"
     async with connected(Pull(), Push(), endpoint=name) as (pull, push):
         await push.send(b"x")

@@ -73,7 +73,7 @@ def test_pieces_become_one_frame_which_is_not_overwritten_while_it_is_read() -> 
     assert writer.place([[b"head", bytes(1_000_000)]])
 
 
-def test_only_memory_for_frames_is_opened() -> None:
+def test_only_sealed_memory_of_the_right_size_is_opened() -> None:
     with tempfile.TemporaryFile() as file, pytest.raises(OSError, match=r"argument|memory"):
         MemoryReader(os.getpid(), file.fileno())
     with pytest.raises(FileNotFoundError):

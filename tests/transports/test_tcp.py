@@ -44,7 +44,7 @@ async def test_a_source_address_is_used() -> None:
     "endpoint",
     ["tcp://nohost", "tcp://:1", "tcp://h:99999", "tcp://h:x", "tcp://h h:1", "udx://h:1", "tcp://"],
 )
-async def test_an_endpoint_that_cannot_be_read_is_refused(endpoint: str) -> None:
+async def test_a_malformed_endpoint_is_refused(endpoint: str) -> None:
     async with Push() as push:
         with pytest.raises(EndpointError):
             await push.connect(endpoint)

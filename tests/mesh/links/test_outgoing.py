@@ -198,7 +198,9 @@ async def test_a_peer_whose_loop_is_blocked_is_not_mistaken_for_a_firewall(caplo
     connection._warning_timer.cancel()
 
 
-def board(tasks: asyncio.TaskGroup, changes: asyncio.Queue[bool], stuck: list[UUID]) -> OutgoingConnections:
+def outgoing_connections(
+    tasks: asyncio.TaskGroup, changes: asyncio.Queue[bool], stuck: list[UUID]
+) -> OutgoingConnections:
     return OutgoingConnections(
         tasks, b"\x01me", lambda key: None, lambda uuid, up: changes.put_nowait(up), stuck.append
     )
@@ -208,7 +210,7 @@ async def test_connects_sends_redirects_and_disconnects() -> None:
     changes: asyncio.Queue[bool] = asyncio.Queue()
     async with Router(linger=0) as router, asyncio.TaskGroup() as tasks, asyncio.timeout(60):
         endpoint = await router.bind("tcp://127.0.0.1:*")
-        outgoing = board(tasks, changes, [])
+        outgoing = outgoing_connections(tasks, changes, [])
         outgoing.perform(Connect(PEER, "tcp://127.0.0.1:1", None))
         outgoing.perform(Send(PEER, [b"x"]))
         outgoing.perform(Connect(PEER, endpoint, None))
@@ -228,7 +230,7 @@ async def test_connects_sends_redirects_and_disconnects() -> None:
 async def test_a_peer_that_stops_reading_is_reported() -> None:
     stuck: list[UUID] = []
     async with asyncio.TaskGroup() as tasks:
-        outgoing = board(tasks, asyncio.Queue(), stuck)
+        outgoing = outgoing_connections(tasks, asyncio.Queue(), stuck)
         outgoing.perform(Connect(PEER, "tcp://127.0.0.1:1", None))
         for _ in range(2 * QUEUE_LIMIT):
             outgoing.perform(Send(PEER, [b"x"]))
@@ -238,7 +240,7 @@ async def test_a_peer_that_stops_reading_is_reported() -> None:
 
 async def test_leaving_waits_for_live_peers_and_counts_unsent_messages() -> None:
     async with asyncio.TaskGroup() as tasks, asyncio.timeout(60):
-        outgoing = board(tasks, asyncio.Queue(), [])
+        outgoing = outgoing_connections(tasks, asyncio.Queue(), [])
         outgoing.perform(Connect(PEER, "tcp://127.0.0.1:1", None))
         outgoing.perform(Send(PEER, [b"whisper", b"content"]))
         outgoing.perform(Send(PEER, [b"whisper", b"\0covey services 1", b"of the node itself"]))
@@ -254,7 +256,7 @@ async def test_closing_counts_the_messages_that_a_stalled_peer_did_not_read() ->
     changes: asyncio.Queue[bool] = asyncio.Queue()
     async with Router(linger=0, rcvhwm=1) as router, asyncio.TaskGroup() as tasks, asyncio.timeout(60):
         endpoint = await router.bind("tcp://127.0.0.1:*")
-        outgoing = board(tasks, changes, [])
+        outgoing = outgoing_connections(tasks, changes, [])
         outgoing.perform(Connect(PEER, endpoint, None))
         await changes.get()
         for _ in range(100):
@@ -265,7 +267,7 @@ async def test_closing_counts_the_messages_that_a_stalled_peer_did_not_read() ->
 
 async def test_messages_unconfirmed_by_a_lost_peer_count_as_undelivered() -> None:
     async with asyncio.TaskGroup() as tasks:
-        outgoing = board(tasks, asyncio.Queue(), [])
+        outgoing = outgoing_connections(tasks, asyncio.Queue(), [])
         outgoing.perform(Connect(PEER, "tcp://127.0.0.1:1", None))
         outgoing.perform(Disconnect(PEER, unconfirmed=7))
         await outgoing.close()
@@ -276,7 +278,7 @@ async def test_closing_flushes_queued_messages() -> None:
     changes: asyncio.Queue[bool] = asyncio.Queue()
     async with Router(linger=0) as router, asyncio.TaskGroup() as tasks, asyncio.timeout(60):
         endpoint = await router.bind("tcp://127.0.0.1:*")
-        outgoing = board(tasks, changes, [])
+        outgoing = outgoing_connections(tasks, changes, [])
         outgoing.perform(Connect(PEER, endpoint, None))
         await changes.get()
         for number in range(100):

@@ -134,7 +134,7 @@ async def test_probing_a_hub_does_not_affect_the_registration_there(pair, monkey
 
 @pytest.mark.parametrize("secret", [None])
 @pytest.mark.parametrize("path", ["relayed"])
-async def test_a_peer_that_gave_a_node_up_alone_learns_its_services_again(pair):
+async def test_a_peer_that_dropped_a_node_unilaterally_relearns_its_services(pair):
     first, second = await pair()
     async with first.serve("echo", lambda call: call.data):
         await second.wait_for_service("echo", timeout=60)

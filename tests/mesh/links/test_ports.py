@@ -32,7 +32,7 @@ def test_listens_everywhere_when_nothing_is_pinned() -> None:
 
 
 @pytest.mark.parametrize("addresses", [["192.0.2.1"], ["127.0.0.1", "192.0.2.1"]])
-def test_an_address_that_is_not_ours_is_refused(addresses: list[str]) -> None:
+def test_a_non_local_address_is_refused(addresses: list[str]) -> None:
     with pytest.raises(ResourceError, match=r"192\.0\.2\.1.*no interface of this machine"):
         Ports(addresses)
 

@@ -14,7 +14,7 @@ from covey.security.curve.security import CurveClient
 from covey.security.mechanism import AuthenticationRequest
 from covey.security.trust.pinned import Pinned
 from tests.mesh.key_helpers import Pins
-from tests.security.helpers import are_ready, converse
+from tests.security.helpers import are_ready, run_handshake
 
 
 def test_curve_is_accepted_only_from_guests(tmp_path: Path) -> None:
@@ -31,11 +31,11 @@ def test_curve_is_accepted_only_from_guests(tmp_path: Path) -> None:
         server = trust.server_security().new_mechanism({}).for_peer("CURVE")
         assert server is not None
         if keys is guest:
-            converse(client, server, trust)
+            run_handshake(client, server, trust)
             assert are_ready(client, server)
         else:
             with pytest.raises(AuthenticationFailed, match="CURVE instead of NOISE"):
-                converse(client, server, trust)
+                run_handshake(client, server, trust)
 
 
 def test_a_client_can_claim_only_uuids_of_its_own_key(tmp_path: Path) -> None:

@@ -89,12 +89,12 @@ def test_a_flood_evicts_the_oldest_quarantined_node() -> None:
 @pytest.mark.parametrize(
     "endpoint", ["tcp://10.0.0.1:1", "tcp://[fe80::1%eth0]:65535", "tcp://host.local:80"]
 )
-def test_tcp_endpoints_with_host_and_port_are_reachable(endpoint: str) -> None:
+def test_tcp_endpoints_with_host_and_port_are_valid(endpoint: str) -> None:
     assert is_valid_endpoint(endpoint)
 
 
 @pytest.mark.parametrize("endpoint", ["tipc://{1073741825, 7}@1.1.2", "tipc://<1.1.2:77>"])
-def test_tipc_services_and_sockets_are_reachable(endpoint: str) -> None:
+def test_tipc_services_and_sockets_are_valid(endpoint: str) -> None:
     assert is_valid_endpoint(endpoint)
 
 
@@ -116,7 +116,7 @@ def test_tipc_services_and_sockets_are_reachable(endpoint: str) -> None:
         "tcp://\x00:80",
     ],
 )
-def test_other_endpoints_are_unreachable(endpoint: str) -> None:
+def test_other_endpoints_are_invalid(endpoint: str) -> None:
     assert not is_valid_endpoint(endpoint)
 
 

@@ -53,7 +53,7 @@ def test_every_message_survives_a_round_trip(message: Message, sequence: int) ->
     assert decode(encode(message, sequence)) == (message, sequence)
 
 
-def test_hello_has_the_bytes_of_the_specification() -> None:
+def test_hello_matches_the_specification() -> None:
     hello = Hello("tcp://1.2.3.4:5", ("G",), 7, "N", {"K": "V"})
     assert encode(hello, 1) == [
         b"\xaa\xa1\x01\x02\x00\x01"

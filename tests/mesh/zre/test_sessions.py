@@ -139,7 +139,7 @@ def test_messages_from_before_a_peer_was_dropped_are_not_duplicated() -> None:
     assert whispers_to(b, "not responding") == [b"once"]
 
 
-def test_a_peer_that_dropped_us_gets_our_present_groups_although_our_hello_is_stale() -> None:
+def test_a_peer_that_dropped_us_gets_our_current_groups_despite_a_stale_hello() -> None:
     a, b, net = met()
     a.core.join("left")
     a.core.join("g")

@@ -21,7 +21,7 @@ from covey.security.curve.keys import CurveKeys
 from covey.security.curve.mechanism import CurveClientMechanism, CurveServerMechanism
 from covey.security.curve.security import CurveClient, CurveServer, GuestServer
 from covey.security.mechanism import Mechanism, MechanismState, Sealing, Security
-from tests.security.helpers import REFUSALS, accept, are_ready, converse, decide, drain, refuse
+from tests.security.helpers import REFUSALS, accept, are_ready, decide, drain, refuse, run_handshake
 
 SERVER = CurveKeys.generate()
 CLIENT = CurveKeys.generate()
@@ -40,7 +40,7 @@ def server(*, asking: bool = False) -> CurveServerMechanism:
 
 def pair() -> tuple[CurveClientMechanism, CurveServerMechanism]:
     one, two = client(), server()
-    converse(one, two)
+    run_handshake(one, two)
     assert are_ready(one, two)
     return one, two
 
@@ -56,7 +56,7 @@ def test_client_and_server_implement_security_and_hide_their_secret() -> None:
 
 def test_both_sides_receive_the_peers_metadata() -> None:
     one, two = client(), server()
-    said = converse(one, two)
+    said = run_handshake(one, two)
     assert are_ready(one, two)
     assert two.peer_metadata == DEALER
     assert one.peer_metadata == ROUTER
@@ -64,7 +64,7 @@ def test_both_sides_receive_the_peers_metadata() -> None:
 
 
 def test_metadata_and_client_key_are_not_sent_in_cleartext() -> None:
-    said = b"".join(converse(client(), server()))
+    said = b"".join(run_handshake(client(), server()))
     for clear in (b"DEALER", b"ABC", b"ROUTER", b"Socket-Type", CLIENT.public_bytes, SERVER.public_bytes):
         assert clear not in said
 
@@ -90,7 +90,7 @@ def test_the_authenticator_sees_the_proven_key_and_the_metadata() -> None:
 def test_a_refused_client_receives_an_error() -> None:
     one, two = client(), server(asking=True)
     with pytest.raises(AuthenticationFailed):
-        converse(one, two, refuse(400))
+        run_handshake(one, two, refuse(400))
     with pytest.raises(PeerRefused) as caught:
         one.receive_command(drain(two)[0])
     assert caught.value.reason == "400"
@@ -100,7 +100,7 @@ def test_a_refused_client_receives_an_error() -> None:
 def test_a_client_with_the_wrong_server_key_is_dropped_silently() -> None:
     one, two = client(CurveKeys.generate().public_bytes), server()
     with pytest.raises(HandshakeFailed):
-        converse(one, two)
+        run_handshake(one, two)
     assert drain(two) == []
 
 
@@ -114,7 +114,7 @@ def test_a_man_in_the_middle_who_swaps_keys_gets_no_session() -> None:
     mallory = CurveKeys.generate()
     false_server = CurveServer(mallory).new_mechanism(ROUTER)
     with pytest.raises(HandshakeFailed):
-        converse(client(), false_server)
+        run_handshake(client(), false_server)
 
 
 @pytest.mark.parametrize("version", [b"\x00\x00", b"\x01\x01", b"\x02\x00"])
@@ -175,7 +175,7 @@ def test_a_hello_flood_is_cheap_for_the_guest_server_and_guests_still_connect(
     for _ in range(20):
         one, two = client(), guests.new_mechanism(ROUTER)
         with contextlib.suppress(HandshakeFailed):
-            converse(one, two)
+            run_handshake(one, two)
         if are_ready(one, two):
             break
     assert are_ready(one, two)
@@ -183,7 +183,7 @@ def test_a_hello_flood_is_cheap_for_the_guest_server_and_guests_still_connect(
 
 
 def _met(one: Mechanism, two: Mechanism) -> tuple[Mechanism, Mechanism]:
-    converse(one, two)
+    run_handshake(one, two)
     return one, two
 
 
@@ -333,7 +333,7 @@ def test_every_command_out_of_order_ends_the_handshake() -> None:
 
 
 def test_a_replayed_handshake_yields_no_session() -> None:
-    said = converse(client(), server())
+    said = run_handshake(client(), server())
     victim, deceived = server(), client()
     drain(deceived)
     victim.receive_command(said[0])

@@ -21,7 +21,7 @@ from covey.security.mechanism import MechanismState, Sealing, Security
 from covey.security.noise import ciphers
 from covey.security.noise.mechanism import NoiseClientMechanism, NoiseServerMechanism, gate_key, gate_tag
 from covey.security.noise.security import NoiseClient, NoiseServer
-from tests.security.helpers import REFUSALS, accept, are_ready, converse, decide, drain, refuse
+from tests.security.helpers import REFUSALS, accept, are_ready, decide, drain, refuse, run_handshake
 
 CLIENT = CurveKeys.generate()
 SERVER = CurveKeys.generate()
@@ -72,7 +72,7 @@ def test_client_and_server_implement_security_and_hide_their_secrets() -> None:
 @every_pattern
 def test_both_sides_receive_the_peers_metadata(make: Make) -> None:
     one, two = make()
-    said = converse(one, two)
+    said = run_handshake(one, two)
     assert are_ready(one, two)
     assert (one.peer_metadata, two.peer_metadata) == (ROUTER, DEALER)
     assert (one.remote_key, two.remote_key) == (SERVER.public_bytes, CLIENT.public_bytes)
@@ -85,7 +85,7 @@ def test_commands_have_the_documented_sizes(monkeypatch: pytest.MonkeyPatch) -> 
     metadata = len(encode_metadata(DEALER)), len(encode_metadata(ROUTER))
     documented = {xx: (52, 96, 64, 16), ik: (116, 48, 16, 16), xxpsk3: (68, 96, 64, 16)}
     for make, (hello, welcome, initiate, ready) in documented.items():
-        sizes = [len(split_command(body)[1]) for body in converse(*make())]
+        sizes = [len(split_command(body)[1]) for body in run_handshake(*make())]
         assert sizes == [hello, welcome, initiate + metadata[0], ready + metadata[1]]
 
 
@@ -99,7 +99,7 @@ def test_a_payload_in_hello_is_refused() -> None:
 @every_pattern
 def test_records_flow_in_both_directions(make: Make) -> None:
     one, two = make()
-    converse(one, two)
+    run_handshake(one, two)
     for size in (1, 65_519, 65_520, 300_000):
         for sealing, opening in ((one, two), (two, one)):
             opened: list[memoryview] = []
@@ -112,10 +112,10 @@ def test_records_flow_in_both_directions(make: Make) -> None:
 @every_pattern
 def test_long_term_keys_cannot_decrypt_a_recorded_connection(make: Make) -> None:
     ends = make()
-    converse(*ends)
+    run_handshake(*ends)
     recorded = b"".join(ends[0].seal_records([b"among members"]))
     thieves = make()  # an attacker with every key except this connection's ephemeral ones
-    converse(*thieves)
+    run_handshake(*thieves)
     for thief in thieves:
         with pytest.raises(ProtocolError):
             thief.open_records(recorded, [])
@@ -129,7 +129,7 @@ def test_long_term_keys_cannot_decrypt_a_recorded_connection(make: Make) -> None
 def test_the_client_chooses_the_suite(cipher: str, hash_name: str) -> None:
     client = NoiseClient(CLIENT, SERVER.public, cipher=cipher, hash=hash_name)
     ends = client.new_mechanism(DEALER), NoiseServer(SERVER).new_mechanism(ROUTER)
-    converse(*ends)
+    run_handshake(*ends)
     assert are_ready(*ends)
     assert cipher in repr(client)
 
@@ -152,7 +152,7 @@ def test_aegis_is_negotiated_if_both_ends_have_fast_aegis(
     one = client.new_mechanism(DEALER)
     on(server_has_aes)
     two = NoiseServer(SERVER).new_mechanism(ROUTER)
-    converse(one, two)
+    run_handshake(one, two)
     assert are_ready(one, two)
     assert (one.peer_metadata, two.peer_metadata) == (ROUTER, DEALER)
     assert one._sealer is not None
@@ -256,7 +256,7 @@ def test_the_gate_rejects_clients_without_the_psk() -> None:
     for client in (NoiseClient(CLIENT, psk=bytes(32)), NoiseClient(CLIENT, SERVER.public)):
         one, two = client.new_mechanism(DEALER), server.new_mechanism(ROUTER)
         with pytest.raises(HandshakeFailed):
-            converse(one, two)
+            run_handshake(one, two)
         assert drain(two) == []
 
 
@@ -304,7 +304,7 @@ def test_clients_connect_with_a_cookie_during_a_hello_replay_flood(
     server = NoiseServer(SERVER, psk=PSK if client._plan.psk else None)
     flooded(server, drain(client.new_mechanism(DEALER))[0])
     one, two = client.new_mechanism(DEALER), server.new_mechanism(ROUTER)
-    names = [split_command(body)[0] for body in converse(one, two)]
+    names = [split_command(body)[0] for body in run_handshake(one, two)]
     assert names == [b"HELLO", b"RETRY", b"HELLO", b"WELCOME", b"INITIATE", b"READY"]
     assert are_ready(one, two)
 
@@ -334,7 +334,9 @@ def test_under_load_a_recorded_hello_costs_no_key_exchange(monkeypatch: pytest.M
 def test_completed_handshakes_end_the_cookie_requirement() -> None:
     client, server = NoiseClient(CLIENT, psk=PSK), NoiseServer(SERVER, psk=PSK)
     flooded(server, drain(client.new_mechanism(DEALER))[0])
-    commands = [len(converse(client.new_mechanism(DEALER), server.new_mechanism(ROUTER))) for _ in range(3)]
+    commands = [
+        len(run_handshake(client.new_mechanism(DEALER), server.new_mechanism(ROUTER))) for _ in range(3)
+    ]
     assert commands == [6, 4, 4]
 
 
@@ -366,7 +368,7 @@ def test_a_server_without_the_psk_gets_no_session() -> None:
 def test_a_psk_does_not_bypass_the_server_key_check() -> None:
     client = NoiseClient(CLIENT, CurveKeys.generate().public, psk=PSK)
     with pytest.raises(HandshakeFailed, match="a different key than expected"):
-        converse(client.new_mechanism(DEALER), NoiseServer(SERVER, psk=PSK).new_mechanism(ROUTER))
+        run_handshake(client.new_mechanism(DEALER), NoiseServer(SERVER, psk=PSK).new_mechanism(ROUTER))
 
 
 def test_a_server_that_is_not_trusted_never_sees_our_key() -> None:
@@ -381,9 +383,9 @@ def test_a_server_that_is_not_trusted_never_sees_our_key() -> None:
 def test_a_man_in_the_middle_with_its_own_key_gets_no_session() -> None:
     mallory = NoiseServer(CurveKeys.generate())
     with pytest.raises(HandshakeFailed):
-        converse(ik()[0], mallory.new_mechanism(ROUTER))
+        run_handshake(ik()[0], mallory.new_mechanism(ROUTER))
     with pytest.raises(HandshakeFailed):
-        converse(xx()[0], mallory.new_mechanism(ROUTER))
+        run_handshake(xx()[0], mallory.new_mechanism(ROUTER))
 
 
 def test_the_authenticator_sees_the_proven_key_and_the_metadata() -> None:
@@ -412,7 +414,7 @@ def test_a_refused_client_receives_an_error() -> None:
         NoiseServer(SERVER, accept).new_mechanism({}),
     )
     with pytest.raises(AuthenticationFailed):
-        converse(one, two, refuse(400))
+        run_handshake(one, two, refuse(400))
     with pytest.raises(PeerRefused):
         one.receive_command(drain(two)[0])
 

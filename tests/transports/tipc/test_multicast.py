@@ -9,7 +9,7 @@ from covey.transports.tipc.address import ServiceAddress, ServiceRange
 from covey.transports.tipc.multicast import MAX_DATAGRAM, decode, encode, parse_multicast
 
 
-def test_a_datagram_is_the_length_of_the_group_the_group_and_the_body() -> None:
+def test_a_datagram_is_a_length_prefixed_group_and_a_body() -> None:
     assert encode(b"weather", b"rain") == b"\x07weatherrain"
 
 

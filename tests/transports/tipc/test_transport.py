@@ -56,7 +56,7 @@ def test_an_invalid_connect_endpoint_is_refused_before_any_system_call(endpoint:
         TipcTransport().check(endpoint, for_bind=False)
 
 
-async def test_dialling_without_tipc_is_an_error_that_the_connector_understands() -> None:
+async def test_dialling_without_tipc_raises_oserror() -> None:
     with pytest.raises(OSError, match="modprobe tipc") as caught:
         await TipcTransport().dial("tipc://{5560,0}", StreamOptions())
     assert caught.value.errno == errno.EAFNOSUPPORT
