@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import sys
 from contextlib import suppress
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
-if sys.platform != "win32":
+if TYPE_CHECKING or sys.platform != "win32":
     import resource  # A later import could fail for lack of a descriptor.
 
 FILE_LIMIT_REMEDY: Final = (
