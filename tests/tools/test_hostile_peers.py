@@ -15,6 +15,7 @@ from collections.abc import AsyncIterator, Iterator
 from contextlib import AsyncExitStack, suppress
 from pathlib import Path
 from typing import Any, NamedTuple
+from urllib.parse import quote
 
 import pytest
 
@@ -61,12 +62,22 @@ RUNS: dict[str, list[Run]] = {
         Run("keep ** --store {folder}/1.db", f"{len(VALUES)} messages"),
         Run("keep ** --store {folder}/2.db --json", f'"stored": {len(VALUES)}'),
     ],
-    "call": [*shows("call answers --peer {wild} --wait 9"), *shows("call fails --peer {wild} --wait 9")],
+    "call": [
+        *shows("call answers --peer {wild} --wait 9"),
+        *shows("call fails --peer {wild} --wait 9"),
+        Run("call answers --all --wait 9"),
+    ],
     "map": [Run("map answers"), Run("map answers --json"), Run("map fails"), Run("map fails --json")],
     "mqtt": [Run("mqtt --port 0 --tls-port 0 -v", "can connect", on_terminal=True)],
     "serve": [
         *shows("serve echo --name server", "->")[::2],
         Run("serve echo --name server --json", "answer"),
+    ],
+    "offer": [Run("offer web 80 -v", "offering", on_terminal=True)],
+    "find": [
+        Run("find web --wait 30 --format table"),
+        Run("find web --wait 30 --format json"),
+        Run("find web --wait 30 --format ansible"),
     ],
     "keys": [Run("keys show {folder}/key"), Run("keys show {folder}/key --json"), Run("keys list {folder}")],
     "browse": shows("browse _evil._tcp --wait 3"),
@@ -78,7 +89,7 @@ RUNS: dict[str, list[Run]] = {
     },
 }
 """How each command is run against a hostile peer."""
-SILENT = {"pub", "record", "keep", "doctor", "mqtt"}
+SILENT = {"pub", "record", "keep", "doctor", "mqtt", "offer"}
 """Commands that print nothing from peers."""
 PLACE = {"keys": (), "browse": ("--interface", "lo"), "play": ("--interface", "lo")}
 """Options of commands that do not join the mesh."""
@@ -117,7 +128,8 @@ async def hostile(tmp_path: Path) -> AsyncIterator[None]:
         await node.join(WILD)
         await stack.enter_async_context(node.serve("answers", lambda _: WILD.encode()))
         await stack.enter_async_context(node.serve("fails", fail))
-        await stack.enter_async_context(node.serve(WILD, fail))
+        for service in (WILD, f"port://web 80 up {MARK}", f"port://web 81 up {quote(WILD)}"):
+            await stack.enter_async_context(node.serve(service, fail))
         await stack.enter_async_context(
             covey.advertise("\x9b2JEVIL\u202eEVIL", "_evil._tcp", 1, properties={"a": WILD}, interfaces="lo")
         )
