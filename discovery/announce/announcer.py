@@ -3,7 +3,7 @@
 ::
 
     newcomer                                          member
-      │ broadcast: advert, token N ─────────────────────► │   unknown: ask it
+      │ broadcast: advert, token N ─────────────────────► │   unknown: query it
       │ ◄───────── advert, token M, echo N, "answer me"   │
       │   the echo is ours: the member is there           │
       │ advert, token, echo M ──────────────────────────► │   the echo is ours: the newcomer is there
@@ -28,42 +28,42 @@ from covey.bounded import BoundedTable
 from covey.errors import ProtocolError
 
 from ..sighting import Place, announces
-from .precautions import Asked, DepartedNodes, ProvenNode, Quorum, RttEstimator, TokenBucket, Tokens
+from .precautions import Challenge, DepartedNodes, ProvenNode, Quorum, RttEstimator, TokenBucket, Tokens
 from .wire import (
-    ASKS,
     BRIEF,
     KIND_ADVERTISEMENT,
     KIND_CALL,
-    KIND_DOUBT,
+    KIND_INDIRECT_ACK,
+    KIND_INDIRECT_PROBE,
     KIND_REPORT,
-    KIND_VOUCH,
     MAX_BODY,
     NO_TOKEN,
     PARTIAL,
-    QUESTIONS,
+    QUERY_LIMIT,
     UUID_AT,
+    WANTS_REPLY,
     Advertisement,
     AnnouncementSealing,
+    MemberStatus,
     Notice,
     Suspicion,
-    Word,
     decode_advertisement,
     decode_call,
+    decode_member_status,
     decode_notice,
     decode_report,
-    decode_word,
     encode_advertisement,
     encode_call,
+    encode_member_status,
     encode_notice,
     encode_report,
-    encode_word,
     present_in,
     repetition,
 )
 
 _MIN_SCAN_INTERVAL = 0.02
 """Minimum seconds between scans for queries to retry, however many are outstanding."""
-_MAX_ASKED = 1024
+_MAX_CHALLENGES = 1024
 _MAX_KNOWN = 20_000
 _MOVED = 1.0
 """Seconds of silence at a node's address before another of its addresses is considered."""
@@ -92,12 +92,12 @@ class AnnouncementListener:
         """Handle the loss of one of our addresses."""
 
     def heard(self, uuid: UUID, advertisement: Advertisement | None, *, partial: bool) -> None:
-        """Handle a sign of life of a known node, and its advertisement if that changed."""
+        """Handle a datagram from a known node, and its advertisement if that changed."""
 
-    def doubted(self, witness: UUID, word: Word) -> None:
+    def handle_indirect_probe(self, member: UUID, status: MemberStatus) -> None:
         """Handle a known node's indirect probe: have we heard another node?"""
 
-    def vouched(self, witness: UUID, word: Word) -> None:
+    def handle_indirect_ack(self, member: UUID, status: MemberStatus) -> None:
         """Handle the reply to an indirect probe: when a known node last heard another one."""
 
     def reported(self, reporter: UUID, uuid: UUID, suspicion: Suspicion) -> None:
@@ -139,7 +139,7 @@ class Announcer:
         self.is_open = is_open
         self.advertisement: Advertisement | None = None
         self.discarded = 0
-        self.promptness = RttEstimator()
+        self.rtt = RttEstimator()
         self.replayed: Callable[[Place], None] | None = None
         self.on_heal: Callable[[float], None] = lambda _now: None
         self.on_off_ring: Callable[[float], None] = lambda _now: None
@@ -153,10 +153,10 @@ class Announcer:
         self._listener = listener
         self._sequence = first_sequence
         self._tokens = Tokens(random)
-        self._query_limit, self._reply_limit = TokenBucket(*QUESTIONS), TokenBucket(*QUESTIONS)
+        self._query_limit, self._reply_limit = TokenBucket(*QUERY_LIMIT), TokenBucket(*QUERY_LIMIT)
         self._known: dict[UUID, ProvenNode] = {}
         self._raw_known: dict[bytes, ProvenNode] = {}
-        self._asked: BoundedTable[UUID, Asked] = BoundedTable(_MAX_ASKED)
+        self._challenges: BoundedTable[UUID, Challenge] = BoundedTable(_MAX_CHALLENGES)
         self._departed = DepartedNodes(_MAX_KNOWN)
         self._outgoing: list[tuple[Place, bytes]] = []
         self._content = b""
@@ -175,7 +175,7 @@ class Announcer:
         self._transmit = self._repeat = None
 
     def transmit(self) -> None:
-        """Send the datagrams that `ask`, `doubt` and `vouch` queued."""
+        """Send the datagrams that other methods have queued."""
         if (self._outgoing or self._reports) and self._transmit is not None:
             self._transmit()
 
@@ -202,7 +202,7 @@ class Announcer:
 
     def knows(self, uuid: UUID, now: float) -> bool:
         """Whether a node is present, or to be ignored for now."""
-        return uuid in self._known or self._departed.rests(uuid, now)
+        return uuid in self._known or self._departed.is_ignored(uuid, now)
 
     def has_met(self, uuid: UUID) -> bool:
         """Whether a node was present earlier and has since departed."""
@@ -213,13 +213,13 @@ class Announcer:
         """Whether datagrams can be sent."""
         return self._transmit is not None
 
-    def is_beyond(self, uuid: UUID) -> bool:
+    def is_off_link(self, uuid: UUID) -> bool:
         """Whether a known node does not receive our broadcasts."""
-        return uuid in self._known and self._known[uuid].is_beyond
+        return uuid in self._known and self._known[uuid].is_off_link
 
-    def beyond(self) -> list[Place]:
+    def off_link_places(self) -> list[Place]:
         """Return the addresses of the nodes that do not receive our broadcasts."""
-        return [known.place for known in self._known.values() if known.is_beyond]
+        return [known.place for known in self._known.values() if known.is_off_link]
 
     def update(self, advertisement: Advertisement) -> None:
         """Set the advertisement. Parts that do not fit are omitted, and flagged as such."""
@@ -238,19 +238,19 @@ class Announcer:
         """Return the next datagram to broadcast."""
         return self._sealing.seal(self._body(KIND_ADVERTISEMENT, self._flags, NO_TOKEN, self._content, now))
 
-    def ask(self, uuid: UUID, now: float) -> None:
-        """Send a liveness query to a known node."""
+    def ping(self, uuid: UUID, now: float) -> None:
+        """Ping a known node."""
         known = self._known.get(uuid)
         if known is not None:
-            self._send_advertisement(uuid, known.place, ASKS | self._flags, NO_TOKEN, now)
+            self._send_advertisement(uuid, known.place, WANTS_REPLY | self._flags, NO_TOKEN, now)
 
-    def doubt(self, witness: UUID, word: Word, now: float) -> None:
+    def send_indirect_probe(self, member: UUID, status: MemberStatus, now: float) -> None:
         """Send an indirect probe: ask a known node whether it has heard another one."""
-        self._send_to_known(witness, KIND_DOUBT, encode_word(word), now)
+        self._send_to_known(member, KIND_INDIRECT_PROBE, encode_member_status(status), now)
 
-    def vouch(self, witness: UUID, word: Word, now: float) -> None:
+    def send_indirect_ack(self, member: UUID, status: MemberStatus, now: float) -> None:
         """Reply to an indirect probe with the time that a node was last heard."""
-        self._send_to_known(witness, KIND_VOUCH, encode_word(word), now)
+        self._send_to_known(member, KIND_INDIRECT_ACK, encode_member_status(status), now)
 
     def report(
         self, uuid: UUID, suspicion: Suspicion, recipients: Iterable[UUID], now: float, *, broadcast: bool
@@ -290,18 +290,19 @@ class Announcer:
 
     def handle_timeout(self, now: float) -> None:
         """Retry unanswered queries."""
-        for uuid, asked in list(self._asked.items()):
-            if now >= asked.due:
-                self._ask_again(uuid, asked, now)
+        for uuid, challenge in list(self._challenges.items()):
+            if now >= challenge.due:
+                self._retry_challenge(uuid, challenge, now)
         self._due = max(
-            min((asked.due for asked in self._asked.values()), default=inf), now + _MIN_SCAN_INTERVAL
+            min((challenge.due for challenge in self._challenges.values()), default=inf),
+            now + _MIN_SCAN_INTERVAL,
         )
 
     def forget(self, uuid: UUID, until: float) -> None:
         """Treat a node as gone, and ignore it until `until` (monotonic seconds); then it must prove itself again."""
         known = self._known.pop(uuid, None)
         self._raw_known.pop(uuid.bytes, None)
-        self._asked.pop(uuid, None)
+        self._challenges.pop(uuid, None)
         self._off_ring.discard(uuid)
         self._departed.add(uuid, known.highest if known is not None else -1, until)
 
@@ -320,12 +321,12 @@ class Announcer:
             return False
         if self.knows(uuid, now):
             return True
-        asked = self._asked.get(uuid)
-        if asked is None or (asked.has_failed and self.has_met(uuid)):
-            self._ask(uuid, place, NO_TOKEN, now)
+        challenge = self._challenges.get(uuid)
+        if challenge is None or (challenge.has_failed and self.has_met(uuid)):
+            self._send_challenge(uuid, place, NO_TOKEN, now)
             return True
         # A node whose announcements arrive will receive ours sooner or later; connecting does not help.
-        return not asked.has_failed or asked.echo != NO_TOKEN
+        return not challenge.has_failed or challenge.echo != NO_TOKEN
 
     def receive(self, datagram: bytes, place: Place, now: float) -> None:
         """Handle a datagram that begins with `MAGIC`. Never raises."""
@@ -348,9 +349,9 @@ class Announcer:
         sequence = repetition(body, known.content) if known is not None else 0
         if known is None or sequence <= known.highest or place.host != known.place.host:
             return False
-        known.said(sequence, now)
+        known.accept(sequence, now)
         known.seen_at = now
-        known.is_beyond = False
+        known.is_off_link = False
         self._listener.heard(known.uuid, None, partial=False)
         return True
 
@@ -363,19 +364,19 @@ class Announcer:
         if notice.sequence <= (known.highest if known else self._departed.sequence(uuid)):
             self.discarded += 1
             # This older datagram was either replayed or reordered in transit.
-            is_past = known.is_past(notice.sequence) if known else not self._departed.rests(uuid, now)
+            is_past = known.is_past(notice.sequence) if known else not self._departed.is_ignored(uuid, now)
             if is_past and self.replayed is not None:
                 self.replayed(place)
             return
         is_proven = notice.echo != NO_TOKEN and self._tokens.holds(notice.echo, now)
         if known is not None:
-            known.said(notice.sequence, now)
-            known.is_beyond = known.is_beyond and not notice.is_for_all
+            known.accept(notice.sequence, now)
+            known.is_off_link = known.is_off_link and not notice.is_for_all
             self._follow(known, notice, place, now, is_proven=is_proven)
-            if is_proven and notice.flags & ASKS and now > known.met_at + _HANDSHAKE_TIME:
+            if is_proven and notice.flags & WANTS_REPLY and now > known.met_at + _HANDSHAKE_TIME:
                 self._challenged_again(uuid, now)
             self._handle_known(known, notice, now)
-        elif self._departed.rests(uuid, now) or notice.kind != KIND_ADVERTISEMENT:
+        elif self._departed.is_ignored(uuid, now) or notice.kind != KIND_ADVERTISEMENT:
             self.discarded += 1
         elif is_proven:
             self._meet(notice, place, now)
@@ -398,15 +399,17 @@ class Announcer:
 
     def _challenge(self, notice: Notice, place: Place, now: float) -> None:
         """Query an unknown node, unless it was just queried."""
-        asked = self._asked.get(notice.uuid)
-        if asked is not None and asked.was_just_asked(now, asks=bool(notice.flags & ASKS)):
+        challenge = self._challenges.get(notice.uuid)
+        if challenge is not None and challenge.was_just_sent(
+            now, wants_reply=bool(notice.flags & WANTS_REPLY)
+        ):
             return
         if self.is_open and self._is_foreign(notice.uuid, decode_advertisement(notice.content), now):
             return
-        has_failed = asked is not None and asked.has_failed
-        self._ask(notice.uuid, place, notice.token, now, is_beyond=notice.asks_unheard)
-        if has_failed and (asked := self._asked.get(notice.uuid)) is not None:
-            asked.has_failed = True
+        has_failed = challenge is not None and challenge.has_failed
+        self._send_challenge(notice.uuid, place, notice.token, now, is_off_link=notice.is_unsolicited_query)
+        if has_failed and (challenge := self._challenges.get(notice.uuid)) is not None:
+            challenge.has_failed = True
 
     def _is_foreign(self, uuid: UUID, advertisement: Advertisement, now: float) -> bool:
         """Whether a node belongs to another mesh; if so, it is ignored for a while."""
@@ -420,11 +423,11 @@ class Announcer:
         advertisement, uuid = decode_advertisement(notice.content), notice.uuid
         if len(self._known) >= _MAX_KNOWN or (self.is_open and self._is_foreign(uuid, advertisement, now)):
             return
-        asked = self._asked.pop(uuid, None)
+        challenge = self._challenges.pop(uuid, None)
         known = ProvenNode(uuid, place, notice.sequence, notice.content, now)
-        if asked is not None:
-            known.is_beyond = asked.is_beyond
-            self.promptness.answered(asked.asked_at, now)
+        if challenge is not None:
+            known.is_off_link = challenge.is_off_link
+            self.rtt.answered(challenge.sent_at, now)
         self._known[uuid] = self._raw_known[uuid.bytes] = known
         if not advertisement.probe_interval:
             self._off_ring.add(uuid)
@@ -434,7 +437,7 @@ class Announcer:
             return
         if self.has_met(uuid):
             self.returned(uuid, now)
-        if notice.flags & ASKS and (asked is None or asked.echo == NO_TOKEN):
+        if notice.flags & WANTS_REPLY and (challenge is None or challenge.echo == NO_TOKEN):
             self._send_advertisement(uuid, place, self._flags, notice.token, now)
 
     def _follow(
@@ -450,7 +453,7 @@ class Announcer:
                 known.place, known.seen_at = place, now
                 self._listener.moved(notice.uuid, decode_advertisement(notice.content), place)
             elif self._query_limit.take(now):
-                self._send_advertisement(notice.uuid, place, ASKS | self._flags, notice.token, now)
+                self._send_advertisement(notice.uuid, place, WANTS_REPLY | self._flags, notice.token, now)
 
     def _handle_known(self, known: ProvenNode, notice: Notice, now: float) -> None:
         listener, uuid = self._listener, notice.uuid
@@ -460,7 +463,7 @@ class Announcer:
                 advertisement = decode_advertisement(notice.content)
                 known.content = notice.content
             listener.heard(uuid, advertisement, partial=bool(notice.flags & PARTIAL))
-            if notice.flags & ASKS and self._reply_limit.take(now):
+            if notice.flags & WANTS_REPLY and self._reply_limit.take(now):
                 self._send_advertisement(uuid, known.place, self._flags, notice.token, now)
             return
         if notice.kind == KIND_CALL:
@@ -470,28 +473,32 @@ class Announcer:
             listener.heard(uuid, None, partial=False)
             listener.reported(uuid, *decode_report(notice.content))
             return
-        word = decode_word(notice.content)
+        status = decode_member_status(notice.content)
         listener.heard(uuid, None, partial=False)
-        if notice.kind == KIND_DOUBT:
-            listener.doubted(uuid, word)
-        elif notice.kind == KIND_VOUCH:
-            listener.vouched(uuid, word)
+        if notice.kind == KIND_INDIRECT_PROBE:
+            listener.handle_indirect_probe(uuid, status)
+        elif notice.kind == KIND_INDIRECT_ACK:
+            listener.handle_indirect_ack(uuid, status)
 
     # -- queries
 
-    def _ask(self, uuid: UUID, place: Place, echo: bytes, now: float, *, is_beyond: bool = False) -> None:
+    def _send_challenge(
+        self, uuid: UUID, place: Place, echo: bytes, now: float, *, is_off_link: bool = False
+    ) -> None:
         if not self._query_limit.take(now):
             return
-        is_beyond = is_beyond or not place.interface
-        self._asked[uuid] = asked = Asked(place, echo, now, self.promptness.delay(now), is_beyond=is_beyond)
-        self._due = min(self._due, asked.due)
-        self._send_advertisement(uuid, place, ASKS | self._flags, echo, now)
+        is_off_link = is_off_link or not place.interface
+        self._challenges[uuid] = challenge = Challenge(
+            place, echo, now, self.rtt.delay(now), is_off_link=is_off_link
+        )
+        self._due = min(self._due, challenge.due)
+        self._send_advertisement(uuid, place, WANTS_REPLY | self._flags, echo, now)
 
-    def _ask_again(self, uuid: UUID, asked: Asked, now: float) -> None:
-        if asked.is_at_end:
-            del self._asked[uuid]
-        elif asked.again(now, self.promptness.delay(now)) and self._query_limit.take(now):
-            self._send_advertisement(uuid, asked.place, ASKS | self._flags, asked.echo, now)
+    def _retry_challenge(self, uuid: UUID, challenge: Challenge, now: float) -> None:
+        if challenge.is_exhausted:
+            del self._challenges[uuid]
+        elif challenge.retry(now, self.rtt.delay(now)) and self._query_limit.take(now):
+            self._send_advertisement(uuid, challenge.place, WANTS_REPLY | self._flags, challenge.echo, now)
 
     def _send_to_known(self, uuid: UUID, kind: int, content: bytes, now: float) -> bool:
         known = self._known.get(uuid)
@@ -521,7 +528,7 @@ class OpenAnnouncer(Announcer):
 
     An attacker that can read the datagrams sent to a node is indistinguishable from it. Any other attacker
     cannot change a known node's record: a datagram from a different address is trusted only if it echoes one
-    of our tokens, and otherwise counts at most as a sign of life.
+    of our tokens, and otherwise counts at most as a heartbeat.
     """
 
     def _handle_notice(self, notice: Notice, place: Place, now: float) -> None:
@@ -541,14 +548,14 @@ class OpenAnnouncer(Announcer):
 
     def _answer(self, known: ProvenNode, notice: Notice, place: Place, now: float) -> None:
         """Answer a query that looks stale, because its sender needs the reply to prove that it is not."""
-        if notice.flags & ASKS and place.host == known.place.host and self._reply_limit.take(now):
+        if notice.flags & WANTS_REPLY and place.host == known.place.host and self._reply_limit.take(now):
             self._send_advertisement(notice.uuid, known.place, self._flags, notice.token, now)
 
     def _handle_unverified(self, known: ProvenNode, notice: Notice, place: Place, now: float) -> None:
         """Handle an unverified datagram from a different address, and query the known address about any change."""
         if notice.kind == KIND_ADVERTISEMENT and notice.content != known.content:
             if self._reply_limit.take(now):
-                self.ask(notice.uuid, now)
+                self.ping(notice.uuid, now)
         else:
             self._handle_known(known, notice, now)
         self._follow(known, notice, place, now, is_proven=False)

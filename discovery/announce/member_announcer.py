@@ -3,7 +3,7 @@
 ::
 
     newcomer                                          member
-      │ to all: brief advert, token N, signed ──────────► │   unknown: ask it
+      │ to all: brief advert, token N, signed ──────────► │   unknown: query it
       │ ◄── to it: certificate, token M, echo N, "answer" │
       │   the echo is ours, the certificate is good       │
       │ to it: certificate, whole advert, echo M, answer► │   so is this one: the newcomer is there
@@ -30,11 +30,11 @@ from ..sighting import Place, announces
 from .announcer import AnnouncementListener, Announcer
 from .precautions import ProvenNode
 from .wire import (
-    ASKS,
     BEHIND,
     BRIEF,
     KIND_ADVERTISEMENT,
     NO_TOKEN,
+    WANTS_REPLY,
     Advertisement,
     Notice,
     decode_advertisement,
@@ -119,8 +119,13 @@ class MemberAnnouncer(Announcer):
         if key is None or not announces(uuid):
             return False
         self._keys[uuid] = key
-        asked = self._asked.get(uuid)
-        if asked is not None and asked.has_failed and uuid not in self._known and not self.has_met(uuid):
+        challenge = self._challenges.get(uuid)
+        if (
+            challenge is not None
+            and challenge.has_failed
+            and uuid not in self._known
+            and not self.has_met(uuid)
+        ):
             return False
         super().beacon_heard(uuid, place, now, key)
         return True
@@ -164,7 +169,7 @@ class MemberAnnouncer(Announcer):
         self._keys[notice.uuid] = key
         if sender is not None:
             self._handle_notice(notice, place, now)
-        elif notice.uuid not in self._known and not self._departed.rests(notice.uuid, now):
+        elif notice.uuid not in self._known and not self._departed.is_ignored(notice.uuid, now):
             # Its signature cannot be checked, so its sequence does not count.
             self._challenge(notice, place, now)
 
@@ -177,14 +182,19 @@ class MemberAnnouncer(Announcer):
 
     def _meet(self, notice: Notice, place: Place, now: float) -> None:
         uuid = notice.uuid
-        asked = self._asked.get(uuid)
+        challenge = self._challenges.get(uuid)
         if notice.flags & BRIEF:
             # It is present, but did not yet know that we are a member.
-            is_beyond = asked is not None and asked.is_beyond
-            self._ask(uuid, place, notice.token, now, is_beyond=is_beyond)
+            is_off_link = challenge is not None and challenge.is_off_link
+            self._send_challenge(uuid, place, notice.token, now, is_off_link=is_off_link)
             return
         super()._meet(notice, place, now)
-        if notice.flags & ASKS and asked is not None and asked.echo != NO_TOKEN and uuid in self._known:
+        if (
+            notice.flags & WANTS_REPLY
+            and challenge is not None
+            and challenge.echo != NO_TOKEN
+            and uuid in self._known
+        ):
             self._send_advertisement(uuid, place, self._flags, notice.token, now)
 
     def _follow(
@@ -199,10 +209,10 @@ class MemberAnnouncer(Announcer):
         uuid = notice.uuid
         self._listener.heard(uuid, None, partial=False)
         has_changed = decode_advertisement(notice.content).status != _digest(known.content)
-        if (has_changed or notice.flags & ASKS) and self._query_limit.take(now):
-            flags = self._flags | (ASKS if has_changed else 0)
+        if (has_changed or notice.flags & WANTS_REPLY) and self._query_limit.take(now):
+            flags = self._flags | (WANTS_REPLY if has_changed else 0)
             self._send_advertisement(
-                uuid, known.place, flags, notice.token if notice.flags & ASKS else NO_TOKEN, now
+                uuid, known.place, flags, notice.token if notice.flags & WANTS_REPLY else NO_TOKEN, now
             )
 
 

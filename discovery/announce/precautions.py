@@ -82,7 +82,7 @@ class DepartedNodes:
         """Return a departed node's last sequence number, or -1 if it is unknown."""
         return self._nodes.get(uuid, (-1, 0.0))[0]
 
-    def rests(self, uuid: UUID, now: float) -> bool:
+    def is_ignored(self, uuid: UUID, now: float) -> bool:
         """Whether a node is still to be ignored."""
         return uuid in self._nodes and now < self._nodes[uuid][1]
 
@@ -115,7 +115,7 @@ class TokenBucket:
 
 
 class ProvenNode:
-    """A node that proved its presence; `is_beyond` as in `Asked`."""
+    """A node that proved its presence; `is_off_link` as in `Challenge`."""
 
     __slots__ = (
         "_marked_at",
@@ -123,7 +123,7 @@ class ProvenNode:
         "_recent",
         "content",
         "highest",
-        "is_beyond",
+        "is_off_link",
         "last_report",
         "met_at",
         "place",
@@ -135,13 +135,13 @@ class ProvenNode:
         self.uuid = uuid
         self.place = place
         self.met_at = self.seen_at = now
-        self.is_beyond = False
+        self.is_off_link = False
         self.highest = self.last_report = highest
         self.content = content
         self._past = self._recent = -1
         self._marked_at = now
 
-    def said(self, sequence: int, now: float) -> None:
+    def accept(self, sequence: int, now: float) -> None:
         """Store the sequence and time of its newest datagram."""
         if now - self._marked_at > _REORDER_TIME:
             self._past, self._recent, self._marked_at = self._recent, self.highest, now
@@ -152,55 +152,57 @@ class ProvenNode:
         return sequence <= self._past
 
 
-class Asked:
+class Challenge:
     """An outstanding challenge to a node to prove its presence.
 
     Attributes:
-        is_beyond: whether it is off-link: a third node introduced us, so it does not receive our broadcasts.
-        asked_at: the monotonic time of the last query.
+        is_off_link: whether it is off-link: a third node introduced us, so it does not receive our broadcasts.
+        sent_at: the monotonic time of the last query.
     """
 
     __slots__ = (
         "_quiet_until",
-        "asked_at",
         "due",
         "echo",
         "has_failed",
-        "is_beyond",
+        "is_off_link",
         "place",
+        "sent_at",
         "tries",
     )
 
-    def __init__(self, place: Place, echo: bytes, now: float, delay: float, *, is_beyond: bool) -> None:
+    def __init__(self, place: Place, echo: bytes, now: float, delay: float, *, is_off_link: bool) -> None:
         self.place = place
         self.echo = echo
         self.tries = 0
-        self.asked_at = now
+        self.sent_at = now
         self.due = self._quiet_until = now + RETRIES[0] + delay
         self.has_failed = False
-        self.is_beyond = is_beyond
+        self.is_off_link = is_off_link
 
     @property
-    def is_at_end(self) -> bool:
+    def is_exhausted(self) -> bool:
         """Whether all retries have been used."""
         if self.echo != NO_TOKEN:
             return self.tries >= _ANNOUNCED
-        return self.tries >= (_REFERRED if self.is_beyond else len(RETRIES))
+        return self.tries >= (_REFERRED if self.is_off_link else len(RETRIES))
 
-    def again(self, now: float, delay: float) -> bool:
+    def retry(self, now: float, delay: float) -> bool:
         """Count a timeout and return whether to retry; `delay` is the current extra wait for slow replies."""
         self.tries += 1
-        self.has_failed = self.has_failed or self.is_at_end or self.tries >= len(RETRIES)
-        if self.is_at_end:
+        self.has_failed = self.has_failed or self.is_exhausted or self.tries >= len(RETRIES)
+        if self.is_exhausted:
             self.due = now + _UNANSWERED
             return False
-        self.asked_at = now
+        self.sent_at = now
         self.due = self._quiet_until = now + RETRIES[min(self.tries, len(RETRIES) - 1)] + delay
         return True
 
-    def was_just_asked(self, now: float, *, asks: bool) -> bool:
-        """Whether it is too early to retry. If the node `asks` us itself, it has missed our earlier query."""
-        return self.echo != NO_TOKEN and now < (self.asked_at + _CROSSING_TIME if asks else self._quiet_until)
+    def was_just_sent(self, now: float, *, wants_reply: bool) -> bool:
+        """Whether it is too early to retry. If the node queries us itself, it has missed our earlier query."""
+        return self.echo != NO_TOKEN and now < (
+            self.sent_at + _CROSSING_TIME if wants_reply else self._quiet_until
+        )
 
 
 class Quorum:
@@ -281,10 +283,10 @@ class RttEstimator:
         self._slow_until = -inf
         """When the newest slow sample expires."""
 
-    def answered(self, asked_at: float, now: float) -> None:
-        """Record a reply from a node that was last queried at `asked_at`."""
-        self._samples.append((now, now - asked_at))
-        if now - asked_at >= _MIN_RTT:
+    def answered(self, sent_at: float, now: float) -> None:
+        """Record a reply from a node that was last queried at `sent_at`."""
+        self._samples.append((now, now - sent_at))
+        if now - sent_at >= _MIN_RTT:
             self._slow_until = now + _SAMPLE_TTL
 
     def delay(self, now: float) -> float:

@@ -99,7 +99,7 @@ class Referrals:
 
     def _plan_check(self, sighting: Sighting, place: Place, now: float) -> None:
         if sighting.uuid not in self._unchecked:
-            due = now + _PORT_CHECK_DELAY + self._announcer.promptness.delay(now)
+            due = now + _PORT_CHECK_DELAY + self._announcer.rtt.delay(now)
             self._unchecked[sighting.uuid] = _Referral(sighting, place, due)
 
     def handle_timeout(self, now: float) -> list[Sighting]:

@@ -41,12 +41,12 @@ TOKEN_SIZE = 8
 NO_TOKEN = bytes(TOKEN_SIZE)
 
 KIND_ADVERTISEMENT = 1
-KIND_DOUBT = 2
-KIND_VOUCH = 3
+KIND_INDIRECT_PROBE = 2
+KIND_INDIRECT_ACK = 3
 KIND_CALL = 4
 KIND_REPORT = 5
 
-ASKS = 1
+WANTS_REPLY = 1
 """Flag: the sender wants its token echoed."""
 PARTIAL = 2
 """Flag: headers, groups and services did not fit; connect to learn them."""
@@ -62,7 +62,7 @@ PLAIN_ADVERTISEMENT = bytes((KIND_ADVERTISEMENT, 0))
 UUID_AT, SEQUENCE_AT, ECHO_AT, CONTENT_AT = slice(2, 18), slice(18, 26), slice(34, 42), 42
 """Offsets in the body (see the top of this file)."""
 
-QUESTIONS = (500.0, 600.0)
+QUERY_LIMIT = (500.0, 600.0)
 """Rate per second and burst, for queries to unknown nodes and for replies to known ones."""
 MAX_GROUPS = 1024
 MAX_HEADERS = 256
@@ -71,7 +71,7 @@ MAX_SERVICES = 256
 
 _HEAD = Struct(f"!BB16sQ{TOKEN_SIZE}s{TOKEN_SIZE}s")
 _ADVERTISEMENT = Struct("!HHII32s")
-_WORD = Struct("!16sI")
+_ID_AND_NUMBER = Struct("!16sI")
 _SHORT = Struct("!H")
 _NO_KEY = bytes(32)
 _NO_HEADERS: Mapping[str, str] = MappingProxyType({})
@@ -140,15 +140,15 @@ class Notice:
     @property
     def is_for_all(self) -> bool:
         """Whether it is a broadcast announcement rather than a query or reply."""
-        return self.kind == KIND_ADVERTISEMENT and not self.flags & ASKS and self.echo == NO_TOKEN
+        return self.kind == KIND_ADVERTISEMENT and not self.flags & WANTS_REPLY and self.echo == NO_TOKEN
 
     @property
-    def asks_unheard(self) -> bool:
+    def is_unsolicited_query(self) -> bool:
         """Whether its sender has never heard us, and got our address from another node."""
-        return bool(self.flags & ASKS) and self.echo == NO_TOKEN
+        return bool(self.flags & WANTS_REPLY) and self.echo == NO_TOKEN
 
 
-class Word(Value):
+class MemberStatus(Value):
     """An indirect probe of another member, or the reply to one."""
 
     uuid: UUID
@@ -263,39 +263,41 @@ def _checked_key(key: bytes) -> bytes:
     return key
 
 
-def encode_word(word: Word) -> bytes:
+def encode_member_status(status: MemberStatus) -> bytes:
     """Encode an indirect probe or its reply; the age is capped at 49 days."""
-    return _WORD.pack(word.uuid.bytes, min(round(1000 * word.age), 0xFFFFFFFF))
+    return _ID_AND_NUMBER.pack(status.uuid.bytes, min(round(1000 * status.age), 0xFFFFFFFF))
 
 
-def decode_word(content: bytes) -> Word:
+def decode_member_status(content: bytes) -> MemberStatus:
     """Decode an indirect probe or its reply. Raises ProtocolError if it is too short."""
-    if len(content) < _WORD.size:
-        raise ProtocolError(f"a question about a member has {_WORD.size} bytes, got {len(content)}")
-    uuid, age = _WORD.unpack_from(content)
-    return Word(UUID(bytes=uuid), age / 1000)
+    if len(content) < _ID_AND_NUMBER.size:
+        raise ProtocolError(f"a member status has {_ID_AND_NUMBER.size} bytes, got {len(content)}")
+    uuid, age = _ID_AND_NUMBER.unpack_from(content)
+    return MemberStatus(UUID(bytes=uuid), age / 1000)
 
 
 def encode_report(uuid: UUID, suspicion: Suspicion) -> bytes:
     """Encode a report about a member."""
-    return _WORD.pack(uuid.bytes, suspicion.value)
+    return _ID_AND_NUMBER.pack(uuid.bytes, suspicion.value)
 
 
 def decode_report(content: bytes) -> tuple[UUID, Suspicion]:
     """Decode a report. Raises ProtocolError if it is too short or its suspicion is unknown."""
-    if len(content) < _WORD.size or (report := _WORD.unpack_from(content))[1] >= len(Suspicion):
+    if len(content) < _ID_AND_NUMBER.size or (report := _ID_AND_NUMBER.unpack_from(content))[1] >= len(
+        Suspicion
+    ):
         raise ProtocolError("a report without a member, or with an unknown suspicion")
     return UUID(bytes=report[0]), Suspicion(report[1])
 
 
 def encode_call(ticket: bytes, target: int) -> bytes:
     """Encode a call: a 16-byte ticket, and the target that the receiver should connect to this node."""
-    return _WORD.pack(ticket, target)
+    return _ID_AND_NUMBER.pack(ticket, target)
 
 
 def decode_call(content: bytes) -> tuple[bytes, int]:
     """Return a call's ticket and target. Raises ProtocolError if it is too short or its target is unknown."""
-    if len(content) < _WORD.size or (call := _WORD.unpack_from(content))[1] > 1:
+    if len(content) < _ID_AND_NUMBER.size or (call := _ID_AND_NUMBER.unpack_from(content))[1] > 1:
         raise ProtocolError("a call without a ticket, or to an unknown target")
     return call
 

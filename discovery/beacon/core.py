@@ -111,7 +111,7 @@ class BeaconCore:
         return self._announcer is not None and self._announcer.is_all_on_ring and not self._audience.total
 
     @property
-    def crowd(self) -> int:
+    def node_count(self) -> int:
         """The number of other nodes."""
         return self._audience.total + (self._announcer.met if self._announcer is not None else 0)
 
@@ -234,7 +234,7 @@ class BeaconCore:
 
     def statistics(self) -> BeaconStatistics:
         """Return a snapshot of the counters."""
-        return BeaconStatistics(known=self.crowd, interval=self._pace.interval, **self._counts)
+        return BeaconStatistics(known=self.node_count, interval=self._pace.interval, **self._counts)
 
     def _introduce(self, routes: Iterable[Route], now: float) -> None:
         """Queue one announcement per route."""

@@ -120,7 +120,7 @@ class BeaconService:
             read_delay=self._read_delay,
         )
         self._calm_after = settings.calm_after
-        self._crowd = 0
+        self._node_count = 0
         self._changed_at = -inf
         self._change: asyncio.TimerHandle | None = None
         self._watch: InterfaceWatch | None = None
@@ -152,7 +152,7 @@ class BeaconService:
             self._watch.stop()
         if self._announcer is not None:
             self._announcer.detach()
-            self._send_remote_goodbyes(self._announcer.beyond())
+            self._send_remote_goodbyes(self._announcer.off_link_places())
         if self._change is not None:
             self._change.cancel()
         self._core.leave()
@@ -313,13 +313,13 @@ class BeaconService:
         meshes.
         """
         core, now = self._core, asyncio.get_running_loop().time()
-        if core.crowd != self._crowd:
-            self._crowd, self._changed_at = core.crowd, now
+        if core.node_count != self._node_count:
+            self._node_count, self._changed_at = core.node_count, now
         if core.is_stretched and now >= self._changed_at + self._calm_after:
-            if core.crowd < _MIN_BATCHED_RATE * core.interval and core.is_all_on_ring:
+            if core.node_count < _MIN_BATCHED_RATE * core.interval and core.is_all_on_ring:
                 return 0.0
             return min(_MAX_READ_DELAY_FRACTION * core.interval, _MAX_READ_DELAY)
-        return _LARGE_MESH_READ_DELAY if core.crowd >= _LARGE_MESH else 0.0
+        return _LARGE_MESH_READ_DELAY if core.node_count >= _LARGE_MESH else 0.0
 
     def _due(self) -> None:
         self._timer = None

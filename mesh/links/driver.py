@@ -13,7 +13,7 @@ from covey.unexpected import contained, note
 
 from ..events import Entered, Event, Whisper, is_application_message
 from ..peer import Timings
-from ..peers.actions import Action, Ask, AskWitness, Probe, SendReport
+from ..peers.actions import Action, Probe, SendIndirectProbe, SendPing, SendReport
 from ..peers.table import PeerTable
 
 if TYPE_CHECKING:
@@ -62,7 +62,7 @@ class PeerDriver:
                     self._perform(action)
                 except Exception as error:
                     note("an action for a peer", error)
-                    if not isinstance(action, Ask | AskWitness | Probe | SendReport):
+                    if not isinstance(action, SendPing | SendIndirectProbe | Probe | SendReport):
                         self.drop_peer(action.uuid)
             if not self.table.events:
                 break

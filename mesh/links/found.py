@@ -27,7 +27,7 @@ from msgspec.structs import replace
 
 from covey.discovery.announce.announcer import AnnouncementListener
 from covey.discovery.announce.precautions import TokenBucket
-from covey.discovery.announce.wire import Advertisement, Suspicion, Word
+from covey.discovery.announce.wire import Advertisement, MemberStatus, Suspicion
 from covey.discovery.beacon.pace import phase_of
 from covey.discovery.sighting import Place, Sighting, announces
 from covey.timers import EarliestTimer
@@ -240,7 +240,7 @@ class FoundNodes(AnnouncementListener):
 
     def _found_by(self, uuid: UUID) -> str:
         """Return the backend that found a node, or "hello" if it contacted us first."""
-        if not self.links.announcer.is_beyond(uuid):
+        if not self.links.announcer.is_off_link(uuid):
             return "beacon"
         return (self._referrals.told_by(uuid) if self._referrals is not None else None) or "hello"
 
@@ -275,7 +275,7 @@ class FoundNodes(AnnouncementListener):
         """Handle the loss of a local address by contacting peers, whose ARP entries for the new one may be stale."""
         links, now = self.links, self._loop.time()
         for record in islice(links.table.ready(), _MAX_NOTIFIED):
-            links.announcer.ask(record.uuid, now)
+            links.announcer.ping(record.uuid, now)
         links.announcer.transmit()
         if links.is_open:
             links.routes.network_changed()
@@ -284,13 +284,13 @@ class FoundNodes(AnnouncementListener):
             links.topics.relocated()
 
     def heard(self, uuid: UUID, advertisement: Advertisement | None, *, partial: bool) -> None:
-        """Handle a sign of life of a peer, with its advertisement if that changed."""
+        """Handle a datagram from a peer, with its advertisement if that changed."""
         links, now = self.links, self._loop.time()
         record = links.table.records.get(uuid)
         if record is None or (where := record.place) is None:
             links.announcer.forget(uuid, now)  # it was removed; it must prove its presence again
             return
-        if where.via != "beacon" and not links.announcer.is_beyond(uuid):
+        if where.via != "beacon" and not links.announcer.is_off_link(uuid):
             record.place = where = replace(where, via="beacon")
             record.via = "beacon"  # it is on the same link after all
             self._directory.sighted(where, now)
@@ -326,18 +326,20 @@ class FoundNodes(AnnouncementListener):
         self.links.table.detector.ping_all(self._loop.time(), on_link=True)
         self.links.process_actions()
 
-    def doubted(self, witness: UUID, word: Word) -> None:
+    def handle_indirect_probe(self, member: UUID, status: MemberStatus) -> None:
         """Answer an indirect probe with the time at which this node last heard the peer."""
         now = self._loop.time()
-        heard_at = self.links.table.detector.confirmed_at(word.uuid, now)
+        heard_at = self.links.table.detector.confirmed_at(status.uuid, now)
         if heard_at is not None:
-            self.links.announcer.vouch(witness, Word(word.uuid, max(0.0, now - heard_at)), now)
+            self.links.announcer.send_indirect_ack(
+                member, MemberStatus(status.uuid, max(0.0, now - heard_at)), now
+            )
             self.links.announcer.transmit()
 
-    def vouched(self, witness: UUID, word: Word) -> None:
+    def handle_indirect_ack(self, member: UUID, status: MemberStatus) -> None:
         """Handle the reply to an indirect probe."""
-        _log.debug("%s heard %s %.2f s ago", witness, word.uuid, word.age)
-        self.links.table.detector.vouched(word.uuid, self._loop.time() - word.age)
+        _log.debug("%s heard %s %.2f s ago", member, status.uuid, status.age)
+        self.links.table.detector.handle_indirect_ack(status.uuid, self._loop.time() - status.age)
 
 
 def _as_sighting(uuid: UUID, advertisement: Advertisement, place: Place, via: str) -> Sighting:

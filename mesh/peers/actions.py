@@ -10,16 +10,16 @@ from covey.discovery.announce.wire import Suspicion
 from covey.values import Value
 
 
-class Ask(Value):
-    """Send a peer a liveness query by datagram."""
+class SendPing(Value):
+    """Ping a peer, by datagram or over its connection."""
 
     uuid: UUID
 
 
-class AskWitness(Value):
+class SendIndirectProbe(Value):
     """An indirect probe: ask another peer whether it still hears a silent one."""
 
-    witness: UUID
+    member: UUID
     uuid: UUID
 
 
@@ -38,7 +38,7 @@ class Probe(Value):
 
     uuid: UUID
     endpoint: str
-    patience: float = 1.5
+    timeout: float = 1.5
     """Connect timeout in seconds."""
 
 
@@ -99,4 +99,6 @@ class Introduce(Value):
     uuid: UUID
 
 
-Action: TypeAlias = Ask | AskWitness | SendReport | Probe | Connect | Redial | Disconnect | Send | Introduce
+Action: TypeAlias = (
+    SendPing | SendIndirectProbe | SendReport | Probe | Connect | Redial | Disconnect | Send | Introduce
+)

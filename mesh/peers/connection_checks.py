@@ -3,8 +3,8 @@
 ::
 
     a goodbye that may be forged ──┐                ┌── an answer ──► all is well
-    a new address of the peer    ──┼──► PING ──► wait ── no answer, but other signs of life ──► connect again
-    a lost address of this node  ──┤                └── no sign of life ──► the failure detector decides
+    a new address of the peer    ──┼──► PING ──► wait ── no answer, but it is heard otherwise ──► connect again
+    a lost address of this node  ──┤                └── it is not heard at all ──► the failure detector decides
     a long silence               ──┤
     a router in between          ──┘
 """
@@ -57,7 +57,7 @@ class ConnectionChecks:
     """Checks whether a connection is dead, or its peer left, after an event that suggests it.
 
     Each check is a PING. A peer has at most one outstanding, and a more urgent one replaces it. If a covey
-    peer shows other signs of life but does not reply, its connection is dead, and is replaced without losing
+    peer is heard otherwise but does not reply, its connection is dead, and is replaced without losing
     messages.
     """
 
@@ -75,10 +75,10 @@ class ConnectionChecks:
         record.elsewhere = endpoint
         if record.link is LinkState.UP:
             self._start_check(record, now, _PING_TIMEOUT, _MOVED)
-            if record.doubt == _LINK_LOST:  # an earlier check is still pending
-                record.doubt = _MOVED
+            if record.check_reason == _LINK_LOST:  # an earlier check is still pending
+                record.check_reason = _MOVED
         else:
-            record.doubt = _MOVED
+            record.check_reason = _MOVED
             self._conclude(record, now)
 
     def relocated(self, record: PeerRecord, now: float) -> None:
@@ -93,9 +93,9 @@ class ConnectionChecks:
 
     def are_confirmed(self, record: PeerRecord, now: float) -> bool:
         """Handle a broken connection; return whether it confirms that the peer left or moved."""
-        if record.answer_by == inf or record.doubt == _LINK_LOST:
+        if record.answer_by == inf or record.check_reason == _LINK_LOST:
             return False
-        if record.doubt == _GOODBYE and record.speaks_covey:
+        if record.check_reason == _GOODBYE and record.speaks_covey:
             # Its last messages and its GOODBYE may still be unread.
             record.answer_by = min(record.answer_by, now + self._timings.last_messages)
         else:
@@ -127,27 +127,27 @@ class ConnectionChecks:
 
     def _conclude(self, record: PeerRecord, now: float) -> None:
         record.answer_by = inf
-        if record.doubt == _GOODBYE:
+        if record.check_reason == _GOODBYE:
             self._links.departed(record.uuid, now)
             self._peers.exit(record, _GOODBYE)
             return
         record.message_at = now
-        if record.doubt == _MOVED:
+        if record.check_reason == _MOVED:
             record.move_to(record.elsewhere)
         elif record.heard_at <= record.checked_at:
             return  # the peer is silent everywhere, which the failure detector handles
         if record.speaks_covey:
             self._reconnect(record, now)
         else:
-            self._peers.exit(record, record.doubt or _LINK_LOST)
+            self._peers.exit(record, record.check_reason or _LINK_LOST)
 
     def _reconnect(self, record: PeerRecord, now: float) -> None:
         record.link_changed(LinkState.CONNECTING, now)
         self._links.redial(record)
 
-    def _start_check(self, record: PeerRecord, now: float, seconds: float, doubt: ExitReason) -> None:
-        is_more_urgent = record.doubt == _LINK_LOST and now + seconds < record.answer_by
+    def _start_check(self, record: PeerRecord, now: float, seconds: float, reason: ExitReason) -> None:
+        is_more_urgent = record.check_reason == _LINK_LOST and now + seconds < record.answer_by
         if record.answer_by == inf or is_more_urgent:
-            record.checked_at, record.answer_by, record.doubt = now, now + seconds, doubt
-            record.question = self._links.ping(record)
+            record.checked_at, record.answer_by, record.check_reason = now, now + seconds, reason
+            record.check_ping = self._links.ping(record)
             self._peers.detector.expect_reply(record, now)

@@ -32,7 +32,7 @@ from covey.discovery.announce.wire import Advertisement, Suspicion
 from covey.unexpected import note
 
 from ..peer import ExitReason, Timings
-from .actions import Action, Ask, Evidence, Probe
+from .actions import Action, Evidence, Probe, SendPing
 from .fixed_times import fixed_times, has_fixed_times
 from .goodbyes import GoodbyeChecks
 from .ping_schedule import PING_AFTER, RETRY, SUSPECT_AFTER, OwnIntervals, PingSchedule
@@ -205,7 +205,7 @@ class FailureDetector:
         Args:
             on_link: include the peers on the link.
         """
-        chosen = [one for one in self._peers.records.values() if on_link or one.is_beyond]
+        chosen = [one for one in self._peers.records.values() if on_link or one.is_off_link]
         for number, record in enumerate(one for one in chosen if not one.is_connected):
             record.needs_ping = True
             self._plan_by(record, now + _BATCH_DELAY * (number // _BATCH_SIZE))
@@ -327,14 +327,14 @@ class FailureDetector:
             return now if record.is_open else None
         return record.heard_at if record is not None and record.is_ready else None
 
-    def vouched(self, uuid: UUID, heard_at: float) -> None:
+    def handle_indirect_ack(self, uuid: UUID, heard_at: float) -> None:
         """Give an evasive peer more time if another member heard it during its silence; a closed port overrules."""
         record = self._peers.records.get(uuid)
         if record is None or not record.is_evasive or has_fixed_times(record):
             return
-        known_at = max(record.silent_since, record.vouched_at) + _NEWER * self._schedule.interval(record)
+        known_at = max(record.silent_since, record.indirect_ack_at) + _NEWER * self._schedule.interval(record)
         if heard_at > known_at and record.evidence is not Evidence.REFUSED:
-            record.failed_probes, record.vouched_at, record.reporters = 0, heard_at, ()
+            record.failed_probes, record.indirect_ack_at, record.reporters = 0, heard_at, ()
             last = record.silent_since + 2 * self._timings.expired
             record.deadline = max(record.deadline, min(heard_at + self._timings.expired, last))
 
@@ -470,7 +470,7 @@ class FailureDetector:
             self._peers.exit(record, "link lost" if record.link is LinkState.LOST else "expired")
             return
         if now >= ping_at:
-            self._peers.actions.append(Ask(record.uuid))
+            self._peers.actions.append(SendPing(record.uuid))
             ping_at = inf
         if now >= evasive_at:
             self._peers.suspect(record)

@@ -16,7 +16,7 @@ def has_fixed_times(record: PeerRecord) -> bool:
 def fixed_times(record: PeerRecord, timings: Timings) -> tuple[float, float, float]:
     """Return when to send PING, when the peer becomes evasive, and when it is dead; infinite for never.
 
-    A peer with a broken connection is dead `evasive` seconds after its last sign of life, and at most
+    A peer with a broken connection is dead `evasive` seconds after it was last heard, and at most
     `expired` seconds after the break, because beacons may be replayed. A peer that has become unreachable
     gets twice `evasive` seconds. So does a node that sent HELLO but was never reached, after which its
     messages are delivered anyway.

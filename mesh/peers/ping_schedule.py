@@ -87,15 +87,15 @@ class PingSchedule:
     def first_ping_at(self, record: PeerRecord) -> float:
         """Return when to ping a peer if it stays silent."""
         interval, since = self.interval(record), record.silent_since
-        if record.is_on_ring and record.is_beyond:
+        if record.is_on_ring and record.is_off_link:
             period = interval * len(self._ring.members)
         else:
             period = self._announcement_interval(record)
-        if record.is_neighbour and (record.is_beyond or period > interval):
+        if record.is_neighbour and (record.is_off_link or period > interval):
             if self._ring.is_ahead(record):
                 return self._tick(since + _LATEST_TICK * interval, interval, floor)
             return since + PING_AFTER * interval + self.delay
-        if record.is_beyond and (record.is_on_ring or not record.is_connected):
+        if record.is_off_link and (record.is_on_ring or not record.is_connected):
             spread = (phase_of(record.uuid) - self._phase) % 1
             due = since + period * (_EARLIEST_IN_ROUND + (PING_AFTER - _EARLIEST_IN_ROUND) * spread)
         else:

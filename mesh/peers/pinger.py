@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from math import inf
 from uuid import UUID
 
-from .actions import Action, Ask, AskWitness, Probe
+from .actions import Action, Probe, SendIndirectProbe, SendPing
 from .ping_schedule import PING_AFTER, RETRY, PingSchedule
 from .record import PeerRecord, PeerState
 from .ring import Ring
@@ -46,7 +46,7 @@ class Pinger:
                 due = max(due, record.silent_since + PING_AFTER * interval)
         record.pings += 1
         record.pinged_at, record.needs_ping = now, False
-        self._actions.append(Ask(record.uuid))
+        self._actions.append(SendPing(record.uuid))
         return min(max(due, now + _retry_delay(record) * interval), record.deadline)
 
     def probe(self, record: PeerRecord) -> None:
@@ -81,7 +81,7 @@ class Pinger:
             ]
         for _ in range(min(_INDIRECT_PROBES, len(others))):
             self._turn += 1
-            self._actions.append(AskWitness(others[self._turn % len(others)].uuid, record.uuid))
+            self._actions.append(SendIndirectProbe(others[self._turn % len(others)].uuid, record.uuid))
 
 
 def _retry_delay(record: PeerRecord) -> float:

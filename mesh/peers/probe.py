@@ -55,14 +55,14 @@ _KEEPALIVE = {"idle": 1, "interval": 1, "count": 4}
 
 async def probe(
     endpoint: str,
-    patience: float,
+    timeout: float,
     accepted: Callable[[], None],
     is_renewed: Callable[[], bool] = lambda: False,
 ) -> Evidence:
     """Connect to an endpoint and return the final result: REFUSED, SILENT, GREETS or ACCEPTS.
 
     Args:
-        patience: the connect timeout in seconds.
+        timeout: the connect timeout in seconds.
         accepted: called when there is a connection, before the result is known.
         is_renewed: returns whether to keep a silent connection for another period. New connections would fill the
             listen backlog of a process that is busy for hours.
@@ -77,7 +77,7 @@ async def probe(
     for pause in (0.0, *_RECHECKS):
         await asyncio.sleep(pause)
         with _Attempts(family, where) as attempts:
-            found = await attempts.make(patience)
+            found = await attempts.make(timeout)
             if isinstance(found, Evidence):
                 return found
             accepted()
@@ -127,12 +127,12 @@ class _Attempts:
         while self._open:
             self._close(self._open[-1])
 
-    async def make(self, patience: float) -> Evidence | socket.socket:
-        """Return a connection, or REFUSED or SILENT, within `patience` seconds."""
+    async def make(self, timeout: float) -> Evidence | socket.socket:
+        """Return a connection, or REFUSED or SILENT, within `timeout` seconds."""
         for _ in range(_ATTEMPTS):
             self._try()
             with suppress(TimeoutError):
-                async with asyncio.timeout(patience / _ATTEMPTS):
+                async with asyncio.timeout(timeout / _ATTEMPTS):
                     await self._finished.wait()
             # The loop polls sockets before it runs timers, so a stall in this process loses no result.
             if self._found is not None:
@@ -179,7 +179,7 @@ class _Attempts:
 ProbeRoute = Callable[
     [UUID, Callable[[], Awaitable[Evidence]], float, Callable[[], None]], Awaitable[Evidence]
 ]
-"""Probes a peer, given a function that probes its port, and `patience` and `accepted` as for `probe`."""
+"""Probes a peer, given a function that probes its port, and `timeout` and `accepted` as for `probe`."""
 
 
 class Prober:
@@ -194,7 +194,7 @@ class Prober:
         self,
         tasks: asyncio.TaskGroup,
         report: Callable[[UUID, Evidence], None],
-        route: ProbeRoute = lambda _uuid, probe_port, _patience, _accepted: probe_port(),
+        route: ProbeRoute = lambda _uuid, probe_port, _timeout, _accepted: probe_port(),
     ) -> None:
         self._route = route
         self._tasks = tasks
@@ -206,11 +206,11 @@ class Prober:
         """The subset for which another probe was requested in the current period."""
         self._waiting: OrderedDict[UUID, tuple[str, float]] = OrderedDict()
 
-    def probe(self, uuid: UUID, endpoint: str, patience: float) -> None:
+    def probe(self, uuid: UUID, endpoint: str, timeout: float) -> None:
         """Start probing a peer, or repeat the interim result of a running probe. TIPC endpoints are ignored.
 
         Args:
-            patience: the connect timeout in seconds.
+            timeout: the connect timeout in seconds.
         """
         if not endpoint.startswith("tcp://"):
             return
@@ -220,11 +220,11 @@ class Prober:
                 asyncio.get_running_loop().call_soon(self._report, uuid, Evidence.ACCEPTS)
             return
         if len(self._running) >= _MAX_CONCURRENT:
-            self._waiting[uuid] = (endpoint, patience)
+            self._waiting[uuid] = (endpoint, timeout)
             if len(self._waiting) > _MAX_QUEUED:
                 self._waiting.popitem(last=False)
             return
-        task = self._tasks.create_task(self._probe(uuid, endpoint, patience), name=f"probe {endpoint}")
+        task = self._tasks.create_task(self._probe(uuid, endpoint, timeout), name=f"probe {endpoint}")
         self._running[uuid] = task
         task.add_done_callback(lambda _: self._done(uuid, task))
 
@@ -247,16 +247,16 @@ class Prober:
         if self._running.get(uuid) is task:  # otherwise the report started another probe
             self._forget(uuid)
         if self._waiting:
-            following, (endpoint, patience) = self._waiting.popitem(last=False)
-            self.probe(following, endpoint, patience)
+            following, (endpoint, timeout) = self._waiting.popitem(last=False)
+            self.probe(following, endpoint, timeout)
 
-    async def _probe(self, uuid: UUID, endpoint: str, patience: float) -> None:
+    async def _probe(self, uuid: UUID, endpoint: str, timeout: float) -> None:
         found, accepted = Evidence.SILENT, partial(self._handle_accepted, uuid)
-        probe_port = partial(probe, endpoint, patience, accepted, partial(self._is_renewed, uuid))
+        probe_port = partial(probe, endpoint, timeout, accepted, partial(self._is_renewed, uuid))
         with contained("a probe of a peer"):
             while True:
                 try:
-                    found = await self._route(uuid, probe_port, patience, accepted)
+                    found = await self._route(uuid, probe_port, timeout, accepted)
                     break
                 except OSError:
                     await asyncio.sleep(_NO_DESCRIPTORS)

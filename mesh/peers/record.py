@@ -93,9 +93,9 @@ class PeerRecord:
     is_pinged = False
     """Whether PING was sent since it was last heard."""
     answer_by = checked_at = inf
-    """The deadline for the reply to PING, after which the suspicion in `doubt` is confirmed, and when it was sent."""
-    question = 0
-    doubt: ExitReason | None = None
+    """When a missing reply to PING confirms `check_reason`, and when that PING was sent."""
+    check_ping = 0
+    check_reason: ExitReason | None = None
     elsewhere = ""
 
     # Monitoring.
@@ -120,7 +120,7 @@ class PeerRecord:
     reporters: tuple[UUID | str, ...] = ()
     was_reported_by_us = False
     deadline = probe_at = report_stall_at = leaving_since = inf
-    vouched_at = -inf
+    indirect_ack_at = -inf
 
     def __init__(self, uuid: UUID, endpoint: str, now: float, via: str = "hello") -> None:
         self.uuid = uuid
@@ -163,7 +163,7 @@ class PeerRecord:
         return HEADER_MESH in self.headers
 
     @property
-    def is_beyond(self) -> bool:
+    def is_off_link(self) -> bool:
         """Whether it is off-link, so that neither node receives the other's broadcasts."""
         return self.interval is not None and self.via != "beacon"
 
@@ -205,7 +205,7 @@ class PeerRecord:
         self.evidence = self.report = None
         self.reporters, self.was_reported_by_us = (), False
         self.deadline = self.probe_at = self.report_stall_at = self.leaving_since = inf
-        self.vouched_at = -inf
+        self.indirect_ack_at = -inf
 
     # -- groups
 

@@ -88,6 +88,6 @@ class Reporter:
     def _tell_everyone(self, uuid: UUID, suspicion: Suspicion) -> None:
         """Report a peer by one broadcast on the link, and by unicast beyond it."""
         others = [one for one in self._ring.members if not one.is_evasive]
-        off_link = [one.uuid for one in others if one.is_beyond]
+        off_link = [one.uuid for one in others if one.is_off_link]
         if others:
             self._actions.append(SendReport(uuid, suspicion, off_link, broadcast=len(off_link) < len(others)))

@@ -37,7 +37,7 @@ from covey.unexpected import note
 from ..events import Event, Joined, Left, Shout, Whisper
 from ..headers import HEADER_KEY, HEADER_MESH
 from ..peer import Peer, Timings
-from ..peers.actions import Action, Ask, AskWitness, Evidence, Introduce
+from ..peers.actions import Action, Evidence, Introduce, SendIndirectProbe, SendPing
 from ..peers.connection_checks import ConnectionChecks
 from ..peers.record import LinkState, OwnGroups, PeerRecord, PeerState
 from ..peers.session import FIRST_SEQUENCE, PeerSession
@@ -118,7 +118,7 @@ class ZreCore:
         actions, records = self.table.actions, self.table.records
         while actions:
             action = actions.popleft()
-            if isinstance(action, Ask):
+            if isinstance(action, SendPing):
                 record = records.get(action.uuid)
                 if record is None:
                     continue
@@ -127,11 +127,11 @@ class ZreCore:
                     self._outbound.ping(record)
                 if record.interval is None:
                     continue
-            elif isinstance(action, AskWitness):
-                witness = records.get(action.witness)
-                if witness is None or witness.interval is None:
-                    if witness is not None and witness.is_connected:
-                        self._outbound.send(witness, IndirectProbe(action.uuid))
+            elif isinstance(action, SendIndirectProbe):
+                member = records.get(action.member)
+                if member is None or member.interval is None:
+                    if member is not None and member.is_connected:
+                        self._outbound.send(member, IndirectProbe(action.uuid))
                     continue
             return action
         return None
@@ -485,13 +485,13 @@ class ZreCore:
                     record.has_no_subscriptions = flag
                 self._outbound.send(record, PingOk())
             case PingOk():
-                if record.session.answered() >= record.question:
+                if record.session.answered() >= record.check_ping:
                     record.answer_by = inf
             case IndirectProbe(uuid=uuid):
                 if (heard_at := self.table.detector.confirmed_at(uuid, now)) is not None:
                     self._outbound.send(record, IndirectAck(uuid, max(0.0, now - heard_at)))
             case IndirectAck(uuid=uuid, age=age):
-                self.table.detector.vouched(uuid, now - age)
+                self.table.detector.handle_indirect_ack(uuid, now - age)
             case Goodbye():
                 self._outbound.departed(record.uuid, now)
                 self.table.exit(record, "goodbye")

@@ -111,9 +111,9 @@ decoder(
 )
 decoder(
     "word",
-    announce_wire.decode_word,
-    announce_wire.encode_word(announce_wire.Word(NODE, 1.5)),
-    write=announce_wire.encode_word,
+    announce_wire.decode_member_status,
+    announce_wire.encode_member_status(announce_wire.MemberStatus(NODE, 1.5)),
+    write=announce_wire.encode_member_status,
 )
 decoder("announcement_open", announce_wire.OpenSealing().open, announce_wire.OpenSealing().seal(_NOTICE))
 decoder("announcement_sealed", _announcement_sealer.open, _announcement_sealer.seal(_NOTICE))

@@ -8,7 +8,7 @@ from uuid import UUID
 
 from covey.discovery.announce.announcer import AnnouncementListener, OpenAnnouncer
 from covey.discovery.announce.referrals import Referrals
-from covey.discovery.announce.wire import PREFIX, Advertisement, OpenSealing, Suspicion, Word
+from covey.discovery.announce.wire import PREFIX, Advertisement, MemberStatus, OpenSealing, Suspicion
 from covey.discovery.beacon.codec import OpenBeacons
 from covey.discovery.beacon.core import BeaconCore
 from covey.discovery.beacon.pace import BeaconSettings, phase_of
@@ -17,7 +17,7 @@ from covey.discovery.medium import Announcement
 from covey.discovery.sighting import Place, Sighting
 from covey.mesh.events import Entered, Event, Exited
 from covey.mesh.peer import Timings
-from covey.mesh.peers.actions import Action, Ask, AskWitness, Evidence, Probe, SendReport
+from covey.mesh.peers.actions import Action, Evidence, Probe, SendIndirectProbe, SendPing, SendReport
 from covey.mesh.peers.ping_schedule import OwnIntervals
 from covey.mesh.peers.retry_schedule import RetrySchedule
 from covey.mesh.peers.table import PeerTable
@@ -61,7 +61,7 @@ class FullNode(AnnouncementListener):
             ADVERTISEMENT.mesh,
             TIMINGS,
             lambda: OwnIntervals(self.core.interval, settings.interval),
-            rtt=self.announcer.promptness,
+            rtt=self.announcer.rtt,
             own=uuid,
         )
         self._detector = self.table.detector
@@ -83,7 +83,9 @@ class FullNode(AnnouncementListener):
 
     def leave(self) -> None:
         """Queue goodbyes."""
-        self._goodbyes = [(place, one) for one in self.core.goodbyes() for place in self.announcer.beyond()]
+        self._goodbyes = [
+            (place, one) for one in self.core.goodbyes() for place in self.announcer.off_link_places()
+        ]
         self.core.leave()
 
     def refer(self, other: Host) -> None:
@@ -155,14 +157,14 @@ class FullNode(AnnouncementListener):
 
     def _perform(self, action: Action, now: float) -> None:
         match action:
-            case Ask(uuid=uuid):
-                self.announcer.ask(uuid, now)
-            case AskWitness(witness=witness, uuid=uuid):
-                self.announcer.doubt(witness, Word(uuid), now)
+            case SendPing(uuid=uuid):
+                self.announcer.ping(uuid, now)
+            case SendIndirectProbe(member=member, uuid=uuid):
+                self.announcer.send_indirect_probe(member, MemberStatus(uuid), now)
             case SendReport(uuid=uuid, suspicion=suspicion, recipients=recipients, broadcast=broadcast):
                 self.announcer.report(uuid, suspicion, recipients, now, broadcast=broadcast)
-            case Probe(uuid=uuid, patience=patience):
-                self._probe(uuid, patience)
+            case Probe(uuid=uuid, timeout=timeout):
+                self._probe(uuid, timeout)
 
     def _probe(self, uuid: UUID, timeout: float) -> None:
         """Start a probe, or repeat the interim result of a running one, as `Prober` does."""
@@ -200,15 +202,15 @@ class FullNode(AnnouncementListener):
             self.announcer.returned(uuid, self._clock.now)
         self.table.heard(uuid, advertisement and self._understood(advertisement), self._clock.now)
 
-    def doubted(self, witness: UUID, word: Word) -> None:
+    def handle_indirect_probe(self, member: UUID, status: MemberStatus) -> None:
         """Answer an indirect ping."""
         now = self._clock.now
-        if (heard_at := self._detector.confirmed_at(word.uuid, now)) is not None:
-            self.announcer.vouch(witness, Word(word.uuid, max(0.0, now - heard_at)), now)
+        if (heard_at := self._detector.confirmed_at(status.uuid, now)) is not None:
+            self.announcer.send_indirect_ack(member, MemberStatus(status.uuid, max(0.0, now - heard_at)), now)
 
-    def vouched(self, witness: UUID, word: Word) -> None:
+    def handle_indirect_ack(self, member: UUID, status: MemberStatus) -> None:
         """Handle an indirect ack."""
-        self._detector.vouched(word.uuid, self._clock.now - word.age)
+        self._detector.handle_indirect_ack(status.uuid, self._clock.now - status.age)
 
     def reported(self, reporter: UUID, uuid: UUID, suspicion: Suspicion) -> None:
         """Verify a report, which a release without the ring ignores."""

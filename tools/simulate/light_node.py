@@ -13,7 +13,7 @@ from uuid import UUID
 from msgspec.structs import replace
 
 from covey.discovery.announce.announcer import AnnouncementListener, OpenAnnouncer
-from covey.discovery.announce.wire import MAGIC, PREFIX, QUESTIONS, UUID_AT, OpenSealing, Word
+from covey.discovery.announce.wire import MAGIC, PREFIX, QUERY_LIMIT, UUID_AT, MemberStatus, OpenSealing
 from covey.discovery.beacon.codec import BEACON_PERIOD, Beacon, encode
 from covey.discovery.beacon.pace import BeaconSettings, Pace, phase_of
 from covey.discovery.beacon.routes import Mode
@@ -107,7 +107,7 @@ class LightNode(AnnouncementListener):
         self._settings = settings
         self._view = view
         self._beacon = encode(Beacon(host.uuid, PORT))
-        self._limiter = ChallengeLimiter(*QUESTIONS)
+        self._limiter = ChallengeLimiter(*QUERY_LIMIT)
         self._arrivals = 0
         self._turn = -1
         self._broadcast: list[tuple[Mode, bytes]] = []
@@ -125,7 +125,9 @@ class LightNode(AnnouncementListener):
         self._pace.stop()
         goodbyes = self._settings.goodbyes * [encode(Beacon(self._host.uuid, 0))]
         self._broadcast += [(mode, goodbye) for goodbye in goodbyes for mode in _MODES]
-        self._goodbyes = [(place, goodbye) for goodbye in goodbyes for place in self.announcer.beyond()]
+        self._goodbyes = [
+            (place, goodbye) for goodbye in goodbyes for place in self.announcer.off_link_places()
+        ]
 
     def healed(self, now: float) -> None:
         """Announce early, because several lost nodes are back."""
@@ -164,11 +166,11 @@ class LightNode(AnnouncementListener):
         unicast = self.announcer.datagrams_to_send() + self._goodbyes
         return Packets(() if self._network.is_routed else broadcast, unicast)
 
-    def doubted(self, witness: UUID, word: Word) -> None:
+    def handle_indirect_probe(self, member: UUID, status: MemberStatus) -> None:
         """Answer an indirect ping as a neighbour of its subject would."""
-        subject, now = self._network.hosts[word.uuid], self._network.schedule.now
+        subject, now = self._network.hosts[status.uuid], self._network.schedule.now
         if subject.is_alive and self._network.reaches(subject, self._host):
-            self.announcer.vouch(witness, Word(word.uuid, _MEAN_ACK_AGE), now)
+            self.announcer.send_indirect_ack(member, MemberStatus(status.uuid, _MEAN_ACK_AGE), now)
 
     def _count_nodes(self, now: float) -> None:
         self._count_arrivals(now)

@@ -9,7 +9,7 @@ from math import inf
 from msgspec.structs import replace
 
 from covey.mesh.events import Exited
-from covey.mesh.peers.actions import Action, Ask, Evidence, Probe, SendReport
+from covey.mesh.peers.actions import Action, Evidence, Probe, SendPing, SendReport
 from covey.mesh.peers.ping_schedule import OwnIntervals
 from covey.mesh.peers.table import PeerTable
 
@@ -99,8 +99,8 @@ class Monitor:
         if isinstance(action, SendReport):
             self._on_report(action)
         elif isinstance(action, Probe):
-            network.probe(host, target, action.patience, partial(self._probed, target))
-        elif isinstance(action, Ask):
+            network.probe(host, target, action.timeout, partial(self._probed, target))
+        elif isinstance(action, SendPing):
             is_delivered = network.delivers(host, target) and network.delivers(target, host)
             if is_delivered and network.is_running(target):
                 self._clock.after(

@@ -7,7 +7,13 @@ from collections.abc import Callable
 from uuid import UUID
 
 from covey.discovery.announce.announcer import Announcer, OpenAnnouncer
-from covey.discovery.announce.wire import Advertisement, AnnouncementSealing, OpenSealing, Suspicion, Word
+from covey.discovery.announce.wire import (
+    Advertisement,
+    AnnouncementSealing,
+    MemberStatus,
+    OpenSealing,
+    Suspicion,
+)
 from covey.discovery.sighting import Place, new_uuid
 
 __all__ = ["Air", "Speaker"]
@@ -36,7 +42,7 @@ class Speaker:
         self.peers: dict[UUID, Advertisement] = {}
         self.signs = self.relocations = 0
         self.places: dict[UUID, Place] = {}
-        self.words: list[tuple[str, Word]] = []
+        self.words: list[tuple[str, MemberStatus]] = []
         self.calls: list[tuple[UUID, bytes, int]] = []
         self.reports: list[tuple[UUID, UUID, Suspicion]] = []
         self.welcome = True
@@ -59,11 +65,11 @@ class Speaker:
     def relocated(self) -> None:
         self.relocations += 1
 
-    def doubted(self, witness: UUID, word: Word) -> None:
-        self.words.append(("doubt", word))
+    def handle_indirect_probe(self, member: UUID, status: MemberStatus) -> None:
+        self.words.append(("doubt", status))
 
-    def vouched(self, witness: UUID, word: Word) -> None:
-        self.words.append(("vouch", word))
+    def handle_indirect_ack(self, member: UUID, status: MemberStatus) -> None:
+        self.words.append(("vouch", status))
 
     def reported(self, reporter: UUID, uuid: UUID, suspicion: Suspicion) -> None:
         self.reports.append((reporter, uuid, suspicion))

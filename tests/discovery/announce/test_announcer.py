@@ -8,7 +8,13 @@ import pytest
 from msgspec.structs import replace
 
 from covey.discovery.announce.announcer import Announcer
-from covey.discovery.announce.wire import MAX_BODY, Advertisement, AnnouncementSealing, OpenSealing, Word
+from covey.discovery.announce.wire import (
+    MAX_BODY,
+    Advertisement,
+    AnnouncementSealing,
+    MemberStatus,
+    OpenSealing,
+)
 from covey.discovery.sighting import Place, announces, new_uuid
 from covey.security.mesh_seals import AnnouncementSealer
 from covey.security.secret import Secret
@@ -73,7 +79,7 @@ def test_a_node_that_forgot_us_gets_a_reply_to_every_query(
     losses = iter([False, True])  # the first query arrives, but the reply does not
     air.lost = lambda _: next(losses, False)
     for _ in range(2):
-        a.announcer.ask(b.uuid, air.now)
+        a.announcer.ping(b.uuid, air.now)
         air.settle()
         air.now += 0.05
     assert list(b.peers) == [a.uuid]
@@ -215,13 +221,13 @@ def test_a_known_node_answers_when_asked(pair: tuple[Air, Speaker, Speaker]) -> 
     air, a, b = pair
     air.announce(a)
     air.settle()
-    a.announcer.ask(b.uuid, air.now)
+    a.announcer.ping(b.uuid, air.now)
     assert air.settle() == 2
     assert (a.signs, b.signs) == (1, 1)
-    a.announcer.doubt(b.uuid, Word(a.uuid), air.now)
-    a.announcer.vouch(b.uuid, Word(a.uuid, 1.5), air.now)
+    a.announcer.send_indirect_probe(b.uuid, MemberStatus(a.uuid), air.now)
+    a.announcer.send_indirect_ack(b.uuid, MemberStatus(a.uuid, 1.5), air.now)
     air.settle()
-    assert b.words == [("doubt", Word(a.uuid)), ("vouch", Word(a.uuid, 1.5))]
+    assert b.words == [("doubt", MemberStatus(a.uuid)), ("vouch", MemberStatus(a.uuid, 1.5))]
 
 
 def test_a_node_is_followed_to_a_new_address_that_it_proves(pair: tuple[Air, Speaker, Speaker]) -> None:
@@ -282,7 +288,7 @@ def test_a_flood_of_invented_nodes_is_answered_within_bounds() -> None:
         a.hear(invented.announcement(air.now), ELSEWHERE)
     answers = a.announcer.datagrams_to_send()
     assert 0 < len(answers) <= 600
-    assert len(a.announcer._asked) <= 1024
+    assert len(a.announcer._challenges) <= 1024
     assert list(a.peers) == [b.uuid]
 
 

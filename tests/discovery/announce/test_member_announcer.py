@@ -11,15 +11,15 @@ from covey.discovery.announce.member_announcer import MemberAnnouncer
 from covey.discovery.announce.wire import (
     BRIEF,
     KIND_ADVERTISEMENT,
-    KIND_DOUBT,
+    KIND_INDIRECT_PROBE,
     NO_TOKEN,
     Advertisement,
-    Word,
+    MemberStatus,
     decode_advertisement,
     decode_notice,
     encode_advertisement,
+    encode_member_status,
     encode_notice,
-    encode_word,
 )
 from covey.discovery.sighting import Place, new_uuid
 from covey.security.trust.announcement_secrets import EpochSecret
@@ -204,8 +204,14 @@ def test_a_member_can_neither_impersonate_nor_silence_another(air: Air) -> None:
         ):
             assert datagram is not None
             b.hear(datagram, cheat.place)
-    doubt = encode_notice((KIND_DOUBT, 0), a.uuid.bytes, far, (b"t" * 8, NO_TOKEN), encode_word(Word(b.uuid)))
-    datagram = cheat.member.announcements.seal_to(b.key, doubt)
+    probe = encode_notice(
+        (KIND_INDIRECT_PROBE, 0),
+        a.uuid.bytes,
+        far,
+        (b"t" * 8, NO_TOKEN),
+        encode_member_status(MemberStatus(b.uuid)),
+    )
+    datagram = cheat.member.announcements.seal_to(b.key, probe)
     assert datagram is not None
     b.hear(datagram, cheat.place)
     assert b.words == []

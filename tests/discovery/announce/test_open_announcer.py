@@ -41,7 +41,7 @@ def test_forged_future_sequences_do_not_silence_a_node(
         forged = altered(speaker.announcer.announcement(air.now), SEQUENCE, b"\x7f" * 8)
         listener.hear(forged, speaker.place if source == "its own address" else ELSEWHERE)
     for speaker, listener in ((a, b), (b, a)):  # as a silent node is queried
-        speaker.announcer.ask(listener.uuid, air.now)
+        speaker.announcer.ping(listener.uuid, air.now)
         air.settle()
     signs = a.signs, b.signs
     air.announce(a)

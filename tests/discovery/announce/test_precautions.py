@@ -29,10 +29,10 @@ def test_all_addresses_share_a_global_limit() -> None:
 
 def after(*seconds: float) -> RttEstimator:
     """Return the state at time 100, after replies with this delay."""
-    promptness = RttEstimator()
+    rtt = RttEstimator()
     for took in seconds:
-        promptness.answered(100.0 - took, 100.0)
-    return promptness
+        rtt.answered(100.0 - took, 100.0)
+    return rtt
 
 
 def test_fast_replies_or_few_samples_add_no_delay() -> None:
@@ -50,16 +50,16 @@ def test_a_few_slow_replies_add_no_delay() -> None:
 
 
 def test_old_samples_expire() -> None:
-    promptness = after(*[0.5] * 16)
-    assert promptness.delay(114.0) == 1.0
-    assert promptness.delay(116.0) == 0.0
+    rtt = after(*[0.5] * 16)
+    assert rtt.delay(114.0) == 1.0
+    assert rtt.delay(116.0) == 0.0
 
 
 def test_the_delay_grows_until_replies_arrive_within_it() -> None:
-    rng, promptness, now = random.Random(1), RttEstimator(), 100.0
+    rng, rtt, now = random.Random(1), RttEstimator(), 100.0
     for _ in range(400):
         now += 0.01
-        pause = max(0.05, promptness.delay(now))
+        pause = max(0.05, rtt.delay(now))
         # Queries are repeated until a reply arrives, which takes about two seconds.
-        promptness.answered(now - rng.uniform(1.5, 2.5) % pause, now)
-    assert promptness.delay(now) > 2.5
+        rtt.answered(now - rng.uniform(1.5, 2.5) % pause, now)
+    assert rtt.delay(now) > 2.5

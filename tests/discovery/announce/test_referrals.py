@@ -50,8 +50,8 @@ def test_a_reported_node_is_queried_at_its_mailbox_port_in_three_datagrams() -> 
     assert a.referrals.told_by(b.speaker.uuid) == "etcd"
     assert air.settle() == 3
     assert (list(a.speaker.peers), list(b.speaker.peers)) == ([b.speaker.uuid], [a.speaker.uuid])
-    assert [place.host for place in b.speaker.announcer.beyond()] == ["10.0.0.1"]
-    assert a.speaker.announcer.is_beyond(b.speaker.uuid)
+    assert [place.host for place in b.speaker.announcer.off_link_places()] == ["10.0.0.1"]
+    assert a.speaker.announcer.is_off_link(b.speaker.uuid)
     a.pass_time(3.0)
     assert (a.connects, a.checks, a.referrals.next_timeout(air.now)) == ([], [], float("inf"))
 
@@ -74,7 +74,7 @@ def test_a_node_whose_broadcast_was_heard_is_on_link() -> None:
     air.announce(a.speaker)
     air.settle()
     assert a.take(b.record)
-    assert (a.speaker.announcer.beyond(), b.speaker.announcer.beyond()) == ([], [])
+    assert (a.speaker.announcer.off_link_places(), b.speaker.announcer.off_link_places()) == ([], [])
 
 
 def test_a_node_heard_later_turns_out_to_be_on_link() -> None:
@@ -82,10 +82,10 @@ def test_a_node_heard_later_turns_out_to_be_on_link() -> None:
     a, b = Told(air, 1), Told(air, 2)
     assert a.take(b.record)
     air.settle()
-    assert a.speaker.announcer.is_beyond(b.speaker.uuid)
+    assert a.speaker.announcer.is_off_link(b.speaker.uuid)
     for speaker in (a.speaker, b.speaker):
         air.announce(speaker)
-    assert (a.speaker.announcer.beyond(), b.speaker.announcer.beyond()) == ([], [])
+    assert (a.speaker.announcer.off_link_places(), b.speaker.announcer.off_link_places()) == ([], [])
 
 
 def test_an_unresponsive_node_is_connected_to_once() -> None:

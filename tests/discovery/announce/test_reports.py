@@ -46,7 +46,7 @@ def test_a_unicast_report_names_its_reporter(trio):
 def test_a_broadcast_report_counts_once_even_if_a_ping_overtakes_it(trio):
     air, a, b, _ = trio
     datagram = broadcast(air, a)
-    a.announcer.ask(b.uuid, air.now)
+    a.announcer.ping(b.uuid, air.now)
     air.settle()
     b.hear(datagram, a.place)
     b.hear(datagram, a.place)

@@ -12,17 +12,17 @@ from covey.discovery.announce.wire import (
     MAX_BODY,
     NO_TOKEN,
     Advertisement,
+    MemberStatus,
     OpenSealing,
     Suspicion,
-    Word,
     decode_advertisement,
+    decode_member_status,
     decode_notice,
     decode_report,
-    decode_word,
     encode_advertisement,
+    encode_member_status,
     encode_notice,
     encode_report,
-    encode_word,
 )
 from covey.errors import ProtocolError
 
@@ -106,10 +106,10 @@ def test_a_notice_survives_and_a_short_one_is_refused() -> None:
 
 
 def test_an_indirect_probe_survives_and_a_short_one_is_refused() -> None:
-    word = Word(UUID(int=3), 1.25)
-    assert decode_word(encode_word(word)) == word
+    word = MemberStatus(UUID(int=3), 1.25)
+    assert decode_member_status(encode_member_status(word)) == word
     with pytest.raises(ProtocolError):
-        decode_word(encode_word(word)[:-1])
+        decode_member_status(encode_member_status(word)[:-1])
 
 
 @given(st.binary(max_size=200), st.integers(0, 10_000), st.integers(1, 255))

@@ -8,7 +8,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from covey.discovery.announce.announcer import Announcer
-from covey.discovery.announce.wire import Advertisement, OpenSealing, Word
+from covey.discovery.announce.wire import Advertisement, MemberStatus, OpenSealing
 from covey.discovery.beacon.codec import Beacon, BeaconCodec, OpenBeacons, encode
 from covey.discovery.beacon.core import BeaconCore
 from covey.discovery.beacon.pace import BeaconSettings
@@ -336,9 +336,9 @@ class Deaf:
 
     def heard(self, uuid: UUID, advertisement: Advertisement | None, *, partial: bool) -> None: ...
 
-    def doubted(self, witness: UUID, word: Word) -> None: ...
+    def handle_indirect_probe(self, member: UUID, word: MemberStatus) -> None: ...
 
-    def vouched(self, witness: UUID, word: Word) -> None: ...
+    def handle_indirect_ack(self, member: UUID, word: MemberStatus) -> None: ...
 
 
 def heralded(*, is_open: bool = True) -> BeaconCore:

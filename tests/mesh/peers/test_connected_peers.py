@@ -198,7 +198,7 @@ def test_a_connected_peer_on_a_dead_machine_is_detected_in_about_three_intervals
             a.core.evidence(b.uuid, Evidence.SILENT, net.now)
         for probe in probes(actions(a)):
             if probe.uuid == b.uuid:
-                heard_at = net.now + probe.patience
+                heard_at = net.now + probe.timeout
     assert 3.3 < net.now - last <= 3.7
     assert happened(a)[-1] == ("Exited", "b")
 

@@ -13,7 +13,7 @@ from covey.discovery.announce.wire import Advertisement, Suspicion
 from covey.discovery.sighting import Place
 from covey.mesh.headers import key_text
 from covey.mesh.peer import Liveness, Timings
-from covey.mesh.peers.actions import AskWitness, Evidence, Probe
+from covey.mesh.peers.actions import Evidence, Probe, SendIndirectProbe
 from covey.mesh.peers.ping_schedule import OwnIntervals
 from covey.mesh.peers.record import LinkState
 from covey.mesh.peers.session import PeerSession
@@ -36,7 +36,7 @@ class Watch:
         """What comes of a probe, and after how long."""
         self.probes: list[float] = []
         self.probed: list[float] = []
-        self.witnesses: list[UUID] = []
+        self.indirect_probes: list[UUID] = []
         self.happened: list[tuple[float, str]] = []
         self.beats: dict[UUID, float] = {}
 
@@ -54,9 +54,9 @@ class Watch:
             if isinstance(action, Probe):
                 self.probed.append(self.now)
                 if self.machine is not None:
-                    self.probes.append(self.now + min(self.machine[1], action.patience))
-            elif isinstance(action, AskWitness):
-                self.witnesses.append(action.witness)
+                    self.probes.append(self.now + min(self.machine[1], action.timeout))
+            elif isinstance(action, SendIndirectProbe):
+                self.indirect_probes.append(action.member)
             else:
                 self.asked += 1
 
@@ -222,7 +222,7 @@ def test_a_vouch_no_newer_than_our_own_evidence_is_ignored() -> None:
     heard_at = watch.now
     watch.machine = (Evidence.SILENT, 9.0)
     watch.pass_time(2.0)
-    watch.detector.vouched(ONE, heard_at + 0.05)
+    watch.detector.handle_indirect_ack(ONE, heard_at + 0.05)
     watch.pass_time(1.7)
     assert watch.names()[-1] == "Exited expired"
 
@@ -233,7 +233,7 @@ def test_a_peer_that_only_others_hear_is_kept_as_long_as_they_do_within_bounds()
     watch.machine = (Evidence.SILENT, 9.0)
     for _ in range(50):
         watch.pass_time(1.0)
-        watch.detector.vouched(ONE, watch.now - 0.1)
+        watch.detector.handle_indirect_ack(ONE, watch.now - 0.1)
     assert watch.names() == ["Entered", "Evasive"]
     watch.pass_time(2.0)
     assert watch.names()[-1] == "Exited expired"
@@ -242,7 +242,7 @@ def test_a_peer_that_only_others_hear_is_kept_as_long_as_they_do_within_bounds()
     watch.machine = (Evidence.SILENT, 9.0)
     for _ in range(62):
         watch.pass_time(1.0)
-        watch.detector.vouched(ONE, watch.now - 0.1)
+        watch.detector.handle_indirect_ack(ONE, watch.now - 0.1)
     assert watch.names()[-1] == "Exited expired"
 
 
@@ -324,7 +324,7 @@ def test_others_are_asked_before_a_verdict() -> None:
         watch.meet(uuid)
     watch.beats[TWO] = 1.0
     watch.pass_time(1.9)
-    assert watch.witnesses == [TWO]
+    assert watch.indirect_probes == [TWO]
     assert watch.table.last_heard(ONE) is None
     assert watch.table.last_heard(TWO) is not None
 
@@ -548,7 +548,7 @@ def test_a_late_indirect_ack_does_not_overrule_a_closed_port() -> None:
     watch.detector.link_lost(record, watch.now)
     watch.detector.evidence(ONE, Evidence.REFUSED, watch.now)
     watch.pass_time(0.2)
-    watch.detector.vouched(ONE, watch.now)
+    watch.detector.handle_indirect_ack(ONE, watch.now)
     watch.pass_time(0.2)
     assert watch.names() == ["Entered", "Evasive", "Exited link lost"]
 

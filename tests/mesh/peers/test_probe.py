@@ -23,8 +23,8 @@ class Visit:
         self.endpoint = f"tcp://127.0.0.1:{self.silent.getsockname()[1]}"
         self.accepted = asyncio.Event()
 
-    async def probe(self, patience: float = 1.0) -> Evidence:
-        return await probe(self.endpoint, patience, self.accepted.set)
+    async def probe(self, timeout: float = 1.0) -> Evidence:
+        return await probe(self.endpoint, timeout, self.accepted.set)
 
 
 @pytest.fixture
