@@ -129,11 +129,11 @@ def test_noise_works_without_pynacls_private_module(hidden: str, cipher: str) ->
             nacl._sodium.lib = Lib()
             del nacl.bindings.crypto_aead_aegis128l_encrypt
         import covey
-        from tests.security.helpers import are_ready, converse
+        from tests.security.helpers import are_ready, run_handshake
         keys = covey.CurveKeys.generate()
         ends = covey.NoiseClient(keys, keys.public, cipher={cipher!r}), covey.NoiseServer(keys)
         one, two = (end.new_mechanism({{}}) for end in ends)
-        converse(one, two)
+        run_handshake(one, two)
         opened = []
         two.open_records(b"".join(one.seal_records([b"sealed"])), opened)
         assert bytes(opened[0]) == b"sealed"
