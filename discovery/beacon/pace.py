@@ -182,7 +182,7 @@ class Pace:
             self._backoff *= 1.0 if self._burst else _BACKOFF
             self._last_pause = 0.0
             return pause * (1 - self._phase / 2)
-        self._last_pause = interval
+        self._last_pause = 0.0 if self._is_on_ring and self._burst else interval
         return interval if interval <= _GROWTH * previous else interval * (1 - self._phase)
 
     def _pop_due_burst(self, now: float) -> bool:

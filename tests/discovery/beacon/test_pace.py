@@ -143,3 +143,10 @@ def test_a_small_ring_keeps_announcing_every_second() -> None:
     pace = Pace(BeaconSettings())
     pace.nodes_known(24, 24, on_ring=True)
     assert pace.interval == 1.0
+
+
+def test_a_huge_ring_that_starts_together_spreads_its_announcements() -> None:
+    pace = Pace(BeaconSettings(), phase=0.5)
+    pace.nodes_known(3000, 3000, on_ring=True)
+    pace.start(0.0)
+    assert sent_times(pace, 100.0) == pytest.approx([0, 0.1, 0.3, 30.3, 90.3])
