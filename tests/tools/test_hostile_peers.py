@@ -128,7 +128,7 @@ async def hostile(tmp_path: Path) -> AsyncIterator[None]:
         await node.join(WILD)
         await stack.enter_async_context(node.serve("answers", lambda _: WILD.encode()))
         await stack.enter_async_context(node.serve("fails", fail))
-        for service in (WILD, f"port://web 80 up {MARK}", f"port://web 81 up {quote(WILD)}"):
+        for service in (WILD, f"port://web 80 up mark={MARK}", f"port://web 81 up {quote(WILD)}"):
             await stack.enter_async_context(node.serve(service, fail))
         await stack.enter_async_context(
             covey.advertise("\x9b2JEVIL\u202eEVIL", "_evil._tcp", 1, properties={"a": WILD}, interfaces="lo")
