@@ -146,6 +146,7 @@ class Kind(enum.IntEnum):
     FENCE = 55
     REST = 56
     STOP = 57
+    MUTE = 58
 
 
 HEAD = Struct("!BH")

@@ -199,6 +199,21 @@ async def test_a_publisher_that_leaves_on_a_slow_link_delivers_or_counts_everyth
     assert (missed == {0}) == wait
 
 
+async def test_a_subscriber_that_stalls_while_its_publisher_leaves_gets_or_counts_everything(studio):
+    await studio.start(studio.hosts[0], 3)
+    stalled = await studio.start(studio.hosts[1], 1)
+    await studio.stream()
+    await studio.wait_multicast(4)
+    await studio.flow()
+    stalled.send_signal(signal.SIGSTOP)
+    published = (await studio.ask(stream=None, burst=300, size=50_000, then="exit"))["published"]
+    await studio.camera.wait()
+    stalled.send_signal(signal.SIGCONT)
+    assert {_accounted(one) for one in await studio.wait(lambda one: _accounted(one) >= published)} == {
+        published
+    }
+
+
 async def test_a_link_that_copies_have_filled_recovers_when_multicast_begins(studio):
     viewers = studio.hosts[0]
     limit_speed(studio.camera_host, "20mbit")

@@ -59,7 +59,7 @@ class Member:
         id: identifies this membership in frames.
         has_joined, is_reached: whether it has answered the offer, and reported a probe.
         first_frame: the number of its first frame; None until it is admitted.
-        is_started: whether it was told at which datagram that begins.
+        is_started: whether it was sent the number of the datagram at which that begins.
         received, heard: as in its newest report.
         after: the frames of the feed for which its connection was last told to wait.
         holding: the ticks for which others have waited for it, less those for which they have not.
@@ -157,12 +157,12 @@ class Member:
             self.window = min(self._max_window, self.window + growth)
         self._round_start, self._lost = self.heard, 0
 
-    def tick(self, asked: int, *, holds_others: bool) -> bool:
+    def tick(self, asked: int, *, holds_others: int) -> bool:
         """Advance the timeouts, and return whether to send it POLL.
 
         Args:
             asked: all members were asked to report the datagrams before this one.
-            holds_others: whether the feed waits for it while others could take more.
+            holds_others: 0 unless the feed waits for it while others could take more; then the weight of this tick.
         """
         is_admitted = self.first_frame is not None
         if not self.is_reached:
@@ -176,7 +176,9 @@ class Member:
             self._stuck = self._stuck + 1 if self.received < asked else 0
             is_catching_up = self.is_congested and self.heard >= asked
             self.holding = (
-                self.holding + 1 if holds_others and not is_catching_up else max(0, self.holding - 1)
+                self.holding + holds_others
+                if holds_others and not is_catching_up
+                else max(0, self.holding - 1)
             )
         if self._stuck > (_MAX_STUCK_CONGESTED if self.is_congested else _MAX_STUCK):
             self.failure = Failure.STUCK

@@ -133,6 +133,8 @@ class FeedReceiver:
 
     def stop_listening(self) -> None:
         """Discard all that is not verified, because the publisher sends the rest of the feed."""
+        if self.is_listening and self._next:
+            self._published = self._completed + self.count_missing()
         self.is_listening, self._report_due = False, None
         self._stored, self._pieces, self._gaps = {}, [], []
         self._records.clear()
@@ -151,17 +153,22 @@ class FeedReceiver:
         elif kind == Kind.POLL:
             if self.is_listening:
                 self._report_due = Status.POLLED
+        elif kind == Kind.MUTE:
+            self.stop_listening()
         elif kind == Kind.REST:
             self._handle_rest(frame)
         elif kind == Kind.STOP:
-            self.stop_listening()
-            self.is_stopped = True
-            if self._merger.waiting:
-                raise ProtocolError("a feed ended while frames were waiting for it")
+            self._handle_stop()
         else:
             self._merger.add_direct(frame)
             if self._merger.direct_bytes > HIGH_WATER_MARK:
                 self.leave(Status.OVERFLOW)
+
+    def _handle_stop(self) -> None:
+        self.stop_listening()
+        self.is_stopped = True
+        if self._merger.waiting:
+            raise ProtocolError("a feed ended while frames were waiting for it")
 
     def _handle_repair(self, frame: bytes) -> None:
         if self._next:
@@ -358,13 +365,20 @@ class FeedReceiver:
         self._completed, self._published = completed, max(self._published, completed + waiting)
         return frames
 
+    @property
+    def has_report(self) -> bool:
+        """Whether `take_report` would return one."""
+        if self._report_due is not None:
+            return True
+        received, reported = self._received, self._reported
+        has_news = self._gaps or reported < self._asked <= received or received - reported >= _REPORT_STEP
+        return bool(has_news) and self.is_listening
+
     def take_report(self) -> bytes | None:
         """Return a REPORT frame if one is due."""
-        status, received, reported = self._report_due, self._received, self._reported
-        if status is None:
-            has_news = self._gaps or reported < self._asked <= received or received - reported >= _REPORT_STEP
-            if not (has_news and self.is_listening):
-                return None
+        if not self.has_report:
+            return None
+        status, received = self._report_due, self._received
         gaps, self._gaps, self._report_due, self._reported = self._gaps, [], None, received
         return Report(self.member, status or Status.OK, received, self._heard, self.window, gaps).encode()
 

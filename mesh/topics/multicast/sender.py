@@ -49,6 +49,7 @@ _LONG_BURST = 256
 _KEY_TICKS, _KEY_DATAGRAMS = 4800, 1 << 22
 """The longest use of one key: two minutes, or 6 GB."""
 _REST_BYTES = 64 << 10
+_LEAVING_IMPATIENCE = 5
 
 
 class Output(NamedTuple):
@@ -82,6 +83,7 @@ class FeedSender:
         members: all of them, including those that only have an offer.
         queue: the frames that are not sent yet.
         output: frames for the members' connections, in order.
+        is_leaving: set by the owner when little time is left, so that the feed waits less for single members.
     """
 
     def __init__(self, feed: int, size: int, sealer: Sealer | None) -> None:
@@ -100,7 +102,7 @@ class FeedSender:
         """Datagram numbers: the next one, and what it was at the last request, heartbeat, tick and calm tick."""
         self._limit = self._ask_step = self._told_published = self._ask_until = 0
         self._ticks = self._idle_ticks = self._ask_at = self._key_ticks = self._key_end = 0
-        self._wants_heartbeat = self._wants_probe = False
+        self._wants_heartbeat = self._wants_probe = self.is_leaving = False
 
     # -- members
 
@@ -125,6 +127,7 @@ class FeedSender:
         elif member.first_frame is not None:
             self._waiting.remove(member)
         if is_connected:
+            self._send_urgent(member, bytes((Kind.MUTE,)))
             self.output.extend(Output(member, rest, is_urgent=False) for rest in self._rest_for(member))
             self.output.append(Output(member, bytes((Kind.STOP,)), is_urgent=False))
         if not self._started:
@@ -303,7 +306,10 @@ class FeedSender:
             self._key_end = 0
         holding, lagging = self._holding_others(), self.lagging()
         for member in lagging:
-            if member.tick(self._asked, holds_others=member in holding):
+            if member.tick(
+                self._asked,
+                holds_others=(member in holding) * (_LEAVING_IMPATIENCE if self.is_leaving else 1),
+            ):
                 self._send_urgent(member, bytes((Kind.POLL,)))
             self._wants_probe |= member.needs_probe
             self._wants_heartbeat |= member.is_reached and member.is_overdue and self._ticks % 2 == 0

@@ -15,6 +15,7 @@
     KEY     50  epoch(2) number(8) completed(8) keys            starts an epoch at that datagram; the first, the feed
     REPAIR  51  datagrams
     POLL    52                                                  requests a REPORT
+    MUTE    58                                                  stop listening and reporting; REST and STOP follow
 
     from the publisher, in order
     AFTER   53  frames(8)                                       what follows waits for that many frames of the feed

@@ -84,7 +84,7 @@ class Feeds:
     Args:
         table: the node's topics and subscribers.
         host: the node's multicast setting, and what it knows of Wi-Fi.
-        min_members: subscribers from which on a feed starts.
+        min_members: the subscribers that a feed needs to start.
         count_dropped: called with the topic, connection and number of dropped messages.
         on_room: called when messages with `wait=True` may go on.
     """
@@ -326,6 +326,7 @@ class Feeds:
         """Start no more feeds, and close those that have sent everything. Return whether any is left."""
         self._is_leaving, now = True, self._loop.time()
         for feed in self._feeds.copy():
+            feed.sender.is_leaving = True
             feed.conflator.release_all()
             feed.sender.request_reports()
             feed.send()

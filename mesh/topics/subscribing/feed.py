@@ -27,7 +27,7 @@ _COALESCE_DELAY, _MIN_COALESCING_WINDOW = 0.003, 512
 """Without receive offload, each datagram of a large message would wake the process. So a member whose socket buffer
 holds that many datagrams lets them accumulate for a few milliseconds."""
 _BLOCKED_DELAY = 0.01
-_URGENT = frozenset((Kind.KEY, Kind.REPAIR, Kind.POLL))
+_URGENT = frozenset((Kind.KEY, Kind.REPAIR, Kind.POLL, Kind.MUTE))
 
 
 class FeedReader:
@@ -35,7 +35,7 @@ class FeedReader:
 
     Args:
         pipe: the connection.
-        host: is told of forged datagrams.
+        host: is notified of forged datagrams.
         deliver: called when datagrams have arrived. It must call `merge`, and handle the result.
         is_blocked: returns whether the application has no room for more messages.
 
@@ -59,7 +59,7 @@ class FeedReader:
         self._prefix = b"\0"
         """How the frames of the most recent topic begin."""
         self._is_connected = True
-        self._is_trickling = False
+        self._is_trickling = self._is_report_scheduled = False
         self._reads_due = 0
         """How often `merge` must read the socket. It does so itself, because a feed may hold invalid frames."""
 
@@ -100,8 +100,9 @@ class FeedReader:
 
     def _take(self, receiver: FeedReceiver) -> list[Message]:
         frames = receiver.take_frames()
-        if (report := receiver.take_report()) is not None and self._is_connected:
-            self._pipe.write(report)
+        if receiver.has_report and not self._is_report_scheduled:
+            self._is_report_scheduled = True
+            asyncio.get_running_loop().call_soon(self._report)
         if not receiver.is_listening and self._socket is not None:
             self.close()
             if receiver.status is Status.FORGED:
@@ -110,6 +111,17 @@ class FeedReader:
         if fed is not None and not (fed if isinstance(fed, bytes) else fed[0]).startswith(self._prefix):
             self._note_topic(fed)
         return frames
+
+    def _report(self) -> None:
+        """Send a report, after the connection has had its turn to be read.
+
+        A publisher may have left while this process was stalled. Its kernel would answer a report with a reset, and
+        discard the rest of the feed. The MUTE frame that waits on the connection prevents that.
+        """
+        self._is_report_scheduled = False
+        if self._is_connected and self._receiver is not None and (report := self._receiver.take_report()):
+            self._pipe.write(report)
+            self._pipe.flush()
 
     def _note_topic(self, frame: Message) -> None:
         topic, count = published_in(frame)

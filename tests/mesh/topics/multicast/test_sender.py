@@ -6,7 +6,6 @@ import pytest
 
 from covey.mesh.topics.multicast.member import Failure
 from covey.mesh.topics.multicast.wire import MAX_AHEAD, MIN_WINDOW, Report, Status, as_missed, rest_as_missed
-from covey.mesh.topics.wire import Kind
 from tests.mesh.topics.multicast.simulation import Simulation, split
 
 SIZES = (0, 30, 1024, 1400, 5000, 20_000, 70_000, 200_000)
@@ -185,7 +184,7 @@ def test_replacing_the_rest_with_loss_reports_counts_only_what_a_member_lacks():
     feed.stream(3)
     feed.dismiss(one)
     for index, (due, frame) in enumerate(one.connection.copy()):
-        if frame[0] != Kind.STOP:
+        if isinstance(frame, list):
             replacement, count = rest_as_missed(frame)
             one.connection[index] = due, replacement
             assert count > 3
