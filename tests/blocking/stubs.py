@@ -23,7 +23,7 @@ from typing import Any, TypeVar
 import covey
 from covey.blocking import api
 from covey.messaging.option_types import Options
-from covey.messaging.socket import _CALLS, Socket
+from covey.messaging.socket import _PUBLIC_NAMES, Socket
 
 FILE = Path(covey.__file__).parent / "blocking" / "__init__.pyi"
 _HEAD = '''"""Types of `covey.blocking`, written by `python -m tests.blocking.stubs`."""
@@ -152,7 +152,9 @@ class Stubs:
         has_arguments = "__init__" in vars(kind) and is_made_by_users
         body = [self.function(kind.__init__, "    ")] if has_arguments else []  # type: ignore[misc]
         for name in dir(kind):
-            is_offered = not issubclass(kind, Socket) or name in _CALLS or name in Options.__annotations__
+            is_offered = (
+                not issubclass(kind, Socket) or name in _PUBLIC_NAMES or name in Options.__annotations__
+            )
             is_offered &= name not in _INTERNAL.get(kind.__name__, "").split()
             is_known = any(hasattr(base, name) for base in inherited) and name not in vars(kind)
             if not name.startswith("_") and is_offered and not is_known:
