@@ -21,7 +21,7 @@ from covey.transports.transport import StreamOptions
 from covey.values import Value
 
 from .address import UdpAddress
-from .sockets import open_receiver, open_sender, socket_address
+from .sockets import open_receiver, open_sender, open_unicast_sender, socket_address
 
 
 class UdpStatistics(Value):
@@ -156,9 +156,25 @@ def read_address(raw: bytes) -> tuple[str, int]:
 
 
 class UdpDgramLink(UdpReader):
-    """Sends and receives `[address, body]` on one bound socket."""
+    """Sends and receives `[address, body]` on one port."""
 
     _max_size = MAX_BODY
+
+    def __init__(
+        self,
+        endpoint: str,
+        address: UdpAddress,
+        options: StreamOptions,
+        owner: LinkOwner,
+        report: Reporter | None,
+    ) -> None:
+        super().__init__(endpoint, address, options, owner, report)
+        self._unicast = (address.is_multicast and open_unicast_sender(address, options)) or self._receiver
+
+    def close(self) -> None:
+        """Close immediately."""
+        self._unicast.close()
+        super().close()
 
     def _read_datagram(self, datagram: bytes, source: Any) -> Message | None:
         host, port = source[:2]
@@ -170,10 +186,14 @@ class UdpDgramLink(UdpReader):
         """Send until `outbox` is empty or the kernel accepts no more."""
         while outbox and not self._closed:
             where, body = outbox[0]
+            host, port = read_address(where)  # type: ignore[arg-type]
+            path = self._unicast
+            if path is not self._receiver and ipaddress.ip_address(host).is_multicast:
+                path = self._receiver
             try:
-                self._receiver.sockets[0].sendto(body, socket_address(*read_address(where)))  # type: ignore[arg-type]
+                path.sockets[0].sendto(body, socket_address(host, port))  # type: ignore[arg-type]
             except (BlockingIOError, InterruptedError):
-                self._receiver.when_writable(lambda: self._owner.link_drained(self))
+                path.when_writable(lambda: self._owner.link_drained(self))
                 return
             except OSError:
                 self._refused += 1

@@ -8,7 +8,7 @@ from contextlib import ExitStack, suppress
 from functools import partial
 
 from covey.errors import EndpointError, ResourceError
-from covey.system.datagrams import allow_large_datagrams
+from covey.system.datagrams import allow_large_datagrams, receive_only_joined
 from covey.system.interface import Interface
 from covey.system.interface_watch import InterfaceWatch
 from covey.system.interfaces import interface_addresses, zone_number
@@ -70,6 +70,25 @@ def open_receiver(
         )
     named = _resolve(endpoint, address.host, "ff02::1" if options.ipv6 else "224.0.0.1", address.port)
     return _InterfaceReceiver(named, bind, on_readable)
+
+
+def open_unicast_sender(address: UdpAddress, options: StreamOptions) -> DatagramReceiver | None:
+    """Return a socket that sends from a group's port by any route, and receives nothing.
+
+    The group's own socket is tied to one interface. The result is None if the system has no such socket.
+    """
+    with suppress(OSError, ResourceError), ExitStack() as undo:
+        sock = undo.enter_context(_open(str(address), address.host))
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        receive_only_joined(sock)
+        sock.bind((address.host, address.port))
+        set_multicast(sock, None, options)
+        _set_send_buffer(sock, options)
+        undo.pop_all()
+        holder = DatagramReceiver([sock], lambda _: None)
+        holder.pause()
+        return holder
+    return None
 
 
 class _UnicastSender(DatagramSender):

@@ -190,7 +190,12 @@ def join_group(sock: socket.socket, group: str, interface: str, index: int) -> N
     else:
         request = _ipv4_request(group, interface, index)
         sock.setsockopt(socket.IPPROTO_IP, socket.IP_ADD_MEMBERSHIP, request)
-    if _IS_LINUX:  # other systems deliver only the groups that the socket itself joined
+    receive_only_joined(sock)
+
+
+def receive_only_joined(sock: socket.socket) -> None:
+    """Keep a socket from receiving the groups that other sockets have joined, as only Linux would let it."""
+    if _IS_LINUX:
         if sock.family == socket.AF_INET6:
             _try_option(sock, socket.IPPROTO_IPV6, _IPV6_MULTICAST_ALL, 0)
         else:

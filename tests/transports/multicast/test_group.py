@@ -172,6 +172,26 @@ def test_a_machine_on_two_networks_hears_each_on_its_own_interface(lan) -> None:
     assert all(min(numbers) >= 1_000_000 for numbers in high.received.values())
 
 
+@pytest.mark.parametrize(("group", "loopback"), [("239.192.1.1", "127.0.0.1"), ("[ff08::1]", "[::1]")])
+async def test_a_dgram_socket_on_a_group_also_reaches_hosts_behind_other_interfaces(
+    lan, group, loopback
+) -> None:
+    async def exchange():
+        async with asyncio.timeout(60), covey.Dgram() as member, covey.Dgram() as local:
+            await member.bind(f"udp://eth0;{group}:5555")
+            await local.bind(f"udp://{loopback}:5556")
+            await member.send_to(f"{loopback}:5556", b"unicast")
+            await member.send_to(f"{group}:5555", b"multicast")
+            return await local.recv_multipart(), (await member.recv_multipart())[1]
+
+    def run():
+        with host.inside():
+            return asyncio.run(exchange())
+
+    (host,) = lan(1).hosts
+    assert await asyncio.to_thread(run) == ([f"{loopback}:5555".encode(), b"unicast"], b"multicast")
+
+
 async def test_a_full_interface_queue_delays_datagrams_instead_of_dropping_them(lan) -> None:
     here, there = lan(2).hosts
     here.shell("tc qdisc add dev eth0 root tbf rate 2mbit burst 3000 limit 6000")
