@@ -335,7 +335,9 @@ class RelayRoutes:
         """
         if (uuid, Target.MAILBOX) not in self._indirect:
             found = await probe_port()
-            has_moved = found is Evidence.REFUSED and await self.is_at_hub(uuid)
+            # Every node asks when a process is killed, so it asks other hubs only if it has none of its own.
+            has_own_hub = (client := self._client()) is not None and bool(client.hubs)
+            has_moved = found is Evidence.REFUSED and await self.is_at_hub(uuid, ask_peers=not has_own_hub)
             return Evidence.ACCEPTS if has_moved else found
         loop = asyncio.get_running_loop()
         ends_at = loop.time() + timeout
