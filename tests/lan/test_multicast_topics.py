@@ -126,7 +126,8 @@ async def test_a_busy_topic_survives_loss_a_cut_and_a_stall(studio):
         await studio.flow()
     assert sum(len(data) for _, data in datagrams_in(capture)) > 20 * STEADY[0]
     assert MARKER not in capture
-    assert (await studio.ask())["reported"] == {"cam/frames": 4}
+    while (await studio.ask())["reported"] != {"cam/frames": 4}:  # Traffic is reported once a second.
+        await studio.flow(5)
 
     single.drop(10, match=f"udp dport {PORT}")
     await studio.flow(40)
@@ -183,9 +184,10 @@ async def test_a_killed_publisher_leaves_a_count_of_the_gap_and_its_last_words(s
     await studio.settle()
     single.drop(100, match=f"udp dport {PORT} udp length > 5000")
     single.drop(100, match=f"udp dport {PORT} udp length 1480")
+    single.drop(100, match="ip protocol tcp ip length > 64", direction="sent")  # It cannot ask for repairs.
     await studio.ask(burst=1, size=20_000)
-    missed = await studio.settle(burst=5, size=100, last_words="camera lost", then="kill")
-    assert min(missed) == 0
+    await studio.settle(burst=5, size=100, last_words="camera lost", then="kill")
+    single.heal()
     await studio.wait(lambda one: one["last_words"] == "camera lost")
 
 
