@@ -37,8 +37,8 @@ def new_keypair(random: Callable[[int], bytes]) -> tuple[bytes, bytes]:
 def shared_key(public: bytes, secret: bytes) -> bytes:
     """Return the key that both ends of a box compute, 32 bytes.
 
-    Raises HandshakeFailed if the public key is not in canonical encoding, or of low order, so that anyone could compute
-    the result.
+    Raises HandshakeFailed if the public key is not canonically encoded, or is of low order, which would let anyone
+    compute the result.
     """
     if not is_canonical_key(public):
         raise HandshakeFailed("CURVE: a public key in an encoding that is not accepted")
@@ -77,8 +77,9 @@ class CheckedBox:
             buffer[start + BOX_PADDING : start + size] = crypto_box_afternm(content, nonce, self._key)
 
     def open(self, padded: bytes, nonce: bytes) -> bytes | memoryview:
-        """Decrypt a box that follows 16 padding bytes. The result is valid until the next call. Raises CryptoError if
-        the box was altered.
+        """Decrypt a box that follows 16 padding bytes. The result is valid until the next call.
+
+        Raises CryptoError if the box was altered.
         """
         return crypto_box_open_afternm(padded[BOX_PADDING:], nonce, self._key)
 

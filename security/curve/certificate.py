@@ -1,6 +1,6 @@
 """The certificate files of CURVE keys, which czmq and pyzmq read and write too.
 
-The module `protection` has covey's additions to these files.
+covey's extensions to the format are in `protection.py`.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ SECRET_PATH = "curve/secret-key"
 PROTECTED_PATH = "curve/kept-secret"
 """Replaces the secret key if that is locked with a passphrase, or in the system's key store."""
 _MARK = "-key"
-"""Occurs in every certificate with a key."""
+"""A string that occurs in every certificate with a key."""
 
 
 class KeyPair(Protocol):
@@ -67,7 +67,7 @@ def decode_key(name: str, key: str | bytes) -> bytes:
     text = key[:-1] if len(key) == _TEXT_SIZE + 1 and key[-1:] == nul else key
     if len(text) != _TEXT_SIZE:
         raise OptionError(
-            name, f"a key has {KEY_SIZE} bytes or {_TEXT_SIZE} characters of Z85, not {len(text)}"
+            name, f"a key must have {KEY_SIZE} bytes or {_TEXT_SIZE} characters of Z85, not {len(text)}"
         )
     try:
         return decode_z85(text)

@@ -51,9 +51,9 @@ class CurveKeys:
     @classmethod
     def generate(cls) -> Self:
         """Return a new key pair from the system's random source."""
-        made = cls.__new__(cls)  # skips the check that the keys belong together
-        made.public_bytes, made.secret_bytes = new_key_pair()
-        return made
+        keys = cls.__new__(cls)  # skips the check that the keys belong together
+        keys.public_bytes, keys.secret_bytes = new_key_pair()
+        return keys
 
     @property
     def public(self) -> str:

@@ -6,7 +6,7 @@
     WELCOME   nonce(16)  Box[S'(32) cookie(96)](S->C')
     INITIATE  cookie(96)  nonce(8)  Box[C(32) nonce(16) vouch(80) metadata](C'->S')    vouch: Box[C' S](C->S')
     READY     nonce(8)  Box[metadata](S'->C')
-    MESSAGE   nonce(8)  Box[flags(1) payload]      flags: bit 0 more frames follow, bit 1 a command (as libzmq has it)
+    MESSAGE   nonce(8)  Box[flags(1) payload]      flags: bit 0 more frames follow, bit 1 a command (as in libzmq)
 
 C and S are the long-term keys, C' and S' the ephemeral keys of the connection. A box is its tag (16) and the
 ciphertext. The zeros make HELLO larger than WELCOME, which prevents amplification attacks. Short nonces are counters
@@ -220,7 +220,7 @@ class CurveServerMechanism(CurveMechanism):
     """The server side. It proves its identity to clients that know its public key, and verifies theirs.
 
     Between WELCOME and INITIATE, it stores nothing about the client except the cookie key. With
-    `uses_authenticator`, an authenticator decides on the client's key. With `pending`, most HELLOs are refused while
+    `uses_authenticator`, an authenticator decides on the client's key. With `pending`, most HELLOs are shed while
     many handshakes fail.
     """
 

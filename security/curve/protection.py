@@ -95,13 +95,13 @@ def describe(path: str | os.PathLike[str], *, is_public: bool = False) -> KeyInf
     has_secret = not is_public and os.path.lexists(name + SECRET_SUFFIX)
     values = read_certificate(name + SECRET_SUFFIX if has_secret else name, secret=has_secret)
     metadata = {key[9:]: value for key, value in values.items() if key.startswith("metadata/")}
-    kept = values.get(PROTECTED_PATH)
+    stored = values.get(PROTECTED_PATH)
     if not has_secret:
         protection = Protection.NONE
-    elif kept is None:
+    elif stored is None:
         protection = Protection.CLEAR
     else:
-        protection = Protection.KEY_STORE if kept == IN_KEY_STORE else Protection.PASSPHRASE
+        protection = Protection.KEY_STORE if stored == IN_KEY_STORE else Protection.PASSPHRASE
     return KeyInfo(name, public_key_in(name, values), protection, metadata)
 
 
@@ -123,9 +123,9 @@ def recover_secret(
         return fetch_secret(path, encode_z85(public_key))
     if not is_locked(kept):
         raise KeyFileError(path, "its secret is stored in a way that this version does not support")
-    word = ask(passphrase, path)
+    phrase = ask(passphrase, path)
     try:
-        return unlock(kept, word, public_key, path)
+        return unlock(kept, phrase, public_key, path)
     except WrongPassphrase:
         raise
     except OptionError as error:

@@ -64,8 +64,8 @@ class CurveServer:
 
     ::
 
-        friends = covey.CertificateDirectory("friends")
-        async with covey.Pull(security=covey.CurveServer(keys, authenticator=friends)) as results:
+        clients = covey.CertificateDirectory("clients")
+        async with covey.Pull(security=covey.CurveServer(keys, authenticator=clients)) as results:
             await results.bind("tcp://*:5558")
 
     Args:

@@ -1,6 +1,4 @@
-"""The keys of one generation of sealed multicast, derived from its chain value, which also yields the next
-generation.
-"""
+"""The keys of one generation of sealed multicast. Its chain value yields the keys and the next generation."""
 
 from __future__ import annotations
 
@@ -61,8 +59,6 @@ class Generation:
         return header + self._encrypt((self._salt ^ number).to_bytes(_SALT_SIZE, "big"), content, header)
 
     def open(self, record: bytes, number: int) -> bytes:
-        """Return a record's content. Raises `cryptography`'s InvalidTag if the key or number is wrong or the data was
-        altered.
-        """
+        """Return a record's content. Raises InvalidTag if the key or number is wrong, or the data was altered."""
         nonce = (self._salt ^ number).to_bytes(_SALT_SIZE, "big")
         return self._decrypt(nonce, memoryview(record)[HEADER.size :], record[: HEADER.size])

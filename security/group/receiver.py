@@ -1,6 +1,4 @@
-"""The receiving side of a sealed group: decrypts records, rejects replays, and buffers records until their key
-arrives.
-"""
+"""The receiver of a sealed group: decrypts records, rejects replays, and buffers records that await their key."""
 
 from __future__ import annotations
 
@@ -23,7 +21,7 @@ removed member still has the old keys and could impersonate the sender.
 WINDOW: Final = 8192
 """How far a record's number may be below the highest one received."""
 LOOK_AHEAD: Final = 8
-"""Generations of one epoch that a receiver may have missed."""
+"""Number of generations within an epoch that a receiver may skip."""
 MAX_SENDERS: Final = 4096
 """Maximum number of senders whose keys are stored. Only the latest epochs of each are kept."""
 MAX_WAITING: Final = 1024
@@ -35,7 +33,7 @@ KEY_TIMEOUT: Final = 2.0
 
 
 class ReplayWindow:
-    """Accepts each number from `first` on once, in any order within the window."""
+    """A sliding window that accepts each number from `first` onwards once, in any order."""
 
     def __init__(self, first: int) -> None:
         self._first = first

@@ -2,9 +2,9 @@
 
 ::
 
-    a member joins             the next generation, if the current one was used: it cannot read earlier records
-    a member leaves            a new epoch, sent to all others; in use when all have it, or after a second
-    many records, or time      likewise
+    a member joins             next generation (if the current one was used), so it cannot read earlier records
+    a member leaves            new epoch, sent to all others; used once all have it, or after a second
+    record or time limit       new epoch, likewise
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from .signing import Ed25519Signer
 
 EPOCH_RECORDS: Final = 1 << 22
-"""Records after which a sender begins a new epoch: half of the limit for AES-GCM (RFC 9001, section 6.6)."""
+"""Number of records after which a sender begins a new epoch: half of the limit for AES-GCM (RFC 9001, section 6.6)."""
 EPOCH_LIFETIME: Final = 300.0
 """Seconds after which a sender begins a new epoch."""
 SWITCH_AFTER: Final = 1.0
@@ -62,7 +62,7 @@ class GroupSender:
         self, group: bytes, cipher: int, random: Callable[[int], bytes], signer: Ed25519Signer | None = None
     ) -> None:
         self.on_key_message: Callable[[], None] = _noop
-        """Called when `next_message` has something new, or `next_timeout` has changed from None."""
+        """Called when `next_message` has a new message, or `next_timeout` has changed from None."""
         self.may_sign = signer is not None
         """Whether to leave room for signatures in records."""
         self._on_sealed_while_suspended: Callable[[], None] | None = None
@@ -97,9 +97,7 @@ class GroupSender:
 
     @property
     def is_renewing(self) -> bool:
-        """Whether a new epoch is waiting for the members to acknowledge its keys. The old one stays in use until
-        then.
-        """
+        """Whether a new epoch awaits the members' acknowledgements. The old one stays in use until then."""
         return self._next is not None
 
     def start_signing(self, signer: Ed25519Signer) -> None:
@@ -187,9 +185,7 @@ class GroupSender:
     # -- time
 
     def handle_timeout(self, now: float) -> None:
-        """Run due timers: start a new epoch, or switch to it even though some members have not acknowledged its
-        keys.
-        """
+        """Run due timers: start a new epoch, or switch to it without waiting for the missing acknowledgements."""
         if self._next is not None:
             if now >= self._switch_at:
                 self._switch()

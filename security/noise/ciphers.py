@@ -72,9 +72,7 @@ class Aead(Protocol):
 
 
 class CopyingAead:
-    """Adapts a cipher that cannot write into buffers, as in `cryptography` before version 47, by copying its
-    results.
-    """
+    """Adapts a cipher that cannot write into buffers (`cryptography` before 47) by copying its results."""
 
     def __init__(self, aead: Any) -> None:
         self.encrypt = aead.encrypt
@@ -116,7 +114,7 @@ class Aegis:
 
     def __init__(self, key: bytes) -> None:
         if len(key) < _KEY_SIZE:
-            raise ValueError(f"a key has {_KEY_SIZE} bytes, not {len(key)}")
+            raise ValueError(f"a key must have {_KEY_SIZE} bytes, not {len(key)}")
         self._key = key[:_KEY_SIZE]
 
     def encrypt(self, nonce: bytes, data: BytesLike, also: bytes | None) -> bytes:
@@ -151,7 +149,7 @@ class Aegis:
 
 
 class BoundAegis:
-    """The same cipher with PyNaCl's own functions."""
+    """AEGIS-128L through PyNaCl's public bindings, the fallback for `Aegis`."""
 
     def __init__(self, key: bytes) -> None:
         self._key = key[:_KEY_SIZE]

@@ -100,7 +100,7 @@ class Pattern(Value):
     """The messages of a handshake: the initiator sends the first, then both take turns.
 
     A message consists of tokens (section 5.3): `e` sends an ephemeral key; `s` sends the static key, encrypted if there
-    is a key yet; `psk` mixes in the pre-shared key. The others, such as `es`, mix in the shared secret of the
+    is already a key; `psk` mixes in the pre-shared key. The others, such as `es`, mix in the shared secret of the
     initiator's and the responder's ephemeral (`e`) or static (`s`) keys.
     """
 
@@ -133,7 +133,7 @@ PATTERNS = {pattern.code: pattern for pattern in (XX, IK, XXpsk3)}
 class SymmetricState:
     """Chaining key, transcript hash, and a cipher as soon as there is a key (section 5.2).
 
-    The protocol's name is for instance `Noise_XX_25519_ChaChaPoly_BLAKE2s`.
+    An example of a protocol name is `Noise_XX_25519_ChaChaPoly_BLAKE2s`.
     """
 
     def __init__(self, suite: Suite, protocol_name: str) -> None:
@@ -236,15 +236,17 @@ class HandshakeState(SymmetricState):
         message = b"".join([self._write(token) for token in self._next_tokens()])
         message += self.encrypt_and_hash(payload)
         if len(message) > MAX_MESSAGE:
-            raise HandshakeFailed(f"NOISE: a message of {len(message)} bytes, more than {MAX_MESSAGE}")
+            raise HandshakeFailed(
+                f"NOISE: a message of {len(message)} bytes exceeds the limit of {MAX_MESSAGE}"
+            )
         return message
 
     def read_message(self, message: bytes) -> bytes:
-        """Return the payload of the peer's next message. Raises ProtocolError if it is malformed or fails
-        authentication.
-        """
+        """Return the payload of the peer's next message. Raises ProtocolError if it is malformed or forged."""
         if len(message) > MAX_MESSAGE:
-            raise HandshakeFailed(f"NOISE: a message of {len(message)} bytes, more than {MAX_MESSAGE}")
+            raise HandshakeFailed(
+                f"NOISE: a message of {len(message)} bytes exceeds the limit of {MAX_MESSAGE}"
+            )
         rest = message
         for token in self._next_tokens():
             rest = self._read(token, rest)
@@ -293,9 +295,9 @@ class HandshakeState(SymmetricState):
         if token == "psk":
             self.mix_key_and_hash(self._psk)
             return
-        own, others = (token[0], token[1]) if self._initiator else (token[1], token[0])
-        secret = _required(self._ephemeral) if own == "e" else self._static.private
-        public = _required(self._remote_ephemeral if others == "e" else self.remote_static)
+        ours, theirs = (token[0], token[1]) if self._initiator else (token[1], token[0])
+        secret = _required(self._ephemeral) if ours == "e" else self._static.private
+        public = _required(self._remote_ephemeral if theirs == "e" else self.remote_static)
         self.mix_key(_shared(secret, public))
 
 

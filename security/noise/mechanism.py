@@ -34,7 +34,7 @@ _DIGEST = "sha256"
 
 
 def gate_key(psk: bytes, server_key: bytes) -> bytes:
-    """Return the 32-byte key of the gate, a cheap proof in HELLO that is checked before any expensive work.
+    """Return the 32-byte key of the gate, a cheap tag in HELLO (like WireGuard's mac1) that is checked first.
 
     It is derived from the psk or else the server's public key, one of which a client must have. Other clients cost the
     server one hash and get no answer. In XX both are empty, and the gate only detects a damaged HELLO.
@@ -98,9 +98,7 @@ class NoiseMechanism(CommandHandshake):
 
 
 Verdict = Callable[[bytes, Mapping[str, bytes]], str]
-"""Given a peer's authenticated key and metadata, returns the reason for refusing it, or an empty string to accept
-it.
-"""
+"""Takes a peer's authenticated key and metadata; returns the reason to refuse it, or an empty string to accept."""
 KeyCheck = Callable[[bytes], bool]
 """Returns whether to accept a server with this public key, 32 bytes."""
 

@@ -115,8 +115,7 @@ class NoiseOpener:
     def open(
         self, data: bytes | bytearray | memoryview, opened: list[memoryview], room: BufferFactory = new_buffer
     ) -> None:
-        """Append to `opened` the contents of the records that `data` completes, if any, as one contiguous view of
-        `room`.
+        """Decrypt the records that `data` completes, and append them to `opened` as one view of `room`.
 
         Raises ProtocolError if a record is too short, fails authentication, is out of order, or was sealed with a key
         that should have been replaced. The contents before it have been appended; the connection must be closed.

@@ -42,7 +42,7 @@ if TYPE_CHECKING:
 
 _CHAIN_LABEL = b"covey epoch 1\0"
 _MAX_UNREADABLE = 32
-"""Number of recent datagrams remembered that were sealed with the secret of an unknown list."""
+"""How many recent datagrams sealed with the secret of an unknown list are remembered."""
 _MAX_LISTS_AHEAD, _MIN_SIGHTINGS = 64, 3
 """A missed list is inferred if it is not too far ahead of ours, and enough of those datagrams name it."""
 _NUMBER_SIZE = 2
@@ -84,7 +84,7 @@ class EpochKeys:
         """The secrets by the number of their list."""
         self._keys: dict[int, bytes] = {}
         self.first = Secret(self._secrets[0])
-        """Every present and former member has this secret, so it protects nothing confidential."""
+        """Every current and former member has this secret, so it protects nothing confidential."""
         self._mask_key = self.first.derive("epoch", mesh)
         self.sealing_number = secret.number
         """The number of the list whose secret we seal with."""
@@ -130,7 +130,7 @@ class EpochKeys:
     def missing(self) -> int:
         """Return the number of a newer list that members use here and that we lack; 0 for none.
 
-        Datagrams of another mesh name lists at random, so a number counts only if it is seen repeatedly.
+        Datagrams from another mesh decode to random list numbers, so a number counts only if it is seen repeatedly.
         """
         numbers = Counter(
             one for one in self._unreadable.values() if self.newest < one <= self.newest + _MAX_LISTS_AHEAD

@@ -7,7 +7,7 @@
     FOLDER/membership                the owner's answer: certificate, revocation list, announcement secret
     FOLDER/revocations               the newest list received since; users may copy a newer one here
     FOLDER/known_authority           public key of the authority whose membership was read first
-    FOLDER/NAME.guest                certificate of a guest, a program with libzmq, which cannot send it itself
+    FOLDER/NAME.guest                certificate of a guest, a libzmq program that cannot send its own
 """
 
 from __future__ import annotations
@@ -142,21 +142,21 @@ class Authority:
         rotation = rotation_in({path: text, **files}, membership)
         self._check_authority(path, membership, rotation)
         revocations = membership.revocations
-        for place, text in files.items():
+        for list_path, text in files.items():
             try:
-                revocations = _later_list(revocations, place, text, _keys(membership, rotation))
+                revocations = _later_list(revocations, list_path, text, _keys(membership, rotation))
             except KeyFileError:
                 # The stored list may come from a different authority that certified our key earlier.
-                if place != self._fallback_list_path:
+                if list_path != self._fallback_list_path:
                     raise
         secret = secret_in(revocations, self.keys) or membership.announcement_secret(self.keys)
         return MemberDocuments(membership, revocations, secret, self._guests(), rotation)
 
     def _check_authority(self, path: str, membership: Membership, rotation: Rotation | None) -> None:
         """Check that the membership comes from the same authority as the first one read in this folder."""
-        place = os.path.join(self.directory, KNOWN_AUTHORITY_FILE)
+        known_path = os.path.join(self.directory, KNOWN_AUTHORITY_FILE)
         try:
-            known = bytes.fromhex(read_key_file(place, secret=False))
+            known = bytes.fromhex(read_key_file(known_path, secret=False))
         except (KeyFileError, ValueError):
             # If the folder is read-only, no program can change the authority either.
             with contextlib.suppress(KeyFileError):
@@ -181,7 +181,7 @@ class Authority:
             try:
                 guests[name] = dearmor(CERTIFICATE_TITLE, _read(os.path.join(self.directory, name)))
             except (KeyFileError, ProtocolError):
-                guests[name] = b"unreadable"  # not a certificate either: its reader reports that
+                guests[name] = b"unreadable"  # This is not a valid certificate, so the caller reports it.
         return guests
 
     @property
@@ -190,12 +190,12 @@ class Authority:
         return state_path("members", key_id(self.keys.public_bytes).hex(), REVOCATIONS_FILE)
 
     def save_revocations(self, data: bytes, rotation: bytes = b"") -> None:
-        """Store a new revocation list and the change of the authority's key, for the next start.
+        """Store a new revocation list and the authority's key rotation, for the next start.
 
         If the folder is read-only, as in containers, they are stored in this user's `state_path`.
 
         Raises:
-            KeyFileError: neither place can be written.
+            KeyFileError: neither location can be written.
         """
         text = document_text(REVOCATIONS_TITLE, data, rotation)
         path = os.path.join(self.directory, REVOCATIONS_FILE)
@@ -203,10 +203,12 @@ class Authority:
             with locked(self.directory):
                 try:
                     current = newer_list(self.directory, path, text)
-                    is_late = current is not None and current.number > RevocationList.decode(data).number
+                    is_superseded = (
+                        current is not None and current.number > RevocationList.decode(data).number
+                    )
                 except KeyFileError as error:  # otherwise the existing one is damaged and gets replaced
-                    is_late = error.reason == _REPLACED
-                if is_late:
+                    is_superseded = error.reason == _REPLACED
+                if is_superseded:
                     return  # another program has just stored a newer one, which we will read soon
                 write_key_file(path, text, secret=False, overwrite=True)
         except KeyFileError as error:
@@ -244,8 +246,10 @@ def newer_list(directory: str, path: str, text: str) -> RevocationList | None:
 
     Raises KeyFileError if the folder has no membership, or its authority did not sign `text` with its current key.
     """
-    place, membership_path = (os.path.join(directory, name) for name in (REVOCATIONS_FILE, MEMBERSHIP_FILE))
-    files = texts_of(membership_path, place)
+    list_path, membership_path = (
+        os.path.join(directory, name) for name in (REVOCATIONS_FILE, MEMBERSHIP_FILE)
+    )
+    files = texts_of(membership_path, list_path)
     membership = read_document(membership_path, MEMBERSHIP_TITLE, Membership.decode)
     keys = _keys(membership, rotation_in({**files, f"{path} (new)": text}, membership))
     fresh = _signed_list(path, text, membership.revocations.mesh, keys)
@@ -253,14 +257,14 @@ def newer_list(directory: str, path: str, text: str) -> RevocationList | None:
         raise KeyFileError(path, _REPLACED)
     current = membership.revocations
     with contextlib.suppress(KeyFileError):  # missing or damaged
-        current = _later_list(current, place, files.get(place, ""), keys)
+        current = _later_list(current, list_path, files.get(list_path, ""), keys)
     return current if current != fresh and _later_list(current, path, text, keys) is current else None
 
 
 def rotation_in(files: Mapping[str, str], membership: Membership) -> Rotation | None:
-    """Return the newest change of the key of the authority that issued a membership, or None.
+    """Return the newest key rotation of the authority that issued a membership, or None.
 
-    `files` are texts by their paths. Raises KeyFileError if one is damaged.
+    `files` maps paths to their contents. Raises KeyFileError if one is damaged.
     """
     found: list[Rotation] = []
     for path, text in files.items():

@@ -4,10 +4,10 @@
 
     certificate       "CVC" 01  mesh  serial(8)  not_before(8)  not_after(8)  curve key(32)  signing key(32)
                       name  roles_count(1) roles  permissions  signature(64)
-    revocation list   "CVL" 02  mesh  number(8)  issued(8)  count(4)  ids(16 each, rising)
+    revocation list   "CVL" 02  mesh  number(8)  issued(8)  count(4)  ids(16 each, ascending)
                       length(4)  sheet  signature(64)
-    change of key     "CVR" 01  mesh  first key(32)  steps(1) { next key(32)  signature of the key before(64) }
-                      count(4)  ids of certificates(16 each, rising)  signature of the last key(64)
+    key rotation       "CVR" 01  mesh  first key(32)  steps(1) { next key(32)  signature of the key before(64) }
+                      count(4)  ids of certificates(16 each, ascending)  signature of the last key(64)
 
 Strings are prefixed with a length byte, times are Unix times, and integers are in network byte order.
 """
@@ -73,14 +73,14 @@ class Certificate(Document):
         if any(len(raw) != size for raw, size in sizes):
             raise OptionError("certificate", "must have a serial of 8 and keys of 32 bytes")
         if len(self.roles) > _MAX_ROLES:
-            raise OptionError("roles", f"at most {_MAX_ROLES}")
+            raise OptionError("roles", f"must have at most {_MAX_ROLES}")
         times = self.not_before.to_bytes(8, "big") + self.not_after.to_bytes(8, "big")
         head = _CERTIFICATE + text8("mesh", self.mesh) + self.serial + times + self.curve_key
         roles = bytes((len(self.roles),)) + b"".join(text8("role", role) for role in self.roles)
         body = head + self.signing_key + text8("name", self.name) + roles + self.permissions.encode()
         if len(body) + SIGNATURE_SIZE > MAX_CERTIFICATE:
             raise OptionError(
-                "certificate", f"must have at most {MAX_CERTIFICATE} bytes: fewer or shorter patterns"
+                "certificate", f"must have at most {MAX_CERTIFICATE} bytes; use fewer or shorter patterns"
             )
         return body
 
@@ -108,8 +108,8 @@ class Certificate(Document):
 
     def replaces(self, other: Certificate) -> bool:
         """Whether this certificate supersedes another for the same key, that is, whether it starts later."""
-        mine, others = ((one.not_before, one.not_after, one.serial) for one in (self, other))
-        return mine > others
+        ours, theirs = ((one.not_before, one.not_after, one.serial) for one in (self, other))
+        return ours > theirs
 
 
 def key_id(curve_key: bytes) -> bytes:
@@ -222,7 +222,7 @@ class Rotation(Value):
         certificates = reader.ids(reader.number(4))
         body, signature = reader.end()
         if not signatures:
-            raise ProtocolError(f"{what} without one")
+            raise ProtocolError(f"{what} has no rotation steps")
         proofs = zip(keys, signatures, keys[1:], strict=False)
         if not is_signed(keys[-1], signature, _ROTATION_PURPOSE, body) or not all(
             is_signed(before, proof, _NEXT_KEY_PURPOSE, text8("mesh", mesh) + after)
@@ -232,7 +232,7 @@ class Rotation(Value):
         return cls(mesh, tuple(keys), tuple(signatures), certificates, data)
 
     def follows(self, key: bytes) -> bool:
-        """Whether this replaces `key` with a later one."""
+        """Whether this rotation retires `key`."""
         return key in self.keys[:-1]
 
     def keeps(self, certificate: Certificate) -> bool:

@@ -7,7 +7,7 @@
     FOLDER/members/KEY-ID        the newest certificate of each member
     FOLDER/revocations           the newest list
     FOLDER/journal               what was approved and revoked
-    FOLDER/rotation              all keys that it has had, if it has changed its key
+    FOLDER/rotation              its chain of keys, if it has ever rotated its key
 """
 
 from __future__ import annotations
@@ -215,7 +215,7 @@ class Issuer:
                 self._journal = None
 
     def has_journal_entry(self, signature: bytes) -> bool:
-        """Whether the journal has a line with this signature; false in an older copy of the folder, or another one."""
+        """Whether the journal has a line with this signature; an older or unrelated copy of the folder lacks it."""
         with self.transaction():
             assert self._journal is not None
             return signature in self._journal.signatures
@@ -343,15 +343,14 @@ class Issuer:
             if previous is not None:
                 signers = {previous.signing_key, certificate.signing_key}
                 if len(signers) > 1 and not signers <= set(self._public_keys):
-                    # A request proves only its signing key: otherwise one could replace another member's certificate.
+                    # A request proves only its signing key, so it must not replace another member's certificate.
                     raise OptionError(
                         "key",
                         f"belongs to {previous.name}; to change this, make new keys on the member's machine",
                     )
                 if certificate.not_before <= previous.not_before:
-                    begins = (
-                        previous.not_before + 1
-                    )  # the newer one must begin later, whatever our clock shows
+                    # The newer certificate must begin later, whatever our clock shows.
+                    begins = previous.not_before + 1
                     end = max(begins, certificate.not_after)
                     certificate = replace(certificate, not_before=begins, not_after=end)
             signed = certificate.signed(self._signer)
@@ -483,14 +482,14 @@ class Issuer:
         revoked = [one.name for one in self.members() if key_id(one.curve_key) in more]
         if len(revoked) < len(more):
             revoked.append(f"{len(more) - len(revoked)} unknown")
-        for names, action, again in (
+        for names, action, command in (
             (approved, "approval", "covey join approve"),
             (revoked, "revocation", "covey authority revoke"),
         ):
             if names:
                 self.notices.append(
                     f"left out the {action} of {', '.join(names)}: it was signed with a key that this authority has "
-                    f"replaced, which someone else may have; if it was you, repeat it: {again}"
+                    f"replaced, which someone else may have; if it was you, repeat it: {command}"
                 )
         return valid, recent
 
@@ -534,9 +533,7 @@ class Issuer:
         }
 
     def confirm(self, now: int) -> RevocationList:
-        """Sign the revocation list again, to show members that it is up to date. Raises OptionError after too many
-        lists.
-        """
+        """Re-sign the revocation list to show that it is up to date. Raises OptionError after too many lists."""
         with self.transaction():
             self._commit(Entry("confirmed", now, number=self.revocations().number + 1))
             return self.revocations()

@@ -123,9 +123,7 @@ class Journal:
             before = signature
 
     def add(self, entry: Entry, signer: Signer) -> None:
-        """Append an entry and sync it to disk. Raises KeyFileError if it cannot be written; the journal is
-        unchanged.
-        """
+        """Append an entry and sync it to disk. On failure, raise KeyFileError and leave the journal unchanged."""
         text = entry.encode()
         signature = signer.sign(_PURPOSE, (self.signatures or [_INITIAL_SIGNATURE])[-1] + text)
         line = text + b"\t" + signature.hex().encode("ascii") + b"\n"

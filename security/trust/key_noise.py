@@ -39,9 +39,7 @@ class KeyNoiseServer(NoiseServer):
 
 
 class KeyNoiseClient(NoiseClient):
-    """Connects to a member and sends it the properties that `own_properties` returns; `verdict` accepts or rejects the
-    server.
-    """
+    """Connects to a member and sends it `own_properties()`; `verdict` accepts or rejects the server."""
 
     def __init__(
         self, keys: CurveKeys, server_key: bytes, psk: bytes, verdict: Verdict, own_properties: Properties

@@ -81,7 +81,7 @@ class Patterns(Value):
 
     def __post_init__(self) -> None:
         if self.given is not None and len(self.given) > MAX_PATTERNS:
-            raise OptionError("patterns", f"at most {MAX_PATTERNS}, not {len(self.given)}")
+            raise OptionError("patterns", f"must have at most {MAX_PATTERNS} entries; got {len(self.given)}")
 
     @property
     def is_everything(self) -> bool:

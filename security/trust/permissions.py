@@ -90,9 +90,7 @@ class Permissions(Value):
         )
 
     def encode(self) -> bytes:
-        """Return five lists, each a count and its strings; 255 means all. Raises OptionError if there are too many
-        patterns.
-        """
+        """Return five counted lists of strings; a count of 255 means all. Raises OptionError if one is too long."""
         groups = self.groups
         if self.whisper.given is not None:
             given = (_ALL_GROUPS,) if groups.given is None else groups.given
@@ -125,7 +123,7 @@ def _read(reader: Reader) -> Patterns:
     if count == _ALL:
         return EVERYTHING
     if count > MAX_PATTERNS:
-        raise ProtocolError(f"{count} patterns in one list")
+        raise ProtocolError(f"too many patterns in one list: {count}")
     return Patterns(tuple(reader.text() for _ in range(count)))
 
 

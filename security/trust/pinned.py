@@ -100,9 +100,8 @@ class Pinned:
 def _read_pin(path: str) -> Pin:
     info = describe(path, is_public=True)
     try:
-        reason = why_writable_by_others(
-            path, folders=os.path.islink(path)
-        )  # otherwise `read` has checked them
+        # `read` has checked the parent folders, unless this is a symbolic link.
+        reason = why_writable_by_others(path, folders=os.path.islink(path))
     except OSError as error:
         raise KeyFileError(path, (error.strerror or str(error)).lower()) from error
     if reason:

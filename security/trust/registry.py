@@ -41,9 +41,9 @@ class Rejection(str):
 
     def __new__(cls, refusal: Refusal, name: str = "") -> Self:
         """Format the message; `name` may be empty."""
-        words = super().__new__(cls, f"{refusal.value} of {name}" if name else refusal.value)
-        words.refusal, words.name = refusal, name
-        return words
+        text = super().__new__(cls, f"{refusal.value} of {name}" if name else refusal.value)
+        text.refusal, text.name = refusal, name
+        return text
 
 
 class MemberRegistry:

@@ -7,9 +7,9 @@
      | CVS 01  | nonce      | ciphertext of: key id(8) signature(64) body   | tag  |
      +---------+------------+-----------------------------------------------+------+
 
-The cipher is XChaCha20-Poly1305. It also authenticates the first four bytes and the place (where a record is stored;
-empty for datagrams). The signature is Ed25519, over place length, place and body. It is checked last, so a forged
-datagram costs one lookup and one decryption.
+The cipher is XChaCha20-Poly1305. It also authenticates the first four bytes and the location (where a record is stored;
+empty for datagrams). The signature is Ed25519, over the location's length, the location and the body.
+It is checked last, so a forged datagram costs one lookup and one decryption.
 
 Members with long-term keys send a brief announcement to all, and a full one to each member
 (`docs/wire/announcement.md`)::

@@ -97,9 +97,7 @@ _MAX_TEXT_LENGTH = 255
 
 
 def text8(name: str, text: str) -> bytes:
-    """Encode a string as a length byte and UTF-8. Raises OptionError for `name` if it is over 255 bytes or not
-    printable.
-    """
+    """Encode a string as a length byte and UTF-8. Raises OptionError if it is too long or not printable."""
     raw = text.encode("utf-8", "surrogatepass")
     if len(raw) > _MAX_TEXT_LENGTH or not text.isprintable():
         raise OptionError(
@@ -116,7 +114,7 @@ class Reader:
 
     def __init__(self, data: bytes, what: str, magic: bytes, max_size: int) -> None:
         if len(data) > max_size:
-            raise ProtocolError(f"{what} of {len(data)} bytes")
+            raise ProtocolError(f"{what} of {len(data)} bytes is too large")
         self._data = data
         self._what = what
         self._at = 0
@@ -152,7 +150,7 @@ class Reader:
         raw = self.take(count * ID_SIZE)
         ids = [raw[at : at + ID_SIZE] for at in range(0, len(raw), ID_SIZE)]
         if any(low >= high for low, high in pairwise(ids)):
-            raise ProtocolError(f"{self._what} whose ids are not in ascending order")
+            raise ProtocolError(f"{self._what} has ids that are not in ascending order")
         return frozenset(ids)
 
     def end(self) -> tuple[bytes, bytes]:
@@ -218,9 +216,7 @@ def read_document(path: str, title: str, decode: Callable[[bytes], _Decoded]) ->
 
 
 def dearmor(title: str, text: str) -> bytes:
-    """Return the data in the first armored block. Raises ProtocolError if it is missing, damaged or has another
-    title.
-    """
+    """Return the data in the first armored block. Raises ProtocolError if it is missing, damaged or mistitled."""
     if len(text) > MAX_ARMORED:
         raise ProtocolError(f"a text of {len(text)} characters, longer than any COVEY {title}")
     found = _BLOCK.search(text)
