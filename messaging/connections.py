@@ -201,7 +201,7 @@ class Connections:
             by_group=socket.by_group,
             metadata=metadata,
             encode=socket.encode_messages,
-            room=shared_buffer,
+            get_buffer=shared_buffer,
         )
         config = socket.connection_config(config)
         return LinkSettings(

@@ -189,20 +189,23 @@ class Mechanism(ABC):
         return flags[0], payloads[0]
 
     def seal_records(
-        self, plaintext: Sequence[bytes], room: BufferFactory = new_buffer
+        self, plaintext: Sequence[bytes], get_buffer: BufferFactory = new_buffer
     ) -> list[bytes | memoryview]:
         """Return buffers with the ciphertext of one flush (Sealing.STREAM), record framing included.
 
-        If a `memoryview` is returned, it points into `room` and is the only buffer.
+        If a `memoryview` is returned, it points into the buffer from `get_buffer` and is the only buffer.
         """
         raise AssertionError(f"{self.name} does not seal records")  # pragma: no cover
 
     def open_records(
-        self, data: bytes | bytearray | memoryview, opened: list[memoryview], room: BufferFactory = new_buffer
+        self,
+        data: bytes | bytearray | memoryview,
+        opened: list[memoryview],
+        get_buffer: BufferFactory = new_buffer,
     ) -> None:
         """Decrypt all records that `data` completes (Sealing.STREAM), and append the plaintext to `opened`.
 
-        The plaintext is one contiguous view of the buffer from `room`.
+        The plaintext is one contiguous view of the buffer from `get_buffer`.
 
         Raises:
             ProtocolError: a record cannot be opened; the contents before it have been appended.

@@ -83,7 +83,7 @@ def read_passphrase(path: str) -> bytes:
     return first_line(read_key_file(path, secret=True).encode())
 
 
-def ask(passphrase: PassphraseSource | None, path: str) -> bytes:
+def obtain_passphrase(passphrase: PassphraseSource | None, path: str) -> bytes:
     """Return the passphrase for the file at `path`.
 
     Raises KeyFileError if no passphrase source was given, and OptionError if it is not a function returning bytes.

@@ -140,7 +140,7 @@ class SealedGroup:
             for watcher in self._watchers:
                 watcher()
         elif isinstance(key_message, Have):
-            self.sender.has_keys(member, key_message.key_id)
+            self.sender.handle_ack(member, key_message.key_id)
         elif member in self.sender.members:
             self.sender.welcome(member)
         return [*replies, *self.outgoing()]

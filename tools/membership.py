@@ -17,9 +17,9 @@ from covey.security.trust.authority import (
     KEY_FILE,
     MEMBERSHIP_FILE,
     REVOCATIONS_FILE,
+    read_existing,
     remember_authority,
     rotation_in,
-    texts_of,
 )
 from covey.security.trust.certificate import Certificate, is_still_trusted
 from covey.security.trust.fingerprint import Fingerprint
@@ -132,7 +132,7 @@ def _check_against_existing(file: str, text: str, membership: Membership, direct
     except (KeyFileError, ProtocolError):
         return
     change = rotation_in(
-        {file: text, **texts_of(target, os.path.join(directory, REVOCATIONS_FILE))}, membership
+        {file: text, **read_existing(target, os.path.join(directory, REVOCATIONS_FILE))}, membership
     )
     if change is not None and not is_still_trusted(membership.certificate, change.keys[-1], change):
         raise click.UsageError(

@@ -94,6 +94,7 @@ class StreamSender:
     """
 
     __slots__ = (
+        "_awaits_memory",
         "_batch",
         "_batch_limit",
         "_closed",
@@ -103,7 +104,6 @@ class StreamSender:
         "_max_unsent",
         "_sock",
         "_unsent",
-        "_wants_memory",
         "_watcher",
         "_written",
         "max_batch_bytes",
@@ -124,7 +124,7 @@ class StreamSender:
         self.max_batch_bytes = sys.maxsize
         self._written = 0  # bytes of that batch that the kernel has accepted
         self._max_unsent = sys.maxsize
-        self._wants_memory = False
+        self._awaits_memory = False
         self.sent = 0
         self.memory: MemoryWriter | None = None
 
@@ -244,16 +244,16 @@ class StreamSender:
         self, memory: MemoryWriter, batch: list[Message], outbox: deque[Message]
     ) -> list[Message]:
         """Put large frames into shared memory. If it is full, the rest is requeued in the outbox."""
-        placed = memory.place(batch) if not self._wants_memory else []
+        placed = memory.place(batch) if not self._awaits_memory else []
         if len(placed) < len(batch):
             outbox.extendleft(reversed(batch[len(placed) :]))
-            if not self._wants_memory:
-                self._wants_memory = True
+            if not self._awaits_memory:
+                self._awaits_memory = True
                 self._loop.call_later(_SHARED_MEMORY_RETRY, self._retry_shared_memory)
         return placed
 
     def _retry_shared_memory(self) -> None:
-        self._wants_memory = False
+        self._awaits_memory = False
         if not self._closed and not self._unsent:
             self._notify_drained()
 

@@ -67,12 +67,12 @@ class CheckedBox:
     def __init__(self, key: bytes) -> None:
         self._key = key
 
-    def seal_in_place(self, buffer: bytearray, places: list[tuple[int, int, bytes]]) -> None:
+    def seal_in_place(self, buffer: bytearray, regions: list[tuple[int, int, bytes]]) -> None:
         """Seal the parts of `buffer` at (start, size, nonce). Each begins with 32 zeros, which `size` includes.
 
         Sealing replaces those zeros with 16 undefined bytes and the tag.
         """
-        for start, size, nonce in places:
+        for start, size, nonce in regions:
             content = bytes(buffer[start + CONTENT_PADDING : start + size])
             buffer[start + BOX_PADDING : start + size] = crypto_box_afternm(content, nonce, self._key)
 
@@ -94,10 +94,10 @@ class BufferedBox(CheckedBox):
         super().__init__(key)
         self._size = 0
 
-    def seal_in_place(self, buffer: bytearray, places: list[tuple[int, int, bytes]]) -> None:
+    def seal_in_place(self, buffer: bytearray, regions: list[tuple[int, int, bytes]]) -> None:
         """Seal parts of `buffer`; see `CheckedBox`."""
         base, key, seal = _ffi.from_buffer(buffer), self._key, _seal
-        for start, size, nonce in places:
+        for start, size, nonce in regions:
             at = base + start
             seal(at, at, size, nonce, key)  # cannot fail for 32 bytes or more
 

@@ -98,20 +98,20 @@ class CurveMechanism(CommandHandshake):
         if value + len(payloads) - 1 > _MAX_NONCE:
             raise ProtocolError("this connection has exhausted its nonces")
         parts: list[bytes] = []
-        places: list[tuple[int, int, bytes]] = []
+        regions: list[tuple[int, int, bytes]] = []
         at = 0
         for flag, payload in zip(flags, payloads, strict=True):
             size = len(payload) + _MIN_MESSAGE_SIZE
             head = header(size)
             at += len(head)
             parts += head, _PADDED_FLAGS[flag], payload
-            places.append((at, size, prefix + value.to_bytes(8, "big")))
+            regions.append((at, size, prefix + value.to_bytes(8, "big")))
             at += size
             value += 1
         self._next = value
         buffer = bytearray().join(parts)
-        self._box.seal_in_place(buffer, places)
-        for start, _, nonce in places:
+        self._box.seal_in_place(buffer, regions)
+        for start, _, nonce in regions:
             buffer[start : start + _BOX] = _HEAD + nonce[16:]
         return buffer
 

@@ -11,7 +11,16 @@ from covey.values import Value
 
 from ..key_file import write_key_file
 from ..os_key_store import IN_KEY_STORE, fetch_secret, store_secret
-from ..passphrase import DEFAULT_COST, Cost, PassphraseSource, WrongPassphrase, ask, is_locked, lock, unlock
+from ..passphrase import (
+    DEFAULT_COST,
+    Cost,
+    PassphraseSource,
+    WrongPassphrase,
+    is_locked,
+    lock,
+    obtain_passphrase,
+    unlock,
+)
 from ..tracebacks import scrub_traceback
 from ..z85 import encode_z85
 from .certificate import PROTECTED_PATH, SECRET_SUFFIX, KeyPair, public_key_in, read_certificate
@@ -123,7 +132,7 @@ def recover_secret(
         return fetch_secret(path, encode_z85(public_key))
     if not is_locked(kept):
         raise KeyFileError(path, "its secret is stored in a way that this version does not support")
-    phrase = ask(passphrase, path)
+    phrase = obtain_passphrase(passphrase, path)
     try:
         return unlock(kept, phrase, public_key, path)
     except WrongPassphrase:

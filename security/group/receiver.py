@@ -95,7 +95,7 @@ class _Epoch:
         self.previous: _Epoch | None = None
         """The previous epoch, until its expiry has been scheduled."""
 
-    def follows(self, now: float) -> None:
+    def expire_previous(self, now: float) -> None:
         """Schedule the previous epoch to expire `PREVIOUS_EPOCH_GRACE` seconds after `now`."""
         if self.previous is not None:
             self.previous.ends_at = min(self.previous.ends_at, now + PREVIOUS_EPOCH_GRACE)
@@ -149,7 +149,7 @@ class GroupReceiver:
             epoch = _Epoch(sender, key)
             epoch.previous = epochs[-1] if epochs else None
             if now is not None:
-                epoch.follows(now)
+                epoch.expire_previous(now)
             epochs.append(epoch)
             if len(epochs) > _MAX_EPOCHS:
                 self._drop(_pop_unused_epoch(epochs))
@@ -217,7 +217,7 @@ class GroupReceiver:
                 messages = self._open_one(record, number, epoch, epoch.ids[key_id])
                 if messages is not None:
                     if messages and epoch.previous is not None:
-                        epoch.follows(now)
+                        epoch.expire_previous(now)
                     return messages
         if is_old:
             self._replayed += 1

@@ -170,7 +170,7 @@ class GroupSender:
         if not self._unacknowledged:
             self._switch()
 
-    def has_keys(self, member: str, key_id: bytes) -> None:
+    def handle_ack(self, member: str, key_id: bytes) -> None:
         """Record that a member has confirmed the keys with `key_id`."""
         if self._next is not None and key_id == self._next.generation.key_id:
             self._unacknowledged.discard(member)

@@ -54,19 +54,23 @@ BytesLike = bytes | memoryview
 class Aead(Protocol):
     """A keyed AEAD cipher with the interface of those in `cryptography`."""
 
-    def encrypt(self, nonce: bytes, data: BytesLike, also: bytes | None, /) -> bytes:
+    def encrypt(self, nonce: bytes, data: BytesLike, associated: bytes | None, /) -> bytes:
         """Return ciphertext and tag."""
         ...
 
-    def decrypt(self, nonce: bytes, data: BytesLike, also: bytes | None, /) -> bytes:
+    def decrypt(self, nonce: bytes, data: BytesLike, associated: bytes | None, /) -> bytes:
         """Return the plaintext, or raise `cryptography.exceptions.InvalidTag`."""
         ...
 
-    def encrypt_into(self, nonce: bytes, data: BytesLike, also: bytes | None, buf: memoryview, /) -> int:
+    def encrypt_into(
+        self, nonce: bytes, data: BytesLike, associated: bytes | None, buf: memoryview, /
+    ) -> int:
         """Write ciphertext and tag to `buf`, which must have exactly their size; return that size."""
         ...
 
-    def decrypt_into(self, nonce: bytes, data: BytesLike, also: bytes | None, buf: memoryview, /) -> int:
+    def decrypt_into(
+        self, nonce: bytes, data: BytesLike, associated: bytes | None, buf: memoryview, /
+    ) -> int:
         """Write the plaintext to `buf`, which must have exactly its size; return that size. Raises as `decrypt`."""
         ...
 
@@ -78,12 +82,16 @@ class CopyingAead:
         self.encrypt = aead.encrypt
         self.decrypt = aead.decrypt
 
-    def encrypt_into(self, nonce: bytes, data: BytesLike, also: bytes | None, buf: memoryview, /) -> int:
-        buf[:] = self.encrypt(nonce, data, also)
+    def encrypt_into(
+        self, nonce: bytes, data: BytesLike, associated: bytes | None, buf: memoryview, /
+    ) -> int:
+        buf[:] = self.encrypt(nonce, data, associated)
         return len(buf)
 
-    def decrypt_into(self, nonce: bytes, data: BytesLike, also: bytes | None, buf: memoryview, /) -> int:
-        buf[:] = self.decrypt(nonce, data, also)
+    def decrypt_into(
+        self, nonce: bytes, data: BytesLike, associated: bytes | None, buf: memoryview, /
+    ) -> int:
+        buf[:] = self.decrypt(nonce, data, associated)
         return len(buf)
 
 
@@ -117,54 +125,54 @@ class Aegis:
             raise ValueError(f"a key must have {_KEY_SIZE} bytes, not {len(key)}")
         self._key = key[:_KEY_SIZE]
 
-    def encrypt(self, nonce: bytes, data: BytesLike, also: bytes | None) -> bytes:
+    def encrypt(self, nonce: bytes, data: BytesLike, associated: bytes | None) -> bytes:
         sealed = bytearray(len(data) + AEGIS_TAG_SIZE)
-        self.encrypt_into(nonce, data, also, memoryview(sealed))
+        self.encrypt_into(nonce, data, associated, memoryview(sealed))
         return bytes(sealed)
 
-    def decrypt(self, nonce: bytes, data: BytesLike, also: bytes | None) -> bytes:
+    def decrypt(self, nonce: bytes, data: BytesLike, associated: bytes | None) -> bytes:
         opened = bytearray(max(len(data) - AEGIS_TAG_SIZE, 0))
-        self.decrypt_into(nonce, data, also, memoryview(opened))
+        self.decrypt_into(nonce, data, associated, memoryview(opened))
         return bytes(opened)
 
-    def encrypt_into(self, nonce: bytes, data: BytesLike, also: bytes | None, buf: memoryview) -> int:
-        size, also = len(data), also or b""
+    def encrypt_into(self, nonce: bytes, data: BytesLike, associated: bytes | None, buf: memoryview) -> int:
+        size, associated = len(data), associated or b""
         _check_sizes(nonce, len(buf), size + AEGIS_TAG_SIZE)
         _lib.crypto_aead_aegis128l_encrypt(
-            _pointer(buf), _NULL, _pointer(data), size, also, len(also), _NULL, nonce, self._key
+            _pointer(buf), _NULL, _pointer(data), size, associated, len(associated), _NULL, nonce, self._key
         )
         return size + AEGIS_TAG_SIZE
 
-    def decrypt_into(self, nonce: bytes, data: BytesLike, also: bytes | None, buf: memoryview) -> int:
-        size, also = len(data), also or b""
+    def decrypt_into(self, nonce: bytes, data: BytesLike, associated: bytes | None, buf: memoryview) -> int:
+        size, associated = len(data), associated or b""
         if size < AEGIS_TAG_SIZE:
             raise InvalidTag
         _check_sizes(nonce, len(buf), size - AEGIS_TAG_SIZE)
         failed = _lib.crypto_aead_aegis128l_decrypt(
-            _pointer(buf), _NULL, _NULL, _pointer(data), size, also, len(also), nonce, self._key
+            _pointer(buf), _NULL, _NULL, _pointer(data), size, associated, len(associated), nonce, self._key
         )
         if failed:
             raise InvalidTag
         return size - AEGIS_TAG_SIZE
 
 
-class BoundAegis:
+class BindingsAegis:
     """AEGIS-128L through PyNaCl's public bindings, the fallback for `Aegis`."""
 
     def __init__(self, key: bytes) -> None:
         self._key = key[:_KEY_SIZE]
 
-    def encrypt(self, nonce: bytes, data: BytesLike, also: bytes | None) -> bytes:
+    def encrypt(self, nonce: bytes, data: BytesLike, associated: bytes | None) -> bytes:
         from nacl.bindings import crypto_aead_aegis128l_encrypt
 
-        return crypto_aead_aegis128l_encrypt(bytes(data), also, nonce, self._key)
+        return crypto_aead_aegis128l_encrypt(bytes(data), associated, nonce, self._key)
 
-    def decrypt(self, nonce: bytes, data: BytesLike, also: bytes | None) -> bytes:
+    def decrypt(self, nonce: bytes, data: BytesLike, associated: bytes | None) -> bytes:
         from nacl.bindings import crypto_aead_aegis128l_decrypt
         from nacl.exceptions import CryptoError
 
         try:
-            return crypto_aead_aegis128l_decrypt(bytes(data), also, nonce, self._key)
+            return crypto_aead_aegis128l_decrypt(bytes(data), associated, nonce, self._key)
         except CryptoError as error:
             raise InvalidTag from error
 
@@ -183,7 +191,7 @@ def has_aegis() -> bool:
 
 def new_aegis(key: bytes) -> Aead:
     """Return the fastest implementation of AEGIS available."""
-    return Aegis(key) if _lib is not None else CopyingAead(BoundAegis(key))
+    return Aegis(key) if _lib is not None else CopyingAead(BindingsAegis(key))
 
 
 def _check_sizes(nonce: bytes, room: int, wanted: int) -> None:
@@ -192,14 +200,14 @@ def _check_sizes(nonce: bytes, room: int, wanted: int) -> None:
         raise ValueError(f"a nonce of {len(nonce)} bytes, or a buffer of {room} bytes for {wanted}")
 
 
-_WITH_AES = frozenset({"x86_64", "amd64", "arm64"})
+_AES_ARCHITECTURES = frozenset({"x86_64", "amd64", "arm64"})
 """Architectures assumed to have AES instructions where the kernel does not list CPU features (macOS, Windows)."""
 
 
 def fast_cipher() -> str:
     """Return `AESGCM` if the CPU has AES instructions, else `ChaChaPoly`, which is fast everywhere."""
     features = _features()
-    has_aes = platform.machine().lower() in _WITH_AES if features is None else "aes" in features
+    has_aes = platform.machine().lower() in _AES_ARCHITECTURES if features is None else "aes" in features
     return "AESGCM" if has_aes else "ChaChaPoly"
 
 

@@ -52,10 +52,10 @@ class CipherState:
         self.nonce = nonce + 1
         return sealed
 
-    def encrypt_into(self, plaintext: bytes | memoryview, room: memoryview) -> None:
-        """Write ciphertext and tag, without associated data, to `room`, which must have exactly their size."""
+    def encrypt_into(self, plaintext: bytes | memoryview, out: memoryview) -> None:
+        """Write ciphertext and tag, without associated data, to `out`, which must have exactly their size."""
         nonce = self._next_nonce()
-        self._aead.encrypt_into(self._pack(nonce), plaintext, None, room)
+        self._aead.encrypt_into(self._pack(nonce), plaintext, None, out)
         self.nonce = nonce + 1
 
     def decrypt(self, associated: bytes, ciphertext: bytes | memoryview) -> bytes:
@@ -71,14 +71,14 @@ class CipherState:
         self.nonce = nonce + 1
         return plaintext
 
-    def decrypt_into(self, ciphertext: memoryview, room: memoryview) -> None:
-        """Write the plaintext, without associated data, to `room`, which must have exactly its size.
+    def decrypt_into(self, ciphertext: memoryview, out: memoryview) -> None:
+        """Write the plaintext, without associated data, to `out`, which must have exactly its size.
 
-        Raises Tampered if the ciphertext fails authentication, which leaves the contents of `room` undefined.
+        Raises Tampered if the ciphertext fails authentication, which leaves the contents of `out` undefined.
         """
         nonce = self._next_nonce()
         try:
-            self._aead.decrypt_into(self._pack(nonce), ciphertext, None, room)
+            self._aead.decrypt_into(self._pack(nonce), ciphertext, None, out)
         except InvalidTag as error:
             raise Tampered(
                 "NOISE: a record failed authentication: altered, replayed or out of order"

@@ -69,20 +69,23 @@ class NoiseMechanism(CommandHandshake):
         """The peer's authenticated public key, 32 bytes, once READY."""
 
     def seal_records(
-        self, plaintext: Sequence[bytes], room: BufferFactory = new_buffer
+        self, plaintext: Sequence[bytes], get_buffer: BufferFactory = new_buffer
     ) -> list[bytes | memoryview]:
         """Return buffers with the records of one flush, any length; see `NoiseSealer.seal`."""
         if self._sealer is None:
             raise StateError("NOISE: the handshake is not complete")
-        return self._sealer.seal(plaintext, room)
+        return self._sealer.seal(plaintext, get_buffer)
 
     def open_records(
-        self, data: bytes | bytearray | memoryview, opened: list[memoryview], room: BufferFactory = new_buffer
+        self,
+        data: bytes | bytearray | memoryview,
+        opened: list[memoryview],
+        get_buffer: BufferFactory = new_buffer,
     ) -> None:
         """Append to `opened` the contents of all records that `data` completes; see `NoiseOpener.open`."""
         if self._opener is None:
             raise StateError("NOISE: the handshake is not complete")
-        self._opener.open(data, opened, room)
+        self._opener.open(data, opened, get_buffer)
 
     def retire_key(self) -> None:
         """Replace the sending key before anything more is sealed."""
@@ -239,7 +242,7 @@ class NoiseServerMechanism(NoiseMechanism):
     def _receive_hello(self, data: bytes) -> None:
         if len(data) < HEADER_SIZE + GATE_SIZE or data[0] != VERSION:
             raise HandshakeFailed("NOISE: a malformed HELLO, or another version")
-        pattern, suite = self._choice(data)
+        pattern, suite = self._parse_header(data)
         known = self._plan.static.public if pattern.knows_responder else b""
         psks = (self._plan.psk,) if self._plan.psks is None else self._plan.psks()
         hello, tag = data[:-GATE_SIZE], data[-GATE_SIZE:]
@@ -279,7 +282,7 @@ class NoiseServerMechanism(NoiseMechanism):
         self._expect(HELLO, self._receive_hello)
         return None
 
-    def _choice(self, data: bytes) -> tuple[Pattern, Suite]:
+    def _parse_header(self, data: bytes) -> tuple[Pattern, Suite]:
         pattern, suite = PATTERNS.get(data[1]), suite_by_codes(data[2:HEADER_SIZE])
         if pattern is None or suite is None:
             raise HandshakeFailed("NOISE: a pattern, cipher or hash that is not supported here")

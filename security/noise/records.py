@@ -37,18 +37,20 @@ class NoiseSealer:
         self._last = cipher.nonce + RECORDS_PER_KEY - 1
         self._is_expired = False
 
-    def seal(self, plaintext: Sequence[bytes], room: BufferFactory = new_buffer) -> list[bytes | memoryview]:
+    def seal(
+        self, plaintext: Sequence[bytes], get_buffer: BufferFactory = new_buffer
+    ) -> list[bytes | memoryview]:
         """Return buffers with records that contain the joined `plaintext`; none if it is empty.
 
-        A flush of at most 768 KiB is sealed in `room`, and returned as one `memoryview`. Raises ProtocolError once the
-        connection's nonces are exhausted.
+        A flush of at most 768 KiB is sealed in a scratch buffer, and returned as one `memoryview`. Raises
+        ProtocolError once the connection's nonces are exhausted.
         """
         size = sum(map(len, plaintext))
         if size > _MAX_CONTIGUOUS_SIZE:
             return [*self._seal_separately(plaintext)]
         content = memoryview(plaintext[0] if len(plaintext) == 1 else b"".join(plaintext))
         cipher, overhead = self._cipher, self._overhead
-        out = room(size + (size // MAX_RECORD_CONTENT + 1) * 2 * overhead)
+        out = get_buffer(size + (size // MAX_RECORD_CONTENT + 1) * 2 * overhead)
         end = 0
         for start in range(0, size, MAX_RECORD_CONTENT):
             if self._is_expired or cipher.nonce >= self._last:
@@ -113,15 +115,18 @@ class NoiseOpener:
         """A partial record, at most 65,536 bytes."""
 
     def open(
-        self, data: bytes | bytearray | memoryview, opened: list[memoryview], room: BufferFactory = new_buffer
+        self,
+        data: bytes | bytearray | memoryview,
+        opened: list[memoryview],
+        get_buffer: BufferFactory = new_buffer,
     ) -> None:
-        """Decrypt the records that `data` completes, and append them to `opened` as one view of `room`.
+        """Decrypt the records that `data` completes, and append them to `opened` as one contiguous view.
 
         Raises ProtocolError if a record is too short, fails authentication, is out of order, or was sealed with a key
         that should have been replaced. The contents before it have been appended; the connection must be closed.
         """
         cipher = self._cipher
-        out = room(len(self._partial) + len(data))
+        out = get_buffer(len(self._partial) + len(data))
         used = 0
         try:
             for sealed in self._records(memoryview(data)):
@@ -150,7 +155,7 @@ class NoiseOpener:
         size = len(view)
         while size - start >= _HEADER_SIZE:
             begin = start + _HEADER_SIZE
-            end = begin + self._checked(_LENGTH.unpack_from(view, start)[0])
+            end = begin + self._checked_length(_LENGTH.unpack_from(view, start)[0])
             if end > size:
                 break
             yield view[begin:end]
@@ -166,11 +171,11 @@ class NoiseOpener:
             taken = 1
             if len(partial) < _HEADER_SIZE:
                 return None
-        end = taken + _HEADER_SIZE + self._checked(_LENGTH.unpack_from(partial)[0]) - len(partial)
+        end = taken + _HEADER_SIZE + self._checked_length(_LENGTH.unpack_from(partial)[0]) - len(partial)
         partial += view[taken:end]
         return end if end <= len(view) else None
 
-    def _checked(self, length: int) -> int:
+    def _checked_length(self, length: int) -> int:
         if length < self._tag_size:
             raise Tampered(f"NOISE: a record of {length} bytes, shorter than its tag")
         return length

@@ -11,11 +11,11 @@ carries the number of its secret's list, masked so that outsiders cannot read it
     0              2               24
     | number XOR m | random bytes |      m = BLAKE2s(random bytes, key of the first secret), 2 bytes
 
-The *sheet* of each revocation list delivers the new secret to the remaining members only::
+The *key block* of each revocation list delivers the new secret to the remaining members only::
 
     public key (32)   for each member: short id of its key (8)  box (48)
 
-Each box is a NaCl box with the secret, from a key pair made for this sheet to the member's key. The nonce is zero,
+Each box is a NaCl box with the secret, from a key pair made for this key block to the member's key. The nonce is zero,
 because no two boxes have the same pair of keys.
 """
 
@@ -34,7 +34,7 @@ from covey.values import Value
 from ..curve.keys import CurveKeys
 from ..secret import SECRET_SIZE, Secret
 from ..sodium import new_key_pair
-from .certificate import MAX_SHEET, RevocationList
+from .certificate import MAX_KEY_BLOCK, RevocationList
 from .signed_seal import short_id
 
 if TYPE_CHECKING:
@@ -167,28 +167,28 @@ _ENTRY_SIZE = _ID_SIZE + SECRET_SIZE + 16
 _NONCE = bytes(24)
 
 
-def make_sheet(secret: bytes, members: Iterable[bytes]) -> bytes:
-    """Return a sheet with a secret for the owners of these public keys. Raises OptionError if there are too many."""
+def make_key_block(secret: bytes, members: Iterable[bytes]) -> bytes:
+    """Return a key block with a secret for these public keys. Raises OptionError if there are too many."""
     from nacl.bindings import crypto_box
 
     public, own = new_key_pair()
-    sheet = public + b"".join(short_id(key) + crypto_box(secret, _NONCE, key, own) for key in members)
-    if len(sheet) > MAX_SHEET:
-        raise OptionError("members", f"at most {MAX_SHEET // _ENTRY_SIZE} can receive a new secret")
-    return sheet
+    key_block = public + b"".join(short_id(key) + crypto_box(secret, _NONCE, key, own) for key in members)
+    if len(key_block) > MAX_KEY_BLOCK:
+        raise OptionError("members", f"at most {MAX_KEY_BLOCK // _ENTRY_SIZE} can receive a new secret")
+    return key_block
 
 
 def secret_in(revocations: RevocationList, keys: CurveKeys) -> EpochSecret | None:
-    """Return the secret in a list's sheet, or None if there is none for us."""
+    """Return the secret in a list's key block, or None if there is none for us."""
     from nacl.bindings import crypto_box_open
     from nacl.exceptions import CryptoError
 
-    sheet, wanted = revocations.sheet, short_id(keys.public_bytes)
-    for at in range(_KEY_SIZE, len(sheet), _ENTRY_SIZE):
-        if sheet[at : at + _ID_SIZE] == wanted:
-            box = sheet[at + _ID_SIZE : at + _ENTRY_SIZE]
+    key_block, wanted = revocations.key_block, short_id(keys.public_bytes)
+    for at in range(_KEY_SIZE, len(key_block), _ENTRY_SIZE):
+        if key_block[at : at + _ID_SIZE] == wanted:
+            box = key_block[at + _ID_SIZE : at + _ENTRY_SIZE]
             try:
-                secret = crypto_box_open(box, _NONCE, sheet[:_KEY_SIZE], keys.secret_bytes)
+                secret = crypto_box_open(box, _NONCE, key_block[:_KEY_SIZE], keys.secret_bytes)
             except CryptoError:
                 continue  # another key with the same short id
             return EpochSecret(revocations.number, secret)

@@ -44,7 +44,7 @@ __all__ = [
     "newer_list",
     "remember_authority",
     "rotation_in",
-    "texts_of",
+    "read_existing",
 ]
 
 KEY_FILE: Final = "key"
@@ -138,7 +138,7 @@ class Authority:
                 f"{path} was made for other keys than those in {KEY_FILE} beside it; "
                 f"have {request} approved, then: covey join accept",
             )
-        files = texts_of(os.path.join(self.directory, REVOCATIONS_FILE), self._fallback_list_path)
+        files = read_existing(os.path.join(self.directory, REVOCATIONS_FILE), self._fallback_list_path)
         rotation = rotation_in({path: text, **files}, membership)
         self._check_authority(path, membership, rotation)
         revocations = membership.revocations
@@ -249,7 +249,7 @@ def newer_list(directory: str, path: str, text: str) -> RevocationList | None:
     list_path, membership_path = (
         os.path.join(directory, name) for name in (REVOCATIONS_FILE, MEMBERSHIP_FILE)
     )
-    files = texts_of(membership_path, list_path)
+    files = read_existing(membership_path, list_path)
     membership = read_document(membership_path, MEMBERSHIP_TITLE, Membership.decode)
     keys = _keys(membership, rotation_in({**files, f"{path} (new)": text}, membership))
     fresh = _signed_list(path, text, membership.revocations.mesh, keys)
@@ -307,7 +307,7 @@ def _signed_list(path: str, text: str, mesh: str, keys: Sequence[bytes]) -> Revo
     return found
 
 
-def texts_of(*paths: str) -> dict[str, str]:
+def read_existing(*paths: str) -> dict[str, str]:
     """Return the texts of those files that exist. Raises KeyFileError if one cannot be read."""
     return {path: _read(path) for path in paths if os.path.lexists(path)}
 

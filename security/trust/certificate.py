@@ -5,7 +5,7 @@
     certificate       "CVC" 01  mesh  serial(8)  not_before(8)  not_after(8)  curve key(32)  signing key(32)
                       name  roles_count(1) roles  permissions  signature(64)
     revocation list   "CVL" 02  mesh  number(8)  issued(8)  count(4)  ids(16 each, ascending)
-                      length(4)  sheet  signature(64)
+                      length(4)  key block  signature(64)
     key rotation       "CVR" 01  mesh  first key(32)  steps(1) { next key(32)  signature of the key before(64) }
                       count(4)  ids of certificates(16 each, ascending)  signature of the last key(64)
 
@@ -31,9 +31,9 @@ MAX_REVOKED = 20_000
 """Maximum number of keys in one list."""
 MAX_LISTS = 0xFFFF
 """Maximum number of lists that one authority can issue."""
-MAX_SHEET = 1_200_000
-"""Maximum size in bytes of a sheet, enough for 21,000 members."""
-MAX_REVOCATIONS = 284 + MAX_REVOKED * ID_SIZE + MAX_SHEET + SIGNATURE_SIZE
+MAX_KEY_BLOCK = 1_200_000
+"""Maximum size in bytes of a key block, enough for 21,000 members."""
+MAX_REVOCATIONS = 284 + MAX_REVOKED * ID_SIZE + MAX_KEY_BLOCK + SIGNATURE_SIZE
 """Maximum size in bytes of a list."""
 ROTATION_TITLE = "ROTATION"
 _CERTIFICATE, _LIST, _ROTATION = b"CVC\x01", b"CVL\x02", b"CVR\x01"
@@ -130,7 +130,7 @@ class RevocationList(Document):
     """
 
     purpose: ClassVar = "revocations 2"
-    _hidden_fields: ClassVar = frozenset({"sheet", "signature"})
+    _hidden_fields: ClassVar = frozenset({"key_block", "signature"})
     mesh: str
     number: int
     """Increases with every list; 0 for the empty one, which needs no signature."""
@@ -138,7 +138,7 @@ class RevocationList(Document):
     """When the list was issued, in Unix time."""
     revoked: frozenset[bytes] = frozenset()
     """Results of `key_id` or `certificate_id`."""
-    sheet: bytes = b""
+    key_block: bytes = b""
     """Delivers the new announcement secret to the remaining members; see `announcement_secrets`."""
 
     def body(self) -> bytes:
@@ -149,8 +149,8 @@ class RevocationList(Document):
             raise OptionError("revoked", f"at most {MAX_LISTS} lists; create a new authority")
         numbers = self.number.to_bytes(8, "big") + self.issued.to_bytes(8, "big")
         count = len(self.revoked).to_bytes(4, "big")
-        sheet = len(self.sheet).to_bytes(4, "big") + self.sheet
-        return _LIST + text8("mesh", self.mesh) + numbers + count + b"".join(sorted(self.revoked)) + sheet
+        key_block = len(self.key_block).to_bytes(4, "big") + self.key_block
+        return _LIST + text8("mesh", self.mesh) + numbers + count + b"".join(sorted(self.revoked)) + key_block
 
     @classmethod
     def decode(cls, data: bytes) -> Self:
@@ -160,8 +160,8 @@ class RevocationList(Document):
         mesh, number, issued, count = reader.text(), reader.number(8), reader.number(8), reader.number(4)
         if count > MAX_REVOKED or number > MAX_LISTS:
             raise ProtocolError(f"{what} of {count} keys, number {number}")
-        revoked, sheet = reader.ids(count), reader.take(reader.number(4))
-        return cls(mesh, number, issued, revoked, sheet, signature=reader.end()[1])
+        revoked, key_block = reader.ids(count), reader.take(reader.number(4))
+        return cls(mesh, number, issued, revoked, key_block, signature=reader.end()[1])
 
     def revokes_key(self, curve_key: bytes) -> bool:
         """Whether a public key is revoked."""

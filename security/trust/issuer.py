@@ -23,10 +23,10 @@ from covey.errors import KeyFileError, OptionError, ProtocolError
 from covey.system.files import locked
 
 from ..key_file import parse_zpl, read_key_file, remove_leftovers, write_key_file
-from ..passphrase import DEFAULT_COST, Cost, PassphraseSource, ask, is_locked, lock, unlock
+from ..passphrase import DEFAULT_COST, Cost, PassphraseSource, is_locked, lock, obtain_passphrase, unlock
 from ..secret import SECRET_SIZE
 from ..tracebacks import scrub_traceback
-from .announcement_secrets import EpochSecret, make_sheet
+from .announcement_secrets import EpochSecret, make_key_block
 from .certificate import (
     MAX_LISTS,
     ROTATION_TITLE,
@@ -209,7 +209,7 @@ class Issuer:
             return
         with locked(self.folder):
             try:
-                self._complete()
+                self._recover()
                 yield
             finally:
                 self._journal = None
@@ -226,7 +226,7 @@ class Issuer:
             assert self._journal is not None
             return self._journal.signatures[-1]
 
-    def _complete(self) -> None:
+    def _recover(self) -> None:
         """Complete an interrupted command by replaying the journal entry that the other files lack."""
         for folder in (self.folder, os.path.join(self.folder, _MEMBERS)):
             remove_leftovers(folder)
@@ -299,8 +299,8 @@ class Issuer:
             and not fresh.revokes_key(one.curve_key)
             and is_still_trusted(one, self.public_key, self.rotation)
         ]
-        sheet = make_sheet(self._secret_of(entry.number), remaining)
-        return replace(fresh, sheet=sheet).signed(self._signer)
+        key_block = make_key_block(self._secret_of(entry.number), remaining)
+        return replace(fresh, key_block=key_block).signed(self._signer)
 
     def _path_of(self, certificate: Certificate) -> str:
         return os.path.join(self.folder, _MEMBERS, key_id(certificate.curve_key).hex())
@@ -575,7 +575,7 @@ def _permits_more(previous: Certificate, certificate: Certificate) -> bool:
 
 def _unlock_secret(path: str, kept: str, public: bytes, passphrase: PassphraseSource | None) -> bytes:
     if is_locked(kept):
-        content = unlock(kept, ask(passphrase, path), _CONTEXT + public, path)
+        content = unlock(kept, obtain_passphrase(passphrase, path), _CONTEXT + public, path)
     else:
         try:
             content = bytes.fromhex(kept)

@@ -62,14 +62,14 @@ class MemberRegistry:
         """The newest list that was accepted."""
         self._is_outdated = rotation is not None and not revocations.is_issued_by(authority)
         """Whether an old key of the authority signed that list, so that any list of the current key replaces it."""
-        self._begun = 0
+        self._latest_not_before = 0
         self._certificates: OrderedDict[bytes, Certificate] = OrderedDict()
         self._by_id: dict[bytes, bytes] = {}
 
     @property
     def signed_at(self) -> int:
         """The latest Unix time that the authority has signed. A clock that shows an earlier time is wrong."""
-        return max(self.revocations.issued, self._begun)
+        return max(self.revocations.issued, self._latest_not_before)
 
     def verify_certificate(self, data: bytes, curve_key: bytes, now: float) -> Certificate | Rejection:
         """Check a certificate from the authenticated owner of `curve_key`, and return the newest one for this key.
@@ -98,7 +98,7 @@ class MemberRegistry:
         refusal = self.refusal(certificate, now)
         if refusal is not None:
             return Rejection(refusal, certificate.name)
-        self._begun = max(self._begun, certificate.not_before)
+        self._latest_not_before = max(self._latest_not_before, certificate.not_before)
         self._certificates[curve_key] = certificate
         self._by_id[short_id(curve_key)] = curve_key
         self._certificates.move_to_end(curve_key)

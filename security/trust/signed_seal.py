@@ -97,18 +97,18 @@ class SignedSealer:
         # A replayed datagram must not cost a signature check each time.
         self._verified: OrderedDict[bytes, bytes] = OrderedDict()
 
-    def seal(self, body: bytes, place: bytes = b"") -> bytes:
+    def seal(self, body: bytes, location: bytes = b"") -> bytes:
         """Return an announcement with `body`, which differs each time."""
         nonce, key = self._keys.sealing_key(self._random)
-        content = self._identity + self._signer.sign(_PURPOSE, _signed_bytes(place, body)) + body
-        return MAGIC + nonce + AeadKey(key).seal(content, MAGIC + place, nonce)
+        content = self._identity + self._signer.sign(_PURPOSE, _signed_bytes(location, body)) + body
+        return MAGIC + nonce + AeadKey(key).seal(content, MAGIC + location, nonce)
 
-    def open(self, data: bytes, place: bytes = b"") -> bytes | None:
+    def open(self, data: bytes, location: bytes = b"") -> bytes | None:
         """Return the body of an announcement, or None if it is not from a member."""
-        opened = self.open_from(data, place)
+        opened = self.open_from(data, location)
         return opened.body if opened is not None else None
 
-    def open_from(self, data: bytes, place: bytes = b"") -> Opened | None:
+    def open_from(self, data: bytes, location: bytes = b"") -> Opened | None:
         """Return the content and sender of an announcement, or None if it is not from a member."""
         if not data.startswith(MAGIC) or not SIGNED_OVERHEAD <= len(data) <= _MAX_SIZE:
             return None
@@ -116,7 +116,7 @@ class SignedSealer:
         key = self._keys.opening_key(nonce)
         if key is None:
             return None
-        content = AeadKey(key).open(data[_CONTENT_OFFSET:], MAGIC + place, nonce)
+        content = AeadKey(key).open(data[_CONTENT_OFFSET:], MAGIC + location, nonce)
         if content is None:
             return None
         identity, signature = content[:_ID_SIZE], content[_ID_SIZE : _ID_SIZE + SIGNATURE_SIZE]
@@ -125,7 +125,7 @@ class SignedSealer:
         if known is None:
             return Opened(body, None)
         curve_key, signing_key = known
-        if not self._verify_signature(data, signing_key, signature, _signed_bytes(place, body)):
+        if not self._verify_signature(data, signing_key, signature, _signed_bytes(location, body)):
             return None
         return Opened(body, curve_key)
 
@@ -140,13 +140,13 @@ class SignedSealer:
         return True
 
 
-def _signed_bytes(place: bytes, body: bytes) -> bytes:
-    return len(place).to_bytes(2, "big") + place + body
+def _signed_bytes(location: bytes, body: bytes) -> bytes:
+    return len(location).to_bytes(2, "big") + location + body
 
 
 _BROADCAST_MAGIC = b"CVA\x03"
 _UNICAST_MAGIC = b"CVA\x04"
-_PLACE = b"announcement"
+_LOCATION = b"announcement"
 _KEY_SIZE = 32
 _LENGTHS_SIZE = 4
 _PADDING_BLOCK = 256
@@ -209,7 +209,7 @@ class MemberAnnouncements:
 
     def seal(self, body: bytes) -> bytes:
         """Return a broadcast datagram with a brief `body`."""
-        return _BROADCAST_MAGIC + self._sealer.seal(body, _PLACE)[len(MAGIC) :]
+        return _BROADCAST_MAGIC + self._sealer.seal(body, _LOCATION)[len(MAGIC) :]
 
     def seal_to(self, key: bytes, body: bytes) -> bytes | None:
         """Return a datagram with `body` for the owner of a key; None if the key is invalid."""
@@ -241,7 +241,7 @@ class MemberAnnouncements:
         be empty; it is None for a broadcast announcement.
         """
         if datagram.startswith(_BROADCAST_MAGIC) and SIGNED_OVERHEAD <= len(datagram) <= _MAX_BRIEF_SIZE:
-            opened = self._sealer.open_from(MAGIC + datagram[len(_BROADCAST_MAGIC) :], _PLACE)
+            opened = self._sealer.open_from(MAGIC + datagram[len(_BROADCAST_MAGIC) :], _LOCATION)
             return None if opened is None else (opened.body, opened.sender, None)
         if (
             datagram.startswith(_UNICAST_MAGIC)

@@ -14,7 +14,7 @@ from covey.security.curve.keys import CurveKeys, load_public_key
 from covey.security.curve.protection import describe, save_keys
 from covey.security.key_file import parse_zpl
 from covey.security.secret import Secret
-from covey.security.trust.announcement_secrets import make_sheet, secret_in
+from covey.security.trust.announcement_secrets import make_key_block, secret_in
 from covey.security.trust.certificate import Certificate, RevocationList, key_id
 from covey.security.trust.membership import JoinRequest, Membership
 from covey.security.trust.patterns import Patterns
@@ -37,10 +37,10 @@ CERTIFICATE = Certificate(
     ("role",),
     Permissions(Patterns(("a/*",)), Patterns(())),
 ).signed(AUTHORITY)
-_SHEET = make_sheet(b"n" * 32, [ALICE.public_bytes])
+_KEY_BLOCK = make_key_block(b"n" * 32, [ALICE.public_bytes])
 LISTS = (
     RevocationList("lab", 1, 5, frozenset((key_id(b"a"), key_id(b"b")))).signed(AUTHORITY),
-    RevocationList("lab", 2, 5, frozenset((key_id(b"a"),)), _SHEET).signed(AUTHORITY),
+    RevocationList("lab", 2, 5, frozenset((key_id(b"a"),)), _KEY_BLOCK).signed(AUTHORITY),
 )
 
 

@@ -80,7 +80,7 @@ class ConnectionConfig(Value):
     metadata: dict[str, bytes] = field(default_factory=dict)
     encode: Callable[[Sequence[Message]], list[bytes]] = encode_messages
     """Encodes a batch of messages if frames are not sealed."""
-    room: BufferFactory = new_buffer
+    get_buffer: BufferFactory = new_buffer
     """Returns the buffer for sealing a flush or opening a read. Its contents are consumed before the next call."""
 
 
@@ -249,7 +249,7 @@ class Connection:
     def _set_mechanism(self, mechanism: Mechanism) -> None:
         self._mechanism = mechanism
         self._sealed = SealedFrames(mechanism, self._traffic_command)
-        self._stream = SealedStream(mechanism, self._config.room)
+        self._stream = SealedStream(mechanism, self._config.get_buffer)
 
     def _receive_legacy_identity(self, peer: PeerVersion) -> None:
         """Handle the single frame that forms a legacy peer's entire handshake."""

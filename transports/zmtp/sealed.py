@@ -27,14 +27,14 @@ class SealedStream:
 
     Args:
         mechanism: encrypts and decrypts the records.
-        room: returns the scratch buffer. Its contents are sent, copied or decoded before the next use.
+        get_buffer: returns the scratch buffer. Its contents are sent, copied or decoded before the next use.
     """
 
-    __slots__ = ("_mechanism", "_retire_at", "_room")
+    __slots__ = ("_get_buffer", "_mechanism", "_retire_at")
 
-    def __init__(self, mechanism: Mechanism, room: BufferFactory) -> None:
+    def __init__(self, mechanism: Mechanism, get_buffer: BufferFactory) -> None:
         self._mechanism = mechanism
-        self._room = room
+        self._get_buffer = get_buffer
         self._retire_at: float | None = None
 
     def start(self, now: float) -> None:
@@ -54,7 +54,7 @@ class SealedStream:
         opened: list[memoryview] = []
         if len(data):
             try:
-                self._mechanism.open_records(data, opened, self._room)
+                self._mechanism.open_records(data, opened, self._get_buffer)
             except ProtocolError as error:
                 broken = error
         if opened or decoder.at_limit:
@@ -64,7 +64,7 @@ class SealedStream:
 
     def seal(self, frames: Sequence[bytes]) -> Buffers:
         """Return the records of a flush."""
-        return self._mechanism.seal_records(frames, self._room)
+        return self._mechanism.seal_records(frames, self._get_buffer)
 
     def seal_command(self, frame: bytes) -> list[bytes]:
         """Return a command's records, in a new buffer: the shared one may hold data that is being decoded."""

@@ -16,15 +16,15 @@ NONCES = [bytes(range(24)), bytes(range(1, 25))]
 def seal(box: CheckedBox, contents: list[bytes]) -> list[bytes]:
     """Seal consecutive boxes in one buffer, each preceded by a three-byte gap."""
     buffer = bytearray()
-    places = []
+    regions = []
     for content, nonce in zip(contents, NONCES, strict=True):
         buffer += b"gap"
-        places.append((len(buffer), CONTENT_PADDING + len(content), nonce))
+        regions.append((len(buffer), CONTENT_PADDING + len(content), nonce))
         buffer += bytes(CONTENT_PADDING) + content
-    box.seal_in_place(buffer, places)
-    for start, _, _ in places:
+    box.seal_in_place(buffer, regions)
+    for start, _, _ in regions:
         assert buffer[start - 3 : start] == b"gap"
-    return [bytes(buffer[start + BOX_PADDING : start + size]) for start, size, _ in places]
+    return [bytes(buffer[start + BOX_PADDING : start + size]) for start, size, _ in regions]
 
 
 def open_(box: CheckedBox, sealed: bytes, nonce: bytes) -> bytes:

@@ -9,7 +9,7 @@ import pytest
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM, ChaCha20Poly1305
 
-from covey.security.noise.ciphers import AEGIS_TAG_SIZE, Aegis, BoundAegis, CopyingAead, with_buffer_output
+from covey.security.noise.ciphers import AEGIS_TAG_SIZE, Aegis, BindingsAegis, CopyingAead, with_buffer_output
 
 KEY, NONCE = bytes(range(32)), bytes(12)
 
@@ -49,9 +49,9 @@ def field_bytes(vector: dict[str, str], *names: str) -> bytes:
     return b"".join([bytes.fromhex(vector.get(name, "")) for name in names])
 
 
-@pytest.mark.parametrize("kind", [Aegis, BoundAegis])
+@pytest.mark.parametrize("kind", [Aegis, BindingsAegis])
 @pytest.mark.parametrize("vector", VECTORS, ids=lambda vector: vector["name"])
-def test_aegis_matches_the_test_vector(vector: dict[str, str], kind: type[Aegis | BoundAegis]) -> None:
+def test_aegis_matches_the_test_vector(vector: dict[str, str], kind: type[Aegis | BindingsAegis]) -> None:
     aead, nonce, associated = (
         kind(field_bytes(vector, "key")),
         field_bytes(vector, "nonce"),

@@ -39,6 +39,6 @@ def certificate_for(
 
 
 def next_list(former: RevocationList, curve_keys: list[bytes], issued: int) -> RevocationList:
-    """Return the next list, unsigned and without a sheet, with these public keys too."""
+    """Return the next list, unsigned and without a key block, with these public keys too."""
     revoked = former.revoked.union(map(key_id, curve_keys))
     return RevocationList(former.mesh, former.number + 1, issued, revoked)

@@ -12,8 +12,8 @@ from msgspec.structs import replace
 from covey.errors import OptionError
 from covey.security.curve.keys import CurveKeys
 from covey.security.secret import Secret
-from covey.security.trust import announcement_secrets as secret_sheet
-from covey.security.trust.announcement_secrets import EpochKeys, EpochSecret, make_sheet, secret_in
+from covey.security.trust import announcement_secrets as secret_key_block
+from covey.security.trust.announcement_secrets import EpochKeys, EpochSecret, make_key_block, secret_in
 from covey.security.trust.certificate import RevocationList
 from covey.security.trust.registry import MemberRegistry
 from tests.security.trust.helpers import AUTHORITY, keys_of
@@ -80,31 +80,31 @@ def test_a_secret_does_not_show_in_a_repr() -> None:
 
 
 @given(st.integers(0, 12), st.integers(0, 12))
-def test_a_sheet_opens_only_for_its_recipients(staying: int, asked: int) -> None:
+def test_a_key_block_opens_only_for_its_recipients(staying: int, asked: int) -> None:
     members = [keys_of(1 + number) for number in range(staying)]
-    sheet = make_sheet(b"S" * 32, (one.public_bytes for one in members))
-    assert b"S" * 8 not in sheet
-    found = secret_in(replace(EMPTY, number=3, sheet=sheet), keys_of(1 + asked))
+    key_block = make_key_block(b"S" * 32, (one.public_bytes for one in members))
+    assert b"S" * 8 not in key_block
+    found = secret_in(replace(EMPTY, number=3, key_block=key_block), keys_of(1 + asked))
     assert found == (EpochSecret(3, b"S" * 32) if asked < staying else None)
 
 
 @given(st.binary(max_size=300))
-def test_arbitrary_sheet_content_raises_nothing(sheet: bytes) -> None:
-    assert secret_in(replace(EMPTY, sheet=sheet), keys_of(1)) is None
+def test_arbitrary_key_block_content_raises_nothing(key_block: bytes) -> None:
+    assert secret_in(replace(EMPTY, key_block=key_block), keys_of(1)) is None
 
 
 def test_keys_with_the_same_short_id_do_not_shadow_each_other(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(secret_sheet, "short_id", lambda _: bytes(8))
+    monkeypatch.setattr(secret_key_block, "short_id", lambda _: bytes(8))
     members = [CurveKeys.generate() for _ in range(3)]
-    sheet = make_sheet(b"S" * 32, (one.public_bytes for one in members))
-    assert secret_in(replace(EMPTY, sheet=sheet), members[2]) == EpochSecret(0, b"S" * 32)
+    key_block = make_key_block(b"S" * 32, (one.public_bytes for one in members))
+    assert secret_in(replace(EMPTY, key_block=key_block), members[2]) == EpochSecret(0, b"S" * 32)
 
 
-def test_sheet_size_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(secret_sheet, "MAX_SHEET", 32 + 2 * 56)
-    make_sheet(b"S" * 32, [keys_of(1).public_bytes] * 2)
+def test_key_block_size_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(secret_key_block, "MAX_SHEET", 32 + 2 * 56)
+    make_key_block(b"S" * 32, [keys_of(1).public_bytes] * 2)
     with pytest.raises(OptionError, match="at most 2"):
-        make_sheet(b"S" * 32, [keys_of(1).public_bytes] * 3)
+        make_key_block(b"S" * 32, [keys_of(1).public_bytes] * 3)
 
 
 def test_a_missed_list_is_inferred_from_announcements() -> None:

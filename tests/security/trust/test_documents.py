@@ -12,8 +12,8 @@ from covey.errors import OptionError, ProtocolError
 from covey.security.trust.announcement_secrets import EpochSecret
 from covey.security.trust.certificate import (
     MAX_CERTIFICATE,
+    MAX_KEY_BLOCK,
     MAX_REVOKED,
-    MAX_SHEET,
     Certificate,
     RevocationList,
 )
@@ -189,7 +189,7 @@ def test_damaged_armor_is_refused() -> None:
 
 def test_the_largest_documents_survive_mail() -> None:
     revoked = frozenset(number.to_bytes(16, "big") for number in range(MAX_REVOKED))
-    largest = RevocationList("l" * 255, 1, 0, revoked, bytes(MAX_SHEET)).signed(AUTHORITY)
+    largest = RevocationList("l" * 255, 1, 0, revoked, bytes(MAX_KEY_BLOCK)).signed(AUTHORITY)
     membership = Membership.grant(AUTHORITY, CERTIFICATE, largest, b"S" * 32)
     assert dearmor("MEMBERSHIP", enarmor("MEMBERSHIP", membership)) == membership
     assert RevocationList.decode(largest.encode()) == largest
