@@ -36,7 +36,8 @@ from ..zre.messages import Join
 from .audit import Audit
 from .key_checks import HEADER_MACHINE, DuplicateKeyCheck, ExclusionCheck
 from .permissions import PermissionChecks
-from .revocations import Renewals, RevocationExchange
+from .renewals import Renewals
+from .revocations import RevocationExchange
 
 if TYPE_CHECKING:
     from ..links.links import Links

@@ -154,7 +154,7 @@ def trust_of(credentials: Credentials | None, mesh: str) -> Trust | None:
     from covey.security.trust.pinned import Pinned
 
     if isinstance(credentials, Pinned):
-        from .node_keys import PinnedTrust
+        from .pinned import PinnedTrust
 
         return PinnedTrust(credentials, mesh)
     if isinstance(credentials, Authority):

@@ -1,9 +1,7 @@
-"""The base class of the security modes with long-term keys, and the mode with keys pinned in a directory."""
+"""The base class of the security modes with long-term keys: pinned keys and an authority."""
 
 from __future__ import annotations
 
-import asyncio
-import logging
 import os
 import time
 from abc import abstractmethod
@@ -15,20 +13,17 @@ from uuid import UUID
 from covey.bounded import BoundedTable
 from covey.discovery.announce.announcer import AnnouncementListener, Announcer
 from covey.discovery.announce.member_announcer import MemberAnnouncer
-from covey.errors import OptionError
 from covey.security.choice import ServerChoice
 from covey.security.curve.security import GuestServer
 from covey.security.mechanism import AuthenticationReply, AuthenticationRequest, Security
 from covey.security.trust.key_noise import CERTIFICATE_PROPERTY, KeyNoiseClient, KeyNoiseServer
 from covey.security.trust.node_ids import belongs_to, make_id
-from covey.security.trust.pinned import Pin, PinKeys, Pinned, pinned_psk
+from covey.security.trust.pinned import Pinned
 from covey.security.trust.signed_seal import MemberAnnouncements, SealingKeys, SignedSealer, short_id
 from covey.security.trust.signing import SIGNATURE_SIZE, Signer, is_signed
 from covey.security.z85 import encode_z85
 
-from ..peer import Timings
-from ..trust_mode import Expel, Trust, claimed_ids
-from .directory_watch import DirectoryWatch
+from ..trust_mode import Trust, claimed_ids
 
 if TYPE_CHECKING:
     from covey.discovery.beacon.codec import BeaconCodec
@@ -243,77 +238,3 @@ class _SignedRequests:
         if sender is None or len(content) < _UUID_SIZE or not self._trust.is_member(sender):
             return None
         return content if belongs_to(UUID(bytes=content[:_UUID_SIZE]), sender) else None
-
-
-_log = logging.getLogger(__name__)
-
-
-class PinnedTrust(KeyTrust):
-    """Accepts nodes whose certificates are in a directory."""
-
-    shares_list = False
-
-    def __init__(self, pinned: Pinned, mesh: str) -> None:
-        self._pinned = pinned
-        self._pin_keys = PinKeys(pinned.keys, mesh)
-        super().__init__(pinned, mesh, self._pin_keys)
-        self._pins: dict[bytes, Pin] = {}
-        self._faults: list[str] = []
-        self._read_error = ""
-        """The last logged error from reading the directory, during which no node is accepted."""
-        self._apply_pins(pinned.pins, pinned.faults)
-
-    def admits(self, public_key: bytes) -> bool:
-        return public_key in self._pins or public_key == self.keys.public_bytes
-
-    def verdict(self, public_key: bytes, metadata: Mapping[str, bytes]) -> str:
-        return "" if self.admits(public_key) else f"an unknown key, {encode_z85(public_key)}"
-
-    def refusal_of(self, public_key: bytes, certificate: bytes | None) -> str:
-        if certificate is None:
-            self.record_announcement(public_key)
-        return self.verdict(public_key, {})
-
-    def psk_of(self, server_key: bytes) -> bytes:
-        """Return a key derived from the server's public key, which only the nodes that pinned it know."""
-        return pinned_psk(server_key, self._mesh)
-
-    def name_of(self, public_key: bytes) -> str:
-        pin = self._pins.get(public_key)
-        return pin.name if pin is not None else ""
-
-    async def watch(self, expel: Expel, timings: Timings) -> None:
-        changed = asyncio.Event()
-        async with DirectoryWatch(self._pinned.directory, changed.set):
-            changed.set()  # for changes since the node was created
-            while True:
-                await changed.wait()
-                changed.clear()
-                await self._reload(expel)
-
-    async def _reload(self, expel: Expel) -> None:
-        read_error = ""
-        try:
-            pins, faults = await asyncio.to_thread(self._pinned.read)
-        except OptionError as error:
-            # An unreadable directory pins no key, so no node is accepted.
-            pins, faults, read_error = {}, self._faults, str(error)
-            if read_error != self._read_error:  # A missing folder is polled twice a second; log it once.
-                _log.warning("%s; no node is accepted", read_error)
-        self._read_error = read_error
-        gone = [key for key in self._pins if key not in pins and key != self.keys.public_bytes]
-        has_more = not pins.keys() <= self._pins.keys()
-        self._apply_pins(pins, faults)
-        if has_more:
-            self.added()
-        for key in gone:
-            expel(key, "unpinned")
-
-    def _apply_pins(self, pins: dict[bytes, Pin], faults: list[str]) -> None:
-        for fault in faults:
-            if fault not in self._faults:
-                _log.warning("an invalid file among the pinned certificates: %s", fault)
-        self._pins, self._faults = pins, faults
-        self._pin_keys.use(pins)
-        # Certificates of covey nodes contain a signing key, those of libzmq programs do not.
-        self.guests = frozenset(key for key, pin in pins.items() if pin.signing_key is None)

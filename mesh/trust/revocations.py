@@ -1,4 +1,4 @@
-"""Sends the newest revocation list and renewed certificates to other members.
+"""Sends the newest revocation list to other members.
 
 Every member sends the number of its list in HELLO (`X-COVEY-REVOCATIONS`), and whispers the list to any peer
 with a lower number, both on meeting it and on receiving a newer list. Lists therefore spread epidemically,
@@ -7,28 +7,18 @@ and reach offline members as soon as they return.
 
 from __future__ import annotations
 
-import asyncio
-import logging
 from collections.abc import Callable, Mapping, Sequence
-from functools import partial
 from typing import TYPE_CHECKING
 from uuid import UUID
-from zlib import crc32
 
-from covey.errors import PermissionDenied, ProtocolError
-from covey.security.trust.permissions import Action
-from covey.unexpected import contained
+from covey.errors import ProtocolError
 
 from ..peer import Peer
 from .key_checks import HEADER_MACHINE
 
 if TYPE_CHECKING:
-    from ..links.links import Links
-    from ..services.dispatcher import ServiceDispatcher
     from ..trust_mode import Trust
-    from .permissions import PermissionChecks
 
-_log = logging.getLogger(__name__)
 HEADER_REVOCATIONS = "X-COVEY-REVOCATIONS"
 """HELLO header: the number of the list."""
 REVOCATIONS_PREFIX = b"\0covey revocations 1"
@@ -150,106 +140,3 @@ class RevocationExchange:
 def _number_in(headers: Mapping[str, str]) -> int:
     text = headers.get(HEADER_REVOCATIONS, "")
     return int(text) if text.isascii() and text.isdigit() and len(text) < 20 else 0
-
-
-HEADER_CERTIFICATE = "X-COVEY-CERTIFICATE"
-"""Header in announcements and HELLO: a checksum of the certificate, once it was renewed."""
-CERTIFICATE_PREFIX = b"\0covey certificate 1"
-"""First frame of a whisper that carries the sender's certificate in its second frame. Hidden from applications."""
-
-
-class Renewals:
-    """Applies new certificates of this node and its peers to existing subscriptions, groups, services and calls.
-
-    A running node that gets a new certificate immediately whispers it to its connected peers. The others see
-    `X-COVEY-CERTIFICATE` change in its announcement and request it. Both ends then stop whatever the new
-    certificate does not permit.
-
-    Args:
-        permissions: its `watchers` are called afterwards.
-        dispatcher: returns the node's service dispatcher, or None if it uses no services.
-        set_header: adds a header to HELLO and announcements.
-    """
-
-    def __init__(
-        self,
-        permissions: PermissionChecks,
-        links: Links,
-        dispatcher: Callable[[], ServiceDispatcher | None],
-        set_header: Callable[[str, str], None],
-    ) -> None:
-        self._trust = permissions.trust
-        self._permissions = permissions
-        self._links = links
-        self._dispatcher = dispatcher
-        self._set_header = set_header
-        self._loop = asyncio.get_running_loop()
-        self._trust.changed = self._changed
-
-    def handle_whisper(self, peer: Peer, frames: Sequence[bytes]) -> str | None:
-        """Handle a whisper that carries a certificate.
-
-        Return why the certificate is invalid, an empty string if it is valid, or None for any other whisper.
-        """
-        if len(frames) != 2 or frames[0] != CERTIFICATE_PREFIX:
-            return None
-        return self._trust.refusal_of(peer.public_key or b"", frames[1])
-
-    def _changed(self, public_key: bytes | None) -> None:
-        # Deferred, because this may be called during a handshake or while the core is handling a message.
-        self._loop.call_soon(self._apply, public_key)
-
-    def _apply(self, public_key: bytes | None) -> None:
-        if public_key is None:
-            self._apply_own()
-        else:
-            self._apply_peer(public_key)
-        for watcher in tuple(self._permissions.watchers):
-            with contained("a certificate change"):
-                watcher(public_key)
-
-    # -- this node's certificate
-
-    def _apply_own(self) -> None:
-        """Enforce our new certificate, send it to all peers, and advertise groups and services again."""
-        links, dispatcher = self._links, self._dispatcher()
-        for group in sorted(links.membership.groups):
-            if not self._is_permitted(Action.GROUP, group):
-                links.leave(group)
-        if dispatcher is not None:
-            dispatcher.give_up(
-                partial(self._is_permitted, Action.OFFER), partial(self._is_permitted, Action.CALL)
-            )
-        certificate = self._trust.encoded_certificate()
-        self._set_header(HEADER_CERTIFICATE, f"{crc32(certificate):08x}")
-        # A certificate that is too large for announcements is sent to all peers.
-        peers = links.core.peers() if self._trust.announces else links.peers()
-        for peer in peers:
-            links.send(peer.uuid, [CERTIFICATE_PREFIX, certificate])
-        links.core.repeat_joins()
-        if dispatcher is not None:
-            dispatcher.repeat_offers()
-        links.process_actions()
-
-    def _is_permitted(self, action: Action, subject: str) -> bool:
-        try:
-            self._permissions.require(action, subject)
-        except PermissionDenied as denied:
-            _log.warning("stopped, because %s", denied)
-            return False
-        return True
-
-    # -- certificates of peers
-
-    def _apply_peer(self, public_key: bytes) -> None:
-        """Withdraw the groups, services and calls that a peer's new certificate no longer permits."""
-        links = self._links
-        links.topics.permissions_changed()
-        permissions = self._trust.permissions_of(public_key)
-        dispatcher = self._dispatcher()
-        for peer in [peer for peer in links.peers() if peer.public_key == public_key]:
-            groups = frozenset(one for one in peer.groups if permissions.allow(Action.GROUP, one))
-            services = frozenset(one for one in peer.services if permissions.allow(Action.OFFER, one))
-            links.restate(peer.uuid, groups, services)
-            if dispatcher is not None:
-                dispatcher.reconsider(peer)

@@ -14,6 +14,7 @@ from covey.errors import KeyFileError, OptionError
 from ..key_file import read_key_file
 from ..sodium import KEY_SIZE
 from ..z85 import decode_z85, is_canonical_key
+from ..zpl import parse_zpl
 
 _TEXT_SIZE = 40
 SECRET_SUFFIX = "_secret"
@@ -91,8 +92,6 @@ def read_certificate(
     `create_command` is the command line that creates such a file, shown in the error if the file is missing. Raises
     KeyFileError if the file is missing, malformed or, with `secret`, accessible to other users.
     """
-    from ..key_file import parse_zpl
-
     name = os.fspath(path)
     try:
         return parse_zpl(read_key_file(name, secret=secret, create_command=create_command, mark=_MARK))

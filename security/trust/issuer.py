@@ -22,10 +22,11 @@ from msgspec.structs import replace
 from covey.errors import KeyFileError, OptionError, ProtocolError
 from covey.system.files import locked
 
-from ..key_file import parse_zpl, read_key_file, remove_leftovers, write_key_file
+from ..key_file import read_key_file, remove_leftovers, write_key_file
 from ..passphrase import DEFAULT_COST, Cost, PassphraseSource, is_locked, lock, obtain_passphrase, unlock
 from ..secret import SECRET_SIZE
 from ..tracebacks import scrub_traceback
+from ..zpl import parse_zpl
 from .announcement_secrets import EpochSecret, make_key_block
 from .certificate import (
     MAX_LISTS,

@@ -12,7 +12,6 @@ from covey.errors import ProtocolError
 from covey.security import passphrase
 from covey.security.curve.keys import CurveKeys, load_public_key
 from covey.security.curve.protection import describe, save_keys
-from covey.security.key_file import parse_zpl
 from covey.security.secret import Secret
 from covey.security.trust.announcement_secrets import make_key_block, secret_in
 from covey.security.trust.certificate import Certificate, RevocationList, key_id
@@ -21,6 +20,7 @@ from covey.security.trust.patterns import Patterns
 from covey.security.trust.permissions import Permissions
 from covey.security.trust.signing import Signer, dearmor, enarmor
 from covey.security.z85 import decode_z85, encode_z85
+from covey.security.zpl import parse_zpl
 
 from .keys import ALICE
 from .target import decoder, documented, grows, target

@@ -12,7 +12,8 @@ import pytest
 
 from covey.mesh import Node, Offence, Refused
 from covey.mesh.trust.authority import AuthorityTrust
-from covey.mesh.trust.node_keys import KeyTrust, PinnedTrust
+from covey.mesh.trust.node_keys import KeyTrust
+from covey.mesh.trust.pinned import PinnedTrust
 from covey.security.curve.keys import CurveKeys
 from covey.security.trust.authority import Authority
 from covey.security.trust.certificate import Certificate

@@ -14,7 +14,7 @@ import pytest
 from covey.errors import OptionError
 from covey.mesh import Entered, Exited, Joined, Node, Offence, Refused, Shout
 from covey.mesh.trust.directory_watch import DirectoryWatch
-from covey.mesh.trust.node_keys import PinnedTrust
+from covey.mesh.trust.pinned import PinnedTrust
 from covey.messaging import Dealer, Sub
 from covey.security.curve.keys import CurveKeys
 from covey.security.curve.security import CurveClient

@@ -12,8 +12,8 @@ import pytest
 from covey.mesh.peer import Peer
 from covey.mesh.topics.tombstones import TombstoneLog
 from covey.mesh.trust.authority import AuthorityTrust
-from covey.mesh.trust.node_keys import PinnedTrust
 from covey.mesh.trust.permissions import PermissionChecks
+from covey.mesh.trust.pinned import PinnedTrust
 from covey.security.trust.patterns import Patterns
 from covey.security.trust.permissions import Permissions
 from covey.security.trust.pinned import Pinned

@@ -8,7 +8,7 @@ import pytest
 
 from covey.errors import AuthenticationFailed
 from covey.mesh.topics.wire import NODE_PROPERTY
-from covey.mesh.trust.node_keys import PinnedTrust
+from covey.mesh.trust.pinned import PinnedTrust
 from covey.security.curve.keys import CurveKeys
 from covey.security.curve.security import CurveClient
 from covey.security.mechanism import AuthenticationRequest

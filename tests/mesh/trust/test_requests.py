@@ -11,7 +11,7 @@ import pytest
 from covey.discovery.relay.wire import Wait, decode, encode
 from covey.errors import ProtocolError
 from covey.mesh.trust.authority import AuthorityTrust
-from covey.mesh.trust.node_keys import PinnedTrust
+from covey.mesh.trust.pinned import PinnedTrust
 from covey.mesh.trust.secret import SecretTrust
 from covey.mesh.trust_mode import Trust
 from covey.security.secret import Secret
