@@ -101,7 +101,7 @@ def test_keys_with_the_same_short_id_do_not_shadow_each_other(monkeypatch: pytes
 
 
 def test_key_block_size_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(secret_key_block, "MAX_SHEET", 32 + 2 * 56)
+    monkeypatch.setattr(secret_key_block, "MAX_KEY_BLOCK", 32 + 2 * 56)
     make_key_block(b"S" * 32, [keys_of(1).public_bytes] * 2)
     with pytest.raises(OptionError, match="at most 2"):
         make_key_block(b"S" * 32, [keys_of(1).public_bytes] * 3)
