@@ -245,6 +245,21 @@ async def test_a_session_moves_with_the_messages_of_a_publisher_that_hears_of_it
             assert await (await moving).message() == ("orders", b"1", False)
 
 
+async def test_a_broker_warns_if_a_session_arrives_while_a_publisher_does_not_answer(
+    brokers, connect, loopback, monkeypatch, caplog
+):
+    first, second, *nodes = brokers
+    monkeypatch.setattr("covey.mqtt.feed._SYNC_TIMEOUT", 0.05)
+    await (await connect(first, "mover", clean=False)).subscribe("orders", qos=1)
+    async with covey.Node("program", interface=loopback) as program:
+        await program.wait_subscribed("orders")
+        sources = nodes[1]._running.topics._reader._sources
+        await until(lambda: program.uuid in sources and sources[program.uuid]._requests.link)
+        sources[program.uuid]._requests.mute()
+        await connect(second, "mover", clean=False)
+        assert "an unknown number of MQTT messages may be lost" in caplog.text
+
+
 async def test_a_lagging_broker_does_not_repeat_a_qos_2_message_that_was_completed(brokers, serve, connect):
     first, second, one, other = brokers
     watcher, boss = await connect(second, "watcher"), await connect(first, "boss")

@@ -48,12 +48,22 @@ class Accounts:
     def drop(self, count: int, cause: str, detail: str = "") -> None:
         """Count lost messages, and warn at a limited rate. `cause` must be a constant text; `detail` may vary."""
         self.dropped += count
-        now = time.monotonic()
-        if count and now > self._warned_at.get(cause, -math.inf) + _WARNING_INTERVAL:
-            self._warned_at[cause] = now
+        if count and self._may_warn(cause):
             _log.warning(
                 "MQTT messages were dropped: %s%s (%d so far for all causes)",
                 cause,
                 f": {detail[:200]}" if detail else "",
                 self.dropped,
             )
+
+    def warn_of_unknown_loss(self, cause: str, detail: str) -> None:
+        """Like `drop`, for messages that this broker cannot count because it never receives them."""
+        if self._may_warn(cause):
+            _log.warning("an unknown number of MQTT messages may be lost: %s: %s", cause, detail[:200])
+
+    def _may_warn(self, cause: str) -> bool:
+        now = time.monotonic()
+        if now <= self._warned_at.get(cause, -math.inf) + _WARNING_INTERVAL:
+            return False
+        self._warned_at[cause] = now
+        return True

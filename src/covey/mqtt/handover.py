@@ -8,7 +8,8 @@ Messages that are published during step 2 are in both queues. Those with QoS 2 a
 QoS 1 may arrive twice, as MQTT permits.
 
 A client cannot wait for a publisher that is stalled. What such a publisher sends before it learns of step 2 reaches
-only the former broker, which counts it as dropped.
+only the former broker, which counts it as dropped. If only its connection to the new broker stalls, neither broker sees
+those messages, and the new one logs a warning.
 """
 
 from __future__ import annotations
@@ -130,7 +131,10 @@ class Handover:
                 # The client may have received what is still on its way.
                 await self._exchange.feed.synchronize()
             self._subscribe(session, found[newest])
-            await self._exchange.feed.synchronize()
+            if await self._exchange.feed.synchronize():
+                self._exchange.accounts.warn_of_unknown_loss(
+                    "a publisher did not answer while a session moved here", repr(session.client[:80])
+                )
             for other in holding & found.keys():
                 found[other] = (
                     await self._ask(other, wire.CLAIM, session.key, _TRANSFER_TIMEOUT) or found[other]

@@ -252,6 +252,23 @@ async def test_a_message_that_a_leaving_publisher_cut_short_counts_as_missed(sub
     assert (heard.missed, other.missed, publisher.statistics().dropped) == (1, 0, 1)
 
 
+@pytest.mark.parametrize("has_died", [False, True], ids=["goodbye", "lost"])
+@pytest.mark.parametrize("is_cut_off", [False, True], ids=["report", "no report"])
+async def test_a_subscriber_without_the_final_report_logs_that_its_loss_is_unknown(
+    subscribe, reader, publisher, caplog, has_died, is_cut_off
+):
+    heard = await subscribe("t")
+    publisher.publish("t", b"")
+    await anext(heard)
+    if is_cut_off:
+        publisher.peer_lost(reader.host.uuid.bytes)
+    await publisher.close(0 if is_cut_off else 1000)
+    await until(lambda: reader._sources[PEER.uuid].is_broken)
+    reader.peer_exited(PEER.uuid, has_died=has_died)
+    await until(lambda: not reader._running)
+    assert ("an unknown number of its last messages" in caplog.text) == is_cut_off
+
+
 @pytest.mark.parametrize("size", [4, 3000, 100_000])
 async def test_a_publisher_sends_only_the_newest_messages_to_a_slow_latest_subscription(
     subscribe, reader, publisher, size
