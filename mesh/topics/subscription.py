@@ -35,8 +35,11 @@ _HIGH_WATER_MARK = MESSAGES_LIMIT // 4
 _MAX_UNREAD_SHARE, _EXTRA_MESSAGES = 1.4, 3
 """While it is not being read, a subscription takes `wait=True` messages up to this multiple of its size, plus a few of
 the largest. Programs rely on being able to publish 320 MiB before they start to read."""
-_MAX_RELIABLE_BYTES = 512 << 20
-"""The hard limit for `wait=True` messages, which leaves room for those in flight when their publishers pause."""
+_MAX_RELIABLE_BYTES = 640 << 20
+"""The hard limit for `wait=True` messages. It leaves room for the whole queue of one publisher, which fills while this
+process is blocked."""
+_BYTES_IN_FLIGHT = 24 << 20
+"""What may still arrive from each publisher after it was asked to pause: its usual queue, and the kernels' buffers."""
 _TURN = 0.01
 """Seconds for which queued messages are returned before other tasks get to run."""
 _WAKE_RETRY_DELAY = 0.1
@@ -429,7 +432,9 @@ class Subscription(Generic[T]):
     @property
     def has_spare_room(self) -> bool:
         """Whether a crowded subscription can take more `wait=True` messages until its application starts to read."""
-        return self._reliable_bytes < _MAX_UNREAD_SHARE * self.max_bytes
+        in_flight = _BYTES_IN_FLIGHT * len(self.drain_callbacks)  # Each publisher that waits has a callback.
+        limit = min(_MAX_UNREAD_SHARE * self.max_bytes, _MAX_RELIABLE_BYTES - in_flight)
+        return self._reliable_bytes < limit
 
     @property
     def _reliable_bytes(self) -> int:

@@ -15,6 +15,7 @@ import covey.mesh.topics.subscribing.source as source
 import covey.mesh.topics.subscription as subscription_module
 from covey.mesh.peer import Peer
 from covey.mesh.topics.latest import LatestSubscription
+from covey.mesh.topics.message import message_of
 from covey.mesh.topics.properties import WAITED
 from covey.mesh.topics.publishing.publisher import TopicPublisher
 from covey.mesh.topics.subscription import Subscription
@@ -111,6 +112,21 @@ async def test_an_idle_subscription_takes_more_than_its_size_before_the_publishe
     assert count * size > 1.25 * heard.max_bytes
     assert numbers(heard.take_all()) == [*range(count)]
     await waiting
+
+
+@pytest.mark.parametrize(
+    ("publishers", "mebibytes_each"), [(1, 256 + 10), (20, 16 + 6)], ids=["blocked", "many"]
+)
+async def test_an_idle_subscription_leaves_room_for_the_messages_in_flight(
+    subscribe, publishers, mebibytes_each
+):
+    heard, message = await subscribe("t"), message_of("t", bytes(1 << 20), PEER, 1, 0, 0)
+    heard.drain_callbacks += [bool] * publishers
+    while heard.has_spare_room:
+        heard.put_many([message], waits=True)
+    for _ in range(publishers * mebibytes_each):
+        heard.put_many([message], waits=True)
+    assert not heard.is_full
 
 
 @pytest.mark.usefixtures("short_queues")
