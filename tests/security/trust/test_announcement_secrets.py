@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from covey.errors import OptionError
 from covey.security.curve.keys import CurveKeys
 from covey.security.secret import Secret
-from covey.security.trust import announcement_secrets as secret_key_block
+from covey.security.trust import announcement_secrets
 from covey.security.trust.announcement_secrets import EpochKeys, EpochSecret, make_key_block, secret_in
 from covey.security.trust.certificate import RevocationList
 from covey.security.trust.registry import MemberRegistry
@@ -94,14 +94,14 @@ def test_arbitrary_key_block_content_raises_nothing(key_block: bytes) -> None:
 
 
 def test_keys_with_the_same_short_id_do_not_shadow_each_other(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(secret_key_block, "short_id", lambda _: bytes(8))
+    monkeypatch.setattr(announcement_secrets, "short_id", lambda _: bytes(8))
     members = [CurveKeys.generate() for _ in range(3)]
     key_block = make_key_block(b"S" * 32, (one.public_bytes for one in members))
     assert secret_in(replace(EMPTY, key_block=key_block), members[2]) == EpochSecret(0, b"S" * 32)
 
 
 def test_key_block_size_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(secret_key_block, "MAX_KEY_BLOCK", 32 + 2 * 56)
+    monkeypatch.setattr(announcement_secrets, "MAX_KEY_BLOCK", 32 + 2 * 56)
     make_key_block(b"S" * 32, [keys_of(1).public_bytes] * 2)
     with pytest.raises(OptionError, match="at most 2"):
         make_key_block(b"S" * 32, [keys_of(1).public_bytes] * 3)
