@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import subprocess
 import sys
+from pathlib import Path
 
 import pytest
 
 import covey
 from tests.test_documentation import PAGES
 
-TEXT = "\n".join(PAGES.values())
+SOCKET_REFERENCE = Path(__file__).parents[1] / "docs" / "api" / "sockets.rst"
+TEXT = "\n".join([*PAGES.values(), SOCKET_REFERENCE.read_text("utf-8")])
 
 
 def offered(value: object) -> set[str]:

@@ -35,7 +35,7 @@ def test_help_lists_a_commands_own_options_first(capsys: pytest.CaptureFixture[s
     main.run(["call", "--help"])
     own, mesh, trust, ways = re.split(r"\n\n(?:Mesh|Security|Discovery):\n", capsys.readouterr().out)
     assert "--peer" in own
-    assert re.findall(r"^  (--\w+)", mesh, re.M) == ["--mesh", "--interface", "--name"]
+    assert re.findall(r"^  (--\w+)", mesh, re.M) == ["--mesh", "--interface", "--name", "--multicast"]
     assert re.findall(r"^  (--[\w-]+)", trust, re.M)[:2] == ["--trust", "--secret-file"]
     assert re.findall(r"^  (--\w+)", ways, re.M)[0] == "--discover"
 
