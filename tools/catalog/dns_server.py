@@ -1,10 +1,15 @@
-"""Serves a zone over UDP and TCP. TCP connections have the limits of covey's other unauthenticated ones."""
+"""Serves a zone over UDP and TCP, with the admission limits of covey's other listeners.
+
+A message without a cached response counts like a failed handshake. Cached responses are never refused, so a flood with
+the forged address of a load balancer cannot lock it out.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import logging
 import socket
+import time
 from collections.abc import AsyncIterator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from typing import Any
@@ -12,7 +17,7 @@ from typing import Any
 from covey.endpoint import TcpAddress
 from covey.errors import ResourceError
 from covey.mesh.catalog.catalog import Catalog
-from covey.messaging.admission import HalfOpen
+from covey.messaging.admission import GLOBAL_BURST, Admission, HalfOpen
 from covey.tools.listening import listening
 from covey.unexpected import contained
 
@@ -21,6 +26,8 @@ from .dns_zone import MAX_QUERY, Zone
 _log = logging.getLogger(__name__)
 QUERY_TIMEOUT = 10.0
 """Seconds in which a TCP client must send its next query and read the response."""
+RATE = 100.0
+"""Uncached queries per second and source. It exceeds the rate for handshakes, as a resolver asks for many clients."""
 
 
 class DnsServer:
@@ -30,7 +37,7 @@ class DnsServer:
         place: where to listen; the host `*` stands for all addresses.
 
     Attributes:
-        counters: answered queries, malformed messages, and connections that were evicted.
+        counters: answered queries, malformed messages, and queries and connections that exceeded a limit.
     """
 
     _zone: Zone
@@ -41,6 +48,7 @@ class DnsServer:
         self._place = place
         self._timeout = timeout
         self._contained = contained("a DNS query")
+        self._admission = Admission(burst=GLOBAL_BURST, rate=RATE)
         self._listeners: list[asyncio.Server | asyncio.DatagramTransport] = []
         self._connections: HalfOpen[asyncio.StreamWriter, asyncio.StreamWriter] = HalfOpen()
         self._tasks: set[asyncio.Task[None]] = set()
@@ -84,18 +92,26 @@ class DnsServer:
     def respond(self, query: bytes, source: str, *, is_datagram: bool) -> bytes | None:
         """Return the response to a message; None if it is dropped."""
         with self._contained:
-            response = self._zone.respond(query, is_datagram=is_datagram)
-            if response is None:
-                self._count_malformed(source)
-            else:
+            response = self._zone.respond(query, is_datagram=is_datagram, admit=lambda: self._admit(source))
+            if response:
                 self.counters["dns_queries"] += 1
-            return response
+                return response
+            self._count_dropped("malformed" if response is None else "refused", source)
         return None
 
-    def _count_malformed(self, source: str) -> None:
-        count = self.counters["dns_malformed"] = self.counters["dns_malformed"] + 1
+    def _admit(self, source: str) -> bool:
+        if source.startswith("127.") or source == "::1":
+            return True  # Local programs share this address, so one of them could lock out all others.
+        now = time.monotonic()
+        if is_admitted := self._admission.admits(source, now):
+            self._admission.failed(source, now)
+        return is_admitted
+
+    def _count_dropped(self, reason: str, source: str) -> None:
+        count = self.counters[f"dns_{reason}"] = self.counters[f"dns_{reason}"] + 1
         if count.bit_count() == 1:  # Only at powers of two, so that nobody can fill the log.
-            _log.warning("dropped a malformed DNS message from %s; %d so far", source, count)
+            why = "exceeded the rate limit" if reason == "refused" else "was malformed"
+            _log.warning("dropped a DNS message from %s that %s; %d so far", source, why, count)
 
     def _accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         if (evicted := self._connections.eviction_candidate()) is not None:
@@ -127,7 +143,7 @@ class DnsServer:
                 query = await reader.readexactly(size) if size <= MAX_QUERY else b""
             except asyncio.IncompleteReadError as end:
                 if size is not None or end.partial:
-                    self._count_malformed(source)
+                    self._count_dropped("malformed", source)
                 return False
             if (response := self.respond(query, source, is_datagram=False)) is None:
                 return False

@@ -8,7 +8,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import lru_cache
 from ipaddress import ip_address
 
@@ -96,19 +96,28 @@ class Zone:
         self._cache: dict[tuple[bytes, bool], _CacheEntry] = {}
         self._cache_size = 0
 
-    def respond(self, wire: bytes, *, is_datagram: bool) -> bytes | None:
-        """Return the response to a query; None if the query is malformed."""
+    def respond(
+        self, wire: bytes, *, is_datagram: bool, admit: Callable[[], bool] = lambda: True
+    ) -> bytes | None:
+        """Return the response to a query; None if the query is malformed, and empty if it is not admitted.
+
+        Args:
+            admit: decides whether a message without a cached response is parsed.
+        """
         # dig and BIND send a random cookie, which has no effect on the response.
         key = wire[2:-8] + bytes(8) if wire[-14:-8] == _COOKIE else wire[2:], is_datagram
         entry = self._cache.get(key)
         if entry is not None and entry.version != self._catalog.version:
             entry.version = self._catalog.version
             if self._resolve(entry.question) != entry.result:
+                del self._cache[key]
                 entry = None
         if entry is not None:
             entry.turn = (entry.turn + 1) % len(entry.responses)
             if response := entry.responses[entry.turn]:
                 return wire[:2] + response
+        elif not admit():
+            return b""
         if (query := _parse(wire)) is None:
             return None
         if (code := _refusal(query)) is not None:

@@ -36,7 +36,7 @@ COUNTERS = {
 DNS_COUNTERS = {
     "dns_queries": "DNS queries that were answered.",
     "dns_malformed": "Malformed DNS messages, which were dropped.",
-    "dns_refused": "DNS connections that were closed because there were too many.",
+    "dns_refused": "DNS queries and connections that were dropped because there were too many.",
 }
 """The same for an agent that answers DNS."""
 

@@ -3,6 +3,7 @@ from __future__ import annotations
 import asyncio
 import socket
 from contextlib import ExitStack
+from types import SimpleNamespace
 
 import dns.asyncquery
 import dns.message
@@ -10,7 +11,8 @@ import pytest
 
 from covey.endpoint import TcpAddress
 from covey.errors import ResourceError
-from covey.messaging.admission import MAX_HALF_OPEN
+from covey.messaging.admission import GLOBAL_BURST, MAX_HALF_OPEN
+from covey.tools.catalog import dns_server
 from covey.tools.catalog.dns_server import DnsServer
 from covey.tools.listening import where_to_serve
 from tests.ports import free_port
@@ -51,6 +53,29 @@ async def test_malformed_messages_are_dropped_and_counted(served):
     await until(lambda: server.counters["dns_malformed"] == 7)
     assert await is_answered(address)
     assert server.counters == {"dns_queries": 2, "dns_malformed": 7, "dns_refused": 0}
+
+
+@pytest.mark.parametrize("is_datagram", [True, False])
+async def test_a_flooding_host_gets_only_cached_answers(served, monkeypatch, is_datagram):
+    server, _ = served
+    clock = SimpleNamespace(monotonic=lambda: 1.0)
+    monkeypatch.setattr(dns_server, "time", clock)
+
+    def is_served(name, source):
+        query = dns.message.make_query(f"{name}.lab.internal", "A").to_wire()
+        return server.respond(query, source, is_datagram=is_datagram) is not None
+
+    assert is_served("db", "10.0.0.7")
+    for source in ("10.0.0.7", "127.0.0.1"):
+        for _ in range(GLOBAL_BURST):
+            server.respond(b"x", source, is_datagram=is_datagram)
+    assert not is_served("new", "10.0.0.7")
+    assert server.counters == {"dns_queries": 1, "dns_malformed": 2 * GLOBAL_BURST - 1, "dns_refused": 2}
+    assert is_served("db", "10.0.0.7")
+    assert is_served("other", "10.0.0.8")
+    assert is_served("local", "127.0.0.1")
+    clock.monotonic = lambda: 2.0
+    assert is_served("new", "10.0.0.7")
 
 
 async def test_idle_connections_cannot_lock_others_out(served):
