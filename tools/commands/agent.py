@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import shlex
 import socket
 import sys
 import time
@@ -161,9 +162,8 @@ def command(
             await stack.enter_async_context(Configured(node, fixed, file, run_program))
             if dns is not None:
                 place = await stack.enter_async_context(dns.serving(catalog_of(node), options.interfaces))
-                write_notice(
-                    f"answering DNS for {dns.domain} at {place}; `covey doctor --dns {place.port}` checks the resolver"
-                )
+                doctor = f"covey doctor --dns {shlex.quote(str(place))} --dns-domain {dns.domain}"
+                write_notice(f"answering DNS for {dns.domain} at {place}; `{doctor}` checks the resolver")
             if servers.mqtt or servers.api:
                 await _start_broker(stack, node, options, servers, tls, page)
             if page is not None:

@@ -41,7 +41,7 @@ _LABELS = ("ok", "note", "warning", "FAULT")
     metavar="[ADDRESS:]PORT",
     envvar="COVEY_DNS",
     show_envvar=True,
-    help=f"Where `covey agent --dns` answers, to check this machine's resolver. Default: {DNS_PORT}, if it does.",
+    help=f"Where `covey agent --dns` answers, to check this machine's resolver. Default: {DNS_PORT}.",
 )
 @click.option("--dns-domain", metavar="DOMAIN", help="The agent's --dns-domain. Default: MESH.internal.")
 @json_option

@@ -16,27 +16,29 @@ from .probe_host import look_up
 _CHECK = "dns"
 _TIMEOUT = 3.0
 _RESOLVED_STUB = "127.0.0.53"
+_LOOPBACKS = {"*": "127.0.0.1", "0.0.0.0": "127.0.0.1", "::": "::1"}
 
 
 async def check_resolver(server: TcpAddress, domain: str, *, is_expected: bool) -> list[Finding]:
     """Query the agent directly, and then through the system's resolver.
 
     Args:
-        is_expected: whether the user named the server. If not, its absence is not worth a finding.
+        is_expected: whether the user named the server. If not, its absence is no fault.
     """
-    if server.host in ("*", "0.0.0.0"):
-        server = TcpAddress("127.0.0.1", server.port)
+    server = TcpAddress(_LOOPBACKS.get(server.host, server.host), server.port)
     name = f"{SELF}.{domain}"
     lines = resolver_lines(await asyncio.to_thread(_resolv_conf), server, domain)
     try:
         code, addresses = await _ask(server, name)
     except ModuleNotFoundError:
-        return [note(_CHECK, "DNS was not checked", "pip install 'covey[agent]'")] if is_expected else []
+        return [note(_CHECK, "DNS was not checked", "pip install 'covey[agent]'")]
     except OSError:
+        absent = f"no agent answers DNS at {server}"
         if not is_expected:
-            return []
-        remedy = f"start `covey agent --dns {server.port}`; then {lines}"
-        return [fault(_CHECK, f"no agent answers DNS at {server}", remedy)]
+            return [
+                note(_CHECK, absent, "if you use `covey agent --dns PORT`, run `covey doctor --dns PORT`")
+            ]
+        return [fault(_CHECK, absent, f"start `covey agent --dns {server.port}`; then {lines}")]
     if not addresses:
         remedy = "use the agent's --mesh and --dns-domain here; if it has just started, try again"
         return [warning(_CHECK, f"the DNS server at {server} answers {code} for {domain}", remedy)]

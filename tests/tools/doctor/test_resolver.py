@@ -25,7 +25,9 @@ def test_the_lines_suit_the_resolver(system, resolv_conf, expected):
 
 async def test_a_missing_agent_is_a_fault_only_if_the_user_expects_one():
     server = TcpAddress("127.0.0.1", free_port())
-    assert await check_resolver(server, "lab.internal", is_expected=False) == []
+    (finding,) = await check_resolver(server, "lab.internal", is_expected=False)
+    assert finding.verdict is Verdict.NOTE
+    assert "covey doctor --dns PORT" in finding.remedy
     (finding,) = await check_resolver(server, "lab.internal", is_expected=True)
     assert finding.verdict is Verdict.FAULT
     assert f"covey agent --dns {server.port}" in finding.remedy
