@@ -221,20 +221,23 @@ class Catalog:
                 yield from self._describe(peer, _address_of(peer))
 
     def _route_to(self, uuid: UUID) -> str:
-        """Return the endpoint of a peer; empty if it is relayed, because other programs cannot use a relay."""
+        """Return the endpoint of a peer; empty if it is relayed or behind NAT, so other programs cannot reach it."""
         links = self._links
-        is_relayed = (
-            links.relays is not None and links.is_open and links.routes.relay_name(uuid, self._config.uuid)
-        )
-        record = links.table.records.get(uuid)
-        return "" if record is None or is_relayed else record.endpoint
+        if (record := links.table.records.get(uuid)) is None:
+            return ""
+        if links.relays is None or not links.is_open or links.routes.is_direct(uuid):
+            return record.endpoint
+        # A seed knows a member behind NAT by its router's address, but one behind a firewall by its own.
+        seen = _host_of(record.endpoint)
+        is_behind_nat = record.via != "beacon" and record.headers.get(HEADER_ADDRESS, seen) != seen
+        return "" if is_behind_nat or links.routes.relay_name(uuid, self._config.uuid) else record.endpoint
 
     def _describe(self, peer: Peer, address: str) -> Iterator[Instance]:
         """Yield the machine of a node, if it stands for one, and its ports."""
         machine, permissions = self._identify(peer)
-        tags = tuple(
-            sorted(one for one in peer.groups if one.isprintable() and not one.startswith(_INTERNAL_GROUPS))
-        )
+        groups = (one for one in peer.groups if one.isprintable() and not one.startswith(_INTERNAL_GROUPS))
+        # Permission to listen to a group is not enough to claim it as a tag.
+        tags = tuple(sorted(filter(permissions.may_shout_to, groups)))
         alive: State = "up" if peer.liveness is Liveness.ALIVE else "silent"
         if HEADER_HOST in peer.headers and address:
             yield Instance("", machine, address, 0, alive, tags, peer.uuid)
@@ -244,7 +247,7 @@ class Catalog:
                 continue
             if _is_loopback(offered.address) and not (address and is_local_address(address)):
                 continue  # It would send clients to their own machine.
-            own_tags = [tag for tag in offered.tags if permissions.allow(Action.GROUP, tag)]
+            own_tags = list(filter(permissions.may_shout_to, offered.tags))
             if place := offered.address or address:
                 state = alive if offered.is_up else "down"
                 all_tags = tuple(sorted({*tags, *own_tags})) if own_tags else tags
@@ -252,32 +255,31 @@ class Catalog:
 
     def _identify(self, peer: Peer) -> tuple[str, Permissions]:
         """Return the name of a node's machine, and its permissions. A certificate overrides the chosen name."""
-        name, permissions, trust = (
-            peer.headers.get(HEADER_HOST) or peer.name,
-            UNRESTRICTED,
-            self._config.trust,
-        )
+        name, permissions = peer.headers.get(HEADER_HOST) or peer.name, UNRESTRICTED
+        trust = self._config.trust
         if trust is not None and trust.enforces_permissions:
             key = None if peer.uuid == self._config.uuid else peer.public_key or b""
             certificate = trust.certificate_of(key)
             name, permissions = certificate.name if certificate else "", trust.permissions_of(key)
         return dns_label(name) or peer.uuid.hex, permissions
 
-    def permits(self, service: str, tags: Collection[str]) -> bool:
-        """Whether this node may offer a service with these tags now; a refusal is not reported."""
+    @property
+    def permissions(self) -> Permissions:
+        """This node's current permissions."""
         trust = self._config.trust
-        permissions = UNRESTRICTED if trust is None else trust.permissions_of(None)
-        return permissions.allow(Action.OFFER, service) and all(
-            permissions.allow(Action.GROUP, tag) for tag in tags
-        )
+        return UNRESTRICTED if trust is None else trust.permissions_of(None)
+
+
+def _host_of(endpoint: str) -> str:
+    try:
+        return wire.host_address(parse_tcp(endpoint, for_bind=False).host)
+    except EndpointError:  # Only TIPC reaches it.
+        return ""
 
 
 def _address_of(peer: Peer) -> str:
     """Return the IP address at which other programs reach a peer's machine; empty if there is none."""
-    try:
-        seen = wire.host_address(parse_tcp(peer.endpoint, for_bind=False).host)
-    except EndpointError:  # Only TIPC reaches it.
-        seen = ""
+    seen = _host_of(peer.endpoint)
     if seen and not _is_loopback(seen):
         return seen
     stated = wire.host_address(peer.headers.get(HEADER_ADDRESS, ""))

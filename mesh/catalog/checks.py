@@ -72,9 +72,11 @@ class Checker:
             return ""
         try:
             if check == "listens" and is_local and sys.platform == "linux":
-                with suppress(OSError):  # In a sandbox, a connection has to tell.
-                    _require_listener(await self._listening(), target)
-                    return ""
+                # The node itself listens, so an empty list means that the kernel cannot tell. Then connect.
+                with suppress(OSError):
+                    if listening := await self._listening():
+                        _require_listener(listening, target)
+                        return ""
             async with asyncio.timeout(timeout):
                 if isinstance(check, tuple):
                     return await _run_program(check)

@@ -24,7 +24,8 @@ class Instance(Value):
     name: str
     """The name under which the port is offered; empty for a machine."""
     machine: str
-    """The host name of the offering machine as a DNS label. With an authority, it is the name in the certificate."""
+    """As a DNS label: the host name for `covey agent` and `covey offer`, and otherwise the node's name. With an
+    authority, it is the name in the certificate."""
     address: str
     """An IP address."""
     port: int

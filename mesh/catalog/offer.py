@@ -12,7 +12,8 @@ from typing import Any, Self
 from msgspec.structs import asdict, replace
 
 from covey.endpoint import TcpAddress
-from covey.errors import OptionError, ServiceError, StateError
+from covey.errors import OptionError, PermissionDenied, ServiceError, StateError
+from covey.security.trust.permissions import Action, Permissions
 from covey.unexpected import keep_running, stop_task
 from covey.values import Value
 
@@ -97,27 +98,24 @@ def offer_settings(
     return settings
 
 
+def require_permission(permissions: Permissions, service: str = "", tags: Iterable[str] = ()) -> None:
+    """Raise PermissionDenied unless a certificate permits a service, if one is given, and some tags."""
+    if service and not permissions.allow(Action.OFFER, service):
+        raise PermissionDenied("offer", service, str(permissions.offer))
+    for tag in tags:
+        if not permissions.may_shout_to(tag):
+            raise PermissionDenied("have the tags", tag, str(permissions.groups))
+
+
 class OwnOffers:
-    """What the offers of one node share.
+    """What the offers of one node share."""
 
-    Args:
-        require: takes an action and its subject, and raises PermissionDenied unless this node's certificate permits it.
-            None in an open mesh.
-    """
-
-    def __init__(
-        self,
-        catalog: Catalog,
-        services: ServiceDispatcher,
-        tasks: asyncio.TaskGroup,
-        require: Callable[[str, str], object] | None,
-    ) -> None:
+    def __init__(self, catalog: Catalog, services: ServiceDispatcher, tasks: asyncio.TaskGroup) -> None:
         self.catalog = catalog
         self.services = services
         self.tasks = tasks
         self.checker = Checker()
         self.active: dict[tuple[str, str, int], Offer] = {}
-        self._require = require
 
     def create(self, name: str, port: int, **options: Any) -> Offer:
         """Implement `Node.offer`."""
@@ -125,10 +123,7 @@ class OwnOffers:
 
     def authorize(self, settings: OfferSettings) -> OfferSettings:
         """Return the settings. Raises PermissionDenied unless the certificate permits the port and its tags."""
-        if self._require is not None:
-            self._require("service", settings.service(is_up=True))
-            for tag in settings.tags:
-                self._require("group", tag)
+        require_permission(self.catalog.permissions, settings.service(is_up=True), settings.tags)
         return settings
 
     async def close(self) -> None:
@@ -233,7 +228,11 @@ class Offer:
         while True:
             # All offers wake up together, so that they share one reading of the listening ports.
             interval = self._settings.check_interval
-            await asyncio.sleep(interval - clock() % interval)
+            due = clock() // interval * interval + interval
+            while interval == self._settings.check_interval and (left := due - clock()) > 0:  # noqa: ASYNC110
+                await asyncio.sleep(
+                    min(left, CHECK_INTERVAL)
+                )  # In steps, so that a new interval applies soon.
             await self._check()
             self._announce()
 
@@ -257,11 +256,9 @@ class Offer:
         lines = map(str.strip, output.splitlines())
         try:
             tags = checked_tags(line for line in lines if line.partition("=")[0] in self._settings.check_tags)
-            service = self._service(self._all_tags(tags))
-        except OptionError as error:
-            raise CheckFailed(f"its check printed invalid tags: {error.reason}", is_conclusive=True) from None
-        if not self._offers.catalog.permits(service, tags):
-            raise CheckFailed(f"this node may not have the tags {', '.join(tags)}", is_conclusive=True)
+            require_permission(self._offers.catalog.permissions, self._service(self._all_tags(tags)), tags)
+        except (OptionError, PermissionDenied) as error:
+            raise CheckFailed(f"its check printed invalid tags: {error}", is_conclusive=True) from None
         return tags
 
     def _count(self, problem: str, *, is_conclusive: bool) -> None:
@@ -294,7 +291,7 @@ class Offer:
         if is_offered and state == self._announced:
             return
         service = self._service(self.tags)
-        if not catalog.permits(service, ()):
+        if not catalog.permissions.allow(Action.OFFER, service):
             self._withdraw()
         elif serving is not None and is_offered:
             serving.rename(service)

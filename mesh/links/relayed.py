@@ -101,6 +101,10 @@ class RelayRoutes:
         hub = self._indirect.get((uuid, target))
         return None if hub is None or hub.uuid == uuid else hub
 
+    def is_direct(self, uuid: UUID) -> bool:
+        """Whether the mailbox connection to a peer is neither reversed nor relayed."""
+        return (uuid, Target.MAILBOX) not in self._indirect
+
     def relay_name(self, uuid: UUID, own: UUID) -> str:
         """Return the name or address of a node other than `own` that forwards connections to a peer; else ""."""
         for target in Target:
@@ -116,7 +120,7 @@ class RelayRoutes:
         if record is None or record.endpoint.startswith("tipc://"):
             return False
         is_on_link = record.via == "beacon" or record.endpoint.startswith("tcp://127.")
-        return not is_on_link or (uuid, Target.MAILBOX) in self._indirect
+        return not (is_on_link and self.is_direct(uuid))
 
     def unreached(self) -> dict[str, str]:
         """Return why nodes that were announced cannot be reached, by endpoint."""
@@ -333,7 +337,7 @@ class RelayRoutes:
         The address of a peer behind NAT leads to a router or another machine. So such a peer is called
         instead, and its registration at a hub, which its kernel keeps alive, takes the place of its open port.
         """
-        if (uuid, Target.MAILBOX) not in self._indirect:
+        if self.is_direct(uuid):
             found = await probe_port()
             # Every node asks when a process is killed, so it asks other hubs only if it has none of its own.
             has_own_hub = (client := self._client()) is not None and bool(client.hubs)

@@ -16,6 +16,7 @@ from pathlib import Path
 import pytest
 
 from tests.conftest import missing
+from tests.lan.behind_nat import two_sites
 from tests.tools.cli import covey_command
 from tests.waiting import until
 
@@ -246,3 +247,28 @@ async def test_ansible_gets_machines_by_tag_whatever_their_names(lan, tmp_path):
         pass
     assert machines[0]["tags"] == sorted(tags[:3])
     assert not (tmp_path / "marker").exists()
+
+
+async def test_ipv6_hosts_are_known_by_their_global_address(lan):
+    require("dig")
+    client, server = lan(hosts=2).hosts
+    for number, host in enumerate((client, server), 1):
+        host.shell(f"ip -4 addr flush dev eth0; ip addr add fd00::{number}/64 dev eth0 nodad")
+    await start(server, "covey offer web 80 --check none")
+    await start(client, "covey agent --dns 8653")
+    await resolves(client, "web.lab.internal AAAA", "fd00::2")
+    await resolves(client, "-x fd00::2", "h2.lab.internal.")
+
+
+async def test_ports_behind_nat_are_left_out(lan):
+    require("dig")
+    seed, laptop, robot = two_sites(lan)
+    agents = [
+        await start(seed, "covey agent --dns 8653 --gossip-bind tcp://*:5670"),
+        await start(robot, f"covey agent --dns 8653 --seed {seed.address}"),
+    ]
+    await start(laptop, f"covey offer web 80 --check none --seed {seed.address}")
+    for host, agent in zip((seed, robot), agents, strict=True):
+        await agent.read_until("port://web 80 up")
+        await resolves(host, "server.lab.internal", seed.address)
+        await resolves(host, "web.lab.internal")

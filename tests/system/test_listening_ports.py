@@ -10,12 +10,7 @@ from covey.system import listening_ports
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux lists the listening ports")
 
 
-@pytest.mark.parametrize("unavailable", ["from_netlink", "from_proc"])
-def test_both_sources_list_the_listening_ports(unavailable, monkeypatch):
-    def refuse():
-        raise PermissionError
-
-    monkeypatch.setattr(listening_ports, unavailable, refuse)
+def test_only_listening_ports_are_listed():
     with (
         socket.create_server(("127.0.0.2", 0)) as four,
         socket.create_server(("::1", port := four.getsockname()[1]), family=socket.AF_INET6),

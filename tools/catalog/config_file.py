@@ -13,9 +13,10 @@ import msgspec
 
 from covey.errors import OptionError, PermissionDenied, UsageError
 from covey.mesh.catalog.instance import checked_tags
-from covey.mesh.catalog.offer import OfferSettings, offer_settings
+from covey.mesh.catalog.offer import OfferSettings, offer_settings, require_permission
+from covey.mesh.catalog.wire import PREFIX
 from covey.mesh.config import checked_service
-from covey.security.trust.permissions import UNRESTRICTED, Action, Permissions
+from covey.security.trust.permissions import UNRESTRICTED, Permissions
 from covey.tools.input import as_utf_8, found_program
 from covey.values import Value
 
@@ -88,12 +89,14 @@ def _config(document: Mapping[str, Any], permissions: Permissions) -> AgentConfi
     sections = _typed((), document, _SECTIONS)
     with _at("tags"):
         tags = checked_tags(sections.get("tags", ()))
-        _demand(permissions, Action.GROUP, tags)
+        require_permission(permissions, tags=tags)
     offers = tuple(_offer(name, table, permissions) for name, table in sections.get("offer", {}).items())
     programs = {}
     for name, program in sections.get("serve", {}).items():
         with _at("serve", name):
-            _demand(permissions, Action.OFFER, [checked_service(name)])
+            if name.startswith(PREFIX):
+                raise OptionError("name", "this name stands for a port; write [offer.NAME] instead")
+            require_permission(permissions, checked_service(name))
             programs[name] = found_program(msgspec.convert(program, tuple[str, ...]))
     return AgentConfig(tags, offers, programs)
 
@@ -113,9 +116,9 @@ def _offer(name: str, table: object, permissions: Permissions) -> OfferSettings:
     except OptionError as error:
         raise _Invalid((*path, error.name) if error.name in values else path, error.reason) from None
     with _at(*path, "tags"):
-        _demand(permissions, Action.GROUP, settings.tags)
+        require_permission(permissions, tags=settings.tags)
     with _at(*path):
-        _demand(permissions, Action.OFFER, [settings.service(is_up=True)])
+        require_permission(permissions, settings.service(is_up=True))
     return settings
 
 
@@ -128,13 +131,6 @@ def _typed(path: Path, table: Mapping[str, Any], types: Mapping[str, Any]) -> di
         with _at(*path, key):
             values[key] = msgspec.convert(value, types[key])
     return values
-
-
-def _demand(permissions: Permissions, action: Action, subjects: Sequence[str]) -> None:
-    for subject in subjects:
-        if not permissions.allow(action, subject):
-            verb = "have the tag" if action is Action.GROUP else "offer"
-            raise PermissionDenied(verb, subject, str(permissions.of(action)))
 
 
 @contextmanager

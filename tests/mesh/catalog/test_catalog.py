@@ -7,7 +7,7 @@ from contextlib import AsyncExitStack
 
 import pytest
 
-from covey.errors import PermissionDenied, StateError
+from covey.errors import CallFailed, PermissionDenied, StateError
 from covey.mesh import Node
 from covey.mesh.headers import HEADER_HOST
 from covey.mesh.trust.revocations import REVOCATIONS_PREFIX
@@ -17,7 +17,7 @@ from tests.mesh.key_helpers import Club
 from tests.waiting import until
 
 pytestmark = pytest.mark.integration
-DATABASE = Permissions(groups=Patterns(("rack=*",)), offer=Patterns(("port://postgres **",)))
+DATABASE = Permissions(groups=Patterns(("rack=*", "hear:**")), offer=Patterns(("port://postgres **",)))
 
 
 async def test_ports_have_the_tags_of_their_node_and_their_own(enter):
@@ -64,6 +64,15 @@ async def test_a_new_node_finds_offers_that_do_not_fit_into_an_announcement(ente
         assert len(await client.find("worker")) == 100
 
 
+async def test_a_node_without_a_catalog_sees_an_ordinary_service(enter):
+    """This is all that earlier releases know about offers."""
+    server, client = await enter("server"), await enter("client")
+    async with server.offer("web", 80, tags="v=2", check="none"):
+        await client.wait_for_service("port://web 80 up v=2", timeout=60)
+        with pytest.raises(CallFailed, match="covey find"):
+            await client.call("port://web 80 up v=2", b"")
+
+
 async def test_queries_end_with_the_node(loopback):
     async with Node(interface=loopback) as node:
         finding = asyncio.create_task(node.find("web", count=1))
@@ -91,7 +100,8 @@ async def test_a_certificate_limits_names_and_tags_and_names_the_machine(members
     for name, tags in (("web", ()), ("postgres", ["role=primary"])):
         with pytest.raises(PermissionDenied):
             server.offer(name, 5432, tags=tags)
-    # The reader checks, too, because the name of a service can have any tag.
+    # The reader checks, too: the name of a service can have any tag, and this member may listen to any group.
+    await server.join("role=primary")
     async with server.serve("port://postgres 5432 up rack=7 role=primary", print) as serving:
         (found,) = await client.find("postgres", count=1, timeout=60)
         assert (found.machine, found.tags) == ("db1", ("rack=7",))

@@ -45,6 +45,7 @@ def test_files_from_windows_are_read(encoding):
         ("[offer.web]\nport", "[offer]\nweb", 6, r"write \[offer.web\]"),
         ('"room=Küche"', "7", 1, "Expected `str`, got `int`"),
         ('"-V"]', '"-V"', 10, "Unclosed array"),
+        ("python =", '"port://web 8080 up" =', 10, r"write \[offer.NAME\]"),
         ("python = [", 'x = "uptime"\npython = [', 10, "Expected `array`"),
     ],
 )

@@ -1,5 +1,7 @@
 from __future__ import annotations
 
+import asyncio
+
 import pytest
 
 from covey.mesh import Node
@@ -41,5 +43,8 @@ async def test_changes_of_the_file_apply_and_invalid_ones_do_not(tmp_path, loopb
             {"b", "fixed"},
             {"port://ssh 22 up", "port://web 81 up v=2"},
         )
-        write('offer.web = {port = 81, check = "none", tags = ["v=3"]}')
+        write('offer.web = {port = 81, check = "none", tags = ["v=3"], check_interval = 1e9}')
         await until(lambda: "port://web 81 up v=3" in node.own_services)
+        await asyncio.sleep(1.1)  # The long interval begins after the next check.
+        write('offer.web = {port = 81, check = ["false"], check_interval = 0.1}')
+        await until(lambda: "port://web 81 down" in node.own_services)
