@@ -290,3 +290,15 @@ async def test_a_member_that_is_revoked_in_mid_stream_gets_nothing_more(studio, 
     await studio.flow(viewers=[honest])
     assert (await studio.states([spy]))[0]["last"] < revoked_at
     assert await studio.settle([honest]) == {0}
+
+
+async def test_a_feed_continues_while_the_secret_is_rotated(studio):
+    path = studio.environment["COVEY_SECRET_FILE"]
+    await studio.start(studio.hosts[0], 4)
+    await studio.stream()
+    await studio.wait_multicast(4)
+    rotate = [sys.executable, "-m", "covey", "secret", "rotate", path, "--overlap", "2s"]
+    assert await (await studio.camera_host.start(rotate)).wait() == 0
+    await studio.flow(6 * STEADY[1])
+    await studio.wait_multicast(4)
+    assert await studio.settle() == {0}

@@ -79,7 +79,7 @@ def encode_messages(messages: Sequence[Message]) -> list[bytes]:
     if len(messages) == 1 and type(first) is bytes and (size := len(first)) < _JOIN_LIMIT:
         return [(_SHORT_HEADERS[0][size] if size <= SHORT_FRAME_MAX else encode_frame_header(size)) + first]
     if len(messages) < RUN_MIN:
-        return _join_small(_encode_individually(messages))
+        return _join_small(encode_individually(messages))
     if type(first) is bytes and len(first) < _JOIN_LIMIT and len({*map(len, messages)}) == 1:
         header = encode_frame_header(len(first))
         try:
@@ -91,7 +91,7 @@ def encode_messages(messages: Sequence[Message]) -> list[bytes]:
         return _encode_columns([cast("Sequence[bytes]", messages)])
     if kinds.count(list) == len(kinds) and [*map(len, messages)].count(len(first)) == len(kinds):
         return _encode_columns([*zip(*cast("Sequence[list[bytes]]", messages), strict=True)])
-    return _join_small(_encode_individually(messages))
+    return _join_small(encode_individually(messages))
 
 
 def _encode_columns(columns: list[Sequence[bytes]]) -> list[bytes]:
@@ -121,8 +121,8 @@ def _encode_columns(columns: list[Sequence[bytes]]) -> list[bytes]:
     return _join_small(out)
 
 
-def _encode_individually(messages: Sequence[Message]) -> list[bytes]:
-    """Return header and body of every frame."""
+def encode_individually(messages: Sequence[Message]) -> list[bytes]:
+    """Return the header and the body of every frame, without copying any body."""
     out: list[bytes] = []
     append = out.append
     for message in messages:

@@ -31,6 +31,7 @@ from .wire import (
     HEARTBEAT,
     LAST,
     MAX_AHEAD,
+    MAX_NUMBER,
     MAX_PIECES,
     PROBE,
     RECORD,
@@ -259,7 +260,7 @@ class FeedReceiver:
         if not (_HEADER < len(datagram) <= self._size and self.is_listening):
             return
         feed, number, flags = DATAGRAM.unpack_from(datagram)
-        if feed != self.feed or (self._next and number > self._received + MAX_AHEAD):
+        if feed != self.feed or number > (self._received + MAX_AHEAD if self._next else MAX_NUMBER):
             return
         if not self._heard:
             # Only a full-sized probe shows that data can arrive.

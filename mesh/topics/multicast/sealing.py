@@ -64,15 +64,16 @@ class Sealer:
         """Seal the content of the record whose first datagram has this number."""
         nonce = _NONCE.pack(_RECORD, number)
         sealed = self._aead.encrypt(nonce, content, None)
-        if self._signer is None:
-            proof = [mac(nonce, b"", sealed)[:_MAC_SIZE] for mac in self._macs]
-        else:
-            proof = [self._signer.sign(_PURPOSE, nonce + sha256(sealed).digest())]
-        return b"".join((sealed, *proof))
+        return sealed + self._prove(nonce, sealed)
 
     def prove_count(self, published: int) -> bytes:
         """Return the proof for the message count in a heartbeat."""
-        return self._aead.encrypt(_NONCE.pack(_HEARTBEAT, published), b"", None)
+        return self._prove(_NONCE.pack(_HEARTBEAT, published), b"")
+
+    def _prove(self, nonce: bytes, data: bytes) -> bytes:
+        if self._signer is None:
+            return b"".join([mac(nonce, b"", data)[:_MAC_SIZE] for mac in self._macs])
+        return self._signer.sign(_PURPOSE, nonce + sha256(data).digest())
 
 
 class Opener:
@@ -90,21 +91,19 @@ class Opener:
     def open(self, number: int, record: memoryview) -> bytes | None:
         """Return the content of a record, or None if the publisher did not send it."""
         end, nonce = len(record) - self._proof_size, _NONCE.pack(_RECORD, number)
-        if end < _TAG_SIZE:
+        if end < _TAG_SIZE or not self._is_proven(nonce, record[:end], bytes(record[end:])):
             return None
-        sealed = record[:end]
-        if self._mac is not None:
-            mac = record[end + self._slot : end + self._slot + _MAC_SIZE]
-            is_proven = compare_digest(self._mac(nonce, b"", cast("bytes", sealed))[:_MAC_SIZE], mac)
-        else:
-            is_proven = is_signed(
-                self._proof_key, bytes(record[end:]), _PURPOSE, nonce + sha256(sealed).digest()
-            )
         try:
-            return self._aead.decrypt(nonce, sealed, None) if is_proven else None
+            return self._aead.decrypt(nonce, record[:end], None)
         except InvalidTag:
             return None
 
     def is_count_proven(self, published: int, proof: bytes) -> bool:
-        """Return whether the message count in a heartbeat is authentic."""
-        return compare_digest(self._aead.encrypt(_NONCE.pack(_HEARTBEAT, published), b"", None), proof)
+        """Return whether the publisher sent the message count in a heartbeat."""
+        return self._is_proven(_NONCE.pack(_HEARTBEAT, published), b"", proof)
+
+    def _is_proven(self, nonce: bytes, data: bytes | memoryview, proof: bytes) -> bool:
+        if self._mac is None:
+            return is_signed(self._proof_key, proof, _PURPOSE, nonce + sha256(data).digest())
+        expected = self._mac(nonce, b"", cast("bytes", data))[:_MAC_SIZE]
+        return compare_digest(expected, proof[self._slot : self._slot + _MAC_SIZE])

@@ -44,8 +44,6 @@ _ASK_INTERVAL = 20
 _TAIL_TICKS, _BURST_TAIL_TICKS, _BURST = 4, 2, 16
 """A heartbeat reveals that the last datagrams were lost. It follows after that many idle ticks, so that a steady
 stream needs none, or sooner if at least `_BURST` datagrams were sent within a tick."""
-_LONG_BURST = 256
-"""Datagrams after which reports are requested as soon as the queue is empty."""
 _KEY_TICKS, _KEY_DATAGRAMS = 4800, 1 << 22
 """The longest use of one key: two minutes, or 6 GB."""
 _REST_BYTES = 64 << 10
@@ -259,10 +257,10 @@ class FeedSender:
         content = b"".join((RECORD.pack(queue.completed, queue.published - queue.completed), *parts))
         record = self._epoch + (content if sealer is None else sealer.seal(first, content))
         self._next, self._told_published = first + -(-len(record) // piece), queue.published
-        flags, unasked = LAST, self._next - self._asked
+        flags = LAST
         if (
             (taken < self._ask_until and entries)
-            or unasked >= (self._ask_step if queue else min(self._ask_step, _LONG_BURST))
+            or self._next - self._asked >= self._ask_step
             or self._ticks >= self._ask_at
         ):
             flags |= ASK  # This needs no heartbeat, because a missing report reveals a loss at the end.

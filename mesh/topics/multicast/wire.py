@@ -39,7 +39,7 @@ from struct import Struct
 from typing import Final, NamedTuple
 
 from covey.errors import ProtocolError
-from covey.transports.zmtp.frames import FrameDecoder, Message, encode_messages
+from covey.transports.zmtp.frames import FrameDecoder, Message, encode_individually
 
 from ...headers import MAX_FRAME_SIZE
 from ..wire import WITH_LONG_NUMBER, Kind, published_in
@@ -51,6 +51,8 @@ MAX_PIECES: Final = 44
 """Datagrams in one record, which Linux sends and receives with one system call."""
 MIN_WINDOW, MAX_WINDOW = 2 * MAX_PIECES, 2048
 """Datagrams that may be in the network, or in a member's socket buffer."""
+MAX_NUMBER: Final = 1 << 63
+"""No feed reaches this datagram number."""
 MAX_AHEAD: Final = 8192
 """Datagrams that a member stores while it waits for a repair or a key."""
 
@@ -125,8 +127,11 @@ def _refuse_command(_body: bytes, _messages: list[Message]) -> None:
 
 
 def encode_rest(first: int, frames: Sequence[Message]) -> list[bytes]:
-    """Return a REST frame. `first` counts the member's frames of the feed that precede these."""
-    return [WITH_LONG_NUMBER.pack(Kind.REST, first), *encode_messages(frames)]
+    """Return a REST frame. `first` counts the member's frames of the feed that precede these.
+
+    The frames are not copied, because all members of a feed may get its whole queue at the same time.
+    """
+    return [WITH_LONG_NUMBER.pack(Kind.REST, first), *encode_individually(frames)]
 
 
 def decode_rest(rest: Message) -> tuple[int, list[Message]]:

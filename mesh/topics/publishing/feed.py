@@ -12,11 +12,11 @@ from time import monotonic_ns
 from covey.errors import ResourceError
 from covey.messaging.pipe import Pipe
 from covey.system.interface import Interface
-from covey.transports.link import Message
+from covey.transports.link import Message, message_size
 from covey.transports.stream import StreamLink
 
 from ..multicast import network
-from ..multicast.member import TICK, Member
+from ..multicast.member import TICK, Failure, Member
 from ..multicast.sender import FeedSender
 from ..multicast.wire import MIN_DATAGRAM_SIZE, Report
 from ..wire import Kind
@@ -28,6 +28,8 @@ _MAX_FRAMES, _MAX_BYTES = 10_000, 256 << 20
 """What a feed queues before its members miss messages: as much as a connection."""
 _MAX_RELIABLE_FRAMES, _MAX_RELIABLE_BYTES = 256, 4 << 20
 """What it queues before `wait=True` waits."""
+_MAX_URGENT_BYTES = 16 << 20
+"""Repairs and keys that may be written for a member without its connection ever catching up with them."""
 _CONGESTED_BYTES = 16 << 10
 _FULL_FOR, _CONTENDED_FOR = 0.2, 30.0
 """Seconds for which the link counts as full after the socket has blocked, and as contended after a loss during that
@@ -50,6 +52,7 @@ class Membership:
         self.is_connected = True
         self.published_before = 0
         """The messages that the feed had carried when the subscriber was admitted."""
+        self._urgent_bytes = 0
 
     @property
     def is_admitted(self) -> bool:
@@ -74,15 +77,23 @@ class Membership:
     def write(self, frame: Message, *, is_urgent: bool) -> None:
         """Write a frame that controls the feed."""
         pipe, subscriber = self.pipe, self.subscriber
-        pipe.flushes_immediately = (
-            False  # A flush could call back, and write other frames ahead of the caller's.
-        )
+        # A flush could call back, and write other frames ahead of the caller's.
+        pipe.flushes_immediately = False
         if is_urgent:
+            self._count_urgent(frame)
             subscriber.extra += 1
             subscriber.urgent_until = pipe.write_ahead(frame, behind=subscriber.urgent_until)
             pipe.full |= subscriber.backlog.is_behind
         else:
             subscriber.queue_control(frame)
+
+    def _count_urgent(self, frame: Message) -> None:
+        """End the membership if repairs pile up, because the limits of the connection's queue do not cover them."""
+        if self.pipe.sent >= self.subscriber.urgent_until:
+            self._urgent_bytes = 0
+        self._urgent_bytes += message_size(frame)
+        if self._urgent_bytes > _MAX_URGENT_BYTES:
+            self.member.failure = Failure.LOSSY
 
 
 class Feed:

@@ -139,6 +139,6 @@ class Shedder:
         """Return the topic of a frame and its number of messages, if they may be dropped."""
         name, count = published_in(frame)
         topic = self._table.topics.get(name.decode()) if count else None
-        if topic is None or topic.was_reliable or any(frame is kept for _, kept in topic.kept):
+        if topic is None or topic.was_reliable or any(frame == kept for _, kept in topic.kept):
             return None, 0
         return topic, count

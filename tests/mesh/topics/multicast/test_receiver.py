@@ -99,6 +99,13 @@ def test_a_forged_heartbeat_does_not_inflate_the_count_of_missed_messages():
     assert receiver.count_missing() == 0
 
 
+def test_the_largest_datagram_number_does_not_break_the_report():
+    receiver = FeedReceiver(wire.OFFER.pack(Kind.OFFER, 1, 7, 1472))
+    receiver.receive_datagrams(DATAGRAM.pack(7, 1, PROBE).ljust(1472, b"\0"))
+    receiver.receive_datagrams(DATAGRAM.pack(7, (1 << 64) - 1, FIRST) + b"x")
+    assert Report.decode(receiver.take_report()).heard == 1
+
+
 @pytest.mark.parametrize("has_key", [False, True])
 def test_a_flood_of_datagrams_takes_bounded_memory(has_key):
     receiver = started_receiver()

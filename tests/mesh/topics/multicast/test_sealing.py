@@ -37,6 +37,17 @@ def test_a_member_cannot_forge_a_record_with_its_keys(members):
         assert {Opener(keys).open(5, sealed + attempt) for keys in others} == {None}
 
 
+@members
+def test_a_member_cannot_forge_the_count_in_a_heartbeat(members):
+    sealer = Sealer(os.urandom)
+    forger, other, *_ = sealer.rotate(members)
+    opener, nonce = Opener(other), (1).to_bytes(4) + (99).to_bytes(8)
+    assert opener.is_count_proven(5, sealer.prove_count(5))
+    tags = [aead_by_code(forger[0], key).encrypt(nonce, b"", None) for key in (forger[3:35], forger[35:])]
+    for attempt in (sealer.prove_count(5), b"", *tags, *(tag[:8] * members for tag in tags)):
+        assert not opener.is_count_proven(99, attempt)
+
+
 def test_datagrams_contain_no_clear_text():
     feed = Simulation().start()
     feed.stream(3, 5000)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import tracemalloc
+
 import pytest
 
 from covey.mesh.topics.multicast.member import Failure
@@ -190,3 +192,17 @@ def test_replacing_the_rest_with_loss_reports_counts_only_what_a_member_lacks():
             assert count > 3
     feed.step(5)
     assert one.delivered == one.expected[:5] + [as_missed(frame) for frame in one.expected[5:]]
+
+
+def test_members_that_return_to_their_connections_share_the_queued_messages():
+    feed = Simulation(8, is_protected=False, window=MIN_WINDOW).start()
+    feed.stream(500, 10_000, steps=0)
+    tracemalloc.start()
+    try:
+        for one in feed.subscribers:
+            feed.dismiss(one)
+        peak = tracemalloc.get_traced_memory()[1]
+    finally:
+        tracemalloc.stop()
+    assert peak < 500 * 10_000 // 2
+    feed.finish()

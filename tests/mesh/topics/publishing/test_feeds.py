@@ -11,7 +11,9 @@ import pytest
 from covey.mesh.peer import Peer
 from covey.mesh.topics.host import AccessPolicy, TopicHost
 from covey.mesh.topics.multicast.sender import FeedSender
+from covey.mesh.topics.multicast.wire import Report, Status, as_missed, decode_rest, encode_rest
 from covey.mesh.topics.publishing.publisher import TopicPublisher
+from covey.mesh.topics.publishing.shedding import Shedder
 from covey.mesh.topics.subscribing.reader import TopicReader
 from covey.mesh.topics.subscription import Subscription
 from covey.mesh.topics.wire import NODE_PROPERTY, published_in
@@ -130,6 +132,39 @@ async def test_what_a_full_feed_drops_is_counted_at_both_ends(link, monkeypatch)
     received = len(await subscription.next_many())
     assert received + subscription.missed == published
     assert link.publisher.statistics().dropped == subscription.missed > 0
+
+
+async def test_repairs_that_a_member_does_not_read_end_its_membership(link, monkeypatch, caplog):
+    caplog.set_level("INFO", "covey.mesh.topics.multicast")
+    monkeypatch.setattr("covey.mesh.topics.publishing.feed._MAX_URGENT_BYTES", 100_000)
+    _, subscription = await link.subscribe("t")
+    await link.publish_until("t", 1)
+    (subscriber,) = link.publisher.table.subscribers.values()
+    membership = subscriber.membership
+    link.publisher.publish("t", bytes(200_000))
+    membership.feed.send()
+    for _ in range(2):  # The connection gets no turn to send the first repairs.
+        membership.handle_report(Report(membership.member.id, Status.OK, gaps=[(1, 1000)]).encode())
+    assert "by TCP: it loses too many datagrams" in caplog.text
+    assert await read(subscription, 1) == [("t", bytes(200_000))]
+
+
+async def test_a_kept_value_is_not_shed_from_the_rest_of_a_feed(link):
+    await link.subscribe("t")
+    link.publisher.publish("t", b"kept", keep=1)
+    table = link.publisher.table
+    ((pipe, subscriber),), topic = table.subscribers.items(), table.topic("t")
+    frames = [topic.kept[0][1], topic.frame(1, 0, b"live")]
+    rest = Shedder(table, lambda *_: None)._shed(encode_rest(0, frames), subscriber, pipe)
+    assert decode_rest(rest) == (0, [frames[0], as_missed(frames[1])])
+
+
+async def test_the_log_says_once_that_there_are_too_few_subscribers(link, monkeypatch, caplog):
+    caplog.set_level("INFO", "covey.mesh.topics.multicast")
+    monkeypatch.setattr("covey.mesh.topics.publishing.publisher._MIN_FEED_MEMBERS", 4)
+    await link.subscribe("t")
+    await link.subscribe("t")
+    assert caplog.messages == ["topics go by TCP until 4 subscribers share a link"]
 
 
 async def test_a_feed_ends_when_its_topics_fall_quiet(link, monkeypatch):
