@@ -27,7 +27,8 @@ def wifi_headers() -> dict[str, str]:
     """Return the header that lists this machine's addresses on Wi-Fi or on links of unknown type, if it has any."""
     addresses, answers = [], dict[int, bool | None]()
     with suppress(OSError):  # The process has no free descriptors.
-        for one in interface_addresses():
+        # IPv4 comes first, because temporary IPv6 addresses could fill the header.
+        for one in sorted(interface_addresses(), key=lambda one: one.family):
             if one.hardware == Hardware.ETHERNET and one.has(Flag.RUNNING):
                 if one.index not in answers:
                     answers[one.index] = is_wireless(one)
