@@ -1,7 +1,8 @@
 """Chooses the interfaces to use, with reasons that `covey interfaces` and the doctor print.
 
 The default is every interface that is up and can broadcast, except container bridges, tunnels and point-to-point links.
-Pins (names or addresses) can select any interface, although beacons may not work there.
+*Pins* are the names or addresses given with `--interface`. They can select any interface, although beacons may not
+work there.
 """
 
 from __future__ import annotations

@@ -277,7 +277,7 @@ def report_withdrawn(issuer: Issuer) -> None:
 
 
 def fingerprint_fields(fingerprint: Fingerprint) -> dict[str, str]:
-    """Return the words and digits to compare."""
+    """Return a fingerprint as digits and as words."""
     return {"fingerprint": fingerprint.digits, "words": fingerprint.words}
 
 

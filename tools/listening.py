@@ -1,4 +1,4 @@
-"""Where the listeners of commands listen: on the loopback by default, and as `--interface` says."""
+"""Chooses the addresses on which commands listen: loopback by default, or those of `--interface`."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ async def listening(
     async def find_addresses() -> Sequence[str]:
         return (await asyncio.to_thread(routable_addresses, interfaces))[0]
 
-    # Look first, so that all addresses work as soon as the loopback does.
+    # Look the addresses up first, so that all of them work as soon as loopback does.
     first = await find_addresses()
     port = await listen(_LOOPBACK, port)
     served, failed = {_LOOPBACK}, set[str]()

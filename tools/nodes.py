@@ -44,7 +44,7 @@ def open_node(
 
 
 def machine_headers(options: MeshOptions) -> dict[str, str]:
-    """Return the headers with which a node stands for this machine in the catalog.
+    """Return the headers with which a node represents this machine in the catalog.
 
     Raises:
         InterfaceError: an interface is unknown or unusable.

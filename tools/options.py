@@ -92,8 +92,8 @@ _MESH_OPTIONS: Final[tuple[Callable[[Command], Command], ...]] = (
     _setting(
         "--multicast/--no-multicast",
         default=None,
-        help="Send a busy topic once for all its subscribers on a link. Default: from four subscribers on, unless a"
-        " member on that link uses Wi-Fi.",
+        help="Send a busy topic once for all its subscribers on a link. Default: with four or more subscribers, unless"
+        " a member on that link uses Wi-Fi.",
     ),
     _setting(
         "--trust",

@@ -168,7 +168,7 @@ class RelayHub:
                 partner.set_result(sock)
 
     async def _handle_request(self, sock: socket.socket, request: CallMember | Invite, proof: bytes) -> None:
-        """Serve a member's request; `proof` is its sealed content, which opens for as long as it is a member."""
+        """Serve a member's request; `proof` is its sealed content, which verifies as long as it is a member."""
         if not self._admits(request):
             await _refuse(sock, CallAnswer.UNKNOWN)
         elif isinstance(request, CallMember) and request.callee == self._own:
@@ -237,7 +237,7 @@ class RelayHub:
             passage.close()
 
     def _is_member(self, member: UUID, proof: bytes) -> bool:
-        """Whether a request still opens. Signatures are expensive, so one check covers all pairs of a member."""
+        """Whether a request still verifies. Signatures are expensive, so one check covers all pairs of a member."""
         now = self._loop.time()
         if now >= self._verified_at.get(member, -inf) + _CHECK_INTERVAL:
             if self._sealing.open(proof) is None:

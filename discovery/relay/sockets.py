@@ -22,7 +22,7 @@ T = TypeVar("T")
 
 
 class Reception:
-    """Reads the first message of accepted connections, which anybody may open.
+    """Reads the first message of each accepted, still unauthenticated connection.
 
     If too many are silent, the oldest is closed, so that non-members cannot keep members out.
 

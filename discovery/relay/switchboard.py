@@ -58,7 +58,7 @@ class Switchboard:
         """Whether a request without a nonce was made during this run of the hub.
 
         A running member registers at every run, so its later requests are fresh even if its clock is behind. A
-        registration alone proves nothing, because it may be a recording, too.
+        registration alone proves nothing, because it may be replayed, too.
         """
         last_wait = self._last_wait.get(request.uuid)
         if last_wait is not None and request.sequence < last_wait:

@@ -13,7 +13,7 @@
     new machine → hub, on a new connection          JOIN    number (1)
 
 All but the last two begin with the uuid (16) and sequence (8) of their sender, and are sealed. Requests (WAIT, CALL and
-INVITE) end with their kind (1) and the hub's nonce (16), so that a recording is valid neither as another kind nor at
+INVITE) end with their kind (1) and the hub's nonce (16), so that they cannot be replayed as another kind or at
 another hub. Older members omit this trailer, and older hubs ignore it. No content of one kind is valid as another.
 
 Numbers are in network order. `port` is the caller's own mailbox, at the address where the hub sees it. The hub answers
@@ -198,7 +198,7 @@ def content_size(head: bytes) -> int:
     """Return the length of the content that follows a header. Raises ProtocolError if the header is invalid."""
     size = int.from_bytes(head[5:HEAD_SIZE])
     if len(head) != HEAD_SIZE or not head.startswith(MAGIC) or size > MAX_CONTENT:
-        raise ProtocolError("a connection that begins like a relayed one, but is none")
+        raise ProtocolError("a relay message has an invalid header")
     return size
 
 

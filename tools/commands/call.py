@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 @click.option(
     "--peer",
     metavar="NAME",
-    help="Call this node, by name or uuid; `cellar` finds `cellar-1234`. Default: all that offer it, in turn.",
+    help="Call this node, by name or uuid; `cellar` finds `cellar-1234`. Default: round-robin over all providers.",
 )
 @click.option(
     "--all",

@@ -64,7 +64,7 @@ class _FindCommand(MeshCommand):
     type=click.Choice(["address", "table", "json", "ansible"]),
     default="address",
     show_default=True,
-    help="table adds machine, state and tags between tabs; json is one object per line; ansible is the output of an"
+    help="table adds tab-separated machine, state and tags; json is one object per line; ansible is the output of an"
     " inventory script.",
 )
 @json_option

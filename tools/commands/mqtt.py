@@ -157,7 +157,7 @@ def command(context: click.Context, /, options: MeshOptions, **given: Any) -> No
     if given["broker"] is not None:
         _warn(
             given.keys() - {*_BRIDGE_OPTIONS, *_SHARED_OPTIONS},
-            "is for being a broker; it has no effect with --broker",
+            "is a broker option, and has no effect with --broker",
         )
         _run_bridge(options, given)
     else:

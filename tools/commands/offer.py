@@ -29,8 +29,14 @@ _SECONDS: dict[str, Any] = {"type": click.FloatRange(min=0), "show_default": Tru
 @click.argument("port", type=int)
 @click.argument("program", nargs=-1, metavar="[-- COMMAND...]")
 @mesh_options
-@click.option("--tag", "tags", multiple=True, metavar="TAG", help="Such as role=primary; repeatable.")
-@click.option("--address", metavar="IP", help="Where the port is, if not at this machine's address.")
+@click.option(
+    "--tag",
+    "tags",
+    multiple=True,
+    metavar="TAG",
+    help="A tag for the port, such as role=primary; repeatable.",
+)
+@click.option("--address", metavar="IP", help="Address of the port. Default: this machine's.")
 @click.option(
     "--check",
     metavar="CHECK",
@@ -39,7 +45,7 @@ _SECONDS: dict[str, Any] = {"type": click.FloatRange(min=0), "show_default": Tru
 @click.option(
     "--check-command",
     metavar="COMMAND",
-    help="Check by a program with its arguments, which must exit with status 0. No shell reads it.",
+    help="Health check to run, with its arguments but without a shell; it must exit with status 0.",
 )
 @click.option(
     "--check-tag",
@@ -48,7 +54,7 @@ _SECONDS: dict[str, Any] = {"type": click.FloatRange(min=0), "show_default": Tru
     metavar="KEY",
     help="Let --check-command set this tag by printing KEY=VALUE; repeatable.",
 )
-@click.option("--check-interval", default=CHECK_INTERVAL, help="Time between two checks.", **_SECONDS)
+@click.option("--check-interval", default=CHECK_INTERVAL, help="Time between checks.", **_SECONDS)
 @click.option("--check-timeout", default=CHECK_TIMEOUT, help="Time after which a check fails.", **_SECONDS)
 @click.option(
     "--drain", default=3.0, help="Time between withdrawing the port and stopping COMMAND.", **_SECONDS
@@ -64,7 +70,7 @@ def command(
 ) -> int:
     """Offer PORT under NAME, until Ctrl-C or SIGTERM, or for as long as COMMAND runs.
 
-    `covey find NAME` and the DNS of `covey agent` report the port while its check passes. At Ctrl-C or SIGTERM, the
+    `covey find NAME` and the DNS of `covey agent` report the port while its check passes. On Ctrl-C or SIGTERM, the
     port is withdrawn first, so that clients move away; then COMMAND gets SIGTERM. If COMMAND ends by itself, its exit
     status is returned.
 

@@ -31,7 +31,7 @@ _INTRODUCTION = 0.3
 def command(options: MeshOptions, wait: float, *, as_json: bool) -> int:
     """Enter a mesh, look for other nodes for a while, and list them.
 
-    If the output is not a terminal, each line has the name, uuid, endpoint, medium, groups and services between tabs.
+    Piped output has a tab-separated line per node: name, uuid, endpoint, backend, groups and services.
     Offered ports are among the services, with their health.
     """
     from covey.mesh.trust.key_checks import explain_exclusion

@@ -55,7 +55,7 @@ def resolver_lines(resolv_conf: str, server: TcpAddress, domain: str, system: st
         return f"write the lines `nameserver {host}` and `port {port}` to /etc/resolver/{domain}"
     if system == "win32":
         rule = f"run `Add-DnsClientNrptRule -Namespace .{domain} -NameServers {host}` as administrator"
-        return rule if port == 53 else f"Windows asks only port 53: give the agent `--dns 53`, and {rule}"
+        return rule if port == 53 else f"Windows queries only port 53: give the agent `--dns 53`, and {rule}"
     words = [line.split() for line in resolv_conf.splitlines()]
     servers = [line[1] for line in words if line[:1] == ["nameserver"] and len(line) > 1]
     if _RESOLVED_STUB in servers:

@@ -15,11 +15,11 @@ from aiohttp import web
 
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 _LOCAL = (".local", ".internal", ".home.arpa")
-"""Domains in which a local network gives the names, as it does with names without a dot."""
+"""Domains whose names are assigned by the local network, like names without a dot."""
 
 
 class PageConnections:
-    """The middleware of a server.
+    """Middleware that checks the Host and Origin of each request.
 
     Args:
         place: the address at which it listens: `*`, an IP address or a host name.
@@ -34,7 +34,7 @@ class PageConnections:
 
     @web.middleware
     async def admit(self, request: web.Request, handler: Handler) -> web.StreamResponse:
-        """Answer programs, and pages of this server."""
+        """Admit requests from non-browser clients, and from this server's own pages."""
         authority = request.headers.get("Host", "localhost")
         if not await self._is_ours(authority):
             names = "localhost" if is_loopback(self._place) else "the IP address or host name of its machine"
@@ -63,7 +63,7 @@ class PageConnections:
 
 
 def _is_from_elsewhere(request: web.Request, authority: str) -> bool:
-    """Whether another site's page has sent this. It may link here, but the link gets it no data."""
+    """Whether this is a cross-site request. Links to the page are allowed, since they reveal no data."""
     asked = request.headers.get
     origin = asked("Origin")
     if asked("Sec-Fetch-Site", "none") in ("same-origin", "none"):
@@ -72,7 +72,7 @@ def _is_from_elsewhere(request: web.Request, authority: str) -> bool:
 
 
 def is_loopback(host: str) -> bool:
-    """Whether a host name or address is this machine's alone."""
+    """Whether a host name or address refers to the loopback interface."""
     return host == "localhost" or (_is_address(host) and ip_address(host).is_loopback)
 
 

@@ -49,7 +49,7 @@ class StatusPage:
         place: the address and port to listen on.
         show_values: whether the page may show published values.
         origins: other sites whose pages may use this server.
-        host_names: further names by which the page may be opened.
+        host_names: additional host names by which the page may be opened.
         interfaces: where to listen if the address is `*`; empty for everywhere.
         tls: settings for HTTPS at the same port.
         linger: seconds for which data is still collected after the last page was closed.

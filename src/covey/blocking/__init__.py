@@ -9,11 +9,11 @@
         for reading in node.subscribe("temp/"):
             print(reading.value)
 
-Every call that can wait has an argument `timeout` in seconds, and Ctrl-C interrupts it. Any thread may use any object.
+Every call that can wait takes a `timeout` in seconds, and Ctrl-C interrupts it. Any thread may use any object.
 
-Parts: `api.py` derives these names from covey's own. `program.py` has the event loop in which all of them live,
-`loop.py` how the calling threads run it, and `helper.py` the thread that does so while they are busy. `iterators.py`
-reads subscriptions and other iterators. `socket.py` and `poll.py` are the back end of pyzmq's, too.
+`api.py` derives these names from the asynchronous ones. `program.py` has the event loop that they share. The calling
+threads run it (`loop.py`), or a background thread while they are busy (`helper.py`). `iterators.py` reads subscriptions
+and other iterators. `socket.py` and `poll.py` also serve the pyzmq backend.
 """
 
 from __future__ import annotations

@@ -58,7 +58,7 @@ class Blocking:
     """A reference to an object that must live as long as this one."""
     _is_entered = False
     _label: tuple[object, ...] | None = None
-    """What a notebook's cell makes again when it runs again: the call that made this, and the name that it got."""
+    """Identifies the object when a notebook cell is re-run: the call that created it, and its name."""
     _fast: BlockingSocket[Any] | None = None
     """The fast path around asyncio, if this is a socket."""
     _reader: Reader | None = None
@@ -115,7 +115,7 @@ class Blocking:
         return self._program.wait_for(method, timeout, unclaimed.appendleft)
 
     def _settle(self, timeout: float | None = 0) -> None:
-        """Let the asynchronous object continue where the fast paths have stopped."""
+        """Hand messages that the fast paths have buffered back to the asynchronous object."""
         fast = self._fast
         if fast is not None and (fast.gathered or fast.received):
             try:
@@ -205,7 +205,7 @@ class Blocking:
         return sorted({*own, *(name for name in dir(self._inner) if not name.startswith("_"))})
 
     def __del__(self) -> None:
-        """Close what nobody can use any more: sockets, iterators, and what `open` has replaced."""
+        """Close unreferenced sockets and iterators, and objects that `open` has replaced."""
         inner = self.__dict__.pop("_inner", None)
         if inner is None or not self._program.is_usable:
             return
@@ -285,7 +285,7 @@ def _asynchronous_all(arguments: Iterable[Any], options: dict[str, Any]) -> tupl
 
 
 def _name_in(arguments: list[Any], options: dict[str, Any]) -> str | None:
-    """Return the name that a call gives to what it makes: always its first argument."""
+    """Return the name of the object that a call creates, which is always its first argument."""
     name = arguments[0] if arguments else options.get("name", options.get("pattern"))
     return None if name is None else repr(name)
 
@@ -307,7 +307,7 @@ def _asynchronous(value: Any) -> Any:
 
 
 def _is_quick(authenticator: Any) -> bool:
-    """Return whether an authenticator never blocks the loop, as covey's own ones and coroutine functions."""
+    """Return whether an authenticator never blocks the loop, like the built-in ones and coroutine functions."""
     is_ours = type(authenticator).__module__.startswith("covey.")
     return is_ours or inspect.iscoroutinefunction(authenticator)
 
@@ -473,7 +473,7 @@ def _described(
 
 
 def _without_await(text: str | None) -> str | None:
-    """Return documentation without the terms of asyncio."""
+    """Return a docstring with its asyncio syntax removed."""
     if text is None:
         return None
     for asynchronous, plain in (
@@ -498,7 +498,7 @@ def _next(self: Blocking, *, timeout: float | None = None) -> Any:
     """Return the next item like `next(...)`, but wait for at most `timeout` seconds.
 
     Raises:
-        TimeoutError: no item came in time.
+        TimeoutError: no item arrived in time.
         StopIteration: there are no more items.
     """
     reader: Reader = self._reader  # type: ignore[assignment]
@@ -513,7 +513,7 @@ def _next_many(self: Blocking, *, timeout: float | None = None) -> list[Any]:
     """Wait for a message, and return it with all others that have arrived, in order.
 
     Raises:
-        TimeoutError: no message came in time.
+        TimeoutError: no message arrived in time.
     """
     reader: Reader = self._reader  # type: ignore[assignment]
     return reader.read_many(timeout)
@@ -522,8 +522,8 @@ def _next_many(self: Blocking, *, timeout: float | None = None) -> list[Any]:
 def _on_message(self: Blocking, callback: Callable[[Any], object]) -> Blocking:
     """Call a function with each message, in order, until the subscription is closed. Returns the subscription.
 
-    The function runs in a thread of its own, so it may wait and use the node. If it raises, the error is logged and
-    delivery goes on. Closing the subscription does not wait for a call that is running.
+    The function runs in its own thread, so it may block and use the node. If it raises, the error is logged and
+    delivery continues. Closing the subscription does not wait for a call that is running.
 
     Raises:
         TypeError: `callback` is not callable.
@@ -537,8 +537,8 @@ def _on_message(self: Blocking, callback: Callable[[Any], object]) -> Blocking:
 def _open(self: Blocking, *, timeout: float | None = None) -> Blocking:
     """Open the object like a `with` block, and return it. It stays open until `close`.
 
-    If the same was opened before and cannot be open twice, such as a service, or if nothing refers to the former object
-    any more, this one replaces it.
+    This object replaces an earlier one of the same name if that one is no longer referenced, or if both cannot be open
+    at once, as with a service.
 
     Raises:
         TimeoutError: it takes longer than `timeout` seconds.

@@ -1,8 +1,8 @@
-"""A thread that runs the event loops in which no thread waits: for handshakes, heartbeats and unsent data.
+"""A background thread that runs event loops while no other thread does, for handshakes, heartbeats and unsent data.
 
 Idle loops are watched through their descriptors, which costs nothing until data arrives or a timer is due. A program
 that receives continuously runs its loop itself, and the helper would only disturb it. So the helper checks such a loop
-every few milliseconds, and not at all while a thread waits in it for longer.
+every few milliseconds, and not at all while a thread is blocked in it.
 """
 
 from __future__ import annotations
@@ -19,11 +19,11 @@ from covey.unexpected import note
 from .native import native, socket_pair
 
 TICK: Final = 0.01
-"""Seconds between two checks of loops in which threads waited recently, unless a loop has a shorter `tick`."""
+"""Seconds between checks of recently used loops, unless a loop has a shorter `tick`."""
 
 
 class Helped(Protocol):
-    """What the helper knows of a loop; `Loop` describes the attributes."""
+    """The helper's view of a loop; `Loop` describes the attributes."""
 
     due: float
     waits: int
@@ -47,7 +47,7 @@ class Helped(Protocol):
 
 
 class Helper:
-    """The thread and its loops.
+    """The helper thread, and the loops that it services.
 
     If a loop is in none of the tables, a thread waits in it and calls `attend` when it leaves.
     """
@@ -186,7 +186,7 @@ def helper() -> Helper:
 
 
 def _forget() -> None:
-    """Forget the helper in a forked child, which does not have its thread."""
+    """Discard the helper in a forked child, which does not inherit its thread."""
     global _helper, _lock
     _helper, _lock = None, native("_thread", "allocate_lock")()
 

@@ -23,7 +23,7 @@ _TOP_UP = 0.001
 
 
 class Reader:
-    """The only way from an async iterator to the threads that read it.
+    """Passes the items of an async iterator to the threads that read it.
 
     Items move into `buffer` inside the event loop, and threads pop them without a lock. That keeps the order across all
     methods, lets every thread see the whole of a burst, and loses no item when Ctrl-C interrupts a wait.

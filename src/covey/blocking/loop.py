@@ -1,17 +1,17 @@
-"""An event loop that has no thread of its own: whoever waits for something in it runs it meanwhile.
+"""An event loop without a thread of its own: a thread that waits for a result runs the loop meanwhile.
 
 covey's asyncio code runs on it unchanged. A thread uses it in three ways::
 
     loop.run(function, timeout)       wait for the result of a coroutine function
     loop.wait(is_done, timeout)       wait for a condition
-    with loop: ...                    call functions that want a running loop, and go on
+    with loop: ...                    call functions that need a running loop, without waiting
 
-Any number of threads may do so at the same time. The first one that waits runs the loop; it lets the others in while
-nothing happens, and wakes each when it has what it waits for. While no thread waits, the helper runs the loop
-(`helper.py`).
+Any number of threads may do so concurrently, in the leader/followers pattern. The first one to wait runs the loop. It
+releases the lock while the loop is idle, and wakes each follower when its result is ready. While no thread is waiting,
+the helper thread runs the loop (`helper.py`).
 
-asyncio calls `select` once in each iteration. That is where a waiting thread looks whether it has what it wants, and
-where it releases the lock, so few private parts of asyncio are needed.
+asyncio calls `select` once in each iteration. The leader checks its condition and releases the lock there, so few of
+asyncio's internals are needed.
 """
 
 from __future__ import annotations
@@ -36,28 +36,28 @@ T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
 _NEVER: Final = float("inf")
 _SLICE: Final = 0.1 if os.name == "nt" else _NEVER
-"""Seconds of a single wait. It is short on Windows, where Ctrl-C does not end one."""
+"""Longest single wait, in seconds. It is short on Windows, where Ctrl-C does not interrupt a wait."""
 _UNWINDING: Final = 5.0
 """Time limit in seconds for an interrupted call to clean up."""
 _ITERATIONS, _READS = 100, 3
-"""Of one `turn`, and how many of them may read: a peer who always has something to say does not keep a thread."""
+"""Maximum loop iterations and reads per `turn`, so that a peer that sends continuously cannot occupy a thread."""
 _get_ident, _start_thread = native("_thread", "get_ident"), native("_thread", "start_new_thread")
 
 
 class Loop(asyncio.SelectorEventLoop):
-    """See above.
+    """An event loop that is run by the threads that wait for it.
 
     Attributes:
-        lock: held by whoever does something in the loop.
-        due: when something is to be done, in monotonic seconds; 0.0 if something was scheduled since anybody looked.
-        waits: how often a thread began to wait.
-        uses: how often anything was done in the loop; while it stays the same, so does all that lives there.
-        tick: seconds between two looks of the helper while threads use the loop again and again.
-        is_attended: whether the helper will look at the loop soon anyway.
-        next_look: when the helper will run the loop if nothing happens there before; None if it does not watch it.
-        can_wait: set in `with loop` if what is due at its end may wait for the next call, or for the helper.
-        pollers: threads that wait for descriptors themselves, among them the loop's; see `hold`.
-        observer: called when the loop has run. The helper gives whoever sets it time to run the loop first.
+        lock: protects the loop and all objects that belong to it.
+        due: monotonic time of the next callback; 0.0 if one was scheduled since the last iteration.
+        waits: counts the waits that threads have started.
+        uses: counts entries into the loop. While it is unchanged, so is the state of the loop's objects.
+        tick: seconds between the helper's checks while threads keep using the loop.
+        is_attended: whether the helper is already due to check the loop.
+        next_look: when the helper will run the loop at the latest; None if it is not watching the loop.
+        can_wait: set in `with loop` to leave pending callbacks to the next call, or to the helper.
+        pollers: the number of threads that poll the loop's descriptor themselves; see `hold`.
+        observer: called after the loop has run. If it is set, the helper lets its owner run the loop first.
     """
 
     _is_made = _is_abandoned = False
@@ -65,14 +65,14 @@ class Loop(asyncio.SelectorEventLoop):
     def __init__(self) -> None:
         self.lock = Lock()
         self._followers: dict[Any, Callable[[], object]] = {}
-        """What threads wait for while another one runs the loop, by the locks that wake them."""
+        """The condition that each follower waits for, by the lock that wakes it."""
         self._leader = 0
         """The thread that runs the loop, or waits for its descriptor; the others follow it."""
         self._is_done: Callable[[], object] | None = None
         self._until = _NEVER
         self._iterations = 0
         self._is_woken = False
-        """Whether the thread that runs the loop will look again anyway."""
+        """Whether the leader has already been woken."""
         self._outer: list[_Outer] = []
         self._process = os.getpid()
         self.due = _NEVER
@@ -98,11 +98,11 @@ class Loop(asyncio.SelectorEventLoop):
             super().close()
 
     def __del__(self) -> None:
-        if self._is_made and not self.is_foreign:  # it is not made if the process has no descriptor left
+        if self._is_made and not self.is_foreign:  # __init__ fails without free descriptors
             super().__del__()
 
     def abandon(self) -> None:
-        """Never run the loop again: this process was forked off from the one that does."""
+        """Disable the loop in a forked child, because it belongs to the parent."""
         self.lock = Lock()  # another thread of the parent may have held it
         self._is_abandoned = True
 
@@ -116,13 +116,13 @@ class Loop(asyncio.SelectorEventLoop):
 
     @property
     def is_foreign(self) -> bool:
-        """Whether the loop was made before this process was forked off, and so is of no use here."""
+        """Whether the loop belongs to the parent of this forked process."""
         return os.getpid() != self._process
 
-    # -- what threads call --------------------------------------------------------------------------------
+    # -- thread interface --------------------------------------------------------------------------------
 
     def __enter__(self) -> None:
-        """Make this the running loop of the thread, alone."""
+        """Acquire the lock, and make this the thread's running loop."""
         self.lock.__enter__()
         self.uses += 1
         self._outer.append(_step_out())
@@ -131,11 +131,11 @@ class Loop(asyncio.SelectorEventLoop):
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        """Do what was scheduled meanwhile, or leave it to the thread that runs the loop."""
+        """Run the callbacks that were scheduled meanwhile, or leave them to the leader."""
         _step_back(self._outer.pop())
         can_wait, self.can_wait = self.can_wait, False
         try:
-            if can_wait and not self.has_waiter:  # The helper keeps out while a thread waits.
+            if can_wait and not self.has_waiter:  # The helper stays away while a thread waits.
                 self.waits += 1
                 self.leave()
             elif self._leader:
@@ -147,7 +147,7 @@ class Loop(asyncio.SelectorEventLoop):
             self.lock.__exit__()
 
     def turn(self) -> None:
-        """Do all that is due, unless another thread is doing so."""
+        """Run all callbacks that are due, unless another thread is doing so."""
         with self.lock:
             if not self._leader and not self.is_closed():
                 self._lead(None, _NEVER)
@@ -165,31 +165,31 @@ class Loop(asyncio.SelectorEventLoop):
             return True
 
     def hold(self) -> None:
-        """Keep the helper out until `release`: this thread is about to wait for the loop's descriptor itself.
+        """Suspend the helper until `release`, because this thread is about to poll the loop's descriptor itself.
 
-        Look after that whether there is anything to wait for: others may have run the loop.
+        Recheck the condition afterwards, because another thread may have run the loop.
         """
         self.waits += 1
         with self.lock:
             self.pollers += 1
 
     def release(self) -> None:
-        """End what `hold` began."""
+        """Undo `hold`."""
         with self.lock:
             self.pollers -= 1
             self._close_if_over()
         self.leave()
 
     def poll(self, poller: Any, descriptor: int, timeout: float | None) -> bool:
-        """Wait for a descriptor in place of running the loop. The lock must be held once.
+        """Wait for a descriptor instead of running the loop. The lock must be held once.
 
         Args:
-            poller: watches the descriptor and the loop's own, which tells of other things to do.
+            poller: watches the descriptor and the loop's own, which signals other work.
             descriptor: what to wait for.
-            timeout: in seconds; None for as long as it takes.
+            timeout: in seconds; None for no limit.
 
         Returns:
-            Whether it is ready; if not, something else is to be done first, or the time is over.
+            Whether it is ready; False after a timeout, or if the loop must run first.
         """
         due = self.due
         if self._leader or self.pollers or not due:
@@ -221,7 +221,7 @@ class Loop(asyncio.SelectorEventLoop):
             return
         if self.next_look is not None and self.next_look <= self.due:
             return
-        if self._descriptor < 0:  # nobody can wait for it from outside, so a thread always waits in it
+        if self._descriptor < 0:  # The helper cannot poll this loop, so it gets a dedicated thread.
             self.is_attended = True
             _start_thread(self.wait, (self.is_closed,))
         else:
@@ -232,11 +232,11 @@ class Loop(asyncio.SelectorEventLoop):
         self._is_over = True
 
     def wait(self, is_done: Callable[[], object], timeout: float | None = None) -> bool:
-        """Wait until `is_done()`, which is called with the loop's lock held; return whether it came to that.
+        """Wait until `is_done()`, which is called with the loop's lock held; return False after a timeout.
 
         Args:
-            is_done: only looks.
-            timeout: in seconds; None for as long as it takes.
+            is_done: must have no side effects.
+            timeout: in seconds; None for no limit.
 
         Raises:
             StateError: this thread is already running the loop.
@@ -285,13 +285,13 @@ class Loop(asyncio.SelectorEventLoop):
         timeout: float | None = None,
         unclaimed: Callable[[T], object] | None = None,
     ) -> T:
-        """Return what a coroutine function returns.
+        """Run a coroutine function, and return its result.
 
         A thread that is interrupted, by Ctrl-C for instance, cancels it.
 
         Args:
             function: the function.
-            timeout: in seconds; None for as long as it takes.
+            timeout: in seconds; None for no limit.
             unclaimed: gets the result if the thread was interrupted before it could return it.
 
         Raises:
@@ -329,7 +329,7 @@ class Loop(asyncio.SelectorEventLoop):
         self.wait(task.done, timeout)
 
     def _abandon(self, task: asyncio.Task[T], unclaimed: Callable[[T], object] | None) -> None:
-        """Cancel the task of an interrupted thread. Another Ctrl-C ends the wait, unless a result could get lost."""
+        """Cancel the task of an interrupted thread. A second Ctrl-C ends the wait, unless a result could be lost."""
 
         def settle(_: object) -> None:
             if not task.cancelled() and task.exception() is None and unclaimed is not None:
@@ -348,7 +348,7 @@ class Loop(asyncio.SelectorEventLoop):
             task.add_done_callback(settle)
 
     def post(self, function: Callable[[*Ts], object], *arguments: *Ts) -> None:
-        """Have a function called in the loop soon, and by this thread only if no other one would do it at once."""
+        """Call a function in the loop soon: in this thread, unless another one is ready to run it."""
         if self.has_waiter or self.next_look is not None:
             self.call_soon_threadsafe(function, *arguments)
         else:
@@ -356,7 +356,7 @@ class Loop(asyncio.SelectorEventLoop):
                 function(*arguments)
 
     def wake(self) -> None:
-        """Have threads that wait look again. Does not wait for the lock."""
+        """Make waiting threads recheck their conditions. Does not acquire the lock."""
         if not self._is_woken:
             self._is_woken = True
             self.call_soon_threadsafe(_nothing)
@@ -364,29 +364,29 @@ class Loop(asyncio.SelectorEventLoop):
     def run_in_executor(
         self, executor: Executor | None, func: Callable[[*Ts], T], *args: *Ts
     ) -> asyncio.Future[T]:
-        """Call a function in another thread; one of gevent's would wait for this one."""
+        """Call a function in a native thread, because a gevent thread cannot run while this one waits."""
         if is_replaced:
             return in_thread(self, func, *args)
         return super().run_in_executor(executor, func, *args)
 
-    # -- how it runs --------------------------------------------------------------------------------------
+    # -- internals --------------------------------------------------------------------------------------
 
     def call_soon(
         self, callback: Callable[[*Ts], object], *args: *Ts, context: Context | None = None
     ) -> asyncio.Handle:
-        """Schedule a call, and remember that there is something to do."""
+        """Schedule a callback, and mark the loop as due."""
         self.due = 0.0
         return super().call_soon(callback, *args, context=context)
 
     def call_at(
         self, when: float, callback: Callable[[*Ts], object], *args: *Ts, context: Context | None = None
     ) -> asyncio.TimerHandle:
-        """Schedule a call, and remember that there is something to do."""
+        """Schedule a callback, and mark the loop as due."""
         self.due = 0.0
         return super().call_at(when, callback, *args, context=context)
 
     def _lead(self, is_done: Callable[[], object] | None, until: float) -> None:
-        """Run the loop until `is_done()`; None for until there is nothing left to do. The lock is held."""
+        """Run the loop until `is_done()`; if that is None, until the loop is idle. The lock is held."""
         self.uses += 1
         self._is_done, self._until, self._iterations = is_done, until, 0
         self._leader, outer = _get_ident(), _step_out()
@@ -406,7 +406,7 @@ class Loop(asyncio.SelectorEventLoop):
             self.close()
 
     def _pass_on(self) -> None:
-        """Leave the loop to the next thread that waits, or to the helper. The lock is held."""
+        """Hand the loop to the next follower, or to the helper. The lock is held."""
         if self._followers and not self._leader:
             self._wake(next(iter(self._followers)))
         elif not self.is_attended:
@@ -424,7 +424,7 @@ class Loop(asyncio.SelectorEventLoop):
             self._followers.pop(gate, None)
 
     def _wake_done(self) -> None:
-        """Wake the threads that have what they wait for."""
+        """Wake the followers whose condition is met."""
         for gate, is_done in [*self._followers.items()]:
             if is_done():
                 self._wake(gate)
@@ -434,7 +434,7 @@ class Loop(asyncio.SelectorEventLoop):
         gate.release()
 
     def _select(self, select: Callable[[float | None], Ready], timeout: float | None) -> Ready:
-        """Return what is ready, in place of the selector."""
+        """Wait for ready descriptors on behalf of the selector."""
         self._is_woken = False
         self.due = 0.0 if timeout == 0 else _NEVER if timeout is None else monotonic() + timeout
         if self._is_done is None:
@@ -450,13 +450,13 @@ class Loop(asyncio.SelectorEventLoop):
         if timeout is None or timeout > left:
             timeout = None if left == _NEVER else left
         ready = self.lock.wait(select, timeout)
-        # Other threads may have stopped watching a descriptor meanwhile, and begun again. asyncio would take what was
-        # found before for a reason to stop for good.
+        # Another thread may have unregistered a descriptor meanwhile, and registered it again. asyncio would see the
+        # cancelled handle of the stale key, and unregister the descriptor permanently.
         watched = self._selecting.get_map()
         return [each for each in ready if watched.get(each[0].fileobj) is each[0]]
 
     def _look(self, select: Callable[[float | None], Ready], timeout: float | None) -> Ready:
-        """Return what is ready now; end this turn if there is nothing."""
+        """Return the ready descriptors without waiting; stop the loop if it is idle."""
         ready = select(0)
         self._iterations += _ITERATIONS // _READS if ready else 1
         is_idle = not ready and timeout != 0
@@ -469,7 +469,7 @@ _Outer = tuple[asyncio.AbstractEventLoop | None, asyncio.Task[Any] | None]
 
 
 def _step_out() -> _Outer:
-    """Leave the event loop and the task that run in this thread: Python allows only one of each."""
+    """Suspend this thread's running loop and current task, because asyncio allows only one of each."""
     loop = asyncio._get_running_loop()
     if loop is None:
         return None, None
@@ -481,7 +481,7 @@ def _step_out() -> _Outer:
 
 
 def _step_back(outer: _Outer) -> None:
-    """Go back to what `_step_out` has left."""
+    """Undo `_step_out`."""
     loop, task = outer
     asyncio._set_running_loop(loop)
     if loop is not None and task is not None:

@@ -1,6 +1,6 @@
 """Fast paths for the methods that programs call most often.
 
-Each has the arguments, results and errors of the asynchronous method that it stands for.
+Each has the arguments, results and errors of the asynchronous method that it replaces.
 """
 
 from __future__ import annotations
@@ -72,7 +72,7 @@ def next_item(self: Any, *, timeout: float | None = None) -> Message:
     """Return the next message like `next(...)`, but wait for at most `timeout` seconds.
 
     Raises:
-        TimeoutError: no message came in time.
+        TimeoutError: no message arrived in time.
         StopIteration: the socket was closed.
     """
     message: Message | None

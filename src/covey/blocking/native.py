@@ -16,7 +16,7 @@ POLLPRI: Final = 2
 POLLOUT: Final = 4
 POLLERR: Final = 8
 POLLHUP: Final = 16
-"""Names of `select` that Python lacks on Windows; the numbers are the same everywhere else."""
+"""Constants of `select` that are missing on Windows; they have the same values everywhere else."""
 
 is_replaced = "gevent.monkey" in sys.modules and sys.modules["gevent.monkey"].is_module_patched("threading")
 """Whether gevent has replaced Python's threads."""

@@ -22,7 +22,7 @@ Item = BlockingSocket[Any] | int
 
 
 def poll(items: Sequence[tuple[Item, int]], timeout: float | None) -> list[tuple[Item, int]]:
-    """Wait, and return the ready ones of `items`, each with its bits.
+    """Wait until some items are ready, and return them with their event masks.
 
     Args:
         items: sockets and descriptors, each with the bits to wait for.

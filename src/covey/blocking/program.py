@@ -1,4 +1,4 @@
-"""The event loop that all objects of `covey.blocking` share, and what is open in it when the program ends."""
+"""The event loop that all objects of `covey.blocking` share. It closes them when the program exits."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from .socket import BlockingSocket
 _Arguments = TypeVarTuple("_Arguments")
 _Result = TypeVar("_Result")
 _WITHOUT_PAUSE, _LONG_RUN = 0.0001, 100
-"""Seconds between two calls of a program that hurries, and how many there must be before what they send may wait."""
+"""Longest gap between the calls of a burst, in seconds, and the burst length from which messages are batched."""
 _LAST_LINGER: Final = 1000
 """Time limit in milliseconds for sending queued messages of sockets that are still open when the program ends."""
 _LAST_CALLS: Final = 3.0
@@ -50,7 +50,7 @@ class Program(Loop):
         self._newest: dict[tuple[object, ...], Any] = {}
         """The last object that was opened, by its label."""
         self._forgotten: dict[tuple[object, ...], list[Any]] = {}
-        """Open objects to which nothing refers, by label."""
+        """Open objects that are no longer referenced, by label."""
         self._tasks: set[asyncio.Task[Any]] = set()
         self._has_posts = False
         self._called = 0.0
@@ -119,16 +119,16 @@ class Program(Loop):
         for label in [label for label, newest in self._newest.items() if newest is value]:
             del self._newest[label]
 
-    # -- what is made again, as by a notebook's cell that runs again
+    # -- objects that are recreated, as when a notebook cell is re-run
 
     def replace(self, label: tuple[object, ...], value: Any) -> None:
-        """Note the newest object with a label, and close the former ones to which nothing refers."""
+        """Record the newest object with a label, and close earlier ones that are no longer referenced."""
         self._newest[label] = value
         for former in self._forgotten.pop(label, ()):
             self.call_next(partial(self._close_one, former))
 
     def is_replaced(self, label: tuple[object, ...], value: Any) -> bool:
-        """Return whether there is a newer object. If not, `value`, to which nothing refers, waits for a namesake."""
+        """Return whether an unreferenced object has a successor. If not, remember it until there is one."""
         if self._newest.get(label, value) is not value:
             return True
         if label[-1] is not None:
@@ -178,7 +178,7 @@ class Program(Loop):
         timeout: float | None = None,
         unclaimed: Callable[[Any], object] | None = None,
     ) -> Any:
-        """Return what a coroutine function returns; see `run`.
+        """Run a coroutine function, and return its result; see `run`.
 
         Raises:
             TimeoutError: the call took longer, and was cancelled.
@@ -202,7 +202,7 @@ class Program(Loop):
         """Return the result of a coroutine function that seldom waits. This is the fast path of `Node.publish`.
 
         Its first step runs without a task, so it must not use `asyncio.timeout` before it first waits. If a program
-        makes many such calls without a pause, what they send leaves in batches.
+        makes many such calls without a pause, their messages are sent in batches.
         """
         self.check()
         has_paused = monotonic() > self._called + _WITHOUT_PAUSE
@@ -220,13 +220,13 @@ class Program(Loop):
             self._called = monotonic()
 
     def continue_run(self) -> None:
-        """Do not count the time until now as a pause: a program that answers each message at once is in a hurry."""
+        """Exclude a wait from the gap between calls, so that replying to each message at once counts as a burst."""
         self._called = monotonic()
 
     def call_without_loop(
         self, function: Callable[[*_Arguments], _Result], *arguments: *_Arguments
     ) -> _Result:
-        """Return what a function returns that only adds to work that is scheduled already, so needs no running loop."""
+        """Call a function that needs no running loop, because it only adds to work that is already scheduled."""
         self.check()
         with self.lock:
             self.uses += 1
@@ -259,7 +259,7 @@ async def _close(opened: Any) -> None:
 
 
 async def _go_on(coroutine: Coroutine[Any, Any, Any], awaited: Any) -> Any:
-    """Go on with a coroutine that waits for something since its first step."""
+    """Resume a coroutine that was started outside a task, and is suspended on `awaited`."""
 
     @types.coroutine
     def steps() -> Generator[Any, Any, Any]:
@@ -319,7 +319,7 @@ def program() -> Program:
 
 
 def _begin_anew() -> None:
-    """Forget the loop in a forked child."""
+    """Discard the parent's loop in a forked child."""
     global _program, _lock
     if _program is not None:
         _program.is_usable = False

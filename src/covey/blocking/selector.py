@@ -1,4 +1,4 @@
-"""The selector of `Loop`, which waits in its own way, and for any number of sockets on Windows, too."""
+"""The selector of `Loop`. It lets the loop control each wait, and supports any number of sockets on Windows."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from .native import native
 _MOST: Final = 500
 """Maximum number of sockets for one `select`; Python's limit on Windows is 512."""
 _PAUSE: Final = 0.01
-"""Seconds to wait for each part of the sockets if there are more."""
+"""Seconds to wait for each chunk of sockets if there are more."""
 
 Ready = list[tuple[selectors.SelectorKey, int]]
 
@@ -26,10 +26,10 @@ def _default() -> Any:
 
 
 class Selector(_default()):  # type: ignore[misc]
-    """A selector that has `wait` decide how to wait.
+    """A selector that delegates waiting to a callback.
 
     Args:
-        wait: gets the function that selects, and the timeout; returns what is ready.
+        wait: takes the real `select` and the timeout, and returns the ready keys.
     """
 
     def __init__(self, wait: Callable[[Callable[[float | None], Ready], float | None], Ready]) -> None:
@@ -37,7 +37,7 @@ class Selector(_default()):  # type: ignore[misc]
         self._wait = wait
 
     def select(self, timeout: float | None = None) -> Ready:
-        """Return what is ready."""
+        """Return the ready keys with their events."""
         is_limited = isinstance(self, selectors.SelectSelector)
         return self._wait(self._select_parts if is_limited else super().select, timeout)
 

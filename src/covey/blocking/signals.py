@@ -1,8 +1,8 @@
-"""Signals that wait until the main thread may be interrupted.
+"""Defers signal handlers until it is safe to interrupt the main thread.
 
-Python calls a signal's handler between any two steps of the main thread, and the one for Ctrl-C raises an exception
-there. In the middle of an event loop's work, that would lose messages and leave connections half open. So handlers wait
-while the main thread has the lock of a loop. A signal ends what that thread waits for, so that it gives up the lock.
+Python calls a signal's handler between any two bytecodes of the main thread, and the one for Ctrl-C raises an exception
+there. In the middle of an event loop's work, that would lose messages and leave connections half open. Handlers are
+therefore deferred while the main thread holds a loop's lock. A signal ends its wait, so that it releases the lock.
 """
 
 from __future__ import annotations
@@ -25,12 +25,12 @@ _NUMBERS: Final = [
     for name in ("SIGUSR1", "SIGUSR2", "SIGHUP", "SIGALRM", "SIGTERM", "SIGBREAK", "SIGINT")
     if hasattr(signal, name)
 ]
-"""Signals whose handlers programs let raise exceptions."""
+"""Signals whose handlers commonly raise exceptions."""
 _REQUEST: Final[Any] = getattr(signal, "SIGURG", None)
-"""Stands for a request of another thread to the main thread. The system ignores this signal by default."""
+"""The signal by which another thread notifies the main thread. The system ignores it by default."""
 _DEFAULT: Final = int(signal.SIG_DFL)
 _MANY, _LONG = 100, 0.05
-"""Calls without a pause, and the most seconds that so many of them take."""
+"""This many calls within this many seconds are a burst."""
 _PAUSE: Final = 0.01
 """Seconds without a call after which a program has paused."""
 _handler_of, _handle = native("_signal", "getsignal"), native("_signal", "signal")
@@ -39,11 +39,11 @@ _sleep = native("time", "sleep")
 
 
 class Interrupted(BaseException):
-    """Ends a wait because a signal came. Whoever catches it gives up the lock, and waits again."""
+    """Ends a wait because a signal arrived. The caller must release the lock, and wait again."""
 
 
 class _Deferring:
-    """Takes the place of a program's handler, and calls it as soon as the main thread may be interrupted."""
+    """Wraps a program's handler, and calls it as soon as the main thread may be interrupted."""
 
     __slots__ = ("handler",)
 
@@ -57,31 +57,30 @@ class _Deferring:
 class Signals:
     """The handlers of this process. Only its main thread may call the methods.
 
-    Replacing them takes longer than many a call. So while a program makes one call after the other, they stay replaced
-    until it pauses.
+    Installing the wrappers takes longer than many calls do, so they stay installed during a burst of calls.
 
     Attributes:
         main: the main thread's identifier.
-        are_late: whether handlers wait to be called.
-        may_interrupt: whether a signal is to raise `Interrupted`.
+        are_late: whether there are deferred handlers.
+        may_interrupt: whether a signal raises `Interrupted`.
     """
 
     def __init__(self) -> None:
         self.main = _thread() if is_replaced else threading.main_thread().ident
         self.are_late = False
         self._late: dict[int, tuple[Handler, FrameType | None]] = {}
-        """Handlers that wait, by signal; as in Python itself, each is called only once."""
+        """Deferred handlers by signal; as in Python itself, each is called only once."""
         self._depth = 0
         self.may_interrupt = False
         self._in_place: list[Any] = []
-        """All handlers after the program's own were replaced."""
+        """The handlers of all signals after the wrappers were installed."""
         self._stay = False
-        """Whether they stay replaced between two calls."""
+        """Whether the wrappers stay installed between calls."""
         self._calls = 0
         self._since = 0.0
 
     def hold(self) -> None:
-        """Let handlers wait from now on; calls may be nested."""
+        """Start deferring handlers; calls may be nested."""
         self._depth += 1
         try:
             if self._depth == 1 and [*map(_handler_of, _NUMBERS)] != self._in_place:
@@ -98,7 +97,7 @@ class Signals:
         self._in_place = [*map(_handler_of, _NUMBERS)]
 
     def release(self) -> None:
-        """Call the handlers that have waited, unless an outer `hold` lasts."""
+        """Call the deferred handlers, unless an outer `hold` is still active."""
         if self._depth > 1:
             self._depth -= 1
             return
@@ -108,7 +107,7 @@ class Signals:
         try:
             if not self._stay:
                 self._give_back()
-        finally:  # the handler of a signal that came just now may have raised an exception
+        finally:  # the handler of a signal that has just arrived may raise
             self._depth = 0
             if self.are_late:
                 self._call_late()
@@ -120,19 +119,19 @@ class Signals:
                 _handle(number, handler.handler)
 
     def _notice_run(self) -> None:
-        """Leave the handlers replaced from now on if the last calls came without a pause."""
+        """Keep the wrappers installed if the most recent calls were a burst."""
         now = monotonic()
         if now < self._since + _LONG and _REQUEST is not None and _handler_of(_REQUEST) == _DEFAULT:
             _handle(_REQUEST, self._paused)
             try:
                 _start_thread(self._watch, ())
                 self._stay = True
-            except RuntimeError:  # the program ends, or has too many threads
+            except RuntimeError:  # the program is exiting, or has too many threads
                 _handle(_REQUEST, _DEFAULT)
         self._since = now
 
     def _watch(self) -> None:
-        """Wait until the program pauses, and tell the main thread. Runs in another one."""
+        """Wait until the program pauses, and notify the main thread. Runs in a background thread."""
         calls = -1  # so that it waits at least once
         while calls != self._calls:
             calls = self._calls
@@ -140,7 +139,7 @@ class Signals:
         interrupt_main(_REQUEST)
 
     def _paused(self, number: int, frame: FrameType | None) -> None:
-        """Give the handlers back, or have `release` do so if the main thread is at work in a loop."""
+        """Restore the program's handlers, or leave that to `release` if the main thread is inside a loop."""
         if self._depth:
             self._late[number] = self._paused, frame
             self.are_late = True
@@ -171,7 +170,7 @@ class Signals:
                 raise
 
     def begin_anew(self) -> None:
-        """Go on in a forked process, whose main thread is the one that forked it."""
+        """Reset the state in a forked child, where the thread that forked is the main thread."""
         if self.main != _thread():
             self.main, self._depth, self.may_interrupt = _thread(), 0, False
         if self._stay:
@@ -184,7 +183,7 @@ if hasattr(os, "register_at_fork"):
 
 
 class Lock:
-    """A reentrant lock. Signal handlers wait while the main thread has it.
+    """A reentrant lock. Signal handlers are deferred while the main thread holds it.
 
     Attributes:
         is_wanted: whether a thread waits for it.
@@ -209,10 +208,10 @@ class Lock:
             signals.release()
 
     def wait(self, function: Callable[..., T], *arguments: Any) -> T:
-        """Call a function that only waits. Meanwhile, others may have the lock.
+        """Call a blocking function with the lock released.
 
         Raises:
-            Interrupted: a signal came. Its handler is called as soon as this thread has left the lock.
+            Interrupted: a signal arrived. Its handler is called as soon as this thread releases the lock.
         """
         is_main = _thread() == signals.main
         self._release()

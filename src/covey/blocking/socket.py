@@ -1,4 +1,4 @@
-"""One of covey's sockets with calls that block: what the blocking API and the back end for pyzmq have in common."""
+"""A blocking wrapper for covey's sockets, shared by the blocking API and the pyzmq backend."""
 
 from __future__ import annotations
 
@@ -30,40 +30,40 @@ CAN_RECEIVE, CAN_SEND = 1, 2
 """Bits of `BlockingSocket.state`; zmq.POLLIN and zmq.POLLOUT."""
 SMALL, LARGE, GATHERED = 4096, 128 * 1024, 900
 _MAX_BYTES = 4 << 20
-"""Bytes of larger messages that are gathered."""
+"""Maximum total size of the larger messages in a batch."""
 _WITHOUT_PAUSE = 0.0001
-"""Seconds between two messages of a stream."""
+"""Longest gap between the messages of a burst, in seconds."""
 _LONG_RUN = 1000
-"""Messages that are sent one by one: only then is a program likely to go on, and to push on what was gathered."""
+"""Burst length from which messages are batched. Only then are further sends likely to flush the batch."""
 _ATTEND_EVERY = 0.001
-"""Seconds."""
+"""Seconds between runs of the event loop during a burst."""
 _LATEST, _CALM = 0.002, 0.05
-"""Seconds after which gathered messages are sent anyway, and after which a stream has ended."""
+"""Seconds after which a partial batch is sent, and after which an idle stream ends."""
 
 
 class BlockingSocket(Generic[S]):
-    """A socket with calls that block. Any thread may call it.
+    """A thread-safe socket with blocking calls.
 
-    Timeouts are seconds: None for as long as it takes, 0 for not at all.
+    Timeouts are in seconds; None means no limit, and 0 means non-blocking.
 
     Attributes:
-        socket: covey's.
-        loop: where it lives, perhaps with others; call the socket in `with loop:` only.
+        socket: the asynchronous socket.
+        loop: its event loop, which may be shared. Use `socket` only inside `with loop:`.
         interruption: set by `interrupt`.
-        received: messages that were taken from the socket and are next.
-        takes_turns: whether it sends and receives in turn (REQ, REP).
-        can_gather: whether the type may be `is_streaming`.
-        is_streaming: whether the program sends without pause: then a message of one frame below `SMALL` bytes may be
-            given to `put` instead of `send`, or appended to `gathered` while that has fewer than `GATHERED`. The helper
-            may end the stream meanwhile: whoever appends looks again after that, and calls `begin_stream` if it has.
-        gathered: messages that are sent together.
+        received: messages that were read ahead from the socket.
+        takes_turns: whether it alternates between sending and receiving (REQ, REP).
+        can_gather: whether this socket type supports batching.
+        is_streaming: whether the program is sending a burst. A single frame below `SMALL` bytes may then be passed to
+            `put` instead of `send`, or appended to `gathered` while that has fewer than `GATHERED`. The helper may end
+            the stream concurrently, so recheck the flag after appending, and call `begin_stream` if it is clear.
+        gathered: messages that wait to be sent together.
     """
 
     def __init__(self, loop: Loop, kind: Callable[..., S], **options: Any) -> None:
         self.loop = loop
         with loop:
             self.socket = kind(**options)
-        self.socket.sends_at_once = True  # type: ignore[misc]  # no loop runs soon that could send several at once
+        self.socket.sends_at_once = True  # type: ignore[misc]  # No loop iteration follows to coalesce writes.
         self.interruption: Callable[[], Exception] | None = None
         self.received: deque[Message] = deque()
         self.gathered: deque[bytes] = deque()
@@ -111,21 +111,21 @@ class BlockingSocket(Generic[S]):
             raise WouldBlock("every peer's queue is full, or there is no peer") from None
 
     def _attend(self, now: float) -> None:
-        """Do now and then what the helper does for others: it would be in the way of a program that sends a lot."""
+        """Run the event loop periodically, because the helper thread would slow down a busy sender."""
         self.loop.waits += 1
         if now > self._attended + _ATTEND_EVERY:
             self._attended = now
             self.loop.turn()
 
     def _notice_stream(self, began: float) -> None:
-        """Gather messages from now on if the program has sent many without a pause."""
+        """Start batching if the program is sending a long burst."""
         self._run = self._run + 1 if began - self._last_sent < _WITHOUT_PAUSE else self._run // 2
         self._last_sent = monotonic()
         if self._run > _LONG_RUN and not self.is_streaming and not 0 < self.socket.sndhwm < GATHERED:
             self.begin_stream()
 
     def begin_stream(self) -> None:
-        """Let messages be gathered for a while, and the helper send what nobody pushes on."""
+        """Start batching, with a timer that flushes partial batches."""
         self.check()
         self.is_streaming = True
         self.loop.tick = _LATEST
@@ -134,15 +134,15 @@ class BlockingSocket(Generic[S]):
             self.loop.call_later(_LATEST, self._flush_rest)
 
     def send_gathered(self) -> None:
-        """Send what was gathered as far as there is room."""
+        """Send as much of the batch as the queues accept."""
         with self.loop:
             self._send_gathered()
 
     def put(self, message: bytes, timeout: float | None = None) -> None:
-        """Gather a message; see `is_streaming`.
+        """Add a message to the batch; see `is_streaming`.
 
         Raises:
-            WouldBlock: too many wait, and there was no room for them within `timeout` seconds.
+            WouldBlock: the batch is full, and could not be sent within `timeout` seconds.
         """
         self.gathered.append(message)
         if len(message) >= SMALL:
@@ -155,7 +155,7 @@ class BlockingSocket(Generic[S]):
             self.begin_stream()
 
     def _flush(self, timeout: float | None, left: int = 0) -> bool:
-        """Send what was gathered, but for `left` messages; return whether there was room for it in time."""
+        """Send the batch until at most `left` messages remain; return False after a timeout."""
         self._last_sent = now = monotonic()
         while True:
             with self.loop:
@@ -186,7 +186,7 @@ class BlockingSocket(Generic[S]):
         gathered.extendleft(reversed(messages[sent:]))
 
     def _flush_rest(self) -> None:
-        """Send the end of a stream, which no further message pushes on."""
+        """Flush a partial batch, and end the stream if it is idle."""
         if self.socket.closed:
             return
         if self.gathered:
@@ -194,7 +194,7 @@ class BlockingSocket(Generic[S]):
             self._last_sent = monotonic()
         elif monotonic() - self._last_sent > _CALM:
             self.is_streaming = False
-            if not self.gathered:  # by another thread, which still saw a stream
+            if not self.gathered:  # Another thread may have appended meanwhile.
                 self.loop.tick = TICK
                 self._run = 0
                 return
@@ -206,7 +206,7 @@ class BlockingSocket(Generic[S]):
         """Return the frames of the next message.
 
         Raises:
-            WouldBlock: none came within `timeout` seconds.
+            WouldBlock: no message arrived within `timeout` seconds.
             CoveyError: as the socket's own `recv_multipart`.
         """
         message = self.next_message(timeout)
@@ -235,17 +235,17 @@ class BlockingSocket(Generic[S]):
                         socket.give_back(received.popleft())
                     raise
             if len(received) > 1 and self.loop.has_waiter:
-                self.loop.wake()  # another thread, which sees nothing of what this one has read, and wakes the next
+                self.loop.wake()  # A waiting thread cannot see what this one has read ahead.
 
     def put_back(self, message: Message) -> None:
-        """Have the next call return a message that was received."""
+        """Put a received message back, so that the next call returns it."""
         if self.takes_turns:
             cast("Any", self.socket).give_back(message)
         else:
             self.received.appendleft(message)
 
     def settle(self, timeout: float | None = 0) -> None:
-        """Let the socket have all messages that were gathered for it or taken from it, for its own methods.
+        """Hand all batched and read-ahead messages to the socket, before its own methods are called.
 
         Raises:
             WouldBlock: there was no room within `timeout` seconds; 0 to hand over only what fits.
@@ -256,20 +256,20 @@ class BlockingSocket(Generic[S]):
             cast("Any", self.socket)._ready.appendleft(self.received.pop())
 
     def exchange_send(self, data: bytes) -> bool:
-        """Send a question or an answer if it can leave at once; if not, use `send`."""
+        """Send a request or reply if that is possible immediately; return False if `send` must be used."""
         if self.interruption is not None:
             return False
         socket: Any = self.socket
-        with self.loop.lock:  # nothing in it asks for the running loop
+        with self.loop.lock:  # This path needs no running loop.
             return socket.exchange_send(data)  # type: ignore[no-any-return]
 
     def exchange_receive(self, timeout: float | None = None) -> bytes | None:
-        """Wait for the only peer's answer, or its next question.
+        """Wait for the only peer's reply, or its next request.
 
         Returns:
-            None if it did not come within `timeout` seconds, or something else has to be done first.
+            None after a timeout, or if the event loop must run first.
 
-        It does what `next_message` does for the simplest case, in a third of the steps.
+        This is a fast path for the simplest case of `next_message`.
         """
         loop = self.loop
         socket: Any = self.socket
@@ -302,7 +302,7 @@ class BlockingSocket(Generic[S]):
         return None
 
     def receive_message(self, timeout: float | None = None) -> ReceivedMessage:
-        """Return the next message with what is known of its sender, as `receive` does."""
+        """Return the next message with its sender's properties; see `receive`."""
         with self.loop:
             self.loop.turn()
         if not self.wait(CAN_RECEIVE, timeout):
@@ -314,7 +314,7 @@ class BlockingSocket(Generic[S]):
 
     @property
     def state(self) -> int:
-        """What is possible now: the sum of `CAN_RECEIVE` and `CAN_SEND`."""
+        """The socket's readiness, as a mask of `CAN_RECEIVE` and `CAN_SEND`."""
         socket = self.socket
         can_receive = bool(self.received) or socket.can_receive
         return CAN_RECEIVE * can_receive + CAN_SEND * socket.can_send
@@ -323,7 +323,7 @@ class BlockingSocket(Generic[S]):
         """Read what has arrived, and return the state."""
         if self.gathered:
             self.send_gathered()
-        self.loop.waits += 1  # who looks again and again attends to the loop
+        self.loop.waits += 1  # A thread that keeps polling runs the loop, so the helper need not.
         if not self._read_all():
             self.loop.turn()
         if self._signal is not None:
@@ -339,7 +339,7 @@ class BlockingSocket(Generic[S]):
         with loop:
             if link.direct_descriptor() != self._direct or link is not self._link:
                 self._watch(link)
-            if self._direct < 0 or loop.pollers:  # which use the poller
+            if self._direct < 0 or loop.pollers:  # Those threads are using the poller.
                 return False
             if not self._poller.poll(0):
                 return True
@@ -347,7 +347,7 @@ class BlockingSocket(Generic[S]):
             return not self._poller.poll(0)
 
     def wait(self, wanted: int, timeout: float | None = None) -> int:
-        """Wait until some of `wanted` is possible; return what is, 0 after `timeout` seconds."""
+        """Wait until a bit of `wanted` is set in `state`; return the set bits, or 0 after a timeout."""
         if self.gathered and wanted != CAN_SEND:
             self.send_gathered()
         until = None if timeout is None else monotonic() + timeout
@@ -368,10 +368,10 @@ class BlockingSocket(Generic[S]):
         return ready
 
     def _wait_for_link(self, wanted: int, until: float | None) -> int | None:
-        """Wait for the only peer's connection itself, which takes half the time of an event loop iteration.
+        """Poll the only peer's connection directly, which takes half the time of an event loop iteration.
 
         Returns:
-            What is possible, 0 when the time is over, None if the event loop has something else to do.
+            The ready bits; 0 after a timeout; None if the event loop must run first.
         """
         loop = self.loop
         while True:
@@ -394,7 +394,7 @@ class BlockingSocket(Generic[S]):
                     link.read()
 
     def _watch(self, link: StreamLink) -> None:
-        """Have `_poller` wait for a connection, and for the event loop, which is ready, too, when the connection is."""
+        """Register a connection and the event loop with `_poller`. The loop is readable whenever the connection is."""
         own = self.loop.fileno()
         self._link, self._direct = link, link.direct_descriptor() if own >= 0 else -1
         if self._direct >= 0:
@@ -405,7 +405,7 @@ class BlockingSocket(Generic[S]):
     # -- everything else ----------------------------------------------------------------------------------
 
     def run(self, function: Callable[[], Coroutine[Any, Any, T]], timeout: float | None = None) -> T:
-        """Return what a coroutine function of the socket returns.
+        """Run a coroutine function of the socket, and return its result.
 
         Raises:
             TimeoutError: it took longer than `timeout` seconds.
@@ -427,7 +427,7 @@ class BlockingSocket(Generic[S]):
             raise
 
     def interrupt(self, error: Callable[[], Exception]) -> None:
-        """Raise an error, which `error` makes, in all threads that wait for this socket, now and later."""
+        """Raise `error()` in all threads that wait for this socket, now and later."""
         self.interruption = error
         self.received.clear()
         with self.loop.lock:
@@ -435,10 +435,10 @@ class BlockingSocket(Generic[S]):
                 for task in self._waiting:
                     task.cancel()
             if not self.loop.is_closed():
-                self.loop.wake()  # whoever waits for the descriptors of several loops sees nothing else
+                self.loop.wake()  # A thread that polls several loops watches only their descriptors.
 
     def abandon(self) -> None:
-        """Never use the socket again: it belongs to the process that has forked this one."""
+        """Disable the socket in a forked child, because it belongs to the parent."""
         self.loop.abandon()
         self.is_streaming = False
         self.received.clear()
@@ -450,11 +450,11 @@ class BlockingSocket(Generic[S]):
         return StateError("the object was created in the parent process; create another one here")
 
     def check(self) -> None:
-        """Raise what `interrupt` was given."""
+        """Raise the error that was passed to `interrupt`, if any."""
         if self.interruption is not None:
             raise self.interruption()
 
-    # -- for event loops of others ------------------------------------------------------------------------
+    # -- external event loops ------------------------------------------------------------------------
 
     def fileno(self) -> int:
         """Return a descriptor that is readable when `look` may find something new."""
@@ -464,19 +464,19 @@ class BlockingSocket(Generic[S]):
         return self._signal.fileno()
 
     def _observe(self) -> None:
-        """Tell whoever watches the descriptor what was read meanwhile."""
+        """Make the descriptor readable if the socket has become ready."""
         state = self.state
         if self._signal is not None and (state & CAN_RECEIVE or state & ~self._seen):
             self._signal.set()
 
-    # -- end ----------------------------------------------------------------------------------------------
+    # -- closing ----------------------------------------------------------------------------------------------
 
     def close(self, linger: int | None = None, ended: Callable[[], None] = lambda: None) -> None:
-        """Close the socket without waiting; the helper sends what waits, as long as `linger` allows.
+        """Close the socket without waiting; the helper sends queued messages for up to `linger`.
 
         Args:
             linger: in milliseconds; None for the socket's option.
-            ended: called when nothing is left to do; from any thread.
+            ended: called, in any thread, when the socket has closed.
         """
         if self.loop.is_foreign or is_finalizing():  # the helper may have been stopped while it had the lock
             ended()
@@ -500,7 +500,7 @@ class BlockingSocket(Generic[S]):
         return len(self.gathered) + await self.socket.close(limit)
 
     async def drain(self, limit: int) -> bool:
-        """Hand what was gathered to the socket; return whether there was room for it within `limit` milliseconds."""
+        """Hand the batch to the socket; return whether it was accepted within `limit` milliseconds."""
         self._send_gathered()
         if self.gathered and limit:
             try:
@@ -523,7 +523,7 @@ class Signal:
         self._selector.register(other, selectors.EVENT_READ)
         self._selector.register(self._reader, selectors.EVENT_READ)
         self._looks_again = type(self._selector) is getattr(selectors, "EpollSelector", None)
-        """Whether the descriptor is readable only while another one is. A kqueue's stays so until someone asks it."""
+        """Whether the descriptor is readable only while another one is. A kqueue stays readable until it is polled."""
         self._is_set = False
         self._lock = native("_thread", "allocate_lock")()
 
@@ -539,7 +539,7 @@ class Signal:
                 self._writer.send(b"\0")
 
     def clear(self) -> None:
-        """Leave it to the other one."""
+        """Undo `set`, so that it is readable only while the other descriptor is."""
         with self._lock:
             if self._is_set and self._reader.fileno() >= 0:
                 self._is_set = False

@@ -1,1 +1,1 @@
-"""Lets a member of a mesh answer as an MQTT broker."""
+"""Lets a member of a mesh act as an MQTT broker."""

@@ -34,7 +34,7 @@ class Guest(Value):
     """The user name; empty if no password was required."""
     permissions: Permissions = UNRESTRICTED
     key: bytes = b""
-    """The public key that its password stands for, if it has a certificate."""
+    """The public key derived from its password, if it has a certificate."""
     address: str = ""
     """Where it connected from, for reports."""
 
@@ -44,7 +44,7 @@ class Guest(Value):
         return self.key or self.name.encode()
 
     def may_subscribe(self, name: str) -> bool:
-        """Whether it may read some topic that matches a filter, or offer the service that the filter stands for."""
+        """Whether it may read some topic that matches a filter, or offer the service that the filter names."""
         if name.startswith(SERVE):
             return self._may_offer(name.removeprefix(SERVE).removesuffix("/+"))
         if name.startswith(RESERVED):
@@ -64,19 +64,19 @@ class Guest(Value):
 
 
 class Access(Protocol):
-    """What a broker asks when a client connects."""
+    """A broker's authentication policy."""
 
     def admit(self, name: str, password: bytes) -> Guest | str:
         """Return the client with a name and password, or the reason to refuse it."""
         ...
 
     def still_admits(self, guest: Guest) -> bool:
-        """Whether a client that was let in may stay."""
+        """Whether an admitted client may stay connected."""
         ...
 
 
 class Everybody:
-    """Lets in every client, as an open mesh lets in every node."""
+    """Admits every client, just as an open mesh admits every node."""
 
     def admit(self, name: str, password: bytes) -> Guest | str:
         """Return an anonymous client, as a name without a password proves nothing."""
@@ -143,7 +143,7 @@ class SecretPasswords:
 
 
 class CertifiedGuests:
-    """Lets in clients whose password stands for a key that is pinned or certified as a guest's.
+    """Admits clients whose password derives the key of a certified guest.
 
     Args:
         permissions_of: returns the permissions of a guest by its public key, 32 bytes; None if there is no such guest.
@@ -159,7 +159,7 @@ class CertifiedGuests:
         return "no guest has its password" if permissions is None else Guest(name, permissions, key)
 
     def still_admits(self, guest: Guest) -> bool:
-        """Whether the guest's certificate is still valid, and permits the same."""
+        """Whether the guest's certificate is still valid, with the same permissions."""
         return self._permissions_of(guest.key) == guest.permissions
 
 
@@ -175,5 +175,5 @@ def new_password() -> str:
 
 
 def key_of(password: bytes) -> bytes:
-    """Return the secret key that a guest's password stands for. Its public key is in the guest's certificate."""
+    """Derive a guest's secret key from its password. Its public key is in the guest's certificate."""
     return expand(extract(b"covey mqtt 1", password), b"guest", 32)

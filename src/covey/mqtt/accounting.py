@@ -24,8 +24,8 @@ class Accounts:
         received: messages that clients published.
         sent: messages that were sent to clients.
         dropped: messages that were refused, or did not reach a subscriber.
-        bytes_received: of all packets.
-        bytes_sent: of all packets.
+        bytes_received: total size of all received packets.
+        bytes_sent: total size of all sent packets.
         state_bytes: memory of sessions, subscriptions and wills.
         queue_bytes: memory of the messages that wait for clients.
     """
@@ -46,7 +46,7 @@ class Accounts:
         self.state_bytes += size
 
     def drop(self, count: int, cause: str, detail: str = "") -> None:
-        """Count lost messages, and warn at a limited rate. `cause` must be a constant text; `detail` may vary."""
+        """Count lost messages, and warn at a limited rate. `cause` must be a constant string; `detail` may vary."""
         self.dropped += count
         if count and self._may_warn(cause):
             _log.warning(

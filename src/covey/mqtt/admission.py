@@ -1,4 +1,4 @@
-"""Limits for clients that have not authenticated yet, and reports of refusals; both are those of the mesh's ports."""
+"""Limits for clients that have not authenticated yet, and reports of refusals, as on the node's own ports."""
 
 from __future__ import annotations
 

@@ -11,7 +11,7 @@ _MAX_TOPIC = 256
 
 
 class TopicAliases:
-    """The numbers that a broker gives to the first topics of a connection.
+    """Assigns aliases to the first topics that are sent on a connection.
 
     Args:
         limit: how many the client accepts.
@@ -24,7 +24,7 @@ class TopicAliases:
         """The topic whose alias the latest message introduces."""
 
     def shorten(self, batch: Batch, payload: bytes) -> Batch:
-        """Return one of the messages as it is sent next; call `was_sent` after that."""
+        """Return one message with its topic alias applied; call `was_sent` after sending it."""
         topic, self._introduced = batch.topic, ""
         number = self._numbers.get(topic)
         if number is None:
@@ -37,7 +37,7 @@ class TopicAliases:
         return Batch(topic, [payload], batch.qos, properties=properties, expires=batch.expires)
 
     def was_sent(self) -> None:
-        """Use the number of the latest message's topic from now on, as the client has read it."""
+        """Start using the alias that the latest message introduced."""
         if self._introduced:
             self._numbers[self._introduced] = len(self._numbers) + 1
             self._introduced = ""

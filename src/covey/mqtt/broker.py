@@ -36,21 +36,21 @@ if TYPE_CHECKING:
 _CHECK_INTERVAL = 0.5
 """Seconds between two checks for silent clients and revoked guests."""
 _STALL = 2.0
-"""If a check is this many seconds late, the broker itself was stalled, and clients get as long to be heard."""
+"""A check this many seconds late means that the broker stalled. Clients then get as long again as a grace period."""
 _LAPSED = Permissions(NOTHING, NOTHING, NOTHING, NOTHING, NOTHING, NOTHING)
 
 
 class ClientLimits(Value):
-    """The limits that clients are informed of and held to."""
+    """The limits that the broker advertises to clients, and enforces."""
 
     largest: int = 16 << 20
-    """Bytes of a packet."""
+    """Maximum packet size in bytes."""
     window: int = WINDOW
     """QoS 1 and 2 messages that a client may have in flight."""
     aliases: int = 64
-    """Topic aliases of a client."""
+    """Maximum number of topic aliases per client."""
     keep_alive: int = 0
-    """Longest silence of a client, in seconds; 0 to leave it to clients."""
+    """Maximum keepalive interval in seconds; 0 to let clients choose."""
     expiry: float = 86_400.0
     """Seconds for which persistent sessions of MQTT 3.1.1 outlive their connection."""
     retain_for: float = math.inf
@@ -58,7 +58,7 @@ class ClientLimits(Value):
 
 
 class Connection(Buffered, Protocol):
-    """What a broker needs of a `ClientConnection`."""
+    """The broker's view of a `ClientConnection`."""
 
     def write_now(self) -> None:
         """Write the packets that were sent."""
@@ -82,7 +82,7 @@ class Broker:
     Args:
         node: a running member of the mesh.
         access: decides who may connect.
-        limits: for clients.
+        limits: the limits for clients.
         report: counts and reports refusals in a protected mesh.
 
     Attributes:
@@ -186,7 +186,7 @@ class Broker:
     # -- HTTP; each of these raises PacketRefused if the gate refuses
 
     async def put(self, guest: Guest, topic: str, data: bytes, *, keep: bool, encoding: EncodingName) -> int:
-        """Publish a message; return to how many connections of the mesh it goes."""
+        """Publish a message; return the number of mesh connections that it is sent on."""
         batch = Batch(topic, [data], 1, retain=keep)
         self._publish_locally(guest, batch)
         return await self.exchange.mesh.publish_and_count(batch, encoding)
@@ -224,7 +224,7 @@ class Broker:
     # -- housekeeping
 
     async def watch(self) -> None:
-        """End what revoked guests have open, silent connections, and old retained messages; until cancelled."""
+        """Until cancelled, close revoked guests' sessions and idle connections, and expire retained messages."""
         grace_until = 0.0
         while True:
             due = time.monotonic() + _CHECK_INTERVAL

@@ -1,6 +1,6 @@
 """Bounds the memory that the read and write buffers of all connections take together.
 
-Buffers drain without notice, so they are measured, and again whenever enough traffic has passed to fill them. While
+Buffers drain without notification, so they are remeasured whenever enough traffic has passed to fill them. While
 they are full, messages wait in the sessions, where one copy serves all subscribers. Clients are disconnected only if
 they hold others up by not reading, or if the buffers grow nevertheless.
 """

@@ -2,7 +2,7 @@
 
 Brokers find each other by a service that they offer. A new one asks each other broker for its whole state, and from
 then on receives its changes: what clients retain, their wills, who connects, and which shared subscriptions have
-members. Of two statements on the same matter the newer one counts, so brokers agree again after a network partition.
+members. If two statements conflict, the newer one wins, so brokers converge after a network partition.
 
 This state includes the messages of all topics. In a mesh with an authority it is therefore exchanged only among
 members that may publish and subscribe to everything anyway. A broker with a narrower certificate works on its own.
@@ -121,8 +121,8 @@ class Cluster:
 
     Args:
         node: a running member of the mesh.
-        exchange: of this broker.
-        sessions: of this broker.
+        exchange: this broker's exchange.
+        sessions: this broker's sessions.
 
     Attributes:
         others: the other brokers.
@@ -150,7 +150,7 @@ class Cluster:
     async def run(self) -> None:
         """Work with the other brokers, until cancelled."""
         try:
-            # TELL comes last: whoever sees it also sees which other services this broker has.
+            # TELL is offered last, so a peer that sees it also sees this broker's other services.
             async with (
                 self._node.serve(wire.UPDATE, self._handle_update),
                 self._node.serve(wire.TELL, self._handle_tell),
@@ -227,7 +227,7 @@ class Cluster:
         ]
 
     def _lose(self, uuid: UUID) -> None:
-        """Take the place of a broker that is gone."""
+        """Take over the wills and retained messages of a broker that is gone."""
         other = self.others.pop(uuid, None)
         if other is None:
             return

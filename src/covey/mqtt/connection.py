@@ -110,7 +110,7 @@ class ClientConnection(asyncio.Protocol):
     Attributes:
         session: None until CONNECT was answered.
         is_authenticated: whether the password was accepted. Until then, packets have at most `MAX_CONNECT` bytes.
-        address: of the client.
+        address: the client's IP address.
     """
 
     def __init__(self, broker: Broker) -> None:
@@ -124,9 +124,9 @@ class ClientConnection(asyncio.Protocol):
         self._transport: Any = None
         self._opened_at = self._heard_at = time.monotonic()
         self._max_silence = 0.0
-        """Seconds; 0 for any."""
+        """Keepalive timeout in seconds; 0 for none."""
         self._version = 0
-        """As in CONNECT; 0 before."""
+        """The protocol version from CONNECT; 0 until then."""
         self._is_bridge = False
         self._reader = PacketReader()
         self._input: deque[bytes] = deque()
@@ -172,7 +172,7 @@ class ClientConnection(asyncio.Protocol):
             self._broker.connections.discard(self)
 
     def pause_writing(self) -> None:
-        """Let messages wait in the session."""
+        """Queue further messages in the session."""
         self.is_congested = True
 
     def resume_writing(self) -> None:
@@ -182,7 +182,7 @@ class ClientConnection(asyncio.Protocol):
         self.resume_sending()
 
     def resume_sending(self) -> None:
-        """Send what waits in the session."""
+        """Send the messages that are queued in the session."""
         if self.session is not None and self.session.outlet is self:
             self.session.flush()
             self._broker.write()
@@ -226,7 +226,7 @@ class ClientConnection(asyncio.Protocol):
         return size + self._output_size
 
     def has_room(self, size: int) -> bool:
-        """Whether it takes messages with so many bytes of payload. If not, it flushes the session later."""
+        """Whether it accepts messages with `size` bytes of payload. If not, it flushes the session later."""
         if self._buffers.is_full and not self._buffers.admits(self, size):
             return False
         return not self.is_congested

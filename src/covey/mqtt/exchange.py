@@ -35,7 +35,7 @@ class Exchange:
     Args:
         node: a running member of the mesh.
         gate: checks subscriptions.
-        accounts: of the broker.
+        accounts: the broker's counters.
         retain_for: seconds after which retained messages are deleted.
         write: sends the packets that were produced.
 
@@ -121,7 +121,7 @@ class Exchange:
         return self.mesh.publish(batch) or batch.retain or self.router.has_subscribers(batch.topic)
 
     def publish_locally(self, batch: Batch) -> None:
-        """Retain messages if they ask for it, and give them to the clients of this broker.
+        """Retain messages that have the retain flag, and deliver them to the clients of this broker.
 
         Raises:
             PacketRefused: there is no room to retain them.
@@ -144,7 +144,7 @@ class Exchange:
         if topic in self._wills:  # The mesh forgets last words together with the kept value.
             self._leave_will(topic)
 
-    # -- wills, for the case that this broker dies
+    # -- wills, in case this broker dies
 
     def add_will(self, will: Batch) -> None:
         """Leave a will with the other members. Its `expires` is in seconds from publication."""
@@ -201,7 +201,7 @@ class Exchange:
         """
         topic = batch.topic
         known, known_at = self.retained.get(topic), self.retained.known_at(topic)
-        # Of two brokers that keep the same message, the one with the smaller uuid continues to.
+        # If two brokers keep the same message, the one with the smaller uuid wins.
         if at < known_at or (at == known_at and (known is None or known.keeper <= broker)):
             return
         if known is not None and known.keeper == self._uuid:
@@ -231,7 +231,7 @@ class Exchange:
     def presume_will(self, will: Batch, broker: UUID) -> None:
         """Retain the will of a client whose broker is gone. Subscribers get it from the mesh, as last words.
 
-        It counts as slightly older than the message that it replaces, which so returns if the broker was only cut off.
+        It counts as slightly older than the message it replaces, which thus returns if the broker was only cut off.
         """
         known_at = self.retained.known_at(will.topic)
         at = known_at - HALF_TICK if known_at else time.time()
@@ -244,14 +244,14 @@ class Exchange:
             self.accounts.drop(1, "there is no room for the retained messages of another broker")
 
     def stand_in(self, brokers: Iterable[UUID]) -> None:
-        """Keep in the mesh what was kept by brokers other than this one and `brokers`, which are still there."""
+        """Take over the kept values of departed brokers; `brokers` are those that remain."""
         present = {self._uuid, *brokers}
         for one in [one for one in self.retained.all() if one.keeper not in present]:
             self.retained.put(one.batch, one.at, self._uuid, is_own=True, is_presumed=one.is_presumed)
             self.mesh.keep(one.batch, one.at)
 
     def expire_retained(self) -> None:
-        """Delete the retained messages whose time is over."""
+        """Delete expired retained messages."""
         for one in self.retained.ended():
             topic = one.batch.topic
             if one.keeper != self._uuid:

@@ -1,6 +1,6 @@
 """Moves a session to the broker to which its client connects, without a moment in which neither one subscribes.
 
-1. HOLD: the former broker ends the client's connection, returns its subscriptions, and goes on queueing messages.
+1. HOLD: the former broker ends the client's connection, returns its subscriptions, and keeps queueing messages.
 2. The new broker subscribes, queues messages too, and waits until all publishers know of its subscriptions.
 3. CLAIM: the former broker waits for the messages that are on their way, returns all, and deletes the session.
 
@@ -52,7 +52,7 @@ _TRANSFER_TIMEOUT = 10.0
 _MAX_CONCURRENT = 200
 """Clients for which other brokers are asked at a time; a service queues only so many calls."""
 _MAX_STALL = 120.0
-"""Seconds for which the late messages of a stalled publisher are counted. The mesh gives it up before."""
+"""Seconds for which the late messages of a stalled publisher are counted. The mesh declares it dead sooner."""
 
 
 class _MovedSession(ClientSession):
@@ -75,8 +75,8 @@ class Handover:
     Args:
         node: a running member of the mesh.
         cluster: knows the other brokers.
-        exchange: of this broker.
-        sessions: of this broker.
+        exchange: this broker's exchange.
+        sessions: this broker's sessions.
     """
 
     def __init__(self, node: Node, cluster: Cluster, exchange: Exchange, sessions: Sessions) -> None:

@@ -1,4 +1,4 @@
-"""Serves HTTP and HTTPS at one port, and bounds what a connection costs before its client has authenticated.
+"""Serves HTTP and HTTPS on one port, and bounds what a connection costs before its client has authenticated.
 
 Such a connection gets a deadline, a limit for its headers, and one request. A handler lifts the deadline and allows
 further requests with `HttpConnection.admit`; the limit for headers applies to every request.
@@ -93,7 +93,7 @@ class HttpListener:
 
 
 class HttpConnection(asyncio.Protocol):
-    """Stands between a transport and aiohttp's protocol.
+    """Enforces the limits between a transport and aiohttp's protocol.
 
     Attributes:
         is_admitted: whether the limits are lifted.

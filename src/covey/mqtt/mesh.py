@@ -1,4 +1,4 @@
-"""Publishes in the mesh what clients publish; `feed.py` is the other direction."""
+"""Forwards clients' messages to the mesh; `feed.py` is the other direction."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ class MeshLink:
         return outbox.submit(self._publish(batch), None, memory, count) != 0
 
     async def publish_and_count(self, batch: Batch, encoding: EncodingName) -> int:
-        """Publish a message, and return to how many connections it goes."""
+        """Publish a message, and return the number of connections that it is sent on."""
         result: asyncio.Future[int] = asyncio.get_running_loop().create_future()
 
         async def publish() -> None:

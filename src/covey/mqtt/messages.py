@@ -25,8 +25,8 @@ class Batch:
     Packets are encoded once for all subscribers with the same version and options.
 
     Args:
-        topic: of all messages.
-        payloads: at least one.
+        topic: the topic of all messages.
+        payloads: one or more payloads.
         qos: 0, 1 or 2.
         retain: whether the publisher wants the last one retained.
         properties: encoded MQTT 5 properties, which subscribers get unchanged.
@@ -125,10 +125,10 @@ class Batch:
         """Return the parts of a packet before its identifier, and between the identifier and the payload.
 
         Args:
-            version: of MQTT.
+            version: the MQTT version.
             first: the first byte of the packet.
             ids: subscription identifiers.
-            size: of the payload.
+            size: the payload size.
         """
         key = version == 5, first, ids, size
         if key in self._heads:

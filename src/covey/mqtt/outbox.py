@@ -35,7 +35,7 @@ class Outbox:
         timeout: seconds to wait for subscribers whose queue is full. After that, they miss messages.
 
     Attributes:
-        is_congested: whether so much waits that publishers should not be read.
+        is_congested: whether the backlog is so large that reading from publishers should pause.
     """
 
     def __init__(

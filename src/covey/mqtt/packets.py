@@ -117,7 +117,7 @@ DISCONNECT_CODES: Final = frozenset(
 _ENDS_OF_PLANES = "".join(f"{chr(end - 1)}-{chr(end)}" for end in range(0xFFFF, 0x110000, 0x10000))
 """Unicode's noncharacters, on which mosquitto and its clients disconnect."""
 FORBIDDEN_CHARACTERS: Final = re.compile(f"[\0-\x1f\x7f-\x9f\ud800-\udfff\ufdd0-\ufdef{_ENDS_OF_PLANES}]")
-"""NUL must not be in texts of MQTT, the others should not (1.5.4)."""
+"""MQTT strings must not contain NUL, and should not contain the others (1.5.4)."""
 _MAX_PROPERTIES: Final = 256 << 10
 """Bytes of the properties of a packet, which bounds the memory for decoding them."""
 U16: Final = Struct("!H")
@@ -167,27 +167,27 @@ def read_varint(data: bytes, at: int) -> tuple[int, int]:
 
 
 def read_text(data: bytes, wrong: int = MALFORMED) -> str:
-    """Return a text. Raises PacketRefused for the reason `wrong`: it is not valid UTF-8 without control characters."""
+    """Decode a string. Raises PacketRefused with the reason `wrong` for invalid UTF-8 or control characters."""
     try:
         decoded = data.decode()
     except UnicodeDecodeError:
-        raise PacketRefused(wrong, "a text is not UTF-8") from None
+        raise PacketRefused(wrong, "a string is not UTF-8") from None
     if FORBIDDEN_CHARACTERS.search(decoded):
-        raise PacketRefused(wrong, "a text has a control character")
+        raise PacketRefused(wrong, "a string has a control character")
     return decoded
 
 
 def read_field(data: bytes, at: int) -> tuple[bytes, int]:
-    """Return data that follows its length of two bytes, and the position after it."""
+    """Return a field with a two-byte length prefix, and the position after it."""
     begin = at + 2
     end = begin + int.from_bytes(data[at:begin])
     if begin > len(data) or end > len(data):
-        raise PacketRefused(MALFORMED, "the packet ends in a field")
+        raise PacketRefused(MALFORMED, "a field is truncated")
     return data[begin:end], end
 
 
 def field(value: str | bytes) -> bytes:
-    """Encode a text or data after its length of two bytes."""
+    """Encode a string or binary data with a two-byte length prefix."""
     encoded = value.encode() if isinstance(value, str) else value
     return U16.pack(len(encoded)) + encoded
 
@@ -209,7 +209,7 @@ def read_properties(
     length, at = read_varint(data, at)
     end = at + length
     if length < 0 or end > len(data):
-        raise PacketRefused(MALFORMED, "the packet ends in its properties")
+        raise PacketRefused(MALFORMED, "the properties are truncated")
     if length > _MAX_PROPERTIES:
         raise PacketRefused(TOO_LARGE, f"the properties of a packet have more than {_MAX_PROPERTIES} bytes")
     found: dict[int, Any] = {}
@@ -228,7 +228,7 @@ def read_properties(
         if number not in _NOT_FORWARDED:
             forwarded.append(data[begin:at])
     if at != end:
-        raise PacketRefused(MALFORMED, "the properties have another length than stated")
+        raise PacketRefused(MALFORMED, "the property length does not match")
     return found, b"".join(forwarded), at
 
 
@@ -238,7 +238,7 @@ def _read_value(data: bytes, at: int, end: int, number: int) -> tuple[Any, int]:
     if kind in _FIXED:
         until = at + _FIXED[kind]
         if until > end:
-            raise PacketRefused(MALFORMED, "the properties end in one")
+            raise PacketRefused(MALFORMED, "a property is truncated")
         value, at = int.from_bytes(data[at:until]), until
         if kind == "b" and value > 1:
             raise PacketRefused(PROTOCOL_ERROR, f"property {number:#x} must be 0 or 1, not {value}")
@@ -256,7 +256,7 @@ def _read_value(data: bytes, at: int, end: int, number: int) -> tuple[Any, int]:
     else:
         raise PacketRefused(MALFORMED, f"property {number:#x} is unknown")
     if at > end:
-        raise PacketRefused(MALFORMED, "the properties end in one")
+        raise PacketRefused(MALFORMED, "a property is truncated")
     if number in _NOT_ZERO and value < 1:
         raise PacketRefused(PROTOCOL_ERROR, f"property {number:#x} must not be 0")
     return value, at
@@ -314,5 +314,5 @@ def read_ack(kind: int, content: bytes, version: int) -> tuple[int, int]:
     if content[:2] == b"\0\0" or reason not in _ACK_CODES[kind]:
         raise PacketRefused(PROTOCOL_ERROR, "an acknowledgement has a wrong identifier or reason")
     if len(content) > 3 and read_properties(content, 3, OF_ACK)[2] != len(content):
-        raise PacketRefused(MALFORMED, "an acknowledgement continues after its properties")
+        raise PacketRefused(MALFORMED, "an acknowledgement has trailing bytes")
     return int.from_bytes(content[:2]), reason

@@ -64,7 +64,7 @@ def fits_mesh(batch: Batch) -> bool:
 
 
 def to_mesh(batch: Batch) -> dict[str, str] | None:
-    """Return the properties of messages as strings by name; None if they have none."""
+    """Return the properties of messages as string key-value pairs; None if they have none."""
     if not (batch.properties or batch.expires):
         return None
     found = decode_properties(batch.properties)
@@ -136,7 +136,7 @@ def from_mesh(texts: Mapping[str, str], sent: float) -> tuple[bytes, float]:
     Those that are not valid in MQTT are left out.
 
     Args:
-        texts: by name.
+        texts: its properties in the mesh.
         sent: when it was published, as Unix time.
     """
     expires = 0.0
@@ -152,7 +152,7 @@ def from_mesh(texts: Mapping[str, str], sent: float) -> tuple[bytes, float]:
 
 
 def decode_properties(encoded: bytes) -> dict[int, Any]:
-    """Return the properties of a `Batch` by their numbers. Raises PacketRefused: they are not valid."""
+    """Return the properties of a `Batch` by their numbers. Raises PacketRefused if they are invalid."""
     return read_properties(varint(len(encoded)) + encoded, 0, _FORWARDED)[0]
 
 

@@ -66,8 +66,8 @@ class PacketReader:
     """Reads the packets of one connection.
 
     Attributes:
-        version: of MQTT; set it when CONNECT was accepted.
-        max_packet: bytes of a packet that are accepted.
+        version: the MQTT version; set it when CONNECT was accepted.
+        max_packet: the maximum packet size.
         max_aliases: topic aliases that were offered to the client.
     """
 
@@ -131,14 +131,14 @@ class PacketReader:
         return data
 
     def _published(self, data: bytes, at: int, begin: int, stop: int, end: int) -> tuple[Published, int]:
-        """Return the PUBLISH at a position with those after it that have the same topic, and where they end.
+        """Read a run of PUBLISH packets on one topic; return them, and the offset of their end.
 
         Args:
             data: all that arrived.
             at: start of the packet.
             begin: start of its content.
             stop: its end.
-            end: of the data.
+            end: the end of the data.
         """
         first = data[at]
         qos, topic_end = first >> 1 & 3, begin + 2 + int.from_bytes(data[begin : begin + 2])
@@ -240,7 +240,7 @@ def _acknowledged(data: bytes, at: int, end: int) -> tuple[list[int], int]:
 
 
 def _topic(encoded: bytes) -> str:
-    """Return the name of a topic on which a client publishes. Raises PacketRefused: it is not valid."""
+    """Return the name of a topic on which a client publishes. Raises PacketRefused if it is invalid."""
     return _cached_topic(encoded) if len(encoded) <= _CACHED_TOPIC else _read_topic(encoded)
 
 

@@ -1,4 +1,4 @@
-"""What clients ask for: CONNECT, SUBSCRIBE, UNSUBSCRIBE and DISCONNECT, decoded. No I/O."""
+"""Decodes CONNECT, SUBSCRIBE, UNSUBSCRIBE and DISCONNECT. No I/O."""
 
 from __future__ import annotations
 
@@ -62,33 +62,33 @@ class Will(Value):
 
 
 class ConnectRequest(Value):
-    """A client that connects."""
+    """A decoded CONNECT packet."""
 
     version: int
     client: str
-    """Its identifier; empty to be given one."""
+    """The client identifier; empty to have one assigned."""
     is_clean: bool
-    """Whether a former session of the client ends."""
+    """Whether to discard the client's previous session."""
     keep_alive: int
-    """Longest silence, in seconds; 0 for any."""
+    """Keepalive interval in seconds; 0 for none."""
     expiry: float
     """Seconds for which the session outlives the connection."""
     window: int
     """QoS 1 and 2 messages that the client accepts at a time."""
     max_packet: int
-    """Bytes of a packet that it accepts; 0 for any."""
+    """The client's maximum packet size; 0 for no limit."""
     aliases: int
     """Topic aliases that it accepts."""
     name: str
     password: bytes
     will: Will | None
     method: str
-    """Of extended authentication; empty for none."""
+    """The method of enhanced authentication; empty for none."""
     is_bridge: bool
 
 
 def read_version(content: bytes) -> int:
-    """Return the version of MQTT that a CONNECT begins with. Raises PacketRefused: there is none that is supported."""
+    """Return the version of MQTT that a CONNECT begins with. Raises PacketRefused if it is unsupported."""
     protocol, at = read_field(content, 0)
     if len(content) < at + 4 or protocol not in (b"MQTT", b"MQIsdp"):
         raise PacketRefused(MALFORMED, f"CONNECT is too short, or for the protocol {protocol[:20]!r}")
@@ -102,8 +102,8 @@ def read_connect(content: bytes, default_expiry: float) -> ConnectRequest:
     """Decode a CONNECT.
 
     Args:
-        content: of the packet.
-        default_expiry: for persistent sessions of MQTT 3.1.1, which states none. Seconds.
+        content: the packet without its fixed header.
+        default_expiry: session expiry in seconds for MQTT 3.1.1, whose CONNECT has none.
 
     Raises:
         PacketRefused: it is not valid.
@@ -137,7 +137,7 @@ def read_connect(content: bytes, default_expiry: float) -> ConnectRequest:
     if flags & _HAS_PASSWORD:
         password, at = read_field(content, at)
     if at != len(content) or (flags & _HAS_PASSWORD and not flags & _HAS_NAME and version < 5):
-        raise PacketRefused(MALFORMED, "CONNECT has another length than stated, or a password without a name")
+        raise PacketRefused(MALFORMED, "CONNECT has trailing bytes, or a password without a name")
     is_clean = bool(flags & _CLEAN)
     return ConnectRequest(
         version,
@@ -183,7 +183,7 @@ class Options(Value, gc=False):
 
     qos: Annotated[int, Meta(ge=0, le=2)]
     group: str = ""
-    """Of a shared subscription."""
+    """The share name; empty unless this is a shared subscription."""
     identifier: Annotated[int, Meta(ge=0, le=MAX_SUBSCRIPTION_ID)] = 0
     no_local: bool = False
     as_published: bool = False
@@ -247,7 +247,7 @@ def _check_count(count: int) -> None:
 
 
 def read_unsubscribe(content: bytes, version: int) -> tuple[bytes, list[str]]:
-    """Return the packet's identifier and the filters of an UNSUBSCRIBE. Raises PacketRefused: it is not valid."""
+    """Return the packet's identifier and the filters of an UNSUBSCRIBE. Raises PacketRefused if it is invalid."""
     at, names = 2, list[str]()
     if version == 5:
         _, _, at = read_properties(content, 2, OF_UNSUBSCRIBE, MALFORMED)
@@ -275,6 +275,6 @@ def read_disconnect(content: bytes, version: int) -> tuple[int, float | None]:
         return reason, None
     found, _, end = read_properties(content, 1, OF_DISCONNECT)
     if end != len(content):
-        raise PacketRefused(MALFORMED, "DISCONNECT continues after its properties")
+        raise PacketRefused(MALFORMED, "DISCONNECT has trailing bytes")
     expiry = found.get(SESSION_EXPIRY)
     return reason, None if expiry is None else float(expiry)

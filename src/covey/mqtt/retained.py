@@ -19,7 +19,7 @@ MAX_RETAINED_BYTES = 256 << 20
 _MAX_CLEARED_BYTES = 32 << 20
 _MESSAGE_OVERHEAD, _CLEARED_OVERHEAD = 1000, 200
 _TOPIC_COPIES, _CONTENT_COPIES = 6, 2
-"""How often the broker and its node hold a topic's name, and payload and properties."""
+"""How many copies of the topic, and of the payload and properties, the broker and its node hold."""
 HALF_TICK = 5e-7
 """Half of the shortest time between two changes of a topic. Seconds."""
 CLEARED_FOR = 86400.0
@@ -48,7 +48,7 @@ class RetainedMessages:
 
     Attributes:
         cleared: topics that were cleared, with the time from `now`, the oldest first.
-        changed: topics that changed, if somebody stores them.
+        changed: topics that changed since they were last stored; None without a store.
     """
 
     def __init__(self, lifetime: float = math.inf) -> None:
@@ -116,7 +116,7 @@ class RetainedMessages:
         """Retain the last message of a batch, regardless of `has_room`.
 
         Args:
-            batch: of one topic.
+            batch: messages of one topic.
             at: from `now` of the broker whose client published it.
             keeper: the broker that keeps it in the mesh.
             is_own: whether that is this one.

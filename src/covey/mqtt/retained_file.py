@@ -1,4 +1,4 @@
-"""The SQLite file in which a broker's retained messages outlive it."""
+"""Persists a broker's retained messages in an SQLite file."""
 
 from __future__ import annotations
 
@@ -27,10 +27,10 @@ _Row = tuple[str, bytes, int, bytes, float, float | None]
 
 
 class RetainedFile:
-    """Stores what is retained, soon after it changes.
+    """Writes changes to retained messages in the background.
 
     Args:
-        path: of the file, which is created if it is missing.
+        path: the file, which is created if it is missing.
         retained: the messages.
     """
 
@@ -41,7 +41,7 @@ class RetainedFile:
         self._fails = False
 
     async def open(self) -> list[tuple[Batch, float]]:
-        """Return the messages in the file, with the time for which each counts; those without payload clear a topic.
+        """Return the messages in the file, each with the time of its change. An empty payload clears a topic.
 
         Raises:
             ResourceError: the file cannot be used.

@@ -173,7 +173,7 @@ class Router:
             session.deliver(batch, Route.of(matching))
 
     def _share(self, group: _Group, routes: list[Route], batch: Batch) -> None:
-        """Give each message to one member of a group, in turns; to an absent one only if none is connected."""
+        """Distribute messages round-robin within a group; to offline members only if none is connected."""
         present = [one for one in routes if one.session.outlet is not None] or routes
         for payload in batch.payloads:
             group.turn += 1

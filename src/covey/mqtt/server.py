@@ -40,11 +40,11 @@ class MqttServer:
     Args:
         node: a running member of the mesh.
         access: decides who may connect.
-        limits: for clients.
+        limits: the limits for clients.
         store: file in which retained messages outlive this broker; empty for none.
 
     Attributes:
-        broker: for connections that do not come through `listen`.
+        broker: the broker, for connections that do not come through `listen`.
     """
 
     def __init__(self, node: Node, access: Access, limits: ClientLimits, store: str = "") -> None:
@@ -54,7 +54,7 @@ class MqttServer:
         self._stack = AsyncExitStack()
 
     async def __aenter__(self) -> Self:
-        """Start to connect clients with the mesh.
+        """Start the broker.
 
         Raises:
             ResourceError: the store cannot be used.
@@ -109,7 +109,7 @@ class MqttServer:
             one.abort()
 
     def run(self, work: Coroutine[Any, Any, None], name: str) -> None:
-        """Run something until the broker ends."""
+        """Run a background task until the broker stops."""
         task = asyncio.create_task(work, name=name)
         self._stack.push_async_callback(stop_task, task)
 

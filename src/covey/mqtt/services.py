@@ -165,7 +165,7 @@ class Services:
         """Let one of the providers answer a call."""
         providers, label = self._providers(service), os.urandom(8).hex()
         if not providers:
-            raise ServiceError("the MQTT client that offers this service is away")
+            raise ServiceError("the MQTT client that offers this service is offline")
         provider = providers[int(label, 16) % len(providers)]
         session, asked = provider.session, self._asked.setdefault(provider.session, {})
         answer = asked[label] = asyncio.Future[bytes]()

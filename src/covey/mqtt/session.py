@@ -46,12 +46,12 @@ class Outlet(Protocol):
 
     address: str
     max_packet: int
-    """Bytes of a packet that the client accepts; 0 for any."""
+    """The client's maximum packet size; 0 for no limit."""
     aliases: TopicAliases | None
     """None unless the client accepts topic aliases."""
 
     def has_room(self, size: int) -> bool:
-        """Whether it takes messages with so many bytes of payload. If not, it calls `ClientSession.flush` later."""
+        """Whether it accepts messages with `size` bytes of payload. If not, it calls `ClientSession.flush` later."""
 
     def send(self, data: bytes) -> None:
         """Send packets."""
@@ -82,7 +82,7 @@ class Subscription:
 
 
 class Route(NamedTuple):
-    """What the subscriptions of one session that match a topic ask for, so that the client gets a single copy."""
+    """The combined options of a session's matching subscriptions, so that the client gets a single copy."""
 
     session: ClientSession
     qos: int
@@ -154,16 +154,16 @@ class _Queue:
 
 
 class ClientSession:
-    """What a client has at a broker while it is connected, and afterwards until it expires.
+    """A client's state at the broker, which may outlive its connection.
 
     Args:
         client: the client identifier.
         guest: the owner. Another guest with the same client identifier has another session.
-        accounts: of the broker.
+        accounts: the broker's counters.
 
     Attributes:
         key: identifies the session at all brokers.
-        version: of MQTT.
+        version: the MQTT version.
         expiry: seconds for which the session outlives the connection.
         connected_at: Unix time of the latest CONNECT.
         outlet: the connection; None while there is none.
@@ -195,7 +195,7 @@ class ClientSession:
         self._sent: dict[int, tuple[_Delivery, int] | None] = {}
         """Unacknowledged messages by packet identifier; None once PUBREL was sent."""
         self._sent_memory = 0
-        """Of the deliveries that have left their queue and await acknowledgements."""
+        """Memory of the deliveries that have left their queue and await acknowledgements."""
         self._identifier = 0
         self._inherited: frozenset[int] = frozenset()
         """The uids of QoS 2 messages that came with the session from another broker, and may arrive here too."""
@@ -217,7 +217,7 @@ class ClientSession:
 
     @property
     def waiting_memory(self) -> int:
-        """Bytes that these take."""
+        """Memory used by those messages, in bytes."""
         return self._replay.memory + self._live.memory + self._sent_memory
 
     @property
@@ -337,7 +337,7 @@ class ClientSession:
     # -- sending
 
     def flush(self) -> None:
-        """Send queued messages as far as the client takes them."""
+        """Send as many queued messages as the client accepts."""
         outlet = self.outlet
         while outlet is not None:
             queue = self._replay if self._replay.count else self._live
@@ -411,7 +411,7 @@ class ClientSession:
         return True
 
     def resume(self) -> None:
-        """Repeat what the client had not acknowledged when its connection broke, and send what is queued."""
+        """Retransmit unacknowledged messages after a reconnect, then send the queued ones."""
         outlet = self.outlet
         assert outlet is not None
         for identifier, sent in list(self._sent.items()):

@@ -1,4 +1,4 @@
-"""The sessions of a broker: how they begin, lose and regain their connection, and end; and their wills."""
+"""The life cycle of a broker's sessions and their wills."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ _SESSION_OVERHEAD = 3000
 _WILL_COPIES = 4
 """The broker and its node hold a will several times."""
 _TAKEOVERS_BEFORE_WARNING, _TAKEOVER_PERIOD = 3, 60.0
-"""So many takeovers within so many seconds suggest that two devices share a client identifier."""
+"""This many takeovers within this many seconds suggest that two devices share a client identifier."""
 
 
 class Sessions:
@@ -123,7 +123,7 @@ class Sessions:
     def _take_over(self, session: ClientSession, *, publishes_will: bool) -> None:
         """End a session's connection and timers, because its client has connected again.
 
-        A will must be published now or never: later, its "offline" would replace what the client says next.
+        A will must be published now or never: later, its "offline" would replace the client's next message.
         """
         outlet = session.outlet
         if outlet is not None:
@@ -217,7 +217,7 @@ class Sessions:
         self.end(session)
 
     def end_revoked(self) -> None:
-        """End everything of the guests that were revoked or have expired, whether they are connected or not."""
+        """End the sessions of revoked or expired guests, whether they are connected or not."""
         for session in [one for one in self if not self._access.still_admits(one.guest)]:
             self._admission.denied(
                 session.guest, "the guest was revoked, has expired, or has other permissions"

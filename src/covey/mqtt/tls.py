@@ -65,7 +65,7 @@ def client_context(ca_file: str | None, certificate: str | None, key: str | None
 def own_certificate(folder: str, host_names: Sequence[str] = ()) -> tuple[str, str]:
     """Return the files of this machine's certificate and key, which the first call creates.
 
-    An existing certificate is never replaced, because devices have pinned it. A warning says if it is unfit.
+    An existing certificate is never replaced, because devices have pinned it. If it is unsuitable, a warning is logged.
 
     Args:
         folder: where the files are.

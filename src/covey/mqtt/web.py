@@ -71,7 +71,7 @@ class WebApi:
 
     Args:
         node: the running member of the mesh.
-        broker: of the node.
+        broker: the node's broker.
         origins: other sites whose pages may connect, such as `https://dash.example.org`.
         require_tls: whether other machines must use HTTPS.
     """

@@ -47,7 +47,7 @@ async def serve_websocket(request: web.Request, broker: Broker) -> web.StreamRes
         )
 
     if (http := HttpConnection.of(request)) is not None:
-        # aiohttp buffers whole frames, so the bytes of a stranger must be counted before they get there.
+        # aiohttp buffers whole frames, so an unauthenticated client's bytes must be counted before that.
         http.charge = charge
         http.admit()
     sending = asyncio.create_task(transport.send(), name="MQTT over WebSocket")

@@ -119,7 +119,7 @@ class Shares(Value, tag="shares"):
         return cls(list(groups), list(positions), readers)
 
     def by_group(self) -> dict[tuple[str, str], list[Patterns]]:
-        """Reverse `of`. Raises IndexError: the statement is invalid."""
+        """Reverse `of`. Raises IndexError if the statement is invalid."""
         permissions = [Patterns(one) for one in self.permissions]
         return {
             key: [permissions[one] for one in self.readers[at]] if at in self.readers else [EVERYTHING]

@@ -35,7 +35,7 @@ _HOLD_TIME = 10.0
 
 
 class Bridge:
-    """Publishes in the mesh what the clients of a broker publish, and the reverse.
+    """Forwards messages between the mesh and an MQTT broker, in both directions.
 
     Args:
         node: a running node with the headers of the route.
@@ -75,7 +75,7 @@ class Bridge:
         return self._session is not None and self._session.is_synchronized
 
     async def run(self) -> None:
-        """Work whenever this is the active member, until cancelled.
+        """Forward messages whenever this is the active bridge, until cancelled.
 
         Raises:
             PermissionDenied: the node may not subscribe to an outward pattern.

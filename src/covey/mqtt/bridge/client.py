@@ -89,7 +89,7 @@ class BrokerClient:
     """A connection to a broker. `run` must be running while the other methods are used.
 
     Args:
-        address: of the broker.
+        address: the broker's address.
         client_id: the MQTT client identifier.
         tls: settings for an encrypted address; None for the system's certificate authorities.
         on_message: awaited for each message, in order. The broker is not read while too many wait.
@@ -181,7 +181,7 @@ class BrokerClient:
         return self._reply_to(self._paho.subscribe(name, options=options)[1])
 
     def unsubscribe(self, name: str = _UNUSED_FILTER) -> Awaitable[str]:
-        """Send UNSUBSCRIBE now. When the result is there, all that the broker sent before has been handled."""
+        """Send UNSUBSCRIBE now. Once it completes, all earlier packets from the broker have been handled."""
         return self._reply_to(self._paho.unsubscribe(name)[1])
 
     async def wait_writable(self) -> bool:
@@ -278,7 +278,7 @@ class BrokerClient:
             self._close()
 
     def _close(self) -> None:
-        # paho's thread goes on for as long as it has something to write, even if the broker no longer reads.
+        # paho's thread keeps running as long as it has something to write, even if the broker no longer reads.
         if not self._has_ended.wait(_CLOSE_TIMEOUT) and isinstance(
             sock := self._paho.socket(), socket.socket
         ):

@@ -16,7 +16,7 @@ RELAYED = "r"
 
 
 class Mark(NamedTuple):
-    """Says who sent a message to a broker."""
+    """Identifies the origin of a message that a bridge sent."""
 
     mesh: str
     site: str

@@ -60,7 +60,7 @@ class Route:
     """A broker, and the topics that pass in each direction. Creating one resolves the broker's name, which blocks.
 
     Args:
-        address: of the broker.
+        address: the broker's address.
         inward: MQTT filters of the topics that enter the mesh.
         outward: patterns of the topics that go to the broker.
 
@@ -109,7 +109,7 @@ class Route:
         return next((one for one in self.outward if one.fits(encoded)), None)
 
     def unwatched_filters(self) -> list[str]:
-        """Return filters for the outward topics that the inward subscriptions do not show."""
+        """Return filters for the outward topics that the inward subscriptions do not cover."""
         filters = _without_covered(_enclosing_filter(one.text) for one in self.outward)
         return [one for one in filters if not any(_covers(inward, one) for inward in self.inward)]
 

@@ -1,6 +1,6 @@
 """Carries messages over one connection, and keeps the broker's retained messages in line with the mesh's kept values.
 
-The rule that protects the broker: the bridge looks before it writes. It clears a retained message only if the broker
+To protect the broker's data, the bridge reads before it writes. It clears a retained message only if the broker
 shows it with this mesh's mark, and only a live message may replace what one of the broker's own clients retained.
 """
 
@@ -53,10 +53,10 @@ _ROUND_TRIP_TIMEOUT = 3.0
 _TOPICS_PER_LOOKUP = 200
 _MAX_MEMBERS = 10_000
 _MAX_DISCONNECTS = 3
-"""A value is given up after it was the first unacknowledged message of this many connections."""
+"""A value is skipped after it was the first unacknowledged message of this many connections."""
 _MAX_EXPIRY = 0xFFFFFFFF
 _FOREIGN = Mark("", "", "", "", "")
-"""Stands for a retained message of one of the broker's own clients."""
+"""The mark of a retained message from one of the broker's own clients."""
 
 
 class BridgeState:
@@ -80,7 +80,7 @@ class BridgeState:
         self.suspects: Counter[int] = Counter()
 
     def mark_stale(self, topics: Iterable[str]) -> None:
-        """Have the retained messages of some topics checked."""
+        """Schedule a check of the retained messages on some topics."""
         self.stale.update(topics)
         if self.stale:
             self.has_stale.set()
@@ -104,7 +104,7 @@ class Session:
     """One connection of a bridge.
 
     Args:
-        state: of the bridge.
+        state: the bridge's state across connections.
         make_client: takes the client's callbacks.
         on_ready: called once `send` may be used.
     """
@@ -120,7 +120,7 @@ class Session:
         self._on_ready = on_ready
         self.client = make_client(self._handle_message, self._handle_puback)
         self._retained: dict[str, Mark] = {}
-        """Who sent the broker's retained message on each outward topic, as far as this connection has shown."""
+        """The mark of the retained message on each outward topic, as seen on this connection."""
         self._confirmed: set[str] = set()
         """Imported topics that the broker has sent on this connection."""
         self._withdrawn: set[str] = set()
@@ -135,11 +135,11 @@ class Session:
 
     @property
     def is_synchronized(self) -> bool:
-        """Whether the broker has acknowledged all that is to be done about retained messages."""
+        """Whether the broker has acknowledged all pending changes to retained messages."""
         return not (self._is_syncing or self._state.stale or self.client.in_flight)
 
     async def run(self) -> None:
-        """Connect and work.
+        """Connect, and forward messages.
 
         Raises:
             OSError: the connection failed or ended.
@@ -254,7 +254,7 @@ class Session:
             if mark is None or self._is_outdated(mark, value):
                 self.send(value, retain=True)
         elif mark is not None and mark.bridge in self._state.members:
-            # What came from another broker stays true when the bridge to that broker stops.
+            # A value from another broker stays valid when the bridge to that broker stops.
             is_obsolete = not mark.is_relayed or topic in self._withdrawn
             if is_obsolete:
                 self._clear(topic, mark)
@@ -302,7 +302,7 @@ class Session:
                 self._retained[topic] = mark
                 self._withdrawn.discard(topic)
             return
-        if retain:  # The broker must not go on retaining the value that this one has replaced.
+        if retain:  # The broker must not keep retaining the value that this one has replaced.
             state.kept.forget(topic, message.sender.uuid, message.published)
             state.mark_stale([topic])
 
