@@ -64,11 +64,11 @@ class Post:
         await self._links.wait_for_room(uuid)
 
     def send(self, uuid: UUID, message: ServiceMessage) -> bool:
-        """Send a message to a peer; return False if it is not there."""
+        """Send a message to a peer; return False if it is unknown."""
         return self.whisper(uuid, encode(message))
 
     def whisper(self, uuid: UUID, frames: Sequence[bytes]) -> bool:
-        """Send frames to a peer; return False if it is not there."""
+        """Send frames to a peer; return False if it is unknown."""
         return self._links.send(uuid, frames)
 
 
@@ -189,7 +189,7 @@ class Caller:
         raise refusal
 
     def candidates(self, service: str, peer: Peer | None = None) -> Iterator[Peer]:
-        """Yield the providers to question, evasive ones last."""
+        """Yield the providers to try, evasive ones last."""
         if peer is not None:
             yield peer
             return
@@ -254,7 +254,7 @@ class Caller:
         return any(one.peer.uuid == uuid for one in self._waiting.values())
 
     def cancel(self, number: int) -> None:
-        """Tell a provider that nobody waits for its answer any more."""
+        """Notify a provider that a call was cancelled."""
         self._post.send(self._waiting[number].peer.uuid, Forget(number))
 
     def end(self, number: int) -> None:
@@ -319,7 +319,7 @@ class Caller:
             callback()
         for waiting in self._waiting.values():
             if not waiting.answer.done():
-                waiting.answer.set_exception(SocketClosed("the node was left during the call"))
+                waiting.answer.set_exception(SocketClosed("the node left the mesh during the call"))
 
 
 def _error_of(message: Failure, waiting: _OpenCall) -> Exception:

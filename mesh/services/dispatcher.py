@@ -128,7 +128,7 @@ class ServiceDispatcher:
         self.caller.recheck_permissions(peer)
 
     def give_up(self, may_offer: Callable[[str], bool], may_call: Callable[[str], bool]) -> None:
-        """Withdraw the services, and end the calls, that this node is no longer permitted."""
+        """Withdraw the services, and end the calls, that are no longer permitted to this node."""
         self.provider.withdraw_all_but(may_offer)
         self.caller.fail_all_but(may_call)
 
@@ -138,7 +138,7 @@ class ServiceDispatcher:
             self._changed()
 
     def _changed(self) -> None:
-        """Send this node's present services to connected peers, and announce them to the others."""
+        """Send this node's current services to connected peers, and announce them to the others."""
         self._links.announce(services=self.provider.offers.services)
         self._send_offers()
         for callback in self.observers:

@@ -133,7 +133,7 @@ class _Worker:
         self._offers_due = now + _OFFERS_TIMEOUT
 
     def update(self, peer: Peer, capacities: dict[str, int] | None, service: str) -> None:
-        """Take over what is known of the node now."""
+        """Update this from the node's current state."""
         self.peer = peer
         if capacities is not None:
             self._offers_due = 0.0
@@ -209,7 +209,7 @@ class Jobs(Generic[J, R]):
         Cancel: no result is lost.
 
         Raises:
-            StateError: the node was left.
+            StateError: the node has left the mesh.
             Exception: what the source of the jobs raised, after the results of the jobs before that.
         """
         if not (self._is_started or self._is_closed):
@@ -222,7 +222,7 @@ class Jobs(Generic[J, R]):
                 raise self._source_error or StopAsyncIteration
             if self._caller.is_closed:
                 self._close()
-                raise StateError("the node was left before all jobs were done")
+                raise StateError("the node left the mesh before all jobs were done")
             self._changed.clear()
             await self._changed.wait()
         if self._is_paused:
@@ -354,7 +354,7 @@ class Jobs(Generic[J, R]):
         self._wanted = min(self._wanted, _free_slots(available) + 1)
 
     def _fill(self, workers: list[_Worker], share: float, now: float) -> bool:
-        """Give jobs to workers in turns, the least loaded first; return whether any job was sent."""
+        """Assign jobs round-robin, least loaded worker first; return whether any job was sent."""
         before = len(self._attempts)
         free = sorted((one for one in workers if one.is_available(now)), key=lambda one: len(one.running))
         while free:

@@ -1,7 +1,7 @@
 """Publish/subscribe between the nodes of a mesh, without a broker.
 
 `manager.Topics` is the entry point. It owns `publishing/` (one socket that serves all subscribers), `subscribing/` (one
-connection to each publisher) and `storage/` (keepers). `wire.py` lists the frames. Busy topics may take a second way
+connection to each publisher) and `storage/` (keepers). `wire.py` lists the frames. Busy topics may take a second path
 to their subscribers, `multicast/`, which changes nothing of what follows.
 
 The delivery protocol
@@ -17,7 +17,7 @@ Session
 Catch-up
     On SUBSCRIBE, the publisher sends frames addressed to that subscription alone: kept values (KEPT), then messages
     from its *replay buffer* that are newer than the position (RECENT), then last words (WILL). CURRENT ends the
-    catch-up. A node with a keeper goes on with stored values (STORED) and ends them with COMPLETE.
+    catch-up. A node with a keeper continues with stored values (STORED) and ends them with COMPLETE.
 
 Live delivery
     After CURRENT, each message crosses the connection once (MESSAGE or BLOCK), and the subscriber hands it to all live

@@ -72,10 +72,10 @@ class Ledger:
     def admit_replayed(
         self, messages: list[TopicMessage[Any]], position: int, *, ignore_position: bool = False
     ) -> Replay:
-        """Judge messages of one topic from a publisher's catch-up.
+        """Filter the messages of one topic from a publisher's catch-up.
 
         Args:
-            messages: in order, at least one.
+            messages: one or more messages, in order.
             position: the subscription had the publisher's messages up to this timestamp when the catch-up began.
             ignore_position: deliver a kept value although it is older than that. It may have been conflated away, or
                 hidden by last words.

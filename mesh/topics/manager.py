@@ -110,7 +110,7 @@ class Topics:
     # -- publishing
 
     def start_publishing(self) -> TopicTable:
-        """Return the table on which messages are published. The first call tells subscribers to connect."""
+        """Return the table on which messages are published. The first call makes subscribers connect."""
         if not self._is_publishing:
             self._is_publishing = True
             self._host.announce_publishing()
@@ -134,7 +134,7 @@ class Topics:
     def keep(self, topic: str, message: tuple[int, bytes], sent: float | None) -> None:
         """Implement `Node.keep`; the message is given as encoding and content."""
         if sent is not None and not 0 < sent < inf:
-            raise OptionError("sent", f"must be seconds since 1970; got {sent}")
+            raise OptionError("sent", f"must be a Unix time in seconds; got {sent}")
         kind, content = message
         self.start_publishing().keep(
             topic, content, kind, time.time_ns() if sent is None else int(sent * 1e9)
@@ -144,7 +144,7 @@ class Topics:
         """Wait until every subscriber of a topic can take another message, of `size` bytes."""
         first = self._first_subscribers
         if (first is None or not first.done()) and self.publisher.table.recent.is_filling(size):
-            # The replay buffer is about to evict messages that connecting subscribers have not got.
+            # The replay buffer is about to evict messages that connecting subscribers still lack.
             if first is None:
                 first = self._tasks.create_task(self._wait_for_first_subscribers(), name="first subscribers")
                 self._first_subscribers = first

@@ -301,7 +301,7 @@ class Subscription(Generic[T]):
             async with node.subscribe("temp/").on_message(window.show_reading):
                 await window.closed.wait()
 
-        The function runs in the event loop and may be async. If it raises, the error is logged and delivery goes on.
+        The function runs in the event loop and may be async. If it raises, the error is logged and delivery continues.
 
         Raises:
             TypeError: `callback` is not callable.

@@ -47,10 +47,10 @@ class Encoding(enum.IntEnum):
     TEXT = 1
     """UTF-8."""
     JSON = 2
-    """A JSON text, such as one typed by a user."""
+    """JSON, for example as typed by a user."""
     MSGPACK = 3
     ANY = 4
-    """What the reader finds: JSON if it is valid, else text, else bytes."""
+    """Detected by the receiver: JSON if it is valid, else text, else bytes."""
 
 
 _BY_NAME = {one.name: one.value for one in Encoding}
@@ -122,7 +122,7 @@ def decode_value(encoding: int, data: bytes, kind: Any = Any) -> Any:
 
 
 def _decode_any(data: bytes, kind: Any) -> Any:
-    """Return the value in data whose encoding is unknown: of the first encoding that fits the expected type."""
+    """Decode data of unknown encoding with the first encoding that yields the expected type."""
     if kind is bytes:
         return data
     try:
@@ -212,7 +212,7 @@ def array_items(shape: tuple[int, ...], dtype: Any) -> int:
 
 
 def _checked(about: Any) -> Any:
-    """Return numpy's description of elements if they are accepted: a text, or name and description of each field."""
+    """Validate and return a dtype description: a string, or the name and description of each field."""
     if not isinstance(about, str):
         return [(str(name), _checked(one), *map(tuple, shape)) for name, one, *shape in about]
     if not _ELEMENTS.fullmatch(about):

@@ -92,7 +92,7 @@ class Conflator:
         self._sync()
 
     def release(self, topic: bytes) -> None:
-        """Send the held message of a topic, if any, because a newer one takes another way."""
+        """Send the held message of a topic, if any, because a newer one bypasses conflation."""
         if topic in self._held:
             self._held.move_to_end(topic, last=False)
             self._release_oldest()

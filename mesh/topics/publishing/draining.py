@@ -55,7 +55,7 @@ class Barrier:
         return 0 if multicast is None else multicast.progress()
 
     def warn_of_cut_off(self) -> None:
-        """Log subscribers that were given up before they passed. They can still come back for the rest."""
+        """Log subscribers that were cut off before they acknowledged. They can still reconnect for the rest."""
         connected = {one.node for one in self._table.subscribers.values()}
         for one, token in self._tokens.items():
             if one.was_cut_off and one.acknowledged < token and one.node not in connected:
@@ -199,7 +199,7 @@ async def wait_acknowledged(pipes: Collection[Pipe], deadline: float) -> None:
 
 
 def count_abandoned(table: TopicTable, tcp_pipes: Collection[Pipe]) -> int:
-    """Count and log the messages for subscribers that are cut off. Nobody can tell them once this node has left."""
+    """Count and log the messages for subscribers that are cut off. They cannot be notified once this node has left."""
     lost = Counter[bytes]()
     for absence in table.away.values():
         published = table.checkpoints.since(absence.checkpoints[-1]) if absence.topics else {}

@@ -16,7 +16,7 @@ class Moment(NamedTuple):
     run: int
     """Total running time of the machines that have used the file."""
     time: int
-    """Wall-clock time since 1970."""
+    """Unix time."""
     uptime: int
     """Time since the machine booted."""
 

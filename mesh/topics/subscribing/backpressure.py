@@ -19,10 +19,10 @@ class Backpressure:
     """Asks the publisher to pause one subscription's topics, so that the connection stays open for all others.
 
     A slow reader pauses the publisher at the high-water mark. An idle one may be waiting for the publisher to finish,
-    so it lets the publisher go on for as long as the subscription has spare room.
+    so it lets the publisher continue for as long as the subscription has spare room.
 
-    The whole connection is only paused as a last resort: if the publisher does not support PAUSE, or if what was
-    already on its way exceeds the subscription's hard limit.
+    The whole connection is only paused as a last resort: if the publisher does not support PAUSE, or if the data
+    in flight exceeds the subscription's hard limit.
     """
 
     def __init__(self, requests: Requests) -> None:
@@ -31,7 +31,7 @@ class Backpressure:
         """The subscriptions above their high-water mark, each with the timer of its next idle check."""
         self._paused: set[Subscription[Any]] = set()
         self._blocking: set[Subscription[Any]] = set()
-        """The subscriptions for whose sake the connection is not read."""
+        """The subscriptions that have paused reading from the connection."""
         self._is_draining = False
 
     def apply(self, subscription: Subscription[Any]) -> None:
