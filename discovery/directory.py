@@ -57,7 +57,7 @@ class NodeRecord(Value):
     """The record of one node."""
 
     uuid: UUID
-    whereabouts: tuple[EndpointRecord, ...]
+    endpoints: tuple[EndpointRecord, ...]
     """The node's endpoints, most recently reported last."""
     public_key: bytes | None
     """The first proven key; later ones do not replace it."""
@@ -133,7 +133,7 @@ class Directory:
         else:
             self._others[record.uuid] = updated
             self._others.move_to_end(record.uuid)
-        is_known = any(one.endpoint == endpoint for one in record.whereabouts)
+        is_known = any(one.endpoint == endpoint for one in record.endpoints)
         if is_known and (record.public_key, record.headers) == (updated.public_key, updated.headers):
             return []
         return [*self._index_endpoint(sighting.uuid, endpoint), Change(ChangeKind.MOVED, updated)]
@@ -209,13 +209,13 @@ class Directory:
 
     def _merged(self, record: NodeRecord, sighting: Sighting, endpoint: str, now: float) -> NodeRecord:
         """Return the record, updated from a sighting."""
-        others = (one for one in record.whereabouts if one.endpoint != endpoint)
+        others = (one for one in record.endpoints if one.endpoint != endpoint)
         endpoints = (*others, EndpointRecord(endpoint, sighting.via, sighting.interface, now))
         if len(endpoints) > _MAX_ENDPOINTS:
             self._unindex_endpoint(record.uuid, endpoints[0].endpoint)
         return replace(
             record,
-            whereabouts=endpoints[-_MAX_ENDPOINTS:],
+            endpoints=endpoints[-_MAX_ENDPOINTS:],
             public_key=record.public_key or sighting.public_key,
             claimed_key=record.claimed_key or sighting.claimed_key,
             headers=dict(sighting.headers) or record.headers,
@@ -229,8 +229,8 @@ class Directory:
         self._by_endpoint[endpoint] = uuid
         if previous is None or previous.uuid == uuid:
             return []
-        remaining = tuple(one for one in previous.whereabouts if one.endpoint != endpoint)
-        self._others[previous.uuid] = previous = replace(previous, whereabouts=remaining)
+        remaining = tuple(one for one in previous.endpoints if one.endpoint != endpoint)
+        self._others[previous.uuid] = previous = replace(previous, endpoints=remaining)
         if remaining:
             return []
         del self._others[previous.uuid]
@@ -246,7 +246,7 @@ class Directory:
 
     def _unindex_endpoints(self, record: NodeRecord) -> None:
         """Remove a node from the index of endpoints."""
-        for entry in record.whereabouts:
+        for entry in record.endpoints:
             self._unindex_endpoint(record.uuid, entry.endpoint)
 
     def _unindex_endpoint(self, uuid: UUID, endpoint: str) -> None:

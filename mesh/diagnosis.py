@@ -163,7 +163,7 @@ class Diagnosis:
     def _foreign_meshes(self) -> str:
         if not self._foreign_datagrams:
             return ""
-        from covey.discovery.strangers import (  # slow to import
+        from covey.discovery.nearby import (  # slow to import
             NearbyNodes,
             foreign_nodes,
         )

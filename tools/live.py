@@ -109,7 +109,7 @@ class AgentView:
         """Add a line to the events."""
         self._events.append(line)
 
-    def happened(self, event: Event, now: float) -> None:
+    def handle_event(self, event: Event, now: float) -> None:
         """Handle an event."""
         self.note(event_line(event, now))
         if isinstance(event, Entered):
@@ -167,7 +167,7 @@ async def report_live(node: Node, machine: Machine) -> None:
 
     async def follow() -> None:
         async for event in node.events():
-            view.happened(event, time.time())
+            view.handle_event(event, time.time())
             changed.set()
 
     with full_screen(press, view.note) as live:

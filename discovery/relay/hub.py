@@ -18,7 +18,7 @@ from covey.bounded import BoundedTable
 from covey.errors import CoveyError, ProtocolError
 
 from .invitations import Invitations
-from .passing import Passage, WorkShare
+from .passing import Splice, WorkShare
 from .sockets import Reception, send_answer, wait_closed
 from .switchboard import MAX_PAIRS, MAX_RINGING, RING_TIMEOUT, Switchboard
 from .wire import (
@@ -224,7 +224,7 @@ class RelayHub:
         self, ends: tuple[socket.socket, socket.socket], member: UUID, proof: bytes, max_bytes: float = inf
     ) -> None:
         """Forward between two connections until they end, or the member that asked for it is revoked."""
-        passage = Passage(ends, self._share, max_bytes)
+        passage = Splice(ends, self._share, max_bytes)
         try:
             for one in ends:
                 one.send(bytes((CallAnswer.JOINED,)))  # Nothing was forwarded yet, so there is room.

@@ -21,7 +21,7 @@ _BUSY = 0.9
 _WINDOW = 0.05
 """Seconds over which both are measured."""
 _MAX_UNHEARD = 5
-"""Consecutive `Passage.check` calls without an acknowledgement after which an end counts as dead."""
+"""Consecutive `Splice.check` calls without an acknowledgement after which an end counts as dead."""
 
 
 class WorkShare:
@@ -52,7 +52,7 @@ class WorkShare:
         return max(0.0, forwarding / _SHARE - lasted) if is_busy else 0.0
 
 
-class Passage:
+class Splice:
     """Forwards bytes both ways until both ends have closed, or one is dead.
 
     The end of one direction is forwarded after its last byte. Closing both sockets at that point could reset the other

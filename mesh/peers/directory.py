@@ -213,7 +213,7 @@ def _sightings(record: NodeRecord) -> list[Sighting]:
     """Return a sighting for each known endpoint of a node, newest first."""
     return [
         Sighting(record.uuid, place.via, place.endpoint, record.public_key)
-        for place in reversed(record.whereabouts)
+        for place in reversed(record.endpoints)
     ]
 
 
@@ -229,7 +229,7 @@ def known(
         uuid=record.uuid,
         name=peer.name if peer is not None else record.name,
         mesh=headers.get(HEADER_MESH),
-        endpoints=tuple(rank([place.endpoint for place in reversed(record.whereabouts)])),
+        endpoints=tuple(rank([place.endpoint for place in reversed(record.endpoints)])),
         headers=headers,
         via=record.via,
         first_seen=record.first_seen + wall_offset,

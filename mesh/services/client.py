@@ -34,7 +34,7 @@ from .messages import (
     Failure,
     Forget,
     Offers,
-    Question,
+    Request,
     ServiceMessage,
     encode,
 )
@@ -48,7 +48,7 @@ _ERRORS: dict[int, type[CallFailed]] = {
 }
 
 
-class Post:
+class Sender:
     """Sends messages about services to peers."""
 
     def __init__(self, links: Links) -> None:
@@ -141,7 +141,7 @@ class Caller:
 
     def __init__(
         self,
-        post: Post,
+        post: Sender,
         peer_of: Callable[[UUID], Peer | None],
         may_offer: Callable[[Peer, str], bool],
     ) -> None:
@@ -169,7 +169,7 @@ class Caller:
         self.made += 1
         try:
             async with asyncio.timeout(timeout) as deadline:
-                return await self._call(Question(0, service, 0.0, data, encoding), peer, deadline)
+                return await self._call(Request(0, service, 0.0, data, encoding), peer, deadline)
         except TimeoutError:
             self.failed += 1
             raise CallTimeout(f"no answer within {timeout:g} s", service, peer.name if peer else "") from None
@@ -177,7 +177,7 @@ class Caller:
             self.failed += 1
             raise
 
-    async def _call(self, question: Question, peer: Peer | None, deadline: asyncio.Timeout) -> Answer:
+    async def _call(self, question: Request, peer: Peer | None, deadline: asyncio.Timeout) -> Answer:
         refusal: CallFailed | None = None
         for one in self.candidates(question.service, peer):
             try:
@@ -204,7 +204,7 @@ class Caller:
                 evasive.append(one)
         yield from evasive
 
-    async def _call_provider(self, peer: Peer, question: Question, deadline: asyncio.Timeout) -> Answer:
+    async def _call_provider(self, peer: Peer, question: Request, deadline: asyncio.Timeout) -> Answer:
         self.providers.rotate(peer.uuid, question.service)
         if not self._post.has_room(peer.uuid):
             await self._post.wait_for_room(peer.uuid)
@@ -226,7 +226,7 @@ class Caller:
         self._post.has_room(peer.uuid)
 
     def send(
-        self, peer: Peer, question: Question, timeout: float, on_start: Callable[[], None] | None = None
+        self, peer: Peer, question: Request, timeout: float, on_start: Callable[[], None] | None = None
     ) -> tuple[int, asyncio.Future[Answer]]:
         """Send a call to a provider; return its number and the answer. Finally, call `end` with the number.
 

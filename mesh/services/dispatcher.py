@@ -14,8 +14,8 @@ from ..headers import HEADER_MESH
 from ..links.links import Links
 from ..peer import Peer
 from ..streams import EventHub
-from .client import Caller, Post
-from .messages import Answer, Failure, Forget, Offers, Question, Started, decode, encode
+from .client import Caller, Sender
+from .messages import Answer, Failure, Forget, Offers, Request, Started, decode, encode
 from .server import Handler, Provider, Serving
 
 
@@ -44,14 +44,14 @@ class ServiceDispatcher:
         self._links = links
         self._tasks = tasks
         self._hub = hub
-        self._post = post = Post(links)
+        self._post = post = Sender(links)
         self._permits = permits
         self._may_offer = may_offer
         self.caller = Caller(post, links.peer, self._may_offer)
         self.provider = Provider(
             post,
             self._spawn,
-            lambda peer, service: permits(peer, Question, service),
+            lambda peer, service: permits(peer, Request, service),
             authorize,
             self._changed,
             self._send_offers,
@@ -122,12 +122,12 @@ class ServiceDispatcher:
         if self.provider.has_offered and HEADER_MESH in peer.headers:
             self.provider.introduce(peer.uuid)
 
-    def reconsider(self, peer: Peer) -> None:
+    def recheck_permissions(self, peer: Peer) -> None:
         """End the calls from and to a peer that its new certificate does not permit."""
         self.provider.recheck_permissions(peer)
         self.caller.recheck_permissions(peer)
 
-    def give_up(self, may_offer: Callable[[str], bool], may_call: Callable[[str], bool]) -> None:
+    def restrict_to(self, may_offer: Callable[[str], bool], may_call: Callable[[str], bool]) -> None:
         """Withdraw the services, and end the calls, that are no longer permitted to this node."""
         self.provider.withdraw_all_but(may_offer)
         self.caller.fail_all_but(may_call)
@@ -163,7 +163,7 @@ class ServiceDispatcher:
             case Offers(services=services):
                 core.offered(peer.uuid, [one for one in services if self._permits(peer, Offers, one)])
                 self.caller.handle_offers(peer, message)
-            case Question():
+            case Request():
                 self.provider.handle_call(peer, message)
             case Answer() | Failure():
                 self.caller.handle_answer(peer, message)

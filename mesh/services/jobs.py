@@ -32,7 +32,7 @@ from ..peer import Liveness, Peer
 from ..streams import EventHub
 from ..topics.values import decode_value, encode_value
 from .client import Caller, NotTaken
-from .messages import Answer, Question
+from .messages import Answer, Request
 
 J = TypeVar("J")
 if TYPE_CHECKING:
@@ -421,7 +421,7 @@ class Jobs(Generic[J, R]):
         else:
             return False
         attempt = _Attempt(job, worker, is_tracked=self._timeout is not None and worker.offered is not None)
-        question = Question(0, self._service, 0.0, job.content, job.encoding, attempt.is_tracked)
+        question = Request(0, self._service, 0.0, job.content, job.encoding, attempt.is_tracked)
         try:
             attempt.number, answer = self._caller.send(
                 worker.peer, question, 0.0, partial(self._start_timer, attempt)

@@ -68,7 +68,7 @@ class Offers(Value):
     """How many calls of each service run at once. A provider that reports this also supports tracked calls."""
 
 
-class Question(Value):
+class Request(Value):
     """A call."""
 
     number: int
@@ -113,7 +113,7 @@ class Started(Value):
     number: int
 
 
-ServiceMessage: TypeAlias = "Offers | Question | Answer | Failure | Forget | Started"
+ServiceMessage: TypeAlias = "Offers | Request | Answer | Failure | Forget | Started"
 
 
 def encode(message: ServiceMessage) -> list[bytes]:
@@ -125,7 +125,7 @@ def encode(message: ServiceMessage) -> list[bytes]:
                 head += bytes((_HAS_CAPACITIES,))
                 head += b"".join(min(one, _MAX_CAPACITY).to_bytes(2) for one in capacities)
             return [SERVICE_PREFIX, head]
-        case Question(number=number, service=service, timeout=timeout, data=data, encoding=encoding):
+        case Request(number=number, service=service, timeout=timeout, data=data, encoding=encoding):
             milliseconds = min(max(round(1000 * timeout), timeout > 0), _MAX_TIMEOUT)
             head = _CALL_HEAD.pack(_CALL, number, milliseconds) + _name(service)
             if encoding is not None:
@@ -167,7 +167,7 @@ def decode(frames: Sequence[bytes]) -> ServiceMessage:
     if kind == _CALL:
         timeout, service = head.number(4) / 1000, head.text()
         encoding = head.number(1) if head.left else None
-        return Question(number, service, timeout, data, encoding, bool(_flags(head) & _TRACKED))
+        return Request(number, service, timeout, data, encoding, bool(_flags(head) & _TRACKED))
     if kind == _ANSWER:
         return Answer(number, data, *((head.number(1), head.number(2)) if head.left >= 3 else ()))
     if kind == _FORGET:

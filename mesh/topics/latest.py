@@ -50,7 +50,7 @@ class LatestSubscription(Subscription[T]):
         self._returned_at = time.monotonic()
 
     def put_many(
-        self, messages: Messages, octets: int | None = None, *, at_once: bool = False, waits: bool = False
+        self, messages: Messages, size: int | None = None, *, at_once: bool = False, waits: bool = False
     ) -> None:
         """Replace the waiting messages of the same topics; see `Subscription.put_many`."""
         try:
@@ -96,7 +96,7 @@ class LatestSubscription(Subscription[T]):
                 self._waiting or self._taken or self._ended
             ):  # The event loop may not have run since the last call.
                 await self._readers.wait()
-            self._turn_at = 0.0  # Look for newer messages first.
+            self._yield_at = 0.0  # Look for newer messages first.
         taken = await super()._take()
         self._returned_at = time.monotonic()
         return taken

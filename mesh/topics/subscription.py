@@ -40,7 +40,7 @@ _MAX_RELIABLE_BYTES = 640 << 20
 process is blocked."""
 _BYTES_IN_FLIGHT = 24 << 20
 """What may still arrive from each publisher after it was asked to pause: its usual queue, and the kernels' buffers."""
-_TURN = 0.01
+_TIME_SLICE = 0.01
 """Seconds for which queued messages are returned before other tasks get to run."""
 _WAKE_RETRY_DELAY = 0.1
 """Seconds after which waiting tasks are woken if an error prevented it."""
@@ -120,7 +120,7 @@ class Subscription(Generic[T]):
         """The messages to return next, in reverse order."""
         self._is_expected = False
         """Whether a task is waiting on an empty queue, so that the next messages can bypass it."""
-        self._turn_at = 0.0
+        self._yield_at = 0.0
         """The time at which to yield to the event loop."""
         self.ledger = Ledger()
         self.wants_stored = True
@@ -136,13 +136,13 @@ class Subscription(Generic[T]):
         self.put_many([message])
 
     def put_many(
-        self, messages: Messages, octets: int | None = None, *, at_once: bool = False, waits: bool = False
+        self, messages: Messages, size: int | None = None, *, at_once: bool = False, waits: bool = False
     ) -> None:
         """Queue messages, or count them as lost if memory runs out.
 
         Args:
             messages: one or more messages.
-            octets: the size of their data, if the caller knows it.
+            size: the size of their data, if the caller knows it.
             at_once: whether a waiting task may run before this returns.
             waits: whether they must not be dropped, because their publisher waits for this subscription.
         """
@@ -154,7 +154,7 @@ class Subscription(Generic[T]):
             if is_expected and at_once:
                 self._taken = [*messages][::-1]
             else:
-                self._queue(messages, octets or size_of(messages), waits=waits)
+                self._queue(messages, size or size_of(messages), waits=waits)
         except Exception as error:
             self.lose(len(messages))
             note("a subscription", error)
@@ -322,9 +322,9 @@ class Subscription(Generic[T]):
 
     async def _dispatch(self, callback: Callable[[TopicMessage[T]], object]) -> None:
         async for message in self:
-            if time.monotonic() >= self._turn_at:  # Thousands of messages may have arrived together.
+            if time.monotonic() >= self._yield_at:  # Thousands of messages may have arrived together.
                 await asyncio.sleep(0)
-                self._turn_at = time.monotonic() + _TURN
+                self._yield_at = time.monotonic() + _TIME_SLICE
             try:
                 if inspect.isawaitable(result := callback(message)):
                     await result
@@ -337,9 +337,9 @@ class Subscription(Generic[T]):
         """Return the next messages that arrived together, in reverse order."""
         while not self._taken:  # Another task may have taken messages in the meantime.
             if self._waiting:
-                if time.monotonic() >= self._turn_at:
+                if time.monotonic() >= self._yield_at:
                     await self._yield_to_loop()  # A busy subscription must not starve other tasks.
-                    self._turn_at = time.monotonic() + _TURN
+                    self._yield_at = time.monotonic() + _TIME_SLICE
                     continue
                 self._taken = self._read_batch()[::-1]
             else:
@@ -351,7 +351,7 @@ class Subscription(Generic[T]):
                     await self._readers.wait()
                 finally:
                     self._is_expected = False
-                self._turn_at = time.monotonic() + _TURN
+                self._yield_at = time.monotonic() + _TIME_SLICE
         return self._taken
 
     def _read_batch(self) -> list[TopicMessage[T]]:
@@ -447,11 +447,11 @@ class Subscription(Generic[T]):
 
     def _notify_drained(self) -> None:
         while self.drain_callbacks and not self.is_crowded:
-            go_on = self.drain_callbacks.pop()
+            callback = self.drain_callbacks.pop()
             try:
-                go_on()
+                callback()
             except Exception as error:
-                self.drain_callbacks.append(go_on)  # The next read retries it.
+                self.drain_callbacks.append(callback)  # The next read retries it.
                 note("a subscription that is read again", error)
                 return
 

@@ -51,7 +51,7 @@ REQUIRED_PERMISSIONS: Final[Mapping[type | Kind, Action | str | None]] = {
     zre.WhisperMessage: None,
     Whisper: Action.WHISPER,
     services.Offers: Action.OFFER,
-    services.Question: Action.CALL,
+    services.Request: Action.CALL,
     services.Answer: None,
     services.Failure: None,
     services.Forget: None,

@@ -87,7 +87,7 @@ class Renewals:
             if not self._is_permitted(Action.GROUP, group):
                 links.leave(group)
         if dispatcher is not None:
-            dispatcher.give_up(
+            dispatcher.restrict_to(
                 partial(self._is_permitted, Action.OFFER), partial(self._is_permitted, Action.CALL)
             )
         certificate = self._trust.encoded_certificate()
@@ -122,4 +122,4 @@ class Renewals:
             services = frozenset(one for one in peer.services if permissions.allow(Action.OFFER, one))
             links.restate(peer.uuid, groups, services)
             if dispatcher is not None:
-                dispatcher.reconsider(peer)
+                dispatcher.recheck_permissions(peer)

@@ -23,7 +23,7 @@ def test_a_first_sighting_creates_a_record() -> None:
     directory = Directory()
     [change] = directory.receive_sighting(seen(A, interface="eth0"), 5.0)
     assert change.kind is ChangeKind.APPEARED
-    assert [(place.endpoint, place.interface) for place in change.record.whereabouts] == [
+    assert [(place.endpoint, place.interface) for place in change.record.endpoints] == [
         ("tcp://10.0.0.1:1", "eth0")
     ]
     assert A in directory
@@ -45,7 +45,7 @@ def test_one_record_regardless_of_backend() -> None:
     assert kinds(directory, seen(A, "tcp://10.1.0.1:1", "mdns")) == [ChangeKind.MOVED]
     [record] = directory.records()
     assert record.via == ("beacon", "mdns")
-    assert [place.endpoint for place in record.whereabouts] == ["tcp://10.0.0.1:1", "tcp://10.1.0.1:1"]
+    assert [place.endpoint for place in record.endpoints] == ["tcp://10.0.0.1:1", "tcp://10.1.0.1:1"]
 
 
 def test_the_first_proven_key_stays() -> None:
@@ -56,7 +56,7 @@ def test_the_first_proven_key_stays() -> None:
     record = directory.get(A)
     assert record is not None
     assert (record.public_key, record.claimed_key) == (KEY, OTHER_KEY)
-    assert [place.endpoint for place in record.whereabouts] == ["tcp://10.0.0.1:1"]
+    assert [place.endpoint for place in record.endpoints] == ["tcp://10.0.0.1:1"]
 
 
 def test_goodbye_forgets_a_node_once() -> None:
@@ -103,8 +103,8 @@ def test_endpoints_of_one_node_are_bounded() -> None:
         directory.receive_sighting(seen(A, f"tcp://10.0.0.1:{port}"), 0.0)
     record = directory.get(A)
     assert record is not None
-    assert len(record.whereabouts) == 8
-    assert record.whereabouts[-1].endpoint == "tcp://10.0.0.1:99"
+    assert len(record.endpoints) == 8
+    assert record.endpoints[-1].endpoint == "tcp://10.0.0.1:99"
 
 
 def test_silent_nodes_expire_but_connected_ones_do_not() -> None:
@@ -145,7 +145,7 @@ def test_a_node_with_a_second_endpoint_loses_only_the_superseded_one() -> None:
     assert kinds(directory, seen(B)) == [ChangeKind.APPEARED]
     record = directory.get(A)
     assert record is not None
-    assert [place.endpoint for place in record.whereabouts] == ["tcp://10.1.0.1:1"]
+    assert [place.endpoint for place in record.endpoints] == ["tcp://10.1.0.1:1"]
 
 
 def test_a_connected_node_is_not_superseded() -> None:

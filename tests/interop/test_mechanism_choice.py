@@ -34,10 +34,10 @@ async def test_libzmq_and_a_member_talk_to_the_same_port(libzmq: LibzmqFactory) 
     ):
         endpoint = await pull.bind("tcp://127.0.0.1:*")
         server = {"curve_serverkey": home.public}
-        stranger = await peer.open(
+        outsider = await peer.open(
             "PUSH", **server, curve_publickey=stranger_public, curve_secretkey=stranger_private
         )
-        await stranger.connect(endpoint)
+        await outsider.connect(endpoint)
         foreign = await peer.open("PUSH", **server, curve_publickey=public, curve_secretkey=private)
         await foreign.connect(endpoint)
         await push.connect(endpoint)

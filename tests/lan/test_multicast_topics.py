@@ -148,7 +148,7 @@ async def test_a_busy_topic_survives_loss_a_cut_and_a_stall(studio):
 
 
 async def test_forged_and_replayed_datagrams_are_reported_and_cost_no_message(studio):
-    viewers, stranger = studio.hosts
+    viewers, outsider = studio.hosts
     await studio.start(viewers, 4)
     await studio.stream([1000, 50])
     await studio.wait_multicast(4)
@@ -158,7 +158,7 @@ async def test_forged_and_replayed_datagrams_are_reported_and_cost_no_message(st
     feed, number, flags = DATAGRAM.unpack_from(recorded)
     forged = [DATAGRAM.pack(feed, number + ahead, flags) + recorded[DATAGRAM.size :] for ahead in range(400)]
 
-    with stranger.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
+    with outsider.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
         for datagram in forged[:100]:
             sock.sendto(datagram, (group, PORT))
     before = min(one["tampering"] for one in await studio.wait(lambda one: one["tampering"] >= 100))

@@ -322,7 +322,7 @@ import covey.blocking.socket as module
 clock = module.monotonic
 def monotonic():
     is_helper = threading.current_thread() is not threading.main_thread()
-    if is_helper and not core.gathered and clock() > core._last_sent + 0.05:
+    if is_helper and not core.batch and clock() > core._last_sent + 0.05:
         module.monotonic = clock
         push.send(b"late")
     return clock()

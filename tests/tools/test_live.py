@@ -53,13 +53,13 @@ def test_typing_filters_and_escape_shows_all_again() -> None:
 
 def test_problems_come_first() -> None:
     view = AgentView("me in mesh lab")
-    view.happened(Exited(peer("thermo-99", 99), "expired"), NOW)
-    view.happened(Exited(peer("thermo-98", 98), "goodbye"), NOW)
+    view.handle_event(Exited(peer("thermo-99", 99), "expired"), NOW)
+    view.handle_event(Exited(peer("thermo-98", 98), "goodbye"), NOW)
     silent = replace(peer("thermo-zz", 77), liveness=Liveness.EVASIVE)
     lines = shown(view, [*MANY, silent])
     assert "61 peers, 1 silent, 1 lost in the last minute" in lines[0]
     assert names(lines)[:3] == ["thermo-99", "thermo-zz", "thermo-00"]
-    view.happened(Entered(peer("thermo-99", 99)), NOW)
+    view.handle_event(Entered(peer("thermo-99", 99)), NOW)
     assert names(shown(view, [*MANY, silent]))[0] == "thermo-zz"
 
 

@@ -15,8 +15,8 @@ from covey.discovery.beacon.codec import PORT, Beacon, BeaconCodec, encode
 from covey.discovery.beacon.routes import Mode, Route, plan_routes
 from covey.discovery.beacon.sockets import BeaconSockets
 from covey.discovery.beacon.udp import Datagram
+from covey.discovery.nearby import NearbyNodes, open_beacon
 from covey.discovery.sighting import Place
-from covey.discovery.strangers import NearbyNodes, open_beacon
 from covey.system.interface import Interface
 
 from .facts import LanFacts

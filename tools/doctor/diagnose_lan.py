@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator
 
-from covey.discovery.strangers import foreign_nodes, format_addresses, format_count
+from covey.discovery.nearby import foreign_nodes, format_addresses, format_count
 from covey.system.advice import NETWORK_ACCESS
 
 from .diagnose_host import vpn_remedy

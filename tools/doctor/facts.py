@@ -10,7 +10,7 @@ from msgspec import field
 from msgspec.structs import replace
 
 from covey.discovery.interfaces import Candidate
-from covey.discovery.strangers import NearbyNode
+from covey.discovery.nearby import NearbyNode
 from covey.system.advice import HAS_LINUX_COMMANDS
 from covey.system.interface import Interface
 from covey.values import Value

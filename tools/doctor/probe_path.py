@@ -14,7 +14,7 @@ from uuid import uuid4
 from msgspec.structs import replace
 
 from covey.discovery.beacon.routes import Mode
-from covey.discovery.strangers import NearbyNode
+from covey.discovery.nearby import NearbyNode
 from covey.endpoint import TcpAddress
 from covey.errors import CoveyError, ProtocolError
 from covey.messaging import Req

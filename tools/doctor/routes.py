@@ -17,8 +17,8 @@ from struct import Struct
 
 from msgspec.structs import replace
 
+from covey.discovery.nearby import NearbyNode
 from covey.discovery.reach import source_towards
-from covey.discovery.strangers import NearbyNode
 from covey.errors import ProtocolError
 from covey.system.interface import Flag, Hardware, Interface
 from covey.system.interfaces import interface_addresses

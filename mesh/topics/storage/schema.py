@@ -40,7 +40,7 @@ _FROM_VERSION_1 = (
 
 
 @contextmanager
-def explaining(path: str) -> Iterator[None]:
+def translating_errors(path: str) -> Iterator[None]:
     """Convert SQLite errors to `ResourceError`."""
     try:
         yield
@@ -62,7 +62,7 @@ def open_database(path: str) -> sqlite3.Connection:
     for end in ("-wal", "-shm"):
         if os.path.exists(path + end):
             keep_private(path + end)
-    with explaining(path):
+    with translating_errors(path):
         database = sqlite3.connect(path, isolation_level=None, check_same_thread=False, timeout=1)
         try:
             _prepare(database, path)

@@ -31,7 +31,7 @@ _UNCHANGED = frozenset({"open_recording", "run"})
 _FORWARDED = ("__len__", "__contains__", "__getitem__")
 _AUTHENTICATIONS = 16
 """Maximum number of simultaneous calls of an authenticator."""
-_LAST_LINGER = 1000
+_EXIT_LINGER = 1000
 """Time limit in milliseconds for sending queued messages after an interruption."""
 _IN_MEMORY = (list, tuple, range, set, frozenset, dict)
 """Sources of jobs that never block."""
@@ -117,7 +117,7 @@ class Blocking:
     def _settle(self, timeout: float | None = 0) -> None:
         """Hand messages that the fast paths have buffered back to the asynchronous object."""
         fast = self._fast
-        if fast is not None and (fast.gathered or fast.received):
+        if fast is not None and (fast.batch or fast.received):
             try:
                 fast.settle(timeout)
             except WouldBlock:
@@ -160,7 +160,7 @@ class Blocking:
             try:
                 if self._fast is not None:
                     is_orderly = reason[0] is None or issubclass(reason[0], Exception)
-                    await self._fast.drain(inner.linger if is_orderly else _LAST_LINGER)
+                    await self._fast.drain(inner.linger if is_orderly else _EXIT_LINGER)
                 is_handled: bool | None = await inner.__aexit__(*reason)
                 return is_handled
             finally:
@@ -213,7 +213,7 @@ class Blocking:
             close: Any = self._fast.close_now
         elif not self._is_entered or hasattr(inner, "__anext__"):
             close = getattr(inner, "aclose", None)
-        elif self._label is not None and self._program.is_replaced(self._label, inner):
+        elif self._label is not None and self._program.is_patched(self._label, inner):
             close = functools.partial(inner.__aexit__, None, None, None)
         else:
             return

@@ -22,21 +22,21 @@ TICK: Final = 0.01
 """Seconds between checks of recently used loops, unless a loop has a shorter `tick`."""
 
 
-class Helped(Protocol):
+class ServicedLoop(Protocol):
     """The helper's view of a loop; `Loop` describes the attributes."""
 
     due: float
     waits: int
     tick: float
-    is_attended: bool
-    next_look: float | None
+    is_check_pending: bool
+    next_check: float | None
     observer: Callable[[], None] | None
 
     @property
     def has_waiter(self) -> bool:
         """Whether a thread waits for something in the loop."""
 
-    def help(self) -> bool:
+    def run_if_idle(self) -> bool:
         """Run the loop unless a thread waits for something in it; return whether none does."""
 
     def fileno(self) -> int:
@@ -49,16 +49,16 @@ class Helped(Protocol):
 class Helper:
     """The helper thread, and the loops that it services.
 
-    If a loop is in none of the tables, a thread waits in it and calls `attend` when it leaves.
+    If a loop is in none of the tables, a thread waits in it and calls `schedule_check` when it leaves.
     """
 
     def __init__(self) -> None:
-        self._new: deque[Helped] = deque()
-        self._watched: dict[Helped, int] = {}
+        self._new: deque[ServicedLoop] = deque()
+        self._watched: dict[ServicedLoop, int] = {}
         """Loops without a waiting thread, with their count of waits when they were added."""
-        self._descriptors: dict[Helped, int] = {}
+        self._descriptors: dict[ServicedLoop, int] = {}
         """Descriptors of the watched loops."""
-        self._busy: dict[Helped, int] = {}
+        self._busy: dict[ServicedLoop, int] = {}
         """Loops in which threads waited recently, with their count of waits at the last check."""
         self._selector: selectors.BaseSelector = native("selectors", "DefaultSelector")()
         self._reader, self._writer = socket_pair()
@@ -66,12 +66,12 @@ class Helper:
         self._writer.setblocking(False)
         self._selector.register(self._reader, selectors.EVENT_READ)
         self._is_asleep = False
-        self._next_look = 0.0
+        self._next_check = 0.0
         native("_thread", "start_new_thread")(self._run, ())
 
-    def attend(self, loop: Helped) -> None:
+    def schedule_check(self, loop: ServicedLoop) -> None:
         """Check a loop now, as a callback was scheduled in it or a thread has left it. Any thread may call this."""
-        loop.is_attended = True
+        loop.is_check_pending = True
         self._new.append(loop)
         if self._is_asleep:
             self._is_asleep = False
@@ -88,42 +88,42 @@ class Helper:
     def _step(self) -> None:
         """Wait until a loop needs attention, and run it."""
         self._is_asleep = True
-        ready = self._selector.select(0.0 if self._new else self._pause())
+        ready = self._selector.select(0.0 if self._new else self._select_timeout())
         self._is_asleep = False
         now = monotonic()
         for key, _ in ready:
             if key.data is None:
                 self._reader.recv(4096)
             elif key.data in self._watched:
-                self._arrived(key.data)
+                self._handle_ready(key.data)
         while self._new:
             loop = self._new.popleft()
-            self._look(loop, self._watched.get(loop, self._busy.get(loop, 0)))
+            self._check(loop, self._watched.get(loop, self._busy.get(loop, 0)))
         for loop, waits in [*self._watched.items()]:
             if loop.due <= now:
-                self._look(loop, waits)
-        if now >= self._next_look:
-            self._next_look = now + TICK
+                self._check(loop, waits)
+        if now >= self._next_check:
+            self._next_check = now + TICK
             for loop, waits in [*self._busy.items()]:
-                self._look(loop, waits)
+                self._check(loop, waits)
 
-    def _pause(self) -> float | None:
+    def _select_timeout(self) -> float | None:
         """Return the seconds until the next timer or check; None if there is none."""
         due = min((loop.due for loop in self._watched), default=float("inf"))
         if self._busy:
-            due = min(due, self._next_look)
+            due = min(due, self._next_check)
         return None if due == float("inf") else max(0.0, due - monotonic())
 
-    def _arrived(self, loop: Helped) -> None:
+    def _handle_ready(self, loop: ServicedLoop) -> None:
         """Handle a loop whose descriptor is ready."""
         waits = self._watched[loop]
         if loop.observer is None:
-            self._look(loop, waits)
+            self._check(loop, waits)
         else:
             self._unwatch(loop)
             self._busy[loop] = waits
 
-    def _look(self, loop: Helped, waits: int) -> None:
+    def _check(self, loop: ServicedLoop, waits: int) -> None:
         """Run a loop, or leave it to the threads that wait in it.
 
         Args:
@@ -136,19 +136,19 @@ class Helper:
         elif loop.waits != waits:
             self._unwatch(loop)
             self._busy[loop] = loop.waits
-            self._next_look = min(self._next_look, monotonic() + loop.tick)
-            loop.is_attended = True
+            self._next_check = min(self._next_check, monotonic() + loop.tick)
+            loop.is_check_pending = True
         else:
-            loop.is_attended = False
-            if loop.help():
+            loop.is_check_pending = False
+            if loop.run_if_idle():
                 self._watch(loop, waits)
             else:
                 self._unwatch(loop)
             if not loop.has_waiter and loop.waits != waits:  # a thread has waited in it just now
-                self.attend(loop)
+                self.schedule_check(loop)
 
-    def _watch(self, loop: Helped, waits: int) -> None:
-        loop.next_look = loop.due
+    def _watch(self, loop: ServicedLoop, waits: int) -> None:
+        loop.next_check = loop.due
         if loop in self._watched:
             return
         try:
@@ -161,8 +161,8 @@ class Helper:
         self._watched[loop] = waits
         self._descriptors[loop] = descriptor
 
-    def _unwatch(self, loop: Helped) -> None:
-        loop.next_look = None
+    def _unwatch(self, loop: ServicedLoop) -> None:
+        loop.next_check = None
         if self._watched.pop(loop, None) is None:
             return
         descriptor = self._descriptors.pop(loop)
@@ -185,11 +185,11 @@ def helper() -> Helper:
     return _helper
 
 
-def _forget() -> None:
+def _reset_after_fork() -> None:
     """Discard the helper in a forked child, which does not inherit its thread."""
     global _helper, _lock
     _helper, _lock = None, native("_thread", "allocate_lock")()
 
 
 if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_forget)
+    os.register_at_fork(after_in_child=_reset_after_fork)

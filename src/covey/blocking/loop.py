@@ -28,19 +28,19 @@ from typing import Any, Final, TypeVar, TypeVarTuple
 from covey.errors import StateError
 
 from .helper import TICK, helper
-from .native import in_thread, is_replaced, native
+from .native import in_thread, is_patched, native
 from .selector import Ready, Selector
 from .signals import Interrupted, Lock, signals
 
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
 _NEVER: Final = float("inf")
-_SLICE: Final = 0.1 if os.name == "nt" else _NEVER
+_MAX_WAIT: Final = 0.1 if os.name == "nt" else _NEVER
 """Longest single wait, in seconds. It is short on Windows, where Ctrl-C does not interrupt a wait."""
-_UNWINDING: Final = 5.0
+_CLEANUP_TIMEOUT: Final = 5.0
 """Time limit in seconds for an interrupted call to clean up."""
 _ITERATIONS, _READS = 100, 3
-"""Maximum loop iterations and reads per `turn`, so that a peer that sends continuously cannot occupy a thread."""
+"""Maximum loop iterations and reads per `run_pending`, so that a busy peer cannot monopolize a thread."""
 _get_ident, _start_thread = native("_thread", "get_ident"), native("_thread", "start_new_thread")
 
 
@@ -53,14 +53,14 @@ class Loop(asyncio.SelectorEventLoop):
         waits: counts the waits that threads have started.
         uses: counts entries into the loop. While it is unchanged, so is the state of the loop's objects.
         tick: seconds between the helper's checks while threads keep using the loop.
-        is_attended: whether the helper is already due to check the loop.
-        next_look: when the helper will run the loop at the latest; None if it is not watching the loop.
+        is_check_pending: whether the helper is already due to check the loop.
+        next_check: when the helper will run the loop at the latest; None if it is not watching the loop.
         can_wait: set in `with loop` to leave pending callbacks to the next call, or to the helper.
-        pollers: the number of threads that poll the loop's descriptor themselves; see `hold`.
+        pollers: the number of threads that poll the loop's descriptor themselves; see `begin_poll`.
         observer: called after the loop has run. If it is set, the helper lets its owner run the loop first.
     """
 
-    _is_made = _is_abandoned = False
+    _is_initialized = _is_abandoned = False
 
     def __init__(self) -> None:
         self.lock = Lock()
@@ -78,8 +78,8 @@ class Loop(asyncio.SelectorEventLoop):
         self.due = _NEVER
         self.waits = self.uses = 0
         self.tick = TICK
-        self.is_attended = False
-        self.next_look: float | None = None
+        self.is_check_pending = False
+        self.next_check: float | None = None
         self.can_wait = False
         self.pollers = 0
         self.observer: Callable[[], None] | None = None
@@ -88,17 +88,17 @@ class Loop(asyncio.SelectorEventLoop):
         super().__init__(self._selecting)
         self._descriptor: int = self.fileno()
         self.set_debug(False)  # asyncio's debug mode allows only one thread
-        self._is_made = True
+        self._is_initialized = True
 
     def close(self) -> None:
         """Close the loop; no thread may wait in it."""
-        if self.is_foreign:
+        if self.is_inherited:
             return  # it would stop watching descriptors for the parent, too
         with self.lock:  # the helper may be running it
             super().close()
 
     def __del__(self) -> None:
-        if self._is_made and not self.is_foreign:  # __init__ fails without free descriptors
+        if self._is_initialized and not self.is_inherited:  # __init__ fails without free descriptors
             super().__del__()
 
     def abandon(self) -> None:
@@ -115,7 +115,7 @@ class Loop(asyncio.SelectorEventLoop):
         return self._selecting.fileno() if hasattr(self._selecting, "fileno") else -1
 
     @property
-    def is_foreign(self) -> bool:
+    def is_inherited(self) -> bool:
         """Whether the loop belongs to the parent of this forked process."""
         return os.getpid() != self._process
 
@@ -125,28 +125,28 @@ class Loop(asyncio.SelectorEventLoop):
         """Acquire the lock, and make this the thread's running loop."""
         self.lock.__enter__()
         self.uses += 1
-        self._outer.append(_step_out())
+        self._outer.append(_suspend_outer_loop())
         asyncio._set_running_loop(self)
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         """Run the callbacks that were scheduled meanwhile, or leave them to the leader."""
-        _step_back(self._outer.pop())
+        _resume_outer_loop(self._outer.pop())
         can_wait, self.can_wait = self.can_wait, False
         try:
             if can_wait and not self.has_waiter:  # The helper stays away while a thread waits.
                 self.waits += 1
-                self.leave()
+                self.hand_to_helper()
             elif self._leader:
                 self.wake()
             elif self.due == 0.0:
-                self.turn()
-                self.leave()
+                self.run_pending()
+                self.hand_to_helper()
         finally:
             self.lock.__exit__()
 
-    def turn(self) -> None:
+    def run_pending(self) -> None:
         """Run all callbacks that are due, unless another thread is doing so."""
         with self.lock:
             if not self._leader and not self.is_closed():
@@ -156,16 +156,16 @@ class Loop(asyncio.SelectorEventLoop):
                 if self.pollers:
                     self.wake()  # what they wait for may have been read just now
 
-    def help(self) -> bool:
+    def run_if_idle(self) -> bool:
         """Run the loop unless a thread waits for something in it; return whether none does. For the helper."""
         with self.lock:
             if self.has_waiter:
                 return False
-            self.turn()
+            self.run_pending()
             return True
 
-    def hold(self) -> None:
-        """Suspend the helper until `release`, because this thread is about to poll the loop's descriptor itself.
+    def begin_poll(self) -> None:
+        """Suspend the helper until `end_poll`, because this thread is about to poll the loop's descriptor itself.
 
         Recheck the condition afterwards, because another thread may have run the loop.
         """
@@ -173,12 +173,12 @@ class Loop(asyncio.SelectorEventLoop):
         with self.lock:
             self.pollers += 1
 
-    def release(self) -> None:
-        """Undo `hold`."""
+    def end_poll(self) -> None:
+        """Undo `begin_poll`."""
         with self.lock:
             self.pollers -= 1
             self._close_if_over()
-        self.leave()
+        self.hand_to_helper()
 
     def poll(self, poller: Any, descriptor: int, timeout: float | None) -> bool:
         """Wait for a descriptor instead of running the loop. The lock must be held once.
@@ -206,8 +206,8 @@ class Loop(asyncio.SelectorEventLoop):
         finally:
             self._leader = 0
             self._is_woken = False
-            if self._followers or not self.is_attended:
-                self._pass_on()
+            if self._followers or not self.is_check_pending:
+                self._hand_over()
         return bool(ready) and descriptor in (ready[0][0], ready[-1][0])
 
     @property
@@ -215,17 +215,17 @@ class Loop(asyncio.SelectorEventLoop):
         """Whether a thread waits for something in the loop."""
         return self._leader != 0 or self.pollers > 0
 
-    def leave(self) -> None:
+    def hand_to_helper(self) -> None:
         """Leave the loop to the helper."""
-        if self.is_attended or self.is_closed():
+        if self.is_check_pending or self.is_closed():
             return
-        if self.next_look is not None and self.next_look <= self.due:
+        if self.next_check is not None and self.next_check <= self.due:
             return
         if self._descriptor < 0:  # The helper cannot poll this loop, so it gets a dedicated thread.
-            self.is_attended = True
+            self.is_check_pending = True
             _start_thread(self.wait, (self.is_closed,))
         else:
-            helper().attend(self)
+            helper().schedule_check(self)
 
     def end(self) -> None:
         """Close the loop as soon as no thread runs it. Call it in the loop."""
@@ -261,7 +261,7 @@ class Loop(asyncio.SelectorEventLoop):
         self.waits += 1
         is_late = until < _NEVER and monotonic() >= until
         if is_late:
-            self.turn()
+            self.run_pending()
         try:
             while not is_done():
                 if is_late:
@@ -274,7 +274,7 @@ class Loop(asyncio.SelectorEventLoop):
         except Interrupted:
             return bool(is_done())
         finally:
-            self._pass_on()
+            self._hand_over()
             if self.observer is not None:
                 self.observer()
         return True
@@ -335,7 +335,7 @@ class Loop(asyncio.SelectorEventLoop):
             if not task.cancelled() and task.exception() is None and unclaimed is not None:
                 unclaimed(task.result())
 
-        until = monotonic() + _UNWINDING
+        until = monotonic() + _CLEANUP_TIMEOUT
         while not task.done() and monotonic() < until:
             try:
                 self._cancel(task, until - monotonic())
@@ -349,7 +349,7 @@ class Loop(asyncio.SelectorEventLoop):
 
     def post(self, function: Callable[[*Ts], object], *arguments: *Ts) -> None:
         """Call a function in the loop soon: in this thread, unless another one is ready to run it."""
-        if self.has_waiter or self.next_look is not None:
+        if self.has_waiter or self.next_check is not None:
             self.call_soon_threadsafe(function, *arguments)
         else:
             with self:
@@ -365,7 +365,7 @@ class Loop(asyncio.SelectorEventLoop):
         self, executor: Executor | None, func: Callable[[*Ts], T], *args: *Ts
     ) -> asyncio.Future[T]:
         """Call a function in a native thread, because a gevent thread cannot run while this one waits."""
-        if is_replaced:
+        if is_patched:
             return in_thread(self, func, *args)
         return super().run_in_executor(executor, func, *args)
 
@@ -389,13 +389,13 @@ class Loop(asyncio.SelectorEventLoop):
         """Run the loop until `is_done()`; if that is None, until the loop is idle. The lock is held."""
         self.uses += 1
         self._is_done, self._until, self._iterations = is_done, until, 0
-        self._leader, outer = _get_ident(), _step_out()
+        self._leader, outer = _get_ident(), _suspend_outer_loop()
         try:
             self.run_forever()
         finally:
             self._leader = 0
             self._is_woken = False
-            _step_back(outer)
+            _resume_outer_loop(outer)
             self._wake_done()
             self._close_if_over()
 
@@ -405,19 +405,19 @@ class Loop(asyncio.SelectorEventLoop):
         elif self._is_over and not self._leader:
             self.close()
 
-    def _pass_on(self) -> None:
+    def _hand_over(self) -> None:
         """Hand the loop to the next follower, or to the helper. The lock is held."""
         if self._followers and not self._leader:
             self._wake(next(iter(self._followers)))
-        elif not self.is_attended:
-            self.leave()
+        elif not self.is_check_pending:
+            self.hand_to_helper()
 
     def _follow(self, is_done: Callable[[], object], until: float) -> None:
         """Wait until the thread that runs the loop sees `is_done()`, or stops running it. The lock is held."""
         gate = native("_thread", "allocate_lock")()
         gate.acquire()
         self._followers[gate] = is_done
-        left = min(until - monotonic(), _SLICE)
+        left = min(until - monotonic(), _MAX_WAIT)
         try:
             self.lock.wait(gate.acquire, True, -1 if left == _NEVER else max(0.0, left))
         finally:
@@ -438,15 +438,15 @@ class Loop(asyncio.SelectorEventLoop):
         self._is_woken = False
         self.due = 0.0 if timeout == 0 else _NEVER if timeout is None else monotonic() + timeout
         if self._is_done is None:
-            return self._look(select, timeout)
+            return self._select_now(select, timeout)
         if self._is_done() or (left := self._until - monotonic()) <= 0:
             self.stop()
             return []
         if self._followers:
             self._wake_done()
-        if timeout == 0 and not (self.lock.is_wanted or signals.are_late):
+        if timeout == 0 and not (self.lock.is_contended or signals.has_deferred):
             return select(0)
-        left = min(left, _SLICE)
+        left = min(left, _MAX_WAIT)
         if timeout is None or timeout > left:
             timeout = None if left == _NEVER else left
         ready = self.lock.wait(select, timeout)
@@ -455,12 +455,12 @@ class Loop(asyncio.SelectorEventLoop):
         watched = self._selecting.get_map()
         return [each for each in ready if watched.get(each[0].fileobj) is each[0]]
 
-    def _look(self, select: Callable[[float | None], Ready], timeout: float | None) -> Ready:
+    def _select_now(self, select: Callable[[float | None], Ready], timeout: float | None) -> Ready:
         """Return the ready descriptors without waiting; stop the loop if it is idle."""
         ready = select(0)
         self._iterations += _ITERATIONS // _READS if ready else 1
         is_idle = not ready and timeout != 0
-        if is_idle or self._iterations > _ITERATIONS or self.lock.is_wanted:
+        if is_idle or self._iterations > _ITERATIONS or self.lock.is_contended:
             self.stop()
         return ready
 
@@ -468,7 +468,7 @@ class Loop(asyncio.SelectorEventLoop):
 _Outer = tuple[asyncio.AbstractEventLoop | None, asyncio.Task[Any] | None]
 
 
-def _step_out() -> _Outer:
+def _suspend_outer_loop() -> _Outer:
     """Suspend this thread's running loop and current task, because asyncio allows only one of each."""
     loop = asyncio._get_running_loop()
     if loop is None:
@@ -480,8 +480,8 @@ def _step_out() -> _Outer:
     return loop, task
 
 
-def _step_back(outer: _Outer) -> None:
-    """Undo `_step_out`."""
+def _resume_outer_loop(outer: _Outer) -> None:
+    """Undo `_suspend_outer_loop`."""
     loop, task = outer
     asyncio._set_running_loop(loop)
     if loop is not None and task is not None:

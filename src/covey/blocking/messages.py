@@ -12,21 +12,21 @@ from covey.errors import MultipartMessage, SocketClosed, WouldBlock
 from covey.messaging.sending import as_payload
 from covey.transports.link import Message
 
-from .socket import GATHERED, LARGE, SMALL, BlockingSocket
+from .socket import LARGE, MAX_BATCH, SMALL, BlockingSocket
 
 T = TypeVar("T")
-_ALMOST = GATHERED - 1
+_BATCH_LIMIT = MAX_BATCH - 1
 
 
 def _sends() -> Callable[..., None]:
     def send(self: Any, data: Any, *, timeout: float | None = None) -> None:
         fast = self._fast
-        if fast.is_streaming and type(data) is bytes and len(data) < SMALL and len(fast.gathered) < _ALMOST:
-            fast.gathered.append(data)
+        if fast.is_streaming and type(data) is bytes and len(data) < SMALL and len(fast.batch) < _BATCH_LIMIT:
+            fast.batch.append(data)
             if not fast.is_streaming:
                 fast.begin_stream()
             return
-        if fast.takes_turns and type(data) is bytes and fast.exchange_send(data):
+        if fast.is_lockstep and type(data) is bytes and fast.exchange_send(data):
             return
         data = as_payload(data)
         if fast.is_streaming and len(data) <= LARGE:
@@ -40,7 +40,7 @@ def _sends() -> Callable[..., None]:
 def _receives() -> Callable[..., bytes]:
     def recv(self: Any, *, timeout: float | None = None) -> bytes:
         fast = self._fast
-        if fast.takes_turns and timeout is None and (body := fast.exchange_receive()) is not None:
+        if fast.is_lockstep and timeout is None and (body := fast.exchange_receive()) is not None:
             return body  # type: ignore[no-any-return]
         try:
             message = self._received.popleft()

@@ -18,13 +18,13 @@ POLLERR: Final = 8
 POLLHUP: Final = 16
 """Constants of `select` that are missing on Windows; they have the same values everywhere else."""
 
-is_replaced = "gevent.monkey" in sys.modules and sys.modules["gevent.monkey"].is_module_patched("threading")
+is_patched = "gevent.monkey" in sys.modules and sys.modules["gevent.monkey"].is_module_patched("threading")
 """Whether gevent has replaced Python's threads."""
 
 
 def native(module: str, name: str) -> Any:
     """Return Python's original object for a name in one of its modules."""
-    if is_replaced:
+    if is_patched:
         return sys.modules["gevent.monkey"].get_original(module, name)
     return getattr(import_module(module), name)
 
@@ -34,7 +34,7 @@ _start_thread = native("_thread", "start_new_thread")
 
 def socket_pair() -> tuple[Any, Any]:
     """Return two connected sockets."""
-    return native("_socket" if is_replaced else "socket", "socketpair")()  # type: ignore[no-any-return]
+    return native("_socket" if is_patched else "socket", "socketpair")()  # type: ignore[no-any-return]
 
 
 def in_thread(

@@ -43,10 +43,10 @@ def poll(items: Sequence[tuple[Item, int]], timeout: float | None) -> list[tuple
     for socket, _ in sockets:
         poller.register(socket.loop.fileno(), POLLIN)
     while True:
-        ready_sockets = _look(sockets)
+        ready_sockets = _ready_sockets(sockets)
         left = until - monotonic()
         for socket, _ in sockets:
-            socket.loop.hold()
+            socket.loop.begin_poll()
         try:
             is_news = any(socket.state & wanted or socket.interruption for socket, wanted in sockets)
             due = min((socket.loop.due for socket, _ in sockets), default=until) - monotonic()
@@ -54,7 +54,7 @@ def poll(items: Sequence[tuple[Item, int]], timeout: float | None) -> list[tuple
             events = dict(poller.poll(None if pause == float("inf") else pause * 1000 + (pause > 0)))
         finally:
             for socket, _ in sockets:
-                socket.loop.release()
+                socket.loop.end_poll()
         found = ready_sockets + [
             (item, _bits(events[item])) for item, _ in items if isinstance(item, int) and item in events
         ]
@@ -62,10 +62,10 @@ def poll(items: Sequence[tuple[Item, int]], timeout: float | None) -> list[tuple
             return found
 
 
-def _look(sockets: Sequence[tuple[BlockingSocket[Any], int]]) -> list[tuple[Item, int]]:
+def _ready_sockets(sockets: Sequence[tuple[BlockingSocket[Any], int]]) -> list[tuple[Item, int]]:
     found: list[tuple[Item, int]] = []
     for socket, wanted in sockets:
-        ready = socket.look() & wanted
+        ready = socket.poll_events() & wanted
         socket.check()
         if ready:
             found.append((socket, ready))

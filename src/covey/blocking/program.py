@@ -24,11 +24,11 @@ from .socket import BlockingSocket
 
 _Arguments = TypeVarTuple("_Arguments")
 _Result = TypeVar("_Result")
-_WITHOUT_PAUSE, _LONG_RUN = 0.0001, 100
+_MAX_BURST_GAP, _MIN_BURST_LENGTH = 0.0001, 100
 """Longest gap between the calls of a burst, in seconds, and the burst length from which messages are batched."""
-_LAST_LINGER: Final = 1000
+_EXIT_LINGER: Final = 1000
 """Time limit in milliseconds for sending queued messages of sockets that are still open when the program ends."""
-_LAST_CALLS: Final = 3.0
+_EXIT_TIMEOUT: Final = 3.0
 """Time limit in seconds for closing all open objects when the program ends."""
 
 
@@ -55,7 +55,7 @@ class Program(Loop):
         self._has_posts = False
         self._called = 0.0
         self._run_of_calls = 0
-        self.leave()  # other event loops may use it before any thread does
+        self.hand_to_helper()  # other event loops may use it before any thread does
         threading.Thread(target=self._watch_main_thread, name="covey's end", daemon=True).start()
 
     def _watch_main_thread(self) -> None:
@@ -93,7 +93,7 @@ class Program(Loop):
         return done
 
     async def _close_all(self) -> None:
-        deadline = self.time() + _LAST_CALLS
+        deadline = self.time() + _EXIT_TIMEOUT
         for opened in reversed(list(self._open.values())):
             # A node waits for readers of `wait=True` messages, and gives up by itself if they make no progress.
             may_drain = type(opened).__name__ == "Node" and not _was_interrupted()
@@ -105,7 +105,7 @@ class Program(Loop):
             except Exception as error:  # The other objects must still be closed.
                 note("closing what was open at the end of the program", error)
             if may_drain:
-                deadline = max(deadline, self.time() + _LAST_LINGER / 1000)
+                deadline = max(deadline, self.time() + _EXIT_LINGER / 1000)
         for task in asyncio.all_tasks() - {asyncio.current_task()}:
             task.cancel()
 
@@ -127,7 +127,7 @@ class Program(Loop):
         for former in self._forgotten.pop(label, ()):
             self.call_next(partial(self._close_one, former))
 
-    def is_replaced(self, label: tuple[object, ...], value: Any) -> bool:
+    def is_patched(self, label: tuple[object, ...], value: Any) -> bool:
         """Return whether an unreferenced object has a successor. If not, remember it until there is one."""
         if self._newest.get(label, value) is not value:
             return True
@@ -188,7 +188,7 @@ class Program(Loop):
         self.check()
         if self._has_posts:
             self._has_posts = False
-            self.turn()
+            self.run_pending()
         try:
             return self.run(function, timeout, unclaimed)
         except asyncio.CancelledError:
@@ -205,17 +205,17 @@ class Program(Loop):
         makes many such calls without a pause, their messages are sent in batches.
         """
         self.check()
-        has_paused = monotonic() > self._called + _WITHOUT_PAUSE
+        has_paused = monotonic() > self._called + _MAX_BURST_GAP
         self._run_of_calls = self._run_of_calls // 2 if has_paused else self._run_of_calls + 1
         try:
             with self:
-                self.can_wait = self._run_of_calls > _LONG_RUN
+                self.can_wait = self._run_of_calls > _MIN_BURST_LENGTH
                 coroutine = function()
                 try:
                     awaited = coroutine.send(None)
                 except StopIteration as ended:
                     return ended.value
-            return self.wait_for(lambda: _go_on(coroutine, awaited), timeout)
+            return self.wait_for(lambda: _resume(coroutine, awaited), timeout)
         finally:
             self._called = monotonic()
 
@@ -238,7 +238,7 @@ class Program(Loop):
         """Raise an error if the loop cannot be used any more."""
         if self.is_usable:
             return
-        if self.is_foreign:
+        if self.is_inherited:
             raise StateError("the object was created in the parent process; create another one here")
         if threading.current_thread() is not threading.main_thread():
             raise SystemExit
@@ -253,12 +253,12 @@ def _was_interrupted() -> bool:
 async def _close(opened: Any) -> None:
     if isinstance(opened, BlockingSocket):
         linger = opened.socket.linger
-        await opened.close_now(_LAST_LINGER if linger < 0 else min(linger, _LAST_LINGER))
+        await opened.close_now(_EXIT_LINGER if linger < 0 else min(linger, _EXIT_LINGER))
     else:
         await opened.__aexit__(None, None, None)
 
 
-async def _go_on(coroutine: Coroutine[Any, Any, Any], awaited: Any) -> Any:
+async def _resume(coroutine: Coroutine[Any, Any, Any], awaited: Any) -> Any:
     """Resume a coroutine that was started outside a task, and is suspended on `awaited`."""
 
     @types.coroutine
@@ -318,7 +318,7 @@ def program() -> Program:
     return _program
 
 
-def _begin_anew() -> None:
+def _reset_after_fork() -> None:
     """Discard the parent's loop in a forked child."""
     global _program, _lock
     if _program is not None:
@@ -335,4 +335,4 @@ def _end() -> None:
 
 atexit.register(_end)
 if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_begin_anew)
+    os.register_at_fork(after_in_child=_reset_after_fork)

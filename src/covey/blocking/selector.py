@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from .native import native
 
-_MOST: Final = 500
+_MAX_SOCKETS: Final = 500
 """Maximum number of sockets for one `select`; Python's limit on Windows is 512."""
 _PAUSE: Final = 0.01
 """Seconds to wait for each chunk of sockets if there are more."""
@@ -47,9 +47,9 @@ class Selector(_default()):  # type: ignore[misc]
         while True:
             keys = [*self.get_map().values()]
             left = max(0.0, until - monotonic())
-            pause = left if len(keys) <= _MOST else min(left, _PAUSE)
-            for first in range(0, len(keys), _MOST):
-                if found := _ready(keys[first : first + _MOST], pause):
+            pause = left if len(keys) <= _MAX_SOCKETS else min(left, _PAUSE)
+            for first in range(0, len(keys), _MAX_SOCKETS):
+                if found := _ready(keys[first : first + _MAX_SOCKETS], pause):
                     return found
             if left <= pause:
                 return []

@@ -16,7 +16,7 @@ from time import monotonic
 from types import FrameType
 from typing import Any, Final, TypeVar
 
-from .native import is_replaced, native
+from .native import is_patched, native
 
 T = TypeVar("T")
 Handler = Callable[[int, FrameType | None], object]
@@ -29,7 +29,7 @@ _NUMBERS: Final = [
 _REQUEST: Final[Any] = getattr(signal, "SIGURG", None)
 """The signal by which another thread notifies the main thread. The system ignores it by default."""
 _DEFAULT: Final = int(signal.SIG_DFL)
-_MANY, _LONG = 100, 0.05
+_BURST_CALLS, _BURST_PERIOD = 100, 0.05
 """This many calls within this many seconds are a burst."""
 _PAUSE: Final = 0.01
 """Seconds without a call after which a program has paused."""
@@ -61,20 +61,20 @@ class Signals:
 
     Attributes:
         main: the main thread's identifier.
-        are_late: whether there are deferred handlers.
+        has_deferred: whether there are deferred handlers.
         may_interrupt: whether a signal raises `Interrupted`.
     """
 
     def __init__(self) -> None:
-        self.main = _thread() if is_replaced else threading.main_thread().ident
-        self.are_late = False
-        self._late: dict[int, tuple[Handler, FrameType | None]] = {}
+        self.main = _thread() if is_patched else threading.main_thread().ident
+        self.has_deferred = False
+        self._deferred: dict[int, tuple[Handler, FrameType | None]] = {}
         """Deferred handlers by signal; as in Python itself, each is called only once."""
         self._depth = 0
         self.may_interrupt = False
-        self._in_place: list[Any] = []
+        self._installed: list[Any] = []
         """The handlers of all signals after the wrappers were installed."""
-        self._stay = False
+        self._keeps_wrappers = False
         """Whether the wrappers stay installed between calls."""
         self._calls = 0
         self._since = 0.0
@@ -83,7 +83,7 @@ class Signals:
         """Start deferring handlers; calls may be nested."""
         self._depth += 1
         try:
-            if self._depth == 1 and [*map(_handler_of, _NUMBERS)] != self._in_place:
+            if self._depth == 1 and [*map(_handler_of, _NUMBERS)] != self._installed:
                 self._replace()
         except BaseException:  # from a handler that was not replaced yet
             self.release()
@@ -94,7 +94,7 @@ class Signals:
             handler = _handler_of(number)
             if callable(handler) and type(handler) is not _Deferring:
                 _handle(number, _Deferring(handler))
-        self._in_place = [*map(_handler_of, _NUMBERS)]
+        self._installed = [*map(_handler_of, _NUMBERS)]
 
     def release(self) -> None:
         """Call the deferred handlers, unless an outer `hold` is still active."""
@@ -102,30 +102,30 @@ class Signals:
             self._depth -= 1
             return
         self._calls += 1
-        if self._calls % _MANY == 0 and not self._stay:
-            self._notice_run()
+        if self._calls % _BURST_CALLS == 0 and not self._keeps_wrappers:
+            self._detect_burst()
         try:
-            if not self._stay:
-                self._give_back()
+            if not self._keeps_wrappers:
+                self._restore_handlers()
         finally:  # the handler of a signal that has just arrived may raise
             self._depth = 0
-            if self.are_late:
-                self._call_late()
+            if self.has_deferred:
+                self._call_deferred()
 
-    def _give_back(self) -> None:
+    def _restore_handlers(self) -> None:
         for number in _NUMBERS:
             handler = _handler_of(number)
             if type(handler) is _Deferring:
                 _handle(number, handler.handler)
 
-    def _notice_run(self) -> None:
+    def _detect_burst(self) -> None:
         """Keep the wrappers installed if the most recent calls were a burst."""
         now = monotonic()
-        if now < self._since + _LONG and _REQUEST is not None and _handler_of(_REQUEST) == _DEFAULT:
+        if now < self._since + _BURST_PERIOD and _REQUEST is not None and _handler_of(_REQUEST) == _DEFAULT:
             _handle(_REQUEST, self._paused)
             try:
                 _start_thread(self._watch, ())
-                self._stay = True
+                self._keeps_wrappers = True
             except RuntimeError:  # the program is exiting, or has too many threads
                 _handle(_REQUEST, _DEFAULT)
         self._since = now
@@ -141,10 +141,10 @@ class Signals:
     def _paused(self, number: int, frame: FrameType | None) -> None:
         """Restore the program's handlers, or leave that to `release` if the main thread is inside a loop."""
         if self._depth:
-            self._late[number] = self._paused, frame
-            self.are_late = True
+            self._deferred[number] = self._paused, frame
+            self.has_deferred = True
             return
-        self._stay = False
+        self._keeps_wrappers = False
         _handle(_REQUEST, _DEFAULT)
         self.hold()
         self.release()
@@ -154,43 +154,43 @@ class Signals:
         if not self._depth:
             handler(number, frame)
             return
-        self._late[number] = handler, frame
-        self.are_late = True
+        self._deferred[number] = handler, frame
+        self.has_deferred = True
         if self.may_interrupt:
             raise Interrupted
 
-    def _call_late(self) -> None:
-        self.are_late = False
-        while self._late:
-            number, (handler, frame) = self._late.popitem()
+    def _call_deferred(self) -> None:
+        self.has_deferred = False
+        while self._deferred:
+            number, (handler, frame) = self._deferred.popitem()
             try:
                 handler(number, frame)
             except BaseException:
-                self._call_late()
+                self._call_deferred()
                 raise
 
-    def begin_anew(self) -> None:
+    def reset_after_fork(self) -> None:
         """Reset the state in a forked child, where the thread that forked is the main thread."""
         if self.main != _thread():
             self.main, self._depth, self.may_interrupt = _thread(), 0, False
-        if self._stay:
+        if self._keeps_wrappers:
             self._paused(0, None)
 
 
 signals: Final = Signals()
 if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=signals.begin_anew)
+    os.register_at_fork(after_in_child=signals.reset_after_fork)
 
 
 class Lock:
     """A reentrant lock. Signal handlers are deferred while the main thread holds it.
 
     Attributes:
-        is_wanted: whether a thread waits for it.
+        is_contended: whether a thread waits for it.
     """
 
     def __init__(self) -> None:
-        self.is_wanted = False
+        self.is_contended = False
         lock = native("_thread", "RLock")()
         self._acquire, self._release = lock.acquire, lock.release
 
@@ -198,9 +198,9 @@ class Lock:
         if _thread() == signals.main:
             signals.hold()
         if not self._acquire(False):
-            self.is_wanted = True
+            self.is_contended = True
             self._acquire()
-            self.is_wanted = False
+            self.is_contended = False
 
     def __exit__(self, *_: object) -> None:
         self._release()
@@ -219,7 +219,7 @@ class Lock:
             if not is_main:
                 return function(*arguments)
             signals.may_interrupt = True
-            if signals.are_late:
+            if signals.has_deferred:
                 raise Interrupted
             return function(*arguments)
         finally:

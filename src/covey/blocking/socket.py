@@ -28,16 +28,16 @@ S = TypeVar("S", bound=Socket)
 T = TypeVar("T")
 CAN_RECEIVE, CAN_SEND = 1, 2
 """Bits of `BlockingSocket.state`; zmq.POLLIN and zmq.POLLOUT."""
-SMALL, LARGE, GATHERED = 4096, 128 * 1024, 900
+SMALL, LARGE, MAX_BATCH = 4096, 128 * 1024, 900
 _MAX_BYTES = 4 << 20
 """Maximum total size of the larger messages in a batch."""
-_WITHOUT_PAUSE = 0.0001
+_MAX_BURST_GAP = 0.0001
 """Longest gap between the messages of a burst, in seconds."""
-_LONG_RUN = 1000
+_MIN_BURST_LENGTH = 1000
 """Burst length from which messages are batched. Only then are further sends likely to flush the batch."""
-_ATTEND_EVERY = 0.001
+_LOOP_INTERVAL = 0.001
 """Seconds between runs of the event loop during a burst."""
-_LATEST, _CALM = 0.002, 0.05
+_BATCH_DELAY, _STREAM_IDLE_TIME = 0.002, 0.05
 """Seconds after which a partial batch is sent, and after which an idle stream ends."""
 
 
@@ -51,12 +51,12 @@ class BlockingSocket(Generic[S]):
         loop: its event loop, which may be shared. Use `socket` only inside `with loop:`.
         interruption: set by `interrupt`.
         received: messages that were read ahead from the socket.
-        takes_turns: whether it alternates between sending and receiving (REQ, REP).
-        can_gather: whether this socket type supports batching.
+        is_lockstep: whether it alternates between sending and receiving (REQ, REP).
+        can_batch: whether this socket type supports batching.
         is_streaming: whether the program is sending a burst. A single frame below `SMALL` bytes may then be passed to
-            `put` instead of `send`, or appended to `gathered` while that has fewer than `GATHERED`. The helper may end
+            `put` instead of `send`, or appended to `batch` while that has fewer than `MAX_BATCH`. The helper may end
             the stream concurrently, so recheck the flag after appending, and call `begin_stream` if it is clear.
-        gathered: messages that wait to be sent together.
+        batch: messages that wait to be sent together.
     """
 
     def __init__(self, loop: Loop, kind: Callable[..., S], **options: Any) -> None:
@@ -66,15 +66,15 @@ class BlockingSocket(Generic[S]):
         self.socket.sends_at_once = True  # type: ignore[misc]  # No loop iteration follows to coalesce writes.
         self.interruption: Callable[[], Exception] | None = None
         self.received: deque[Message] = deque()
-        self.gathered: deque[bytes] = deque()
+        self.batch: deque[bytes] = deque()
         self.is_streaming = False
-        self.can_gather = isinstance(self.socket, BalancedSender) and not isinstance(self.socket, Req)
-        self.takes_turns = isinstance(self.socket, (Req, Rep))
+        self.can_batch = isinstance(self.socket, BalancedSender) and not isinstance(self.socket, Req)
+        self.is_lockstep = isinstance(self.socket, (Req, Rep))
         self._link: StreamLink | None = None
         self._direct = -1
         self._poller: Any = None
         self._run = self._large_bytes = 0
-        self._last_sent = self._attended = 0.0
+        self._last_sent = self._loop_ran_at = 0.0
         self._waiting: set[asyncio.Task[Any]] = set()
         self._signal: Signal | None = None
         self._seen = 0
@@ -89,17 +89,17 @@ class BlockingSocket(Generic[S]):
             WouldBlock: there was no room within `timeout` seconds.
             CoveyError: as the socket's own `send_multipart`.
         """
-        if self.takes_turns and len(frames) == 1 and self.exchange_send(frames[0]):
+        if self.is_lockstep and len(frames) == 1 and self.exchange_send(frames[0]):
             return
-        if self.gathered and not self._flush(timeout):
+        if self.batch and not self._flush(timeout):
             raise WouldBlock("every peer's queue is full, or there is no peer")
         socket: Any = self.socket
         began = monotonic()
         try:
             with self.loop:
                 socket.send_multipart_nowait(frames)
-                self._attend(began)
-            if self.can_gather:
+                self._run_loop_if_due(began)
+            if self.can_batch:
                 self._notice_stream(began)
             return
         except WouldBlock:
@@ -110,33 +110,33 @@ class BlockingSocket(Generic[S]):
         except TimeoutError:
             raise WouldBlock("every peer's queue is full, or there is no peer") from None
 
-    def _attend(self, now: float) -> None:
+    def _run_loop_if_due(self, now: float) -> None:
         """Run the event loop periodically, because the helper thread would slow down a busy sender."""
         self.loop.waits += 1
-        if now > self._attended + _ATTEND_EVERY:
-            self._attended = now
-            self.loop.turn()
+        if now > self._loop_ran_at + _LOOP_INTERVAL:
+            self._loop_ran_at = now
+            self.loop.run_pending()
 
     def _notice_stream(self, began: float) -> None:
         """Start batching if the program is sending a long burst."""
-        self._run = self._run + 1 if began - self._last_sent < _WITHOUT_PAUSE else self._run // 2
+        self._run = self._run + 1 if began - self._last_sent < _MAX_BURST_GAP else self._run // 2
         self._last_sent = monotonic()
-        if self._run > _LONG_RUN and not self.is_streaming and not 0 < self.socket.sndhwm < GATHERED:
+        if self._run > _MIN_BURST_LENGTH and not self.is_streaming and not 0 < self.socket.sndhwm < MAX_BATCH:
             self.begin_stream()
 
     def begin_stream(self) -> None:
         """Start batching, with a timer that flushes partial batches."""
         self.check()
         self.is_streaming = True
-        self.loop.tick = _LATEST
+        self.loop.tick = _BATCH_DELAY
         self._last_sent = monotonic()
         with self.loop:
-            self.loop.call_later(_LATEST, self._flush_rest)
+            self.loop.call_later(_BATCH_DELAY, self._flush_rest)
 
-    def send_gathered(self) -> None:
+    def send_batch(self) -> None:
         """Send as much of the batch as the queues accept."""
         with self.loop:
-            self._send_gathered()
+            self._send_batch()
 
     def put(self, message: bytes, timeout: float | None = None) -> None:
         """Add a message to the batch; see `is_streaming`.
@@ -144,12 +144,12 @@ class BlockingSocket(Generic[S]):
         Raises:
             WouldBlock: the batch is full, and could not be sent within `timeout` seconds.
         """
-        self.gathered.append(message)
+        self.batch.append(message)
         if len(message) >= SMALL:
             self._large_bytes += len(message)
-        is_enough = len(self.gathered) >= GATHERED or self._large_bytes >= _MAX_BYTES
-        if is_enough and not self._flush(timeout, len(self.gathered) - 1):
-            self.gathered.pop()
+        is_enough = len(self.batch) >= MAX_BATCH or self._large_bytes >= _MAX_BYTES
+        if is_enough and not self._flush(timeout, len(self.batch) - 1):
+            self.batch.pop()
             raise WouldBlock("every peer's queue is full, or there is no peer")
         if not self.is_streaming:
             self.begin_stream()
@@ -159,17 +159,17 @@ class BlockingSocket(Generic[S]):
         self._last_sent = now = monotonic()
         while True:
             with self.loop:
-                self._send_gathered()
-                self._attend(now)
-            if len(self.gathered) <= left:
+                self._send_batch()
+                self._run_loop_if_due(now)
+            if len(self.batch) <= left:
                 return True
             if timeout == 0 or not self.wait(CAN_SEND, timeout):
                 return False
 
-    def _send_gathered(self) -> None:
-        gathered, socket = self.gathered, cast("Any", self.socket)
-        take = gathered.popleft
-        messages = [take() for _ in range(len(gathered))]
+    def _send_batch(self) -> None:
+        batch, socket = self.batch, cast("Any", self.socket)
+        take = batch.popleft
+        messages = [take() for _ in range(len(batch))]
         if not messages:
             return
         is_large, self._large_bytes = self._large_bytes > 0, 0
@@ -183,22 +183,22 @@ class BlockingSocket(Generic[S]):
         sent = socket.send_many_nowait(messages)
         for pipe in pipes:
             pipe.flush()
-        gathered.extendleft(reversed(messages[sent:]))
+        batch.extendleft(reversed(messages[sent:]))
 
     def _flush_rest(self) -> None:
         """Flush a partial batch, and end the stream if it is idle."""
         if self.socket.closed:
             return
-        if self.gathered:
-            self._send_gathered()
+        if self.batch:
+            self._send_batch()
             self._last_sent = monotonic()
-        elif monotonic() - self._last_sent > _CALM:
+        elif monotonic() - self._last_sent > _STREAM_IDLE_TIME:
             self.is_streaming = False
-            if not self.gathered:  # Another thread may have appended meanwhile.
+            if not self.batch:  # Another thread may have appended meanwhile.
                 self.loop.tick = TICK
                 self._run = 0
                 return
-        self.loop.call_later(_LATEST, self._flush_rest)
+        self.loop.call_later(_BATCH_DELAY, self._flush_rest)
 
     # -- receiving ----------------------------------------------------------------------------------------
 
@@ -215,7 +215,7 @@ class BlockingSocket(Generic[S]):
     def next_message(self, timeout: float | None = None) -> Message:
         """Return the next message as `receive` does, but `bytes` if it has one frame."""
         received, socket = self.received, cast("Any", self.socket)
-        if self.takes_turns and timeout is None and (body := self.exchange_receive()) is not None:
+        if self.is_lockstep and timeout is None and (body := self.exchange_receive()) is not None:
             return body
         while True:
             try:
@@ -231,7 +231,7 @@ class BlockingSocket(Generic[S]):
                     with self.loop:
                         received.extend(socket.recv_many_nowait())
                 except BaseException:  # Ctrl-C
-                    if self.takes_turns and received:
+                    if self.is_lockstep and received:
                         socket.give_back(received.popleft())
                     raise
             if len(received) > 1 and self.loop.has_waiter:
@@ -239,7 +239,7 @@ class BlockingSocket(Generic[S]):
 
     def put_back(self, message: Message) -> None:
         """Put a received message back, so that the next call returns it."""
-        if self.takes_turns:
+        if self.is_lockstep:
             cast("Any", self.socket).give_back(message)
         else:
             self.received.appendleft(message)
@@ -250,7 +250,7 @@ class BlockingSocket(Generic[S]):
         Raises:
             WouldBlock: there was no room within `timeout` seconds; 0 to hand over only what fits.
         """
-        if self.gathered and not self._flush(timeout) and timeout != 0:
+        if self.batch and not self._flush(timeout) and timeout != 0:
             raise WouldBlock("every peer's queue is full, or there is no peer")
         while self.received:
             cast("Any", self.socket)._ready.appendleft(self.received.pop())
@@ -304,7 +304,7 @@ class BlockingSocket(Generic[S]):
     def receive_message(self, timeout: float | None = None) -> ReceivedMessage:
         """Return the next message with its sender's properties; see `receive`."""
         with self.loop:
-            self.loop.turn()
+            self.loop.run_pending()
         if not self.wait(CAN_RECEIVE, timeout):
             raise WouldBlock("no message came in time")
         with self.loop:
@@ -319,13 +319,13 @@ class BlockingSocket(Generic[S]):
         can_receive = bool(self.received) or socket.can_receive
         return CAN_RECEIVE * can_receive + CAN_SEND * socket.can_send
 
-    def look(self) -> int:
+    def poll_events(self) -> int:
         """Read what has arrived, and return the state."""
-        if self.gathered:
-            self.send_gathered()
+        if self.batch:
+            self.send_batch()
         self.loop.waits += 1  # A thread that keeps polling runs the loop, so the helper need not.
         if not self._read_all():
-            self.loop.turn()
+            self.loop.run_pending()
         if self._signal is not None:
             self._signal.clear()
         self._seen = self.state
@@ -348,10 +348,10 @@ class BlockingSocket(Generic[S]):
 
     def wait(self, wanted: int, timeout: float | None = None) -> int:
         """Wait until a bit of `wanted` is set in `state`; return the set bits, or 0 after a timeout."""
-        if self.gathered and wanted != CAN_SEND:
-            self.send_gathered()
+        if self.batch and wanted != CAN_SEND:
+            self.send_batch()
         until = None if timeout is None else monotonic() + timeout
-        if self.takes_turns and wanted & CAN_RECEIVE and timeout != 0:
+        if self.is_lockstep and wanted & CAN_RECEIVE and timeout != 0:
             body = self.exchange_receive(timeout)
             if body is not None:
                 self.put_back(body)
@@ -360,7 +360,7 @@ class BlockingSocket(Generic[S]):
         if ready is None:
             left = None if until is None else max(0.0, until - monotonic())
             if timeout == 0:
-                self.loop.turn()
+                self.loop.run_pending()
             else:
                 self.loop.wait(lambda: self.state & wanted or self.interruption or self.socket.closed, left)
             ready = self.state & wanted
@@ -376,7 +376,7 @@ class BlockingSocket(Generic[S]):
         loop = self.loop
         while True:
             if loop.due == 0.0:
-                loop.turn()
+                loop.run_pending()
             with loop.lock:
                 if ready := self.state & wanted:
                     return ready
@@ -457,7 +457,7 @@ class BlockingSocket(Generic[S]):
     # -- external event loops ------------------------------------------------------------------------
 
     def fileno(self) -> int:
-        """Return a descriptor that is readable when `look` may find something new."""
+        """Return a descriptor that is readable when `poll_events` may find something new."""
         if self._signal is None:
             self._signal = Signal(self.loop.fileno())
             self.loop.observer = self._observe
@@ -478,7 +478,9 @@ class BlockingSocket(Generic[S]):
             linger: in milliseconds; None for the socket's option.
             ended: called, in any thread, when the socket has closed.
         """
-        if self.loop.is_foreign or is_finalizing():  # the helper may have been stopped while it had the lock
+        if (
+            self.loop.is_inherited or is_finalizing()
+        ):  # the helper may have been stopped while it had the lock
             ended()
             return
 
@@ -497,20 +499,20 @@ class BlockingSocket(Generic[S]):
         limit = self.socket.linger if linger is None else linger
         if not await self.drain(limit):
             limit = 0
-        return len(self.gathered) + await self.socket.close(limit)
+        return len(self.batch) + await self.socket.close(limit)
 
     async def drain(self, limit: int) -> bool:
         """Hand the batch to the socket; return whether it was accepted within `limit` milliseconds."""
-        self._send_gathered()
-        if self.gathered and limit:
+        self._send_batch()
+        if self.batch and limit:
             try:
                 async with asyncio.timeout(limit / 1000 if limit > 0 else None):
-                    while self.gathered:
-                        await cast("Any", self.socket).send(self.gathered[0])
-                        self.gathered.popleft()
+                    while self.batch:
+                        await cast("Any", self.socket).send(self.batch[0])
+                        self.batch.popleft()
             except (TimeoutError, SocketClosed):
                 return False
-        return not self.gathered
+        return not self.batch
 
 
 class Signal:
@@ -522,7 +524,7 @@ class Signal:
         self._selector = native("selectors", "DefaultSelector")()
         self._selector.register(other, selectors.EVENT_READ)
         self._selector.register(self._reader, selectors.EVENT_READ)
-        self._looks_again = type(self._selector) is getattr(selectors, "EpollSelector", None)
+        self._clears_itself = type(self._selector) is getattr(selectors, "EpollSelector", None)
         """Whether the descriptor is readable only while another one is. A kqueue stays readable until it is polled."""
         self._is_set = False
         self._lock = native("_thread", "allocate_lock")()
@@ -544,7 +546,7 @@ class Signal:
             if self._is_set and self._reader.fileno() >= 0:
                 self._is_set = False
                 self._reader.recv(16)
-            if not self._looks_again and self._reader.fileno() >= 0:
+            if not self._clears_itself and self._reader.fileno() >= 0:
                 self._selector.select(0)
 
     def close(self) -> None:

@@ -21,7 +21,7 @@ from zmq.error import ContextTerminated, ZMQError
 
 import covey
 from covey.blocking.loop import Loop
-from covey.blocking.native import is_replaced
+from covey.blocking.native import is_patched
 from covey.blocking.socket import CAN_SEND, BlockingSocket
 from covey.endpoint import TcpAddress, parse_tcp
 from covey.errors import WouldBlock
@@ -108,7 +108,7 @@ class Core(BlockingSocket[Any]):
         self.check()
         if flags & _SNDMORE:
             parts = self.parts.setdefault(get_ident(), [])  # each thread has its own message
-            if not parts and flags & _DONTWAIT and not self.look() & CAN_SEND:
+            if not parts and flags & _DONTWAIT and not self.poll_events() & CAN_SEND:
                 raise WouldBlock("no peer has room")
             parts.append(frame)
             return
@@ -118,7 +118,7 @@ class Core(BlockingSocket[Any]):
         """Send a whole message."""
         self.check()
         if self._is_local and (flags & _DONTWAIT or self.kind in _PUBLISHERS):
-            self.look()  # with `inproc://`, disconnections and subscriptions must take effect immediately
+            self.poll_events()  # with `inproc://`, disconnections and subscriptions must take effect immediately
         if self.kind == SocketType.ROUTER and len(frames) == 1:
             if self.socket.router_mandatory:
                 raise ZMQError(errno.EHOSTUNREACH)
@@ -167,7 +167,7 @@ class Core(BlockingSocket[Any]):
     def unsent(self) -> int:
         """Number of messages queued but not yet fully accepted by the kernel."""
         queued: int = self.socket.unsent_count()
-        return len(self.gathered) + queued
+        return len(self.batch) + queued
 
     @property
     def state(self) -> int:
@@ -182,7 +182,7 @@ class Core(BlockingSocket[Any]):
         `inproc://` becomes a private endpoint in the kernel, as the sockets may belong to different event loops.
         """
         if not endpoint.startswith(_INPROC):
-            return _resolve_host(endpoint) if is_replaced and endpoint.startswith("tcp://") else endpoint
+            return _resolve_host(endpoint) if is_patched and endpoint.startswith("tcp://") else endpoint
         self._is_local = True
         name = hashlib.sha256(endpoint.encode()).hexdigest()[:32]
         return private_endpoint(f"covey-{os.getpid()}-{self.context_state.number}-{name}")
@@ -296,7 +296,7 @@ def _flush_at_exit() -> None:
         socket for context_state in [*ContextState.all.values()] for socket in [*context_state.sockets]
     ]
     cores = [
-        one for one in sockets if isinstance(one, Core) and one.socket.linger and not one.loop.is_foreign
+        one for one in sockets if isinstance(one, Core) and one.socket.linger and not one.loop.is_inherited
     ]
     lowest, until = sys.maxsize, 0.0
     while unsent := sum(core.unsent for core in cores):

@@ -131,7 +131,7 @@ def get_option(core: Core, number: int) -> Any:
 
 
 _COMPUTED: Final[dict[int, Callable[[Core], Any]]] = {
-    SocketOption.EVENTS: lambda core: core.look(),
+    SocketOption.EVENTS: lambda core: core.poll_events(),
     SocketOption.FD: lambda core: core.fileno(),
     SocketOption.LAST_ENDPOINT: lambda core: core.last_endpoint.encode(),
     SocketOption.RCVTIMEO: lambda core: core.receive_timeout,

@@ -18,13 +18,13 @@ import zmq
 from zmq.constants import Flag
 from zmq.error import ZMQError
 
-from covey.blocking.socket import GATHERED, LARGE, SMALL
+from covey.blocking.socket import LARGE, MAX_BATCH, SMALL
 from covey.errors import WouldBlock
 
 from .errors import translated
 
 _SNDMORE = int(Flag.SNDMORE)
-_BATCH_LIMIT = GATHERED - 1
+_BATCH_LIMIT = MAX_BATCH - 1
 
 
 def add_shortcuts(sock: Any) -> None:
@@ -52,8 +52,8 @@ def _dereference(owner: ref[Any]) -> Any:
 
 
 def _fast_send(sock: Any) -> Any:
-    core, gathered, fallback, owner = sock.core, sock.core.gathered, type(sock).send, ref(sock)
-    append = gathered.append
+    core, batch, fallback, owner = sock.core, sock.core.batch, type(sock).send, ref(sock)
+    append = batch.append
 
     def send(
         data: Any,
@@ -65,7 +65,7 @@ def _fast_send(sock: Any) -> Any:
     ) -> Any:
         """Send a frame; see pyzmq's documentation."""
         if core.is_streaming and type(data) is bytes and not (flags or core.parts):
-            if len(data) < SMALL and len(gathered) < _BATCH_LIMIT:
+            if len(data) < SMALL and len(batch) < _BATCH_LIMIT:
                 append(data)
                 if not core.is_streaming:
                     core.begin_stream()
@@ -74,7 +74,7 @@ def _fast_send(sock: Any) -> Any:
                 with translated:
                     return core.put(data, core.send_timeout_seconds)
         is_single_frame = type(data) is bytes and not (flags or core.parts)
-        if core.takes_turns and is_single_frame and core.exchange_send(data):
+        if core.is_lockstep and is_single_frame and core.exchange_send(data):
             return None
         return fallback(_dereference(owner), data, flags, copy, track, routing_id, group)
 
@@ -88,12 +88,12 @@ def _fast_recv(sock: Any) -> Any:
         type(sock).recv,
         ref(sock),
     )
-    core, takes_turns = sock.core, sock.core.takes_turns
+    core, is_lockstep = sock.core, sock.core.is_lockstep
 
     def recv(flags: int = 0, copy: bool = True, track: bool = False) -> Any:
         """Receive a frame; see pyzmq's documentation."""
         if (
-            takes_turns
+            is_lockstep
             and copy
             and not (flags or received or unread_frames or core.is_closed)
             and core.receive_timeout < 0
@@ -147,24 +147,24 @@ def _fast_recv_multipart(sock: Any) -> Any:
 
 
 def _async_send(sock: Any) -> Any:
-    core, gathered, fallback, owner = sock.core, sock.core.gathered, type(sock).send, ref(sock)
+    core, batch, fallback, owner = sock.core, sock.core.batch, type(sock).send, ref(sock)
 
     def send(data: Any, flags: int = 0, copy: bool = True, track: bool = False, **kwargs: Any) -> Any:
         """Send a frame; see pyzmq's documentation."""
         is_single_frame = type(data) is bytes and not (flags or core.parts)
-        if core.takes_turns and is_single_frame and core.exchange_send(data):
+        if core.is_lockstep and is_single_frame and core.exchange_send(data):
             sent = get_running_loop().create_future()
             sent.set_result(None)
             return sent
-        is_simple = core.can_gather and is_single_frame and copy and not kwargs
+        is_simple = core.can_batch and is_single_frame and copy and not kwargs
         if is_simple and len(data) < SMALL and core.socket.can_send and not _dereference(owner)._send_futures:
             loop = get_running_loop()
-            if not gathered:
-                loop.call_soon(core.send_gathered)
+            if not batch:
+                loop.call_soon(core.send_batch)
             sent = loop.create_future()
             sent.set_result(None)
-            if len(gathered) < _BATCH_LIMIT:
-                gathered.append(data)
+            if len(batch) < _BATCH_LIMIT:
+                batch.append(data)
                 if not core.is_streaming:
                     core.begin_stream()
                 return sent

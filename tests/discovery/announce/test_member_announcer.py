@@ -165,11 +165,11 @@ def test_a_member_that_has_not_heard_of_the_newest_list_is_connected_to(air: Air
 
 
 def test_non_members_and_other_meshes_learn_nothing_and_get_no_reply(air: Air) -> None:
-    a, stranger = MemberSpeaker(air, 1), MemberSpeaker(air, 2, secret=EpochSecret(0, b"x" * 32))
-    for one in (a, stranger):
+    a, outsider = MemberSpeaker(air, 1), MemberSpeaker(air, 2, secret=EpochSecret(0, b"x" * 32))
+    for one in (a, outsider):
         air.announce(one)
     assert air.settle() == 0
-    assert (a.peers, stranger.peers, a.refused) == ({}, {}, [])
+    assert (a.peers, outsider.peers, a.refused) == ({}, {}, [])
 
 
 def test_replays_revive_no_member(air: Air) -> None:

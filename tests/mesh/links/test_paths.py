@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from covey.discovery.gossip.hubs import HubConnections
 from covey.discovery.relay import hub as hub_module
-from covey.discovery.relay.passing import Passage
+from covey.discovery.relay.passing import Splice
 from covey.mesh import Node, Whisper
 from covey.mesh.links import arrivals
 from covey.mesh.peers import connection_checks
@@ -104,9 +104,9 @@ async def test_a_short_lived_program_waits_for_a_member_that_is_slow_to_reach(
 async def test_messages_flow_again_when_the_hub_acknowledges_data_but_forwards_none(pair, monkeypatch):
     monkeypatch.setattr(connection_checks, "_REMOTE_CHECK", 0.1)
     monkeypatch.setattr(connection_checks, "_IDLE_PING_TIMEOUT", 0.5)
-    passages, begin = [], Passage.__init__
+    passages, begin = [], Splice.__init__
     monkeypatch.setattr(
-        Passage, "__init__", lambda self, *rest: (begin(self, *rest), passages.append(self))[0]
+        Splice, "__init__", lambda self, *rest: (begin(self, *rest), passages.append(self))[0]
     )
     first, second = await pair(evasive=0.5)
     async with second.subscribe("t") as messages, asyncio.timeout(60):

@@ -13,7 +13,7 @@ from covey.mesh.services.messages import (
     Failure,
     Forget,
     Offers,
-    Question,
+    Request,
     ServiceMessage,
     Started,
     decode,
@@ -24,7 +24,7 @@ texts = st.text(max_size=60)
 numbers = st.integers(0, 2**64 - 1)
 said = st.one_of(
     st.builds(Offers, st.lists(texts, max_size=5).map(tuple)),
-    st.builds(Question, numbers, texts, st.integers(0, 2**32 - 1).map(lambda ms: ms / 1000), st.binary()),
+    st.builds(Request, numbers, texts, st.integers(0, 2**32 - 1).map(lambda ms: ms / 1000), st.binary()),
     st.builds(Answer, numbers, st.binary()),
     st.builds(Failure, numbers, st.integers(0, 255), texts),
     st.builds(Forget, numbers),
@@ -51,20 +51,20 @@ def test_anything_is_something_or_a_protocol_error(head: bytes, data: bytes) -> 
 @given(said, st.data())
 def test_what_is_cut_off_is_refused(one: ServiceMessage, data: st.DataObject) -> None:
     frames = encode(one)
-    omitted_by_older_nodes = 3 if isinstance(one, Answer) else isinstance(one, Question)
+    omitted_by_older_nodes = 3 if isinstance(one, Answer) else isinstance(one, Request)
     end = len(frames[1]) - omitted_by_older_nodes
     with pytest.raises(ProtocolError):
         decode([frames[0], frames[1][: data.draw(st.integers(0, end - 1))]])
 
 
 def test_older_nodes_say_nothing_of_values() -> None:
-    ask, answer = encode(Question(1, "echo", 30.0, b"hi")), encode(Answer(1, b"ho"))
-    assert decode([ask[0], ask[1][:-1], ask[2]]) == Question(1, "echo", 30.0, b"hi", None)
+    ask, answer = encode(Request(1, "echo", 30.0, b"hi")), encode(Answer(1, b"ho"))
+    assert decode([ask[0], ask[1][:-1], ask[2]]) == Request(1, "echo", 30.0, b"hi", None)
     assert decode([answer[0], answer[1][:-3], answer[2]]) == Answer(1, b"ho")
 
 
 def test_the_vectors_of_the_specification() -> None:
-    ask = encode(Question(1, "echo", 30.0, b"hi"))
+    ask = encode(Request(1, "echo", 30.0, b"hi"))
     assert [frame.hex() for frame in ask[1:]] == ["02000000000000000100007530046563686f00", "6869"]
     assert encode(Answer(1, b"ho"))[1:] == [bytes.fromhex("030000000000000001000001"), b"ho"]
     assert encode(Offers(("a", "b")))[1].hex() == "01000201610162"
@@ -82,7 +82,7 @@ def test_a_very_long_reason_ends_in_an_ellipsis() -> None:
     assert failure.reason == "x" * (65_536 - 3) + "…"
 
 
-@pytest.mark.parametrize("one", [Offers(("a", "x" * 256)), Question(1, "x" * 256, 1.0, b"")])
+@pytest.mark.parametrize("one", [Offers(("a", "x" * 256)), Request(1, "x" * 256, 1.0, b"")])
 def test_a_service_name_is_never_cut(one: ServiceMessage) -> None:
     with pytest.raises(ValueError, match="at most 255 bytes; got 256"):
         encode(one)
@@ -95,13 +95,13 @@ def test_a_message_without_a_head_is_refused(frames: list[bytes]) -> None:
 
 
 def test_the_shortest_patience_is_a_millisecond() -> None:
-    ask = decode(encode(Question(1, "s", 0.0001, b"")))
-    assert isinstance(ask, Question)
+    ask = decode(encode(Request(1, "s", 0.0001, b"")))
+    assert isinstance(ask, Request)
     assert ask.timeout == 0.001
 
 
 def test_capacities_and_tracking_follow_the_fields_that_older_nodes_read() -> None:
-    offers, question = Offers(("a", "b"), (1, 16)), Question(1, "echo", 30.0, b"hi", is_tracked=True)
+    offers, question = Offers(("a", "b"), (1, 16)), Request(1, "echo", 30.0, b"hi", is_tracked=True)
     assert encode(offers)[1] == encode(Offers(("a", "b")))[1] + bytes.fromhex("01 0001 0010")
-    assert encode(question)[1] == encode(Question(1, "echo", 30.0, b"hi"))[1] + b"\1"
+    assert encode(question)[1] == encode(Request(1, "echo", 30.0, b"hi"))[1] + b"\1"
     assert [decode(encode(one)) for one in (offers, question)] == [offers, question]

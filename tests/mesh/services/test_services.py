@@ -25,7 +25,7 @@ from covey.errors import (
 from covey.mesh import Call, Entered, Node, Offered, Whisper, Withdrew
 from covey.mesh.headers import SERVICE_PREFIX
 from covey.mesh.services import server as provider_module
-from covey.mesh.services.messages import Answer, Failure, Forget, Offers, Question, encode
+from covey.mesh.services.messages import Answer, Failure, Forget, Offers, Request, encode
 from covey.security.secret import Secret
 from tests.waiting import event_of
 
@@ -343,7 +343,7 @@ async def test_the_same_call_twice_runs_once(enter: Factory) -> None:
     async with b.serve("stuck", stuck) as serving:
         await a.wait_for_peers(1, timeout=60)
         for _ in range(2):
-            await a.whisper("b", encode(Question(1, "stuck", 0.0, b"")))
+            await a.whisper("b", encode(Request(1, "stuck", 0.0, b"")))
         async with asyncio.timeout(60):
             await stuck.called.wait()
             await b.whisper("a", b"seen")

@@ -29,7 +29,7 @@ def take(tombstones: TombstoneLog, frame: bytes) -> tuple[UUID, bytes, int] | No
 
 @pytest.fixture(params=["pinned", "authority"])
 def trusts(request: pytest.FixtureRequest, tmp_path: Path) -> list[Any]:
-    """Return the modes of trust of three members that have never met."""
+    """Return the security modes of three members that have never met."""
     if request.param == "authority":
         club = Club(tmp_path)
         return [AuthorityTrust(club.member(name), "lab") for name in "abc"]

@@ -4,7 +4,7 @@ import pytest
 from msgspec.structs import replace
 
 from covey.discovery.interfaces import Candidate
-from covey.discovery.strangers import NearbyNode
+from covey.discovery.nearby import NearbyNode
 from covey.system.interface import Flag, Hardware, Interface
 from covey.tools.doctor import diagnose_lan as diagnose_lan_module
 from covey.tools.doctor import facts, firewall
