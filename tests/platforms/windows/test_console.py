@@ -24,13 +24,13 @@ PATIENCE = 60.0
 OPEN = ("--interface", "lo", "--mesh", "lab")
 AS_DOCUMENTED = str(Path(__file__).with_name("as_documented.py"))
 END_AN_ENDED_CHILD = """
-import asyncio, sys, time
+import asyncio, sys
 import as_documented
 from covey.tools import children
 
 async def main():
     child = await asyncio.create_subprocess_exec(sys.executable, "-c", "pass")
-    time.sleep(3)  # the event loop must not notice that it ends
+    child._transport.get_extra_info("subprocess").wait()  # The event loop must not notice the exit.
     await children.kill(child)
     print("ended with", child.returncode)
 
