@@ -76,7 +76,7 @@ if TYPE_CHECKING:
     metavar="[ADDRESS:]PORT",
     envvar="COVEY_DNS",
     show_envvar=True,
-    help="Answer DNS queries for offered ports and for machines. Without ADDRESS only this machine can ask."
+    help="Answer DNS queries for offered ports and for machines. Without ADDRESS, only this machine is served."
     " Needs covey[agent].",
 )
 @click.option(
@@ -105,7 +105,7 @@ if TYPE_CHECKING:
 @click.option(
     "--api",
     is_flag=True,
-    help="At the port of --http, also offer MQTT over WebSocket (/mqtt), and topics and services by HTTP."
+    help="On the --http port, also serve MQTT over WebSocket (/mqtt), and topics and services over HTTP."
     " In a protected mesh, other machines must use HTTPS.",
 )
 @click.option(
