@@ -171,7 +171,7 @@ def command(
                 if tls is not None:
                     write_notice(f"the port of the page also speaks HTTPS; {tls.description}")
                 write_notice(f"this node is shown at {url}")
-            tell_systemd("READY=1")
+            notify_systemd("READY=1")
             await report(node, Machine(*tipc, judged_interfaces(options.interfaces)))
         return 0
 
@@ -282,7 +282,7 @@ async def _start_broker(
             )
 
 
-def tell_systemd(state: str) -> None:
+def notify_systemd(state: str) -> None:
     """Report a state to the service manager, if there is one (sd_notify(3))."""
     address = os.environ.get("NOTIFY_SOCKET", "")
     if address and sys.platform == "linux":

@@ -25,10 +25,10 @@ def pair() -> tuple[Air, Speaker, Speaker]:
     return air, a, b
 
 
-def altered(datagram: bytes, at: slice, octets: bytes) -> bytes:
+def altered(datagram: bytes, at: slice, replacement: bytes) -> bytes:
     """Return a modified datagram with a valid checksum."""
     body = bytearray(datagram[:-4])
-    body[at] = octets
+    body[at] = replacement
     return bytes(body) + zlib.crc32(body).to_bytes(4, "big")
 
 

@@ -81,13 +81,13 @@ async def test_a_mesh_does_not_see_another_one(server: EtcdServer) -> None:
     async with (
         node(server.url, ears[0], one, codec=sealed("lab", b"a")),
         node(server.url, ears[1], two, 4002, codec=sealed("lab", b"b")),
-        node(server.url, ears[2], uuid4(), 4003, codec=sealed("other", b"c")) as stranger,
+        node(server.url, ears[2], uuid4(), 4003, codec=sealed("other", b"c")) as other_mesh,
         node(server.url, ears[3], uuid4(), 4004, codec=OpenRecords("lab")) as outsider,
     ):
         seen = await ears[0].meets(two)
         assert (seen.endpoint, seen.public_key) == ("tcp://10.1.2.3:4002", KEY)
         await ears[1].meets(one)
-        await stranger.wait_started()
+        await other_mesh.wait_started()
         await outsider.wait_started()
         printed = await server.control("get", "/", "--prefix", "-w", "json")
         stored = json.loads(printed)["kvs"]

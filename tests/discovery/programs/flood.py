@@ -44,10 +44,10 @@ def announcement() -> bytes:
 
 
 def changed(datagram: bytes) -> bytes:
-    octets = bytearray(datagram)
+    data = bytearray(datagram)
     for _ in range(random.randrange(1, 5)):
-        octets[random.randrange(len(octets))] = random.randrange(256)
-    return bytes(octets)
+        data[random.randrange(len(data))] = random.randrange(256)
+    return bytes(data)
 
 
 def odd(datagram: bytes) -> bytes:

@@ -9,7 +9,7 @@ import pytest
 from covey.discovery.interfaces import choose
 from covey.mesh.events import Entered, Exited
 from covey.system.interface import Flag, Interface
-from covey.tools.commands.agent import choose_report, report_json, report_lines, tell_systemd
+from covey.tools.commands.agent import choose_report, notify_systemd, report_json, report_lines
 from covey.tools.reports import Machine
 from tests.tools.fakes import FakeNode, peer
 
@@ -67,5 +67,5 @@ def test_systemd_is_notified_when_the_agent_is_ready(tmp_path: Path, monkeypatch
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
         manager.bind(str(tmp_path / "notify"))
         monkeypatch.setenv("NOTIFY_SOCKET", str(tmp_path / "notify"))
-        tell_systemd("READY=1")
+        notify_systemd("READY=1")
         assert manager.recv(100) == b"READY=1"
