@@ -43,7 +43,12 @@ def _parse(argv: Sequence[str] | None) -> argparse.Namespace:
     )
     add = parser.add_argument
     add("--nodes", type=int, default=100, help="default: %(default)s")
-    add("--network", choices=("link", "routed"), default="link", help="routed hosts get no broadcasts")
+    add(
+        "--network",
+        choices=("link", "routed", "nat"),
+        default="link",
+        help="routed hosts get no broadcasts; with nat, only the seeds and every fourth host are public",
+    )
     add("--security", choices=("open", "secret", "authority"), default="secret", help="default: %(default)s")
     add("--seeds", type=int, default=1, help="number of seeds in a routed network (default: %(default)s)")
     add("--etcd", action="store_true", help="let covey use etcd instead of seeds")
@@ -78,6 +83,8 @@ def _parse(argv: Sequence[str] | None) -> argparse.Namespace:
         parser.error("--nodes must be at least two more than --seeds, and at most 1000")
     if arguments.old and not Path(arguments.old, "covey").is_dir():
         parser.error(f"--old: {arguments.old} does not contain the package covey")
+    if arguments.network == "nat" and (arguments.only != "covey" or arguments.etcd):
+        parser.error("--network nat needs --only covey and no --etcd, because only seeds relay")
     if arguments.only != "covey" and shutil.which("serf") is None:
         parser.error("serf is not installed: run `apt-get install serf`, or use --only covey")
     if arguments.etcd and shutil.which("etcd") is None:
@@ -93,7 +100,7 @@ def _covey(network: Network, folder: Path, arguments: argparse.Namespace) -> Cov
         network.router.popen(
             ["etcd", f"--data-dir={folder / 'etcd'}", "--logger=zap", "--log-level=error", *urls]
         )
-    elif arguments.network == "routed":
+    elif arguments.network != "link":
         options["seeds"] = [host.address for host in network.hosts[: arguments.seeds]]
     return Covey(folder, arguments.security, options, arguments.old)
 
@@ -120,7 +127,10 @@ def _run(arguments: argparse.Namespace) -> dict[str, dict[str, float]]:
         for name in [name for name in os.environ if name.startswith("COVEY_") and "TEST" not in name]:
             del os.environ[name]
         os.environ["COVEY_STATE_DIR"] = folder
-        network = Network(lan, is_routed=arguments.network == "routed")
+        network = Network(lan, is_routed=arguments.network != "link")
+        if arguments.network == "nat":
+            others = network.hosts[arguments.seeds :]
+            network.translate([host for number, host in enumerate(others, 1) if number % 4])
         programs: list[Covey | Serf] = []
         if arguments.only != "serf":
             programs.append(_covey(network, Path(folder), arguments))

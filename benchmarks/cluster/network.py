@@ -1,14 +1,16 @@
-"""The benchmark's network: one host for each node, on a shared link or behind a router."""
+"""The benchmark's network: one host for each node, on a shared link, behind a router or behind NAT."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from ipaddress import ip_network
 from pathlib import Path
 from typing import NamedTuple
 
 from tests.lan import Host, Lan
 
 SUBNET = "10.77.0.0/16"
+_NAT_SUBNET = "10.78.0.0/16"
 
 
 class Traffic(NamedTuple):
@@ -50,6 +52,22 @@ class Network:
                 f"route replace default via {self.router.address} dev eth0 onlink",
             ]
             host.shell(_batch("ip", commands))
+
+    def translate(self, private: Sequence[Host]) -> None:
+        """Put each of these routed hosts behind a NAT with a public address of its own."""
+        addresses = ", ".join(host.address for host in private)
+        public = ip_network(_NAT_SUBNET)
+        mapping = ", ".join(f"{host.address} : {public[number]}" for number, host in enumerate(private, 1))
+        rules = [
+            f"ip route add blackhole {_NAT_SUBNET}",
+            "nft -f - <<'RULES'",
+            "table ip nat {",
+            f"chain out {{ type nat hook postrouting priority srcnat; snat to ip saddr map {{ {mapping} }}; }}",
+            f"chain in {{ type filter hook forward priority 0; ip daddr {{ {addresses} }} ct state new drop; }}",
+            "}",
+            "RULES",
+        ]
+        self.router.shell("\n".join(rules))
 
     def split(self, side: Sequence[Host]) -> None:
         """Drop all packets between these hosts and the others, until `heal`."""
