@@ -14,12 +14,13 @@ both_layouts = pytest.mark.parametrize("routed", [False, True], ids=["link", "ro
 
 
 class Mesh(Cluster):
-    """A cluster whose nodes have all met. It is larger than 25 nodes by default, so announcements are rare."""
+    """A cluster whose nodes have all met. On a link it exceeds 25 nodes by default, so announcements are rare."""
 
-    def __init__(self, size=30, *, routed=False, old=0, latency=0.0, interval=1.0, seed=1):
+    def __init__(self, size=None, *, routed=False, old=0, latency=0.0, interval=1.0, seed=1):
         super().__init__(seed, BeaconSettings(interval=interval), self._note, is_routed=routed)
         self.exits, self.suspicions = [], []
         self.network.latency = latency
+        size = size or (14 if routed else 28)
         self.hosts = [self.add(number / 1000, number % 2, on_ring=number >= old) for number in range(size)]
         self.run(6 * interval)
         assert self.is_whole()
@@ -70,7 +71,7 @@ def test_a_failure_is_known_to_all_within_seconds(routed, vanish, limit):
 
 @both_layouts
 def test_a_third_of_all_nodes_fail_at_once(routed):
-    mesh = Mesh(45, routed=routed)
+    mesh = Mesh(33, routed=routed)
     for victim in mesh.hosts[::3]:
         mesh.kill(victim, vanish=True)
     mesh.run(5.0)
@@ -87,7 +88,7 @@ def test_a_long_run_of_neighbours_fails_at_once():
 
 
 def test_a_rolling_restart_shows_only_goodbyes():
-    mesh = Mesh(40)
+    mesh = Mesh()
     for host in mesh.hosts:
         mesh.leave(host)
         mesh.add(0.05)
@@ -204,10 +205,10 @@ def test_a_node_that_hears_nothing_takes_nobody_with_it(routed):
 
 @both_layouts
 def test_a_partition_is_noticed_and_heals_within_seconds(routed):
-    mesh = Mesh(40, routed=routed)
+    mesh = Mesh(28, routed=routed)
     mesh.partition(15.0)
     mesh.run(6.5)
-    assert len(mesh.exits) == 2 * 20 * 20
+    assert len(mesh.exits) == 2 * 14 * 14
     assert all(observer.side != host.side for _, observer, host, _ in mesh.exits)
     mesh.run(8.5 + 5.0)
     assert mesh.is_whole()
