@@ -25,7 +25,6 @@ if TYPE_CHECKING:
         Left as Left,
         Missed as Missed,
         Offered as Offered,
-        Recovered as Recovered,
         Shout as Shout,
         Whisper as Whisper,
         Withdrew as Withdrew,
@@ -45,7 +44,7 @@ else:
             ".services.server": "Call",
             ".events": (
                 "ClusterEvent Entered Evasive Event Exited Joined Left LinkDown LinkUp Missed NodeDown NodeUp Offence "
-                "Offered Recovered Refused Shout Whisper Withdrew"
+                "Offered Refused Shout Whisper Withdrew"
             ),
             ".peer": "Liveness Peer",
             ".node": "Node",

@@ -39,7 +39,7 @@ class Evasive(Value):
 
 
 class Recovered(Value):
-    """An evasive peer was heard again."""
+    """An evasive peer was heard again. It is internal, because programs rely on the set of public events."""
 
     peer: Peer
 
@@ -174,10 +174,11 @@ class Refused(Value):
 ClusterEvent: TypeAlias = NodeUp | NodeDown | LinkUp | LinkDown
 """A kernel report on the machines of a TIPC cluster."""
 
-PeerEvent: TypeAlias = (
-    "Entered | Exited | Evasive | Recovered | Joined | Left | Offered | Withdrew | Whisper | Shout"
-)
+PeerEvent: TypeAlias = "Entered | Exited | Evasive | Joined | Left | Offered | Withdrew | Whisper | Shout"
 """An event that concerns one peer."""
 
 Event: TypeAlias = "PeerEvent | Missed | ClusterEvent | Refused"
 """Anything that `Node.events` yields."""
+
+AnyEvent: TypeAlias = "Event | Recovered"
+"""Anything that the parts of a node receive."""

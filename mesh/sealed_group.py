@@ -14,7 +14,7 @@ from covey.errors import CoveyError, NoRoute, StateError
 from covey.security.group.messages import NODE_GROUP, Key, group_of
 from covey.security.sealed_group import KeyDelivery, SealedGroup
 
-from .events import Event, Exited, Joined, Left, Whisper
+from .events import AnyEvent, Exited, Joined, Left, Whisper
 from .peer import Peer
 from .zre.messages import ShoutMessage
 
@@ -143,7 +143,7 @@ class NodeGroup:
         if self._hub.ended:
             raise StateError("the node has left the mesh")
 
-    def _handle_event(self, event: Event) -> bool:
+    def _handle_event(self, event: AnyEvent) -> bool:
         """Track membership changes and consume key whispers, which are hidden from the application."""
         match event:
             case Joined(peer=peer, group=self._group):

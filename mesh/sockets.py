@@ -24,7 +24,7 @@ from covey.transports.authentication import with_authenticator
 from covey.transports.names import BoundName, BoundSocket
 from covey.transports.transport import ListeningSocket
 
-from .events import Entered, Event, Exited, Offered, Withdrew
+from .events import AnyEvent, Entered, Exited, Offered, Withdrew
 from .links.ports import listen
 from .peer import ExitReason
 
@@ -178,7 +178,7 @@ class SocketNames:
         if not self.is_used:
             self.unused()
 
-    def _on_event(self, event: Event) -> bool:
+    def _on_event(self, event: AnyEvent) -> bool:
         """Handle a peer event; always return False, so that other readers receive it too."""
         if isinstance(event, Exited) and event.reason in _EXPELLED and event.peer.public_key:
             for _, refuse in self._own.values():

@@ -10,7 +10,7 @@ from typing import Generic, Self, TypeVar
 
 from covey.errors import StateError
 
-from .events import Entered, Evasive, Event, Exited, Missed, Recovered, Shout, Whisper
+from .events import AnyEvent, Entered, Evasive, Event, Exited, Missed, Recovered, Shout, Whisper
 from .headers import size_of
 
 T = TypeVar("T")
@@ -117,9 +117,7 @@ class EventStream:
         if isinstance(event, (Whisper, Shout)):
             size = sum(map(len, event.frames))
         else:
-            size = (
-                size_of(event.peer.headers) if isinstance(event, (Entered, Evasive, Recovered, Exited)) else 0
-            )
+            size = size_of(event.peer.headers) if isinstance(event, (Entered, Evasive, Exited)) else 0
         before = self._queue.dropped
         self._queue.put(event, size)
         self._hub.missed += self._queue.dropped - before
@@ -175,13 +173,13 @@ class EventHub:
         self._early: EventStream | None = EventStream(self, _MAX_EARLY_BYTES)
         self._streams.add(self._early)
         self._waiters: set[asyncio.Future[None]] = set()
-        self._interceptors: list[Callable[[Event], bool]] = []
+        self._interceptors: list[Callable[[AnyEvent], bool]] = []
 
-    def add_interceptor(self, interceptor: Callable[[Event], bool]) -> None:
+    def add_interceptor(self, interceptor: Callable[[AnyEvent], bool]) -> None:
         """Call `interceptor` with every event first; readers do not get the events for which it returns True."""
         self._interceptors.append(interceptor)
 
-    def remove_interceptor(self, interceptor: Callable[[Event], bool]) -> None:
+    def remove_interceptor(self, interceptor: Callable[[AnyEvent], bool]) -> None:
         """Stop calling `interceptor`."""
         if interceptor in self._interceptors:
             self._interceptors.remove(interceptor)
@@ -205,13 +203,14 @@ class EventHub:
             stream.end()
         return stream
 
-    def emit(self, event: Event) -> None:
+    def emit(self, event: AnyEvent) -> None:
         """Deliver an event to every reader, and wake the tasks that are waiting for a change."""
         # A list rather than a generator, so that every interceptor is called.
         if self._interceptors and any([intercept(event) for intercept in self._interceptors]):  # noqa: C419
             return
-        for stream in self._streams:
-            stream.put(event)
+        if not isinstance(event, Recovered):
+            for stream in self._streams:
+                stream.put(event)
         for waiter in self._waiters:
             if not waiter.done():
                 waiter.set_result(None)

@@ -16,7 +16,7 @@ from covey.security.trust.permissions import UNRESTRICTED, Action, Permissions
 from covey.unexpected import contained, keep_running
 
 from ..config import NodeConfig
-from ..events import Event, Exited, Shout, Whisper
+from ..events import AnyEvent, Exited, Shout, Whisper
 from ..headers import HEADER_ADDRESS, HEADER_HOST
 from ..links.addresses import is_local_address
 from ..links.links import Links
@@ -162,7 +162,7 @@ class Catalog:
         for uuid in (self._config.uuid, *self._links.table.records):
             self._refresh(uuid)
 
-    def _on_event(self, event: Event) -> bool:
+    def _on_event(self, event: AnyEvent) -> bool:
         """Handle a peer event; always return False, so that other readers receive it too."""
         peer: Peer | None = getattr(event, "peer", None)
         if peer is not None and not isinstance(event, Whisper | Shout):

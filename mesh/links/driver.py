@@ -11,7 +11,7 @@ from covey.discovery.announce.announcer import Announcer
 from covey.timers import EarliestTimer
 from covey.unexpected import contained, note
 
-from ..events import Entered, Event, Whisper, is_application_message
+from ..events import AnyEvent, Entered, Whisper, is_application_message
 from ..peer import Timings
 from ..peers.actions import Action, Probe, SendIndirectProbe, SendPing, SendReport
 from ..peers.table import PeerTable
@@ -43,7 +43,7 @@ class PeerDriver:
         announcer: Announcer,
         timings: Timings,
         perform: Callable[[Action], None],
-        on_event: Callable[[Event], None],
+        on_event: Callable[[AnyEvent], None],
     ) -> None:
         self.core: ZreCore | None = None
         self.timer = EarliestTimer(self._on_timer, timings.late)
@@ -76,7 +76,7 @@ class PeerDriver:
             return self.core.next_action()
         return self.table.actions.popleft() if self.table.actions else None
 
-    def _report(self, event: Event) -> None:
+    def _report(self, event: AnyEvent) -> None:
         try:
             self._on_event(event)
         except Exception as error:

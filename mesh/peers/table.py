@@ -17,7 +17,7 @@ from covey.discovery.announce.precautions import RttEstimator
 from covey.discovery.announce.wire import Advertisement
 from covey.discovery.sighting import Place
 
-from ..events import Entered, Evasive, Event, Exited, Joined, Left, Offered, Recovered, Withdrew
+from ..events import AnyEvent, Entered, Evasive, Exited, Joined, Left, Offered, Recovered, Withdrew
 from ..headers import HEADER_KEY, HEADER_MESH, HEADER_TOPICS, key_text
 from ..peer import ExitReason, Liveness, Peer, Timings
 from .actions import Action, Disconnect
@@ -64,7 +64,7 @@ class PeerTable:
         own: UUID = _NOBODY,
     ) -> None:
         self.records: dict[UUID, PeerRecord] = {}
-        self.events: deque[Event] = deque()
+        self.events: deque[AnyEvent] = deque()
         self.actions: deque[Action] = deque()
         self.former_sessions: BoundedTable[UUID, PeerSession] = BoundedTable(_MAX_FORMER)
         self.count = 0

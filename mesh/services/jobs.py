@@ -27,7 +27,7 @@ from covey.system.threads import ThreadedIterator
 from covey.values import Value
 
 from ..config import content
-from ..events import Evasive, Event, Exited, Offered, Recovered, Withdrew
+from ..events import AnyEvent, Evasive, Exited, Offered, Recovered, Withdrew
 from ..peer import Liveness, Peer
 from ..streams import EventHub
 from ..topics.values import decode_value, encode_value
@@ -318,7 +318,7 @@ class Jobs(Generic[J, R]):
 
     # -- scheduling
 
-    def _handle_event(self, event: Event) -> bool:
+    def _handle_event(self, event: AnyEvent) -> bool:
         if isinstance(event, Offered | Withdrew | Evasive | Recovered | Exited):
             self._schedule()
         return False

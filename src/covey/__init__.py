@@ -72,7 +72,6 @@ if TYPE_CHECKING:
         Left as Left,
         Missed as Missed,
         Offered as Offered,
-        Recovered as Recovered,
         Shout as Shout,
         Whisper as Whisper,
         Withdrew as Withdrew,
@@ -139,7 +138,7 @@ else:
             """,
             ".mesh.events": (
                 "Entered Evasive Exited Joined Left LinkDown LinkUp Missed NodeDown "
-                "NodeUp Offered Recovered Refused Shout Whisper Withdrew"
+                "NodeUp Offered Refused Shout Whisper Withdrew"
             ),
             ".mesh.catalog.instance": "Instance",
             ".mesh.catalog.offer": "Offer",

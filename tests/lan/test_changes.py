@@ -80,7 +80,7 @@ async def test_an_address_change_loses_no_messages_and_no_peers(
         async with asyncio.timeout(60):
             while len(heard) < len(words):
                 event = await listener.driver.events.get()
-                assert event["event"] in ("Whisper", "Evasive", "Recovered")
+                assert event["event"] in ("Whisper", "Evasive")
                 heard += event.get("frames", [])
         assert heard == words
     published = asyncio.create_task(b.wait_event("message"))

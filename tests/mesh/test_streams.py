@@ -8,7 +8,7 @@ from uuid import UUID
 
 import pytest
 
-from covey.mesh.events import Entered, Missed, Whisper
+from covey.mesh.events import Entered, Missed, Recovered, Whisper
 from covey.mesh.peer import Peer
 from covey.mesh.streams import EVENTS_LIMIT, EventHub
 
@@ -22,6 +22,14 @@ async def test_the_first_reader_gets_earlier_events() -> None:
     assert await anext(first) == await anext(second) == Entered(PEER)
     hub.emit(Whisper(PEER, (b"x",)))
     assert await anext(first) == await anext(second) == Whisper(PEER, (b"x",))
+
+
+async def test_internal_events_reach_interceptors_but_no_reader() -> None:
+    hub, seen = EventHub(), []
+    hub.add_interceptor(seen.append)
+    hub.emit(Recovered(PEER))
+    hub.end()
+    assert (seen, [event async for event in hub.open(())]) == ([Recovered(PEER)], [])
 
 
 async def test_a_slow_reader_learns_how_much_it_missed() -> None:

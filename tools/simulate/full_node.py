@@ -15,7 +15,7 @@ from covey.discovery.beacon.pace import BeaconSettings, phase_of
 from covey.discovery.beacon.routes import Mode, plan_routes
 from covey.discovery.medium import Announcement
 from covey.discovery.sighting import Place, Sighting
-from covey.mesh.events import Entered, Event, Exited
+from covey.mesh.events import AnyEvent, Entered, Event, Exited, Recovered
 from covey.mesh.peer import Timings
 from covey.mesh.peers.actions import Action, Evidence, Probe, SendIndirectProbe, SendPing, SendReport
 from covey.mesh.peers.ping_schedule import OwnIntervals
@@ -145,7 +145,7 @@ class FullNode(AnnouncementListener):
         broadcast = [(route.mode, datagram) for route, datagram in self.core.datagrams_to_send()]
         return Packets(broadcast, self.announcer.datagrams_to_send() + self._goodbyes)
 
-    def _handle_event(self, event: Event, now: float) -> None:
+    def _handle_event(self, event: AnyEvent, now: float) -> None:
         if isinstance(event, Entered):
             self._retries.returned(event.peer.uuid, now)
         elif isinstance(event, Exited):
@@ -153,7 +153,8 @@ class FullNode(AnnouncementListener):
             self.announcer.forget(event.peer.uuid, now + has_left * TIMINGS.departed)
             if self._network.is_routed and not has_left:
                 self._retries.add(event.peer.uuid, now)
-        self._on_event(event)
+        if not isinstance(event, Recovered):
+            self._on_event(event)
 
     def _perform(self, action: Action, now: float) -> None:
         match action:
