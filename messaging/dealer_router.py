@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, cast
 from covey.errors import NoRoute, UsageError, WouldBlock
 from covey.options import Option
 from covey.transports.link import Message
+from covey.transports.stream import StreamLink
 
 from .events import Disconnected
 from .pipe import Pipe
@@ -282,3 +283,9 @@ class Router(Probing, SendsHello, AddressedSender, Receiver[list[bytes]]):
             return True
         pipe.write(message)
         return True
+
+
+def unanswered_for(router: Router, identity: bytes) -> float:
+    """Return for how many seconds a peer's host has been silent, if data to it is unacknowledged; otherwise 0."""
+    pipe = router._routes.get(identity)
+    return pipe.link.unanswered_for if pipe is not None and isinstance(pipe.link, StreamLink) else 0.0

@@ -31,6 +31,7 @@ from covey.system.sockets import (
     send_buffer_size,
     send_buffers,
     unacknowledged,
+    unanswered_for,
 )
 
 from .zmtp.connection import Connection
@@ -148,6 +149,11 @@ class StreamSender:
     def is_unacknowledged(self) -> bool:
         """Whether the remote host has stopped acknowledging our data."""
         return is_unacknowledged(self._sock)
+
+    @property
+    def unanswered_for(self) -> float:
+        """Seconds since the last acknowledgement if one is outstanding; 0 otherwise, or if unknown."""
+        return unanswered_for(self._sock) or 0.0
 
     @property
     def is_retransmitting(self) -> bool:

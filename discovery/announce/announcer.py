@@ -535,6 +535,10 @@ class OpenAnnouncer(Announcer):
         known = self._known.get(notice.uuid)
         if known is not None:
             is_proven = notice.echo != NO_TOKEN and self._tokens.holds(notice.echo, now)
+            if is_proven:
+                known.last_report = min(known.last_report, notice.sequence)  # It may have been forged.
+            elif notice.kind == KIND_REPORT and place.host != known.place.host:
+                return
             if known.highest - notice.sequence > _REORDER_WINDOW:
                 # Someone may have forged a datagram with a sequence far in the future.
                 if is_proven:

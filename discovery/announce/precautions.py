@@ -92,14 +92,14 @@ class TokenBucket:
 
     Args:
         rate: tokens per second.
-        most: the burst size.
+        burst: the most tokens that it holds.
     """
 
     __slots__ = ("_at", "_burst", "_rate", "_tokens")
 
-    def __init__(self, rate: float, most: float) -> None:
+    def __init__(self, rate: float, burst: float) -> None:
         self._rate = rate
-        self._burst = self._tokens = most
+        self._burst = self._tokens = burst
         self._at = 0.0
 
     def take(self, now: float, count: int = 1) -> bool:

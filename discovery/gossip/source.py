@@ -13,7 +13,7 @@ from uuid import UUID
 from covey.bounded import BoundedTable
 from covey.endpoint import TcpAddress, parse_tcp
 from covey.errors import CoveyError, ResourceError
-from covey.messaging.dealer_router import Router
+from covey.messaging.dealer_router import Router, unanswered_for
 from covey.messaging.events import Disconnected, EventStream, HandshakeSucceeded
 from covey.system.interface_watch import InterfaceWatch
 from covey.timers import EarliestTimer
@@ -230,7 +230,7 @@ class GossipSource:
         def send(client: bytes, data: bytes) -> None:
             router.send_multipart_nowait([client, data])
 
-        relay = None if self._relays is None else self._relays.new_hub(send)
+        relay = self._relays and self._relays.new_hub(send, lambda client: unanswered_for(router, client))
         metadata = {PROCESS: self._process, UPSTREAM: self._hubs.upstream}
         if relay is not None:
             metadata[RELAY] = relay.nonce

@@ -129,9 +129,26 @@ class RelayClient:
             self._answering[key] = task
             task.add_done_callback(lambda _: self._answering.pop(key))
 
-    def new_hub(self, send: Callable[[bytes, bytes], None]) -> RelayHub:
-        """Return a relay for this node to run; `send` sends a message to a gossip client."""
-        return RelayHub(self._uuid, self._sealing, self._sequence, send, self._adopt, is_peer=self._is_peer)
+    def new_hub(self, send: Callable[[bytes, bytes], None], silence: Callable[[bytes], float]) -> RelayHub:
+        """Return a relay for this node to run; the arguments are those of `RelayHub`."""
+        return RelayHub(
+            self._uuid,
+            self._sealing,
+            self._sequence,
+            send,
+            self._adopt,
+            is_peer=self._is_peer,
+            silence=silence,
+        )
+
+    def is_hub_of(self, member: UUID) -> bool:
+        """Whether a member is registered at a hub that this node runs."""
+        return any(one.is_registered(member) for one in self._own_hubs)
+
+    @property
+    def hubs_confirm_rings(self) -> bool:
+        """Whether all hubs say when a callee is being rung. The older ones, which have no nonce, do not."""
+        return all(hub.nonce != UNKNOWN_NONCE for hub in self.hubs)
 
     def add_own_hub(self, relay: RelayHub, address: SocketAddress) -> None:
         """Call the clients of a relay that this node runs through that relay."""
@@ -215,7 +232,7 @@ class RelayClient:
 
         Args:
             others: further hubs that may know the callee.
-            ringing: called when a hub reports that the callee is registered there.
+            ringing: called when a hub reports that the callee's host has received the call.
 
         Raises:
             ConnectionAbortedError: the callee is registered at a hub, but does not answer.

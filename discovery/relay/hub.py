@@ -44,6 +44,8 @@ _JOINING_TIMEOUT, _MAX_JOINING_BYTES = 60.0, 5 << 20
 """Limits for a pair with a machine that is not a member yet."""
 _CHECK_INTERVAL = 1.0
 """Seconds between checks that both ends of a pair are alive, and that its member still belongs to the mesh."""
+_ACK_POLL_INTERVAL = 0.05
+"""Seconds between checks whether a ring was acknowledged; the kernel has no event for that."""
 Adopt = Callable[[socket.socket, Target, str], None]
 """Adopts a member's connection as if it had arrived at this node's own port; the string is the member's address."""
 _Partner = asyncio.Future[socket.socket | None]
@@ -61,6 +63,7 @@ class RelayHub:
         adopt: takes calls for this node.
         ring_timeout: seconds for which a call waits for its callee.
         is_peer: returns whether a member is a peer of this node now.
+        silence: returns for how long a gossip client's host has been silent, if data to it is unacknowledged.
 
     Attributes:
         nonce: identifies this run of the hub in requests.
@@ -75,6 +78,7 @@ class RelayHub:
         adopt: Adopt,
         ring_timeout: float = RING_TIMEOUT,
         is_peer: Callable[[UUID], bool] = lambda _uuid: False,
+        silence: Callable[[bytes], float] = lambda _client: 0.0,
     ) -> None:
         self.nonce = os.urandom(NONCE_SIZE)
         self._own = own
@@ -84,6 +88,7 @@ class RelayHub:
         self._adopt = adopt
         self._ring_timeout = ring_timeout
         self._is_peer = is_peer
+        self._silence = silence
         self._loop = asyncio.get_running_loop()
         self._started = self._loop.time()
         self._board = Switchboard(self.nonce)
@@ -98,6 +103,10 @@ class RelayHub:
     def forwarded(self) -> int:
         """The number of bytes that were forwarded."""
         return self._share.forwarded
+
+    def is_registered(self, member: UUID) -> bool:
+        """Whether a member can be called here."""
+        return bool(self._board.clients_of(member))
 
     def close(self) -> None:
         """Close all connections."""
@@ -191,17 +200,33 @@ class RelayHub:
             return
         partner: _Partner = self._loop.create_future()
         self._ringing[call.ticket] = ringing = call, _address_of(sock), partner
+        confirming = None
         try:
             self._ring(*ringing)
-            if call.nonce is not None and not partner.done():  # Older members would take this for a refusal.
-                await send_answer(sock, CallAnswer.WAITING)
+            if call.nonce is not None:  # Older members would take WAITING for a refusal.
+                confirming = asyncio.create_task(
+                    self._confirm_ring(sock, call.callee), name="ring of a member"
+                )
             other = await _wait_for_partner(sock, partner, self._ring_timeout)
         finally:
+            if confirming is not None:
+                confirming.cancel()
             del self._ringing[call.ticket]
         if other is None:
             await _refuse(sock, CallAnswer.UNKNOWN)
         else:
             await self._join((sock, other), call.uuid, proof)
+
+    async def _confirm_ring(self, sock: socket.socket, callee: UUID) -> None:
+        """Reply WAITING once the callee's kernel has acknowledged the ring, as it does for a stopped process."""
+        rung_at = self._loop.time()
+        while True:
+            await asyncio.sleep(_ACK_POLL_INTERVAL)
+            waited = self._loop.time() - rung_at
+            if any(self._silence(client) < waited for client in self._board.clients_of(callee)):
+                break
+        with suppress(OSError):
+            sock.send(bytes((CallAnswer.WAITING,)))  # Nothing was forwarded yet, so there is room.
 
     async def _invite(self, sock: socket.socket, invite: Invite, proof: bytes) -> None:
         partner: _Partner = self._loop.create_future()

@@ -74,7 +74,7 @@ class CallAnswer(enum.IntEnum):
     BUSY = 3
     """The hub joins no more connections now, or the number of an invitation is taken."""
     WAITING = 4
-    """The callee is being rung, or an invitation waits for a new machine. Another reply follows."""
+    """The callee's host has received the ring, or an invitation waits for a new machine. Another reply follows."""
     WRONG_NONCE = 5
     """The hub's nonce follows, and the request may be repeated with it once."""
 

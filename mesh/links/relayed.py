@@ -10,6 +10,7 @@ import asyncio
 import socket
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
+from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING, Any, TypeAlias
 from uuid import UUID
@@ -18,7 +19,7 @@ from msgspec.structs import replace
 
 from covey.bounded import BoundedTable
 from covey.discovery.relay.client import Hub
-from covey.discovery.relay.sockets import first_connected
+from covey.discovery.relay.sockets import abandon, first_connected
 from covey.discovery.relay.wire import Target
 from covey.endpoint import parse_tcp
 from covey.transports.tcp import WATCHED_MAXRT, WATCHED_PATH, TcpTransport
@@ -28,7 +29,7 @@ from covey.unexpected import contained
 from ..diagnosis import why_unreached
 from ..headers import HEADER_HUB
 from ..peers.actions import Evidence
-from ..peers.record import LinkState, PeerState
+from ..peers.record import LinkState, PeerRecord, PeerState
 
 if TYPE_CHECKING:
     from covey.discovery.relay.client import RelayClient
@@ -243,6 +244,8 @@ class RelayRoutes:
 
     def _add_indirect(self, uuid: UUID, target: Target, hub: Hub | None, direct: _Dial) -> None:
         self._indirect[uuid, target] = hub
+        if target is Target.MAILBOX and (client := self._client()) is not None and client.is_hub_of(uuid):
+            self._table.detector.monitor(self._table.records[uuid], asyncio.get_running_loop().time())
         if (client := self._client()) is not None and self.relay_of(uuid, target) is not None:
             client.not_reached(uuid)
             retrying = self._retry_direct(uuid, target, direct)
@@ -330,12 +333,12 @@ class RelayRoutes:
         uuid: UUID,
         probe_port: Callable[[], Awaitable[Evidence]],
         timeout: float,
-        accepted: Callable[[], None],
+        interim: Callable[[Evidence], None],
     ) -> Evidence:
         """Probe a silent peer by the path of its connection. Implements `ProbeRoute`.
 
         The address of a peer behind NAT leads to a router or another machine. So such a peer is called
-        instead, and its registration at a hub, which its kernel keeps alive, takes the place of its open port.
+        instead, and its kernel's acknowledgement of the hub's ring takes the place of its open port.
         """
         if self.is_direct(uuid):
             found = await probe_port()
@@ -343,20 +346,48 @@ class RelayRoutes:
             has_own_hub = (client := self._client()) is not None and bool(client.hubs)
             has_moved = found is Evidence.REFUSED and await self.is_at_hub(uuid, ask_peers=not has_own_hub)
             return Evidence.ACCEPTS if has_moved else found
-        loop = asyncio.get_running_loop()
-        ends_at = loop.time() + timeout
+        record = self._table.records.get(uuid)
+        return Evidence.SILENT if record is None else await self._probe_by_call(record, timeout, interim)
+
+    async def _probe_by_call(
+        self, record: PeerRecord, timeout: float, interim: Callable[[Evidence], None]
+    ) -> Evidence:
+        """Call a peer. A call takes several round trips, so it continues while its timeouts count as failed probes."""
+        clock = asyncio.get_running_loop().time
+        accepted = partial(interim, Evidence.ACCEPTS)
+        calling = asyncio.create_task(
+            self._keep_calling(record.uuid, timeout, accepted), name="probe by call"
+        )
         try:
-            while (record := self._table.records.get(uuid)) is not None and record.is_evasive:
-                with suppress(ConnectionAbortedError):
-                    sock, _ = await self._call(uuid, Target.MAILBOX, timeout, accepted)
-                    sock.close()
+            while record.is_suspect:
+                ends_at = clock() + timeout
+                await asyncio.wait((calling,), timeout=timeout)
+                if calling.done():
+                    calling.result()
                     return Evidence.GREETS
-                accepted()
-                await asyncio.sleep(_HEAD_START)
+                if self._counts_as_failed(record):
+                    interim(Evidence.SILENT)
         except OSError:
             # A hub that does not know the peer proves nothing: either of them may be reconnecting.
-            await asyncio.sleep(ends_at - loop.time())
+            await asyncio.sleep(ends_at - clock())
+        finally:
+            abandon(calling)
         return Evidence.SILENT
+
+    async def _keep_calling(self, uuid: UUID, timeout: float, accepted: Callable[[], None]) -> _Connection:
+        """Call a peer again for as long as it is registered at a hub and does not answer."""
+        while True:
+            with suppress(ConnectionAbortedError):
+                return await self._call(uuid, Target.MAILBOX, timeout, accepted)
+            accepted()
+            await asyncio.sleep(_HEAD_START)
+
+    def _counts_as_failed(self, record: PeerRecord) -> bool:
+        """Whether an unconfirmed ring counts. TCP alone backs off too far under loss, so datagrams must agree."""
+        client, has_datagram_evidence = self._client(), record.is_on_ring or bool(record.reporters)
+        return (
+            has_datagram_evidence and not record.is_open and client is not None and client.hubs_confirm_rings
+        )
 
 
 class _PeerTransport:

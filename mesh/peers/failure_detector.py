@@ -132,9 +132,15 @@ class FailureDetector:
         if record.is_ready:
             self._plan_by(record, max(now, self._first_ping_at(record)))
 
+    def monitor(self, record: PeerRecord, now: float) -> None:
+        """Make a peer behind NAT a neighbour of this node, its hub. Most other members get no datagram from it."""
+        self.ring.hub_clients[record] = None
+        self._update_neighbours(now)
+
     def forget(self, record: PeerRecord) -> None:
         """Stop watching a node."""
         self._timers.set(record, inf)
+        self.ring.hub_clients.pop(record, None)
         if record.is_on_ring:
             self.ring.remove(record)
         if record.is_neighbour:
@@ -235,7 +241,7 @@ class FailureDetector:
         record = self._peers.records.get(uuid)
         if record is None or has_fixed_times(record) or reporter in record.reporters:
             return
-        if record.report is None and not self._start_verification(record, suspicion, now):
+        if record.report is None and not self._start_verification(record, reporter, suspicion, now):
             return
         if suspicion is Suspicion.UNREACHABLE and len(record.reporters) < _MAX_REPORTERS:
             if not record.reporters:
@@ -243,9 +249,14 @@ class FailureDetector:
                 self._plan_by(record, now)
             record.reporters += (reporter,)
 
-    def _start_verification(self, record: PeerRecord, suspicion: Suspicion, now: float) -> bool:
-        """Start verifying a report, unless the peer has just refuted one; return whether it was started."""
+    def _start_verification(
+        self, record: PeerRecord, reporter: UUID | str, suspicion: Suspicion, now: float
+    ) -> bool:
+        """Start verifying a report, unless the peer has just refuted one or the reporter sends too many."""
         if now < record.reported_at + self._schedule.interval(record):
+            return False
+        member = self._peers.records.get(reporter) if isinstance(reporter, UUID) else None
+        if member is not None and not member.report_limit.take(now):
             return False
         record.report, record.reported_at = suspicion, now
         interval = self._schedule.interval(record)
@@ -277,7 +288,7 @@ class FailureDetector:
         elif record.leaving_since < inf:
             if self._goodbyes.probed(record, found, now):
                 self._peers.exit(record, "goodbye")
-        elif record.is_evasive or record.report is not None or (record.pings and found is Evidence.REFUSED):
+        elif record.is_suspect or (record.pings and found is Evidence.REFUSED):
             record.evidence, record.probe_at, record.report_stall_at = found, inf, inf
             if found is Evidence.REFUSED:
                 self._port_closed(record, now)
@@ -301,7 +312,9 @@ class FailureDetector:
         if self._is_unreachable(record, now):
             self._declare_dead(record, now)
             return
-        if record.is_neighbour and record.failed_probes == _PROBES - 1:
+        # A process that was killed behind NAT refuses no connection; the only sign is the broken connection.
+        has_hung_up = record.link is LinkState.LOST and record in self.ring.hub_clients
+        if record.is_neighbour and (has_hung_up or record.failed_probes == _PROBES - 1):
             self._reporter.unreachable(record, now)  # All nodes then make the last probe together.
         self._pinger.probe(record)
         self._plan_by(record, now + REPORTED_RETRY * self._schedule.interval(record))

@@ -177,16 +177,16 @@ class _Attempts:
 
 
 ProbeRoute = Callable[
-    [UUID, Callable[[], Awaitable[Evidence]], float, Callable[[], None]], Awaitable[Evidence]
+    [UUID, Callable[[], Awaitable[Evidence]], float, Callable[[Evidence], None]], Awaitable[Evidence]
 ]
-"""Probes a peer, given a function that probes its port, and `timeout` and `accepted` as for `probe`."""
+"""Probes a peer, given a function that probes its port, the timeout, and a callback for interim results."""
 
 
 class Prober:
     """Probes a limited number of peers concurrently, and queues the rest.
 
     Args:
-        report: called with each result; a probe may report ACCEPTS first and its final result later.
+        report: called with each result; a probe may report interim results before its final one.
         route: chooses how to probe a peer; by default at its port.
     """
 
@@ -194,7 +194,7 @@ class Prober:
         self,
         tasks: asyncio.TaskGroup,
         report: Callable[[UUID, Evidence], None],
-        route: ProbeRoute = lambda _uuid, probe_port, _timeout, _accepted: probe_port(),
+        route: ProbeRoute = lambda _uuid, probe_port, _timeout, _interim: probe_port(),
     ) -> None:
         self._route = route
         self._tasks = tasks
@@ -234,9 +234,10 @@ class Prober:
         for task in self._running.values():
             task.cancel()
 
-    def _handle_accepted(self, uuid: UUID) -> None:
-        self._accepted.add(uuid)
-        self._report(uuid, Evidence.ACCEPTS)
+    def _handle_interim(self, uuid: UUID, found: Evidence) -> None:
+        if found is Evidence.ACCEPTS:
+            self._accepted.add(uuid)
+        self._report(uuid, found)
 
     def _is_renewed(self, uuid: UUID) -> bool:
         is_renewed = uuid in self._renewed
@@ -251,12 +252,13 @@ class Prober:
             self.probe(following, endpoint, timeout)
 
     async def _probe(self, uuid: UUID, endpoint: str, timeout: float) -> None:
-        found, accepted = Evidence.SILENT, partial(self._handle_accepted, uuid)
+        found, interim = Evidence.SILENT, partial(self._handle_interim, uuid)
+        accepted = partial(interim, Evidence.ACCEPTS)
         probe_port = partial(probe, endpoint, timeout, accepted, partial(self._is_renewed, uuid))
         with contained("a probe of a peer"):
             while True:
                 try:
-                    found = await self._route(uuid, probe_port, timeout, accepted)
+                    found = await self._route(uuid, probe_port, timeout, interim)
                     break
                 except OSError:
                     await asyncio.sleep(_NO_DESCRIPTORS)

@@ -15,11 +15,13 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Callable, Mapping, Sequence
+from functools import cached_property
 from math import inf
 from types import MappingProxyType
 from typing import TYPE_CHECKING
 from uuid import UUID
 
+from covey.discovery.announce.precautions import TokenBucket
 from covey.discovery.announce.wire import Suspicion
 
 from ..headers import HEADER_MESH, MAX_GROUPS
@@ -34,6 +36,8 @@ if TYPE_CHECKING:
 
 MAX_ENDPOINTS = 4
 """Maximum endpoints kept per peer."""
+_REPORT_LIMIT = (4.0, 256.0)
+"""Rate per second and burst of one member's reports. A hub may lose many clients at once."""
 
 
 class PeerState(enum.Enum):
@@ -178,6 +182,16 @@ class PeerRecord:
     def is_calm(self) -> bool:
         """Whether it has no outstanding ping, suspicion or goodbye."""
         return not self.needs_ping and self.is_routine and self.state is not PeerState.EVASIVE
+
+    @cached_property
+    def report_limit(self) -> TokenBucket:
+        """Limits the checks that its reports start, because each makes every node ping a peer."""
+        return TokenBucket(*_REPORT_LIMIT)
+
+    @property
+    def is_suspect(self) -> bool:
+        """Whether it is evasive, or a report about it is being verified."""
+        return self.is_evasive or (self.is_ready and self.report is not None)
 
     @property
     def is_routine(self) -> bool:

@@ -25,11 +25,13 @@ class Ring:
     Attributes:
         members: the peers, sorted by UUID.
         neighbours: the members that this node monitors, as of the last `update`.
+        hub_clients: the peers that are neighbours regardless of their position, once they are members.
     """
 
     def __init__(self, own: UUID) -> None:
         self.members: list[PeerRecord] = []
         self.neighbours: list[PeerRecord] = []
+        self.hub_clients: dict[PeerRecord, None] = {}
         self._own = own
         self._positions: list[int] = []
 
@@ -50,7 +52,8 @@ class Ring:
 
         A neighbour with unanswered pings stays one, because the node that displaced it may never have met it.
         """
-        chosen = self.around(self._own)
+        nearest = self.around(self._own)
+        chosen = nearest + [one for one in self.hub_clients if one.is_on_ring and one not in nearest]
         added = [record for record in chosen if not record.is_neighbour]
         chosen += [one for one in self.neighbours if one.pings and one.is_ready and one not in chosen]
         for record in self.neighbours:

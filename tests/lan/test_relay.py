@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
+import signal
+
 import pytest
 
 from tests.lan.behind_nat import isolated_clients, only_port, two_sites
@@ -85,3 +88,20 @@ async def test_members_meet_again_after_an_outage_that_ends_without_udp(remote, 
     await members[1].wait_event("Entered", name="m0")
     await members[0].wait_event("Entered", name="m1")
     await talk(members)
+
+
+async def test_a_stopped_member_behind_nat_is_kept_and_a_vanished_one_is_removed(remote, lan):
+    server, laptop, robot = two_sites(lan)
+    *observers, victim = await meet(remote, server, [laptop, robot])
+    victim.driver.program.send_signal(signal.SIGSTOP)
+    for node in observers:
+        await node.wait_event("Evasive", name="m1")
+    await asyncio.sleep(3.0)  # Three probes would have failed by now.
+    for node in observers:
+        assert "m1" in [peer["name"] for peer in await node.ask("peers")]
+    victim.driver.program.send_signal(signal.SIGCONT)
+    await observers[0].wait_alive("m0", "m1")
+    await observers[1].wait_alive("seed", "m1")
+    robot.cut()
+    for node in observers:
+        await node.wait_event("Exited", name="m1")

@@ -33,7 +33,7 @@ acknowledgement.
 _RETRANSMITS_AT: Final = 2
 """The offset of the number of consecutive retransmission timeouts in `tcp_info`."""
 _FIRST_UNPRIVILEGED_PORT: Final = 1024
-_ACK_TIMEOUT_MS: Final = 1000
+_ACK_TIMEOUT: Final = 1.0
 _MAX_JOINED_BYTES: Final = 256 * 1024
 
 COUNTS_UNACKNOWLEDGED: Final = sys.platform != "win32"
@@ -193,16 +193,22 @@ def unacknowledged(sock: socket.socket) -> int:
     return 1
 
 
-def is_unacknowledged(sock: socket.socket) -> bool:
-    """Return whether sent data has been unacknowledged for a second without any answer; True if unknown."""
+def unanswered_for(sock: socket.socket) -> float | None:
+    """Return the seconds since the last acknowledgement if one is outstanding, otherwise 0; None if unknown."""
     if not hasattr(socket, "TCP_INFO"):
-        return True
+        return None
     try:
         info = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _INFO.size)
         probes, segments, silence = _INFO.unpack(info)
     except (OSError, struct.error):
-        return True
-    return bool(probes or segments) and silence >= _ACK_TIMEOUT_MS
+        return None
+    return silence / 1000 if probes or segments else 0.0
+
+
+def is_unacknowledged(sock: socket.socket) -> bool:
+    """Return whether sent data has been unacknowledged for a second without any answer; True if unknown."""
+    silence = unanswered_for(sock)
+    return silence is None or silence >= _ACK_TIMEOUT
 
 
 def is_retransmitting(sock: socket.socket) -> bool:

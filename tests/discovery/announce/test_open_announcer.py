@@ -7,10 +7,11 @@ import zlib
 import pytest
 from msgspec.structs import replace
 
-from covey.discovery.announce.wire import MAGIC, SEQUENCE_AT
+from covey.discovery.announce.wire import MAGIC, SEQUENCE_AT, Suspicion
 from covey.discovery.sighting import Place
 
 from .air import Air, Speaker
+from .test_reports import SUSPECT, broadcast
 
 ELSEWHERE = Place("10.0.0.66", 666, "eth0", 2)
 SEQUENCE = slice(SEQUENCE_AT.start + len(MAGIC), SEQUENCE_AT.stop + len(MAGIC))
@@ -75,3 +76,19 @@ def test_a_node_heard_from_two_of_its_addresses_stays_alive(
         b.hear(a.announcer.announcement(air.now), ELSEWHERE)
         b.hear(a.announcer.announcement(air.now), a.place)
     assert b.signs == signs + 8
+
+
+def test_a_report_from_another_address_is_ignored(pair: tuple[Air, Speaker, Speaker]) -> None:
+    air, a, b = pair
+    b.hear(broadcast(air, a), ELSEWHERE)
+    assert b.reports == []
+
+
+def test_a_forged_future_sequence_does_not_block_later_reports(pair: tuple[Air, Speaker, Speaker]) -> None:
+    air, a, b = pair
+    b.hear(altered(broadcast(air, a), SEQUENCE, b"\x7f" * 8), a.place)
+    b.reports.clear()
+    b.announcer.ping(a.uuid, air.now)
+    air.settle()
+    b.hear(broadcast(air, a), a.place)
+    assert b.reports == [(a.uuid, SUSPECT, Suspicion.UNREACHABLE)]

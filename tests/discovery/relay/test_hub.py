@@ -51,8 +51,9 @@ class Hub:
             lambda: 7,
             lambda client, data: self.sent.put_nowait((client, decode(data, Unsealed()))),
             lambda *call: self.taken.append(call),
+            silence=lambda _client: self.silence,
         )
-        self.open = []
+        self.open, self.silence = [], 0.0
 
     async def connect(self, message):
         """Return the far end of a connection to the hub that begins with a message."""
@@ -168,6 +169,17 @@ async def test_a_request_that_was_recorded_at_another_hub_is_refused(hub):
     sock = await hub.connect(invite + invite)
     expected = bytes((CallAnswer.WRONG_NONCE,)) + hub.relay.nonce + bytes((CallAnswer.UNKNOWN,))
     assert await read_exactly(sock, len(expected)) == expected
+
+
+async def test_a_ring_is_confirmed_only_when_the_host_of_the_callee_acknowledges_it(hub):
+    hub.silence = 1000.0
+    call = CallMember(CALLER, 1, CALLEE, Target.MAILBOX, bytes(16), 5000, hub.relay.nonce)
+    reply = asyncio.create_task(read_exactly(await hub.connect(encode(call, Unsealed())), 1))
+    await hub.sent.get()
+    await asyncio.sleep(0.2)
+    assert not reply.done()
+    hub.silence = 0.0
+    assert await reply == bytes((CallAnswer.WAITING,))
 
 
 async def test_a_waiting_call_follows_the_callee_to_its_new_connection_and_ends_with_the_last_one(hub):

@@ -587,3 +587,31 @@ def test_a_distant_ring_member_is_monitored_while_its_connection_awaits_a_reply(
     watch.detector.expect_reply(watch.table.records[UUID(int=3)], watch.now)
     watch.pass_time(2.0)
     assert watch.names()[-1] == "Evasive"
+
+
+def test_a_member_that_reports_everyone_all_the_time_is_rate_limited() -> None:
+    watch, peers = Watch(), [UUID(int=number) for number in range(1, 101)]
+    for uuid in peers:
+        watch.meet(uuid)
+    for _ in range(5):
+        for uuid in peers[1:]:
+            watch.detector.reported(uuid, ONE, Suspicion.UNREACHABLE, watch.now)
+        checks = sum(record.is_suspect for record in watch.table.records.values())
+        watch.now += 1.01
+        for uuid in peers:
+            watch.table.heard(uuid, None, watch.now)
+    assert checks == 4
+
+
+def test_a_hub_monitors_its_clients_wherever_they_are_on_the_ring() -> None:
+    watch = Watch()
+    for number in range(1, 10):
+        watch.meet(UUID(int=number), replace(ADVERTISEMENT, probe_interval=1.0), via="gossip")
+    client = watch.table.records[UUID(int=5)]
+    assert not client.is_neighbour
+    watch.detector.monitor(client, watch.now)
+    watch.beats = {uuid: 0.5 for uuid in watch.table.records if uuid != client.uuid}
+    watch.pass_time(2.0)
+    assert client.is_evasive
+    watch.table.exit(client, "expired")
+    assert not watch.detector.ring.hub_clients
