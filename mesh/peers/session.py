@@ -22,7 +22,7 @@ LAST_SEQUENCE = 65535
 _MODULUS = LAST_SEQUENCE + 1
 _PYRE_MODULUS = _MODULUS - 1
 """pyre counts modulo 65535: after 65534 it sends and expects 0."""
-_MAX_DOUBTFUL = 64 << 20
+_MAX_RETAINED = 64 << 20
 """Maximum bytes of messages retained until it is known whether a peer wraps like pyre."""
 _NUMBER = struct.Struct("!I")
 _DUPLICATE_WINDOW = 1 << 14
@@ -36,16 +36,16 @@ class PeerSession:
         number: our session number, sent in HELLO.
         heard: number of the peer's session, from its HELLO; 0 for none.
         mark: the end of the first frame of our messages.
-        doubtful: messages sent since `LAST_SEQUENCE`, until the peer confirms that it counts that far; else None.
-        doubtful_until: number of the PING whose answer confirms it.
+        retained: messages sent since `LAST_SEQUENCE`, until the peer confirms that it counts that far; else None.
+        retained_until: number of the PING whose answer confirms it.
     """
 
     def __init__(self) -> None:
         self.number = self.heard = 0
         self._former = b""
         self._modulus = _MODULUS
-        self.doubtful: list[Any] | None = None
-        self._doubtful_bytes = self.doubtful_until = 0
+        self.retained: list[Any] | None = None
+        self._retained_bytes = self.retained_until = 0
         self._received = FIRST_SEQUENCE - 1
         self.begin(0)
 
@@ -118,15 +118,15 @@ class PeerSession:
 
     # -- pyre's wraparound
 
-    def doubt(self) -> None:
-        """Keep the messages sent from now on until PING number `doubtful_until` is answered."""
-        self.doubtful, self._doubtful_bytes = [], 0
+    def start_retaining(self) -> None:
+        """Keep the messages sent from now on until PING number `retained_until` is answered."""
+        self.retained, self._retained_bytes = [], 0
 
     def keep(self, message: object, size: int) -> None:
         """Keep a message, if there is room."""
-        self._doubtful_bytes += size
-        if self.doubtful is not None and self._doubtful_bytes <= _MAX_DOUBTFUL:
-            self.doubtful.append(message)
+        self._retained_bytes += size
+        if self.retained is not None and self._retained_bytes <= _MAX_RETAINED:
+            self.retained.append(message)
 
     def count_as_pyre(self) -> None:
         """Count modulo 65535 from now on."""
@@ -144,8 +144,8 @@ class PeerSession:
     def answered(self) -> int:
         """Count a reply and return the number of its PING; replies arrive in order."""
         self._replies += 1
-        if self._replies == self.doubtful_until:
-            self.doubtful = None
+        if self._replies == self.retained_until:
+            self.retained = None
         ping, count, app_sent = self._asked
         if self._replies == ping:
             self._app_acked, self._confirmed = app_sent, count

@@ -184,7 +184,7 @@ class PeerTable:
         is_lost = record.is_connected and record.speaks_covey and reason not in _GRACEFUL
         self.drop(record, record.session.unconfirmed if is_lost else 0)
         if record.is_connected and reason != "restarted":
-            record.session.doubtful = None  # only a restarted peer may get these messages again
+            record.session.retained = None  # only a restarted peer may get these messages again
         if was_ready:
             self.events.append(Exited(self.value(record), reason))
 

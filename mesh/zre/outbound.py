@@ -78,17 +78,17 @@ class Outbound:
     ) -> None:
         """Retain messages that a plain ZRE peer may skip: pyre drops this node when it sees sequence 65535."""
         if sequence == LAST_SEQUENCE:
-            session.doubt()
-        if session.doubtful is not None and isinstance(message, _CONTENT):
+            session.start_retaining()
+        if session.retained is not None and isinstance(message, _CONTENT):
             session.keep(message, sum(map(len, message.content)))
         if sequence == LAST_SEQUENCE:
-            session.doubtful_until = self.ping(record)
+            session.retained_until = self.ping(record)
 
     def retransmit(self, record: PeerRecord, former: PeerSession) -> None:
         """Retransmit the messages that a plain ZRE peer skipped, after pyre's sequence wraparound reset its session."""
-        if former.doubtful is not None:
+        if former.retained is not None:
             record.session.count_as_pyre()
-            for message in former.doubtful:
+            for message in former.retained:
                 self.send(record, message)
 
     def broadcast(self, message: type[Join] | type[Leave], group: str) -> None:

@@ -42,7 +42,7 @@ class Speaker:
         self.peers: dict[UUID, Advertisement] = {}
         self.signs = self.relocations = 0
         self.places: dict[UUID, Place] = {}
-        self.words: list[tuple[str, MemberStatus]] = []
+        self.indirect: list[tuple[str, MemberStatus]] = []
         self.calls: list[tuple[UUID, bytes, int]] = []
         self.reports: list[tuple[UUID, UUID, Suspicion]] = []
         self.welcome = True
@@ -66,10 +66,10 @@ class Speaker:
         self.relocations += 1
 
     def handle_indirect_probe(self, member: UUID, status: MemberStatus) -> None:
-        self.words.append(("doubt", status))
+        self.indirect.append(("probe", status))
 
     def handle_indirect_ack(self, member: UUID, status: MemberStatus) -> None:
-        self.words.append(("vouch", status))
+        self.indirect.append(("ack", status))
 
     def reported(self, reporter: UUID, uuid: UUID, suspicion: Suspicion) -> None:
         self.reports.append((reporter, uuid, suspicion))

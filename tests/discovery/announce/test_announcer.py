@@ -227,7 +227,7 @@ def test_a_known_node_answers_when_asked(pair: tuple[Air, Speaker, Speaker]) -> 
     a.announcer.send_indirect_probe(b.uuid, MemberStatus(a.uuid), air.now)
     a.announcer.send_indirect_ack(b.uuid, MemberStatus(a.uuid, 1.5), air.now)
     air.settle()
-    assert b.words == [("doubt", MemberStatus(a.uuid)), ("vouch", MemberStatus(a.uuid, 1.5))]
+    assert b.indirect == [("probe", MemberStatus(a.uuid)), ("ack", MemberStatus(a.uuid, 1.5))]
 
 
 def test_a_node_is_followed_to_a_new_address_that_it_proves(pair: tuple[Air, Speaker, Speaker]) -> None:

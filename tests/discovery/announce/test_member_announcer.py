@@ -214,7 +214,7 @@ def test_a_member_can_neither_impersonate_nor_silence_another(air: Air) -> None:
     datagram = cheat.member.announcements.seal_to(b.key, probe)
     assert datagram is not None
     b.hear(datagram, cheat.place)
-    assert b.words == []
+    assert b.indirect == []
     signs = b.signs
     air.announce(a)
     assert b.signs == signs + 1

@@ -112,10 +112,10 @@ def test_indirect_probes_precede_the_verdict_and_can_prevent_it() -> None:
                 node.core.handle_timeout(net.now)
     actions(a)
     asked = silence(a, net, 1)
-    doubts = [
+    probes = [
         one for one in asked if isinstance(one, Send) and decode(one.frames)[0] == IndirectProbe(b.uuid)
     ]
-    assert [one.uuid for one in doubts] == [c.uuid]
+    assert [one.uuid for one in probes] == [c.uuid]
     assert happened(a) == [("Evasive", "b")]
     asked_by(a, c, IndirectProbe(b.uuid), net.now)
     answers = [one for one in actions(c) if isinstance(one, Send) and one.uuid == a.uuid]

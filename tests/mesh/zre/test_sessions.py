@@ -221,7 +221,7 @@ def test_messages_unconfirmed_by_a_lost_peer_are_counted(reason: ExitReason, unc
 def test_the_table_keeps_no_messages_for_peers_that_are_gone() -> None:
     a, b, _ = met()
     session = a.core.table.records[b.uuid].session
-    session.doubt()
+    session.start_retaining()
     session.keep("a message", 9)
     a.core.table.exit(a.core.table.records[b.uuid], "expired")
-    assert a.core.table.former_sessions[b.uuid].doubtful is None
+    assert a.core.table.former_sessions[b.uuid].retained is None
