@@ -120,7 +120,7 @@ def test_loss_and_a_liar_cause_no_exit_and_hide_no_failure(routed, latency):
         mesh.run(1.1)
     assert not mesh.exits
     mesh.kill(mesh.hosts[2], vanish=True)
-    mesh.run(10.0 if latency else 5.5)
+    mesh.run(10.0 if latency else 7.0)  # A node that loses every report has to wait for their repetition.
     assert mesh.is_whole()
 
 
