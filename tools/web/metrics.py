@@ -66,6 +66,8 @@ class _NodeCollector(Collector):
         for state in (Liveness.ALIVE, Liveness.EVASIVE):
             peers.add_metric((state.value,), states[state])
         yield peers
+        meaning = "Subscribers that receive this node's topics by multicast."
+        yield GaugeMetricFamily("covey_multicast_subscribers", meaning, value=counters.multicast_subscribers)
         for name, meaning in COUNTERS.items():
             yield CounterMetricFamily(f"covey_{name}", meaning, value=getattr(counters, name))
         for name, value in self._dns_counters.items():

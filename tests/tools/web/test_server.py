@@ -69,6 +69,7 @@ async def test_metrics_are_what_prometheus_reads(page: str) -> None:
 
 def test_every_counter_of_a_node_is_exported() -> None:
     others = {"peers", "offences", "refusals", "certificate_ends", "certificate_renewal", "members_heard"}
+    others.add("multicast_subscribers")
     assert set(COUNTERS) == set(NodeStatistics.__annotations__) - others
 
 
