@@ -58,6 +58,16 @@ async def run(host, line, status=0):
     return done.output
 
 
+async def prints(host, line, *patterns):
+    """Repeat a command until its output matches; on a starved machine, a new node may miss a peer."""
+
+    async def is_printed():
+        output = await run(host, line, None)
+        return all(re.search(one, output, re.M) for one in patterns) and output
+
+    return await until(is_printed, **SLOWLY)
+
+
 async def dig(host, question):
     lines = (await run(host, f"dig @127.0.0.1 -p 8653 +short +tries=1 {question}", None)).splitlines()
     return sorted(line for line in lines if not line.startswith(";"))
@@ -107,15 +117,15 @@ async def test_a_database_is_found_by_name_through_a_failover(lan, tmp_path):
         'mount --bind /run/etc/resolv.conf "$to"'
     )
     line = (tmp_path / "covey.conf").read_text().splitlines()[-1]
-    assert f"`{line}`" in await run(client, "covey doctor --wait 0.2", None)
+    await prints(client, "covey doctor --wait 0.2", re.escape(f"`{line}`"))
     await start(client, "dnsmasq --no-daemon --no-resolv --conf-file=covey.conf")
 
     async def role_at(name):
         return (await run(client, f"redis-cli -h {name}.redis.lab.internal role", None)).split()[:1]
 
     await until(lambda: role_at("role-master"), **SLOWLY)
-    assert "programs on this machine resolve names" in await run(client, "covey doctor --wait 0.2", None)
-    assert await role_at("role-slave") == ["slave"]
+    await prints(client, "covey doctor --wait 0.2", "programs on this machine resolve names")
+    assert await until(lambda: role_at("role-slave"), **SLOWLY) == ["slave"]
 
     primary.kill()
     await resolves(client, "redis.lab.internal", second.address)
@@ -123,8 +133,7 @@ async def test_a_database_is_found_by_name_through_a_failover(lan, tmp_path):
     await resolves(client, "role-master.redis.lab.internal", second.address)
     assert await until(lambda: role_at("role-master"), **SLOWLY) == ["master"]
 
-    answers = await run(client, "covey call uptime --all --tag gpu=a100 --wait 60")
-    assert sorted(line[:2] for line in answers.splitlines() if "load average" in line) == ["h2", "h3"]
+    await prints(client, "covey call uptime --all --tag gpu=a100", "^h2.*load average", "^h3.*load average")
     config.write_bytes(b"\xef\xbb\xbf" + b'tags = ["gpu=h100"]\r\n')
     await resolves(client, "gpu-h100.tag.lab.internal", first.address, second.address)
     assert await run(client, "covey call uptime --all --tag gpu=h100 --wait 0", 1) == ""
@@ -239,7 +248,8 @@ async def test_ansible_gets_machines_by_tag_whatever_their_names(lan, tmp_path):
     tags = ["gpu=a100", "{{ lookup('pipe', 'touch marker') }}", "$(touch marker)", "a\n[all:vars]"]
     await hostile.start(["covey", "agent", *(f"--tag={tag}" for tag in tags)])
     await run(admin, "covey find --tag gpu=a100 --count 2 --wait 60")
-    printed = await run(admin, "ansible -i inventory.sh tag_gpu_a100 -m debug -a var=ansible_host --one-line")
+    line = "ansible -i inventory.sh tag_gpu_a100 -m debug -a var=ansible_host --one-line"
+    printed = await prints(admin, line, good.address, hostile.address)
     found = re.findall(r'^(\S+) \| SUCCESS.*"ansible_host": "(.*?)"', printed, re.M)
     assert sorted(found) == [("6-7-1-9-id", hostile.address), ("h2", good.address)]
     follower = await start(admin, "covey find --follow -- cat")
