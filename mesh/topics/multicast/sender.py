@@ -100,7 +100,7 @@ class FeedSender:
         """Datagram numbers: the next one, and what it was at the last request, heartbeat, tick and calm tick."""
         self._limit = self._ask_step = self._told_published = self._ask_until = 0
         self._ticks = self._idle_ticks = self._ask_at = self._key_ticks = self._key_end = 0
-        self._wants_heartbeat = self._wants_probe = self.is_leaving = False
+        self._wants_heartbeat = self._wants_probe = self._has_new_reports = self.is_leaving = False
 
     # -- members
 
@@ -147,12 +147,12 @@ class FeedSender:
             yield wire.encode_rest(batch[0].number - first, [one.frame for one in batch])
 
     def handle_report(self, member: Member, report: Report) -> None:
-        """Repair what a member lacks, and release what all have."""
+        """Repair what a member lacks. What all have is released later, once for a whole round of reports."""
         had_joined = member.has_joined
         for begin, end in member.handle_report(report, self._next):
             self._repair(member, begin, end)
         self._wants_probe |= not (had_joined or member.is_reached)
-        self._release()
+        self._has_new_reports = True
 
     def _repair(self, member: Member, begin: int, end: int) -> None:
         held, size = self._held, self.size
@@ -165,7 +165,7 @@ class FeedSender:
 
     def _release(self) -> None:
         """Drop the records that all members have, and recompute how much more they can take."""
-        started = self._started
+        started, self._has_new_reports = self._started, False
         received = min([one.received for one in started], default=self._next)
         del self._held[: bisect_right(self._held, received, key=_END_OF)]
         self._limit = min([one.limit for one in started], default=self._next + MAX_WINDOW)
@@ -220,6 +220,8 @@ class FeedSender:
 
     def next_datagrams(self, *, has_room: bool = True) -> bytes | None:
         """Return the next datagrams to send, or None. All but the last have `size` bytes. Data needs `has_room`."""
+        if self._has_new_reports:
+            self._release()
         if self._wants_probe:
             self._wants_probe = False
             return DATAGRAM.pack(self.feed, self._next, PROBE).ljust(self.size, b"\0")
@@ -299,6 +301,8 @@ class FeedSender:
 
     def tick(self, elapsed: int = 1) -> list[Member]:
         """Advance all timeouts, and return the members that have failed. Theirs advance by one tick only."""
+        if self._has_new_reports:
+            self._release()
         self._ticks += elapsed
         if self._ticks >= self._key_ticks:
             self._key_end = 0

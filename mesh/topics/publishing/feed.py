@@ -193,7 +193,8 @@ class Feed:
         elif membership.member.is_reached and not membership.is_admitted:
             self._admit(membership)
         self._acknowledge()
-        self.send()
+        self.write_output()
+        self._send_soon()
 
     def write_output(self) -> None:
         """Write the sender's frames to the members' connections."""
