@@ -296,8 +296,9 @@ class FeedSender:
     @property
     def ticks_to_sleep(self) -> int:
         """How long the next `tick` may wait. A steady stream without trouble needs few."""
-        is_busy = self.queue or self._next - self._burst_start >= _BURST or self.lagging()
-        return 1 if is_busy else _TAIL_TICKS
+        if self.queue or self.lagging():
+            return 1
+        return _BURST_TAIL_TICKS if self._next - self._burst_start >= _BURST else _TAIL_TICKS
 
     def tick(self, elapsed: int = 1) -> list[Member]:
         """Advance all timeouts, and return the members that have failed. Theirs advance by one tick only."""
