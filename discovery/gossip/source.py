@@ -230,7 +230,10 @@ class GossipSource:
         def send(client: bytes, data: bytes) -> None:
             router.send_multipart_nowait([client, data])
 
-        relay = self._relays and self._relays.new_hub(send, lambda client: unanswered_for(router, client))
+        relays = self._relays
+        relay = (
+            None if relays is None else relays.new_hub(send, lambda client: unanswered_for(router, client))
+        )
         metadata = {PROCESS: self._process, UPSTREAM: self._hubs.upstream}
         if relay is not None:
             metadata[RELAY] = relay.nonce
