@@ -11,6 +11,7 @@ from covey.errors import CoveyError
 
 from ..headers import HEADER_HOST
 from ..peer import Peer
+from ..trust_mode import Trust
 from .jobs import JobResult
 
 R = TypeVar("R")
@@ -20,8 +21,7 @@ def addressees(
     peers: Sequence[Peer],
     providers: Collection[Peer],
     tags: Collection[str],
-    *,
-    has_certificates: bool = False,
+    authority: Trust | None = None,
 ) -> list[Peer]:
     """Return the peers to call: all providers, or with tags all peers that have them, even without the service.
 
@@ -33,11 +33,16 @@ def addressees(
         return list(providers)
     chosen: dict[Peer, None] = {}
     for peer in peers:
-        if wanted <= peer.groups:
+        if wanted <= peer.groups and _may_claim(peer, wanted, authority):
             beside = [one for one in providers if _is_beside_agent(one, peer)]
-            beside = [one for one in beside if not has_certificates or one.public_key == peer.public_key]
+            beside = [one for one in beside if authority is None or one.public_key == peer.public_key]
             chosen |= dict.fromkeys(beside if beside and peer not in providers else [peer, *beside])
     return list(chosen)
+
+
+def _may_claim(peer: Peer, tags: Collection[str], authority: Trust | None) -> bool:
+    """Whether a peer may have these tags; permission to listen to a group is not enough."""
+    return authority is None or all(map(authority.permissions_of(peer.public_key or b"").may_shout_to, tags))
 
 
 def _is_beside_agent(provider: Peer, agent: Peer) -> bool:

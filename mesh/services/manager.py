@@ -13,6 +13,7 @@ from ..links.links import Links
 from ..peer import Peer
 from ..streams import EventHub
 from ..topics.values import decode_value, encode_value
+from ..trust_mode import Trust
 from .dispatcher import ServiceDispatcher
 from .fan_out import Answers, addressees
 from .jobs import DEFAULT_ATTEMPTS, Jobs
@@ -22,12 +23,16 @@ J = TypeVar("J")
 
 
 class Services:
-    """Validates and encodes the application's requests, and passes them to the dispatcher."""
+    """Validates and encodes the application's requests, and passes them to the dispatcher.
+
+    Args:
+        authority: the trust mode, if members have certificates with permissions.
+    """
 
     def __init__(
-        self, dispatcher: ServiceDispatcher, links: Links, hub: EventHub, *, has_certificates: bool
+        self, dispatcher: ServiceDispatcher, links: Links, hub: EventHub, authority: Trust | None
     ) -> None:
-        self._has_certificates = has_certificates
+        self._authority = authority
         self._dispatcher = dispatcher
         self._links = links
         self._hub = hub
@@ -88,7 +93,7 @@ class Services:
             await wait_settled()
             peers, providers = self._links.peers(), set(self._dispatcher.providers(service))
             offering = [one for one in peers if one in providers]
-            if not (chosen := addressees(peers, offering, tags, has_certificates=self._has_certificates)):
+            if not (chosen := addressees(peers, offering, tags, self._authority)):
                 raise NoService(service)
             return chosen
 

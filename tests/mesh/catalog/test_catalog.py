@@ -7,7 +7,7 @@ from contextlib import AsyncExitStack
 
 import pytest
 
-from covey.errors import CallFailed, PermissionDenied, StateError
+from covey.errors import CallFailed, NoService, PermissionDenied, StateError
 from covey.mesh import Node
 from covey.mesh.headers import HEADER_HOST
 from covey.mesh.trust.revocations import REVOCATIONS_PREFIX
@@ -105,6 +105,9 @@ async def test_a_certificate_limits_names_and_tags_and_names_the_machine(members
     async with server.serve("port://postgres 5432 up rack=7 role=primary", print) as serving:
         (found,) = await client.find("postgres", count=1, timeout=60)
         assert (found.machine, found.tags) == ("db1", ("rack=7",))
+        await until(lambda: "role=primary" in client.peers()[0].groups)
+        with pytest.raises(NoService):
+            await anext(client.call_all("uptime", b"", tags=["role=primary"]))
         with pytest.raises(PermissionDenied):
             serving.rename("port://web 80 up")
 

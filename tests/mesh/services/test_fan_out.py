@@ -1,6 +1,7 @@
 from __future__ import annotations
 
 import asyncio
+from types import SimpleNamespace
 from uuid import UUID
 
 import pytest
@@ -10,6 +11,7 @@ from covey.errors import NoService, ServiceError
 from covey.mesh import Offered, Peer, Withdrew
 from covey.mesh.headers import HEADER_HOST
 from covey.mesh.services.fan_out import addressees
+from covey.security.trust.permissions import Permissions
 from tests.waiting import event_of, until
 
 
@@ -69,4 +71,5 @@ def test_the_tags_of_an_agent_apply_to_the_other_providers_on_its_machine():
     assert addressees(peers, [beside, other_agent, elsewhere], ["gpu"]) == [beside, lonely_agent]
     assert addressees(peers, [agent, beside], ["gpu"]) == [agent, beside, lonely_agent]
     other_member = replace(beside, public_key=b"another member")
-    assert addressees([agent, other_member], [other_member], ["gpu"], has_certificates=True) == [agent]
+    authority = SimpleNamespace(permissions_of=lambda _key: Permissions())
+    assert addressees([agent, other_member], [other_member], ["gpu"], authority) == [agent]
