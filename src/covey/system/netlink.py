@@ -47,7 +47,11 @@ _logger = logging.getLogger(__name__)
 
 
 def attributes(data: bytes) -> dict[int, bytes]:
-    """Parse netlink attributes into a dict by type; the last one wins. Raises ProtocolError for a bad length."""
+    """Parse netlink attributes into a dict by type; the last one wins.
+
+    Raises:
+        ProtocolError: a length is invalid.
+    """
     found: dict[int, bytes] = {}
     offset = 0
     while offset + ATTRIBUTE.size <= len(data):
