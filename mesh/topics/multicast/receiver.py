@@ -78,7 +78,6 @@ class FeedReceiver:
         window: the datagrams that the socket buffer holds. The owner sets it.
         status: anything but OK means that it has given up on multicast, and waits for the rest of the feed.
         is_stopped: whether the membership has ended.
-        newest_frame: the last frame that came by multicast.
 
     Raises:
         ProtocolError, struct.error, IndexError, ValueError: here and in all methods, if the publisher sent a frame
@@ -92,9 +91,12 @@ class FeedReceiver:
         self.window = 0
         self.status = Status.OK
         self.is_stopped = False
-        self.newest_frame: Message | None = None
         self.is_listening = True
         """Whether it still takes datagrams."""
+        self._topics: set[bytes] = set()
+        """Up to two of the topics that have come by multicast."""
+        self._prefix = b"\0"
+        """How the frames of the most recent topic begin."""
         self._merger = Merger(self.member)
         self._decoder = wire.new_decoder()
         self._epochs: deque[_Epoch] = deque()
@@ -125,6 +127,11 @@ class FeedReceiver:
     def waiting(self) -> list[Message]:
         """The frames that have arrived, but wait for earlier ones."""
         return self._merger.waiting
+
+    @property
+    def sole_topic(self) -> bytes:
+        """The topic of all messages that have come by multicast; empty if there were several topics, or none."""
+        return next(iter(self._topics)) if len(self._topics) == 1 else b""
 
     def leave(self, status: Status) -> None:
         """Give up on multicast, and ask for the rest of the feed."""
@@ -345,9 +352,17 @@ class FeedReceiver:
                 self.leave(Status.FORGED)
                 return
             self._received = end
-            if frames:
-                self.newest_frame = frames[-1]
+            if len(self._topics) < 2:
+                self._note_topics(frames)
             self._merger.add_fed(frames)
+
+    def _note_topics(self, frames: list[Message]) -> None:
+        for frame in frames:
+            if not (head := frame if isinstance(frame, bytes) else frame[0]).startswith(self._prefix):
+                topic, count = published_in(frame)
+                if count and len(self._topics) < 2:
+                    self._topics.add(topic)
+                    self._prefix = head[: 3 + len(topic)]
 
     def _epoch_of(self, first: int, record: bytes) -> _Epoch | None:
         """Discard the epochs before a record, and return its own if that was announced."""

@@ -18,7 +18,7 @@ from ..host import TopicHost
 from ..multicast import network
 from ..multicast.receiver import FeedReceiver
 from ..multicast.wire import MAX_WINDOW, Status, kind_of
-from ..wire import WITH_LONG_NUMBER, Kind, published_in
+from ..wire import WITH_LONG_NUMBER, Kind
 
 _log = logging.getLogger("covey.mesh.topics.multicast")
 _MAX_READ_BYTES, _MAX_READS = 2 << 20, 512
@@ -54,10 +54,6 @@ class FeedReader:
         self._socket: GroupReceiver | None = None
         self._timer: asyncio.TimerHandle | None = None
         self.received = 0
-        self._topics: set[bytes] = set()
-        """Up to two of the topics that the current feed has carried."""
-        self._prefix = b"\0"
-        """How the frames of the most recent topic begin."""
         self._is_connected = True
         self._is_trickling = self._is_report_scheduled = False
         self._reads_due = 0
@@ -107,9 +103,6 @@ class FeedReader:
             self.close()
             if receiver.status is Status.FORGED:
                 self._host.on_forged_datagram(self._source)
-        fed = receiver.newest_frame
-        if fed is not None and not (fed if isinstance(fed, bytes) else fed[0]).startswith(self._prefix):
-            self._note_topic(fed)
         return frames
 
     def _report(self) -> None:
@@ -123,18 +116,10 @@ class FeedReader:
             self._pipe.write(report)
             self._pipe.flush()
 
-    def _note_topic(self, frame: Message) -> None:
-        topic, count = published_in(frame)
-        if count and len(self._topics) < 2:
-            self._topics.add(topic)
-            self._prefix = (frame if isinstance(frame, bytes) else frame[0])[: 3 + len(topic)]
-
     def _join(self, offer: bytes) -> None:
         if self._previous is not None:
             raise ProtocolError("a feed was offered before two earlier ones had ended")
-        if self._receiver is None:
-            self._topics, self._prefix = set(), b"\0"
-        else:
+        if self._receiver is not None:
             self._previous = self._receiver
             self._previous.stop_listening()
             self.close()
@@ -213,11 +198,10 @@ class FeedReader:
 
     def salvage(self) -> list[Message]:
         """Return a MISSED frame for the messages that cannot be repaired now, and the frames that waited for them."""
-        topic = next(iter(self._topics)) if len(self._topics) == 1 else b""
         frames: list[Message] = []
         for receiver in self._receivers():
             if missing := receiver.count_missing():
-                frames.append(WITH_LONG_NUMBER.pack(Kind.MISSED, missing) + topic)
+                frames.append(WITH_LONG_NUMBER.pack(Kind.MISSED, missing) + receiver.sole_topic)
             # A checkpoint would claim that nothing before it is missing.
             frames += [one for one in receiver.waiting if kind_of(one) not in (Kind.MARK, Kind.END)]
         return frames

@@ -22,6 +22,7 @@ from covey.mesh.topics.multicast.wire import (
     Report,
     Status,
 )
+from covey.mesh.topics.publishing.topic import Topic
 from covey.mesh.topics.wire import WITH_LONG_NUMBER, Kind
 from tests.mesh.topics.multicast.simulation import Simulation, split
 
@@ -87,6 +88,17 @@ def test_messages_that_a_killed_publisher_could_not_repair_or_send_are_counted(s
     one.run(feed.now + 1)
     assert (one.delivered, one.receiver.count_missing()) == (one.expected[:2], 10)
     assert one.receiver.waiting == one.expected[-1:]
+
+
+def test_a_loss_is_attributed_to_a_topic_only_if_the_feed_carried_no_other():
+    feed = Simulation(1).start()
+    feed.stream(2)
+    receiver = feed.subscribers[0].receiver
+    assert receiver.sole_topic == b"t"
+    feed.sender.write([Topic("other", b"other").frame(1, 0, b""), feed.message(10)], 1, 0)
+    feed.send()
+    feed.step()
+    assert receiver.sole_topic == b""
 
 
 def test_a_forged_heartbeat_does_not_inflate_the_count_of_missed_messages():
