@@ -50,7 +50,7 @@ class LatestSubscription(Subscription[T]):
         self._returned_at = time.monotonic()
 
     def put_many(
-        self, messages: Messages, size: int | None = None, *, at_once: bool = False, waits: bool = False
+        self, messages: Messages, octets: int | None = None, *, at_once: bool = False, waits: bool = False
     ) -> None:
         """Replace the waiting messages of the same topics; see `Subscription.put_many`."""
         try:

@@ -136,13 +136,13 @@ class Subscription(Generic[T]):
         self.put_many([message])
 
     def put_many(
-        self, messages: Messages, size: int | None = None, *, at_once: bool = False, waits: bool = False
+        self, messages: Messages, octets: int | None = None, *, at_once: bool = False, waits: bool = False
     ) -> None:
         """Queue messages, or count them as lost if memory runs out.
 
         Args:
             messages: one or more messages.
-            size: the size of their data, if the caller knows it.
+            octets: the size of their data, if the caller knows it.
             at_once: whether a waiting task may run before this returns.
             waits: whether they must not be dropped, because their publisher waits for this subscription.
         """
@@ -154,7 +154,7 @@ class Subscription(Generic[T]):
             if is_expected and at_once:
                 self._taken = [*messages][::-1]
             else:
-                self._queue(messages, size or size_of(messages), waits=waits)
+                self._queue(messages, octets or size_of(messages), waits=waits)
         except Exception as error:
             self.lose(len(messages))
             note("a subscription", error)

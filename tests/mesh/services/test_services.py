@@ -232,7 +232,7 @@ async def test_a_caller_that_left_is_answered_no_more(enter: Factory) -> None:
         async with asyncio.timeout(60):
             await stuck.called.wait()
             await a.__aexit__(None, None, None)
-            with pytest.raises(SocketClosed, match="left during the call"):
+            with pytest.raises(SocketClosed, match="left the mesh during the call"):
                 await calling
             await stuck.cancelled.wait()
 

@@ -338,7 +338,7 @@ def test_a_file_of_version_1_opens_completely_even_after_an_interruption(
         columns = "topic, uuid, name, published, sent, encoding, data"
         former.executemany(f"INSERT INTO messages ({columns}) VALUES (?, ?, ?, ?, ?, ?, ?)", rows)
     former.close()
-    convert, parts = MessageStore._convert, []
+    convert, parts = MessageStore._migrate_page, []
 
     def stop_after_the_first(store: MessageStore) -> bool:
         if parts:
@@ -346,7 +346,7 @@ def test_a_file_of_version_1_opens_completely_even_after_an_interruption(
         parts.append(convert(store))
         return True
 
-    monkeypatch.setattr(MessageStore, "_convert", stop_after_the_first)
+    monkeypatch.setattr(MessageStore, "_migrate_page", stop_after_the_first)
     with pytest.raises(KeyboardInterrupt):
         MessageStore(path, 1 << 30, 60)
     monkeypatch.undo()
