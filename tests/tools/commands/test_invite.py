@@ -67,7 +67,7 @@ def test_a_wrong_code_invalidates_the_invitation(machine, tmp_path):
         status, _, errors = outcome(machine("cellar", "join", wrong))
         assert (status, "covey invite" in errors) == (2, True)
         status, _, errors = outcome(inviting)
-        assert (status, "void" in errors) == (2, True)
+        assert (status, "no longer valid" in errors) == (2, True)
     assert not (tmp_path / "cellar/covey").exists()
 
 
