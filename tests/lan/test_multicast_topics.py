@@ -174,6 +174,15 @@ async def test_forged_and_replayed_datagrams_are_reported_and_cost_no_message(st
     assert await studio.settle() == {0}
 
 
+async def test_a_publisher_whose_address_changes_is_not_taken_for_a_forger(studio):
+    await studio.start(studio.hosts[0], 4)
+    await studio.stream([1000, 50])
+    await studio.wait_multicast(4)
+    studio.camera_host.change_address("10.77.0.99/24")
+    await studio.flow()
+    assert {one["tampering"] for one in await studio.wait(lambda _: True)} == {0}
+
+
 async def test_a_killed_publisher_leaves_a_count_of_the_gap_and_its_last_words(studio):
     many, single = studio.hosts
     await studio.start(many, 3)

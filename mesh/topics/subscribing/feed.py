@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import socket
+from collections import deque
 from collections.abc import Callable
 
 from covey.errors import ProtocolError, ResourceError
@@ -48,6 +49,9 @@ class FeedReader:
     ) -> None:
         self._pipe, self._host, self._deliver, self._is_blocked = pipe, host, deliver, is_blocked
         self._source = network.peer_host(pipe)
+        self._foreign_senders: deque[str] = deque(maxlen=_MAX_READS)
+        """The source of each datagram of the feed that came from another address. That may be the publisher's new one,
+        so they count as forged only when the publisher is heard at its old address again."""
         self._receiver: FeedReceiver | None = None
         self._previous: FeedReceiver | None = None
         """An earlier feed whose end the newest offer has overtaken. It gets all frames that are not urgent."""
@@ -159,8 +163,10 @@ class FeedReader:
                 data, segment, sender = receive(sock)
                 if sender[0] == self._source or sender[0].partition("%")[0] == self._source:
                     receiver.receive_datagrams(data, segment)
+                    while self._foreign_senders:
+                        self._host.on_forged_datagram(self._foreign_senders.popleft())
                 elif int.from_bytes(data[:4]) == receiver.feed:
-                    self._host.on_forged_datagram(sender[0])
+                    self._foreign_senders.append(sender[0])
                 self.received += len(data)
                 if self.received >= limit:
                     break
