@@ -42,6 +42,8 @@ _HEAD_START = 0.3
 """Seconds that a direct connection gets before the peer is called, too."""
 _FIRST_RETRY, _LAST_RETRY = 10.0, 600.0
 """Seconds until the direct path is retried, doubling up to the maximum."""
+_CALL_BACKOFF_AFTER, _MAX_CALL_BACKOFF = 0.5, 10.0
+"""Seconds after which the calls to a node that has never answered slow down, and the longest pause between them."""
 _MAX_FAILURES = 1000
 _MAX_HUBS = 4
 """Maximum number of peers that are used as hubs for one call."""
@@ -220,6 +222,7 @@ class RelayRoutes:
             with suppress(TimeoutError):
                 async with asyncio.timeout(_HEAD_START):
                     await direct_failed.wait()
+            await asyncio.sleep(self._call_backoff(uuid))
             try:
                 sock, hub = await self._call(uuid, target)
             except OSError:
@@ -241,6 +244,17 @@ class RelayRoutes:
         if not is_direct and uuid in self._table.records:
             self._add_indirect(uuid, target, hub, direct)
         return sock, is_direct
+
+    def _call_backoff(self, uuid: UUID) -> float:
+        """Return the seconds to wait before calling a reported node that has never answered.
+
+        Seeds list dead nodes for a minute. Every newcomer calls each of them, with a connection to every hub.
+        """
+        record = self._table.records.get(uuid)
+        if record is None or record.is_ready or record.hello_size or record.interval is not None:
+            return 0.0
+        age = asyncio.get_running_loop().time() - record.met_at
+        return min(max(age - _CALL_BACKOFF_AFTER, 0.0), _MAX_CALL_BACKOFF) if uuid in self.failures else 0.0
 
     def _add_indirect(self, uuid: UUID, target: Target, hub: Hub | None, direct: _Dial) -> None:
         self._indirect[uuid, target] = hub

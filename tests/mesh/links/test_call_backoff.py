@@ -1,0 +1,25 @@
+"""Calls to reported nodes that never answer slow down, because most of them are dead."""
+
+from __future__ import annotations
+
+import asyncio
+from uuid import UUID
+
+import pytest
+
+from covey.mesh.links.arrivals import Arrivals
+from covey.mesh.links.relayed import RelayRoutes
+from covey.mesh.peer import Timings
+from covey.mesh.peers.record import PeerRecord
+from covey.mesh.peers.table import PeerTable
+
+
+@pytest.mark.parametrize(("hello_size", "backoff"), [(0, 10.0), (100, 0.0)], ids=["silent", "heard"])
+async def test_only_calls_to_a_node_that_was_never_heard_are_delayed(hello_size, backoff):
+    table = PeerTable("lab", Timings())
+    record = PeerRecord(UUID(int=1), "tcp://10.0.0.1:1", asyncio.get_running_loop().time() - 20)
+    record.hello_size = hello_size
+    table.add(record)
+    routes = RelayRoutes(lambda: None, table, Arrivals(), lambda *_: None, None)
+    routes.not_reached(record.uuid, ConnectionRefusedError())
+    assert routes._call_backoff(record.uuid) == backoff
