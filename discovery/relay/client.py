@@ -240,6 +240,8 @@ class RelayClient:
         """
         unique = {hub.address: hub for hub in (*others, *self.hubs)}
         hubs = [hub for hub in (*self.hubs, *others) if unique[hub.address] is hub]
+        if not self.is_hub_of(callee):
+            hubs = [hub for hub in hubs if hub.uuid != self._uuid]  # That answer needs no connection.
 
         def request(nonce: bytes) -> bytes:
             call = CallMember(self._uuid, self._sequence(), callee, target, ticket, self._port(), nonce)
