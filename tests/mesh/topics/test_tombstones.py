@@ -79,7 +79,7 @@ def test_a_tombstone_of_a_former_member_is_ignored(tmp_path: Path) -> None:
     club = Club(tmp_path)
     revoked, expired = club.member("revoked"), club.member("expired", seconds=60)
     keeper = AuthorityTrust(club.member("keeper", seconds=1e6), "lab", lambda: time.time() + 1800)
-    keeper.take(club.revoke(revoked))
+    keeper.apply_list(club.revoke(revoked))
     for member in (revoked, expired):
         trust = AuthorityTrust(member, "lab")
         assert (
