@@ -167,6 +167,10 @@ async def receive_membership(
     return joined
 
 
+take = receive_membership
+"""Its former name, which scripts still use."""
+
+
 def _store_secret(offer: SecretOffer, *, replace: bool) -> NewMember:
     secret, path = Secret.read(offer.secret, _SOURCE), secret_path(offer.mesh)
     folder = make_folder(offer.mesh)
