@@ -64,7 +64,7 @@ async def test_datagrams_go_both_ways(echo: Echo, address: str) -> None:
             await dish.bind(to_linux)
             await radio.connect(to_windows)
             heard = await until_heard(lambda data: radio.send(data, group="g"), dish)
-    assert heard == b"round trip"
+    assert heard == b"there and back"
 
 
 async def test_windows_own_rules_are_followed(windows: Sequence[str]) -> None:

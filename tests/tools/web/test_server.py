@@ -125,4 +125,4 @@ def test_values_without_a_page_are_a_mistake() -> None:
 
 def test_what_serves_it_is_an_extra() -> None:
     extra = [one for one in requires("covey") or () if re.search("extra == .agent.", one)]
-    assert {re.split(r"[^a-z-]", one)[0] for one in extra} == {"aiohttp", "prometheus-client"}
+    assert {re.split(r"[^a-z-]", one)[0] for one in extra} == {"aiohttp", "dnspython", "prometheus-client"}
