@@ -115,6 +115,12 @@ class GossipCore:
         """Stop refreshing a tuple of ours, so that it expires everywhere."""
         self._own.pop(key, None)
 
+    def release(self, key: str, now: float) -> None:
+        """Send the clients a tuple that the store has withheld, because those that connected meanwhile lack it."""
+        if (message := self.store.release(key, now)) is not None:
+            frame = encode(message)
+            self._outgoing.extend(Outgoing(client, frame) for client in self.clients)
+
     def watch(self, keys: Iterable[str]) -> None:
         """Ask the hubs for the refreshes of these keys, in place of the previous ones."""
         watched = set(map(key_digest, keys))

@@ -50,10 +50,20 @@ class Reporter:
         """The reported nodes, with the key of their latest tuple."""
         self._watched: BoundedTable[UUID, float] = BoundedTable(limit)
         """Nodes that may be missing, and when to stop watching each."""
+        self._left: BoundedTable[UUID, None] = BoundedTable(limit)
+        """Nodes that have said goodbye since they were last reported."""
 
     def has_seen(self, uuid: UUID) -> bool:
         """Whether this node was reported."""
         return uuid in self._keys
+
+    def key_of(self, uuid: UUID) -> str | None:
+        """Return the key of a reported node's latest tuple."""
+        return self._keys.get(uuid)
+
+    def handle_goodbye(self, uuid: UUID) -> None:
+        """Report a node again only if its tuple is refreshed or replaced."""
+        self._left[uuid] = None
 
     def handle_tuple(self, key: str, value: str, now: float) -> None:
         """Report a new tuple."""
@@ -73,14 +83,16 @@ class Reporter:
     def handle_refresh(self, key: str, now: float) -> None:
         """Report a known tuple again if its node is missing."""
         if key in self._reports and self.is_missing((sighting := self._reports[key][1]).uuid):
+            self._left.pop(sighting.uuid, None)
             self.watch(sighting.uuid, now)
             with self._contained:
                 self._sink(sighting)
 
     def report_missing(self, live_keys: Container[str], now: float) -> None:
-        """Report all missing nodes whose tuples have not expired."""
-        for key in [key for key in self._reports if key in live_keys]:
-            self.handle_refresh(key, now)
+        """Report all missing nodes whose tuples have not expired, except those that said goodbye."""
+        for key, (_, sighting) in list(self._reports.items()):
+            if key in live_keys and sighting.uuid not in self._left:
+                self.handle_refresh(key, now)
 
     def watch(self, uuid: UUID, now: float) -> None:
         """Watch the tuples of a node while it is missing."""
@@ -117,6 +129,7 @@ class Reporter:
             claimed_key=None if is_sealed else record.public_key,
         )
         self._keys[record.uuid] = key
+        self._left.pop(record.uuid, None)
         self._reports[key] = value, sighting
         self.watch(record.uuid, now)
         self._sink(sighting)

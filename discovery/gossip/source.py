@@ -180,6 +180,20 @@ class GossipSource:
             self._core.withdraw(key)
             self._codec.forget(uuid)
 
+    def withhold(self, uuid: UUID) -> None:
+        """Stop passing on the tuple of a node that has exited, so that newcomers do not try to reach it.
+
+        If the node is alive after all, its next refresh undoes this.
+        """
+        if (key := self.reporter.key_of(uuid)) is not None:
+            self._core.store.withhold(key)
+
+    def release(self, uuid: UUID) -> None:
+        """Undo `withhold` for a node that has returned."""
+        if (key := self.reporter.key_of(uuid)) is not None:
+            self._core.release(key, self._now())
+            self._transmit()
+
     async def _run(self, addresses: list[TcpAddress]) -> None:
         """Run until cancelled."""
         async with asyncio.TaskGroup() as tasks:

@@ -23,7 +23,7 @@ class TupleChange(enum.Enum):
     """How a received tuple differs from the stored one."""
 
     NEW = "new"
-    """A new key, a new value, or a tuple that had expired."""
+    """A new key, a new value, or a tuple that had expired or was withheld."""
     REFRESHED = "refreshed"
     """The same value with a later expiry."""
     KNOWN = "known"
@@ -38,6 +38,7 @@ class _Tuple:
     """Encoded once for all clients that get it within a short time."""
     framed_for: float = -1.0
     """The time for which the remaining time in the frame is exact."""
+    is_withheld: bool = False
 
 
 class TupleStore:
@@ -67,10 +68,10 @@ class TupleStore:
             if expires - entry.expires <= ttl * _MIN_GAIN or entry.expires == inf:
                 return TupleChange.KNOWN
             # `frames` omits tuples that are about to expire, so some clients may never have received this one.
-            had_expired = entry.expires <= now + 2 * _FRAME_CACHE_TIME
-            entry.expires, entry.framed_for = expires, -1.0
+            was_omitted = entry.is_withheld or entry.expires <= now + 2 * _FRAME_CACHE_TIME
+            entry.expires, entry.framed_for, entry.is_withheld = expires, -1.0, False
             self._entries.move_to_end(received.key)
-            return TupleChange.NEW if had_expired else TupleChange.REFRESHED
+            return TupleChange.NEW if was_omitted else TupleChange.REFRESHED
         if entry is not None and expires < entry.expires < inf:
             # This value is outdated, because the owner always publishes a new one with the full TTL.
             return TupleChange.KNOWN
@@ -82,6 +83,20 @@ class TupleStore:
             self._forget(next(iter(self._entries)))
             self.displaced += 1
         return TupleChange.NEW
+
+    def withhold(self, key: str) -> None:
+        """Omit a tuple from `frames` until it is refreshed or released. A permanent one is never refreshed, so it stays."""
+        if (entry := self._entries.get(key)) is not None and entry.expires < inf:
+            entry.is_withheld = True
+
+    def release(self, key: str, now: float) -> Publish | None:
+        """Undo `withhold`; return the tuple with its remaining time to live, if it was withheld and has any."""
+        entry = self._entries.get(key)
+        if entry is None or not entry.is_withheld:
+            return None
+        entry.is_withheld = False
+        left = int((entry.expires - now) * 1000)
+        return Publish(key, entry.value, left) if left > 0 else None
 
     def _forget(self, key: str) -> None:
         self._bytes -= len(key) + len(self._entries.pop(key).value)
@@ -101,5 +116,5 @@ class TupleStore:
                 entry.framed_for = moment
                 left = 0 if is_permanent else int((entry.expires - moment) * 1000)
                 entry.frame = encode(Publish(key, entry.value, left)) if left > 0 or is_permanent else b""
-            if entry.frame:
+            if entry.frame and not entry.is_withheld:
                 yield entry.frame

@@ -25,6 +25,7 @@ from uuid import UUID
 
 from msgspec.structs import replace
 
+from covey.bounded import BoundedTable
 from covey.discovery.announce.announcer import AnnouncementListener
 from covey.discovery.announce.precautions import TokenBucket
 from covey.discovery.announce.wire import Advertisement, MemberStatus, Suspicion
@@ -51,6 +52,10 @@ _MAX_HUB_QUERIES = 32
 _PEER_QUERY_LIMIT = (0.2, 8.0)
 """Rate per second and burst of unsuccessful hub queries that include the hubs among the peers. Each takes several
 connections, and a partition loses many nodes at once."""
+_MESH_QUERY_RATE, _MESH_QUERY_BURST = 10.0, 100
+"""Unsuccessful hub queries of the whole mesh about lost nodes that were reached directly and have not been reported
+since. All members lose the same nodes and ask the same hubs, so a query costs one token per peer."""
+_MAX_REPORTED = 4096
 _FORGEABLE = frozenset({"beacon", "etcd"})
 """Backends whose goodbyes are verified in an open mesh, because they may be forged."""
 
@@ -86,6 +91,9 @@ class FoundNodes(AnnouncementListener):
         """The reported nodes whose port is being checked because they do not answer datagrams."""
         self._hub_queries: dict[UUID, asyncio.Task[None]] = {}
         self._peer_query_limit = TokenBucket(*_PEER_QUERY_LIMIT)
+        self._mesh_query_limit = TokenBucket(_MESH_QUERY_RATE, _MESH_QUERY_BURST)
+        self._reported_again: BoundedTable[UUID, None] = BoundedTable(_MAX_REPORTED)
+        """The lost nodes that a backend has reported since the hubs were last asked about them."""
         self._timer = EarliestTimer(self._on_timer)
 
     def close(self) -> None:
@@ -108,6 +116,11 @@ class FoundNodes(AnnouncementListener):
         record = links.table.records.get(sighting.uuid)
         if (record is None or record.is_connected) and not self._query_by_datagram(sighting):
             links.sighted(sighting)
+
+    def reported_again(self, uuid: UUID) -> None:
+        """Note a backend's report, which unlike a retry suggests that a lost node is alive."""
+        if uuid not in self.links.table and self.links.announcer.has_met(uuid):
+            self._reported_again[uuid] = None
 
     def _handle_departure(self, sighting: Sighting) -> bool:
         """Handle a reported departure; return whether it needs no further handling."""
@@ -183,10 +196,20 @@ class FoundNodes(AnnouncementListener):
                 links.arrivals.resolve(uuid)
         elif not links.announcer.has_met(uuid):
             self._call(sighting, failure)
-        elif uuid not in self._hub_queries and len(self._hub_queries) < _MAX_HUB_QUERIES:
+        elif self._may_query_hubs(uuid):
             task = asyncio.create_task(self._call_if_at_hub(sighting, failure), name="query of hubs")
             self._hub_queries[uuid] = task
             task.add_done_callback(lambda _: self._hub_queries.pop(uuid))
+
+    def _may_query_hubs(self, uuid: UUID) -> bool:
+        """Return whether to ask the hubs about a lost node now; if so, the query is counted."""
+        links = self.links
+        if uuid in self._hub_queries or len(self._hub_queries) >= _MAX_HUB_QUERIES:
+            return False
+        if uuid in self._reported_again or (links.is_open and uuid in links.routes.called):
+            self._reported_again.pop(uuid, None)
+            return True
+        return self._mesh_query_limit.take(self._loop.time(), min(len(links), _MESH_QUERY_BURST))
 
     async def _call_if_at_hub(self, sighting: Sighting, failure: OSError) -> None:
         """Connect to a lost node only if a hub knows it, because most lost nodes have exited."""
@@ -194,6 +217,7 @@ class FoundNodes(AnnouncementListener):
             ask_peers = self._peer_query_limit.take(self._loop.time())
             if await self.links.open().routes.is_at_hub(sighting.uuid, ask_peers=ask_peers):
                 self._peer_query_limit = TokenBucket(*_PEER_QUERY_LIMIT)
+                self._mesh_query_limit = TokenBucket(_MESH_QUERY_RATE, _MESH_QUERY_BURST)
                 self._call(sighting, failure)
 
     def _call(self, sighting: Sighting, failure: OSError) -> None:

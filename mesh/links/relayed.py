@@ -44,6 +44,8 @@ _FIRST_RETRY, _LAST_RETRY = 10.0, 600.0
 """Seconds until the direct path is retried, doubling up to the maximum."""
 _CALL_BACKOFF_AFTER, _MAX_CALL_BACKOFF = 0.5, 10.0
 """Seconds after which the calls to a node that has never answered slow down, and the longest pause between them."""
+_BACKOFF_CHECK_INTERVAL = 0.5
+"""Seconds between checks whether a node whose call is delayed has been heard."""
 _MAX_FAILURES = 1000
 _MAX_HUBS = 4
 """Maximum number of peers that are used as hubs for one call."""
@@ -71,6 +73,7 @@ class RelayRoutes:
 
     Attributes:
         failures: why the last attempt to connect to a node failed; a TimeoutError if nothing answered.
+        called: the nodes that were reached by a call, including those that are gone.
     """
 
     def __init__(
@@ -82,6 +85,7 @@ class RelayRoutes:
         callbacks: Callbacks | None,
     ) -> None:
         self.failures: BoundedTable[UUID, OSError] = BoundedTable(_MAX_FAILURES)
+        self.called: BoundedTable[UUID, None] = BoundedTable(_MAX_FAILURES)
         self._client = client
         self._table = table
         self._arrivals = arrivals
@@ -222,7 +226,7 @@ class RelayRoutes:
             with suppress(TimeoutError):
                 async with asyncio.timeout(_HEAD_START):
                     await direct_failed.wait()
-            await asyncio.sleep(self._call_backoff(uuid))
+            await self._wait_before_call(uuid)
             try:
                 sock, hub = await self._call(uuid, target)
             except OSError:
@@ -245,10 +249,17 @@ class RelayRoutes:
             self._add_indirect(uuid, target, hub, direct)
         return sock, is_direct
 
+    async def _wait_before_call(self, uuid: UUID) -> None:
+        """Wait for the backoff, which ends early if the node is heard."""
+        clock = asyncio.get_running_loop().time
+        ends_at = clock() + self._call_backoff(uuid)
+        while (left := ends_at - clock()) > 0 and self._call_backoff(uuid):
+            await asyncio.sleep(min(left, _BACKOFF_CHECK_INTERVAL))
+
     def _call_backoff(self, uuid: UUID) -> float:
         """Return the seconds to wait before calling a reported node that has never answered.
 
-        Seeds list dead nodes for a minute. Every newcomer calls each of them, with a connection to every hub.
+        Seeds list nodes that died unnoticed for a minute. Every newcomer calls each of them, with a connection to every hub.
         """
         record = self._table.records.get(uuid)
         if record is None or record.is_ready or record.hello_size or record.interval is not None:
@@ -258,6 +269,7 @@ class RelayRoutes:
 
     def _add_indirect(self, uuid: UUID, target: Target, hub: Hub | None, direct: _Dial) -> None:
         self._indirect[uuid, target] = hub
+        self.called[uuid] = None
         if target is Target.MAILBOX and (client := self._client()) is not None and client.is_hub_of(uuid):
             self._table.detector.monitor(self._table.records[uuid], asyncio.get_running_loop().time())
         if (client := self._client()) is not None and self.relay_of(uuid, target) is not None:
@@ -356,12 +368,21 @@ class RelayRoutes:
         """
         if self.is_direct(uuid):
             found = await probe_port()
-            # Every node asks when a process is killed, so it asks other hubs only if it has none of its own.
-            has_own_hub = (client := self._client()) is not None and bool(client.hubs)
-            has_moved = found is Evidence.REFUSED and await self.is_at_hub(uuid, ask_peers=not has_own_hub)
+            has_moved = found is Evidence.REFUSED and await self._has_moved(uuid)
             return Evidence.ACCEPTS if has_moved else found
         record = self._table.records.get(uuid)
         return Evidence.SILENT if record is None else await self._probe_by_call(record, timeout, interim)
+
+    async def _has_moved(self, uuid: UUID) -> bool:
+        """Whether a peer whose port is closed is still registered at a hub.
+
+        Every node probes a killed process. Its neighbours ask the hubs before they report it, so the others need not.
+        """
+        record = self._table.records.get(uuid)
+        if record is not None and record.reporters and not (record.is_neighbour or record.is_connected):
+            return False
+        has_own_hub = (client := self._client()) is not None and bool(client.hubs)
+        return await self.is_at_hub(uuid, ask_peers=not has_own_hub)
 
     async def _probe_by_call(
         self, record: PeerRecord, timeout: float, interim: Callable[[Evidence], None]

@@ -86,6 +86,8 @@ class PeerExchange:
     def entered(self, peer: Peer) -> None:
         """Publish a peer unless it soon registers itself; ask it for others if it is a hub."""
         self._peers.add(peer.uuid)
+        for source in self._sources:
+            source.release(peer.uuid)
         if self._asks_hubs and HEADER_HUB in peer.headers:
             hubs = self._on_link_hubs if peer.via == "beacon" else self._off_link_hubs
             hubs[peer.uuid] = f"{peer.endpoint.rpartition(':')[0]}:{peer.headers[HEADER_HUB]}"
@@ -96,12 +98,15 @@ class PeerExchange:
                 _REGISTRATION_GRACE, self._share, peer
             )
 
-    def exited(self, uuid: UUID) -> None:
-        """Stop publishing a peer, and ask another hub in its address."""
+    def exited(self, uuid: UUID, *, said_goodbye: bool = False) -> None:
+        """Stop publishing a peer and passing on its tuple, and ask another hub in its place."""
         self._peers.discard(uuid)
         self._cancel_share(uuid)
         for source in self._sources:
             source.unshare(uuid)
+            source.withhold(uuid)
+            if said_goodbye:
+                source.reporter.handle_goodbye(uuid)
         self._on_link_hubs.pop(uuid, None)
         self._off_link_hubs.pop(uuid, None)
         if (task := self._queries.pop(uuid, None)) is not None:

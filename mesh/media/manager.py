@@ -104,10 +104,10 @@ class Sources:
         if self._exchange is not None or (HEADER_HUB in peer.headers and self._wants_hubs):
             self._exchange_peers().entered(peer)
 
-    def exited(self, uuid: UUID) -> None:
+    def exited(self, uuid: UUID, *, said_goodbye: bool = False) -> None:
         """Stop publishing and asking a peer."""
         if self._exchange is not None:
-            self._exchange.exited(uuid)
+            self._exchange.exited(uuid, said_goodbye=said_goodbye)
 
     async def close(self) -> None:
         """Stop the exchange of peers."""
