@@ -115,11 +115,12 @@ class GossipCore:
         """Stop refreshing a tuple of ours, so that it expires everywhere."""
         self._own.pop(key, None)
 
-    def release(self, key: str, now: float) -> None:
-        """Send the clients a tuple that the store has withheld, because those that connected meanwhile lack it."""
+    def release(self, key: str, now: float) -> bool:
+        """Send a withheld tuple to the clients, because the newest ones lack it; return whether it was withheld."""
         if (message := self.store.release(key, now)) is not None:
             frame = encode(message)
             self._outgoing.extend(Outgoing(client, frame) for client in self.clients)
+        return message is not None
 
     def watch(self, keys: Iterable[str]) -> None:
         """Ask the hubs for the refreshes of these keys, in place of the previous ones."""

@@ -190,8 +190,7 @@ class GossipSource:
 
     def release(self, uuid: UUID) -> None:
         """Undo `withhold` for a node that has returned."""
-        if (key := self.reporter.key_of(uuid)) is not None:
-            self._core.release(key, self._now())
+        if (key := self.reporter.key_of(uuid)) is not None and self._core.release(key, self._now()):
             self._transmit()
 
     async def _run(self, addresses: list[TcpAddress]) -> None:

@@ -85,7 +85,7 @@ class TupleStore:
         return TupleChange.NEW
 
     def withhold(self, key: str) -> None:
-        """Omit a tuple from `frames` until it is refreshed or released. A permanent one is never refreshed, so it stays."""
+        """Omit a tuple from `frames` until it is refreshed or released, unless it is permanent."""
         if (entry := self._entries.get(key)) is not None and entry.expires < inf:
             entry.is_withheld = True
 

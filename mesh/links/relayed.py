@@ -52,7 +52,7 @@ _MAX_HUBS = 4
 _REACHED_WITHIN = 1.2
 """Seconds within which a node is usually reached after it was announced."""
 _RELAYED_WITHIN = 2.5
-"""Likewise through hubs. Commands wait less by default, because hubs list exited commands for a minute."""
+"""Likewise through hubs. Commands wait less by default, because hubs may list exited commands for a minute."""
 _SILENT_HUB_GRACE = 2.0
 """Seconds for which a hub must stay evasive before the topics that it forwards move to another hub."""
 _SHORT_LIVED = 5.0
@@ -253,13 +253,13 @@ class RelayRoutes:
         """Wait for the backoff, which ends early if the node is heard."""
         clock = asyncio.get_running_loop().time
         ends_at = clock() + self._call_backoff(uuid)
-        while (left := ends_at - clock()) > 0 and self._call_backoff(uuid):
+        while (left := ends_at - clock()) > 0 and self._call_backoff(uuid):  # noqa: ASYNC110 - it has no event
             await asyncio.sleep(min(left, _BACKOFF_CHECK_INTERVAL))
 
     def _call_backoff(self, uuid: UUID) -> float:
         """Return the seconds to wait before calling a reported node that has never answered.
 
-        Seeds list nodes that died unnoticed for a minute. Every newcomer calls each of them, with a connection to every hub.
+        A seed that has not seen a node exit lists it for a minute, and every newcomer calls it at every hub.
         """
         record = self._table.records.get(uuid)
         if record is None or record.is_ready or record.hello_size or record.interval is not None:

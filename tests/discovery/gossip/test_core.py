@@ -245,3 +245,26 @@ def test_survives_garbage(frames: list[tuple[bool, bytes]]) -> None:
             core.client_message(ANN, frame, 1.0)
         else:
             core.remote_message(0, frame, 1.0)
+
+
+@pytest.mark.parametrize("ends_by", ["refresh", "release"])
+def test_a_withheld_tuple_reaches_a_new_client_once_its_node_is_back(ends_by: str) -> None:
+    core = hub(ANN)
+    core.client_message(ANN, encode(Publish("k", "v", 60_000)), 0.0)
+    core.store.withhold("k")
+    core.client_message(BOB, encode(ControlMessage.HELLO), 1.0)
+    core.client_message(ANN, encode(Publish("k", "v", 58_000)), 2.0)
+    assert sent(core) == []
+    if ends_by == "refresh":
+        core.client_message(ANN, encode(Publish("k", "v", 60_000)), 20.0)
+    else:
+        core.release("k", 20.0)
+    assert (BOB, Publish("k", "v", 60_000 if ends_by == "refresh" else 40_000)) in sent(core)
+    assert len(list(core.store.frames(20.0))) == 1
+
+
+def test_a_permanent_tuple_is_never_withheld() -> None:
+    core = hub(ANN)
+    core.client_message(ANN, encode(Publish("k", "v")), 0.0)
+    core.store.withhold("k")
+    assert len(list(core.store.frames(1.0))) == 1

@@ -22,3 +22,17 @@ def test_a_node_is_watched_while_it_is_missing_and_its_tuple_is_refreshed() -> N
     assert len(sightings) == 2
     assert reporter.watched_keys(209.0) == [node.hex]
     assert reporter.watched_keys(210.0) == []
+
+
+def test_a_node_that_said_goodbye_is_reported_again_only_after_a_refresh() -> None:
+    node, sightings = uuid4(), []
+    reporter = Reporter(uuid4(), OpenTuples(), sightings.append, via="seed", limit=10, watch_time=60.0)
+    reporter.is_missing = lambda _: True
+    reporter.handle_tuple(node.hex, "tcp://10.0.0.1:4000", 0.0)
+    reporter.handle_goodbye(node)
+    reporter.report_missing({node.hex}, 1.0)
+    assert len(sightings) == 1
+
+    reporter.handle_refresh(node.hex, 20.0)
+    reporter.report_missing({node.hex}, 21.0)
+    assert len(sightings) == 3

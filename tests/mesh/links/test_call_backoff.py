@@ -7,11 +7,13 @@ from uuid import UUID
 
 import pytest
 
+from covey.mesh.links import relayed
 from covey.mesh.links.arrivals import Arrivals
 from covey.mesh.links.relayed import RelayRoutes
 from covey.mesh.peer import Timings
 from covey.mesh.peers.record import PeerRecord
 from covey.mesh.peers.table import PeerTable
+from tests.waiting import until
 
 
 @pytest.mark.parametrize(("hello_size", "backoff"), [(0, 10.0), (100, 0.0)], ids=["silent", "heard"])
@@ -23,3 +25,16 @@ async def test_only_calls_to_a_node_that_was_never_heard_are_delayed(hello_size,
     routes = RelayRoutes(lambda: None, table, Arrivals(), lambda *_: None, None)
     routes.not_reached(record.uuid, ConnectionRefusedError())
     assert routes._call_backoff(record.uuid) == backoff
+
+
+async def test_a_delayed_call_starts_when_the_node_is_heard(monkeypatch):
+    monkeypatch.setattr(relayed, "_MAX_CALL_BACKOFF", 3600.0)
+    table = PeerTable("lab", Timings())
+    table.add(record := PeerRecord(UUID(int=1), "tcp://10.0.0.1:1", asyncio.get_running_loop().time() - 3600))
+    routes = RelayRoutes(lambda: None, table, Arrivals(), lambda *_: None, None)
+    routes.not_reached(record.uuid, ConnectionRefusedError())
+    waiting = asyncio.create_task(routes._wait_before_call(record.uuid))
+    await asyncio.sleep(0)
+    assert not waiting.done()
+    record.hello_size = 100
+    await until(waiting.done)
