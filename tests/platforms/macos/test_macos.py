@@ -18,7 +18,7 @@ from tests.tools.cli import covey_command
 ROOT = Path(__file__).parents[3]
 MACOS = environment({"PYTHONPATH": f"{Path(__file__).parent}{os.pathsep}{ROOT / 'src'}"})
 ONLY_ON_LINUX = (
-    "abstract_namespace",
+    "an_abstract_socket",
     "a_receiver_that_died",  # the kernel reports who refused a datagram
     "a_source_address",  # 127.0.0.2, as in the next three
     "a_name_may_resolve",
