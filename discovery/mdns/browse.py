@@ -242,7 +242,9 @@ class ServiceWatcher:
         if self._resolving.get(name) is task:
             del self._resolving[name]
             self._changed_again.discard(name)
-        if not task.cancelled() and (error := task.exception()) is not None:
+        error = None if task.cancelled() else task.exception()
+        # A query that is still under way when the zone closes fails with zeroconf's `NotRunningException`.
+        if error is not None and not self._zone.zeroconf.done:
             note("an mDNS record", error)
 
     async def _resolve(self, zeroconf: Zeroconf, name: str) -> None:

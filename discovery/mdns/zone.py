@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import errno
+import logging
 import os
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from types import TracebackType
@@ -34,6 +36,14 @@ _CONFLICT_WINDOW = 0.4
 """Seconds to wait for announcements from programs that probed the same name simultaneously."""
 _CACHE_FLUSH_DELAY = 1.1
 """Seconds after which an announcement flushes other hosts' records from caches (RFC 6762, section 10.2)."""
+_START_TIMEOUT = 300.0
+"""Seconds to wait for zeroconf to start. Its own limit of 9 s can expire on an overloaded machine, and then it never
+works."""
+_LINK_DOWN = frozenset((errno.ENETDOWN, errno.ENETUNREACH, errno.ENODEV, errno.ENXIO, errno.EADDRNOTAVAIL))
+"""The errors of sending on an interface that is down, has been removed, or has lost its address."""
+
+_log = logging.getLogger(__name__)
+_zeroconf_log = logging.getLogger("zeroconf")
 
 
 class Zone:
@@ -80,6 +90,12 @@ class Zone:
                 self.responder = AsyncZeroconf(**self._socket_arguments())
         except OSError as error:
             raise ResourceError.of("mDNS (UDP port 5353)", error) from error
+        _zeroconf_log.addFilter(self._should_log)
+        try:
+            await self._wait_started()
+        except BaseException:
+            await self.__aexit__()
+            raise
         self._task = asyncio.create_task(self._watch_interfaces(), name="mdns interfaces")
         return self
 
@@ -87,7 +103,29 @@ class Zone:
         """Send a goodbye for the registered service, if any, and close; the goodbye takes about 0.3 s."""
         if self._task is not None:
             await stop_task(self._task)
-        await asyncio.shield(self.responder.async_close())
+        await asyncio.shield(self._close())
+
+    async def _close(self) -> None:
+        try:
+            await self.responder.async_close()
+        finally:
+            _zeroconf_log.removeFilter(self._should_log)
+
+    async def _wait_started(self) -> None:
+        from zeroconf import NotRunningException
+
+        try:
+            await self.zeroconf.async_wait_for_start(_START_TIMEOUT)
+        except NotRunningException as error:
+            raise ResourceError("mDNS", f"did not start within {_START_TIMEOUT:g} s") from error
+
+    def _should_log(self, record: logging.LogRecord) -> bool:
+        """Filter out zeroconf's traceback for an interface that went down, which is a normal event here."""
+        error = record.exc_info[1] if record.exc_info else None
+        if isinstance(error, OSError) and error.errno in _LINK_DOWN:
+            _log.debug("mDNS cannot send on an interface: %s", error)
+            return False
+        return True
 
     @property
     def zeroconf(self) -> Zeroconf:

@@ -1,11 +1,17 @@
 from __future__ import annotations
 
+import asyncio
+import errno
+import logging
 from itertools import islice
 
 import pytest
+from zeroconf import Zeroconf
+from zeroconf._engine import AsyncEngine
 
 from covey.discovery.mdns import advertise
-from covey.discovery.mdns.zone import names_for
+from covey.discovery.mdns.zone import Zone, names_for
+from covey.errors import ResourceError
 
 
 def test_names_are_numbered_and_stay_short_enough() -> None:
@@ -26,3 +32,46 @@ async def test_programs_of_one_host_do_not_take_each_others_names(loopback: str)
         advertise("Kitchen", "_http._tcp", 81, interfaces=[loopback]) as second,
     ):
         assert (first.service.name, second.service.name) == ("Kitchen", "Kitchen-2")
+
+
+@pytest.fixture
+def slow_start(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Make zeroconf take longer to start than its default timeout, as it does on an overloaded machine."""
+    create_endpoints, wait_for_start = AsyncEngine._async_create_endpoints, Zeroconf.async_wait_for_start
+
+    async def create_slowly(engine: AsyncEngine) -> None:
+        await asyncio.sleep(0.1)
+        await create_endpoints(engine)
+
+    monkeypatch.setattr(AsyncEngine, "_async_create_endpoints", create_slowly)
+    monkeypatch.setattr(
+        Zeroconf, "async_wait_for_start", lambda zc, timeout=0.01: wait_for_start(zc, timeout)
+    )
+
+
+@pytest.mark.usefixtures("slow_start")
+async def test_a_zone_works_after_a_slow_start(loopback: str) -> None:
+    async with Zone([loopback]) as zone:
+        await zone.zeroconf.async_wait_for_start()  # Every query and registration begins with this call.
+        assert zone.zeroconf.started
+
+
+@pytest.mark.usefixtures("slow_start")
+async def test_a_zone_that_does_not_start_is_closed(loopback: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("covey.discovery.mdns.zone._START_TIMEOUT", 0.01)
+    zone = Zone([loopback])
+    with pytest.raises(ResourceError, match="did not start"):
+        await zone.__aenter__()
+    assert zone.zeroconf.done
+
+
+async def test_an_interface_that_goes_down_logs_no_traceback(
+    loopback: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    caplog.set_level(logging.DEBUG, "zeroconf")
+    async with Zone([loopback]) as zone:
+        protocol = zone.zeroconf.engine.protocols[0]
+        protocol.error_received(OSError(errno.ENETUNREACH, "Network is unreachable"))
+        protocol.error_received(OSError(errno.EBADF, "Bad file descriptor"))
+    assert [record.exc_info[1].errno for record in caplog.records if record.exc_info] == [errno.EBADF]
+    assert not logging.getLogger("zeroconf").filters
