@@ -11,11 +11,12 @@ from functools import lru_cache
 from typing import TYPE_CHECKING, Literal, TypeAlias, TypedDict, get_args
 from uuid import UUID
 
+from covey.discovery.sighting import new_uuid
 from covey.errors import MessageTooLarge, OptionError
 from covey.values import Value
 
 from .headers import HEADER_HUB, MAX_FRAME_SIZE, MAX_HEADERS, MAX_HELLO, MAX_STRING
-from .peer import Timings
+from .peer import Peer, Timings
 from .topics.pattern import without_mqtt
 
 if TYPE_CHECKING:
@@ -23,6 +24,7 @@ if TYPE_CHECKING:
     from covey.security.mechanism import Security
     from covey.security.secret import Secret
     from covey.security.trust.authority import Authority
+    from covey.security.trust.certificate import Certificate
     from covey.security.trust.pinned import Pinned
 
     from .medium import Medium
@@ -145,6 +147,17 @@ class NodeConfig(Value):
         """Return the security settings for a connection to the owner of a key."""
         return None if self.trust is None or public_key is None else self.trust.client_security(public_key)
 
+    def certificate_of(self, peer: Peer | None) -> Certificate | None:
+        """Implement `Node.certificate_of`."""
+        if self.trust is None:
+            return None
+        return self.trust.certificate_of((peer.public_key or b"") if peer else None)
+
+
+def new_node_id(trust: Trust | None) -> UUID:
+    """Return the id of a new node. In a protected mesh, the security mode chooses it."""
+    return new_uuid(os.urandom) if trust is None else trust.new_id()
+
 
 def checked_discovery(
     media: MediumName | Sequence[MediumName],
@@ -177,7 +190,7 @@ def checked_discovery(
     )
 
 
-def as_tuple(given: str | Sequence[str]) -> tuple[str, ...]:
+def as_tuple(given: str | Iterable[str]) -> tuple[str, ...]:
     """Return the values of an option that accepts one string or several."""
     return (given,) if isinstance(given, str) else tuple(given)
 
@@ -269,6 +282,13 @@ def checked_group(group: str) -> str:
     if not fits("group", group) or not group:
         raise OptionError("group", f"must have 1 to 255 bytes of UTF-8; got {group[:40]!r}")
     return group
+
+
+def checked_sealed_group(group: str, trust: Trust | None) -> str:
+    """Return a sealed group's name. Raises OptionError if it is invalid, or if the mesh is open."""
+    if trust is None:
+        raise OptionError("secret", "is needed for a sealed group: its keys are sent through the mesh")
+    return checked_group(group)
 
 
 def checked_service(name: str) -> str:

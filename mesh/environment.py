@@ -7,6 +7,7 @@ or if none of the three sources has credentials for it.
 
 from __future__ import annotations
 
+import logging
 import os
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final
@@ -36,6 +37,8 @@ if TYPE_CHECKING:
     from covey.security.secret import Secret
 
     from .trust_mode import Trust
+
+_node_log = logging.getLogger("covey.mesh.node")
 
 VARIABLES: Final = {
     "mesh": "COVEY_MESH",
@@ -304,11 +307,16 @@ def resolve_trust(
     return *chosen_mode(mesh, None, options.choice(name)), options.stored_seeds(name)
 
 
-def open_mesh_warning(mesh: str) -> str:
-    """Return the warning for a node that runs without encryption."""
+def warn_if_open(config: NodeConfig) -> None:
+    """Log a warning if a node runs without encryption, unless it is in a test network."""
+    if config.trust is not None or config.test_port:
+        return
+    mesh = config.mesh
     invite = "covey invite --new" + ("" if mesh == DEFAULT_MESH else " --mesh NAME")
     advice = membership_advice(mesh) or f"protect it with `{invite}` and `covey join`, a secret, or keys"
-    return f"mesh {mesh!r} is open and unprotected: anybody on the network can read, join and forge; {advice}"
+    _node_log.warning(
+        "mesh %r is open and unprotected: anybody on the network can read, join and forge; %s", mesh, advice
+    )
 
 
 def isolated(config: NodeConfig) -> NodeConfig:

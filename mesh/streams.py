@@ -6,6 +6,7 @@ import asyncio
 import weakref
 from collections import deque
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from typing import Generic, Self, TypeVar
 
 from covey.errors import StateError
@@ -236,6 +237,12 @@ class EventHub:
                     await self.wait_change()
         except TimeoutError:
             raise TimeoutError(describe_timeout()) from None
+
+    async def wait_while(self, condition: Callable[[], bool]) -> None:
+        """Wait until a condition no longer holds, or the node stops."""
+        with suppress(StateError):
+            while condition():
+                await self.wait_change()
 
     def forget(self, stream: EventStream) -> None:
         """Stop delivering events to a stream."""

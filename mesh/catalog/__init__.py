@@ -3,3 +3,9 @@
 The catalog has no wire format of its own. An offered port is a service (`wire.py`), a tag is a group, and a machine is
 a node with the header `X-COVEY-HOST`. So offers obey certificates, and end with their node.
 """
+
+# These defaults are defined here so that `Node.offer` can use them without importing the catalog's modules.
+CHECK_INTERVAL = 1.0
+"""Seconds between health checks."""
+CHECK_TIMEOUT = 1.5
+"""Seconds after which a health check fails. With both defaults, a frozen server is reported within 2.5 s."""

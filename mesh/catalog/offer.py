@@ -19,15 +19,12 @@ from covey.values import Value
 
 from ..services.dispatcher import ServiceDispatcher
 from ..services.server import Call, Serving
-from . import wire
+from . import CHECK_INTERVAL, CHECK_TIMEOUT, wire
 from .catalog import Catalog
 from .checks import Check, Checker, CheckFailed, checked_check
 from .instance import checked_tags
 
 _log = logging.getLogger(__name__)
-CHECK_INTERVAL = 1.0
-CHECK_TIMEOUT = 1.5
-"""Seconds. With the interval, a frozen server is reported within 2.5 s."""
 _MIN_INTERVAL = 0.1
 _THRESHOLD = 2
 """Consecutive results that change the state. The first success and a conclusive failure count at once."""
@@ -230,9 +227,8 @@ class Offer:
             interval = self._settings.check_interval
             due = clock() // interval * interval + interval
             while interval == self._settings.check_interval and (left := due - clock()) > 0:  # noqa: ASYNC110
-                await asyncio.sleep(
-                    min(left, CHECK_INTERVAL)
-                )  # In steps, so that a new interval applies soon.
+                # Sleep in steps, so that a new interval applies soon.
+                await asyncio.sleep(min(left, CHECK_INTERVAL))
             await self._check()
             self._announce()
 

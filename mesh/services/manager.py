@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterable, Awaitable, Callable, Collection, Iterable, Mapping
+from collections.abc import AsyncIterable, Awaitable, Callable, Iterable, Mapping
 from typing import Any, TypeVar
 from uuid import UUID
 
 from covey.errors import NoRoute, NoService, OptionError
 
-from ..config import checked_timeout, content
+from ..config import as_tuple, checked_group, checked_timeout, content
 from ..links.links import Links
 from ..peer import Peer
 from ..streams import EventHub
@@ -79,12 +79,13 @@ class Services:
         self,
         service: str,
         data: object,
-        tags: Collection[str],
+        tags: str | Iterable[str],
         timeout: float | None,
         kind: Any,
         wait_settled: Callable[[], Awaitable[None]],
     ) -> Answers[Any]:
         """Implement `Node.call_all`."""
+        groups = [checked_group(tag) for tag in as_tuple(tags)]
         checked_timeout(timeout)
         encoding, encoded = encode_value(data)
         request = content(encoded)
@@ -93,7 +94,7 @@ class Services:
             await wait_settled()
             peers, providers = self._links.peers(), set(self._dispatcher.providers(service))
             offering = [one for one in peers if one in providers]
-            if not (chosen := addressees(peers, offering, tags, self._authority)):
+            if not (chosen := addressees(peers, offering, groups, self._authority)):
                 raise NoService(service)
             return chosen
 

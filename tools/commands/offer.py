@@ -11,7 +11,8 @@ from typing import Any
 import click
 
 from covey.errors import OptionError, ResourceError
-from covey.mesh.catalog.offer import CHECK_INTERVAL, CHECK_TIMEOUT, OfferSettings, offer_settings
+from covey.mesh.catalog import CHECK_INTERVAL, CHECK_TIMEOUT
+from covey.mesh.catalog.offer import OfferSettings, offer_settings
 from covey.system.processes import parent_death_options, running
 from covey.tools.input import found_program
 from covey.tools.nodes import machine_headers, open_node
