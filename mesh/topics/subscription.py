@@ -60,20 +60,13 @@ class Subscription(Generic[T]):
         dropped: number of messages that were dropped because the application read too slowly.
         rejected: number of messages whose value did not have the expected type.
         skipped: number of messages that `latest` left out.
-        number: identifies the subscription to publishers.
-        max_bytes: the size of its queue.
-        since: keepers send all messages from this time on, in nanoseconds; 0 for only the newest values.
-        wants: the flags of its SUBSCRIBE frame (`wire.py`).
-        opened_at: the monotonic time at which it was opened.
-        began: the same as Unix time. Older kept values are marked as `kept`.
-        lookback: it also gets messages from this many seconds earlier, because the node has just entered.
-        forgotten: called with topic, publisher and timestamp when a publisher deletes its values up to that timestamp,
-            even if that happened while this node was away. Set it before opening the subscription.
-        publisher_lost: called with the UUID of a peer that was lost without a goodbye.
     """
 
-    dropped = missed = rejected = skipped = 0
-    latest = False
+    latest: bool = False
+    missed: int = 0
+    dropped: int = 0
+    rejected: int = 0
+    skipped: int = 0
 
     def __dir__(self) -> list[str]:  # Tab completion offers only what applications use.
         offered = {"aclose", "dropped", "missed", "next_many", "on_message", "pattern", "rejected", "skipped"}
@@ -93,12 +86,21 @@ class Subscription(Generic[T]):
         self.asked = TopicPattern(pattern)
         self.own = own
         self.number = next(_numbers)
+        """Identifies the subscription to publishers."""
         self.max_bytes = _MAX_QUEUED_BYTES
         self.since = since
+        """Keepers send all messages from this time on, in nanoseconds; 0 for only the newest values."""
         self.wants = WANTS_KEPT | WANTS_HISTORY * bool(since)
-        self.opened_at = self.began = self.lookback = 0.0
+        """The flags of its SUBSCRIBE frame (`wire.py`)."""
+        self.opened_at = self.began = 0.0
+        """When it was opened, as monotonic and as Unix time. Older kept values are marked as `kept`."""
+        self.lookback = 0.0
+        """It also gets messages from this many seconds earlier, because the node has just entered."""
         self.forgotten: Callable[[str, UUID, int], None] | None = None
+        """Called with topic, publisher and timestamp when a publisher deletes its values up to that timestamp, even if
+        that happened while this node was away. Set it before opening the subscription."""
         self.publisher_lost: Callable[[UUID], None] = lambda _uuid: None
+        """Called with the UUID of a peer that was lost without a goodbye."""
         self._kind = kind
         decoder(kind)  # This raises a TypeError for an unsupported type.
         self._opened = opened

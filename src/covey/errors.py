@@ -14,6 +14,7 @@
     │   ├── PermissionDenied        an action that this node's certificate does not permit
     │   └── InterfaceError          an interface that does not exist or cannot be used
     ├── ResourceError               an OS failure: port in use, no permission
+    ├── InvalidValue                a received value that is invalid, or not of the requested type
     ├── WouldBlock                  a *_nowait call that would have to wait
     ├── SocketClosed                the socket was closed before or during the call
     ├── NoRoute                     no peer with that routing id, uuid or name

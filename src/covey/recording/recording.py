@@ -48,6 +48,7 @@ class Recorded(NamedTuple):
     time: int
     """In Unix nanoseconds."""
     message: TopicMessage[Any]
+    """The message, as a subscription would return it."""
 
 
 _MAX_MAGIC_LENGTH = 16
