@@ -31,17 +31,22 @@ _EXTERNAL_PACKAGES = {*sys.stdlib_module_names, "msgspec", "numpy", "UUID"}
 # Signatures show these type variables, aliases and interfaces by name; the docstrings say what they accept.
 _UNDOCUMENTED_TYPES = """
     T J R Arguments Payload MediumName TrustChoice Handler Options NodeOptions PassphraseSource
-    Authenticator Medium Security EventStream ChangeStream Pin MemberDocuments AdvertisedService
+    Authenticator Medium Security EventStream ChangeStream Pin MemberDocuments Patterns KeyDelivery
 """
 nitpick_ignore_regex = [("py:.*", rf"(.*\.)?{name}") for name in _UNDOCUMENTED_TYPES.split()]
 
 
-def convert_docstring(_app, what, _name, _object, _options, lines):
+def convert_docstring(_app, what, _name, obj, _options, lines):
     """Convert a docstring's Markdown code spans and Google-style sections to reStructuredText."""
     lines[:] = [re.sub(r"(?<![`:])`([^`]+)`(?!`)", r"``\1``", line) for line in lines]
-    # Napoleon would take the text before a colon in an attribute's docstring for its type.
-    if what not in ("attribute", "property", "data"):
-        lines[:] = GoogleDocstring("\n".join(lines)).lines()
+    # Given an attribute or a property, Napoleon would take the text before a colon for its type.
+    context = {"what": what, "obj": obj} if what == "class" else {}
+    lines[:] = GoogleDocstring("\n".join(lines), **context).lines()
+
+
+def hide_placeholder_defaults(_app, _what, _name, _object, _options, signature, return_annotation):
+    """Show the required fields of a `covey.values.Value` without their placeholder default."""
+    return signature and re.sub(r" ?= ?(Ellipsis|\.\.\.)", "", signature), return_annotation
 
 
 def resolve_type(app, env, node, content):
@@ -69,4 +74,5 @@ def resolve_type(app, env, node, content):
 def setup(app):
     """Connect the handlers to Sphinx's events."""
     app.connect("autodoc-process-docstring", convert_docstring)
+    app.connect("autodoc-process-signature", hide_placeholder_defaults)
     app.connect("missing-reference", resolve_type)
