@@ -70,7 +70,7 @@ _IMPLIED_MODES: Final = {"secret_file": "secret", "pinned": "pinned", "authority
 _TRUE: Final = ("1", "yes", "true", "on", "y", "t")
 _FALSE: Final = ("0", "no", "false", "off", "n", "f")
 PLAYBACK_MESH: Final = "playback"
-"""The default mesh of `covey play`, so that no robot moves because of a recording."""
+"""The default mesh of `covey play`, so that playing a recording cannot control live devices."""
 TEST_INTERFACES: Final = ("127.0.0.1",)
 active_test_ports: Final[list[int]] = []
 """The ports of this process's open test networks, which stay in effect if a test clears the environment."""

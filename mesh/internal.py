@@ -1,4 +1,4 @@
-"""What covey's own higher layers need from a running node beyond its public API. Not for applications."""
+"""Internal accessors for a running node, used by covey's higher layers. Not for applications."""
 
 from __future__ import annotations
 

@@ -71,7 +71,7 @@ class ListeningMedium(ABC):
 
 
 class DiscoveryContext(Value):
-    """What discovery backends need from the node, in addition to its announcement."""
+    """The settings and callbacks that a node gives its discovery backends, in addition to its announcement."""
 
     interfaces: Sequence[str]
     """Names or addresses; empty for all suitable ones."""

@@ -414,7 +414,7 @@ class XPub(Publisher, Receiver[Any]):
         return [_SenderEntry(pipe, message) for message in seen] if self._is_manual else seen
 
     def wraps_entries(self) -> bool:
-        """Return whether inbox entries contain more than the message."""
+        """Return whether inbox entries wrap their messages."""
         return super().wraps_entries() or self._is_manual
 
     def _deliver(self, message: Any) -> list[bytes]:

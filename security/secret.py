@@ -40,8 +40,8 @@ _MAX_TIME_DIGITS = 18
 class Successor(Value):
     """The next secret in a key rotation. Members accept both secrets until the old one expires.
 
-    Any member can announce a successor. Of several, the value with the highest rank wins, but the earliest times
-    apply. So members converge in any order of arrival, and none of them can postpone a rotation.
+    Any member can announce a successor. If there are several, the value with the highest rank wins, but the earliest
+    times apply. So members converge in any order of arrival, and none of them can postpone a rotation.
     """
 
     _hidden_fields: ClassVar = frozenset({"value"})

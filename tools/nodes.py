@@ -1,4 +1,4 @@
-"""For commands: open a node, find a peer by name, and explain why there are no peers."""
+"""Helpers for commands: open a node, find a peer by name, and explain why there are no peers."""
 
 from __future__ import annotations
 

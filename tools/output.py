@@ -23,7 +23,7 @@ from covey.system.terminal import is_in_foreground, unbuffered
 from .advice import printable
 
 _MAX_BUFFERED = 1 << 20
-"""Bytes buffered for a slow reader before the command blocks."""
+"""Maximum bytes buffered for a slow reader before the command blocks."""
 _FLUSH_TIMEOUT = 0.3
 """Seconds that an interrupted command may spend flushing its output."""
 _RETRY_DELAY = 0.01

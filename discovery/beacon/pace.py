@@ -131,7 +131,7 @@ class Pace:
             self._answer = self._slot(now, self._last_answer + self._heard / self._settings.answer_rate)
 
     def healed(self, now: float) -> None:
-        """Bring the next beacons forward, because nodes that this one has not met again may have dropped it."""
+        """Send the next beacons sooner after a partition heals, because other nodes may have dropped this one."""
         if self._regular < inf and self.interval > self._settings.interval:
             self._regular = min(self._regular, self._slot(now, self._last_sent + self._round()))
             self._backoff = 1.0

@@ -28,7 +28,7 @@ _FULL_WAKEUPS = (20.0, 50.0)
 a backlog quickly, before it goes stale.
 """
 _MAX_UNANSWERED = 2
-"""Datagrams that a silent host still gets while the send buffer is congested."""
+"""Maximum datagrams sent to a silent host while the send buffer is congested."""
 _MAX_HOSTS = 4096
 
 _logger = logging.getLogger(__name__)

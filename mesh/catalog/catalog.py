@@ -67,9 +67,9 @@ class Catalog:
         self._is_settled = self._is_closed = False
         self._stale: set[UUID] = set()
         self._routes: dict[UUID, str] = {}
-        """The route at the last update of each peer that has instances or may get them by another route."""
+        """Each peer's route at its last update. Only peers that have instances, or may gain some, are tracked."""
         self._waiters: dict[asyncio.Future[None], str] = {}
-        """Each with the name that it waits for."""
+        """Maps each waiter to the name that it is waiting for."""
         hub.add_interceptor(self._on_event)
         services.observers.add(self.refresh_own)
         self.refresh_all()
@@ -99,7 +99,7 @@ class Catalog:
     # -- queries
 
     def can_answer(self, *, is_empty: bool) -> bool:
-        """Whether a result may be reported. A new node waits for its peers, and longer before it reports none."""
+        """Whether a result may be reported. A new node waits for its peers, and longer if the result is empty."""
         return self._is_settled and not (is_empty and self._complete_at)
 
     async def find(
@@ -144,7 +144,7 @@ class Catalog:
             finally:
                 del self._waiters[waiter]
         if self._is_closed:
-            raise StateError("the node was left meanwhile")
+            raise StateError("the node has left the mesh")
 
     def _wake(self, names: Collection[str] | None = None) -> None:
         for waiter, name in self._waiters.items():
@@ -233,7 +233,7 @@ class Catalog:
         return "" if is_behind_nat or links.routes.relay_name(uuid, self._config.uuid) else record.endpoint
 
     def _describe(self, peer: Peer, address: str) -> Iterator[Instance]:
-        """Yield the machine of a node, if it stands for one, and its ports."""
+        """Yield the machine of a node, if it represents one, and its ports."""
         machine, permissions = self._identify(peer)
         groups = (one for one in peer.groups if one.isprintable() and not one.startswith(_INTERNAL_GROUPS))
         # Permission to listen to a group is not enough to claim it as a tag.

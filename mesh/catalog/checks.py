@@ -19,7 +19,7 @@ Check: TypeAlias = "str | tuple[str, ...]"
 """The name of a check, an HTTP path, or a program with its arguments."""
 _NAMED = ("listens", "tcp", "none")
 _MAX_OUTPUT = 64 << 10
-"""Bytes that are kept of a program's output, and read of an HTTP response."""
+"""Maximum bytes kept from a program's output, or read from an HTTP response."""
 _BODY_TIMEOUT = 0.1
 _SNAPSHOT_AGE = 0.05
 """Seconds for which checks share one list of the listening ports."""
@@ -39,7 +39,7 @@ class CheckFailed(Exception):
 
 
 def checked_check(check: str | Sequence[str]) -> Check:
-    """Return a check. Raises OptionError if it is none."""
+    """Return a check. Raises OptionError if it is invalid."""
     if isinstance(check, str):
         if check in _NAMED or re.fullmatch(r"/[!-~]*", check):
             return check

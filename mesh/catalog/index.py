@@ -14,10 +14,10 @@ from covey.bounded import BoundedTable
 from .instance import Instance, State
 
 KEEP_LOST = 600.0
-"""Seconds for which a lost port stays listed, so that monitoring raises an alert instead of forgetting it."""
+"""Seconds for which a lost port stays listed, so that monitoring alerts on it instead of dropping it."""
 MAX_LOST = 4096
 _MAX_LOST_TAGS = 16
-"""Tags that are kept of a lost port. With `MAX_LOST`, this bounds their memory to about 20 MB."""
+"""Maximum number of tags kept for a lost port. With `MAX_LOST`, this bounds their memory to about 20 MB."""
 _RANKS = {state: rank for rank, state in enumerate(get_args(State))}
 
 
@@ -29,7 +29,7 @@ class InstanceIndex:
         self._by_name: dict[str, set[Instance]] = {}
         self._addresses: Counter[str] = Counter()
         self._lost: BoundedTable[tuple[str, str, int], tuple[Instance, float]] = BoundedTable(MAX_LOST)
-        """Each with its expiry time, the earliest first."""
+        """Lost ports with their expiry times, earliest first."""
 
     def update(self, node: UUID, instances: Iterable[Instance]) -> set[str]:
         """Replace the instances of a node; return the names that changed."""

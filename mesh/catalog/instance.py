@@ -53,7 +53,7 @@ def healthy(instances: Iterable[Instance]) -> list[Instance]:
 
 
 def dns_label(text: str) -> str:
-    """Return a text in lower case with hyphens for all but letters and digits: `gpu=A100` becomes `gpu-a100`."""
+    """Lowercase a string, and replace all but letters and digits with hyphens: `gpu=A100` becomes `gpu-a100`."""
     return re.sub(r"[^a-z0-9]+", "-", text.lower())[:MAX_LABEL].strip("-")
 
 

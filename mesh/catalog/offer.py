@@ -27,7 +27,8 @@ from .instance import checked_tags
 _log = logging.getLogger(__name__)
 _MIN_INTERVAL = 0.1
 _THRESHOLD = 2
-"""Consecutive results that change the state. The first success and a conclusive failure count at once."""
+"""Number of consecutive results needed to change the state. The first success and a conclusive failure count at
+once."""
 
 
 class OfferSettings(Value):
@@ -44,7 +45,7 @@ class OfferSettings(Value):
 
     @property
     def key(self) -> tuple[str, str, int]:
-        """What distinguishes the offers of one node."""
+        """The fields that identify an offer within its node."""
         return self.name, self.address, self.port
 
     def arguments(self) -> dict[str, Any]:
@@ -105,7 +106,7 @@ def require_permission(permissions: Permissions, service: str = "", tags: Iterab
 
 
 class OwnOffers:
-    """What the offers of one node share."""
+    """State shared by all offers of one node."""
 
     def __init__(self, catalog: Catalog, services: ServiceDispatcher, tasks: asyncio.TaskGroup) -> None:
         self.catalog = catalog
@@ -274,7 +275,7 @@ class Offer:
         return tuple(sorted({*self._settings.tags, *reported}))
 
     def _service(self, tags: tuple[str, ...]) -> str:
-        # By IPv6, peers know only the link-local address of this node, which other programs cannot use.
+        # Over IPv6, peers know only the link-local address of this node, which other programs cannot use.
         settings, own = self._settings, self._offers.catalog.address
         address = settings.address or (wire.host_address(own) if ":" in own else "")
         return replace(settings, tags=tags, address=address).service(is_up=self.is_healthy)

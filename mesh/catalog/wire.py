@@ -72,7 +72,7 @@ def checked_name(name: str) -> str:
 
 
 def host_address(text: str) -> str:
-    """Return an IP address in its usual form; empty unless other programs could connect to it as it is."""
+    """Return an IP address in its usual form; empty unless other programs can connect to it as is."""
     try:
         address = ip_address(text)
     except ValueError:

@@ -1,4 +1,4 @@
-"""The calls that this node makes."""
+"""The client side of services: outgoing calls."""
 
 from __future__ import annotations
 
@@ -78,7 +78,7 @@ class Providers:
     def __init__(self) -> None:
         self._by_service: dict[str, dict[UUID, None]] = {}
         self.capacities: dict[UUID, dict[str, int]] = {}
-        """By service, for the peers that have sent their offers over a connection; empty for older nodes."""
+        """Each connected peer's capacities by service, once it has sent its offers; empty for older nodes."""
 
     def offered(self, uuid: UUID, service: str) -> None:
         """Add a provider of a service."""
@@ -113,7 +113,7 @@ class Providers:
 
 
 class _OpenCall(NamedTuple):
-    """A call that waits for its answer."""
+    """A pending call."""
 
     service: str
     peer: Peer
@@ -122,7 +122,7 @@ class _OpenCall(NamedTuple):
 
 
 class NotTaken(Exception):
-    """A provider that did not run its handler; `error` is None if it has no such service."""
+    """The provider did not run its handler; `error` is None if it has no such service."""
 
     def __init__(self, error: CallFailed | None) -> None:
         super().__init__()
@@ -130,7 +130,7 @@ class NotTaken(Exception):
 
 
 class Caller:
-    """The calls of one node that wait for an answer.
+    """Sends one node's calls, and matches answers to them.
 
     Attributes:
         made: number of calls.
@@ -228,7 +228,7 @@ class Caller:
     def send(
         self, peer: Peer, question: Request, timeout: float, on_start: Callable[[], None] | None = None
     ) -> tuple[int, asyncio.Future[Answer]]:
-        """Send a call to a provider; return its number and the answer. Finally, call `end` with the number.
+        """Send a call to a provider; return its number and the answer. The caller must later pass the number to `end`.
 
         Args:
             on_start: called when the provider reports that the handler of a tracked call starts.
@@ -250,7 +250,7 @@ class Caller:
         return answer
 
     def is_calling(self, uuid: UUID) -> bool:
-        """Whether a call waits for a peer."""
+        """Whether a call to a peer is pending."""
         return any(one.peer.uuid == uuid for one in self._waiting.values())
 
     def cancel(self, number: int) -> None:

@@ -55,7 +55,7 @@ _RAMP_UP = 1.0
 _LONG_SILENCE = 60.0
 """Seconds after which a silent worker that holds jobs is logged."""
 _WARN_AFTER = 5.0
-"""Seconds without any worker until that is logged."""
+"""Seconds without any worker before a warning is logged."""
 
 
 class JobResult(Value, Generic[J, R], frozen=True):
@@ -119,7 +119,7 @@ class _Worker:
         capacity: the latest one that it reported, in its offers or in an answer.
         running: the attempts that occupy its slots.
         paused_until: loop time before which it gets no jobs.
-        alive_at: the last loop time at which it was taken to be alive.
+        alive_at: the last loop time at which it was known to be alive.
     """
 
     def __init__(self, peer: Peer, now: float) -> None:
@@ -181,7 +181,7 @@ class Jobs(Generic[J, R]):
         self._source_error: BaseException | None = None
         self._reader: asyncio.Task[None] | None = None
         self._wanted = 0
-        """Jobs that should be in the queue, so that all free slots can be filled."""
+        """Target length of the queue, so that all free slots can be filled."""
         self._has_demand = asyncio.Event()
         self._queue: deque[_Job] = deque()
         self._last_tries: deque[_Job] = deque()
@@ -413,7 +413,7 @@ class Jobs(Generic[J, R]):
 
     def _assign(self, worker: _Worker) -> bool:
         """Send the next job to a worker; return whether there was one for it."""
-        # Jobs that lost their workers together must not share the last attempt: one of them may be what crashes.
+        # Jobs that lost their workers together must not share the last attempt: one of them may be causing the crash.
         if self._last_tries and not any(one.job.losses for one in worker.running):
             job = self._last_tries.popleft()
         elif self._queue and not (self._queue[0].losses and self._has_last_try(worker)):

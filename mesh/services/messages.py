@@ -29,7 +29,7 @@ from covey.values import Value
 from ..headers import SERVICE_PREFIX
 
 MAX_SERVICES: Final = 256
-"""Services that one node may offer."""
+"""Maximum number of services per node."""
 UNKNOWN: Final = 1
 """Failure: no such service here. The handler did not run."""
 NOT_PERMITTED: Final = 2
@@ -54,7 +54,7 @@ _FAILURE_HEAD = Struct("!BQB")
 _ANSWER_HEAD = Struct("!BQBH")
 _MAX_TEXT = 255
 _MAX_REASON = 65_536
-"""Bytes in the reason of a failure; a longer one is truncated."""
+"""Maximum length of a failure's reason in bytes; a longer one is truncated."""
 _ELLIPSIS: Final = "…".encode()
 _MAX_TIMEOUT = 0xFFFFFFFF
 _MAX_CAPACITY = 0xFFFF
@@ -72,7 +72,7 @@ class Request(Value):
     """A call."""
 
     number: int
-    """The id of the call; its sender counts upward."""
+    """The call's id, which its sender increments for each call."""
     service: str
     timeout: float
     """How long the caller waits, in seconds; 0 for no limit."""
@@ -94,7 +94,7 @@ class Answer(Value):
 
 
 class Failure(Value):
-    """Why there is no answer."""
+    """An error response to a call."""
 
     number: int
     code: int

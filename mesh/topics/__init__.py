@@ -2,13 +2,13 @@
 
 `manager.Topics` is the entry point. It owns `publishing/` (one socket that serves all subscribers), `subscribing/` (one
 connection to each publisher) and `storage/` (keepers). `wire.py` lists the frames. Busy topics may take a second path
-to their subscribers, `multicast/`, which changes nothing of what follows.
+to their subscribers, `multicast/`, which does not affect the protocol below.
 
 The delivery protocol
 ---------------------
-The promise is that a subscription gets the messages of a topic and publisher in order and at most once, and that every
-message it does not get is counted. A message has no sequence number. Its publisher's timestamp identifies it, because
-the timestamps of one node strictly increase.
+The protocol guarantees that a subscription gets the messages of a topic and publisher in order and at most once, and
+that every message it does not get is counted. A message has no sequence number. Its publisher's timestamp identifies
+it, because the timestamps of one node strictly increase.
 
 Session
     A subscriber has one session for each publisher, which outlives their connections. Within it, each subscription has

@@ -21,9 +21,10 @@ from covey.errors import InvalidValue
 from .values import Encoding, array_items, decode_value
 
 MAX_SIZE: Final = 32 << 20
-"""Bytes of JSON that a MessagePack value may expand to, and that escaping may add to text."""
+"""Maximum bytes of JSON that a MessagePack value may expand to, or that escaping may add to text."""
 MAX_ITEMS: Final = 1 << 21
-"""Numbers, strings and containers in one value. Each becomes a Python object, however few bytes encode it."""
+"""Maximum number of numbers, strings and containers in one value. Each becomes a Python object, however few bytes
+encode it."""
 
 # MessagePack's type bytes: the size of a body of fixed length, or of the length field and what else precedes the body.
 _FIXED_BODY: Final = {0xCA: 4, 0xCB: 8} | {

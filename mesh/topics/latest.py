@@ -16,7 +16,7 @@ from .subscription import MESSAGES_LIMIT, Subscription
 
 T = TypeVar("T")
 _SLOW = 0.002
-"""If the application was away for longer than this many seconds, newer messages may be waiting in the sockets."""
+"""If the application has not read for longer than this many seconds, newer messages may be waiting in the sockets."""
 _QUIET = 4
 """Loop iterations without a message after which the sockets count as empty. Reading a message takes up to three."""
 _NEXT_READ = 0.001

@@ -18,7 +18,8 @@ from .message import TopicMessage
 SAME_TIME = 0.1
 """Seconds by which two receivers may disagree about the time of one message."""
 _MAX_TOPICS = 100_000
-"""Topics that a ledger remembers. It stores hashes, so an entry takes about 300 bytes whatever the topic's length."""
+"""Maximum number of topics in a ledger. It stores hashes, so an entry takes about 300 bytes whatever the topic's
+length."""
 _MAX_PREDECESSORS = 4
 
 
@@ -41,7 +42,7 @@ class _State(msgspec.Struct, gc=False):
 
 
 class Replay(NamedTuple):
-    """The verdict on messages from a publisher's catch-up.
+    """The result of filtering a publisher's catch-up.
 
     Attributes:
         fresh: those to deliver.
@@ -55,7 +56,7 @@ class Replay(NamedTuple):
 
 
 class Ledger:
-    """What one subscription has received, as far as positions in publishers' streams do not already say so."""
+    """Records what one subscription has received, beyond what its positions in publishers' streams imply."""
 
     __slots__ = ("_out_of_order", "_present", "_states")
 

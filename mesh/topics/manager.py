@@ -44,7 +44,7 @@ _CONNECT_TIMEOUT = 5.0
 _MAX_REQUEST_BYTES = 1 << 17
 """Largest frame that a subscriber may send. A pattern is at most half as long."""
 _SUBSCRIBER_QUEUE_LENGTH = 10_000
-"""Frames that are queued for one subscriber before it starts to miss messages."""
+"""Maximum number of frames queued for one subscriber; beyond that, it misses messages."""
 
 
 class TopicCounters(NamedTuple):

@@ -1,4 +1,4 @@
-"""The attributes of a message, which are what it has besides its value, and their only codec.
+"""Message attributes (all metadata besides the value), and their codec.
 
 Two flags in the encoding byte announce them, and the encoded properties precede the data (`docs/wire/topics.md`). Both
 together are called *content* here. Batches, kept values, the replay buffer and keepers' files hold content without
@@ -20,23 +20,23 @@ from covey.values import Value
 KEEP: Final = 0x40
 _HAS_PROPERTIES: Final = 0x80
 FLAGS: Final = KEEP | _HAS_PROPERTIES
-"""Encodings without flags are less than each of them."""
+"""An encoding without flags is numerically less than either flag."""
 WAITED: Final = 0x100
 """A flag for `TopicTable` alone: the publisher waited until all queues had room, so the message must not be dropped."""
 _RESERVED: Final = "$covey/"
 """Properties with this prefix belong to covey. Applications do not see them."""
 _LENGTH = Struct("!H")
 _MAX_SIZE: Final = 4096
-"""Bytes of the properties that an application gives to one message."""
+"""Maximum size in bytes of an application's properties on one message."""
 _MAX_TOTAL_SIZE: Final = _MAX_SIZE + 256
-"""The same together with the reserved ones. Receivers enforce this limit."""
+"""Maximum size including the reserved properties. Receivers enforce this limit."""
 _MAX_CACHED_SIZE: Final = 256
 """A publisher often repeats its properties, so short ones are cached. The cache then stays below 10 MiB."""
 _decode = msgspec.msgpack.Decoder(dict[str, str]).decode
 
 
 class Attributes(Value, kw_only=True):
-    """What a publisher says about a message. Each field is the argument of `Node.publish` with the same name.
+    """A message's metadata. Each field is the argument of `Node.publish` with the same name.
 
     Recordings, `covey play`, JSON output and `repr` handle all fields alike, through `as_arguments`.
     """

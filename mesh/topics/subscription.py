@@ -29,9 +29,9 @@ from .wire import WANTS_HISTORY, WANTS_KEPT
 _log = logging.getLogger(__name__)
 MESSAGES_LIMIT = 100_000
 _MAX_QUEUED_BYTES = 256 << 20
-"""What one subscription queues. Beyond that, the oldest messages are dropped and counted."""
+"""Queue limits of one subscription. Beyond them, the oldest messages are dropped and counted."""
 _HIGH_WATER_MARK = MESSAGES_LIMIT // 4
-"""Queue length above which publishers that can wait are asked to."""
+"""Queue length above which publishers with `wait=True` are paused."""
 _MAX_UNREAD_SHARE, _EXTRA_MESSAGES = 1.4, 3
 """While it is not being read, a subscription takes `wait=True` messages up to this multiple of its size, plus a few of
 the largest. Programs rely on being able to publish 320 MiB before they start to read."""
@@ -39,7 +39,8 @@ _MAX_RELIABLE_BYTES = 640 << 20
 """The hard limit for `wait=True` messages. It leaves room for the whole queue of one publisher, which fills while this
 process is blocked."""
 _BYTES_IN_FLIGHT = 24 << 20
-"""What may still arrive from each publisher after it was asked to pause: its usual queue, and the kernels' buffers."""
+"""Bytes that may still arrive from each publisher after it was asked to pause: its usual queue, and the kernels'
+buffers."""
 _TIME_SLICE = 0.01
 """Seconds for which queued messages are returned before other tasks get to run."""
 _WAKE_RETRY_DELAY = 0.1
@@ -433,7 +434,7 @@ class Subscription(Generic[T]):
 
     @property
     def has_spare_room(self) -> bool:
-        """Whether a crowded subscription can take more `wait=True` messages until its application starts to read."""
+        """Whether it can accept `wait=True` messages above its high-water mark until the application reads."""
         in_flight = _BYTES_IN_FLIGHT * len(self.drain_callbacks)  # Each publisher that waits has a callback.
         limit = min(_MAX_UNREAD_SHARE * self.max_bytes, _MAX_RELIABLE_BYTES - in_flight)
         return self._reliable_bytes < limit

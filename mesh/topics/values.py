@@ -23,14 +23,14 @@ EncodingName: TypeAlias = Literal["bytes", "text", "json", "msgpack", "any"]
 _ARRAY, _STRUCTURES = 1, 2
 """The extension types of arrays."""
 _LARGE = 1 << 16
-"""Arrays of more bytes bypass the encoder, which would copy them."""
+"""Arrays larger than this many bytes bypass the encoder, which would copy them."""
 _MAX_EMPTY_ITEMS = 1 << 20
-"""Rows and fields without content that an array may have. They cost the sender nothing, but a reader iterates them."""
+"""Maximum number of empty rows and fields in an array. They cost the sender nothing, but a reader iterates them."""
 _MAX_DIMENSIONS = 64
 _ELEMENTS = re.compile(r"[<>|][biufcSUMmV][0-9]{1,9}(\[([1-9][0-9]*)?[A-Za-z]{1,2}\])?")
 """Types of array elements that are accepted: numbers, strings, times and bytes of a fixed size, no Python objects.
 
-A unit of time that is 0 seconds long would end the program, because numpy divides by it."""
+A time unit of length zero would crash the process, because numpy divides by it."""
 _PLAIN = (bool, int, float, str, bytes)
 _LIKE: tuple[tuple[type, Callable[[Any], object]], ...] = (
     *((kind, kind) for kind in _PLAIN),

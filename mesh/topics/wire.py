@@ -49,7 +49,7 @@ Kinds from 48 on belong to multicast (`multicast/wire.py`).
                                                                 requests another
     HAS_MEMORY  21  1                                           accepts the shared memory
     ACK*        29  token(8)                                    everything before that SYNC has been delivered
-    PAUSE*      30  subscription(4)                             publishers that can wait must do so for its topics
+    PAUSE*      30  subscription(4)                             publishers with `wait=True` block on its topics
     RESUME*     31  subscription(4)
 """
 
@@ -83,7 +83,7 @@ MULTICAST_PROPERTY: Final = "X-Covey-Multicast"
 MAX_SUBSCRIPTIONS: Final = 10_000
 MAX_WATCHES: Final = 100
 MAX_TOTAL_PATTERN_BYTES: Final = 64 << 20
-"""What a publisher accepts from one node: subscriptions, traffic watches, and memory for their patterns."""
+"""A publisher's limits per node: subscriptions, traffic watches, and memory for their patterns."""
 LARGE: Final = 16 * 1024
 """Data of this size or larger is sent as a frame of its own, which avoids a copy."""
 MAX_WILLS: Final = 10_000
@@ -165,7 +165,7 @@ WITH_LONG_NUMBER = Struct("!BQ")
 CLOCK = Struct("!QQ")
 HELLO = Struct("!16sQQQ")
 SUBSCRIBE = Struct("!IBQI")
-"""What follows the kind in these frames."""
+"""The fields after the kind in these frames."""
 
 
 _UINT64: Final = "L" if array("L").itemsize == 8 else "Q"

@@ -81,7 +81,7 @@ class ExclusionCheck:
 
 
 def explain_exclusion(own: bytes | None, members: int, peers: Iterable[Peer]) -> str:
-    """Return a line explaining why no member responds; empty if one does, or if none is announcing itself.
+    """Return a message explaining why no member responds; empty if one does, or if none is announcing itself.
 
     Args:
         own: this machine's public key.

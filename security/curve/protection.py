@@ -44,7 +44,7 @@ class Protection(enum.Enum):
 
 
 class KeyInfo(Value):
-    """What is known about a key pair without unlocking its secret key."""
+    """The details of a key pair that can be read without unlocking its secret key."""
 
     path: str
     public_key: bytes

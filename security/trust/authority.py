@@ -1,4 +1,4 @@
-"""Security mode for a mesh with an authority: reads and updates the files in a member's folder.
+"""The security mode with an authority: reads and updates the files in a member's folder.
 
 ::
 

@@ -1,1 +1,1 @@
-"""The catalog for programs that do not know covey: DNS, Prometheus, Ansible, and the agent's configuration file."""
+"""The catalog's interfaces to other programs: DNS, Prometheus, Ansible, and the agent's configuration file."""

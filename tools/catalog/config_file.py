@@ -45,7 +45,7 @@ class ConfigError(UsageError):
 
 
 class AgentConfig(Value):
-    """What an agent offers."""
+    """An agent's configuration: its tags, ports and services."""
 
     tags: tuple[str, ...] = ()
     offers: tuple[OfferSettings, ...] = ()

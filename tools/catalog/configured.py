@@ -1,4 +1,4 @@
-"""Keeps an agent's tags, ports and services equal to its command line and its file."""
+"""Keeps an agent's tags, ports and services in sync with its command line and configuration file."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 _log = logging.getLogger(__name__)
 POLL_INTERVAL = 0.5
-"""Seconds between two readings of the file. It is applied when two agree, as an editor may be half way through."""
+"""Seconds between reads of the file. A change is applied once two reads agree, as an editor may still be writing."""
 
 
 class Configured:

@@ -41,7 +41,7 @@ _ENTRY_SIZE = 1024
 """Bytes that a cache entry costs besides its responses and records."""
 _RECORD_SIZE = 128
 _MAX_ROTATIONS = 32
-"""Orders in which the addresses of a name are returned in turn, because most clients use the first."""
+"""Maximum number of round-robin orderings of a name's addresses. Most clients use the first address."""
 _MIN_DATAGRAM, _MAX_MESSAGE = 512, 65535
 _COOKIE = b"\x00\x0c\x00\x0a\x00\x08"
 """The start of an EDNS record's data if it has only a client cookie of 8 bytes (RFC 7873)."""
@@ -60,7 +60,7 @@ class _Question(Value):
 
 
 class _Result(Value):
-    """What the catalog has for a question."""
+    """The catalog's answer to a question."""
 
     code: rcode.Rcode
     kind: int = 0

@@ -10,7 +10,7 @@ DNS_PORT = 8653
 SELF = "self.addr"
 """The name, below the domain, of the answering agent's own address."""
 _MAX_DOMAIN = 120
-"""Characters that leave room for two more labels."""
+"""Maximum length of the domain, which leaves room for two more labels."""
 
 
 def domain_of(mesh: str, chosen: str | None) -> str:

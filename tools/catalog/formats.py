@@ -44,7 +44,7 @@ def _labels(instance: Instance) -> dict[str, str]:
 def ansible_inventory(instances: Sequence[Instance]) -> dict[str, object]:
     """Return the output of an inventory script, with a group for each tag.
 
-    Ansible evaluates templates in variables and ranges in host names, so no text of a peer appears unchanged.
+    Ansible evaluates templates in variables and ranges in host names, so no string from a peer is passed on unchanged.
     """
     names = Counter(machine for machine, _ in {(one.machine, one.address) for one in instances})
     hosts: dict[str, dict[str, str]] = {}

@@ -146,7 +146,7 @@ def show(instances: Sequence[Instance], form: str) -> None:
 
 
 def _shortage(node: Node, name: str, tags: Sequence[str], found: int, count: int) -> str:
-    """Return why too few were found."""
+    """Return the message for finding too few instances."""
     what = (f"healthy {name}" if name else "machine") + (f" with {', '.join(tags)}" if tags else "")
     if found:
         return f"found {found} of {count}: {what}"

@@ -27,7 +27,7 @@ from covey.tools.passphrases import Passphrases, passphrase_options
 
 _OLD = ".old"
 _Z85_KEY_LENGTH = 40
-"""Characters of a public key in Z85."""
+"""Length of a public key in Z85."""
 
 
 class _KeyCommand(click.Command):

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from covey.mesh.services.jobs import JobResult
 
 _READ_AHEAD = 16 << 20
-"""Bytes of input that are read ahead, so that the progress bar knows the total."""
+"""Maximum bytes of input to read ahead, so that the progress bar knows the total."""
 _OVERHEAD = 64
 """Approximate memory of a line without its data, in bytes."""
 _REDRAW_INTERVAL = 0.1

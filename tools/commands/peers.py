@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 _WAIT_WITH_SEED = 1.0
 """A seed lists all members at once, and those on the same link announce themselves within this many seconds."""
 _INTRODUCTION = 0.3
-"""Seconds for the services of a relayed member, which arrive after it has entered."""
+"""Seconds to wait for the services of a relayed member, which arrive after it has entered."""
 
 
 @click.command(cls=MeshCommand, short_help="List the nodes of a mesh.")

@@ -22,7 +22,7 @@ from covey.tools.output import data_fields, data_text, write_json, write_line
 from covey.tools.signals import run_interruptible
 
 _STDERR_TAIL = 4096
-"""Bytes at the end of a failed program's standard error that its caller gets."""
+"""Number of trailing bytes of a failed program's standard error that are returned to the caller."""
 _STDERR_TIMEOUT = 1.0
 """Seconds to wait for the rest of it: processes that the program left running may keep it open."""
 

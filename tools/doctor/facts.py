@@ -79,7 +79,7 @@ MDNS_PORT = 5353
 
 
 class FirewallFacts(Value):
-    """What the firewall of this host does to covey's packets."""
+    """How this host's firewall affects covey's packets."""
 
     is_readable: bool = False
     blocking_chains: tuple[BlockingChain, ...] = ()
@@ -123,7 +123,7 @@ class Queue(Value):
 
 
 class HostFacts(Value):
-    """What can be learned about this host without sending packets."""
+    """Facts about this host that can be collected without sending packets."""
 
     candidates: tuple[Candidate, ...]
     selection_error: str = ""

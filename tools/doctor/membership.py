@@ -1,4 +1,4 @@
-"""The finding about this machine's own certificate."""
+"""Checks this machine's own certificate."""
 
 from __future__ import annotations
 

@@ -16,7 +16,8 @@ from .monitor import Monitor
 from .network import Host, Network
 
 _NEIGHBOURS, _MONITORS, _SECTION = 2, 3, 13
-"""Hosts on each side that are a node's neighbours, that start monitors at its fault, and that a monitor holds."""
+"""Number of hosts on each side of a node: its neighbours, those that start monitors when it fails, and those in a
+monitor's peer table."""
 _ANNOUNCEMENT = MAGIC + PLAIN_ADVERTISEMENT
 _HEAL_INTERVAL = 0.5
 """Minimum seconds between two passes over all nodes when lost ones return."""
@@ -104,7 +105,7 @@ class Crowd:
                 network.schedule.after(network.trip_time(), self._monitors[host].reported, sender, report)
 
     def declared_dead(self, observer: Host, host: Host) -> None:
-        """Handle a verdict. If it is right, all lightweight nodes within reach come to the same one."""
+        """Handle a node being declared dead. If that is correct, all reachable lightweight nodes do the same."""
         if host.is_alive and self._network.reaches(host, observer):
             return
         for side in self._sides(observer):

@@ -17,7 +17,7 @@ from .schedule import Schedule
 
 PORT = 49152
 RECEIVE_BUFFER = 1300
-"""Datagrams that fit into the kernel's receive buffer: 1 MiB with its overhead."""
+"""Capacity of the kernel's receive buffer in datagrams: 1 MiB with its overhead."""
 _READ_RATE = 25_000.0
 """Datagrams that a node can read per second."""
 _HEADER_SIZE = 42
@@ -38,7 +38,7 @@ class Packets(NamedTuple):
 
 
 class Process(Protocol):
-    """What runs on a host."""
+    """The interface of a process on a simulated host."""
 
     def receive(self, datagram: bytes, place: Place, now: float, mode: Mode) -> None:
         """Handle a datagram."""

@@ -1,4 +1,4 @@
-"""Runs a scenario on a simulated cluster, and judges what its nodes report."""
+"""Runs a scenario on a simulated cluster, and evaluates what its nodes report."""
 
 from __future__ import annotations
 

@@ -24,7 +24,7 @@ COUNTERS = {
     "refused": "Connections refused or failed in their handshake.",
     "undelivered": "Whispers and shouts to peers that left before they were connected.",
     "relayed": "Bytes relayed between peers that cannot connect to each other.",
-    "unexpected_errors": "Errors of covey itself that something received from outside caused; they are logged.",
+    "unexpected_errors": "Internal errors triggered by received data; they are logged.",
     "calls": "Calls of other nodes' services.",
     "calls_failed": "Calls without an answer.",
     "answers_late": "Answers that came too late.",
@@ -42,7 +42,7 @@ DNS_COUNTERS = {
 
 
 class _NodeCollector(Collector):
-    """Reads the counters for each request of Prometheus."""
+    """Reads the counters on each Prometheus scrape."""
 
     def __init__(self, node: Node, dns_counters: Mapping[str, int]) -> None:
         self._node = node

@@ -43,7 +43,7 @@ class PageConnections:
             )
         origin = request.headers.get("Origin", "").lower()
         if origin not in self._origins and _is_from_elsewhere(request, authority):
-            raise web.HTTPForbidden(text="Pages of other sites get nothing here.\n")
+            raise web.HTTPForbidden(text="Cross-site requests are not allowed.\n")
         return await handler(request)
 
     async def _is_ours(self, authority: str) -> bool:

@@ -102,7 +102,7 @@ def refuse_scope(endpoint: str, group: str) -> None:
     """Raise EndpointError for a scoped group such as `ff02::1%eth0`: the interface must be written before the group."""
     bare, separator, scope = group.partition("%")
     if separator:
-        raise EndpointError(endpoint, f"the interface goes before the group: {scope};[{bare}]")
+        raise EndpointError(endpoint, f"the interface must precede the group: {scope};[{bare}]")
 
 
 SCHEMES = ("epgm", "pgm")

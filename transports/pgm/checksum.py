@@ -29,7 +29,7 @@ _PIECE: Final = 358
 division.
 """
 _FOLD: Final = 1440
-"""Bits to fold by, a multiple of 16: about half of a sum's."""
+"""Number of bits to fold by: a multiple of 16, and about half the width of a sum."""
 _LOW: Final = (1 << _FOLD) - 1
 
 _LITTLE: Final[Literal["little"]] = "little"

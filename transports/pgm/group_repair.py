@@ -19,7 +19,7 @@ GROUP_SIZES: Final = frozenset({2, 4, 8, 16, 32, 64, 128})
 _MAX_WAIT: Final = 0.25
 """Maximum time in seconds to wait for the end of an incomplete group before requesting its packets individually."""
 _UNKNOWN_WAIT: Final = 0.05
-"""The same wait while the source's rate is unknown."""
+"""Replaces `_MAX_WAIT` while the source's rate is unknown."""
 _PACE_MARGIN: Final = 2.0
 _PACE_SLACK: Final = 0.02
 _PACE_DECAY: Final = 0.25

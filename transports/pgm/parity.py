@@ -3,10 +3,11 @@
 TSDUs of different lengths are padded with zeros to the longest, and each gets its length, as two bytes, after the
 padding; the parity packet then has OPTIONS_VAR_PKTLEN and is two bytes longer than the longest TSDU.
 
-The code is the systematic Reed-Solomon erasure code of RFC 3208, section 11, and RFC 5510. Its generator is the inverse
-of the first k columns of a Vandermonde matrix times the whole of it, v(i, j) being 2**(i * j). Column by column that is
-interpolation: symbol j is the value at 2**j of the polynomial of degree below k that takes the k data symbols at 2**0
-to 2**(k - 1). So any k symbols give any other, by Lagrange. The field has 256 elements and the polynomial 0x11d.
+The code is the systematic Reed-Solomon erasure code of RFC 3208, section 11, and RFC 5510. Its generator is the
+Vandermonde matrix v(i, j) = 2**(i * j), multiplied by the inverse of its first k columns. Column by column, this
+amounts to interpolation: symbol j is the value at 2**j of the polynomial of degree below k that takes the k data
+symbols at 2**0 to 2**(k - 1). So any k symbols determine all others, by Lagrange interpolation. The field has 256
+elements and the polynomial 0x11d.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Timing: deadlines, heartbeats, back-offs, rates."""
+"""Timers for PGM: deadlines, SPM heartbeats, round-trip estimation, NAK back-off and rate limiting."""
 
 from __future__ import annotations
 

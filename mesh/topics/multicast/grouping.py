@@ -12,7 +12,7 @@ from typing import TypeVar
 
 S = TypeVar("S", bound=Hashable)
 _NEGLIGIBLE = 10
-"""A group is not split for a topic whose load is less than its own by this factor."""
+"""A group is not split for a topic whose load is this many times smaller than the group's."""
 
 
 def group(audiences: Iterable[tuple[set[S], int]], is_worthwhile: Callable[[set[S]], bool]) -> list[set[S]]:

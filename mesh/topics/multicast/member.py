@@ -1,4 +1,4 @@
-"""What a publisher knows about one member of a feed: its progress, its window, and whether multicast works for it.
+"""The publisher's state for one member of a feed: its progress, its window, and whether multicast works for it.
 
 ::
 
@@ -18,17 +18,17 @@ from .wire import MAX_AHEAD, MAX_WINDOW, MIN_WINDOW, Report, Status
 TICK: Final = 0.025
 """Seconds."""
 _POLL_AFTER, _POLL_LATE = 12, 40
-"""Ticks after which a member that seems to hear nothing is asked over its connection. The longer time applies if
+"""Ticks after which a member that seems to receive nothing is polled over its connection. The longer time applies if
 the link is congested."""
 _SLOW_PROBE_INTERVAL, _MAX_UNREACHED = 8, 1200
-"""Ticks between probes for an offer that seems unreachable, and until it is withdrawn. While it stands, multicast can
-begin without a frame on the connection, which copies may have filled by then."""
+"""Ticks between probes for an offer that seems unreachable, and until it is withdrawn. While the offer is open,
+multicast can start without a frame on the connection, which may be full of unicast copies by then."""
 _MAX_STUCK, _MAX_STUCK_CONGESTED = 40, 400
-"""Ticks without progress. Keys and repairs take long on a connection that still has a backlog."""
+"""Maximum ticks without progress. Keys and repairs are slow on a connection that still has a backlog."""
 _MAX_HOLDING = 16
-"""Ticks by which the time that others waited for a member may exceed the time that they did not."""
+"""How long a member may hold up the others: ticks spent waiting for it, minus ticks spent not waiting."""
 _INITIAL_WINDOW, _MIN_ROUND = 512, 128
-"""Datagrams. The window is adjusted once per round."""
+"""The initial window and the shortest round, in datagrams. The window is adjusted once per round."""
 _CONGESTION_LOSS, _EXCESSIVE_LOSS, _MAX_LOSSY_ROUNDS = 0.1, 0.25, 3
 
 
@@ -53,7 +53,7 @@ _REQUESTED: Final = {
 
 
 class Member:
-    """One subscriber's place in a feed.
+    """The state of one subscriber in a feed.
 
     Attributes:
         id: identifies this membership in frames.

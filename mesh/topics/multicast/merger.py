@@ -17,9 +17,9 @@ from ..wire import Kind
 from .wire import MEMBER
 
 HIGH_WATER_MARK: Final = 32 << 20
-"""Waiting bytes at which a member stops opening records, or leaves the feed if the connection's frames wait."""
+"""Buffered bytes at which a member stops opening records, or leaves the feed if the connection's frames wait."""
 MAX_WAITING: Final = MAX_FRAME_SIZE + 2 * HIGH_WATER_MARK
-"""Waiting bytes at which it closes the connection."""
+"""Buffered bytes at which a member closes the connection."""
 _FRAME_OVERHEAD: Final = 64
 _AFTER, _GO, _FENCE = int(Kind.AFTER), int(Kind.GO), int(Kind.FENCE)
 

@@ -48,7 +48,7 @@ _LOW_BYTES: Final = bytes(range(256)) * 2
 _REPORT_STEP: Final = MAX_AHEAD // 4
 """A member that catches up reports after this many datagrams, even if it was not asked."""
 _MAX_EPOCHS: Final = 4096
-"""Epochs that a member holds keys for before it has reached them."""
+"""Maximum number of future epochs whose keys a member stores."""
 
 
 class _Epoch(NamedTuple):
@@ -92,17 +92,17 @@ class FeedReceiver:
         self.status = Status.OK
         self.is_stopped = False
         self.is_listening = True
-        """Whether it still takes datagrams."""
+        """Whether it still accepts datagrams."""
         self._topics: set[bytes] = set()
         """Up to two of the topics that have come by multicast."""
         self._prefix = b"\0"
-        """How the frames of the most recent topic begin."""
+        """The prefix of the most recent topic's frames."""
         self._merger = Merger(self.member)
         self._decoder = wire.new_decoder()
         self._epochs: deque[_Epoch] = deque()
         """The current one, and later ones."""
         self._stored: dict[int, bytes] = {}
-        """Datagrams that are ahead of their turn."""
+        """Datagrams that arrived out of order."""
         self._pieces: list[bytes] = []
         self._records: deque[tuple[int, int, bytes]] = deque()
         """Complete records that are not opened yet, each with its first number and the one after its last."""
@@ -232,7 +232,7 @@ class FeedReceiver:
                 self._receive_datagram(data[at : at + size])
 
     def _receive_record(self, data: bytes, size: int) -> bool:
-        """Take the datagrams of the next record in one step, if that is what they are. Return whether it was."""
+        """Fast path for a batch of datagrams that is exactly the next record. Return whether it applied."""
         first, full = self._next, (len(data) - 1) // size
         last_at, low = full * size, first & 255
         if (
@@ -335,7 +335,7 @@ class FeedReceiver:
     # -- results
 
     def take_frames(self) -> list[Message]:
-        """Return the frames of both streams whose turn has come."""
+        """Return the frames of both streams that are ready, in order."""
         self._open_records()
         frames, self._merger.ready = self._merger.ready, []
         return frames

@@ -26,7 +26,7 @@ from covey.security.noise.ciphers import aead_by_code, fast_cipher, suite_by_nam
 from covey.security.trust.signing import SIGNATURE_SIZE, Signer, is_signed
 
 MAX_MACS: Final = 16
-"""Members up to which each gets a MAC of its own."""
+"""Maximum number of members for which per-member MACs are used."""
 _TAG_SIZE, _MAC_SIZE, _KEY_SIZE = 16, 8, 32
 _KEYS = Struct("!BBB32s32s")
 _NONCE = Struct("!IQ")

@@ -40,7 +40,7 @@ class SendQueue:
     def __init__(self) -> None:
         self._entries: deque[Entry] = deque()
         self._buffers: deque[bytes | memoryview] = deque()
-        """What is left of the first entry, if a part of it was taken."""
+        """The remainder of the first entry, if it was partly taken."""
         self.frames = self.published = self.taken = self.completed = self.size = 0
 
     def __len__(self) -> int:

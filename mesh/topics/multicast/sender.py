@@ -42,10 +42,10 @@ if TYPE_CHECKING:
 _ASK_INTERVAL = 20
 """Ticks between two requests for reports. Each costs the publisher an acknowledgement per member."""
 _TAIL_TICKS, _BURST_TAIL_TICKS, _BURST = 4, 2, 16
-"""A heartbeat reveals that the last datagrams were lost. It follows after that many idle ticks, so that a steady
-stream needs none, or sooner if at least `_BURST` datagrams were sent within a tick."""
+"""A heartbeat reveals that the last datagrams were lost. It follows after that many idle ticks, so that a steady stream
+needs no heartbeats, or sooner if at least `_BURST` datagrams were sent within a tick."""
 _KEY_TICKS, _KEY_DATAGRAMS = 4800, 1 << 22
-"""The longest use of one key: two minutes, or 6 GB."""
+"""Maximum lifetime of a key: two minutes, or 6 GB."""
 _REST_BYTES = 64 << 10
 _LEAVING_IMPATIENCE = 5
 
@@ -97,7 +97,8 @@ class FeedSender:
         self._held: list[_Record] = []
         self._epoch = bytes(EPOCH_SIZE)
         self._next = self._asked = self._announced = self._sent_at_tick = self._burst_start = 1
-        """Datagram numbers: the next one, and what it was at the last request, heartbeat, tick and calm tick."""
+        """Datagram numbers: the next one, and what it was at the last request, heartbeat, tick and tick without a
+        burst."""
         self._limit = self._ask_step = self._told_published = self._ask_until = 0
         self._ticks = self._idle_ticks = self._ask_at = self._key_ticks = self._key_end = 0
         self._wants_heartbeat = self._wants_probe = self._has_new_reports = self.is_leaving = False
@@ -110,7 +111,7 @@ class FeedSender:
         self._send_urgent(member, wire.OFFER.pack(Kind.OFFER, member.id, self.feed, self.size))
 
     def admit(self, member: Member) -> None:
-        """Give a member all frames that are written from now on."""
+        """Admit a member: it receives all frames written from now on."""
         member.first_frame = member.after = self.queue.frames
         self._waiting.append(member)
         self._fenced[member] = None
@@ -147,7 +148,7 @@ class FeedSender:
             yield wire.encode_rest(batch[0].number - first, [one.frame for one in batch])
 
     def handle_report(self, member: Member, report: Report) -> None:
-        """Repair what a member lacks. What all have is released later, once for a whole round of reports."""
+        """Retransmit what a member is missing. Acknowledged records are released later, once per round of reports."""
         had_joined = member.has_joined
         for begin, end in member.handle_report(report, self._next):
             self._repair(member, begin, end)
@@ -177,7 +178,7 @@ class FeedSender:
     # -- frames
 
     def write(self, frames: Iterable[Message], messages: int, now: float) -> None:
-        """Queue frames for all admitted members. Each of them carries that many messages."""
+        """Queue frames for all admitted members. All frames carry the same number of messages."""
         if self._fenced:
             self.output.extend(Output(one, bytes((Kind.GO,)), is_urgent=False) for one in self._fenced)
             self.queue.add(
@@ -295,13 +296,13 @@ class FeedSender:
 
     @property
     def ticks_to_sleep(self) -> int:
-        """How long the next `tick` may wait. A steady stream without trouble needs few."""
+        """How long the next `tick` may wait. A steady stream without losses needs few ticks."""
         if self.queue or self.lagging():
             return 1
         return _BURST_TAIL_TICKS if self._next - self._burst_start >= _BURST else _TAIL_TICKS
 
     def tick(self, elapsed: int = 1) -> list[Member]:
-        """Advance all timeouts, and return the members that have failed. Theirs advance by one tick only."""
+        """Advance all timeouts, and return the members that have failed. Members' timers advance by only one tick."""
         if self._has_new_reports:
             self._release()
         self._ticks += elapsed
@@ -359,7 +360,7 @@ def _split(feed: int, first: int, record: bytes, piece: int, last_flags: int) ->
 
 
 def _batches(entries: Iterable[Entry]) -> Iterator[list[Entry]]:
-    """Group small entries, so that they take few places in a connection's queue."""
+    """Group small entries, so that they occupy few slots in a connection's queue."""
     batch: list[Entry] = []
     size = 0
     for entry in entries:

@@ -48,13 +48,13 @@ PORT: Final = 5668
 """The UDP port of all feeds. On the beacon's port, every node of a member's machine would receive them."""
 MAX_DATAGRAM_SIZE, MIN_DATAGRAM_SIZE = 1472, 512
 MAX_PIECES: Final = 44
-"""Datagrams in one record, which Linux sends and receives with one system call."""
+"""Maximum datagrams per record, which Linux sends and receives with one system call."""
 MIN_WINDOW, MAX_WINDOW = 2 * MAX_PIECES, 2048
-"""Datagrams that may be in the network, or in a member's socket buffer."""
+"""Bounds of the window: the datagrams in flight or in a member's socket buffer."""
 MAX_NUMBER: Final = 1 << 63
 """No feed reaches this datagram number."""
 MAX_AHEAD: Final = 8192
-"""Datagrams that a member stores while it waits for a repair or a key."""
+"""Maximum datagrams that a member buffers while it waits for a repair or a key."""
 
 FIRST, LAST, ASK, HEARTBEAT, PROBE = 1, 2, 4, 8, 16
 """Flags of a datagram: it begins a record, ends one, requests a report, or carries no data."""
@@ -88,7 +88,7 @@ class Report(NamedTuple):
 
     Attributes:
         received: the member has verified all datagrams before this one.
-        heard: the number after the highest one that multicast has brought; 0 before the first probe.
+        heard: the number after the highest one received by multicast; 0 before the first probe.
         window: the datagrams that its socket buffer holds.
         gaps: the first number and the length of each new run of missing datagrams.
     """

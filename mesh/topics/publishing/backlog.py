@@ -11,13 +11,14 @@ from covey.messaging.pipe import Pipe
 from covey.transports.link import Message, message_size
 
 _CHUNK_BYTES = 1 << 20
-"""Bytes that are passed to the connection in one step."""
+"""Maximum bytes passed to the connection in one step."""
 _FEW = 100
 """The next step begins when the connection has no more than this many frames left to send."""
 _MAX_MESSAGES = 10_000
-"""Live messages that may wait behind a catch-up. This equals the length of a subscriber's queue."""
+"""Maximum live messages queued behind a catch-up. This equals the length of a subscriber's queue."""
 _MAX_WAITING = 50_000
-"""Frames that may wait for a subscriber, including replies. One that sends requests without reading is disconnected."""
+"""Maximum frames queued for a subscriber, including replies. A subscriber that sends requests without reading is
+disconnected."""
 
 
 class Backlog:

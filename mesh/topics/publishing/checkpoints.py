@@ -37,7 +37,7 @@ class Checkpoints(Generic[T]):
         return sum(map(len, self._before.values()))
 
     def make(self, now: int) -> int:
-        """Return a checkpoint for the present moment, reusing the newest if nothing was published since."""
+        """Return a checkpoint for the current time, reusing the newest if nothing was published since."""
         if not self.newest or self._before[self.newest]:
             self.newest = now
             self._before[now] = {}

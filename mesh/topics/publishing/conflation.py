@@ -17,7 +17,8 @@ from covey.transports.link import Message, message_size
 from ..wire import SKIPPED_HEAD, Kind
 
 _MIN_WINDOW, _INITIAL_WINDOW, _MAX_WINDOW = 4 << 10, 64 << 10, 16 << 20
-"""Bytes that may be unacknowledged. One message can always be in flight, whatever its size."""
+"""Bounds and initial size of the window, in unacknowledged bytes. One message can always be in flight, whatever its
+size."""
 _LOW_DELAY, _HIGH_DELAY = 50_000_000, 100_000_000
 """Queueing delays in nanoseconds below which the window grows, and above which it shrinks."""
 _ACKS_PER_WINDOW = 4

@@ -55,7 +55,7 @@ class Barrier:
         return 0 if multicast is None else multicast.progress()
 
     def warn_of_cut_off(self) -> None:
-        """Log subscribers that were cut off before they acknowledged. They can still reconnect for the rest."""
+        """Log subscribers that were disconnected before they acknowledged. They can still reconnect for the rest."""
         connected = {one.node for one in self._table.subscribers.values()}
         for one, token in self._tokens.items():
             if one.was_cut_off and one.acknowledged < token and one.node not in connected:

@@ -1,4 +1,4 @@
-"""Decides which subscribers may get topics by multicast at present, and logs why the others may not."""
+"""Decides which subscribers are currently eligible for multicast, and logs why the others are not."""
 
 from __future__ import annotations
 
@@ -17,13 +17,14 @@ from .subscriber import TopicSubscriber
 
 _log = logging.getLogger("covey.mesh.topics.multicast")
 _FIRST_RETRY, _MAX_RETRY, _FORGIVEN_AFTER = 1.0, 60.0, 60.0
-"""Seconds until a subscriber for which multicast failed is tried again. They double unless it worked for a while."""
+"""Seconds until a subscriber for which multicast failed is tried again. The delay doubles unless multicast worked for a
+while."""
 _INTERFACES_MAX_AGE = 3.0
 """Seconds for which the list of this machine's interfaces is reused."""
 
 
 class _Candidate:
-    """What is known about multicast to one subscriber."""
+    """The multicast state of one subscriber."""
 
     def __init__(self) -> None:
         self.link: Interface | None = None
@@ -43,7 +44,7 @@ class Eligibility:
         self._listed_at = -inf
 
     def links(self, subscribers: Iterable[TopicSubscriber], now: float) -> dict[TopicSubscriber, Interface]:
-        """Return those of some subscribers that may get multicast, each with its link."""
+        """Return the given subscribers that are eligible for multicast, each with its link."""
         if now > self._listed_at + _INTERFACES_MAX_AGE:
             with suppress(OSError):  # The process is out of file descriptors.
                 self._interfaces, self._is_wifi, self._listed_at = interface_addresses(), {}, now
@@ -110,7 +111,7 @@ class Eligibility:
         _log.debug("subscriber %s enters a feed on %s", self._describe(subscriber), link.name)
 
     def explain(self, subscriber: TopicSubscriber, reason: str) -> None:
-        """Log why a subscriber gets no multicast, unless that is known."""
+        """Log why a subscriber gets no multicast, unless it was already logged."""
         candidate = self._candidates[subscriber]
         if candidate.logged != reason:
             candidate.logged = reason

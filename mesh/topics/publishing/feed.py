@@ -25,11 +25,11 @@ from .shedding import Shedder
 from .subscriber import TopicSubscriber
 
 _MAX_FRAMES, _MAX_BYTES = 10_000, 256 << 20
-"""What a feed queues before its members miss messages: as much as a connection."""
+"""Queue limits of a feed, the same as a connection's. Beyond them, its members miss messages."""
 _MAX_RELIABLE_FRAMES, _MAX_RELIABLE_BYTES = 256, 4 << 20
-"""What it queues before `wait=True` waits."""
+"""Queue length and size at which `wait=True` blocks."""
 _MAX_URGENT_BYTES = 16 << 20
-"""Repairs and keys that may be written for a member without its connection ever catching up with them."""
+"""Maximum bytes of repairs and keys that may pile up on a member's connection."""
 _CONGESTED_BYTES = 16 << 10
 _FULL_FOR, _CONTENDED_FOR = 0.2, 30.0
 """Seconds for which the link counts as full after the socket has blocked, and as contended after a loss during that
@@ -44,7 +44,7 @@ def can_be_offered(subscriber: TopicSubscriber) -> bool:
 
 
 class Membership:
-    """A subscriber's place in a feed. Implements `subscriber.Membership`."""
+    """A subscriber's membership in a feed. Implements `subscriber.Membership`."""
 
     def __init__(self, feed: Feed, subscriber: TopicSubscriber, pipe: Pipe, member_id: int) -> None:
         self.feed, self.subscriber, self.pipe = feed, subscriber, pipe
@@ -142,7 +142,7 @@ class Feed:
         self._is_full = self._is_contended = False
         self._blocked_at = self._contended_at = -inf
         self._overdraft = self._overdraft_since = 0
-        """The weight of the `wait=True` messages that were let into a long queue, from which frame on."""
+        """The weight of the `wait=True` messages admitted to a long queue, and the frame at which that count began."""
 
     @property
     def admitted(self) -> list[Membership]:
@@ -206,7 +206,7 @@ class Feed:
     # -- frames
 
     def write(self, frames: Sequence[Message], messages: int, *, at_once: bool) -> None:
-        """Queue frames with that many messages each. `at_once` sends them now instead of in the next iteration."""
+        """Queue frames with equal message counts. `at_once` sends them now instead of in the next iteration."""
         self.sender.write(frames, messages, self._loop.time())
         if at_once:
             self.send()

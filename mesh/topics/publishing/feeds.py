@@ -1,4 +1,4 @@
-"""Decides when topics travel by multicast, and which way each message takes. See `multicast/`."""
+"""Decides when topics travel by multicast, and which route each message takes. See `multicast/`."""
 
 from __future__ import annotations
 
@@ -27,13 +27,13 @@ from .topic import Topic
 
 _REVIEW_INTERVAL = 0.5
 _COST_OF_WRITE, _BUSY_LOAD = 2000, 20_000
-"""The bytes that each write counts as besides its own, and the bytes per review interval that make a topic busy."""
+"""The fixed cost of a write in bytes, and the bytes per review interval that make a topic busy."""
 _BUSY_FOR = 10.0
-"""Seconds for which it then counts as busy."""
+"""Seconds for which a topic stays marked as busy."""
 _HEAVY_WRITE = 128 << 10
 """Copies of a message this large could fill the link, so it waits for a new feed instead."""
 _MIN_REMAINING = 2
-"""Members with which a feed continues."""
+"""Minimum number of members for a feed to continue."""
 _MAX_FEEDS, _MAX_AUDIENCES = 16, 64
 _KERNEL_BACKLOG = 256 << 10
 """Unsent bytes in the kernel for a subscriber that multicast fails to reach. They cannot be shed later."""
@@ -45,7 +45,7 @@ _Audience = tuple[tuple[Pipe, ...], tuple[Pipe, ...]]
 
 
 class _Route:
-    """The ways that messages take to one audience.
+    """The feeds and connections that carry messages to one audience.
 
     Attributes:
         feeds: those whose members all get the messages, each with its members, and whether these conflate them.
@@ -73,7 +73,7 @@ class _Route:
 
 class _Load(NamedTuple):
     topic: Topic
-    """One of the topics that cause it. Its present subscribers stand for the audience."""
+    """One of the topics that cause it. Its current subscribers represent the audience."""
     size: int
     until: float
 
@@ -86,7 +86,7 @@ class Feeds:
         host: the node's multicast setting, and what it knows of Wi-Fi.
         min_members: the subscribers that a feed needs to start.
         count_dropped: called with the topic, connection and number of dropped messages.
-        on_room: called when messages with `wait=True` may go on.
+        on_room: called when messages with `wait=True` may proceed.
     """
 
     def __init__(
@@ -116,7 +116,7 @@ class Feeds:
     def write(
         self, topic: Topic, frames: Sequence[Message], messages: int, flags: int, *, at_once: bool
     ) -> tuple[Sequence[Pipe], int]:
-        """Write frames with that many messages each to the feeds that carry their topic.
+        """Write frames with equal message counts to the feeds that carry their topic.
 
         Returns:
             The connections to which the caller must write them next, and the number of members that get them.

@@ -1,4 +1,4 @@
-"""Works out how many messages the unacknowledged bytes of a connection hold."""
+"""Calculates how many messages the unacknowledged bytes of a connection hold."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ class SendLog:
         self._samples: deque[tuple[int, int]] = deque(maxlen=_MAX_SAMPLES)
 
     def record(self, size: int, messages: int) -> None:
-        """Add the present totals."""
+        """Record the current totals."""
         self._samples.append((size, messages))
 
     def count_after(self, position: int) -> int:

@@ -26,10 +26,11 @@ _MEASURE_FOR = 0.3
 _MAX_DRAIN_TIME = 1.0
 """A backlog is dropped if it would take longer than this many seconds to send."""
 _MAX_AGE, _MAX_RECOVERY_TIME = 0.25, 10.0
-"""While the unavoidable rest of such a backlog is being sent, the feed drops what has waited for the first number of
-seconds. It does so at most for the second."""
+"""While the unavoidable rest of such a backlog is being sent, the feed drops frames older than `_MAX_AGE` seconds, for
+at most `_MAX_RECOVERY_TIME` seconds."""
 _AFTERMATH = 1.0
-"""Seconds for which it goes on doing so, because the link's queue and the members still have to catch up."""
+"""Seconds for which the feed keeps dropping afterwards, because the link's queue and the members still have to catch
+up."""
 _SMALL_BACKLOG = 64 << 10
 
 
@@ -88,7 +89,7 @@ class Shedder:
         self._backlogs.pop(subscriber, None)
 
     def check(self, queue: SendQueue, now: float) -> None:
-        """Drop what must be dropped. `queue` is the feed's."""
+        """Drop excess backlog from the connections and from `queue`, the feed's send queue."""
         for subscriber, backlog in list(self._backlogs.items()):
             if backlog.measured_at is None or now >= backlog.measured_at + _MEASURE_FOR:
                 self._measure(subscriber, backlog, now)

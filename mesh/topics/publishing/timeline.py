@@ -48,10 +48,10 @@ class Timeline:
     def following(
         self, times: Collection[int], end: int, topics: Iterable[Topic]
     ) -> dict[Topic, tuple[int, int]]:
-        """Count the messages that followed certain others on their topics.
+        """Count the messages that followed each of the given messages on its topic.
 
         Args:
-            times: the timestamps of those others. Unknown ones are ignored.
+            times: the timestamps of the given messages. Unknown ones are ignored.
             end: later messages are not counted.
             topics: the topics to consider.
 

@@ -11,7 +11,7 @@ from typing import NamedTuple, Self
 
 
 class Moment(NamedTuple):
-    """A point in the life of a file. All fields are in milliseconds."""
+    """A timestamp in a keeper's file, by several clocks. All fields are in milliseconds."""
 
     run: int
     """Total running time of the machines that have used the file."""

@@ -28,7 +28,7 @@ _SCHEMA = (
     "CREATE INDEX by_time ON messages (sent)",
     "CREATE TABLE clock (run INTEGER NOT NULL, time INTEGER NOT NULL, uptime INTEGER NOT NULL)",
 )
-"""These and all other statements work with SQLite 3.7.15, the oldest that Python 3.11 accepts."""
+"""The schema. These and all other statements work with SQLite 3.7.15, the oldest that Python 3.11 accepts."""
 _FROM_VERSION_1 = (
     "DROP TRIGGER added",
     "DROP TRIGGER deleted",

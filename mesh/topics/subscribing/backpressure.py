@@ -12,7 +12,7 @@ from .requests import Requests
 
 _log = logging.getLogger(__name__)
 _IDLE_TIMEOUT = 0.5
-"""Seconds without a read after which a crowded subscription counts as idle."""
+"""Seconds without a read after which a subscription above its high-water mark counts as idle."""
 
 
 class Backpressure:

@@ -23,7 +23,7 @@ from ..wire import WITH_LONG_NUMBER, Kind
 
 _log = logging.getLogger("covey.mesh.topics.multicast")
 _MAX_READ_BYTES, _MAX_READS = 2 << 20, 512
-"""What is read in one step, so that other tasks get to run."""
+"""Limits for one read step, so that other tasks get to run."""
 _COALESCE_DELAY, _MIN_COALESCING_WINDOW = 0.003, 512
 """Without receive offload, each datagram of a large message would wake the process. So a member whose socket buffer
 holds that many datagrams lets them accumulate for a few milliseconds."""
@@ -69,7 +69,7 @@ class FeedReader:
         return self._receiver is not None and self._receiver.is_receiving
 
     def merge(self, frames: list[Message]) -> list[Message]:
-        """Take frames of the connection, and return those of both streams whose turn has come.
+        """Take frames of the connection, and return those of both streams that are ready.
 
         Raises:
             ProtocolError, struct.error, IndexError, ValueError: a frame is invalid.
@@ -91,7 +91,7 @@ class FeedReader:
                 self._previous = None if self._previous.is_stopped else self._previous
             else:
                 if kind == Kind.POLL:
-                    self._read_socket()  # The publisher will take the answer as proof of what has arrived.
+                    self._read_socket()  # The publisher treats the answer as final proof of what has arrived.
                 self._receiver.receive_frame(frame)
                 if self._receiver.is_stopped:
                     ready += self._take(self._receiver)
@@ -154,7 +154,7 @@ class FeedReader:
             self._pause(_COALESCE_DELAY)
 
     def _read_socket(self) -> bool:
-        """Pass waiting datagrams to the receiver. Return whether that emptied the socket, and they came singly."""
+        """Pass waiting datagrams to the receiver. Return whether the socket was drained without receive offload."""
         if self._socket is None or (receiver := self._receiver) is None:
             return False
         sock, limit, segment = self._socket.sockets[0], self.received + _MAX_READ_BYTES, 0

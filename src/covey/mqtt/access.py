@@ -19,7 +19,7 @@ from covey.values import Value
 from .filters import ANSWER, ERROR, INTERNAL, RESERVED, SERVE, STATUS
 
 PASSWORD_SIZE = 24
-"""Characters of a password. Clients for small devices limit CONNECT to 128 bytes."""
+"""Length of a password, in characters. Clients for small devices limit CONNECT to 128 bytes."""
 _PASSWORD_BYTES = PASSWORD_SIZE * 5 // 8
 _PURPOSE = "mqtt password"
 _PLAIN_NAME = re.compile(r"\w[\w.@-]{0,63}", re.ASCII)
@@ -40,7 +40,7 @@ class Guest(Value):
 
     @property
     def identity(self) -> bytes:
-        """What its password proves: its key, or else its name. Empty in an open mesh."""
+        """The identity that its password proves: its key, or else its name. Empty in an open mesh."""
         return self.key or self.name.encode()
 
     def may_subscribe(self, name: str) -> bool:

@@ -1,4 +1,4 @@
-"""What a broker counts: traffic, lost messages, and the memory that all clients share."""
+"""A broker's counters: traffic, lost messages, and the memory that all clients share."""
 
 from __future__ import annotations
 
@@ -10,9 +10,9 @@ from .packets import QUOTA, PacketRefused
 
 _log = logging.getLogger(__name__)
 MAX_STATE_BYTES = 768 << 20
-"""Memory for the sessions, subscriptions and wills of all clients."""
+"""Memory limit for the sessions, subscriptions and wills of all clients."""
 MAX_QUEUE_BYTES = 512 << 20
-"""Memory for the messages that wait for clients. A message that waits for several counts once."""
+"""Memory limit for all queued messages. A message that is queued for several clients counts once."""
 _WARNING_INTERVAL = 60.0
 """Seconds between two warnings about losses with the same cause."""
 

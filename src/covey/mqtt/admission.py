@@ -20,11 +20,11 @@ _log = logging.getLogger(__name__)
 _MAX_HALF_OPEN_UNPROTECTED = 8 * MAX_HALF_OPEN
 """Anybody may connect to an open mesh, so a low limit would only hurt devices that reconnect together."""
 _FREE_BYTES = 4096
-"""Bytes that every connection may send before it has authenticated: enough for TLS and an ordinary CONNECT."""
+"""Maximum bytes that a connection may send before it has authenticated: enough for TLS and an ordinary CONNECT."""
 _SHARED_BYTES = 8 << 20
-"""Bytes that all such connections together may send beyond that."""
+"""Additional bytes that all unauthenticated connections together may send."""
 _MAX_REASON = 300
-"""Characters of a report, which may quote a client."""
+"""Maximum length of a report, which may quote a client."""
 _TOO_MANY_FAILURES = "too many failed handshakes from this address"
 
 Report = Callable[[Offence, str, str, str], None]
@@ -41,7 +41,7 @@ class Handshake(Protocol):
 
 
 class ClientAdmission:
-    """Authenticates clients, and bounds what they cost until then.
+    """Authenticates clients, and limits the resources that unauthenticated ones can use.
 
     Args:
         access: decides who may connect.

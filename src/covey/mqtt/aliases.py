@@ -7,7 +7,7 @@ from .packets import ALIAS, encode_property
 
 MAX_ALIASES = 1000
 _MAX_TOPIC = 256
-"""Characters of a topic that gets an alias, which bounds the memory of a connection."""
+"""Maximum length of a topic that gets an alias. This bounds the memory of a connection."""
 
 
 class TopicAliases:

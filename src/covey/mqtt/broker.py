@@ -36,7 +36,7 @@ if TYPE_CHECKING:
 _CHECK_INTERVAL = 0.5
 """Seconds between two checks for silent clients and revoked guests."""
 _STALL = 2.0
-"""A check this many seconds late means that the broker stalled. Clients then get as long again as a grace period."""
+"""A check this many seconds late means that the broker stalled. Clients then get an equally long grace period."""
 _LAPSED = Permissions(NOTHING, NOTHING, NOTHING, NOTHING, NOTHING, NOTHING)
 
 
@@ -46,7 +46,7 @@ class ClientLimits(Value):
     largest: int = 16 << 20
     """Maximum packet size in bytes."""
     window: int = WINDOW
-    """QoS 1 and 2 messages that a client may have in flight."""
+    """Maximum QoS 1 and 2 messages that a client may have in flight."""
     aliases: int = 64
     """Maximum number of topic aliases per client."""
     keep_alive: int = 0
@@ -64,7 +64,7 @@ class Connection(Buffered, Protocol):
         """Write the packets that were sent."""
 
     def mesh_drained(self) -> None:
-        """Read again, as the mesh has caught up."""
+        """Resume reading, because the mesh has caught up."""
 
     def check_timeout(self, now: float) -> None:
         """End the connection if the client has been silent for too long."""
@@ -73,7 +73,7 @@ class Connection(Buffered, Protocol):
         """End the connection, and send the reason."""
 
     def abort(self) -> None:
-        """End the connection at once."""
+        """Close the connection immediately."""
 
 
 class Broker:

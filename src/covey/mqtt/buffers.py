@@ -13,11 +13,12 @@ from collections.abc import Collection
 from typing import Protocol
 
 MAX_BUFFER_BYTES = 64 << 20
-"""Above this in write buffers, only idle connections take messages; above twice as much, only small ones."""
+"""Soft limit for all write buffers. Above it, only idle connections accept messages; above twice the limit, they accept
+only small ones."""
 MAX_BUFFER_BYTES_HARD = 256 << 20
-"""Above this, the connections with the largest buffers end."""
+"""Hard limit. Above it, the connections with the largest buffers are closed."""
 _SMALL = 64 << 10
-"""Bytes in the write buffer of a connection that counts as idle, and of a small message."""
+"""Size in bytes below which a write buffer counts as idle, and a message as small."""
 _MEASUREMENTS = 16
 """Full buffers are measured again after this fraction of the limit, which bounds the cost of measuring."""
 _STALL = 10.0
@@ -28,16 +29,16 @@ class Buffered(Protocol):
     """A connection."""
 
     def buffered(self) -> int:
-        """Return the bytes that it holds."""
+        """Return the number of buffered bytes."""
 
     def unwritten(self) -> int:
-        """Return the part of these that waits until the client reads."""
+        """Return the number of bytes that are waiting for the client to read them."""
 
     def resume_sending(self) -> None:
-        """Send what waits in the session."""
+        """Send the messages that are queued in the session."""
 
     def evict(self) -> None:
-        """End the connection at once, and report it."""
+        """Close the connection immediately, and report it."""
 
 
 class BufferBudget:
@@ -45,7 +46,7 @@ class BufferBudget:
 
     Args:
         connections: the open ones, kept up to date by the caller.
-        max_packet: bytes of the largest packet, of which several must fit.
+        max_packet: the maximum packet size in bytes; several such packets must fit.
 
     Attributes:
         headroom: connections subtract their traffic, and call `measure` when it is negative.

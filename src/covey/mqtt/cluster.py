@@ -45,11 +45,12 @@ if TYPE_CHECKING:
 _log = logging.getLogger(__name__)
 _PAGE_BYTES = 4 << 20
 _STATEMENTS_PER_STEP = 500
-"""Statements that are applied before clients get their turn."""
+"""Maximum number of statements applied before yielding to clients."""
 _MAX_BACKLOG_BYTES = 64 << 20
-"""Changes that wait for one broker. Beyond that they are dropped, and it asks for the whole state."""
+"""Maximum bytes of changes queued for one broker. Beyond that they are dropped, and the broker requests the whole
+state."""
 _MAX_WILL_BYTES = 64 << 20
-"""Memory for the wills of one other broker."""
+"""Memory limit for the wills of one other broker."""
 _SCAN_INTERVAL = 0.2
 _RETRY_INTERVAL = 1.0
 _CLAIM_GRACE = 15.0
@@ -59,7 +60,7 @@ _LAST_WORDS_DELAY = 0.2
 
 
 class OtherBroker:
-    """Another broker, and the changes that wait for it.
+    """Another broker, and the changes queued for it.
 
     Attributes:
         peer: its node.
@@ -396,7 +397,7 @@ class Cluster:
             position = page.next
 
     async def _apply(self, other: OtherBroker, statements: Iterable[Statement], *, is_news: bool) -> None:
-        """Adopt statements. `is_news` says that their messages also arrive through the feed."""
+        """Apply statements. `is_news` means that their messages also arrive through the feed."""
         for number, one in enumerate(statements, 1):
             if not number % _STATEMENTS_PER_STEP:
                 self._exchange.write()
@@ -419,7 +420,7 @@ class Cluster:
         if not is_well_formed(batch):
             return
         if statement.will_of:
-            # A broker that was stalled or cut off publishes the will of a client that has long been back here.
+            # A broker that was stalled or cut off publishes the will of a client that reconnected here long ago.
             known = self._exchange.retained.get(batch.topic)
             broker, since = self._locations.get(statement.will_of, (None, 0.0))
             if (

@@ -76,9 +76,9 @@ CONNECT_TIMEOUT = 10.0
 _WRITE_BUFFER = 4 << 20
 """Bytes in the transport's buffer above which messages wait in the session instead."""
 _MAX_UNREAD_REPLIES = 1 << 20
-"""Bytes of acknowledgements on top of a full buffer; beyond that, the client is not read."""
+"""Maximum bytes of acknowledgements on top of a full buffer; beyond that, reading from the client pauses."""
 _CHUNK = 256 << 10
-"""Bytes that are parsed, or collected for writing, at a time."""
+"""Maximum bytes that are parsed, or collected for writing, in one step."""
 _MAX_TURN = 0.05
 """Seconds for which one client's packets are handled before the others get their turn."""
 _LINGER = 1.0
@@ -94,11 +94,11 @@ _V3_RETURN_CODES = {
     NOT_AUTHORIZED: 5,
     TOO_LARGE: 5,
 }
-"""The codes of MQTT 3.1.1 in CONNACK for reasons of MQTT 5."""
+"""Maps MQTT 5 reason codes to the CONNACK return codes of MQTT 3.1.1."""
 _V3_SUBSCRIPTION_FAILED = 0x80
 _DISCONNECT_WITH_WILL = 4
 _REQUIRED_FLAGS = {PUBREL: 2, SUBSCRIBE: 2, UNSUBSCRIBE: 2}
-"""Other packets have no flags."""
+"""The fixed header flags of these packets; all others must have none."""
 
 
 class ClientConnection(asyncio.Protocol):
@@ -134,7 +134,7 @@ class ClientConnection(asyncio.Protocol):
         self._task: asyncio.Task[None] | None = None
         """Fetches the session from other brokers, or awaits the next turn; the client's packets wait meanwhile."""
         self._replays: deque[Subscription] = deque()
-        """New subscriptions that have not got their retained messages yet."""
+        """New subscriptions that have not received their retained messages yet."""
         self._output: list[bytes] = []
         self._output_size = self._unread_replies = 0
         self._is_paused = self._is_throttled = self._input_ended = self._is_lost = self._is_closed = False
@@ -176,7 +176,7 @@ class ClientConnection(asyncio.Protocol):
         self.is_congested = True
 
     def resume_writing(self) -> None:
-        """Read and send again."""
+        """Resume reading and sending."""
         self.is_congested, self._unread_replies = False, 0
         self._update_reading()
         self.resume_sending()
@@ -188,7 +188,7 @@ class ClientConnection(asyncio.Protocol):
             self._broker.write()
 
     def mesh_drained(self) -> None:
-        """Read again, as the mesh has caught up."""
+        """Resume reading, because the mesh has caught up."""
         self._is_throttled, self._heard_at = False, time.monotonic()
         self._update_reading()
 
@@ -294,7 +294,7 @@ class ClientConnection(asyncio.Protocol):
             transport.close()
 
     def abort(self) -> None:
-        """End the connection at once."""
+        """Close the connection immediately."""
         self._detach()
         self._transport.abort()
 
@@ -545,7 +545,7 @@ class ClientConnection(asyncio.Protocol):
             self._reply(head + (tail + head).join(identifiers) + tail)
 
     def _publish_once(self, session: ClientSession, batch: Batch, identifier: int) -> None:
-        """Publish a message with QoS 2 unless it is a repetition."""
+        """Publish a message with QoS 2 unless it is a duplicate."""
         reason, window = GRANTED, self._broker.limits.window
         if identifier not in session.received:
             if len(session.received) >= window:
@@ -553,7 +553,7 @@ class ClientConnection(asyncio.Protocol):
             reason = self._broker.publish(session, batch)
             if reason < 0x80:
                 session.received.add(identifier)
-        # Some clients take any reason in PUBREC for a failure, so "no subscribers" is left out.
+        # Some clients treat any reason code in PUBREC as a failure, so "no subscribers" is left out.
         self._reply(encode_ack(PUBREC, identifier, session.version, reason if reason >= 0x80 else GRANTED))
 
     def _handle_subscribe(self, session: ClientSession, content: bytes) -> None:

@@ -147,7 +147,7 @@ class Exchange:
     # -- wills, in case this broker dies
 
     def add_will(self, will: Batch) -> None:
-        """Leave a will with the other members. Its `expires` is in seconds from publication."""
+        """Register a will with the other members. Its `expires` is in seconds from publication."""
         self._wills.setdefault(will.topic, {})[will] = None
         self._leave_will(will.topic)
 
@@ -191,7 +191,7 @@ class Exchange:
                 self.mesh.keep(batch, at)
 
     def merge_retained(self, batch: Batch, at: float, broker: UUID, published: float) -> None:
-        """Adopt what another broker retains or has cleared, unless something newer is known.
+        """Apply another broker's change to a retained message, unless something newer is known.
 
         Args:
             batch: one message; without a payload, the topic was cleared.

@@ -41,7 +41,7 @@ if TYPE_CHECKING:
 
 MAX_COVERS = 32
 _MAX_COVER_LEVELS, _MAX_COVER_LEVEL_LENGTH = 8, 100
-"""Longer filters are cut, which bounds the cost of comparing them."""
+"""Longer filters are truncated, which bounds the cost of comparing them."""
 _OVERLAP = 5.0
 """Seconds for which a replaced cover stays open."""
 _MAX_REPLACED = 100
@@ -57,7 +57,7 @@ _LOOKUP_TIMEOUT = 2.0
 _LOOKUP_PAUSE = 0.02
 """Seconds between two lookups, so that clients that subscribe at about the same time share one."""
 _SYNC_TIMEOUT = 0.8
-"""Seconds for which a session that moves waits for a publisher that may be dead."""
+"""Seconds for which a migrating session waits for a publisher that may be dead."""
 _NO_TOPIC = f"{INTERNAL}mqtt/none"
 
 _Message = TopicMessage[Any]
@@ -256,7 +256,7 @@ class Feed:
         self._write()
 
     async def synchronize(self, timeout: float | None = None) -> frozenset[UUID]:
-        """Wait until all publishers know the present covers, and route what they had published before.
+        """Wait until all publishers know the current covers, and route what they had published before.
 
         Returns:
             The publishers that have not answered within `timeout` seconds, or a short default.

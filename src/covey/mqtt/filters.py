@@ -21,11 +21,11 @@ _SHARE: Final = "$share/"
 RESERVED: Final = (CALL, ANSWER, ERROR, SERVE, STATUS, _SHARE, INTERNAL)
 """Prefixes of topics that have a meaning to the broker, and do not pass between clients and the mesh."""
 _MAX_PATTERN = 4096
-"""Bytes of a covey pattern."""
+"""Maximum length of a covey pattern, in bytes."""
 MAX_LEVELS = 200
-"""Levels of a topic or filter."""
+"""Maximum number of levels in a topic or filter."""
 MAX_TOPIC = 0xFFFF
-"""Bytes of a topic."""
+"""Maximum length of a topic, in bytes."""
 _LEVEL_OVERHEAD = 300
 Levels = tuple[str, ...]
 """A topic or filter, split at its slashes."""
@@ -115,11 +115,11 @@ def generalize(first: Levels, second: Levels) -> Levels:
 
 
 _Level = dict[str | None, Any]
-"""The levels below by their names, and the value of this level under the key None."""
+"""A tree node: its children by name, and its own value under the key None."""
 
 
 class LevelTree(Generic[T]):
-    """Values by topic or by filter, found in a time that hardly depends on how many do not match.
+    """A trie of values by topic or filter. Lookup time barely depends on the number of non-matching entries.
 
     A tree holds either filters, which `matching` compares with a topic, or topics, which `within` compares with a
     filter.

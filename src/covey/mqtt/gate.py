@@ -17,7 +17,7 @@ from .packets import BAD_FILTER, BAD_TOPIC, NOT_AUTHORIZED, QUOTA, TOO_LARGE, Pa
 from .properties import MAX_PROPERTIES, fits_mesh
 
 MAX_SERVICE_NAME = 255
-"""Bytes, as in the mesh."""
+"""Maximum length of a service name in bytes, as in the mesh."""
 
 
 class Gate:
@@ -26,7 +26,7 @@ class Gate:
     A client cannot do more than the broker's own node may, because the mesh would drop what the broker acknowledged.
 
     Args:
-        max_size: bytes of a payload.
+        max_size: the maximum payload size in bytes.
         report: called with the guest and the reason when a permission is missing.
 
     Attributes:

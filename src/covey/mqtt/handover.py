@@ -46,11 +46,11 @@ if TYPE_CHECKING:
 
 _log = logging.getLogger(__name__)
 _ANSWER_TIMEOUT = 1.0
-"""Seconds for which a client that connects waits for a broker that may be dead."""
+"""Seconds for which a connecting client waits for a broker that may be dead."""
 _TRANSFER_TIMEOUT = 10.0
-"""Seconds for the messages of a session, from a broker that has just answered."""
+"""Timeout in seconds for transferring a session's messages from a broker that has just answered."""
 _MAX_CONCURRENT = 200
-"""Clients for which other brokers are asked at a time; a service queues only so many calls."""
+"""Maximum number of concurrent session lookups at other brokers; a service queues only so many calls."""
 _MAX_STALL = 120.0
 """Seconds for which the late messages of a stalled publisher are counted. The mesh declares it dead sooner."""
 
@@ -182,7 +182,7 @@ class Handover:
     # -- the former broker
 
     def _suspend(self, call: Call) -> ClientSession | None:
-        """End the connection of the client that a call names; return its session if that lasts."""
+        """End the connection of the client that a call names; return its session if it is persistent."""
         other, key = self._cluster.caller_of(call), call.data.decode(errors="replace")
         self._cluster.note_location(key, other.peer.uuid, time.time())
         session = self._sessions.get(key)

@@ -1,4 +1,4 @@
-"""Serves HTTP and HTTPS on one port, and bounds what a connection costs before its client has authenticated.
+"""Serves HTTP and HTTPS on one port, and limits the resources of unauthenticated connections.
 
 Such a connection gets a deadline, a limit for its headers, and one request. A handler lifts the deadline and allows
 further requests with `HttpConnection.admit`; the limit for headers applies to every request.
@@ -66,7 +66,7 @@ class HttpListener:
         )
 
     async def listen(self, host: str | Sequence[str] | None, port: int) -> int:
-        """Listen at some addresses, or at all; return the port's number.
+        """Listen on the given addresses, or on all; return the port number.
 
         Raises:
             ResourceError: the port is in use, or an address is not this machine's.
@@ -158,23 +158,23 @@ class HttpConnection(asyncio.Protocol):
             self._handler.data_received(data)
 
     def eof_received(self) -> None:
-        """Pass on the end of the input."""
+        """Propagate EOF."""
         if self._handler is not None:
             self._handler.eof_received()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Pass on the end of the connection."""
+        """Propagate the loss of the connection."""
         self._end_half_open()
         if self._handler is not None:
             self._handler.connection_lost(exc)
 
     def pause_writing(self) -> None:
-        """Pass on backpressure."""
+        """Propagate backpressure."""
         if self._handler is not None:
             self._handler.pause_writing()
 
     def resume_writing(self) -> None:
-        """Pass on the end of backpressure."""
+        """Propagate the release of backpressure."""
         if self._handler is not None:
             self._handler.resume_writing()
 

@@ -78,7 +78,7 @@ class MeshLink:
         )
 
     def keep(self, batch: Batch, at: float) -> None:
-        """Keep a retained message that was published earlier, without sending it to present subscribers."""
+        """Keep a retained message that was published earlier, without sending it to current subscribers."""
         work = self._node.keep(
             batch.topic, batch.payloads[0], sent=at, encoding="any", properties=to_mesh(batch)
         )

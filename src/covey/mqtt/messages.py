@@ -16,7 +16,7 @@ DUPLICATE: Final = 8
 SERVICE: Final = "\0"
 """The `Batch.sender` of an answer to a call. No session has this key."""
 _BATCH_OVERHEAD, _MESSAGE_OVERHEAD = 600, 200
-"""Bytes of memory for the objects of a batch, and of each message with its entry among the unacknowledged ones."""
+"""Memory overhead in bytes per batch, and per message including its entry in the in-flight table."""
 
 
 class Batch:

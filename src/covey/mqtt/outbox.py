@@ -15,7 +15,7 @@ _NO_WAITING_FOR = 10.0
 """Seconds after a timeout during which full subscribers are not waited for."""
 _MAX_WAITING = 10_000
 _MAX_WAITING_BYTES = 16 << 20
-"""Waiting operations, and their memory; beyond that, publishers are not read."""
+"""Maximum number and memory of queued operations; beyond that, reading from publishers pauses."""
 Work = Coroutine[Any, Any, object]
 
 
@@ -46,7 +46,7 @@ class Outbox:
         self._drained = drained
         self._timeout = timeout
         self._waiting: deque[_Operation] = deque()
-        """The first one is running."""
+        """The queued operations; the first one is running."""
         self._memory = 0
         self._wake = asyncio.Event()
         self._no_waiting_until = 0.0

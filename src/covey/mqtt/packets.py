@@ -119,7 +119,7 @@ _ENDS_OF_PLANES = "".join(f"{chr(end - 1)}-{chr(end)}" for end in range(0xFFFF, 
 FORBIDDEN_CHARACTERS: Final = re.compile(f"[\0-\x1f\x7f-\x9f\ud800-\udfff\ufdd0-\ufdef{_ENDS_OF_PLANES}]")
 """MQTT strings must not contain NUL, and should not contain the others (1.5.4)."""
 _MAX_PROPERTIES: Final = 256 << 10
-"""Bytes of the properties of a packet, which bounds the memory for decoding them."""
+"""Maximum size of a packet's properties in bytes, which bounds the memory for decoding them."""
 U16: Final = Struct("!H")
 _U32: Final = Struct("!I")
 NEVER: Final = 0xFFFFFFFF

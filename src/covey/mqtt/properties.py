@@ -45,11 +45,12 @@ _EXPIRY: Final = "message-expiry"
 _ENCODED: Final = "mqtt"
 """All properties in MQTT's encoding, as base64, if a name is repeated or means something else here."""
 _QOS, _UID, _WILL_OF = "$covey/qos", "$covey/id", "$covey/will"
-"""What brokers add for each other: a QoS other than 1, `Batch.uid` and `Batch.will_of`. Only brokers see them."""
+"""Properties that brokers add for each other: a QoS other than 1, `Batch.uid` and `Batch.will_of`. Only brokers see
+them."""
 _OWN: Final = {*_NAMES, _EXPIRY, _ENCODED}
 _FORWARDED: Final = OF_PUBLISH - {ALIAS, EXPIRY}
 MAX_PROPERTIES: Final = 4096
-"""Bytes of the properties of a message in the mesh."""
+"""Maximum size in bytes of a message's properties in the mesh."""
 
 
 def fits_mesh(batch: Batch) -> bool:
@@ -157,7 +158,7 @@ def decode_properties(encoded: bytes) -> dict[int, Any]:
 
 
 def _valid(encode: Callable[[], bytes]) -> bytes:
-    """Return encoded properties if they are valid, else none."""
+    """Return the encoded properties if they are valid, otherwise empty bytes."""
     try:
         encoded = encode()
         found = decode_properties(encoded)

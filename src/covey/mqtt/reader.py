@@ -35,10 +35,10 @@ from .packets import (
 _PUBACK: Final = bytes((PUBACK << 4, 2))
 """Start of a PUBACK without a reason."""
 _CACHED_TOPIC = 256
-"""Bytes of the longest topic whose name is cached."""
+"""Maximum length in bytes of a topic whose name is cached."""
 _PIECE = 16 << 10
 MAX_CONNECT = 256 << 10
-"""Bytes of the first packet."""
+"""Maximum size of the first packet, in bytes."""
 
 
 class Published(Value, gc=False):
@@ -82,7 +82,7 @@ class PacketReader:
 
     @property
     def memory(self) -> int:
-        """Bytes of the incomplete packet, and of the topics that have an alias."""
+        """Memory used by the incomplete packet and the aliased topics, in bytes."""
         return sum(map(len, self._partial)) + sum(map(text_size, self._aliases.values()))
 
     def read(self, data: bytes) -> Iterator[Published | Acknowledged | OtherPacket]:

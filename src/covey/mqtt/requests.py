@@ -39,9 +39,9 @@ from .packets import (
 )
 
 WINDOW = 1000
-"""QoS 1 and 2 messages in flight to a client of MQTT 3.1.1, and from every client."""
+"""Maximum QoS 1 and 2 messages in flight to an MQTT 3.1.1 client, and from any client."""
 MAX_FILTERS = 200_000
-"""Filters in one packet, which bounds the memory for decoding it."""
+"""Maximum number of filters in one packet, which bounds the memory for decoding it."""
 MAX_SUBSCRIPTION_ID = 268_435_455
 NEVER_RETAINED = 2
 """The retain handling of a subscription that gets no retained messages."""
@@ -74,11 +74,11 @@ class ConnectRequest(Value):
     expiry: float
     """Seconds for which the session outlives the connection."""
     window: int
-    """QoS 1 and 2 messages that the client accepts at a time."""
+    """Maximum QoS 1 and 2 messages in flight to the client."""
     max_packet: int
     """The client's maximum packet size; 0 for no limit."""
     aliases: int
-    """Topic aliases that it accepts."""
+    """Maximum number of topic aliases that the client accepts."""
     name: str
     password: bytes
     will: Will | None

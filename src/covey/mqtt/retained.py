@@ -13,15 +13,15 @@ from .filters import LevelTree
 from .messages import Batch, text_size
 
 MAX_RETAINED = 100_000
-"""Topics with a retained message."""
+"""Maximum number of topics with a retained message."""
 MAX_RETAINED_BYTES = 256 << 20
-"""Memory for all retained messages, with their topics, levels and properties."""
+"""Memory limit for all retained messages, with their topics, levels and properties."""
 _MAX_CLEARED_BYTES = 32 << 20
 _MESSAGE_OVERHEAD, _CLEARED_OVERHEAD = 1000, 200
 _TOPIC_COPIES, _CONTENT_COPIES = 6, 2
 """How many copies of the topic, and of the payload and properties, the broker and its node hold."""
 HALF_TICK = 5e-7
-"""Half of the shortest time between two changes of a topic. Seconds."""
+"""Half of the shortest time between two changes of a topic, in seconds."""
 CLEARED_FOR = 86400.0
 """Seconds for which a cleared topic is remembered, so that a broker that was away does not bring its message back."""
 

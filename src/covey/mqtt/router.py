@@ -18,16 +18,16 @@ from .packets import QUOTA, PacketRefused
 from .session import ClientSession, Route, Subscription
 
 MAX_SESSION_BYTES = 192 << 20
-"""Memory for the subscriptions of one client: more than 100,000 of the usual kind."""
+"""Memory limit for the subscriptions of one client: more than 100,000 of the usual kind."""
 MAX_GROUP_BYTES = 16 << 20
-"""Memory for the names of all shared subscriptions, which every other broker gets as one list."""
+"""Memory limit for the names of all shared subscriptions, which every other broker gets as one list."""
 _SUBSCRIPTION_OVERHEAD, _GROUP_OVERHEAD = 700, 200
 _CACHE_BYTES = 32 << 20
-"""Memory for the routes of recent topics."""
+"""Memory limit for the route cache."""
 _MAX_CACHED_TOPIC = 1024
 _CACHED_TOPIC_OVERHEAD, _ROUTE_OVERHEAD = 300, 100
 _MAX_OFFERS = 200_000
-"""Topics for which the router remembers which retained value subscribers have seen. Beyond that, one may repeat."""
+"""Maximum number of topics whose last delivered retained value is tracked. Beyond that, a value may be sent twice."""
 
 _Subscribers = dict[tuple[ClientSession, str], Subscription]
 """The subscriptions to one filter by session and share group, the oldest first."""
@@ -239,7 +239,7 @@ class Router:
             self.mark_seen(batch, sent)
 
     def mark_seen(self, batch: Batch, sent: float) -> None:
-        """Record that all present subscribers have received a retained value."""
+        """Record that all current subscribers have received a retained value."""
         self._offers[hash(batch.topic)] = _Offer(hash(batch.payloads[-1]), sent, time.perf_counter())
 
     def mark_replaced(self, topic: str) -> None:

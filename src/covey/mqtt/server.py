@@ -31,7 +31,7 @@ _LINGER = 0.1
 _FLUSH_TIMEOUT = 1.0
 """Seconds to pass the last changes on to other brokers."""
 _BACKLOG = 1024
-"""Connections that wait to be accepted; many devices reconnect together after a restart."""
+"""The listen backlog. It is large because many devices reconnect together after a restart."""
 
 
 class MqttServer:

@@ -33,9 +33,9 @@ if TYPE_CHECKING:
 _log = logging.getLogger(__name__)
 MAX_CALLS = 1000
 MAX_CALL_BYTES = 64 << 20
-"""Unfinished calls of all clients, and the memory of their requests."""
+"""Maximum number of pending calls across all clients, and the memory limit for their requests."""
 MAX_OFFERED = 1000
-"""Services that clients offer."""
+"""Maximum number of services that clients may offer."""
 _ANSWER_TIMEOUT = 30.0
 """Seconds that a client has to answer a call."""
 _ERROR_MARK = encode_property(USER, ("error", "true"))

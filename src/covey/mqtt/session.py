@@ -30,12 +30,12 @@ from .packets import (
 from .requests import WINDOW, Options, Will
 
 MAX_QUEUED = 10_000
-"""New messages that wait for one client; beyond that, the oldest are dropped and counted."""
+"""Maximum number of live messages queued for one client; beyond that, the oldest are dropped and counted."""
 MAX_QUEUED_BYTES = 64 << 20
-"""Memory of these and of the unacknowledged messages together."""
+"""Memory limit for one client's queued and unacknowledged messages."""
 _MAX_UNACKNOWLEDGED_BYTES = MAX_QUEUED_BYTES // 2
 _MAX_REPLAY_BYTES = 256 << 20
-"""Memory of the retained messages that wait for one client. All that a broker can retain fits."""
+"""Memory limit for the retained messages queued for one client; enough for all that a broker can retain."""
 _DELIVERY_OVERHEAD = _IDENTIFIER_OVERHEAD = 100
 _MAX_SUBSCRIPTION_IDS = 100
 _WRONG_ACKNOWLEDGEMENT = "an acknowledgement does not match the QoS of its message"
@@ -170,7 +170,7 @@ class ClientSession:
         will: published if the connection ends without DISCONNECT.
         subscriptions: by the filter as the client sent it.
         memory: bytes that were counted for the session with its will and subscriptions.
-        window: QoS 1 and 2 messages that the client accepts at a time.
+        window: maximum QoS 1 and 2 messages in flight to the client.
         received: identifiers of QoS 2 messages that the client has not released yet.
     """
 
@@ -507,7 +507,7 @@ class ClientSession:
 
 
 def session_key(guest: Guest, client: str) -> str:
-    """Return what identifies a session: the client identifier within the identity of its owner.
+    """Return a session's key: the client identifier, scoped to its owner's identity.
 
     Client identifiers cannot contain NUL, so no client can choose another one's key.
     """

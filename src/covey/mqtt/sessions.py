@@ -145,7 +145,7 @@ class Sessions:
             )
 
     def suspend(self, session: ClientSession) -> None:
-        """End the connection of a client that has connected to another broker. A lasting session stays for now."""
+        """End the connection of a client that has connected to another broker. A persistent session stays for now."""
         self._take_over(session, publishes_will=False)
         self.detach(session)
 

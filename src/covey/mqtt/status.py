@@ -27,7 +27,7 @@ class StatusTopics:
         self._max_connected = 0
 
     def values(self) -> dict[str, object]:
-        """Return the present value of each topic, without the prefix `$SYS/broker/`."""
+        """Return the current value of each topic, without the prefix `$SYS/broker/`."""
         accounts, sessions, retained = self._exchange.accounts, self._sessions, len(self._exchange.retained)
         connected = sum(one.outlet is not None for one in sessions)
         self._max_connected = max(self._max_connected, connected)
@@ -51,7 +51,7 @@ class StatusTopics:
         }
 
     def replay(self, subscription: Subscription) -> None:
-        """Give a new subscription the present values of the topics that match it."""
+        """Give a new subscription the current values of the topics that match it."""
         for batch in self._batches():
             if fits(subscription.filter, batch.topic):
                 subscription.session.deliver(batch, Route.of([subscription]), is_replay=True)

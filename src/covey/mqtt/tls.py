@@ -1,4 +1,4 @@
-"""TLS settings of the broker, the HTTP API and the bridge, and the certificate that a machine makes for itself."""
+"""TLS settings of the broker, the HTTP API and the bridge, and a machine's self-signed certificate."""
 
 from __future__ import annotations
 

@@ -18,14 +18,14 @@ _RECORD_SIZE = 16 << 10
 _WRITE_SIZE = 4 * _RECORD_SIZE
 """OpenSSL never shrinks the memory buffer of a connection, so data passes it in small pieces."""
 _MAX_HANDSHAKE = 2 * _RECORD_SIZE
-"""Bytes that a client may send until the handshake is done. OpenSSL alone would buffer 128 KiB."""
+"""Maximum bytes that a client may send during the handshake. OpenSSL alone would buffer 128 KiB."""
 _HELLO_HEADERS = struct.Struct("!B2xHI")
 """The type and length of a record, and the type and length of its first message."""
 _RECORD_HEADER_SIZE, _MESSAGE_HEADER_SIZE = 5, 4
 _RETRY_REQUEST = hashlib.sha256(b"HelloRetryRequest").digest()
 """The random value of a ServerHello that asks for a second ClientHello (RFC 8446, section 4.1.3)."""
 HANDSHAKE_RECORD = 0x16
-"""The first byte of a TLS connection."""
+"""The record type of a handshake, and so the first byte of a TLS connection."""
 
 
 class _HandshakeLimits:
@@ -99,20 +99,20 @@ class TlsLayer(asyncio.Protocol):
         self._inner.connection_made(self)  # type: ignore[arg-type]
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Pass on the end of the connection."""
+        """Propagate the loss of the connection."""
         self._tls = None
         self._inner.connection_lost(exc)
 
     def eof_received(self) -> None:
-        """Pass on the end of the input. TLS has no half-open connections, so the transport closes."""
+        """Propagate EOF. TLS has no half-open connections, so the transport closes."""
         self._inner.eof_received()
 
     def pause_writing(self) -> None:
-        """Pass on backpressure."""
+        """Propagate backpressure."""
         self._inner.pause_writing()
 
     def resume_writing(self) -> None:
-        """Pass on the end of backpressure."""
+        """Propagate the release of backpressure."""
         self._inner.resume_writing()
 
     def data_received(self, data: bytes) -> None:

@@ -38,15 +38,16 @@ if TYPE_CHECKING:
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 MAX_STREAMS = 100
 MAX_BACKLOG_BYTES = 64 << 20
-"""Bytes of messages that wait for event streams. Each stream has an equal share, and drops its oldest beyond that."""
+"""Maximum bytes of messages queued for all event streams. Each stream has an equal share, and drops its oldest beyond
+that."""
 _MIN_BACKLOG_BYTES = 2 << 20
 MAX_REQUESTS = 1000
-"""Requests in progress, including streams."""
+"""Maximum number of requests in progress, including streams."""
 MAX_BODY_BYTES = 64 << 20
-"""Bytes that all requests and responses in progress may hold. Small ones always pass."""
+"""Memory limit for all requests and responses in progress. Small ones always pass."""
 _SMALL_BODY = 64 << 10
 _MAX_LOOKUPS = 8
-"""Requests that collect kept values at a time. How much they will hold is not known before."""
+"""Maximum number of concurrent lookups of kept values, whose size is not known in advance."""
 _MEMORY_POLL_INTERVAL = 0.05
 TOKEN_LIFETIME = 86_400
 _IO_TIMEOUT = 30.0
@@ -61,7 +62,7 @@ _CONTENT_TYPES = {
     "bytes": "application/octet-stream",
 }
 _FORM = "application/x-www-form-urlencoded"
-"""The type that `curl -d` states, whatever it sends."""
+"""The content type that `curl -d` declares, whatever it sends."""
 _STATUS_BY_REASON = {NOT_AUTHORIZED: 403, TOO_LARGE: 413, QUOTA: 507}
 _STATUS_BY_ERROR = ((NoService, 404), (PermissionDenied, 403), (CallFailed, 502), (MessageTooLarge, 413))
 

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 _SUBPROTOCOLS = ("mqtt", "mqttv3.1")
 _MAX_PACKET_HEADER = 5
 _MAX_BEFORE_CONNECT = 1 << 20
-"""Bytes. A client may send packets directly behind CONNECT."""
+"""Maximum bytes accepted before authentication. A client may pipeline packets after CONNECT."""
 _CLOSE_TIMEOUT = 1.0
 """Seconds in which a client must read what is left for it, including the reason for closing."""
 

@@ -1,4 +1,4 @@
-"""What brokers send each other, encoded with MessagePack. No I/O.
+"""The messages between brokers, encoded with MessagePack. No I/O.
 
 Unknown fields are ignored and new ones have defaults, so brokers of different versions understand each other.
 """

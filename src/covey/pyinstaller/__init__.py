@@ -1,4 +1,4 @@
-"""Tells PyInstaller which modules of covey a program needs: many are named in texts and loaded on first use.
+"""Tells PyInstaller which modules of covey a program needs: many are imported lazily by name.
 
 PyInstaller finds this package by the entry point `pyinstaller40`, and reads the files `hook-MODULE.py` in it for the
 modules that a program imports.

@@ -1,4 +1,4 @@
-"""What every program with covey may load: all but the commands, the MQTT broker and the pyzmq backend."""
+"""PyInstaller hook for covey: includes all modules except the commands, the MQTT broker and the pyzmq backend."""
 
 from covey.pyinstaller import modules_in
 

@@ -1,4 +1,4 @@
-"""What programs may load that use pyzmq with covey."""
+"""PyInstaller hook for programs that use pyzmq with covey's backend."""
 
 from covey.pyinstaller import modules_in
 

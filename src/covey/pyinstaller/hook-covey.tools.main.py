@@ -1,4 +1,4 @@
-"""What the `covey` command may load, and the files of its status page."""
+"""PyInstaller hook for the `covey` command: includes its modules and the files of its status page."""
 
 from covey.pyinstaller import PACKAGE, modules_in
 

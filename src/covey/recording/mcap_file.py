@@ -39,7 +39,7 @@ _MERGE_SIZE = 16 << 20
 _MAX_SMALL_CHUNKS = 60
 """This many small chunks are merged regardless of their total size."""
 _MAX_SUMMARY_BYTES = 32 << 20
-"""A limit, because the summary is rewritten several times a second."""
+"""Maximum size of the summary, which is rewritten several times a second."""
 
 
 class _IndexedChunk:

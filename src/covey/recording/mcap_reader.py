@@ -29,9 +29,9 @@ T = TypeVar("T")
 _DATA_OPCODES = (Opcode.SCHEMA, Opcode.CHANNEL, Opcode.MESSAGE)
 """Records that appear in chunks or, in files without chunks, at the top level."""
 _READ_SIZE = 1 << 20
-"""Bytes that are read at a time outside of chunks."""
+"""Read size in bytes outside of chunks."""
 _SORT_WINDOW = 16 << 20
-"""Bytes of records without an index that are sorted at a time."""
+"""Size in bytes of the window within which unindexed records are sorted."""
 _TAIL = Struct("<BQQQI8s")
 """The footer, and the magic bytes after it."""
 _FOOTER_CRC_SIZE = 25

@@ -1,4 +1,4 @@
-"""Advice for users about the settings of their system."""
+"""OS-specific advice for error messages."""
 
 from __future__ import annotations
 

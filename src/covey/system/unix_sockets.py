@@ -17,7 +17,7 @@ HAS_UNIX_SOCKETS: Final = hasattr(socket, "AF_UNIX")
 HAS_ABSTRACT_NAMES: Final = sys.platform == "linux"
 """Whether a name may begin with NUL. Such a name has no file and disappears with its socket."""
 DETECTS_BUSY_LISTENERS: Final = sys.platform == "linux"
-"""Whether a listener with a full backlog can be told from a missing one. Other systems refuse in both cases."""
+"""Whether a listener with a full backlog is distinguishable from a missing one. Other systems refuse in both cases."""
 MAX_PATH_LENGTH: Final = 107 if sys.platform == "linux" else 103
 """Maximum length of a name in bytes; `sun_path` has one more."""
 

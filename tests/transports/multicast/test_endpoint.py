@@ -45,7 +45,7 @@ def test_parses_the_forms_that_libzmq_accepts(text: str, address: MulticastAddre
         ("eth0;group:5555", "not the address"),
         ("eth0;[ff08::1:5555", "not the address"),
         ("eth0;239.1.1.1]:5555", "not the address"),
-        ("[ff08::1%eth0]:5555", r"the interface goes before the group: eth0;\[ff08::1\]"),
+        ("[ff08::1%eth0]:5555", r"the interface must precede the group: eth0;\[ff08::1\]"),
         ("a;b;c;d:5555", "at most"),
         ("eth0;239.1.1.1,ff08::1:5555", "cannot be mixed"),
         ("eth0;" + ",".join(["239.1.1.1"] * 21) + ":5555", "at most 20"),

@@ -1,4 +1,4 @@
-"""Where a broker is, and how the bridge logs in."""
+"""The address of an external broker, and the bridge's credentials for it."""
 
 from __future__ import annotations
 

@@ -31,7 +31,8 @@ _RETRY_DELAY = 1.0
 _POLL_INTERVAL = 0.2
 """Seconds between checks of the mesh's members."""
 _HOLD_TIME = 10.0
-"""Seconds for which messages wait for a lost connection. After that they are dropped, since they may be commands."""
+"""Seconds for which messages are held while the connection is down. After that they are dropped, since they may be
+commands."""
 
 
 class Bridge:

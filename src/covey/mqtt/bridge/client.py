@@ -1,4 +1,4 @@
-"""One connection to a broker: an asyncio interface to paho's client that keeps to the limits in CONNACK."""
+"""One connection to a broker: an asyncio interface to paho's client that respects the limits in CONNACK."""
 
 from __future__ import annotations
 
@@ -27,9 +27,9 @@ _RECEIVE_MAXIMUM = 0xFFFF
 """A broker drops what fits neither this window nor its queue; mosquitto's defaults make that 1020 retained messages."""
 _MAX_IN_FLIGHT = 1000
 _MAX_BUFFERED = 16 << 20
-"""Bytes in each direction: sent but unacknowledged, and received but not yet handled."""
+"""Maximum bytes buffered in each direction: sent but unacknowledged, and received but not yet handled."""
 _MESSAGE_OVERHEAD = 2000
-"""Bytes of paho's objects for one message."""
+"""Memory overhead of paho's objects per message, in bytes."""
 _MAX_PACKET = (1 << 28) - 1
 _UNUSED_FILTER = "covey/none"
 
@@ -45,7 +45,7 @@ class Outgoing(NamedTuple):
 
     @property
     def size(self) -> int:
-        """Bytes of its PUBLISH packet with QoS 1."""
+        """The size of its PUBLISH packet with QoS 1, in bytes."""
         properties = len(varint(len(self.properties))) + len(self.properties)
         length = 2 + len(self.topic.encode()) + 2 + properties + len(self.payload)
         return 1 + len(varint(length)) + length
@@ -97,7 +97,7 @@ class BrokerClient:
 
     Attributes:
         can_retain: whether the broker has retained messages.
-        max_packet: bytes of the largest packet that it accepts.
+        max_packet: the largest packet that it accepts, in bytes.
         in_flight: messages that it has not acknowledged, oldest first, by packet identifier.
     """
 

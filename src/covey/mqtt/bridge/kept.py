@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 MAX_BYTES = 256 << 20
 _ENTRY_OVERHEAD = 1000
-"""Bytes of the objects and index entries of one value."""
+"""Memory overhead per value, in bytes."""
 _MAX_FORGOTTEN = 10_000
 
 

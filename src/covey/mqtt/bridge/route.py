@@ -1,4 +1,4 @@
-"""What a bridge carries, and how bridges recognize each other.
+"""A bridge's route (its broker and topics), and how bridges recognize each other.
 
 Each bridge describes its route in a header. Bridges with the same broker never forward each other's messages, and of
 those that also have the same filters only one is active.

@@ -60,12 +60,12 @@ _FOREIGN = Mark("", "", "", "", "")
 
 
 class BridgeState:
-    """What an active bridge remembers across connections.
+    """The state of an active bridge that persists across connections.
 
     Attributes:
         imported: topics whose retained messages this node keeps in the mesh.
         stale: topics whose retained message may differ from the kept value.
-        members: uuids in hex of the present and recent members of the mesh.
+        members: uuids in hex of the current and recent members of the mesh.
         suspects: how often a connection ended after a retained message, by the hash of its topic and payload.
     """
 
@@ -86,7 +86,7 @@ class BridgeState:
             self.has_stale.set()
 
     def update_members(self) -> None:
-        """Remember the present members, and drop the values of those that are gone."""
+        """Remember the current members, and drop the values of those that are gone."""
         present = {self.node.uuid, *(one.uuid for one in self.node.peers())}
         for uuid in present:
             self.members[uuid.hex] = None
@@ -238,7 +238,7 @@ class Session:
             await self._round_trip(self.client.unsubscribe())
 
     async def _round_trip(self, reply: Awaitable[Any]) -> Any:
-        """Return a reply of the broker; None if it sends neither that nor retained messages for a while."""
+        """Wait for a reply from the broker; return None if it sends neither the reply nor retained messages in time."""
         future, seen = asyncio.ensure_future(reply), -1
         while seen != self._arrivals and not future.done():
             seen = self._arrivals
