@@ -44,7 +44,7 @@ PROVIDERS, CHANGES, ROUNDS = 4, 200, 3
 def cpu_time(program: Program) -> float:
     """Return the seconds for which all threads of a program have run."""
     threads = Path(f"/proc/{program.pid}/task").glob("*/schedstat")
-    return sum(int(one.read_text().split()[0]) for one in threads) / 1e9
+    return sum(int(thread.read_text().split()[0]) for thread in threads) / 1e9
 
 
 async def start_agent(host: Host, *options: str) -> Program:
@@ -61,7 +61,7 @@ async def resolve(host: Host, name: str) -> set[str] | None:
         sock.send(dns.message.make_query(f"{name}.covey.internal", "A").to_wire())
         response = dns.message.from_wire(await asyncio.wait_for(loop.sock_recv(sock, 8192), 1))
         if response.rcode() != dns.rcode.SERVFAIL:
-            return {str(one) for records in response.answer for one in records}
+            return {str(record) for records in response.answer for record in records}
     return None
 
 

@@ -62,7 +62,7 @@ async def write(store: EtcdStore, uuids: Sequence[UUID], port: int, network: str
             for number, uuid in enumerate(uuids[batch : batch + _BATCH_SIZE], batch):
                 announcement, host = Announcement(uuid, port), f"{network}.{number >> 8}.{number & 255}"
                 puts.append(put_request(codec.key_of(announcement), codec.encode(announcement, host), lease))
-            await gateway.call(_TRANSACTION, {"success": [{"request_put": each} for each in puts]})
+            await gateway.call(_TRANSACTION, {"success": [{"request_put": put} for put in puts]})
 
 
 def _memory() -> float:

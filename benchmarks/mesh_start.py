@@ -207,15 +207,15 @@ async def measure(arguments: argparse.Namespace) -> list[dict[str, object]]:
 
 
 def _rows(count: int, rounds: dict[str, list[Round]]) -> list[dict[str, object]]:
-    medians = {name: statistics.median(one.seconds for one in done) for name, done in rounds.items()}
+    medians = {name: statistics.median(result.seconds for result in done) for name, done in rounds.items()}
     return [
         {
             "nodes": count,
             "kind": name,
             "seconds": round(medians[name], 3),
-            "best": round(min(one.seconds for one in done), 3),
-            "worst": round(max(one.seconds for one in done), 3),
-            "processor_ms": round(1000 * statistics.median(one.cpu_time for one in done), 1),
+            "best": round(min(result.seconds for result in done), 3),
+            "worst": round(max(result.seconds for result in done), 3),
+            "processor_ms": round(1000 * statistics.median(result.cpu_time for result in done), 1),
             "to_pyre": round(medians[name] / medians["pyre"], 2) if "pyre" in medians else None,
         }
         for name, done in rounds.items()

@@ -65,7 +65,7 @@ class Broker(NamedTuple):
     def cpu_time(self) -> float:
         """Return the seconds that its threads have run."""
         threads = Path(f"/proc/{self.pid}/task").glob("*/schedstat")
-        return sum(int(one.read_text().split()[0]) for one in threads) / 1e9
+        return sum(int(thread.read_text().split()[0]) for thread in threads) / 1e9
 
     def wait_idle(self) -> None:
         """Wait until it has finished the work that it does after its replies."""
@@ -143,7 +143,9 @@ def _connect(
     if _receive_all(sock, 4)[-1]:
         raise ConnectionError("the broker refused a client")
     if filters:
-        sock.sendall(packet(0x82, b"\0\1" + b"".join(field(one) + bytes((qos,)) for one in filters)))
+        sock.sendall(
+            packet(0x82, b"\0\1" + b"".join(field(topic_filter) + bytes((qos,)) for topic_filter in filters))
+        )
         if _receive_all(sock, 4 + len(filters))[-1] != qos:
             raise ConnectionError("the broker refused a subscription")
     return sock
@@ -166,17 +168,19 @@ def measure_load(broker: Broker, load: Load, seconds: float) -> tuple[float, flo
     """Return the broker's CPU seconds per delivery, and deliveries per second."""
     with ExitStack() as stack:
         subscribers = [
-            stack.enter_context(_connect(broker, f"sub{one}", ["bench/#"], load.qos))
-            for one in range(load.subscribers)
+            stack.enter_context(_connect(broker, f"sub{number}", ["bench/#"], load.qos))
+            for number in range(load.subscribers)
         ]
-        publishers = [stack.enter_context(_connect(broker, f"pub{one}")) for one in range(load.publishers)]
-        identifiers = [(one + 1).to_bytes(2) if load.qos else b"" for one in range(load.burst)]
+        publishers = [
+            stack.enter_context(_connect(broker, f"pub{number}")) for number in range(load.publishers)
+        ]
+        identifiers = [(number + 1).to_bytes(2) if load.qos else b"" for number in range(load.burst)]
         bursts = [
             b"".join(
-                packet(0x30 | load.qos << 1, field(f"bench/{one:03}") + each + _PAYLOAD)
-                for each in identifiers
+                packet(0x30 | load.qos << 1, field(f"bench/{number:03}") + identifier + _PAYLOAD)
+                for identifier in identifiers
             )
-            for one in range(load.publishers)
+            for number in range(load.publishers)
         ]
         size, count = len(bursts[0]) // load.burst, load.burst * load.publishers
 
@@ -206,9 +210,9 @@ def measure_connecting(broker: Broker, count: int) -> float:
         stack.enter_context(_connect(broker, "first", ["first/#"], will="first/state"))
         broker.wait_idle()
         before = broker.cpu_time()
-        for one in range(count):
-            filters = [f"device/{one}/set", f"device/{one}/config/#", "all/+"]
-            stack.enter_context(_connect(broker, f"device{one}", filters, will=f"device/{one}/state"))
+        for number in range(count):
+            filters = [f"device/{number}/set", f"device/{number}/config/#", "all/+"]
+            stack.enter_context(_connect(broker, f"device{number}", filters, will=f"device/{number}/state"))
         broker.wait_idle()
         return broker.cpu_time() - before
 
@@ -223,7 +227,7 @@ def _report_loads(names: Sequence[str], options: argparse.Namespace) -> None:
                 for _ in range(options.rounds)
             ]
             medians = {
-                name: [statistics.median(one[name][column] for one in rounds) for column in (0, 1)]
+                name: [statistics.median(results[name][column] for results in rounds) for column in (0, 1)]
                 for name in names
             }
             their_cpu, their_rate = medians["mosquitto"]
@@ -243,7 +247,7 @@ def _report_connecting(names: Sequence[str], options: argparse.Namespace) -> Non
                     rounds.append(measure_connecting(broker, count))
             times.append(statistics.median(rounds))
         parts = ", ".join(
-            f"{count} clients {one:.3f} s" for count, one in zip(_CLIENT_COUNTS, times, strict=True)
+            f"{count} clients {seconds:.3f} s" for count, seconds in zip(_CLIENT_COUNTS, times, strict=True)
         )
         print(f"{'connecting':16} {name:10} CPU time: {parts}; factor {times[1] / times[0]:.1f}", flush=True)
 

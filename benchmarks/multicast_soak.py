@@ -155,7 +155,7 @@ def _summarize(samples: list[dict[str, Any]], minutes: float) -> int:
         print("nothing was received")
         return 1
     filled = max(samples[-1]["minutes"] / 4, _WARM_UP_MINUTES)
-    settled = [each for each in samples if each["minutes"] >= filled] or samples[-1:]
+    settled = [sample for sample in samples if sample["minutes"] >= filled] or samples[-1:]
     growth = {role: settled[-1][role] - settled[0][role] for role in ("sender", "receiver")}
     last = samples[-1]
     print(

@@ -51,7 +51,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     status = 0
     for size in arguments.size:
         result = measure(size, arguments.rounds, arguments.seconds)
-        medians = {name: each["median"] for name, each in result["results"].items()}
+        medians = {name: row["median"] for name, row in result["results"].items()}
         status |= medians["covey"] < medians[_FASTEST]
         if arguments.json:
             print(json.dumps(result))

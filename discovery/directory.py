@@ -133,7 +133,7 @@ class Directory:
         else:
             self._others[record.uuid] = updated
             self._others.move_to_end(record.uuid)
-        is_known = any(one.endpoint == endpoint for one in record.endpoints)
+        is_known = any(known.endpoint == endpoint for known in record.endpoints)
         if is_known and (record.public_key, record.headers) == (updated.public_key, updated.headers):
             return []
         return [*self._index_endpoint(sighting.uuid, endpoint), Change(ChangeKind.MOVED, updated)]
@@ -158,8 +158,10 @@ class Directory:
         record = self._connected.get(uuid)
         if record is None:
             return False
-        others = [self._connected[one] for one in self._by_name.get(record.name, ()) if one != uuid]
-        return any(one.public_key is None or one.public_key != record.public_key for one in others)
+        others = [
+            self._connected[node_id] for node_id in self._by_name.get(record.name, ()) if node_id != uuid
+        ]
+        return any(other.public_key is None or other.public_key != record.public_key for other in others)
 
     def node_disconnected(self, uuid: UUID, now: float) -> None:
         """Mark a node as no longer connected; the record stays for `timeout`."""
@@ -209,7 +211,7 @@ class Directory:
 
     def _merged(self, record: NodeRecord, sighting: Sighting, endpoint: str, now: float) -> NodeRecord:
         """Return the record, updated from a sighting."""
-        others = (one for one in record.endpoints if one.endpoint != endpoint)
+        others = (known for known in record.endpoints if known.endpoint != endpoint)
         endpoints = (*others, EndpointRecord(endpoint, sighting.via, sighting.interface, now))
         if len(endpoints) > _MAX_ENDPOINTS:
             self._unindex_endpoint(record.uuid, endpoints[0].endpoint)
@@ -229,7 +231,7 @@ class Directory:
         self._by_endpoint[endpoint] = uuid
         if previous is None or previous.uuid == uuid:
             return []
-        remaining = tuple(one for one in previous.endpoints if one.endpoint != endpoint)
+        remaining = tuple(known for known in previous.endpoints if known.endpoint != endpoint)
         self._others[previous.uuid] = previous = replace(previous, endpoints=remaining)
         if remaining:
             return []

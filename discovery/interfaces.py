@@ -141,7 +141,9 @@ def choose(
             raise kind(pin, f"no such interface or address; available: {_describe_all(rows)}")
         if not any(candidate.is_used or candidate.reason == _DUPLICATE for candidate in matches):
             kind = (
-                InterfaceUnavailable if any(one.reason in _TEMPORARY for one in matches) else InterfaceError
+                InterfaceUnavailable
+                if any(candidate.reason in _TEMPORARY for candidate in matches)
+                else InterfaceError
             )
             raise kind(pin, f"cannot be used: {_reasons(matches)}")
     return candidates
@@ -178,7 +180,11 @@ def _without_duplicates(candidates: Iterable[Candidate]) -> list[Candidate]:
 def _with_ipv6(candidates: Iterable[Candidate], *, ipv6: bool | None) -> list[Candidate]:
     """Exclude IPv6 if it is disabled, or not needed alongside IPv4."""
     result = list(candidates)
-    has_ipv4 = {one.interface.index for one in result if one.is_used and one.interface.family == 4}
+    has_ipv4 = {
+        candidate.interface.index
+        for candidate in result
+        if candidate.is_used and candidate.interface.family == 4
+    }
     for position, candidate in enumerate(result):
         interface = candidate.interface
         if not candidate.is_used or interface.family == 4 or ipv6:
@@ -284,5 +290,8 @@ def _reasons(candidates: Iterable[Candidate]) -> str:
 
 
 def _nothing_usable(candidates: Iterable[Candidate]) -> str:
-    why = _reasons(one for one in candidates if not one.interface.has(Flag.LOOPBACK)) or "this host has none"
+    why = (
+        _reasons(candidate for candidate in candidates if not candidate.interface.has(Flag.LOOPBACK))
+        or "this host has none"
+    )
     return f"no usable network interface: {why}; connect one, or use --interface lo for this host alone"

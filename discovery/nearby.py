@@ -66,10 +66,10 @@ def foreign_nodes(
         has_keys: whether each member of our mesh has its own key, which may have been revoked.
     """
     foreign = [
-        one for one in nodes if one.kind in ("open", "sealed") and not one.is_ours(mesh, is_open=is_open)
+        node for node in nodes if node.kind in ("open", "sealed") and not node.is_ours(mesh, is_open=is_open)
     ]
-    sealed = [one for one in foreign if one.kind == "sealed"]
-    unprotected = [one for one in foreign if one.kind == "open"]
+    sealed = [node for node in foreign if node.kind == "sealed"]
+    unprotected = [node for node in foreign if node.kind == "open"]
     found = []
     if sealed and is_open:
         text = f"{format_count(sealed)} nearby {_verb(sealed, 'has', 'have')} a secret or keys, and this node has none"
@@ -87,7 +87,7 @@ def foreign_nodes(
             (text + format_addresses(sealed), "compare the secret files or keys, and the mesh names")
         )
     if unprotected and is_open:
-        names = sorted({repr(one.mesh) for one in unprotected})
+        names = sorted({repr(node.mesh) for node in unprotected})
         more = ", ..." if len(names) > _MAX_LISTED else ""
         listed = ", ".join(names[:_MAX_LISTED]) + more
         text = (
@@ -103,17 +103,17 @@ def foreign_nodes(
 
 def format_count(nodes: Collection[NearbyNode]) -> str:
     """Return the number of nodes as text: `2 nodes`."""
-    number = len({one.uuid or one.key for one in nodes})
+    number = len({node.uuid or node.key for node in nodes})
     return f"{number} node{'s' * (number != 1)}"
 
 
-def _verb(nodes: Collection[NearbyNode], one: str, many: str) -> str:
-    return one if format_count(nodes) == "1 node" else many
+def _verb(nodes: Collection[NearbyNode], singular: str, plural: str) -> str:
+    return singular if format_count(nodes) == "1 node" else plural
 
 
 def format_addresses(nodes: Iterable[NearbyNode]) -> str:
     """Return the first few addresses in brackets."""
-    addresses = sorted({one.address for one in nodes})
+    addresses = sorted({node.address for node in nodes})
     return f" ({', '.join(addresses[:_MAX_LISTED])}{', ...' if len(addresses) > _MAX_LISTED else ''})"
 
 

@@ -43,7 +43,9 @@ class Ranker:
             except InterfaceError:
                 self._interfaces = ()
         cluster = [endpoint for endpoint in endpoints if endpoint.startswith("tipc://")]
-        return cluster + rank_endpoints([one for one in endpoints if one not in cluster], self._interfaces)
+        return cluster + rank_endpoints(
+            [endpoint for endpoint in endpoints if endpoint not in cluster], self._interfaces
+        )
 
 
 def rank_endpoints(endpoints: Iterable[str], interfaces: Sequence[Interface]) -> list[str]:
@@ -65,12 +67,18 @@ def rank_endpoints(endpoints: Iterable[str], interfaces: Sequence[Interface]) ->
 
 def _rank(address: TcpAddress, interfaces: Sequence[Interface]) -> int:
     host = address.host
-    if any(host.partition("%")[0] == one.address for one in interfaces):
+    if any(host.partition("%")[0] == interface.address for interface in interfaces):
         return _SAME_HOST
     if "%" in host:
         zone = host.partition("%")[2]
-        return _SAME_LINK if any(zone in (one.name, str(one.index)) for one in interfaces) else _ELSEWHERE
+        return (
+            _SAME_LINK
+            if any(zone in (interface.name, str(interface.index)) for interface in interfaces)
+            else _ELSEWHERE
+        )
     is_ipv4 = address.is_numeric and ":" not in host
-    if is_ipv4 and any(one.family == 4 and one.address and one.reaches(host) for one in interfaces):
+    if is_ipv4 and any(
+        interface.family == 4 and interface.address and interface.reaches(host) for interface in interfaces
+    ):
         return _SAME_NETWORK
     return _OTHER_LOOPBACK if host.startswith("127.") or host == "::1" else _ELSEWHERE

@@ -149,8 +149,8 @@ class Diagnosis:
             return str(error)
         except OSError as error:  # the process has no free descriptors
             return f"the network interfaces cannot be read: {error.strerror}"
-        names = dict.fromkeys(one.name for one in used)
-        if any(one.has(Flag.RUNNING | Flag.LOOPBACK) for one in used):
+        names = dict.fromkeys(interface.name for interface in used)
+        if any(interface.has(Flag.RUNNING | Flag.LOOPBACK) for interface in used):
             return ""
         return f"{' and '.join(names)} has no link; check the cable, the switch or the Wi-Fi"
 

@@ -109,14 +109,14 @@ class SocketNames:
             serving = self.node.serve(service, _reject_call)
             await serving.__aenter__()
         except BaseException:
-            for one in listening:
-                one.close()
+            for sock in listening:
+                sock.close()
             raise
         self._own[service] = serving, partial(_post, loop, refuse)
         self._schedule_refresh()
         trust = self.node._config.trust
         return BoundName(
-            [ListeningSocket(one, f"tcp://{TcpAddress('127.0.0.1', port)}") for one in listening],
+            [ListeningSocket(sock, f"tcp://{TcpAddress('127.0.0.1', port)}") for sock in listening],
             None if trust is None else self._server_security(trust, service),
             partial(_post, self.loop, self._withdraw, service),
         )
@@ -200,7 +200,11 @@ class SocketNames:
         self._known = {key: self._known.get(key) or make() for key, make in self._bound_sockets()}
         for endpoint, found in self._followers.values():
             found(
-                [one for key, one in self._known.items() if key.partition(" ")[2].startswith(f"{endpoint} ")]
+                [
+                    bound
+                    for key, bound in self._known.items()
+                    if key.partition(" ")[2].startswith(f"{endpoint} ")
+                ]
             )
 
     def _bound_sockets(self) -> Iterator[tuple[str, Callable[[], BoundSocket]]]:

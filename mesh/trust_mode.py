@@ -192,4 +192,8 @@ def claimed_ids(request: AuthenticationRequest) -> list[UUID]:
 
     identity, subscriber = (request.metadata.get(name, b"") for name in (_IDENTITY, NODE_PROPERTY))
     is_node = len(identity) == IDENTITY_LENGTH and identity.startswith(IDENTITY_PREFIX)
-    return [UUID(bytes=one) for one in (identity[1:] if is_node else b"", subscriber) if len(one) == _ID_SIZE]
+    return [
+        UUID(bytes=claimed)
+        for claimed in (identity[1:] if is_node else b"", subscriber)
+        if len(claimed) == _ID_SIZE
+    ]

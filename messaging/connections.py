@@ -403,8 +403,9 @@ class Connections:
         """Return a snapshot of the counters."""
         connections = tuple(_pipe_statistics(pipe) for pipe in [*self.pipes, *self.leaving])
         return SocketStatistics(
-            messages_sent=self._past_sent + sum(one.messages_sent for one in connections),
-            messages_received=self._past_received + sum(one.messages_received for one in connections),
+            messages_sent=self._past_sent + sum(connection.messages_sent for connection in connections),
+            messages_received=self._past_received
+            + sum(connection.messages_received for connection in connections),
             dropped=self.dropped,
             handshakes_failed=self._handshakes_failed,
             connections=connections,

@@ -162,7 +162,7 @@ class Endpoints:
 
     async def stop_listening(self) -> None:
         """Stop accepting connections on all endpoints."""
-        for binding in [one for bindings in self.bindings.values() for one in bindings]:
+        for binding in [bound for bindings in self.bindings.values() for bound in bindings]:
             await binding.close()
 
     # -- listening ----------------------------------------------------------------------------------------
@@ -199,7 +199,7 @@ class Endpoints:
             self._connections.monitor.emit(socket_events.AcceptFailed(endpoint, str(error)))
 
         accept = self._connections.acceptor(transport, endpoint, security)
-        return [Listener(one, accept, failed) for one in listening]
+        return [Listener(sock, accept, failed) for sock in listening]
 
     def _refuse_user(self, user_id: str) -> None:
         self._connections.refuse_peers(

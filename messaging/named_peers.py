@@ -56,7 +56,7 @@ class NamedPeers:
     def _found(self, bound: Sequence[BoundSocket]) -> None:
         """Replace the list of bound sockets, skipping those of incompatible types."""
         types = self.connections.socket.peer_types
-        self._bound = {one.key: one for one in bound if one.socket_type in types}
+        self._bound = {target.key: target for target in bound if target.socket_type in types}
         self.schedule_assignment()
 
     def schedule_assignment(self) -> None:
@@ -69,14 +69,20 @@ class NamedPeers:
         self._is_scheduled = False
         if not self.dialers:
             return
-        known = {key: one for key, one in self._bound.items() if key not in self._backing_off}
+        known = {key: target for key, target in self._bound.items() if key not in self._backing_off}
         for dialer in self.dialers.values():
             if dialer.target is not None and dialer.target.key not in known and not dialer.is_busy:
                 dialer.switch_to(None)
-        taken = {one.target.key for one in self.dialers.values() if one.target and not one.pipe.leaving}
-        free = [one for key, one in known.items() if key not in taken]
-        connected = [one.target for one in self.dialers.values() if one.target and one.pipe.link is not None]
-        for dialer in [one for one in self.dialers.values() if one.target is None]:
+        taken = {
+            dialer.target.key for dialer in self.dialers.values() if dialer.target and not dialer.pipe.leaving
+        }
+        free = [target for key, target in known.items() if key not in taken]
+        connected = [
+            dialer.target
+            for dialer in self.dialers.values()
+            if dialer.target and dialer.pipe.link is not None
+        ]
+        for dialer in [other for other in self.dialers.values() if other.target is None]:
             if free:
                 dialer.switch_to(free.pop(0))
             elif connected:

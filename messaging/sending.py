@@ -281,7 +281,7 @@ def as_messages(batch: list[Payload | Sequence[Payload]]) -> list[Message]:
         lists = cast("list[list[bytes]]", batch)
         if min(map(len, lists)) > 1 and set(map(type, chain.from_iterable(lists))) == {bytes}:
             return [*map(list.copy, lists)]
-    return [_any_message(each) for each in batch]
+    return [_any_message(item) for item in batch]
 
 
 def _append_pair(pipe: Pipe | None, message: Message) -> bool:

@@ -76,15 +76,15 @@ class ServerChoice:
     @authenticator.setter
     def authenticator(self, authenticator: Authenticator | None) -> None:
         """Replace both servers with copies that use a different authenticator."""
-        first, second = (copy.copy(one) for one in self._servers)
-        for one in (first, second):
-            cast("Any", one).authenticator = authenticator
+        first, second = (copy.copy(server) for server in self._servers)
+        for server in (first, second):
+            cast("Any", server).authenticator = authenticator
         self._servers = (first, second)
 
     def new_mechanism(self, metadata: Mapping[str, bytes]) -> MechanismChoice:
         """Return a placeholder that is replaced once the client's greeting names a mechanism."""
         offered = self._servers if self._offers_second() else self._servers[:1]
-        by_name = {one.mechanism: one for one in offered}
+        by_name = {server.mechanism: server for server in offered}
 
         def choose(name: str) -> Mechanism | None:
             found = by_name.get(name)

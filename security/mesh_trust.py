@@ -38,7 +38,7 @@ class MeshTrust:
         """Return the pre-shared keys of the secrets in use; members connect with the first."""
         used = self._secret.in_use
         if self._psks[0] is not used:
-            self._psks = used, [one.derive("noise psk", self._mesh) for one in used]
+            self._psks = used, [secret.derive("noise psk", self._mesh) for secret in used]
         return self._psks[1]
 
     def server_security(self) -> NoiseServer:

@@ -152,8 +152,8 @@ class SealedGroup:
     def outgoing(self) -> list[KeyDelivery]:
         """Pop all queued messages for members, such as the keys of a new epoch."""
         deliveries: list[KeyDelivery] = []
-        while (one := self.sender.next_message()) is not None:
-            deliveries.append(one)
+        while (queued := self.sender.next_message()) is not None:
+            deliveries.append(queued)
         return deliveries
 
     def watch(self, changed: Callable[[], None]) -> Callable[[], None]:

@@ -115,8 +115,8 @@ class Secret:
             wanted = (self._value, successor.value)
         else:
             wanted = (successor.value, self._value) if now < successor.ends else (successor.value,)
-        if wanted != tuple(one._value for one in self.in_use):
-            self.in_use = tuple(self if one == self._value else Secret(one) for one in wanted)
+        if wanted != tuple(secret._value for secret in self.in_use):
+            self.in_use = tuple(self if value == self._value else Secret(value) for value in wanted)
 
     def succeed(self, successor: Successor, now: float = inf) -> bool:
         """Set the successor, or merge it with the current one; return whether anything changed.
@@ -135,12 +135,14 @@ class Secret:
 
     def tell_successor(self, now: float = inf) -> bytes:
         """Encode the successor for other members, encrypted with this secret; empty if there is none."""
-        one = self.following(now)
-        if one is None:
+        successor = self.following(now)
+        if successor is None:
             return b""
-        prefix = _ADVANCE_MARK + one.advance.to_bytes(8) if one.advance else b""
+        prefix = _ADVANCE_MARK + successor.advance.to_bytes(8) if successor.advance else b""
         nonce = prefix + os.urandom(_NONCE_SIZE - len(prefix))
-        content = one.value + one.rank.to_bytes(8) + (one.ends + one.advance).to_bytes(8)
+        content = (
+            successor.value + successor.rank.to_bytes(8) + (successor.ends + successor.advance).to_bytes(8)
+        )
         return _MAGIC + nonce + AeadKey(self.derive("successor", "")).seal(content, _MAGIC, nonce)
 
     def hear_successor(self, data: bytes, now: float = inf) -> bool:
@@ -150,17 +152,17 @@ class Secret:
             return False
         nonce = data[len(_MAGIC) : start]
         advance = int.from_bytes(nonce[4:12]) if nonce.startswith(_ADVANCE_MARK) else 0
-        for one in self.in_use:
-            content = AeadKey(one.derive("successor", "")).open(data[start:], _MAGIC, nonce)
+        for secret in self.in_use:
+            content = AeadKey(secret.derive("successor", "")).open(data[start:], _MAGIC, nonce)
             if content is not None and len(content) == SECRET_SIZE + 16:
                 rank, ends = int.from_bytes(content[32:40]), int.from_bytes(content[40:])
                 successor = Successor(content[:SECRET_SIZE], rank - advance, ends - advance, advance)
-                return self._follow(one, successor, now)
+                return self._follow(secret, successor, now)
         return False
 
     def take_from(self, other: Secret, now: float = inf) -> bool:
         """Apply the successor in `other`, a fresh copy of our file; return whether anything changed."""
-        known = next((one for one in self.in_use if one == other), None)
+        known = next((secret for secret in self.in_use if secret == other), None)
         return known is not None and other.successor is not None and self._follow(known, other.successor, now)
 
     def _follow(self, current: Secret, successor: Successor, now: float) -> bool:
@@ -211,7 +213,7 @@ class Secret:
         advance = 0
         for line in lines:
             tag, *rest = line.removeprefix(_NEXT).split() or [""]
-            times = [int(one) for one in rest[1:] if _is_time(one)]
+            times = [int(field) for field in rest[1:] if _is_time(field)]
             if line.startswith(_NEXT) and len(rest) == 3 and len(times) == 2:
                 following = _value([tag, rest[0]])
                 if following is not None:
@@ -235,10 +237,10 @@ class Secret:
         """Return the text of its file."""
         text = f"{_COMMENT}\n{_TAG} {self._value.hex()}\n"
         if self.successor is not None:
-            one = self.successor
-            text += f"{_NEXT} {_TAG} {one.value.hex()} {one.begins} {one.ends}\n"
-            if one.advance:
-                text += f"{_ADVANCE} {one.advance}\n"
+            successor = self.successor
+            text += f"{_NEXT} {_TAG} {successor.value.hex()} {successor.begins} {successor.ends}\n"
+            if successor.advance:
+                text += f"{_ADVANCE} {successor.advance}\n"
         return text
 
     def derive(self, purpose: str, mesh: str) -> bytes:
@@ -302,7 +304,7 @@ class KeysInUse:
     def _all(self) -> list[AeadKey]:
         if self._used is not self._secret.in_use:
             self._used = self._secret.in_use
-            self._keys = [AeadKey(one.derive(self._purpose, self._mesh)) for one in self._used]
+            self._keys = [AeadKey(secret.derive(self._purpose, self._mesh)) for secret in self._used]
         return self._keys
 
     def seal(self, content: bytes, associated: bytes, nonce: bytes) -> bytes:

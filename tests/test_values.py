@@ -112,10 +112,10 @@ def test_matches_patterns() -> None:
 def test_is_a_dataclass_to_the_standard_library() -> None:
     point = Point3(1, 2, {"a": 1})
     assert dataclasses.is_dataclass(point)
-    assert [each.name for each in dataclasses.fields(point)] == ["x", "y", "tags", "secret", "z"]
+    assert [field.name for field in dataclasses.fields(point)] == ["x", "y", "tags", "secret", "z"]
     assert dataclasses.asdict(point) == {"x": 1, "y": 2, "tags": {"a": 1}, "secret": "s", "z": 5}
     assert dataclasses.replace(point, z=6) == Point3(1, 2, {"a": 1}, z=6)
-    assert [each.name for each in dataclasses.fields(Point)] == ["x", "y", "tags", "secret"]
+    assert [field.name for field in dataclasses.fields(Point)] == ["x", "y", "tags", "secret"]
 
 
 def test_exposes_its_defaults_to_the_standard_library() -> None:

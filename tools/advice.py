@@ -60,7 +60,7 @@ def _click_message(error: click.ClickException) -> tuple[str, str]:
     if context is None:
         return error.format_message(), ""
     is_text = isinstance(error, click.NoSuchOption) and not error.possibilities
-    takes_text = any(isinstance(one, click.Argument) for one in context.command.params)
+    takes_text = any(isinstance(param, click.Argument) for param in context.command.params)
     hint = "; put text that begins with - after --" if is_text and takes_text else ""
     return error.format_message(), f"see `{context.command_path} --help`{hint}"
 

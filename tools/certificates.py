@@ -246,22 +246,22 @@ def certificate_fields(certificate: Certificate) -> dict[str, Any]:
 
 def report_unlimited(certificate: Certificate) -> None:
     """Print which permissions of a member are unlimited, until when, and how to restrict them."""
-    unlimited = [one.value for one in Action if certificate.permissions.of(one).is_everything]
+    unlimited = [action.value for action in Action if certificate.permissions.of(action).is_everything]
     if not unlimited:
         return
     what = "do everything" if len(unlimited) == len(Action) else f"{', '.join(unlimited)} without limits"
     write_notice(
         f"{printable(certificate.name)} may {what} until {date(certificate.not_after)}; to restrict it, approve "
-        f"it again with {', '.join(f'--{one}' for one in unlimited)} or --valid"
+        f"it again with {', '.join(f'--{action}' for action in unlimited)} or --valid"
     )
 
 
 def report_namesakes(issuer: Issuer, certificate: Certificate) -> None:
     """Report other members with the same name, which may be the same machine with its previous keys."""
-    for one in issuer.members_with_same_name(certificate):
-        fingerprint = certificate_fields(one)["fingerprint"]
+    for member in issuer.members_with_same_name(certificate):
+        fingerprint = certificate_fields(member)["fingerprint"]
         write_notice(
-            f"there is another {printable(one.name)}, {fingerprint}; if that is this machine's previous key, "
+            f"there is another {printable(member.name)}, {fingerprint}; if that is this machine's previous key, "
             f"revoke it: {shell_command('covey', 'authority', 'revoke', fingerprint)}"
         )
 

@@ -67,9 +67,9 @@ async def read_json(process: Process, key: str) -> dict[str, Any]:
 
 def _environment() -> dict[str, str]:
     """Return an environment in which the child finds this package, installed or not."""
-    here = str(Path(covey.__file__).parent.parent)
+    package_root = str(Path(covey.__file__).parent.parent)
     rest = os.environ.get("PYTHONPATH")
-    return {**os.environ, "PYTHONPATH": f"{here}{os.pathsep}{rest}" if rest else here}
+    return {**os.environ, "PYTHONPATH": f"{package_root}{os.pathsep}{rest}" if rest else package_root}
 
 
 async def failure_message(process: Process) -> str:

@@ -124,7 +124,7 @@ class AgentView:
     def render(self, peers: Sequence[Peer], why_alone: str, now: float, size: tuple[int, int]) -> Group:
         """Render the whole view; `now` is Unix time, and `size` is (columns, lines)."""
         width, height = size
-        self._gone = {name: one for name, one in self._gone.items() if now - one[2] < _LOST_PEER_TTL}
+        self._gone = {name: entry for name, entry in self._gone.items() if now - entry[2] < _LOST_PEER_TTL}
         lost = [_PeerRow(peer, now, reason) for peer, reason, _ in self._gone.values()]
         rows = sorted([*lost, *_rows(peers, now)], key=lambda row: row.rank)
         words = self._scroller.words

@@ -17,7 +17,7 @@ from covey.tools.output import write_notice
 from .advice import REMEDIES, one_line, printable
 from .output import prepare_streams
 
-WRONG_INPUT = 2
+USAGE_ERROR = 2
 """Exit status for errors that the user can correct."""
 INTERRUPTED = 130
 """128 + SIGINT, as in shells."""
@@ -150,8 +150,10 @@ def _accept_verbose(command: click.Command) -> None:
 
 def numbers_last(ctx: click.Context, command: click.Command, words: list[str]) -> list[str]:
     """Move the arguments after `--` if one is a negative number, which click would treat as an option."""
-    options = [one for one in command.get_params(ctx) if isinstance(one, click.Option)]
-    with_value = {name for one in options if not one.is_flag and not one.count for name in one.opts}
+    options = [parameter for parameter in command.get_params(ctx) if isinstance(parameter, click.Option)]
+    with_value = {
+        name for option in options if not option.is_flag and not option.count for name in option.opts
+    }
     given: list[str] = []
     arguments: list[str] = []
     rest = iter(words)
@@ -226,7 +228,7 @@ def status_of(error: BaseException) -> int:
         return INTERRUPTED
     if isinstance(error, click.exceptions.NoArgsIsHelpError):
         error.show()
-        return WRONG_INPUT
+        return USAGE_ERROR
     if isinstance(error, (CoveyError, click.ClickException)) or _is_correctable(error):
         write_notice(f"{one_line(error)}")
         logging.getLogger(__name__).debug("traceback", exc_info=error)
@@ -234,7 +236,7 @@ def status_of(error: BaseException) -> int:
             sys.stdout.flush()
         except OSError:  # a full disk would fail again when the interpreter exits
             _discard_output()
-        return WRONG_INPUT
+        return USAGE_ERROR
     raise error
 
 

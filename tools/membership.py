@@ -140,7 +140,7 @@ def _check_against_existing(file: str, text: str, membership: Membership, direct
             "new membership"
         )
     if existing.authority not in (membership.authority, *(change.keys if change is not None else ())):
-        previous, other = (Fingerprint.of(one.authority).words for one in (existing, membership))
+        previous, other = (Fingerprint.of(document.authority).words for document in (existing, membership))
         raise OtherAuthority(
             f"{file} is from another authority ({other}) than {target} ({previous}); "
             "if the mesh has a new authority, remove the latter first"

@@ -14,7 +14,7 @@ from uuid import UUID
 from covey.discovery.mdns import advertise
 from covey.errors import CoveyError, KeyFileError, OptionError, ResourceError
 from covey.mesh.peer import Peer
-from covey.mqtt.access import FORMER_PASSWORDS, CertifiedGuests, Everybody, SecretPasswords
+from covey.mqtt.access import OLD_PASSWORD_GRACE, CertifiedGuests, OpenAccess, SecretPasswords
 from covey.security.member_files import member_folder
 
 from .advice import printable
@@ -93,12 +93,12 @@ def access_of(node: Node, options: MeshOptions, former_passwords: float | None =
         OptionError: the mesh has pinned keys, or `former_passwords` is given and it has no secret.
     """
     if (secret := secret_of(node)) is not None:
-        grace = FORMER_PASSWORDS if former_passwords is None else former_passwords
+        grace = OLD_PASSWORD_GRACE if former_passwords is None else former_passwords
         return SecretPasswords(secret, node.mesh, partial(_warn_of_former, set()), grace)
     if former_passwords is not None:
         raise OptionError("former-passwords", "needs a mesh with a secret")
     if not is_protected(options):
-        return Everybody()
+        return OpenAccess()
     if options.trust.mode == "pinned":
         raise OptionError("trust", "MQTT clients have no pinned keys; use a secret or an authority")
 

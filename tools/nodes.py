@@ -27,7 +27,7 @@ def open_node(
     """Return a node with these options, not yet entered.
 
     Args:
-        explains_itself: whether the command prints `alone_text` itself, so that the node need not log it.
+        explains_itself: whether the command prints `no_peers_text` itself, so that the node need not log it.
         headers: the headers to advertise.
 
     Raises:
@@ -95,7 +95,7 @@ async def wait_for_announced(node: Node) -> None:
     await node._running.links.arrivals.wait()
 
 
-def alone_text(node: Node) -> str:
+def no_peers_text(node: Node) -> str:
     """Return a line that explains why no other node was found; empty if there are some."""
     if node.peers():
         return ""
@@ -132,4 +132,4 @@ def find_peer(node: Node, name: str, service: str = "") -> UUID:
 
     close = difflib.get_close_matches(name, [peer.name for peer in peers], 1, 0.5)
     hint = f"; did you mean {close[0]!r}?" if close else ""
-    raise LookupError(alone_text(node) or f"no node has the name {name!r}{hint}")
+    raise LookupError(no_peers_text(node) or f"no node has the name {name!r}{hint}")

@@ -113,7 +113,9 @@ def json_line(value: Mapping[str, object]) -> str:
         return json_line(msgspec.json.decode(msgspec.json.encode(value)))
     if line.isprintable():
         return line
-    return "".join(one if one.isprintable() else json.dumps(one)[1:-1] for one in line)
+    return "".join(
+        character if character.isprintable() else json.dumps(character)[1:-1] for character in line
+    )
 
 
 class LineWriter:
@@ -243,7 +245,9 @@ def show_fields(fields: dict[str, Any], *, as_json: bool = False, err: bool = Fa
         return
     for key, value in fields.items():
         if isinstance(value, dict):
-            text = "; ".join(f"{name}: {_shown(one)}" for name, one in value.items() if one != "everything")
+            text = "; ".join(
+                f"{name}: {_shown(item)}" for name, item in value.items() if item != "everything"
+            )
             value = text or "everything"
         text = _shown(value)
         if text and value != []:

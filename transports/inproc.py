@@ -127,16 +127,16 @@ class InprocDialer:
         """Create the two links, if the two socket types are compatible."""
         self._connected_to = binding
         mine, theirs = self._settings.connection, binding.settings.connection
-        here = InprocLink(self._owner, takes_subscriptions=mine.takes_subscriptions)
+        local = InprocLink(self._owner, takes_subscriptions=mine.takes_subscriptions)
         if theirs.socket_type not in mine.peer_types or mine.socket_type not in theirs.peer_types:
             reason = f"a {mine.socket_type} socket cannot talk to a {theirs.socket_type} socket"
-            self._owner.link_closed(here, HandshakeFailed(reason))
+            self._owner.link_closed(local, HandshakeFailed(reason))
             return
-        there = InprocLink(binding.new_owner(), takes_subscriptions=theirs.takes_subscriptions)
-        here.peer, there.peer = there, here
-        there.owner.link_ready(there, _properties(self._settings))
-        if not here.closed and not there.closed:
-            here.owner.link_ready(here, _properties(binding.settings))
+        remote = InprocLink(binding.new_owner(), takes_subscriptions=theirs.takes_subscriptions)
+        local.peer, remote.peer = remote, local
+        remote.owner.link_ready(remote, _properties(self._settings))
+        if not local.closed and not remote.closed:
+            local.owner.link_ready(local, _properties(binding.settings))
 
     def succeeded(self) -> None:
         """Do nothing: there are no delays to reset."""

@@ -287,7 +287,7 @@ class StreamSender:
 
     def _write(self, buffers: Buffers) -> None:
         if self._unsent:
-            self._unsent.extend(bytes(one) if type(one) is memoryview else one for one in buffers)
+            self._unsent.extend(bytes(buffer) if type(buffer) is memoryview else buffer for buffer in buffers)
             return
         if len(buffers) == 1:  # by far the most common case
             data = buffers[0]

@@ -84,7 +84,7 @@ class TcpTransport:
         found = _interleave(await _resolve_remote(address, options))
         if len(found) == 1:
             return await _connect(*found[0], address.source, options)
-        attempts = [functools.partial(_connect, *one, address.source, options) for one in found]
+        attempts = [functools.partial(_connect, *entry, address.source, options) for entry in found]
         winner, _, errors = await staggered_race(attempts, _ATTEMPT_DELAY)
         if isinstance(winner, socket.socket):
             return winner
@@ -139,9 +139,9 @@ def _adopt(endpoint: str, options: StreamOptions) -> ListeningSocket:
 
 def _interleave(found: list[SocketAddress]) -> list[SocketAddress]:
     """Return the addresses with alternating families, beginning with the resolver's first one (RFC 8305)."""
-    first = [one for one in found if one[0] == found[0][0]]
-    second = [one for one in found if one[0] != found[0][0]]
-    mixed = [one for pair in zip(first, second, strict=False) for one in pair]
+    first = [entry for entry in found if entry[0] == found[0][0]]
+    second = [entry for entry in found if entry[0] != found[0][0]]
+    mixed = [entry for pair in zip(first, second, strict=False) for entry in pair]
     shorter = min(len(first), len(second))
     return mixed + first[shorter:] + second[shorter:]
 
@@ -215,7 +215,7 @@ async def _bind_addresses(endpoint: str, address: TcpAddress, options: StreamOpt
     try:
         names = [address.host]
         if not address.is_numeric:
-            names = [one.scoped for one in interface_addresses(address.host)] or names
+            names = [interface.scoped for interface in interface_addresses(address.host)] or names
         found = [entry for name in names for entry in await lookup(name, address.port)]
     except OSError as error:
         reason = f"{address.host!r} is neither an address nor an interface of this machine ({error.strerror})"
@@ -283,7 +283,9 @@ async def _source(source: TcpAddress, family: socket.AddressFamily) -> tuple[obj
     if source.host == "*":
         return ("::" if family == socket.AF_INET6 else "", source.port)
     is_numeric = numeric_family(source.host) is not None
-    names = [source.host] if is_numeric else [one.scoped for one in interface_addresses(source.host)]
+    names = (
+        [source.host] if is_numeric else [interface.scoped for interface in interface_addresses(source.host)]
+    )
     for address in names:
         if numeric_family(address) is family:
             return (await lookup(address, source.port))[0][1]

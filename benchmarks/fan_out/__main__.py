@@ -51,7 +51,9 @@ def main() -> None:
     _print_row(["---"] * (3 + len(names)))
     for name in arguments.scenarios or SCENARIOS:
         scenario = _shrink(SCENARIOS[name]) if arguments.smoke else SCENARIOS[name]
-        rounds = [[list(run(one, scenario)) for one in programs] for _ in range(max(arguments.rounds, 1))]
+        rounds = [
+            [list(run(program, scenario)) for program in programs] for _ in range(max(arguments.rounds, 1))
+        ]
         for row in _rows(scenario, rounds):
             _print_row([name, *row])
 

@@ -93,7 +93,9 @@ def _snoop(lan: Lan) -> None:
 
 def _forget_groups(lan: Lan) -> None:
     entries = json.loads(lan.yard.run("bridge -j mdb show"))[0]["mdb"]
-    lan.yard.run("\n".join(f"bridge mdb del dev br0 port {one['port']} grp {one['grp']}" for one in entries))
+    lan.yard.run(
+        "\n".join(f"bridge mdb del dev br0 port {entry['port']} grp {entry['grp']}" for entry in entries)
+    )
 
 
 _SMALL, _MEDIUM, _LARGE = Load(1024, 100), Load(65_536, 30), Load(1_000_000, 5)
@@ -140,8 +142,8 @@ def run(program: Program, scenario: Scenario) -> Iterator[Result]:
         for host in others:
             subscribers.append(Worker(host, subscribe, program, source.address))
             workers.callback(subscribers[-1].kill)
-        for one in subscribers:
-            one.receive()
+        for subscriber in subscribers:
+            subscriber.receive()
         scenario.begin(lan)
         for load in scenario.loads:
             yield _measure(lan, scenario, load, publisher, subscribers)
@@ -159,21 +161,21 @@ def _measure(
     with ThreadPoolExecutor() as threads:
         event = threads.submit(apply_event)
         warm_up: Sent = publisher.receive()
-        cpu_before = sum(one.cpu_time() for one in subscribers)
+        cpu_before = sum(subscriber.cpu_time() for subscriber in subscribers)
         sent: Sent = publisher.receive()
-        cpu_time = sum(one.cpu_time() for one in subscribers) - cpu_before
+        cpu_time = sum(subscriber.cpu_time() for subscriber in subscribers) - cpu_before
     event.result()
-    for one in subscribers:
-        one.send((warm_up, sent))
-    received: list[Received] = [one.receive() for one in subscribers]
-    count, rate = len(sent.numbers), min(one.rate for one in received)
+    for subscriber in subscribers:
+        subscriber.send((warm_up, sent))
+    received: list[Received] = [subscriber.receive() for subscriber in subscribers]
+    count, rate = len(sent.numbers), min(result.rate for result in received)
     return Result(
         wire_ratio=sent.wire_bytes / count / load.size,
         publisher_cpu=sent.cpu_time / count * 1e6,
         subscriber_cpu=cpu_time / len(subscribers) / count * 1e6,
         messages=rate,
         megabits=rate * load.size * 8 / 1e6,
-        median_delay=max(one.median_delay for one in received) * 1e3,
-        max_delay=max(one.max_delay for one in received) * 1e3,
-        lost=max(one.lost for one in received),
+        median_delay=max(result.median_delay for result in received) * 1e3,
+        max_delay=max(result.max_delay for result in received) * 1e3,
+        lost=max(result.lost for result in received),
     )

@@ -113,7 +113,7 @@ def filter_of(sources: Sequence[str], family: int) -> bytes:
         (_RETURN, 0, 0, _NONE),
         (_RETURN, 0, 0, _ALL),
     ]
-    return b"".join(_INSTRUCTION.pack(*one) for one in instructions)
+    return b"".join(_INSTRUCTION.pack(*instruction) for instruction in instructions)
 
 
 def _words(address: str, family: int) -> tuple[int, ...]:

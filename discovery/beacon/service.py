@@ -237,10 +237,12 @@ class BeaconService:
         if self._pins or self._modes is not None:
             return
         candidates = choose(list_interfaces(), ipv6=True)
-        found = [one.interface for one in candidates if one.is_used]
-        names = {one.name for one in found if one.family == 4}
-        inner = [one.interface for one in candidates if one.reason == INNER]
-        heard = plan_routes([one for one in found if one.name in names], [Mode.MULTICAST_V6])
+        found = [candidate.interface for candidate in candidates if candidate.is_used]
+        names = {interface.name for interface in found if interface.family == 4}
+        inner = [candidate.interface for candidate in candidates if candidate.reason == INNER]
+        heard = plan_routes(
+            [interface for interface in found if interface.name in names], [Mode.MULTICAST_V6]
+        )
         heard += plan_routes(inner, [Mode.BROADCAST])
         if heard == self._heard:
             return

@@ -114,8 +114,8 @@ class BeaconSockets:
                     self._own[family] = self._read(_open(family, self._port, self._own_port))
         self._interfaces = interfaces = [route.interface for route in (*routes, *heard)]
         self._send_indexes.clear()
-        self._names = {one.index: one.name for one in interfaces}
-        self._addresses = {one.address: (one.name, one.index) for one in interfaces}
+        self._names = {interface.index: interface.name for interface in interfaces}
+        self._addresses = {interface.address: (interface.name, interface.index) for interface in interfaces}
         for udp in self._shared.values():
             try:
                 udp.listen((*routes, *heard))
@@ -185,9 +185,13 @@ class BeaconSockets:
         if ":" in place.host:
             return place.index  # it matters only for link-local addresses
         if (index := self._send_indexes.get(key := (place.host, place.index))) is None:
-            networks = (one for one in self._interfaces if one.index == place.index and one.family == 4)
+            networks = (
+                interface
+                for interface in self._interfaces
+                if interface.index == place.index and interface.family == 4
+            )
             index = self._send_indexes[key] = (
-                place.index if any(one.reaches(place.host) for one in networks) else 0
+                place.index if any(network.reaches(place.host) for network in networks) else 0
             )
         return index
 
@@ -248,8 +252,10 @@ class BeaconSockets:
 
     def _index_of(self, source: str) -> int:
         """Return the interface whose network contains a source, for systems that do not report the interface."""
-        networks = (one for one in self._interfaces if one.family == 4 and ":" not in source)
-        return next((one.index for one in networks if one.reaches(source)), 0)
+        networks = (
+            interface for interface in self._interfaces if interface.family == 4 and ":" not in source
+        )
+        return next((network.index for network in networks if network.reaches(source)), 0)
 
     def _pause_reading(self, udp: UdpSocket, pause: float) -> None:
         """Stop reading for a moment; the kernel drops datagrams that do not fit in its buffer."""

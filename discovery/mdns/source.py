@@ -256,7 +256,8 @@ def _nearest(addresses: Sequence[str], interfaces: Sequence[Interface]) -> list[
     on_link = [
         address
         for address in addresses
-        if ":" not in address and any(one.reaches(address) for one in interfaces if one.family == 4)
+        if ":" not in address
+        and any(interface.reaches(address) for interface in interfaces if interface.family == 4)
     ]
     # A link-local address is unusable without its zone.
     usable = [address for address in addresses if not address.lower().startswith("fe80:") or "%" in address]

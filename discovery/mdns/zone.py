@@ -84,7 +84,10 @@ class Zone:
                 self.responder = AsyncZeroconf(**self._socket_arguments())
             except OSError:
                 # For IPv6, zeroconf lists the interfaces over netlink, which a sandbox may forbid.
-                self._ipv6, self.interfaces = False, tuple(one for one in self.interfaces if one.family == 4)
+                self._ipv6, self.interfaces = (
+                    False,
+                    tuple(interface for interface in self.interfaces if interface.family == 4),
+                )
                 if not self.interfaces:
                     raise
                 self.responder = AsyncZeroconf(**self._socket_arguments())
@@ -237,8 +240,8 @@ class Zone:
 
     def _addresses(self) -> tuple[str, ...]:
         """Return the addresses of our services: those of the interfaces in use."""
-        with_ipv6 = {one.name for one in self.interfaces if one.family == 6}
-        found = [one.address for one in self.interfaces]
+        with_ipv6 = {interface.name for interface in self.interfaces if interface.family == 6}
+        found = [interface.address for interface in self.interfaces]
         found += [row.address for row in list_interfaces() if row.family == 6 and row.name in with_ipv6]
         return tuple(dict.fromkeys(found))
 
@@ -246,8 +249,10 @@ class Zone:
         """Return the interfaces for zeroconf: addresses for IPv4, indexes for IPv6."""
         from zeroconf import IPVersion
 
-        names = [one.address if one.family == 4 else one.index for one in self.interfaces]
-        families = {one.family for one in self.interfaces}
+        names = [
+            interface.address if interface.family == 4 else interface.index for interface in self.interfaces
+        ]
+        families = {interface.family for interface in self.interfaces}
         version = (
             IPVersion.All if len(families) == 2 else IPVersion.V4Only if 4 in families else IPVersion.V6Only
         )

@@ -210,7 +210,7 @@ class TipcCore:
                 self._retry_at = min(self._retry_at, neighbour.retry_at)
         if now >= self._repeat_at:
             self._repeat_at = now + self._interval()
-            self._sightings.extend(one.sighting for one in self._neighbours.values() if one.sighting)
+            self._sightings.extend(known.sighting for known in self._neighbours.values() if known.sighting)
 
     # -- outputs
 

@@ -214,7 +214,7 @@ class Catalog:
         self._routes.pop(uuid, None)
         peer = links.peer(uuid)
         if peer is not None and (
-            HEADER_HOST in peer.headers or any(one.startswith(wire.PREFIX) for one in peer.services)
+            HEADER_HOST in peer.headers or any(service.startswith(wire.PREFIX) for service in peer.services)
         ):
             self._routes[uuid] = route = self._route_to(uuid)
             if route:
@@ -235,7 +235,9 @@ class Catalog:
     def _describe(self, peer: Peer, address: str) -> Iterator[Instance]:
         """Yield the machine of a node, if it represents one, and its ports."""
         machine, permissions = self._identify(peer)
-        groups = (one for one in peer.groups if one.isprintable() and not one.startswith(_INTERNAL_GROUPS))
+        groups = (
+            group for group in peer.groups if group.isprintable() and not group.startswith(_INTERNAL_GROUPS)
+        )
         # Permission to listen to a group is not enough to claim it as a tag.
         tags = tuple(sorted(filter(permissions.may_shout_to, groups)))
         alive: State = "up" if peer.liveness is Liveness.ALIVE else "silent"
@@ -282,8 +284,8 @@ def _address_of(peer: Peer) -> str:
     seen = _host_of(peer.endpoint)
     if seen and not _is_loopback(seen):
         return seen
-    stated = wire.host_address(peer.headers.get(HEADER_ADDRESS, ""))
-    return stated if stated and not _is_loopback(stated) else seen
+    announced = wire.host_address(peer.headers.get(HEADER_ADDRESS, ""))
+    return announced if announced and not _is_loopback(announced) else seen
 
 
 def _is_loopback(address: str) -> bool:
@@ -310,8 +312,12 @@ class InstanceWatch:
         catalog = self._catalog
         while True:
             # Silent instances stay, so that a short outage of the network does not reload every load balancer.
-            found = [one for one in catalog.index.named(self._name, self._tags) if one.state != "down"]
-            summary = [(one.machine, str(one), one.tags) for one in found]
+            found = [
+                instance
+                for instance in catalog.index.named(self._name, self._tags)
+                if instance.state != "down"
+            ]
+            summary = [(instance.machine, str(instance), instance.tags) for instance in found]
             if summary != self._reported and catalog.can_answer(is_empty=not found):
                 self._reported = summary
                 return found

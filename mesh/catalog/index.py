@@ -37,13 +37,13 @@ class InstanceIndex:
         if new:
             self._by_node[node] = new
         removed, added = old - new, new - old
-        for one in added:
-            self._by_name.setdefault(one.name, set()).add(one)
-            self._addresses[one.address] += 1
-            self._lost.pop((one.name, one.address, one.port), None)
-        for one in removed:
-            self._remove(one)
-        return {one.name for one in removed | added}
+        for instance in added:
+            self._by_name.setdefault(instance.name, set()).add(instance)
+            self._addresses[instance.address] += 1
+            self._lost.pop((instance.name, instance.address, instance.port), None)
+        for instance in removed:
+            self._remove(instance)
+        return {instance.name for instance in removed | added}
 
     def _remove(self, instance: Instance) -> None:
         self._by_name[instance.name].remove(instance)
@@ -55,16 +55,16 @@ class InstanceIndex:
 
     def remember_lost(self, node: UUID, now: float) -> None:
         """Keep listing the ports of a node as lost after `update` has removed them."""
-        for one in self._by_node.get(node, ()):
-            if one.port and not self._is_also_offered(one):
-                lost = replace(one, state="lost", tags=one.tags[:_MAX_LOST_TAGS])
-                self._lost[one.name, one.address, one.port] = lost, now + KEEP_LOST
+        for instance in self._by_node.get(node, ()):
+            if instance.port and not self._is_also_offered(instance):
+                lost = replace(instance, state="lost", tags=instance.tags[:_MAX_LOST_TAGS])
+                self._lost[instance.name, instance.address, instance.port] = lost, now + KEEP_LOST
 
     def _is_also_offered(self, instance: Instance) -> bool:
         place = instance.address, instance.port
         return any(
-            one.node != instance.node and (one.address, one.port) == place
-            for one in self._by_name[instance.name]
+            other.node != instance.node and (other.address, other.port) == place
+            for other in self._by_name[instance.name]
         )
 
     def expire(self, now: float) -> None:
@@ -76,13 +76,13 @@ class InstanceIndex:
         """Return the instances of a name that have all the tags, sorted by machine, address and port."""
         found = list(self._by_name.get(name, ()))
         if lost:
-            found += [one for one, _ in self._lost.values() if one.name == name]
-        return [one for one in _merged(found) if all(tag in one.tags for tag in tags)]
+            found += [instance for instance, _ in self._lost.values() if instance.name == name]
+        return [instance for instance in _merged(found) if all(tag in instance.tags for tag in tags)]
 
     def ports(self) -> list[Instance]:
         """Return the ports of all names in any state."""
-        live = (one for instances in self._by_name.values() for one in instances if one.port)
-        return _merged([*live, *(one for one, _ in self._lost.values())])
+        live = (instance for instances in self._by_name.values() for instance in instances if instance.port)
+        return _merged([*live, *(instance for instance, _ in self._lost.values())])
 
     def has_address(self, address: str) -> bool:
         """Whether any instance has this address."""
@@ -92,9 +92,11 @@ class InstanceIndex:
 def _merged(instances: Iterable[Instance]) -> list[Instance]:
     """Sort instances, and merge those that several nodes of one machine report; the best state counts."""
     merged: dict[tuple[str, str, str, int], Instance] = {}
-    for one in sorted(instances, key=lambda one: (_RANKS[one.state], one.node.int, one.tags)):
-        key = one.name, one.machine, one.address, one.port
-        first = merged.setdefault(key, one)
-        if first is not one and first.state == one.state:
-            merged[key] = replace(first, tags=tuple(sorted({*first.tags, *one.tags})))
+    for entry in sorted(
+        instances, key=lambda instance: (_RANKS[instance.state], instance.node.int, instance.tags)
+    ):
+        key = entry.name, entry.machine, entry.address, entry.port
+        first = merged.setdefault(key, entry)
+        if first is not entry and first.state == entry.state:
+            merged[key] = replace(first, tags=tuple(sorted({*first.tags, *entry.tags})))
     return [merged[key] for key in sorted(merged)]

@@ -47,8 +47,8 @@ class Instance(Value):
 def healthy(instances: Iterable[Instance]) -> list[Instance]:
     """Return the instances that clients should use: those that are up, or the silent ones if none is."""
     instances = list(instances)
-    return [one for one in instances if one.state == "up"] or [
-        one for one in instances if one.state == "silent"
+    return [instance for instance in instances if instance.state == "up"] or [
+        instance for instance in instances if instance.state == "silent"
     ]
 
 

@@ -121,7 +121,7 @@ class _OpenCall(NamedTuple):
     on_start: Callable[[], None] | None
 
 
-class NotTaken(Exception):
+class NotStarted(Exception):
     """The provider did not run its handler; `error` is None if it has no such service."""
 
     def __init__(self, error: CallFailed | None) -> None:
@@ -177,15 +177,15 @@ class Caller:
             self.failed += 1
             raise
 
-    async def _call(self, question: Request, peer: Peer | None, deadline: asyncio.Timeout) -> Answer:
+    async def _call(self, request: Request, peer: Peer | None, deadline: asyncio.Timeout) -> Answer:
         refusal: CallFailed | None = None
-        for one in self.candidates(question.service, peer):
+        for candidate in self.candidates(request.service, peer):
             try:
-                return await self._call_provider(one, question, deadline)
-            except NotTaken as refused:
+                return await self._call_provider(candidate, request, deadline)
+            except NotStarted as refused:
                 refusal = refused.error or refusal
         if refusal is None:
-            raise NoService(question.service, peer.name if peer is not None else "")
+            raise NoService(request.service, peer.name if peer is not None else "")
         raise refusal
 
     def candidates(self, service: str, peer: Peer | None = None) -> Iterator[Peer]:
@@ -195,22 +195,22 @@ class Caller:
             return
         evasive: list[Peer] = []
         for uuid in self.providers.of(service):
-            one = self._peer_of(uuid)
-            if one is None or not self._may_offer(one, service):
+            provider = self._peer_of(uuid)
+            if provider is None or not self._may_offer(provider, service):
                 continue
-            if one.liveness is Liveness.ALIVE:
-                yield one
+            if provider.liveness is Liveness.ALIVE:
+                yield provider
             else:
-                evasive.append(one)
+                evasive.append(provider)
         yield from evasive
 
-    async def _call_provider(self, peer: Peer, question: Request, deadline: asyncio.Timeout) -> Answer:
-        self.providers.rotate(peer.uuid, question.service)
+    async def _call_provider(self, peer: Peer, request: Request, deadline: asyncio.Timeout) -> Answer:
+        self.providers.rotate(peer.uuid, request.service)
         if not self._post.has_room(peer.uuid):
             await self._post.wait_for_room(peer.uuid)
         ends = deadline.when()
         timeout = max(ends - asyncio.get_running_loop().time(), 0.001) if ends is not None else 0.0
-        number, answer = self.send(peer, question, timeout)
+        number, answer = self.send(peer, request, timeout)
         try:
             return await answer
         except asyncio.CancelledError:
@@ -226,7 +226,7 @@ class Caller:
         self._post.has_room(peer.uuid)
 
     def send(
-        self, peer: Peer, question: Request, timeout: float, on_start: Callable[[], None] | None = None
+        self, peer: Peer, request: Request, timeout: float, on_start: Callable[[], None] | None = None
     ) -> tuple[int, asyncio.Future[Answer]]:
         """Send a call to a provider; return its number and the answer. The caller must later pass the number to `end`.
 
@@ -234,12 +234,12 @@ class Caller:
             on_start: called when the provider reports that the handler of a tracked call starts.
 
         Raises:
-            NotTaken: the provider is gone.
+            NotStarted: the provider is gone.
         """
         number = next(self._numbers)
-        if not self._post.send(peer.uuid, replace(question, number=number, timeout=timeout)):
-            raise NotTaken(ProviderGone("its provider is gone", question.service, peer.name))
-        return number, self.expect(number, peer, question.service, on_start)
+        if not self._post.send(peer.uuid, replace(request, number=number, timeout=timeout)):
+            raise NotStarted(ProviderGone("its provider is gone", request.service, peer.name))
+        return number, self.expect(number, peer, request.service, on_start)
 
     def expect(
         self, number: int, peer: Peer, service: str, on_start: Callable[[], None] | None = None
@@ -251,7 +251,7 @@ class Caller:
 
     def is_calling(self, uuid: UUID) -> bool:
         """Whether a call to a peer is pending."""
-        return any(one.peer.uuid == uuid for one in self._waiting.values())
+        return any(call.peer.uuid == uuid for call in self._waiting.values())
 
     def cancel(self, number: int) -> None:
         """Notify a provider that a call was cancelled."""
@@ -279,9 +279,15 @@ class Caller:
         """Handle an answer; ignore it unless it comes from the called peer."""
         waiting = self._waiting.get(message.number)
         if isinstance(message, Failure) and message.code == CALLER_LOST:
-            for number, one in self._waiting.items():
-                if number <= message.number and one.peer.uuid == peer.uuid and not one.answer.done():
-                    one.answer.set_exception(ProviderGone(message.reason, one.service, one.peer.name))
+            for number, provider in self._waiting.items():
+                if (
+                    number <= message.number
+                    and provider.peer.uuid == peer.uuid
+                    and not provider.answer.done()
+                ):
+                    provider.answer.set_exception(
+                        ProviderGone(message.reason, provider.service, provider.peer.name)
+                    )
         elif waiting is None or waiting.peer.uuid != peer.uuid or waiting.answer.done():
             self.late += 1
         elif isinstance(message, Answer):
@@ -292,12 +298,12 @@ class Caller:
     def exited(self, uuid: UUID) -> None:
         """Handle the exit of a peer."""
         self.providers.exited(uuid)
-        self._fail(lambda one: one.peer.uuid == uuid, ProviderGone, "its provider left before it answered")
+        self._fail(lambda call: call.peer.uuid == uuid, ProviderGone, "its provider left before it answered")
 
     def recheck_permissions(self, peer: Peer) -> None:
         """End the calls of services that a peer may no longer offer."""
         self._fail(
-            lambda one: one.peer.uuid == peer.uuid and not self._may_offer(peer, one.service),
+            lambda call: call.peer.uuid == peer.uuid and not self._may_offer(peer, call.service),
             CallRefused,
             "its provider may not offer it any more",
         )
@@ -305,7 +311,7 @@ class Caller:
     def fail_all_but(self, may_call: Callable[[str], bool]) -> None:
         """End the calls of services that this node may no longer call."""
         reason = "this node's certificate does not permit it any more"
-        self._fail(lambda one: not may_call(one.service), CallRefused, reason)
+        self._fail(lambda call: not may_call(call.service), CallRefused, reason)
 
     def _fail(self, matches: Callable[[_OpenCall], bool], kind: type[CallFailed], reason: str) -> None:
         for waiting in self._waiting.values():
@@ -324,6 +330,6 @@ class Caller:
 
 def _error_of(message: Failure, waiting: _OpenCall) -> Exception:
     if message.code == UNKNOWN:
-        return NotTaken(None)
+        return NotStarted(None)
     error = _ERRORS.get(message.code, CallFailed)(message.reason, waiting.service, waiting.peer.name)
-    return NotTaken(error) if message.code == BUSY else error
+    return NotStarted(error) if message.code == BUSY else error

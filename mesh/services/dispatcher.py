@@ -161,7 +161,9 @@ class ServiceDispatcher:
             return
         match message:
             case Offers(services=services):
-                core.offered(peer.uuid, [one for one in services if self._permits(peer, Offers, one)])
+                core.offered(
+                    peer.uuid, [service for service in services if self._permits(peer, Offers, service)]
+                )
                 self.caller.handle_offers(peer, message)
             case Request():
                 self.provider.handle_call(peer, message)

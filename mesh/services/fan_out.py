@@ -17,7 +17,7 @@ from .jobs import JobResult
 R = TypeVar("R")
 
 
-def addressees(
+def recipients(
     peers: Sequence[Peer],
     providers: Collection[Peer],
     tags: Collection[str],
@@ -34,9 +34,13 @@ def addressees(
     chosen: dict[Peer, None] = {}
     for peer in peers:
         if wanted <= peer.groups and _may_claim(peer, wanted, authority):
-            beside = [one for one in providers if _is_beside_agent(one, peer)]
-            beside = [one for one in beside if authority is None or one.public_key == peer.public_key]
-            chosen |= dict.fromkeys(beside if beside and peer not in providers else [peer, *beside])
+            colocated = [provider for provider in providers if _is_on_agent_host(provider, peer)]
+            colocated = [
+                provider
+                for provider in colocated
+                if authority is None or provider.public_key == peer.public_key
+            ]
+            chosen |= dict.fromkeys(colocated if colocated and peer not in providers else [peer, *colocated])
     return list(chosen)
 
 
@@ -45,7 +49,7 @@ def _may_claim(peer: Peer, tags: Collection[str], authority: Trust | None) -> bo
     return authority is None or all(map(authority.permissions_of(peer.public_key or b"").may_shout_to, tags))
 
 
-def _is_beside_agent(provider: Peer, agent: Peer) -> bool:
+def _is_on_agent_host(provider: Peer, agent: Peer) -> bool:
     if HEADER_HOST not in agent.headers or HEADER_HOST in provider.headers or agent.relay or provider.relay:
         return False  # Relayed peers in different networks may have the same private address.
     return provider.endpoint.rpartition(":")[0] == agent.endpoint.rpartition(":")[0]

@@ -31,7 +31,7 @@ from ..events import AnyEvent, Evasive, Exited, Offered, Recovered, Withdrew
 from ..peer import Liveness, Peer
 from ..streams import EventHub
 from ..topics.values import decode_value, encode_value
-from .client import Caller, NotTaken
+from .client import Caller, NotStarted
 from .messages import Answer, Request
 
 J = TypeVar("J")
@@ -46,7 +46,7 @@ else:
 
 _log = logging.getLogger(__name__)
 DEFAULT_ATTEMPTS: Final = 3
-_POLL = 0.1
+_POLL_INTERVAL = 0.1
 """Seconds between two checks of workers that are silent, have refused a job, or have not sent their capacity."""
 _OFFERS_TIMEOUT = 3.0
 """Seconds after which a worker that has not reported its capacity gets one job anyway."""
@@ -338,12 +338,12 @@ class Jobs(Generic[J, R]):
             return
         now = self._loop.time()
         self._update_workers(now)
-        available = [one for one in self._workers.values() if one.is_available(now)]
+        available = [worker for worker in self._workers.values() if worker.is_available(now)]
         if len(available) < len(self._workers):
-            self._poll = self._loop.call_later(_POLL, self._schedule)
+            self._poll = self._loop.call_later(_POLL_INTERVAL, self._schedule)
         elif not self._workers and self._warn_at < inf:
             self._poll = self._loop.call_at(self._warn_at, self._schedule)
-        self._is_paused = len(self._results) > sum(one.capacity for one in available)
+        self._is_paused = len(self._results) > sum(worker.capacity for worker in available)
         if self._is_paused:
             return
         self._wanted = _free_slots(available) + 1  # The extra one finds the end of the source early.
@@ -356,14 +356,20 @@ class Jobs(Generic[J, R]):
     def _fill(self, workers: list[_Worker], share: float, now: float) -> bool:
         """Assign jobs round-robin, least loaded worker first; return whether any job was sent."""
         before = len(self._attempts)
-        free = sorted((one for one in workers if one.is_available(now)), key=lambda one: len(one.running))
+        free = sorted(
+            (worker for worker in workers if worker.is_available(now)), key=lambda worker: len(worker.running)
+        )
         while free:
-            free = [one for one in free if len(one.running) < min(one.capacity, share) and self._assign(one)]
+            free = [
+                worker
+                for worker in free
+                if len(worker.running) < min(worker.capacity, share) and self._assign(worker)
+            ]
         return len(self._attempts) > before
 
     def _is_ramping_up(self, now: float) -> bool:
         """Whether jobs are held back, as the worker that connects first would otherwise get all of a short list."""
-        return now < self._ramp_up_until and not all(one.has_reported for one in self._workers.values())
+        return now < self._ramp_up_until and not all(worker.has_reported for worker in self._workers.values())
 
     def _update_workers(self, now: float) -> None:
         had_workers = bool(self._workers)
@@ -393,7 +399,7 @@ class Jobs(Generic[J, R]):
     def _handle_silence(self, worker: _Worker, seconds: float) -> None:
         """Requeue or fail the jobs that a silent worker has not started; their timeouts would never expire there."""
         name = worker.peer.name
-        for attempt in [one for one in worker.running if one.is_tracked and one.timer is None]:
+        for attempt in [other for other in worker.running if other.is_tracked and other.timer is None]:
             if self._max_attempts > 1:
                 attempt.is_replaced = True
                 worker.running.remove(attempt)
@@ -414,19 +420,19 @@ class Jobs(Generic[J, R]):
     def _assign(self, worker: _Worker) -> bool:
         """Send the next job to a worker; return whether there was one for it."""
         # Jobs that lost their workers together must not share the last attempt: one of them may be causing the crash.
-        if self._last_tries and not any(one.job.losses for one in worker.running):
+        if self._last_tries and not any(other.job.losses for other in worker.running):
             job = self._last_tries.popleft()
         elif self._queue and not (self._queue[0].losses and self._has_last_try(worker)):
             job = self._queue.popleft()
         else:
             return False
         attempt = _Attempt(job, worker, is_tracked=self._timeout is not None and worker.offered is not None)
-        question = Request(0, self._service, 0.0, job.content, job.encoding, attempt.is_tracked)
+        request = Request(0, self._service, 0.0, job.content, job.encoding, attempt.is_tracked)
         try:
             attempt.number, answer = self._caller.send(
-                worker.peer, question, 0.0, partial(self._start_timer, attempt)
+                worker.peer, request, 0.0, partial(self._start_timer, attempt)
             )
-        except NotTaken:
+        except NotStarted:
             self._refused(job, worker)
             return False
         self._attempts.add(attempt)
@@ -438,7 +444,7 @@ class Jobs(Generic[J, R]):
         return True
 
     def _has_last_try(self, worker: _Worker) -> bool:
-        return any(self._is_last_try(one.job) for one in worker.running)
+        return any(self._is_last_try(attempt.job) for attempt in worker.running)
 
     def _is_last_try(self, job: _Job) -> bool:
         return 0 < job.losses == self._max_attempts - 1
@@ -447,7 +453,7 @@ class Jobs(Generic[J, R]):
         (self._last_tries if self._is_last_try(job) else self._queue).appendleft(job)
 
     def _refused(self, job: _Job, worker: _Worker) -> None:
-        worker.paused_until = self._loop.time() + _POLL
+        worker.paused_until = self._loop.time() + _POLL_INTERVAL
         self._requeue(job)
         self._schedule()
 
@@ -484,7 +490,7 @@ class Jobs(Generic[J, R]):
             self._handle_answer(attempt, answer.result())
         elif attempt.is_replaced:
             return  # The attempt that replaced this one decides.
-        elif isinstance(error, NotTaken):
+        elif isinstance(error, NotStarted):
             self._refused(job, worker)
         elif isinstance(error, ProviderGone):
             self._handle_loss(attempt, error)
@@ -548,4 +554,4 @@ class Jobs(Generic[J, R]):
 
 
 def _free_slots(workers: Iterable[_Worker]) -> int:
-    return sum(max(0, one.capacity - len(one.running)) for one in workers)
+    return sum(max(0, worker.capacity - len(worker.running)) for worker in workers)

@@ -15,7 +15,7 @@ from ..streams import EventHub
 from ..topics.values import decode_value, encode_value
 from ..trust_mode import Trust
 from .dispatcher import ServiceDispatcher
-from .fan_out import Answers, addressees
+from .fan_out import Answers, recipients
 from .jobs import DEFAULT_ATTEMPTS, Jobs
 from .server import Handler, Serving
 
@@ -93,8 +93,8 @@ class Services:
         async def choose() -> list[Peer]:
             await wait_settled()
             peers, providers = self._links.peers(), set(self._dispatcher.providers(service))
-            offering = [one for one in peers if one in providers]
-            if not (chosen := addressees(peers, offering, groups, self._authority)):
+            offering = [peer for peer in peers if peer in providers]
+            if not (chosen := recipients(peers, offering, groups, self._authority)):
                 raise NoService(service)
             return chosen
 

@@ -123,7 +123,7 @@ def encode(message: ServiceMessage) -> list[bytes]:
             head = _KIND_AND_COUNT.pack(_OFFERS, len(services)) + b"".join(map(_name, services))
             if capacities:
                 head += bytes((_HAS_CAPACITIES,))
-                head += b"".join(min(one, _MAX_CAPACITY).to_bytes(2) for one in capacities)
+                head += b"".join(min(capacity, _MAX_CAPACITY).to_bytes(2) for capacity in capacities)
             return [SERVICE_PREFIX, head]
         case Request(number=number, service=service, timeout=timeout, data=data, encoding=encoding):
             milliseconds = min(max(round(1000 * timeout), timeout > 0), _MAX_TIMEOUT)

@@ -38,8 +38,8 @@ def encode_runs(
     values: list[Any], encoding: EncodingName | None, properties: Mapping[str, str] | None
 ) -> list[tuple[int, list[bytes]]]:
     """Encode several messages, and group consecutive ones that have the same encoding byte."""
-    if all(type(one) is bytes for one in values):
+    if all(type(value) is bytes for value in values):
         kind, head = encode_message(b"", encoding, properties)  # The properties precede the data.
-        return [(kind, [head + one for one in values] if head else values)]
-    encoded = [encode_message(one, encoding, properties) for one in values]
+        return [(kind, [head + value for value in values] if head else values)]
+    encoded = [encode_message(value, encoding, properties) for value in values]
     return [(kind, [content for _, content in run]) for kind, run in groupby(encoded, key=itemgetter(0))]

@@ -15,11 +15,11 @@ from .message import Messages, TopicMessage
 from .subscription import MESSAGES_LIMIT, Subscription
 
 T = TypeVar("T")
-_SLOW = 0.002
+_SLOW_READ_GAP = 0.002
 """If the application has not read for longer than this many seconds, newer messages may be waiting in the sockets."""
-_QUIET = 4
+_QUIET_ITERATIONS = 4
 """Loop iterations without a message after which the sockets count as empty. Reading a message takes up to three."""
-_NEXT_READ = 0.001
+_POLL_INTERVAL = 0.001
 """Seconds between two checks while a newer message is on its way."""
 
 
@@ -90,11 +90,10 @@ class LatestSubscription(Subscription[T]):
 
     async def _take(self) -> list[TopicMessage[T]]:
         self._called_at = time.time()
-        if time.monotonic() > self._returned_at + _SLOW:
+        if time.monotonic() > self._returned_at + _SLOW_READ_GAP:
             self._open()
-            if not (
-                self._waiting or self._taken or self._ended
-            ):  # The event loop may not have run since the last call.
+            # The event loop may not have run since the last call.
+            if not (self._waiting or self._taken or self._ended):
                 await self._readers.wait()
             self._yield_at = 0.0  # Look for newer messages first.
         taken = await super()._take()
@@ -104,11 +103,11 @@ class LatestSubscription(Subscription[T]):
     async def _yield_to_loop(self) -> None:
         """Let everything that was sent before this call arrive."""
         quiet, deadline = 0, time.monotonic() + self._max_wait
-        while quiet < _QUIET and time.monotonic() < deadline:
+        while quiet < _QUIET_ITERATIONS and time.monotonic() < deadline:
             before, is_arriving = self._arrived, self._may_be_replaced()
-            await asyncio.sleep(_NEXT_READ if is_arriving else 0)
+            await asyncio.sleep(_POLL_INTERVAL if is_arriving else 0)
             quiet = quiet + 1 if self._arrived == before and not is_arriving else 0
-            if not quiet and all(one.sent >= self._called_at for one in self._newest.values()):
+            if not quiet and all(message.sent >= self._called_at for message in self._newest.values()):
                 break
 
     def _may_be_replaced(self) -> bool:

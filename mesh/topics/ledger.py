@@ -83,8 +83,10 @@ class Ledger:
         """
         has_until = self._out_of_order.get(_key(messages[0]), -1)
         after = max(has_until, -1 if ignore_position or not position else position)
-        fresh = [one for one in messages if one.published > after]
-        superseded = sum(position < one.published < has_until and not one.kept for one in messages)
+        fresh = [message for message in messages if message.published > after]
+        superseded = sum(
+            position < message.published < has_until and not message.kept for message in messages
+        )
         was_overtaken = position < has_until and messages[0].published <= has_until
         if was_overtaken and (state := self._states.get(hash(messages[0].topic))) is not None:
             was_overtaken = not state.is_gap_known

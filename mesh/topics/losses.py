@@ -29,8 +29,8 @@ class Losses(dict[tuple[str, UUID | None], int]):
         if isinstance(messages, MessageBlock):
             self.add(len(messages) + messages.missed, messages.topic, messages.sender.uuid)
             return
-        for one in messages:
-            self.add(1 + one.missed, one.topic, one.sender.uuid)
+        for message in messages:
+            self.add(1 + message.missed, message.topic, message.sender.uuid)
 
     def limit(self, count: int, topic: str, publisher: UUID) -> None:
         """Report at most `count` of the losses of a topic and publisher."""
@@ -44,9 +44,9 @@ class Losses(dict[tuple[str, UUID | None], int]):
                 messages, missed=messages.missed + self._take(messages.topic, messages.sender.uuid)
             )
         messages = messages[:]
-        for at, one in enumerate(messages):
-            if missed := self._take(one.topic, one.sender.uuid):
-                messages[at] = replace(one, missed=one.missed + missed)
+        for at, message in enumerate(messages):
+            if missed := self._take(message.topic, message.sender.uuid):
+                messages[at] = replace(message, missed=message.missed + missed)
                 if not self:
                     break
         return messages

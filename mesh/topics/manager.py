@@ -180,8 +180,12 @@ class Topics:
         """Before leaving, wait until subscribers have the `wait=True` messages, for as long as they make progress."""
 
         def is_reconnecting() -> bool:
-            away = {one.node for one in self.publisher.table.away.values() if one.got_reliable}
-            away -= {one.node for one in self.publisher.table.subscribers.values() if one.patterns}
+            away = {absence.node for absence in self.publisher.table.away.values() if absence.got_reliable}
+            away -= {
+                subscriber.node
+                for subscriber in self.publisher.table.subscribers.values()
+                if subscriber.patterns
+            }
             return bool(away) and any(uuid.bytes in away for uuid in self._host.subscribing_peers())
 
         await self.publisher.drain(is_reconnecting)
@@ -225,18 +229,20 @@ class Topics:
         """Hold recent messages for peers that have just entered and may be about to subscribe."""
         self.publisher.table.restart_settling(self._settle)
 
-    async def wait_for_newcomers(self, may_come: Callable[[], bool]) -> None:
-        """Before leaving, wait for subscribers that are still connecting; `may_come` says whether more may enter."""
-        await self.publisher.wait_for_newcomers(self.lacks_subscribers, may_come)
+    async def wait_for_newcomers(self, may_join: Callable[[], bool]) -> None:
+        """Before leaving, wait for subscribers that are still connecting; `may_join` says whether more may enter."""
+        await self.publisher.wait_for_newcomers(self.lacks_subscribers, may_join)
 
     def lacks_subscribers(self) -> bool:
         """Return whether a peer announces subscriptions but has not connected yet."""
-        return self._count_unconnected(one.node for one in self.publisher.table.away.values()) > 0
+        return self._count_unconnected(absence.node for absence in self.publisher.table.away.values()) > 0
 
     def _count_unconnected(self, excused: Iterable[bytes] = ()) -> int:
         """Return the number of peers that announce subscriptions but have none at this node."""
         subscribers = self.publisher.table.subscribers.values()
-        subscribed = [one.node for one in subscribers if one.patterns and one.node]
+        subscribed = [
+            subscriber.node for subscriber in subscribers if subscriber.patterns and subscriber.node
+        ]
         known = {*subscribed, *excused}
         anonymous = self.publisher.listeners() - len(subscribed)
         return sum(uuid.bytes not in known for uuid in self._host.subscribing_peers()) - anonymous

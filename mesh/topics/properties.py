@@ -106,7 +106,7 @@ def encode_properties(properties: Mapping[str, str] | None) -> bytes:
     if not properties:
         return b""
     if not isinstance(properties, Mapping) or not all(
-        isinstance(one, str) for pair in properties.items() for one in pair
+        isinstance(text, str) for pair in properties.items() for text in pair
     ):
         raise TypeError("properties: takes a dict with names and values that are str")
     try:

@@ -363,7 +363,7 @@ class Subscription(Generic[T]):
         try:
             taken = [*(batch if is_reported or not self._lost_before_queued else self._report_dropped(batch))]
             if self._kind is not Any:
-                taken = [typed for one in taken if (typed := self._read(one)) is not None]
+                taken = [typed for message in taken if (typed := self._read(message)) is not None]
             if self.drain_callbacks:
                 self._notify_drained()
         except BaseException:

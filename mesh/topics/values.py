@@ -32,7 +32,7 @@ _ELEMENTS = re.compile(r"[<>|][biufcSUMmV][0-9]{1,9}(\[([1-9][0-9]*)?[A-Za-z]{1,
 
 A time unit of length zero would crash the process, because numpy divides by it."""
 _PLAIN = (bool, int, float, str, bytes)
-_LIKE: tuple[tuple[type, Callable[[Any], object]], ...] = (
+_CONVERSIONS: tuple[tuple[type, Callable[[Any], object]], ...] = (
     *((kind, kind) for kind in _PLAIN),
     (Mapping, dict),
     (Collection, list),
@@ -53,7 +53,7 @@ class Encoding(enum.IntEnum):
     """Detected by the receiver: JSON if it is valid, else text, else bytes."""
 
 
-_BY_NAME = {one.name: one.value for one in Encoding}
+_BY_NAME = {encoding.name: encoding.value for encoding in Encoding}
 
 
 def encode_value(value: object, encoding: str | None = None) -> tuple[int, bytes]:
@@ -78,9 +78,9 @@ def encode_value(value: object, encoding: str | None = None) -> tuple[int, bytes
         if isinstance(value, str) and type(value) is str:
             return 1, value.encode()
         if hasattr(value, "__array__") and getattr(value, "nbytes", 0) > _LARGE:
-            code, about, elements = _array_content(value)
-            head = struct.pack("!BIb", 0xC9, len(about) + len(elements), code)
-            return 3, b"".join((head, about, elements))
+            code, header, elements = _array_content(value)
+            head = struct.pack("!BIb", 0xC9, len(header) + len(elements), code)
+            return 3, b"".join((head, header, elements))
         return 3, _encoder.encode(value)
     except (ValueError, OverflowError, RecursionError) as error:
         raise TypeError(f"this {type(value).__name__} cannot be published: {error}") from error
@@ -143,9 +143,9 @@ def _encode_other(value: Any) -> object:
             plain = value.item()
             if isinstance(plain, _PLAIN):
                 return plain
-        code, about, elements = _array_content(value)
-        return msgspec.msgpack.Ext(code, b"".join((about, elements)))
-    for kind, like in _LIKE:
+        code, header, elements = _array_content(value)
+        return msgspec.msgpack.Ext(code, b"".join((header, elements)))
+    for kind, like in _CONVERSIONS:
         if isinstance(value, kind):
             return like(value)
     raise TypeError(
@@ -165,33 +165,33 @@ def _array_content(value: Any) -> tuple[int, bytes, memoryview]:
         raise TypeError("arrays with masked elements cannot be published; fill them, or send the mask, too")
     elements = numpy.ascontiguousarray(array).reshape(-1).view("u1").data
     if dtype.names:
-        about = msgspec.msgpack.encode((numpy.lib.format.dtype_to_descr(dtype), shape))
-        return _STRUCTURES, struct.pack("!I", len(about)) + about, elements
+        header = msgspec.msgpack.encode((numpy.lib.format.dtype_to_descr(dtype), shape))
+        return _STRUCTURES, struct.pack("!I", len(header)) + header, elements
     name = dtype.str.encode()
-    about = struct.pack(f"!B{len(name)}sB{len(shape)}Q", len(name), name, len(shape), *shape)
-    return _ARRAY, about, elements
+    header = struct.pack(f"!B{len(name)}sB{len(shape)}Q", len(name), name, len(shape), *shape)
+    return _ARRAY, header, elements
 
 
 def _decode_extension(code: int, data: memoryview) -> Any:
-    about: Any
+    descr: Any
     if code == _ARRAY:
         length = data[0]
-        about = bytes(data[1 : 1 + length]).decode("ascii")
+        descr = bytes(data[1 : 1 + length]).decode("ascii")
         dimensions = data[1 + length]
         shape = struct.unpack_from(f"!{dimensions}Q", data, 2 + length)
         elements = data[2 + length + 8 * dimensions :]
     elif code == _STRUCTURES:
         end = 4 + int.from_bytes(data[:4])
-        about, shape = msgspec.msgpack.decode(data[4:end], type=tuple[Any, tuple[int, ...]])
+        descr, shape = msgspec.msgpack.decode(data[4:end], type=tuple[Any, tuple[int, ...]])
         elements = data[end:]
     else:
         raise ValueError(f"a MessagePack extension of unknown type {code}")
-    about = _checked(about)
+    descr = _checked(descr)
     try:
         import numpy
     except ImportError:
         raise ValueError("the value is an array; install numpy to read it") from None
-    dtype = numpy.lib.format.descr_to_dtype(about)
+    dtype = numpy.lib.format.descr_to_dtype(descr)
     if prod(shape) * dtype.itemsize != len(elements):
         raise ValueError(f"an array of shape {shape} cannot have {len(elements)} bytes")
     if array_items(shape, dtype) > _MAX_EMPTY_ITEMS + _MAX_DIMENSIONS * len(elements):
@@ -211,19 +211,19 @@ def array_items(shape: tuple[int, ...], dtype: Any) -> int:
     return rows + count * (1 + sum(array_items(field.shape, field.base) for field in fields))
 
 
-def _checked(about: Any) -> Any:
+def _checked(descr: Any) -> Any:
     """Validate and return a dtype description: a string, or the name and description of each field."""
-    if not isinstance(about, str):
-        return [(str(name), _checked(one), *map(tuple, shape)) for name, one, *shape in about]
-    if not _ELEMENTS.fullmatch(about):
-        raise ValueError(f"an array with unsupported elements: {about!r}")
-    return about
+    if not isinstance(descr, str):
+        return [(str(name), _checked(field), *map(tuple, shape)) for name, field, *shape in descr]
+    if not _ELEMENTS.fullmatch(descr):
+        raise ValueError(f"an array with unsupported elements: {descr!r}")
+    return descr
 
 
 def _convert_other(kind: Any, value: Any) -> Any:
     """Support the types `numpy.ndarray` and `NDArray[numpy.float32]`, also inside other types."""
     if isinstance(value, get_origin(kind) or kind):
-        elements = [one for part in get_args(kind)[1:] for one in get_args(part) if hasattr(one, "dtype")]
+        elements = [arg for part in get_args(kind)[1:] for arg in get_args(part) if hasattr(arg, "dtype")]
         if not elements or issubclass(value.dtype.type, elements[0]):
             return value
     raise ValueError(f"expected {kind}, got {getattr(value, 'dtype', type(value).__name__)}")

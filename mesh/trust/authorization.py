@@ -192,8 +192,10 @@ class Authorization:
         if self._exchange is not None:
             self._exchange.update_number(where.uuid, advertisement.headers)
         who = (where.endpoint or "", advertisement.name, where.public_key)
-        groups = tuple(one for one in advertisement.groups if self.permissions.permits(Join, one, *who))
-        services = tuple(one for one in advertisement.services if self.permissions.permits(Offers, one, *who))
+        groups = tuple(group for group in advertisement.groups if self.permissions.permits(Join, group, *who))
+        services = tuple(
+            service for service in advertisement.services if self.permissions.permits(Offers, service, *who)
+        )
         if (groups, services) == (advertisement.groups, advertisement.services):
             return advertisement
         return replace(advertisement, groups=groups, services=services)

@@ -127,10 +127,10 @@ def _link_targets(path: str) -> list[tuple[str, int, int, int]]:
     with contextlib.suppress(OSError), os.scandir(path) as entries:
         linked += [entry.path for entry in entries if entry.is_symlink()]
     found = []
-    for one in linked:
+    for link in linked:
         with contextlib.suppress(OSError):
-            target = os.stat(one)
-            found.append((one, target.st_dev, target.st_ino, target.st_mtime_ns))
+            target = os.stat(link)
+            found.append((link, target.st_dev, target.st_ino, target.st_mtime_ns))
     return found
 
 

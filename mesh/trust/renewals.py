@@ -118,8 +118,10 @@ class Renewals:
         permissions = self._trust.permissions_of(public_key)
         dispatcher = self._dispatcher()
         for peer in [peer for peer in links.peers() if peer.public_key == public_key]:
-            groups = frozenset(one for one in peer.groups if permissions.allow(Action.GROUP, one))
-            services = frozenset(one for one in peer.services if permissions.allow(Action.OFFER, one))
+            groups = frozenset(group for group in peer.groups if permissions.allow(Action.GROUP, group))
+            services = frozenset(
+                service for service in peer.services if permissions.allow(Action.OFFER, service)
+            )
             links.restate(peer.uuid, groups, services)
             if dispatcher is not None:
                 dispatcher.recheck_permissions(peer)

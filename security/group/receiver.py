@@ -144,7 +144,7 @@ class GroupReceiver:
         seconds), or, without `now`, soon after the first record of this epoch.
         """
         epochs = self._epochs.setdefault(sender, [])
-        epoch = next((one for one in epochs if one.name == key.epoch), None)
+        epoch = next((other for other in epochs if other.name == key.epoch), None)
         if epoch is None:
             epoch = _Epoch(sender, key)
             epoch.previous = epochs[-1] if epochs else None
@@ -169,7 +169,9 @@ class GroupReceiver:
         for _ in range(LOOK_AHEAD + 1):
             if generation.key_id not in epoch.ids:
                 epoch.ids[generation.key_id] = generation
-                others = (one for one in self._by_id.get(generation.key_id, ()) if one.sender != epoch.sender)
+                others = (
+                    other for other in self._by_id.get(generation.key_id, ()) if other.sender != epoch.sender
+                )
                 self._by_id[generation.key_id] = (*others, epoch)
             generation = generation.next()
         while len(epoch.ids) > 2 * LOOK_AHEAD:
@@ -182,7 +184,7 @@ class GroupReceiver:
             self._release(key_id, epoch)
 
     def _release(self, key_id: bytes, epoch: _Epoch) -> None:
-        others = tuple(one for one in self._by_id.pop(key_id, ()) if one is not epoch)
+        others = tuple(other for other in self._by_id.pop(key_id, ()) if other is not epoch)
         if others:
             self._by_id[key_id] = others
 
@@ -304,9 +306,9 @@ class GroupReceiver:
 def _was_accepted(number: int, epoch: _Epoch, epochs: tuple[_Epoch, ...]) -> bool:
     """Whether another epoch with the same verifying key, or also without one, has accepted this record."""
     return any(
-        one.verifying_key == epoch.verifying_key and one.window.is_past(number)
-        for one in epochs
-        if one is not epoch
+        other.verifying_key == epoch.verifying_key and other.window.is_past(number)
+        for other in epochs
+        if other is not epoch
     )
 
 
@@ -316,7 +318,7 @@ def _pop_unused_epoch(epochs: list[_Epoch]) -> _Epoch:
     When many members leave within a second, a sender distributes keys that it never uses, and continues with its
     current ones.
     """
-    current = next((one for one in reversed(epochs) if one.is_used), epochs[0])
-    unused = next(one for one in epochs if one is not current)
+    current = next((other for other in reversed(epochs) if other.is_used), epochs[0])
+    unused = next(other for other in epochs if other is not current)
     epochs.remove(unused)
     return unused

@@ -246,8 +246,8 @@ class NoiseServerMechanism(NoiseMechanism):
         known = self._plan.static.public if pattern.knows_responder else b""
         psks = (self._plan.psk,) if self._plan.psks is None else self._plan.psks()
         hello, tag = data[:-GATE_SIZE], data[-GATE_SIZE:]
-        tags = ((one, gate_tag(gate_key(one, known), hello)) for one in psks)
-        psk = next((one for one, expected in tags if hmac.compare_digest(expected, tag)), None)
+        tags = ((candidate, gate_tag(gate_key(candidate, known), hello)) for candidate in psks)
+        psk = next((candidate for candidate, expected in tags if hmac.compare_digest(expected, tag)), None)
         if psk is None:
             raise HandshakeFailed("NOISE: a HELLO from a client without the pre-shared key or our public key")
         message = self._fresh_message(hello[HEADER_SIZE:])

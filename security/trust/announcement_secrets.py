@@ -133,7 +133,9 @@ class EpochKeys:
         Datagrams from another mesh decode to random list numbers, so a number counts only if it is seen repeatedly.
         """
         numbers = Counter(
-            one for one in self._unreadable.values() if self.newest < one <= self.newest + _MAX_LISTS_AHEAD
+            number
+            for number in self._unreadable.values()
+            if self.newest < number <= self.newest + _MAX_LISTS_AHEAD
         )
         return next((number for number, count in numbers.most_common(1) if count >= _MIN_SIGHTINGS), 0)
 

@@ -163,7 +163,7 @@ class Authority:
                 remember_authority(self.directory, membership.authority)
             return
         if known != membership.authority and (rotation is None or known not in rotation.keys):
-            words, previous = (Fingerprint.of(one).words for one in (membership.authority, known))
+            words, previous = (Fingerprint.of(key).words for key in (membership.authority, known))
             remedy = shell_command("covey", "join", "accept", path, "--dir", self.directory)
             raise OptionError(
                 "membership",
@@ -274,9 +274,11 @@ def rotation_in(files: Mapping[str, str], membership: Membership) -> Rotation | 
         except ProtocolError as error:
             raise KeyFileError(path, str(error)) from error
     ours = [
-        one for one in found if one.mesh == membership.revocations.mesh and membership.authority in one.keys
+        rotation
+        for rotation in found
+        if rotation.mesh == membership.revocations.mesh and membership.authority in rotation.keys
     ]
-    return max(ours, key=lambda one: len(one.keys), default=None)
+    return max(ours, key=lambda rotation: len(rotation.keys), default=None)
 
 
 def _keys(membership: Membership, rotation: Rotation | None) -> Sequence[bytes]:

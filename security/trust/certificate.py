@@ -108,7 +108,10 @@ class Certificate(Document):
 
     def replaces(self, other: Certificate) -> bool:
         """Whether this certificate supersedes another for the same key, that is, whether it starts later."""
-        ours, theirs = ((one.not_before, one.not_after, one.serial) for one in (self, other))
+        ours, theirs = (
+            (certificate.not_before, certificate.not_after, certificate.serial)
+            for certificate in (self, other)
+        )
         return ours > theirs
 
 
@@ -199,7 +202,7 @@ class Rotation(Value):
         keys = (*(previous.keys if previous is not None else (old.public_bytes,)), new.public_bytes)
         signed = old.sign(_NEXT_KEY_PURPOSE, text8("mesh", mesh) + new.public_bytes)
         signatures = (*(previous.signatures if previous is not None else ()), signed)
-        ids = sorted({key_id(one.encode()) for one in certificates})
+        ids = sorted({key_id(certificate.encode()) for certificate in certificates})
         if len(signatures) > _MAX_STEPS or len(ids) > _MAX_CERTIFICATES:
             raise OptionError(
                 "authority",

@@ -168,9 +168,9 @@ class Issuer:
         with self.transaction():
             current, new = self.revocations(), Signer(os.urandom(SEED_SIZE))
             valid = [
-                one
-                for one in self.members()
-                if self.state_of(one, current, now) == "valid" and not current.revokes_certificate(one)
+                member
+                for member in self.members()
+                if self.state_of(member, current, now) == "valid" and not current.revokes_certificate(member)
             ]
             rotation = Rotation.make(self.mesh, self.rotation, self._signer, new, valid)
             text = enarmor(ROTATION_TITLE, rotation.data)
@@ -242,7 +242,10 @@ class Issuer:
         current = self.revocations()
         if not journal.entries:
             members = self.members()
-            names, certificates = tuple(one.name for one in members), tuple(one.encode() for one in members)
+            names, certificates = (
+                tuple(member.name for member in members),
+                tuple(member.encode() for member in members),
+            )
             known = Entry("began", current.issued, names, certificates, current.revoked, current.number)
             journal.add(known, self._signer)
             return
@@ -251,9 +254,9 @@ class Issuer:
             self._commit(Entry("rotated", current.issued, number=current.number + 1))
             return
         last = journal.entries[-1]
-        missing = [one for one in last.members() if self._is_newer(one)]
-        revoked = current.revoked.union(*(one.revoked for one in journal.entries))
-        number = max(one.number for one in journal.entries)
+        missing = [member for member in last.members() if self._is_newer(member)]
+        revoked = current.revoked.union(*(earlier.revoked for earlier in journal.entries))
+        number = max(earlier.number for earlier in journal.entries)
         if not missing and revoked == current.revoked and number <= current.number:
             return
         if revoked != current.revoked or number > current.number:
@@ -282,23 +285,23 @@ class Issuer:
             )
 
     def _apply(self, entry: Entry, fresh: RevocationList | None) -> None:
-        for one in filter(self._is_newer, entry.members()):
-            text = enarmor(CERTIFICATE_TITLE, one.encode())
-            write_key_file(self._path_of(one), text, secret=False, overwrite=True)
+        for member in filter(self._is_newer, entry.members()):
+            text = enarmor(CERTIFICATE_TITLE, member.encode())
+            write_key_file(self._path_of(member), text, secret=False, overwrite=True)
         if fresh is not None:
             self._write_list(fresh)
 
     def _next_list(self, entry: Entry, revoked: frozenset[bytes]) -> RevocationList:
         """Return the signed list for an entry, with a new secret for the remaining members."""
         fresh = RevocationList(self.mesh, entry.number, entry.time, revoked)
-        members = {one.curve_key: one for one in (*self.members(), *entry.members())}
+        members = {member.curve_key: member for member in (*self.members(), *entry.members())}
         remaining = [
-            one.curve_key
-            for one in members.values()
-            if one.signing_key not in self._public_keys  # a guest sends no announcements
-            and one.not_after >= entry.time
-            and not fresh.revokes_key(one.curve_key)
-            and is_still_trusted(one, self.public_key, self.rotation)
+            member.curve_key
+            for member in members.values()
+            if member.signing_key not in self._public_keys  # a guest sends no announcements
+            and member.not_after >= entry.time
+            and not fresh.revokes_key(member.curve_key)
+            and is_still_trusted(member, self.public_key, self.rotation)
         ]
         key_block = make_key_block(self._secret_of(entry.number), remaining)
         return replace(fresh, key_block=key_block).signed(self._signer)
@@ -372,7 +375,7 @@ class Issuer:
         except OSError as error:
             raise KeyFileError(folder, (error.strerror or str(error)).lower()) from error
         found = [self._member(path) for path in paths]
-        return sorted(found, key=lambda one: (one.name, one.serial))
+        return sorted(found, key=lambda member: (member.name, member.serial))
 
     def state_of(self, certificate: Certificate, revocations: RevocationList, now: float) -> str:
         """Return `valid`, `expired`, `revoked`, or `replaced key` if members refuse it because an old key signed it."""
@@ -392,12 +395,12 @@ class Issuer:
         """Return other members with the same name: another machine, or the same machine with old keys."""
         revocations = self.revocations()
         return [
-            one
-            for one in self.find(certificate.name)
-            if one.name == certificate.name
-            and one.curve_key != certificate.curve_key
-            and one.not_after >= certificate.not_before
-            and not revocations.revokes_key(one.curve_key)
+            member
+            for member in self.find(certificate.name)
+            if member.name == certificate.name
+            and member.curve_key != certificate.curve_key
+            and member.not_after >= certificate.not_before
+            and not revocations.revokes_key(member.curve_key)
         ]
 
     def find(self, wanted: str) -> list[Certificate]:
@@ -407,13 +410,16 @@ class Issuer:
         fingerprint.
         """
         digits = wanted.replace(" ", "").lower()
-        members = {Fingerprint.of(one.curve_key, one.signing_key).digest.hex(): one for one in self.members()}
+        members = {
+            Fingerprint.of(member.curve_key, member.signing_key).digest.hex(): member
+            for member in self.members()
+        }
         if digits in members:
             return [members[digits]]
-        named = [one for one in members.values() if one.name == wanted]
+        named = [member for member in members.values() if member.name == wanted]
         if named or len(digits) < _MIN_DIGITS:
             return named
-        return [one for fingerprint, one in members.items() if fingerprint.startswith(digits)]
+        return [member for fingerprint, member in members.items() if fingerprint.startswith(digits)]
 
     # -- revocations
 
@@ -445,7 +451,7 @@ class Issuer:
             current = self.revocations()
             ids = frozenset(map(key_id, curve_keys)) - current.revoked
             if ids:
-                names = tuple(one.name for one in self.members() if key_id(one.curve_key) in ids)
+                names = tuple(member.name for member in self.members() if key_id(member.curve_key) in ids)
                 self._commit(Entry("revoked", issued, names, (), ids, current.number + 1))
             return self.revocations()
 
@@ -459,14 +465,16 @@ class Issuer:
         with self.transaction():
             current = self.revocations()
             members, lists = self._without_old_keys(members, lists, current)
-            theirs = max(lists, key=lambda one: one.number, default=current)
-            revoked = frozenset[bytes]().union(*(one.revoked for one in lists))
-            updated = [one for one in members if self._is_newer(one)]
+            theirs = max(lists, key=lambda revocation_list: revocation_list.number, default=current)
+            revoked = frozenset[bytes]().union(*(revocation_list.revoked for revocation_list in lists))
+            updated = [member for member in members if self._is_newer(member)]
             more = (revoked | self._superseded(members)) - current.revoked
             if updated or more or (theirs.number >= current.number and theirs != current):
                 number = max(theirs.number, current.number) + 1
-                names = tuple(one.name for one in members if key_id(one.curve_key) in more or one in updated)
-                certificates = tuple(one.encode() for one in updated)
+                names = tuple(
+                    member.name for member in members if key_id(member.curve_key) in more or member in updated
+                )
+                certificates = tuple(member.encode() for member in updated)
                 self._commit(Entry("merged", now, names, certificates, more, number))
             return self.revocations()
 
@@ -474,13 +482,18 @@ class Issuer:
         self, members: list[Certificate], lists: list[RevocationList], current: RevocationList
     ) -> tuple[list[Certificate], list[RevocationList]]:
         """Return the documents that are still trusted, and report what the others would have changed."""
-        valid = [one for one in members if is_still_trusted(one, self.public_key, self.rotation)]
-        approved = [one.name for one in members if one not in valid and self._is_newer(one)]
-        recent = [one for one in lists if one.is_issued_by(self.public_key)]
+        valid = [member for member in members if is_still_trusted(member, self.public_key, self.rotation)]
+        approved = [member.name for member in members if member not in valid and self._is_newer(member)]
+        recent = [
+            revocation_list for revocation_list in lists if revocation_list.is_issued_by(self.public_key)
+        ]
         more = (
-            frozenset[bytes]().union(*(one.revoked for one in lists if one not in recent)) - current.revoked
+            frozenset[bytes]().union(
+                *(revocation_list.revoked for revocation_list in lists if revocation_list not in recent)
+            )
+            - current.revoked
         )
-        revoked = [one.name for one in self.members() if key_id(one.curve_key) in more]
+        revoked = [member.name for member in self.members() if key_id(member.curve_key) in more]
         if len(revoked) < len(more):
             revoked.append(f"{len(more) - len(revoked)} unknown")
         for names, action, command in (
@@ -514,9 +527,9 @@ class Issuer:
         """Return the journal's entries, and descriptions of changes that were made without the authority's key."""
         journal = Journal(self.folder, self._public_keys)
         faults = [f"{journal.path}: {fault}" for fault in journal.faults]
-        revoked = frozenset[bytes]().union(*(one.revoked for one in journal.entries))
-        certificates = {one for entry in journal.entries for one in entry.certificates}
-        unknown = [one.name for one in self.members() if one.encode() not in certificates]
+        revoked = frozenset[bytes]().union(*(earlier.revoked for earlier in journal.entries))
+        certificates = {certificate for entry in journal.entries for certificate in entry.certificates}
+        unknown = [member.name for member in self.members() if member.encode() not in certificates]
         if unknown or not self.revocations().revoked <= revoked:
             names = f" ({', '.join(unknown)})" if unknown else ""
             faults.append(
@@ -527,7 +540,9 @@ class Issuer:
 
     def _superseded(self, members: Iterable[Certificate]) -> set[bytes]:
         """Return the ids of certificates, here or in `members`, that permit more than a newer one for the same key."""
-        pairs = [(one, other) for one in members if (other := self._current_certificate(one)) is not None]
+        pairs = [
+            (member, other) for member in members if (other := self._current_certificate(member)) is not None
+        ]
         pairs = [(one, other) if one.replaces(other) else (other, one) for one, other in pairs]
         return {
             certificate_id(older) for newer, older in pairs if newer != older and _permits_more(older, newer)

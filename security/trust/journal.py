@@ -55,8 +55,8 @@ class Entry(Value):
             "time": self.time,
             "names": self.names,
             "list": self.number,
-            "revoked": sorted(one.hex() for one in self.revoked),
-            "certificates": [one.hex() for one in self.certificates],
+            "revoked": sorted(revoked_id.hex() for revoked_id in self.revoked),
+            "certificates": [certificate.hex() for certificate in self.certificates],
         }
         return json.dumps(fields).encode("ascii")
 
@@ -69,8 +69,8 @@ class Entry(Value):
                 str(found["action"]),
                 int(found["time"]),
                 tuple(map(str, found["names"])),
-                tuple(bytes.fromhex(one) for one in found["certificates"]),
-                frozenset(bytes.fromhex(one) for one in found["revoked"]),
+                tuple(bytes.fromhex(text) for text in found["certificates"]),
+                frozenset(bytes.fromhex(text) for text in found["revoked"]),
                 int(found["list"]),
             )
         except (KeyError, TypeError, RecursionError) as error:
@@ -78,7 +78,7 @@ class Entry(Value):
 
     def members(self) -> list[Certificate]:
         """Return the decoded certificates. Raises ProtocolError if one is malformed."""
-        return [Certificate.decode(one) for one in self.certificates]
+        return [Certificate.decode(certificate) for certificate in self.certificates]
 
 
 class Journal:

@@ -79,8 +79,8 @@ class Permissions(Value):
         return self.groups.allows(group)
 
     def _receive_only_groups(self) -> Patterns:
-        prefixed = [one for one in self.groups.given or () if one.startswith(RECEIVE_ONLY)]
-        return Patterns(tuple(one.removeprefix(RECEIVE_ONLY) for one in prefixed))
+        prefixed = [pattern for pattern in self.groups.given or () if pattern.startswith(RECEIVE_ONLY)]
+        return Patterns(tuple(pattern.removeprefix(RECEIVE_ONLY) for pattern in prefixed))
 
     def includes(self, other: Permissions) -> bool:
         """Whether these permissions have all patterns of `other`; patterns are compared literally."""
@@ -94,7 +94,7 @@ class Permissions(Value):
         groups = self.groups
         if self.whisper.given is not None:
             given = (_ALL_GROUPS,) if groups.given is None else groups.given
-            groups = Patterns((*given, *(_WHISPER + one for one in self.whisper.given or ("",))))
+            groups = Patterns((*given, *(_WHISPER + pattern for pattern in self.whisper.given or ("",))))
         return b"".join(map(_encode, (self.publish, self.subscribe, groups, self.offer, self.call)))
 
     @classmethod
@@ -115,7 +115,7 @@ class Permissions(Value):
 def _encode(patterns: Patterns) -> bytes:
     if patterns.given is None:
         return bytes((_ALL,))
-    return bytes((len(patterns.given),)) + b"".join(text8("pattern", one) for one in patterns.given)
+    return bytes((len(patterns.given),)) + b"".join(text8("pattern", pattern) for pattern in patterns.given)
 
 
 def _read(reader: Reader) -> Patterns:

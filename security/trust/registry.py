@@ -124,8 +124,8 @@ class MemberRegistry:
         self.authority, self.rotation, self._is_outdated = rotation.keys[-1], rotation, True
         return tuple(
             key
-            for key, one in self._certificates.items()
-            if not is_still_trusted(one, self.authority, rotation)
+            for key, certificate in self._certificates.items()
+            if not is_still_trusted(certificate, self.authority, rotation)
         )
 
     def refusal(self, certificate: Certificate, now: float) -> Refusal | None:
@@ -179,9 +179,13 @@ class MemberRegistry:
     def replaced(self) -> tuple[bytes, ...]:
         """Return the public keys whose newest certificate is revoked."""
         return tuple(
-            key for key, one in self._certificates.items() if self.revocations.revokes_certificate(one)
+            key
+            for key, certificate in self._certificates.items()
+            if self.revocations.revokes_certificate(certificate)
         )
 
     def expired(self, now: float) -> frozenset[bytes]:
         """Return the public keys whose certificates have expired."""
-        return frozenset(key for key, one in self._certificates.items() if now > one.not_after)
+        return frozenset(
+            key for key, certificate in self._certificates.items() if now > certificate.not_after
+        )

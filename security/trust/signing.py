@@ -203,7 +203,7 @@ def enarmor(title: str, data: bytes) -> str:
 
 def find_armored(title: str, text: str) -> bytes | None:
     """Return the data in the first block with this title, or None. Raises ProtocolError if the block is damaged."""
-    found = next((one for one in _BLOCK.finditer(text) if one.group(1) == title), None)
+    found = next((block for block in _BLOCK.finditer(text) if block.group(1) == title), None)
     return None if found is None else dearmor(title, found.group())
 
 

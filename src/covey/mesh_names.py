@@ -51,8 +51,8 @@ class MeshNames:
     ) -> BoundName:
         """Listen on a free port, and announce it under the name."""
         names = await _names_of(node)
-        here = asyncio.get_running_loop()
-        return await run_in(names.loop, names.offer(endpoint, socket_type, here, refuse))
+        loop = asyncio.get_running_loop()
+        return await run_in(names.loop, names.offer(endpoint, socket_type, loop, refuse))
 
     async def follow(
         self, endpoint: str, node: object, found: Callable[[Sequence[BoundSocket]], None]

@@ -43,7 +43,7 @@ def _convert_str(value: object) -> str:
 def _convert_mapping(value: object) -> dict[str, bytes]:
     if not isinstance(value, Mapping):
         raise TypeError("must map names to values")
-    return {_convert_str(name): _convert_bytes(one) for name, one in value.items()}
+    return {_convert_str(name): _convert_bytes(item) for name, item in value.items()}
 
 
 _CONVERTERS: dict[type, Callable[[object], object]] = {

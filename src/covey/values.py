@@ -40,7 +40,7 @@ class _ValueType(msgspec.StructMeta):
         tools that compare versions would report a required argument as a breaking change."""
         fields = super().__signature__.parameters.values()
         return inspect.Signature(
-            [one.replace(default=...) if one.default is one.empty else one for one in fields]
+            [field.replace(default=...) if field.default is field.empty else field for field in fields]
         )
 
 

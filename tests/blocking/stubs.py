@@ -114,8 +114,8 @@ class Stubs:
         is_async = inspect.iscoroutinefunction(original)
         overloads = typing.get_overloads(original)
         lines = []
-        for one in overloads or [original]:
-            signature = inspect.signature(one)
+        for overload in overloads or [original]:
+            signature = inspect.signature(overload)
             parts, star = [], False
             for parameter in signature.parameters.values():
                 parts += self._parameter(parameter, original.__module__, star=star)
@@ -207,8 +207,8 @@ class _Renamed(ast.NodeTransformer):
 def _spelled(base: Any) -> str:
     """Return a base class as it was written: `Receiver[Any]`."""
     arguments = ", ".join(
-        one.__name__ if isinstance(one, (type, TypeVar)) and not typing.get_args(one) else str(one)
-        for one in typing.get_args(base)
+        arg.__name__ if isinstance(arg, (type, TypeVar)) and not typing.get_args(arg) else str(arg)
+        for arg in typing.get_args(base)
     ).replace("typing.", "")
     name = (typing.get_origin(base) or base).__name__
     return f"{name}[{arguments}]" if arguments else name

@@ -164,7 +164,7 @@ async def keeper_and_traffic(covey: Any, folder: Path) -> None:
         async with b.keeper("log/", folder / "log.sqlite"), b.traffic() as traffic:
             await a.wait_subscribed("log/x", timeout=60)
             await a.publish("log/x", "kept")
-            while not [one for one in traffic.topics() if one.topic == "log/x"]:
+            while not [topic for topic in traffic.topics() if topic.topic == "log/x"]:
                 await traffic.wait_change()
 
 

@@ -44,7 +44,7 @@ def plan(call):
 
 
 async def results(jobs):
-    return sorted([one async for one in jobs], key=lambda one: one.job)
+    return sorted([job async for job in jobs], key=lambda one: one.job)
 
 
 async def test_a_caller_gets_the_answer_or_the_reason(mesh):
@@ -93,7 +93,7 @@ async def test_a_handler_in_a_thread_leaves_its_node_responsive(mesh):
     both = threading.Barrier(2)
     async with provider.serve("meet", lambda _: both.wait(60), thread=True):
         await caller.wait_for_service("meet", timeout=60)
-        assert sorted(one.value for one in await results(caller.map("meet", "ab"))) == [0, 1]
+        assert sorted(result.value for result in await results(caller.map("meet", "ab"))) == [0, 1]
 
 
 async def test_every_job_has_exactly_one_result(mesh):
@@ -181,13 +181,13 @@ async def test_a_worker_that_blocks_its_node_keeps_its_job(mesh, caplog):
         reading = mesh.api.spawn(results(boss.map("compute", ["frame"], retry=True)))
         await until(
             lambda: (
-                started and any(one.name == "worker" and one.liveness == "evasive" for one in boss.peers())
+                started and any(peer.name == "worker" and peer.liveness == "evasive" for peer in boss.peers())
             )
         )
         await asyncio.sleep(
             3 * expired
         )  # Without the job, the worker would be given up after twice that time.
-        assert "worker" in [one.name for one in boss.peers()]
+        assert "worker" in [peer.name for peer in boss.peers()]
         may_finish.set()
         assert ([one.value for one in await reading], started) == (["done"], ["frame"])
     finally:

@@ -78,7 +78,7 @@ async def test_single_and_batch_reads_keep_the_order(mesh):
         await writer.publish_many("n", range(5, 8))
         await values(witness, 3)
         while len(received) < 8:
-            received += [one.value for one in await numbers.next_many()]
+            received += [message.value for message in await numbers.next_many()]
     assert received == [*range(8)]
 
 
@@ -124,7 +124,7 @@ async def test_every_message_of_a_flood_arrives_or_is_counted(mesh):
             await writer.publish(f"n/{number % 2}", number)
         await writer.flush(timeout=60)
         while len(received) + numbers.missed < count:
-            received += [one.value for one in await numbers.next_many()]
+            received += [message.value for message in await numbers.next_many()]
         assert (len(received) + numbers.missed, writer.statistics().publish_dropped) == (
             count,
             numbers.missed,
@@ -215,7 +215,7 @@ async def test_a_publisher_that_leaves_delivers_what_it_sent_with_wait(mesh, sho
 
     async with reader.subscribe("log") as log:
         sending = mesh.api.spawn(send())
-        assert [int.from_bytes(one[:2]) for one in await values(log, count)] == [*range(count)]
+        assert [int.from_bytes(value[:2]) for value in await values(log, count)] == [*range(count)]
         assert (await sending, log.missed, log.dropped) == (0, 0, 0)
 
 

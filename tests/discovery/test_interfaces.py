@@ -202,17 +202,17 @@ LINK_LOCAL = row("eth0", "fe80::1", 64, family=6)
 
 def test_ipv6_is_used_only_where_ipv4_is_missing_unless_requested() -> None:
     both = [row("eth0", "10.0.0.1"), LINK_LOCAL, row("eth0", "fd00::1", 64, family=6)]
-    assert [one.is_used for one in choose(both)] == [True, False, False]
-    assert [one.is_used for one in choose(both, ipv6=True)] == [True, True, False]
-    assert [one.is_used for one in choose(both, ["fe80::1"])] == [False, True, False]
+    assert [candidate.is_used for candidate in choose(both)] == [True, False, False]
+    assert [candidate.is_used for candidate in choose(both, ipv6=True)] == [True, True, False]
+    assert [candidate.is_used for candidate in choose(both, ["fe80::1"])] == [False, True, False]
     assert choose([LINK_LOCAL]) == [Candidate(LINK_LOCAL, True, "is up and can multicast")]
     assert not choose([LINK_LOCAL], ipv6=False)[0].is_used
 
 
 def test_a_global_ipv6_address_selects_the_link_local_one_of_its_interface() -> None:
     rows = [LINK_LOCAL, row("eth0", "fd00::1", 64, family=6), row("eth1", "fe80::1", 64, family=6, index=8)]
-    assert [one.is_used for one in choose(rows, ["fd00::1"])] == [True, False, False]
-    assert [one.is_used for one in choose(rows, ["fe80::1%eth1"])] == [False, False, True]
+    assert [candidate.is_used for candidate in choose(rows, ["fd00::1"])] == [True, False, False]
+    assert [candidate.is_used for candidate in choose(rows, ["fe80::1%eth1"])] == [False, False, True]
 
 
 def test_link_local_and_loopback_addresses_are_not_routable(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -37,7 +37,7 @@ MESSAGES: list[list[Message]] = [
     [b"", [b"p", b"q", b""], b"z" * 260],
     [[b"a", b"b" * 256]],
 ]
-FRAMES = tuple(b"".join(encode_messages(each)) for each in MESSAGES)
+FRAMES = tuple(b"".join(encode_messages(message)) for message in MESSAGES)
 PING = encode_command(make_command(b"PING", b"\0\7abc"))
 
 decoder(
@@ -105,7 +105,7 @@ def frames(data: bytes) -> None:
     _check_cuts(make, data)
 
 
-@target(*(b"".join(encode_v1(each)) for each in MESSAGES))
+@target(*(b"".join(encode_v1(message)) for message in MESSAGES))
 def frames_of_version_1(data: bytes) -> None:
     _check_cuts(lambda: V1Decoder(1000), data)
 

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 import covey
-from covey.mqtt.access import Everybody
+from covey.mqtt.access import OpenAccess
 from covey.mqtt.broker import ClientLimits
 from covey.mqtt.server import MqttServer
 from tests.conftest import missing
@@ -35,7 +35,7 @@ async def brokers(loopback):
         ports, nodes = [], []
         for name in ("one", "other"):
             node = await stack.enter_async_context(covey.Node(name, interface=loopback))
-            server = await stack.enter_async_context(MqttServer(node, Everybody(), ClientLimits()))
+            server = await stack.enter_async_context(MqttServer(node, OpenAccess(), ClientLimits()))
             ports.append(await server.listen("127.0.0.1", 0))
             nodes.append(node)
         for node in nodes:

@@ -61,4 +61,4 @@ def test_a_recording_that_was_filtered_in_javascript_is_read(
     path, copy = write(tmp_path / "run.mcap", messages), tmp_path / "copy.mcap"
     script = Path(__file__).parent / "peers/js/rewrite.js"
     subprocess.run([node, script, MODULES, path, copy, json.dumps(options)], check=True)
-    assert list(covey.open_recording(copy)) == [one for one in messages if one.topic != "a/1"]
+    assert list(covey.open_recording(copy)) == [message for message in messages if message.topic != "a/1"]

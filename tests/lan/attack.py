@@ -77,7 +77,7 @@ class _Scene:
     def give_addresses(self, count: int) -> None:
         """Give the attacker several addresses on the link."""
         others = [f"10.77.0.{last}" for last in range(49, 48 + count)]
-        self._lan.hosts[2].shell("".join(f"ip addr add {one}/24 dev eth0\n" for one in others) or "true")
+        self._lan.hosts[2].shell("".join(f"ip addr add {other}/24 dev eth0\n" for other in others) or "true")
         self._addresses += others
 
     @classmethod
@@ -98,7 +98,7 @@ class _Scene:
     def _look_at(self, frames: Sequence[bytes]) -> None:
         """Check a capture for plaintext."""
         for text in ("members only", "attacked"):
-            if any(text.encode() in one for one in frames):
+            if any(text.encode() in frame for frame in frames):
                 self._clear.add(text)
 
     async def _enter(self, host: Host, name: str) -> None:
@@ -190,7 +190,7 @@ async def _tell(member: Program) -> dict[str, Any]:
 def _datagrams(frames: Iterable[bytes]) -> list[bytes]:
     """Return up to 64 payloads that were sent to the beacon port."""
     port = _PORT.to_bytes(2, "big")
-    return [one[42:] for one in frames if _carries(one, 17) and one[36:38] == port][:64]
+    return [frame[42:] for frame in frames if _carries(frame, 17) and frame[36:38] == port][:64]
 
 
 def _streams(frames: Iterable[bytes], ports: Sequence[tuple[str, int]]) -> list[bytes]:

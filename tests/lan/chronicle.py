@@ -36,7 +36,7 @@ class Chronicle:
         try:
             async with asyncio.timeout(60):
                 while missing := missing - {
-                    one["name"] for one in self.events("Whisper") if one["frames"] == [word]
+                    event["name"] for event in self.events("Whisper") if event["frames"] == [word]
                 }:
                     self._events.append(await self.node.driver.events.get())
         except TimeoutError:
@@ -73,13 +73,13 @@ class Chronicle:
 async def all_met(*nodes: Chronicle, seconds: float = 60) -> None:
     """Wait until each node has exactly the others as peers, and all are alive."""
     seen: dict[str, list[str]] = {}
-    wanted = {one.node.uuid for one in nodes}
+    wanted = {node.node.uuid for node in nodes}
     try:
         async with asyncio.timeout(seconds):
             while True:
-                for one in nodes:
-                    peers = await one.node.ask("peers")
-                    seen[one.node.uuid] = [
+                for node in nodes:
+                    peers = await node.node.ask("peers")
+                    seen[node.node.uuid] = [
                         peer["uuid"] if peer["liveness"] == "alive" else "evasive" for peer in peers
                     ]
                 if all({who, *others} == wanted for who, others in seen.items()):

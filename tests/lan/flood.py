@@ -55,7 +55,7 @@ async def flood(
                 "joined": late,
                 "whisper": sorted(trips)[len(trips) // 2],
                 "whisper_after": after,
-                "peers": [sorted(peer["name"] for peer in await one.ask("peers")) for one in members],
+                "peers": [sorted(peer["name"] for peer in await member.ask("peers")) for member in members],
                 "strange": [event for member in members for event in _strange(member)],
                 "memory_before": memory,
                 "memory": [_memory(member) for member in members],

@@ -63,7 +63,7 @@ async def prints(host, line, *patterns):
 
     async def is_printed():
         output = await run(host, line, None)
-        return all(re.search(one, output, re.M) for one in patterns) and output
+        return all(re.search(pattern, output, re.M) for pattern in patterns) and output
 
     return await until(is_printed, **SLOWLY)
 
@@ -199,14 +199,16 @@ async def test_unhealthy_and_vanished_servers_leave_dns_but_not_prometheus(lan):
     async def followed(*machines):
         while True:
             change = await follower.read_json()
-            names = {key: [one["machine"] for one in instances] for key, instances in change.items()}
+            names = {
+                key: [instance["machine"] for instance in instances] for key, instances in change.items()
+            }
             if names["instances"] == [*machines]:
                 return [names["added"], names["removed"]]
 
     async def scraped(**expected):
         status, body = await get(monitor, 9090, "/api/v1/targets")
         targets = json.loads(body)["data"]["activeTargets"] if status == 200 else []
-        return {one["labels"]["machine"]: one["health"] for one in targets} == expected
+        return {target["labels"]["machine"]: target["health"] for target in targets} == expected
 
     await followed("h2", "h3")
     os.kill(pids[0], signal.SIGUSR1)

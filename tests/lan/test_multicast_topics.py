@@ -56,9 +56,9 @@ class Studio:
         return await self.camera.read_json()
 
     async def states(self, viewers=None):
-        for one in viewers or self.viewers:
-            await one.write_json({})
-        return [state for one in viewers or self.viewers for state in (await one.read_json())["nodes"]]
+        for viewer in viewers or self.viewers:
+            await viewer.write_json({})
+        return [state for viewer in viewers or self.viewers for state in (await viewer.read_json())["nodes"]]
 
     async def wait(self, condition, viewers=None):
         """Wait until a condition holds for each subscriber, and return their states."""
@@ -112,7 +112,9 @@ def limit_speed(host, rate):
 
 def datagrams_in(capture):
     """Return the group and the payload of each IPv4 datagram of a feed."""
-    udp = [one for one in capture.frames() if one[12:14] == b"\x08\0" and one[23] == socket.IPPROTO_UDP]
+    udp = [
+        frame for frame in capture.frames() if frame[12:14] == b"\x08\0" and frame[23] == socket.IPPROTO_UDP
+    ]
     return [(socket.inet_ntoa(one[30:34]), one[42:]) for one in udp if one[36:38] == PORT.to_bytes(2)]
 
 

@@ -56,9 +56,9 @@ async def test_a_capture_contains_no_plaintext(
         assert word.encode() not in captured
     for uuid in (a.uuid, b.uuid):
         assert bytes.fromhex(uuid) not in captured
-    for each in keys:
-        assert each.public.encode() not in captured
-        assert each.public_bytes not in captured
+    for key in keys:
+        assert key.public.encode() not in captured
+        assert key.public_bytes not in captured
 
 
 async def test_pins_take_effect_while_nodes_run(

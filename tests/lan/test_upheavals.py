@@ -38,25 +38,25 @@ def crowd(remote: RemoteFactory, options: list[str]) -> Crowd:
 
 async def talk(nodes: Sequence[Chronicle], word: str) -> None:
     """Make every node whisper to every other."""
-    for one in nodes:
+    for node in nodes:
         for other in nodes:
-            if one is not other:
-                await one.node.ask("whisper", uuid=other.node.uuid, frames=[word])
+            if node is not other:
+                await node.node.ask("whisper", uuid=other.node.uuid, frames=[word])
     for other in nodes:
         await other.heard(word, *(f"n{number}" for number, one in enumerate(nodes) if one is not other))
 
 
 def assert_calm(nodes: Sequence[Chronicle]) -> None:
     """Check that no node was lost, and that the events are consistent."""
-    assert [one.exits() for one in nodes] == [[] for _ in nodes]
-    assert [one.contradictions() for one in nodes] == [[] for _ in nodes]
+    assert [node.exits() for node in nodes] == [[] for _ in nodes]
+    assert [node.contradictions() for node in nodes] == [[] for _ in nodes]
 
 
 async def test_nodes_killed_at_once_on_several_hosts_are_gone(lan: LanFactory, crowd: Crowd) -> None:
     hosts = lan(3).hosts
     nodes = await crowd([*hosts, *hosts])
-    for one in nodes[1:5]:
-        one.node.driver.program.kill()
+    for node in nodes[1:5]:
+        node.node.driver.program.kill()
     await all_met(nodes[0], nodes[5])
     for one in (nodes[0], nodes[5]):
         assert sorted(one.exits()) == ["n1", "n2", "n3", "n4"]
@@ -136,7 +136,7 @@ async def test_groups_that_changed_during_an_outage_are_known_afterwards(
     wanted = {"n0": ["also new", "g"], "n1": ["new"], "n2": ["g"]}
 
     async def groups_are_known() -> bool:
-        peers = [peer for one in nodes for peer in await one.node.ask("peers")]
+        peers = [peer for node in nodes for peer in await node.node.ask("peers")]
         return all(peer["groups"] == wanted[peer["name"]] for peer in peers)
 
     await until(groups_are_known, interval=0.05)

@@ -63,6 +63,6 @@ async def test_an_mqtt_filter_logs_the_equivalent_pattern(
         caplog.clear()
         async with node.subscribe("home/#"), node.subscribe("home/**"), node.subscribe("c++"):
             pass
-    assert [one.getMessage() for one in caplog.records if "did you mean" in one.getMessage()] == [
+    assert [record.getMessage() for record in caplog.records if "did you mean" in record.getMessage()] == [
         "the pattern 'home/#' has no stars: + and # are ordinary characters; did you mean 'home/**'?"
     ]

@@ -86,8 +86,8 @@ async def test_flush_returns_although_a_subscriber_may_not_get_every_topic(
         for topic in ("secret", "temp/deep/down", "temp/a", "alarm"):
             await b.publish_many(topic, range(100), wait=True)
         await b.flush(timeout=60)
-        assert [one.topic for one in everything.take_all()] == ["temp/a"] * 100 + ["alarm"] * 100
-        assert [(one.topic, one.value) for one in newest.take_all()] == [("temp/a", 99)]
+        assert [message.topic for message in everything.take_all()] == ["temp/a"] * 100 + ["alarm"] * 100
+        assert [(message.topic, message.value) for message in newest.take_all()] == [("temp/a", 99)]
 
 
 async def test_programs_of_one_member_know_each_other_without_a_connection(
@@ -284,7 +284,7 @@ async def test_last_words_need_permission_too(
         await cheat.publish("temp/kitchen", "online")
         assert [one.value for one in await take(heard)] == ["online"]
         a._runtime.topics._reader.peer_exited(cheat.uuid, has_died=True)
-        assert [one.topic for one in heard.take_all()] == ["temp/kitchen"]
+        assert [message.topic for message in heard.take_all()] == ["temp/kitchen"]
 
 
 async def test_long_topics_are_cheap_to_check_and_not_cached(
@@ -596,7 +596,7 @@ async def test_a_traffic_watch_reports_only_permitted_topics(club: Club, enter: 
         while len(traffic.nodes()) < 3 or not traffic.topics():
             await traffic.wait_change()
         await traffic.wait_change()
-        assert [(one.topic, one.last.value) for one in traffic.topics()] == [("temp/kitchen", 21)]
+        assert [(topic.topic, topic.last.value) for topic in traffic.topics()] == [("temp/kitchen", 21)]
     with pytest.raises(PermissionDenied):
         outsider.traffic(nodes=True)
 

@@ -118,4 +118,4 @@ async def test_its_counters_are_shown_only_for_topics_that_it_may_publish(club: 
         while not traffic.topics():
             await traffic.wait_change()
         await traffic.wait_change()
-        assert {one.topic for one in traffic.topics()} == {"x"}
+        assert {topic.topic for topic in traffic.topics()} == {"x"}

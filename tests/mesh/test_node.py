@@ -132,7 +132,7 @@ async def test_own_messages_are_received_only_on_request(enter: Factory) -> None
         (message,) = await take(own)
         assert (message.sender.uuid, message.data) == (a.uuid, b"x")
         await others.aclose()
-        assert [one async for one in others] == []
+        assert [other async for other in others] == []
 
 
 async def test_a_buffer_may_be_reused_after_publishing(enter: Factory) -> None:

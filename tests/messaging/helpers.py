@@ -30,13 +30,13 @@ async def connected(
     """Bind one socket, connect the others and wait until all are connected; close them at the end."""
     try:
         where = await binder.bind(endpoint)
-        for one in connecters:
-            await one.connect(where)
-        for one in connecters:
-            await soon(one.wait_connected())
+        for connecter in connecters:
+            await connecter.connect(where)
+        for connecter in connecters:
+            await soon(connecter.wait_connected())
         await soon(binder.wait_connected(len(connecters)))
         yield binder, *connecters
     finally:
-        for one in connecters:
-            await one.close(0)
+        for connecter in connecters:
+            await connecter.close(0)
         await binder.close(0)

@@ -71,7 +71,7 @@ async def test_closing_without_linger_counts_dropped_messages() -> None:
         await soon(pub.wait_subscribed(b"", 2))
         for number in range(50):
             pub.send_nowait(b"%d" % number)
-        assert [one.outbox for one in pub.statistics().connections] == [50, 50]
+        assert [connection.outbox for connection in pub.statistics().connections] == [50, 50]
         assert await soon(pub.close()) == 100
 
 

@@ -8,7 +8,7 @@ import pytest
 
 import covey
 from covey.mqtt import feed, handover
-from covey.mqtt.access import Everybody
+from covey.mqtt.access import OpenAccess
 from covey.mqtt.broker import ClientLimits
 from covey.mqtt.server import MqttServer
 
@@ -26,7 +26,7 @@ async def serve(loopback, monkeypatch):
             own = await stack.enter_async_context(AsyncExitStack())
             node = await own.enter_async_context(covey.Node(name, interface=loopback, **options))
             server = await own.enter_async_context(
-                MqttServer(node, access or Everybody(), limits or ClientLimits(), store)
+                MqttServer(node, access or OpenAccess(), limits or ClientLimits(), store)
             )
             start.stops[node], start.brokers[node] = own.aclose, server.broker
             return await server.listen("127.0.0.1", 0), node

@@ -19,10 +19,10 @@ from tests.waiting import TIMEOUT, until
 
 async def meet(serve, *nodes):
     """Wait until the brokers of these nodes work together."""
-    clusters = [serve.brokers[one].cluster for one in nodes]
-    await until(lambda: all(len(one.others) == len(nodes) - 1 for one in clusters))
-    for one in clusters:
-        await one.flush()
+    clusters = [serve.brokers[node].cluster for node in nodes]
+    await until(lambda: all(len(cluster.others) == len(nodes) - 1 for cluster in clusters))
+    for cluster in clusters:
+        await cluster.flush()
 
 
 class Client:
@@ -80,7 +80,12 @@ class Client:
 
     async def subscribe(self, *filters, qos=0, options=0):
         body = b"\0\1" + (b"\0" if self.version == 5 else b"")
-        self.send(packet(0x82, body + b"".join(field(one) + bytes((qos | options,)) for one in filters)))
+        self.send(
+            packet(
+                0x82,
+                body + b"".join(field(topic_filter) + bytes((qos | options,)) for topic_filter in filters),
+            )
+        )
         first, content = await self.read()
         assert first == 0x90
         return content[3 if self.version == 5 else 2 :]

@@ -153,7 +153,7 @@ async def test_messages_pass_both_ways_once(mosquitto, bridges, robot, caplog):
     async with robot.subscribe("lamp/") as lamps, client(mosquitto, "robot/#") as lamp:
         await active.node.wait_subscribed("lamp/state", timeout=60)
         await robot.wait_subscribed("robot/count", timeout=60)
-        numbers = [b"%d" % one for one in range(100)]
+        numbers = [b"%d" % number for number in range(100)]
         for number in numbers:
             lamp.publish("lamp/state", number, 1)
             await robot.publish("robot/count", number)
@@ -361,7 +361,7 @@ async def test_the_receive_maximum_holds_and_a_refused_subscription_is_reported(
 
 async def test_two_meshes_with_one_name_exchange_messages(mosquitto, bridges, loopback):
     secrets = [covey.Secret.generate(), covey.Secret.generate()]
-    _, there = [await bridges(mosquitto, node={"secret": one}, site=str(id(one))) for one in secrets]
+    _, there = [await bridges(mosquitto, node={"secret": secret}, site=str(id(secret))) for secret in secrets]
     async with (
         covey.Node("robot", interface=loopback, secret=secrets[0]) as robot,
         there.node.subscribe("robot/", own=True) as messages,

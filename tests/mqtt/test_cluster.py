@@ -13,7 +13,7 @@ from msgspec.structs import replace
 import covey
 from covey.mesh.topics.publishing.request_handler import RequestHandler
 from covey.mqtt import wire
-from covey.mqtt.access import Everybody, Guest
+from covey.mqtt.access import Guest, OpenAccess
 from covey.mqtt.packets import RESPONSE_TOPIC, field, packet
 from covey.security.trust.patterns import Patterns
 from covey.security.trust.permissions import UNRESTRICTED
@@ -121,7 +121,7 @@ async def test_shared_subscriptions_span_brokers(brokers, serve, connect):
     assert [(await workers[0].message())[1] for _ in range(10)] == [b"%d" % number for number in range(10)]
 
 
-class _Readers(Everybody):
+class _Readers(OpenAccess):
     """Lets each client read the topics that its user name matches."""
 
     def admit(self, name, password):
@@ -216,7 +216,7 @@ async def test_a_session_moves_with_the_messages_of_a_publisher_that_hears_of_it
     await mover.subscribe("orders", qos=1)
     async with covey.Node("program", interface=loopback) as program:
         await program.wait_subscribed("orders")
-        await until(lambda: all(len(one.peers()) == 2 for one in nodes))
+        await until(lambda: all(len(node.peers()) == 2 for node in nodes))
         await nodes[1].get("nothing")
         answer, unread = RequestHandler.answer, []
 

@@ -79,13 +79,17 @@ async def test_each_message_arrives_once_whatever_the_filters_are(serve, connect
         got = []
         while (topic := (await client.message())[0]) != "end":
             got.append(topic)
-        assert got == [topic for topic in topics if any(fits(one, topic) for one in filters)], filters
+        assert got == [
+            topic for topic in topics if any(fits(topic_filter, topic) for topic_filter in filters)
+        ], filters
         name = "/".join([*rng.choices([*levels, "+"], k=rng.randint(1, 2)), *rng.choice([[], ["b"], ["#"]])])
         if name and name not in filters:
             filters.append(name)
             await client.subscribe(name)
         if rng.random() < 0.3:
-            filters.remove(name := rng.choice([one for one in filters if one != "end"]))
+            filters.remove(
+                name := rng.choice([topic_filter for topic_filter in filters if topic_filter != "end"])
+            )
             await unsubscribe(client, name)
 
 

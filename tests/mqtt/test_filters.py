@@ -55,17 +55,21 @@ def test_trees_find_what_a_plain_comparison_finds():
         {names(rng, ["a", "b", "+", "$c", ""]) + rng.choice(["", "/#"]) for _ in range(300)} - {""}
     )
     by_filter, by_topic = LevelTree(), LevelTree()
-    for one in filters:
-        by_filter.add(one, one)
-    for one in topics:
-        by_topic.add(one, one)
+    for topic_filter in filters:
+        by_filter.add(topic_filter, topic_filter)
     for topic in topics:
-        assert sorted(by_filter.matching(topic)) == [one for one in filters if fits(one, topic)], topic
+        by_topic.add(topic, topic)
+    for topic in topics:
+        assert sorted(by_filter.matching(topic)) == [
+            topic_filter for topic_filter in filters if fits(topic_filter, topic)
+        ], topic
     for name in filters:
-        assert sorted(by_topic.within(name)) == [one for one in topics if fits(name, one)], name
-    for one in filters[::2]:
-        by_filter.remove(one)
-    assert sorted(by_filter.matching("a/b")) == [one for one in filters[1::2] if fits(one, "a/b")]
+        assert sorted(by_topic.within(name)) == [topic for topic in topics if fits(name, topic)], name
+    for topic_filter in filters[::2]:
+        by_filter.remove(topic_filter)
+    assert sorted(by_filter.matching("a/b")) == [
+        topic_filter for topic_filter in filters[1::2] if fits(topic_filter, "a/b")
+    ]
 
 
 def test_coveys_pattern_fits_every_topic_of_a_filter():
@@ -83,7 +87,7 @@ def test_a_generalized_filter_matches_all_that_its_two_filters_match():
         pair = [names(rng, ["a", "b", "+"]) + rng.choice(["", "/#"]) for _ in range(2)]
         levels = [tuple(one.split("/")) for one in pair]
         wide, topic = generalize(*levels), names(rng, ["a", "b"])
-        assert all(includes(wide, one) for one in levels), pair
+        assert all(includes(wide, narrow) for narrow in levels), pair
         if any(fits(one, topic) for one in pair):
             assert fits("/".join(wide), topic), (pair, topic)
         if includes(*levels) and fits(pair[1], topic):

@@ -140,8 +140,8 @@ async def test_all_memory_is_released_when_clients_have_gone(serve, connect):
         name = rng.choice(["", "$share/g/"]) + "/".join(rng.choices("ab+", k=rng.randint(1, 4)))
         await rng.choice(clients).subscribe(name, qos=1)
     clients[0].publish("a/b", b"x", qos=1)
-    for one in clients:
-        one.abort()
+    for client in clients:
+        client.abort()
     await until(lambda: not broker.connections)
     assert (broker.accounts.state_bytes, broker.accounts.queue_bytes, len(broker.sessions)) == (0, 0, 0)
 
@@ -202,7 +202,7 @@ async def test_the_queues_of_all_clients_together_are_bounded(serve, connect, mo
         await absent.leave()
         await boss.ack(f"t/{number}", bytes(30_000))
     await until(lambda: accounts.queue_bytes <= 100_000)
-    assert accounts.dropped + sum(one.waiting for one in serve.brokers[node].sessions) == 10
+    assert accounts.dropped + sum(session.waiting for session in serve.brokers[node].sessions) == 10
 
 
 @pytest.mark.integration
@@ -248,16 +248,16 @@ async def test_unfinished_connects_have_a_memory_budget_and_a_deadline(protected
     port, _, broker, login = protected
     writers = [(await asyncio.open_connection("127.0.0.1", port))[1] for _ in range(5)]
     await until(lambda: len(broker.connections) == 5)
-    for one in writers:
-        one.write(b"\x10" + varint(200_000) + bytes(45_000))
+    for writer in writers:
+        writer.write(b"\x10" + varint(200_000) + bytes(45_000))
     await until(lambda: len(broker.connections) <= 2)
     client = await connect(port, "c", **login)
-    for one in list(broker.connections):
-        one.check_timeout(time.monotonic() + CONNECT_TIMEOUT + 1)
+    for client_connection in list(broker.connections):
+        client_connection.check_timeout(time.monotonic() + CONNECT_TIMEOUT + 1)
     await until(lambda: len(broker.connections) == 1)
     await client.sync()
-    for one in writers:
-        one.close()
+    for writer in writers:
+        writer.close()
 
 
 async def test_a_packet_with_huge_properties_ends_the_connection(serve, connect):
@@ -277,7 +277,7 @@ def small_buffers(monkeypatch):
 
 
 def buffered(broker):
-    return sum(one.buffered() for one in broker.connections)
+    return sum(connection.buffered() for connection in broker.connections)
 
 
 @pytest.mark.integration
@@ -287,14 +287,14 @@ async def test_a_large_message_waits_for_room_and_reaches_every_subscriber(
 ):
     port, node = await serve(limits=small_buffers)
     devices, boss = [await connect(port, f"d{number}") for number in range(10)], await connect(port, "boss")
-    for one in devices:
-        await one.subscribe("firmware", qos=qos)
+    for device in devices:
+        await device.subscribe("firmware", qos=qos)
     await boss.subscribe("progress")
     await boss.ack("firmware", bytes(8 << 20))
     assert buffered(serve.brokers[node]) < 17 << 20
     boss.publish("progress", b"small messages do not wait")
     await boss.message()
-    for _, payload, _ in await asyncio.gather(*(one.message() for one in devices)):
+    for _, payload, _ in await asyncio.gather(*(device.message() for device in devices)):
         assert len(payload) == 8 << 20
 
 

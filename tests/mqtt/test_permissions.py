@@ -243,8 +243,8 @@ async def test_revocation_ends_everything_that_a_guest_has_open(site):
         del site.guests[key("lamp")]
         with suppress(ClientError):
             await events.read()
-    for one in clients:
-        assert await one.ended() == b"\xe0\x01\x87"
+    for client in clients:
+        assert await client.ended() == b"\xe0\x01\x87"
     await until(lambda: "lamp/dim" not in member.services())
     assert len(site.broker.sessions) == 1
     await boss.sync()

@@ -128,6 +128,8 @@ async def test_random_clients_at_two_brokers_cause_no_error_and_leave_nothing_be
     def retained(broker):
         return {one.batch.topic: one.batch.payloads for one in broker.exchange.retained.all()}
 
-    await until(lambda: not any(one.accounts.state_bytes or one.accounts.queue_bytes for one in brokers))
+    await until(
+        lambda: not any(broker.accounts.state_bytes or broker.accounts.queue_bytes for broker in brokers)
+    )
     await until(lambda: retained(brokers[0]) == retained(brokers[1]))
     assert unexpected.count() == errors

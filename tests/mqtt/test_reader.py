@@ -48,7 +48,7 @@ def test_random_messages_in_random_pieces_arrive_as_they_were_sent(version, seed
     cuts = sorted(rng.sample(range(1, len(data)), 60))
     got = []
     for batch, identifiers in map(astuple, read_all(reader_of(version), data, cuts)):
-        numbers = [int.from_bytes(one) for one in identifiers] or [0] * len(batch.payloads)
+        numbers = [int.from_bytes(identifier) for identifier in identifiers] or [0] * len(batch.payloads)
         for payload, identifier in zip(batch.payloads, numbers, strict=True):
             got.append((batch.topic, payload, batch.qos, identifier, batch.retain, bool(batch.properties)))
     assert got == sent

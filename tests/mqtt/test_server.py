@@ -124,12 +124,12 @@ async def test_the_will_of_a_replaced_connection_precedes_what_the_client_says_n
 async def test_shared_subscriptions_give_each_message_to_one_client(serve, connect):
     port, _ = await serve()
     workers = [await connect(port, f"w{number}", version=5) for number in range(2)]
-    for one in workers:
-        await one.subscribe("$share/group/jobs", qos=1)
+    for worker in workers:
+        await worker.subscribe("$share/group/jobs", qos=1)
     boss = await connect(port, "boss")
     for number in range(10):
         boss.publish("jobs", b"%d" % number)
-    got = [[(await one.message())[1] for _ in range(5)] for one in workers]
+    got = [[(await worker.message())[1] for _ in range(5)] for worker in workers]
     assert sorted(got[0] + got[1]) == sorted(b"%d" % number for number in range(10))
 
 
@@ -218,14 +218,14 @@ async def test_too_many_clients_are_refused_and_told_so_once(serve, connect, mon
 async def test_each_shared_group_has_its_own_turn(serve, connect):
     port, _ = await serve()
     workers = [await connect(port, f"w{number}") for number in range(4)]
-    for number, one in enumerate(workers):
-        await one.subscribe(f"$share/group{number // 2}/jobs")
+    for number, worker in enumerate(workers):
+        await worker.subscribe(f"$share/group{number // 2}/jobs")
     boss = await connect(port, "boss")
     for _ in range(6):
         await boss.ack("jobs", b"job")
-    for one in workers:
-        assert [(await one.message())[1] for _ in range(3)] == [b"job"] * 3
-        await one.sync()
+    for worker in workers:
+        assert [(await worker.message())[1] for _ in range(3)] == [b"job"] * 3
+        await worker.sync()
 
 
 async def test_calls_that_arrive_together_are_all_answered(serve, connect):

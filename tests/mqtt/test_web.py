@@ -17,7 +17,7 @@ from paho.mqtt import client as paho
 import covey
 from covey.mqtt import http_listener
 from covey.mqtt import web as api
-from covey.mqtt.access import Everybody, SecretPasswords, password_of
+from covey.mqtt.access import OpenAccess, SecretPasswords, password_of
 from covey.mqtt.broker import ClientLimits
 from covey.mqtt.http_listener import HttpListener
 from covey.mqtt.server import MqttServer
@@ -45,7 +45,7 @@ async def http(loopback):
     ):
         async with (
             covey.Node("broker", interface=loopback, **options) as node,
-            MqttServer(node, access or Everybody(), limits or ClientLimits()) as server,
+            MqttServer(node, access or OpenAccess(), limits or ClientLimits()) as server,
         ):
             start.broker, application = server.broker, web.Application()
             WebApi(node, server.broker, origins, require_tls=require_tls).add_to(application)
@@ -165,7 +165,7 @@ async def test_every_value_is_one_event_and_one_entry(http):
         await node.publish("t/3", b"\xff", keep=True)
         async with session.get("/topics/t/") as answer:
             entries = await answer.json()
-        assert [one.get("value") for one in entries] == [
+        assert [entry.get("value") for entry in entries] == [
             {"on": True},
             forged.decode(),
             {"[0,1]": "wall"},
@@ -173,7 +173,7 @@ async def test_every_value_is_one_event_and_one_entry(http):
         ]
         async with session.get("/topics/t/", headers={"Accept": "text/event-stream"}) as events:
             blocks = [await events.content.readuntil(b"\n\n") for _ in entries]
-        parsed = [json.loads(one.removeprefix(b"data: ")) for one in blocks]
+        parsed = [json.loads(block.removeprefix(b"data: ")) for block in blocks]
         assert sorted(parsed, key=lambda one: one["topic"]) == entries
         async with session.get("/topics/t/1") as answer:
             assert answer.content_type == "text/plain"
@@ -267,7 +267,7 @@ async def test_a_websocket_that_closes_without_waiting_for_connack_is_heard(http
         writer.write(UPGRADE)
         await reader.readuntil(b"\r\n\r\n")
         packets = (b"\x10\x0d\0\x04MQTT\x04\0\0\0\0\x01a", b"\x30\x05\0\x01ton", b"\xe0\0")
-        writer.write(b"".join(bytes((0x82, 0x80 | len(one), 0, 0, 0, 0)) + one for one in packets))
+        writer.write(b"".join(bytes((0x82, 0x80 | len(packet), 0, 0, 0, 0)) + packet for packet in packets))
         writer.close()
         assert (await asyncio.wait_for(anext(messages), 20)).data == b"on"
 

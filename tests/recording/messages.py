@@ -29,8 +29,8 @@ def write(path: Path, messages: Iterable[TopicMessage[Any]]) -> Path:
     """Write messages into a new file, each received a millisecond after it was published."""
     channels = Channels()
     file, builder = McapFile(path, channels), ChunkBuilder(channels)
-    for one in messages:
-        builder.add(iter([one]), int(one.sent * 1e9) + 1_000_000)
+    for message in messages:
+        builder.add(iter([message]), int(message.sent * 1e9) + 1_000_000)
     file.append(builder.take())
     file.close()
     return path

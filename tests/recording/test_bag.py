@@ -38,7 +38,7 @@ def make_bag(folder: Path, names: tuple[str, str] = ("bag_10.mcap", "bag_2.mcap"
 
 
 def values(*paths: Path) -> list[object]:
-    return [one.value for one in covey.open_recording(*paths)]
+    return [message.value for message in covey.open_recording(*paths)]
 
 
 def test_the_files_of_a_bag_are_read_in_the_listed_order(tmp_path: Path) -> None:
@@ -71,7 +71,7 @@ def test_compressed_messages_are_read(tmp_path: Path) -> None:
         for _, _, one in found:
             writer.add_message(channel, one.log_time, zstandard.compress(one.data), one.publish_time)
         writer.finish()
-    assert values(bag) == [{"value": one} for one in range(4)]
+    assert values(bag) == [{"value": number} for number in range(4)]
     write(bag / "bag_2.mcap.new", [message("/a", 2)]).replace(bag / "bag_2.mcap")
     with pytest.raises(
         InvalidValue, match=r"bag_2.mcap is damaged \(a message on '/a' cannot be decompressed"
@@ -91,7 +91,7 @@ def test_the_remaining_files_of_a_bag_are_read(tmp_path: Path) -> None:
     (bag / "bag_10.mcap").unlink()
     found: list[object] = []
     with pytest.raises(InvalidValue, match=r"bag_10.mcap is missing$"):
-        found.extend(one.value for one in covey.open_recording(bag))
+        found.extend(message.value for message in covey.open_recording(bag))
     assert covey.open_recording(bag).span()[0] > 0
     assert found == [2, 3]
 

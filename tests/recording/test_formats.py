@@ -5,22 +5,15 @@ import json
 import numpy
 import pytest
 from hypothesis import given
-from hypothesis import strategies as some
+from hypothesis import strategies as st
 
 from covey.mesh.topics.values import Encoding, encode_value
 from covey.recording.formats import RAW, pack, schema_of, unpack
 
-leaves = (
-    some.none()
-    | some.booleans()
-    | some.integers(-(2**63), 2**64 - 1)
-    | some.floats()
-    | some.text()
-    | some.binary()
-)
-values = some.recursive(
+leaves = st.none() | st.booleans() | st.integers(-(2**63), 2**64 - 1) | st.floats() | st.text() | st.binary()
+values = st.recursive(
     leaves,
-    lambda inner: some.lists(inner) | some.dictionaries(some.text() | some.integers(0, 9), inner),
+    lambda inner: st.lists(inner) | st.dictionaries(st.text() | st.integers(0, 9), inner),
     max_leaves=9,
 )
 
@@ -35,7 +28,7 @@ def test_every_value_is_played_with_its_original_bytes(value: object) -> None:
         assert isinstance(json.loads(content), dict)
 
 
-@given(some.sampled_from(Encoding), some.binary())
+@given(st.sampled_from(Encoding), st.binary())
 def test_every_message_is_played_with_its_original_bytes(encoding: Encoding, data: bytes) -> None:
     form, content = pack(encoding, data)
     assert unpack(form, encoding, content) == data

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 from hypothesis import given
-from hypothesis import strategies as some
+from hypothesis import strategies as st
 from mcap.opcode import Opcode
 from mcap.writer import CompressionType, IndexType, Writer
 
@@ -62,8 +62,8 @@ def read(content: bytes, begin: int = 0, end: int = 2 * BEGIN) -> tuple[list[Mes
     """Return the messages of a file, and the reason if it is truncated."""
     found: list[Message] = []
     try:
-        for one in McapReader(BytesIO(content), lambda channel: channel.topic).messages(begin, end):
-            found.append(one)  # noqa: PERF402 - those before an error count
+        for row in McapReader(BytesIO(content), lambda channel: channel.topic).messages(begin, end):
+            found.append(row)  # noqa: PERF402 - those before an error count
     except CorruptFile as damage:
         return found, str(damage)
     return found, ""
@@ -78,7 +78,7 @@ def test_messages_are_read_in_the_order_of_their_arrival(form: str) -> None:
     assert read(by_topic, BEGIN + 50, BEGIN + 90) == (expected[50:90], "")
 
 
-@given(some.sampled_from([*FORMS, "covey"]), some.floats(0, 1, exclude_max=True))
+@given(st.sampled_from([*FORMS, "covey"]), st.floats(0, 1, exclude_max=True))
 def test_a_truncated_file_yields_earlier_messages_and_an_error(form: str, part: float) -> None:
     content = sample(form)
     whole, _ = read(content)
@@ -87,7 +87,7 @@ def test_a_truncated_file_yields_earlier_messages_and_an_error(form: str, part: 
     assert "byte" in problem or "begin" in problem
 
 
-@given(some.sampled_from([*FORMS, "covey"]), some.floats(0, 1, exclude_max=True), some.binary(min_size=1))
+@given(st.sampled_from([*FORMS, "covey"]), st.floats(0, 1, exclude_max=True), st.binary(min_size=1))
 def test_corruption_is_never_silent(form: str, part: float, garbage: bytes) -> None:
     content = sample(form)
     whole, _ = read(content)

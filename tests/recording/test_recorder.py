@@ -22,7 +22,7 @@ async def test_buffered_messages_follow_the_kept_values(tmp_path: Path) -> None:
     recent.put([message("pose", 2, **newest)], now)
     kept = [message("map", 1, kept=True), message("pose", 2, kept=True, **newest)]
     writer = await recent.save(tmp_path / "run.mcap", kept, print)
-    read = [one async for one in covey.open_recording(*writer.paths)]
+    read = [message async for message in covey.open_recording(*writer.paths)]
     assert [(one.topic, one.value, one.kept) for one in read] == [("map", 1, True), ("pose", 2, False)]
 
 
@@ -51,7 +51,7 @@ async def test_a_time_that_mcap_cannot_hold_does_not_stop_the_recording(
     monkeypatch.setattr(time, "time_ns", lambda: 2 * 10**9)
     writer = await recent.save(tmp_path / "run.mcap", [message("map", 0, shift=sent * 10**9)], print)
     assert writer.failure is None
-    assert [one.value async for one in covey.open_recording(*writer.paths)] == [0, 1, 2]
+    assert [message.value async for message in covey.open_recording(*writer.paths)] == [0, 1, 2]
 
 
 async def test_a_recorder_that_fails_ends_its_block() -> None:

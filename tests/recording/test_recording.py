@@ -30,7 +30,7 @@ async def test_messages_are_read_as_they_were_recorded(tmp_path: Path) -> None:
         message("robot/7", {"x": 3}, 5, keep=True, _properties=encode_properties({"unit": "m"})),
     ]
     recording = covey.open_recording(write(tmp_path / "run.mcap", messages))
-    read = [one async for one in recording]
+    read = [message async for message in recording]
     assert read == messages
     for one, original in zip(read, messages, strict=True):
         for field in ("encoding", "kept", "stored", "missed", "keep", "properties"):
@@ -73,7 +73,7 @@ def test_a_damaged_file_is_refused(tmp_path: Path) -> None:
     for position in range(8, len(whole), 3):
         path.write_bytes(whole[:position] + bytes([whole[position] ^ 0xFF]) + whole[position + 1 :])
         try:
-            assert [one.value["x"] for one in covey.open_recording(path)] == [*range(9)]
+            assert [message.value["x"] for message in covey.open_recording(path)] == [*range(9)]
         except InvalidValue:
             pass
 

@@ -33,7 +33,7 @@ def limited_files(size: int) -> Iterator[None]:
 
 def numbers(writer: RecordingWriter) -> list[int]:
     """Return the values that are in the files."""
-    return [one.value["x"] for one in covey.open_recording(*writer.paths)]
+    return [message.value["x"] for message in covey.open_recording(*writer.paths)]
 
 
 def test_files_are_split_by_size(tmp_path: Path) -> None:
@@ -104,7 +104,7 @@ def test_lost_messages_are_in_the_recording(tmp_path: Path) -> None:
     writer.miss(2)
     writer.close()
     recording = covey.open_recording(*writer.paths)
-    assert [one.missed for one in recording] == [0, 5]
+    assert [message.missed for message in recording] == [0, 5]
     assert (writer.messages, writer.missed, recording.missed) == (2, 7, 7)
 
 
@@ -124,7 +124,7 @@ def test_each_file_can_be_played_alone_as_it_begins_with_the_kept_values(tmp_pat
         assert {one.message.topic: one.message.kept for one in first} == {"map": True, "name": True}
         assert recorded[2].time - first[0].time < 10, "it does not begin before its own messages"
     assert {one.message.topic: one.message.value for one in first} == {"map": "new", "name": "robot"}
-    topics = [one.topic for one in covey.open_recording(*writer.paths)]
+    topics = [message.topic for message in covey.open_recording(*writer.paths)]
     assert (len(topics), topics.count("map"), topics.count("name")) == (103, 2, 1), "none comes twice"
     assert writer.messages == 103
 
@@ -145,7 +145,7 @@ def test_a_recording_continues_when_its_file_is_removed(tmp_path: Path) -> None:
     (tmp_path / "run.mcap").unlink()
     writer.put([message("a", {"x": 1})], NOW)
     writer.close()
-    assert [one.value for one in covey.open_recording(tmp_path / "run.mcap")] == [{"x": 1}]
+    assert [message.value for message in covey.open_recording(tmp_path / "run.mcap")] == [{"x": 1}]
     assert notices == [f"{tmp_path}/run.mcap was removed; recording continues in a new file"]
 
 

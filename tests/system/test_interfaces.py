@@ -39,7 +39,10 @@ async def test_kinds_and_masters_are_reported(lan: LanFactory) -> None:
     (host,) = lan(1).hosts
     host.shell("ip link add office type bridge; ip link set eth0 master office")
     with host.inside():
-        found = {one.name: (one.kind, one.part_of, one.ports) for one in interfaces.list_interfaces()}
+        found = {
+            interface.name: (interface.kind, interface.part_of, interface.ports)
+            for interface in interfaces.list_interfaces()
+        }
     assert found["eth0"] == ("veth", "bridge", ())
     assert found["office"] == ("bridge", "", ("eth0",))
     assert found["lo"] == ("", "", ())
@@ -56,8 +59,8 @@ async def test_other_methods_find_the_same_addresses(
     def places(rows: Iterable[Interface]) -> set[tuple[object, ...]]:
         flags = Flag.UP | Flag.RUNNING | Flag.LOOPBACK
         return {
-            (one.index, one.flags & flags, one.hardware, one.address, one.prefix_length, one.broadcast)
-            for one in rows
+            (row.index, row.flags & flags, row.hardware, row.address, row.prefix_length, row.broadcast)
+            for row in rows
         }
 
     with host.inside():

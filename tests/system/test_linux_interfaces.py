@@ -52,9 +52,11 @@ def test_wifi_is_found_below_bridges_bonds_and_vlans(names, expected, tmp_path, 
     monkeypatch.setattr(linux_interfaces, "_SYSFS", str(tmp_path))
     monkeypatch.setattr(linux_interfaces, "list_devices", lambda: DEVICES)
     answers = {
-        one.name: linux_interfaces.uses_wifi(Interface(one.name, one.index, Flag.UP, Hardware.ETHERNET))
-        for one in DEVICES
-        if one.name in names.split()
+        device.name: linux_interfaces.uses_wifi(
+            Interface(device.name, device.index, Flag.UP, Hardware.ETHERNET)
+        )
+        for device in DEVICES
+        if device.name in names.split()
     }
     assert answers == dict.fromkeys(names.split(), expected)
 

@@ -251,7 +251,7 @@ def _compile_sources() -> None:
     read-only.
     """
     package = PROJECT / "src" / "covey"
-    for folder in (package, PROJECT / "tests", *(each for each in package.iterdir() if each.is_dir())):
+    for folder in (package, PROJECT / "tests", *(path for path in package.iterdir() if path.is_dir())):
         compileall.compile_dir(folder.resolve(), quiet=2)
 
 

@@ -42,7 +42,7 @@ def test_help_lists_a_commands_own_options_first(capsys: pytest.CaptureFixture[s
 
 def options_of(command: click.Command) -> list[click.Option]:
     inner = command.commands.values() if isinstance(command, click.Group) else ()
-    own = [each for each in command.params if isinstance(each, click.Option)]
+    own = [param for param in command.params if isinstance(param, click.Option)]
     return own + [option for each in inner for option in options_of(each)]
 
 

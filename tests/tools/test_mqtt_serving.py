@@ -183,7 +183,7 @@ def test_a_former_password_works_with_a_warning_until_its_grace_period_ends(monk
     warned = []
     access = SecretPasswords(secret, "covey", warned.append)
     guests = [access.admit("thermo", one.encode()) for one in (old, new)]
-    assert ([access.still_admits(one) for one in guests], warned) == ([True, True], ["thermo"])
+    assert ([access.still_admits(guest) for guest in guests], warned) == ([True, True], ["thermo"])
     monkeypatch.setattr(time, "time", lambda: now + 2 * 86400)
-    assert [access.still_admits(one) for one in guests] == [False, True]
+    assert [access.still_admits(guest) for guest in guests] == [False, True]
     assert "wrong" in access.admit("thermo", old.encode())

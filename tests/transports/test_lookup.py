@@ -64,8 +64,8 @@ async def test_concurrent_lookups_of_one_name_are_shared(asked: Counter[str]) ->
     others = [asyncio.create_task(lookup("away", 5)) for _ in range(5)]
     await asyncio.sleep(0.05)
     assert asked == {"away": 1}
-    for one in others:
-        one.cancel()
+    for other in others:
+        other.cancel()
 
 
 @pytest.mark.parametrize("host", ["a..b", "a" * 64, "no.such.name.invalid"])

@@ -497,7 +497,7 @@ PARTS = {
     "secure": ("secure-multicast",),
 }
 """Additional cases that run as part of another."""
-VARIANTS = tuple(each for case in CASES.values() for each in case.variants)
+VARIANTS = tuple(variant for case in CASES.values() for variant in case.variants)
 """The variants of all cases, for `--only`."""
 ON_REQUEST = frozenset({"tipc", *PARTS, *(part for parts in PARTS.values() for part in parts)})
 """Cases that are measured only on request: few machines can run them, or they compare covey with itself."""

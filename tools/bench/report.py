@@ -122,7 +122,10 @@ def summarise(plan: Plan, figures: dict[str, list[float]], details: dict[str, di
         peers=plan.spec.peers,
         peers_are=case.peers_are,
         rounds=plan.rounds,
-        rows=tuple(Row(each, tuple(figures[each]), details[each]) for each in plan.implementations),
+        rows=tuple(
+            Row(implementation, tuple(figures[implementation]), details[implementation])
+            for implementation in plan.implementations
+        ),
         subject=case.variants[0] if case.variants else "",
     )
 

@@ -38,7 +38,7 @@ def available(wanted: tuple[str, ...], known: tuple[str, ...] = IMPLEMENTATIONS)
     missing = set() if has_pyzmq() else set(PYZMQ)
     if importlib.util.find_spec("zenoh") is None:
         missing.add("zenoh")
-    return tuple(each for each in known if each in wanted and each not in missing)
+    return tuple(name for name in known if name in wanted and name not in missing)
 
 
 def has_pyzmq() -> bool:
@@ -54,7 +54,7 @@ async def run_case(plan: Plan, report: Callable[[str], None]) -> Summary:
     Raises:
         BenchFailed: a worker died or hung.
     """
-    figures: dict[str, list[float]] = {each: [] for each in plan.implementations}
+    figures: dict[str, list[float]] = {implementation: [] for implementation in plan.implementations}
     details: dict[str, dict[str, float]] = {}
     for number in range(plan.rounds):
         offset = number % len(plan.implementations)
@@ -84,7 +84,7 @@ async def measure(spec: WorkerSpec, *, has_client: bool, timeout_margin: float =
     except children.ChildFailed as failure:
         raise BenchFailed(spec, str(failure)) from None
     except TimeoutError:
-        errors = [error for each in workers if (error := await children.last_error_line(each))]
+        errors = [error for worker in workers if (error := await children.last_error_line(worker))]
         raise BenchFailed(spec, "; ".join(["no result in time", *errors])) from None
 
 

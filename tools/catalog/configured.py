@@ -108,7 +108,7 @@ class Configured:
 
     async def _apply(self, config: AgentConfig) -> None:
         node, tags = self._node, {*self._fixed.tags, *config.tags}
-        offers = {one.key: one for one in (*config.offers, *self._fixed.offers)}
+        offers = {settings.key: settings for settings in (*config.offers, *self._fixed.offers)}
         others = len(node.own_services) - len(self._offers) - len(self._servings)
         if others + len(offers) + len(config.programs) > MAX_SERVICES or len(tags) > MAX_GROUPS:
             limits = f"{MAX_SERVICES} ports and services, and {MAX_GROUPS} tags"
@@ -125,10 +125,10 @@ class Configured:
             self._servings[name] = await node.serve(name, self._handle).__aenter__()
 
     async def _apply_offers(self, wanted: dict[tuple[str, str, int], OfferSettings]) -> None:
-        added = [one for key, one in wanted.items() if key not in self._offers]
+        added = [settings for key, settings in wanted.items() if key not in self._offers]
         # A port that moves is withdrawn after its successor is offered, so that its name is never empty.
         has_room = len(self._node.own_services) + len(added) <= MAX_SERVICES
-        moving = {one.name for one in added if has_room}
+        moving = {settings.name for settings in added if has_room}
         for key in [key for key in self._offers if key not in wanted and key[0] not in moving]:
             await self._offers.pop(key).__aexit__()
         for key in self._offers.keys() & wanted.keys():

@@ -145,7 +145,7 @@ class Zone:
         if not name.is_subdomain(self._origin):
             return _Question(name, kind, None)
         labels = name.labels[: -len(self._origin.labels)]
-        return _Question(name, kind, tuple(one.lower().decode("latin-1") for one in labels))
+        return _Question(name, kind, tuple(label.lower().decode("latin-1") for label in labels))
 
     # -- from questions to records
 
@@ -175,19 +175,21 @@ class Zone:
         match labels:
             case (name,):
                 # A port cannot take over the address of a machine with the same name.
-                machines = [one for one in named("") if one.machine == name]
+                machines = [instance for instance in named("") if instance.machine == name]
                 return (named(name) or machines) if kind == rdatatype.SRV else (machines or named(name))
             case (name, "_tcp"):
                 return named(name[1:]) if name.startswith("_") and name != "_" else []
             case (tag, name):
                 candidates = named("" if name == "tag" else name)
-                return [one for one in candidates if tag in map(_tag_label, one.tags)]
+                return [candidate for candidate in candidates if tag in map(_tag_label, candidate.tags)]
         return []
 
     def _records(self, instances: Sequence[Instance], labels: tuple[str, ...], kind: int) -> _Result:
         if kind != rdatatype.SRV:
-            return _addresses([] if labels[-1] == "_tcp" else [one.address for one in instances], kind)
-        ports = sorted({(one.address, one.port) for one in instances if one.port})
+            return _addresses(
+                [] if labels[-1] == "_tcp" else [instance.address for instance in instances], kind
+            )
+        ports = sorted({(instance.address, instance.port) for instance in instances if instance.port})
         records = tuple(f"1 1 {port} {self._target(address)}" for address, port in ports)
         return _Result(rcode.NOERROR, kind, records, tuple(dict.fromkeys(address for address, _ in ports)))
 
@@ -207,12 +209,14 @@ class Zone:
             address = host_address(dns.reversename.to_address(question.name))
         except (dns.exception.DNSException, ValueError):
             return _Result(rcode.REFUSED)
-        machines = sorted({one.machine for one in self._catalog.index.named("") if one.address == address})
+        machines = sorted(
+            {instance.machine for instance in self._catalog.index.named("") if instance.address == address}
+        )
         if not self._catalog.can_answer(is_empty=not machines):
             return _Result(rcode.SERVFAIL)
         if not machines:
             return _Result(rcode.REFUSED)
-        records = tuple(f"{one}.{self.domain}." for one in machines if question.kind == rdatatype.PTR)
+        records = tuple(f"{machine}.{self.domain}." for machine in machines if question.kind == rdatatype.PTR)
         return _Result(rcode.NOERROR, rdatatype.PTR, records)
 
     # -- from records to responses
@@ -228,10 +232,10 @@ class Zone:
             # dnspython truncates between sets, and HAProxy does not retry by TCP. With one set for each record, it
             # gets as many as fit.
             response.answer += [
-                _rrset(name, result.kind, one) for one in records[rotation:] + records[:rotation]
+                _rrset(name, result.kind, record) for record in records[rotation:] + records[:rotation]
             ]
             response.additional += [
-                _rrset(self._target(one), _kind_of(one), one) for one in result.additional
+                _rrset(self._target(address), _kind_of(address), address) for address in result.additional
             ]
             if not records and name.is_subdomain(self._origin):
                 response.authority.append(_rrset(self._origin, rdatatype.SOA, self._soa))
@@ -264,7 +268,9 @@ def _addresses(addresses: Sequence[str], kind: int) -> _Result:
     """Return the addresses of one family. A name without any still exists, or resolvers would drop the other family."""
     if kind == rdatatype.ANY and addresses:
         kind = _kind_of(addresses[0])  # One set of records is enough (RFC 8482).
-    return _Result(rcode.NOERROR, kind, tuple(sorted({one for one in addresses if _kind_of(one) == kind})))
+    return _Result(
+        rcode.NOERROR, kind, tuple(sorted({address for address in addresses if _kind_of(address) == kind}))
+    )
 
 
 def _kind_of(address: str) -> int:

@@ -18,6 +18,8 @@ def domain_of(mesh: str, chosen: str | None) -> str:
     if chosen is None:
         return f"{dns_label(mesh) or 'covey'}.internal"
     domain = chosen.lower().removesuffix(".")
-    if len(domain) > _MAX_DOMAIN or not all(one and dns_label(one) == one for one in domain.split(".")):
+    if len(domain) > _MAX_DOMAIN or not all(
+        label and dns_label(label) == label for label in domain.split(".")
+    ):
         raise OptionError("dns-domain", f"must be a domain such as lab.internal; got {chosen!r:.80}")
     return domain

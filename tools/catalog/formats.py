@@ -28,7 +28,7 @@ def instance_fields(instance: Instance) -> dict[str, object]:
 
 def prometheus_targets(instances: Iterable[Instance]) -> list[dict[str, object]]:
     """Return the response for `http_sd_configs`. Tags are meta labels, so that a new tag starts no new series."""
-    return [{"targets": [str(one)], "labels": _labels(one)} for one in instances]
+    return [{"targets": [str(instance)], "labels": _labels(instance)} for instance in instances]
 
 
 def _labels(instance: Instance) -> dict[str, str]:
@@ -46,15 +46,17 @@ def ansible_inventory(instances: Sequence[Instance]) -> dict[str, object]:
 
     Ansible evaluates templates in variables and ranges in host names, so no string from a peer is passed on unchanged.
     """
-    names = Counter(machine for machine, _ in {(one.machine, one.address) for one in instances})
+    names = Counter(
+        machine for machine, _ in {(instance.machine, instance.address) for instance in instances}
+    )
     hosts: dict[str, dict[str, str]] = {}
     groups: dict[str, set[str]] = {_ANSIBLE_GROUP: set()}
-    for one in instances:
+    for instance in instances:
         # A name that several machines claim belongs to none of them. Ansible reads a number as an address.
-        is_usable = names[one.machine] == 1 and one.machine not in _ANSIBLE_RESERVED
-        host = one.machine if is_usable and not one.machine.isdecimal() else one.address
-        hosts[host] = {"ansible_host": one.address}
-        for group in (_ANSIBLE_GROUP, *(f"tag_{_identifier(tag)}" for tag in one.tags)):
+        is_usable = names[instance.machine] == 1 and instance.machine not in _ANSIBLE_RESERVED
+        host = instance.machine if is_usable and not instance.machine.isdecimal() else instance.address
+        hosts[host] = {"ansible_host": instance.address}
+        for group in (_ANSIBLE_GROUP, *(f"tag_{_identifier(tag)}" for tag in instance.tags)):
             groups.setdefault(group, set()).add(host)
     return {"_meta": {"hostvars": hosts}} | {name: {"hosts": sorted(groups[name])} for name in sorted(groups)}
 

@@ -30,9 +30,9 @@ from covey.tools.output import LineWriter, json_line, on_terminal, write_notice
 from covey.tools.reports import (
     Machine,
     candidate_fields,
+    classified_interfaces,
     event_fields,
     event_line,
-    judged_interfaces,
     started_fields,
     started_line,
 )
@@ -172,7 +172,7 @@ def command(
                     write_notice(f"the port of the page also speaks HTTPS; {tls.description}")
                 write_notice(f"this node is shown at {url}")
             notify_systemd("READY=1")
-            await report(node, Machine(*tipc, judged_interfaces(options.interfaces)))
+            await report(node, Machine(*tipc, classified_interfaces(options.interfaces)))
         return 0
 
     return run_interruptible(stay, stopped=0)
@@ -306,9 +306,12 @@ def choose_report(*, as_json: bool) -> Report:
 
 async def report_json(node: Node, machine: Machine) -> None:
     """Print the node's start and all events as JSON, one object a line."""
-    about = {"tipc": machine.tipc, "interfaces": [candidate_fields(each) for each in machine.interfaces]}
+    details = {
+        "tipc": machine.tipc,
+        "interfaces": [candidate_fields(interface) for interface in machine.interfaces],
+    }
     async with LineWriter() as output:
-        await output.write(json_line(started_fields(node, time.time()) | about))
+        await output.write(json_line(started_fields(node, time.time()) | details))
         async for event in node.events():
             await output.write(json_line(event_fields(event, time.time())))
 
@@ -337,7 +340,7 @@ def tipc_status() -> tuple[dict[str, object], str]:
     from covey.transports.tipc.availability import probe
 
     found = probe()
-    links = [{"name": each.name, "up": each.is_up, "tolerance_ms": each.tolerance_ms} for each in found.links]
+    links = [{"name": link.name, "up": link.is_up, "tolerance_ms": link.tolerance_ms} for link in found.links]
     return {
         "available": found.available,
         "module_installed": found.module_installed,

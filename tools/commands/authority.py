@@ -95,16 +95,20 @@ def list_(authority: str | None, soon: int | None, passphrases: Passphrases, *, 
     with opened_authority(authority_folder(authority), passphrases) as issuer:
         revocations, now, members = issuer.revocations(), time.time(), issuer.members()
     expiring: list[str] = []
-    for one in members:
-        state = issuer.state_of(one, revocations, now)
-        ends_soon = state == "valid" and now >= (one.renew_from if soon is None else one.not_after - soon)
+    for member in members:
+        state = issuer.state_of(member, revocations, now)
+        ends_soon = state == "valid" and now >= (
+            member.renew_from if soon is None else member.not_after - soon
+        )
         if ends_soon:
-            expiring.append(f"{printable(one.name)} ({date(one.not_after)})")
+            expiring.append(f"{printable(member.name)} ({date(member.not_after)})")
         if as_json:
-            write_json({**certificate_fields(one), "state": state, "ends_soon": ends_soon})
+            write_json({**certificate_fields(member), "state": state, "ends_soon": ends_soon})
         else:
-            fingerprint = certificate_fields(one)["fingerprint"]
-            write_line("\t".join((one.name, state, date(one.not_after), fingerprint, ",".join(one.roles))))
+            fingerprint = certificate_fields(member)["fingerprint"]
+            write_line(
+                "\t".join((member.name, state, date(member.not_after), fingerprint, ",".join(member.roles)))
+            )
     if expiring:
         write_notice(f"expiring soon: {', '.join(expiring)}; renew them: covey authority renew NAME")
 
@@ -235,12 +239,12 @@ def revoke(
     if through is not None and not os.path.lexists(os.path.join(through, MEMBERSHIP_FILE)):
         raise click.UsageError(f"{through} is not a member's folder; no member was revoked")
     with opened_authority(authority_folder(authority), passphrases) as issuer:
-        found = [one for member in members for one in _find_members(issuer, member)]
-        revocations = issuer.revoke([one.curve_key for one in found], int(time.time()))
+        found = [certificate for member in members for certificate in _find_members(issuer, member)]
+        revocations = issuer.revoke([certificate.curve_key for certificate in found], int(time.time()))
         if through is not None and not os.path.samefile(through, issuer.folder):
             save_revocation_list(revocations.encode(), through, issuer.rotation_data)
     fields: dict[str, Any] = {
-        "revoked": [one.name for one in found],
+        "revoked": [certificate.name for certificate in found],
         "list": issuer.revocations_path,
         "number": revocations.number,
         "through": through or "",
@@ -325,12 +329,12 @@ def log(authority: str | None, passphrases: Passphrases, *, as_json: bool) -> in
     """
     with opened_authority(authority_folder(authority), passphrases) as issuer:
         entries, problems = issuer.history()
-    for one in entries:
-        names, when = [printable(name) for name in one.names], date(one.time) if one.time else ""
+    for entry in entries:
+        names, when = [printable(name) for name in entry.names], date(entry.time) if entry.time else ""
         if as_json:
-            write_json({"time": when, "action": one.action, "names": names, "list": one.number})
+            write_json({"time": when, "action": entry.action, "names": names, "list": entry.number})
         else:
-            write_line("\t".join((when or "-", one.action, ", ".join(names), f"list {one.number}")))
+            write_line("\t".join((when or "-", entry.action, ", ".join(names), f"list {entry.number}")))
     for problem in problems:
         write_notice(printable(problem))
     return 1 if problems else 0

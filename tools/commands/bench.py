@@ -140,7 +140,7 @@ def _with_parts(names: list[str], settings: dict[str, Any]) -> list[str]:
     """Return the cases and their parts, unless the user chose what to measure."""
     if settings["only"]:
         return names
-    return list(dict.fromkeys(each for name in names for each in (name, *PARTS.get(name, ()))))
+    return list(dict.fromkeys(part for name in names for part in (name, *PARTS.get(name, ()))))
 
 
 def _plan(name: str, case: Case, chosen: tuple[str, ...], size: int, settings: dict[str, Any]) -> Plan:
@@ -166,10 +166,16 @@ def _chosen(name: str, case: Case, settings: dict[str, Any]) -> tuple[str, ...]:
         UsageError: there are none.
     """
     known = case.variants or IMPLEMENTATIONS
-    wanted = settings["only"] or tuple(each for each in known if each != "covey-batch")
+    wanted = settings["only"] or tuple(
+        implementation for implementation in known if implementation != "covey-batch"
+    )
     if settings["batch"]:
         wanted = (*wanted, "covey-batch")
-    wanted = tuple(each for each in wanted if each in known and (case.is_stream or each != "covey-batch"))
+    wanted = tuple(
+        implementation
+        for implementation in wanted
+        if implementation in known and (case.is_stream or implementation != "covey-batch")
+    )
     if not wanted:
         raise click.UsageError(f"{name} measures {', '.join(known)}")
     chosen = available(wanted, known)

@@ -55,7 +55,7 @@ async def _list(service_type: str, interfaces: tuple[str, ...], wait: float, *, 
     async with browse(service_type, interfaces=interfaces) as browser:
         await asyncio.sleep(wait)
         await browser.wait_resolved()
-        services = sorted(browser.services, key=lambda each: each.name)
+        services = sorted(browser.services, key=lambda service: service.name)
     for service in services:
         if as_json:
             write_json(service_fields(service))

@@ -14,7 +14,7 @@ import click
 from covey.errors import CallFailed, InvalidValue, NoRoute, NoService
 from covey.tools.advice import printable
 from covey.tools.input import messages_from
-from covey.tools.nodes import alone_text, find_peer, open_node
+from covey.tools.nodes import find_peer, no_peers_text, open_node
 from covey.tools.options import MeshCommand, MeshOptions, json_option, mesh_options, wait_option
 from covey.tools.output import data_fields, data_text, write_json, write_line, write_notice
 from covey.tools.signals import run_interruptible
@@ -90,11 +90,11 @@ def command(
             except LookupError as error:
                 report_failure(service, error, str(error), as_json=as_json)
                 return 1
-            async for one in messages_from(data, sys.stdin):
+            async for message in messages_from(data, sys.stdin):
                 if calls_all:
-                    has_succeeded = await call_all(node, service, one, tags, timeout, as_json=as_json)
+                    has_succeeded = await call_all(node, service, message, tags, timeout, as_json=as_json)
                 else:
-                    has_succeeded = await call_once(node, service, one, target, timeout, as_json=as_json)
+                    has_succeeded = await call_once(node, service, message, target, timeout, as_json=as_json)
                 status |= not has_succeeded
         return status
 
@@ -127,7 +127,7 @@ async def call_once(
     try:
         answer = await node.call(service, data, peer=peer, timeout=timeout)
     except (CallFailed, InvalidValue, NoRoute) as error:
-        report_failure(service, error, alone_text(node) or str(error), as_json=as_json)
+        report_failure(service, error, no_peers_text(node) or str(error), as_json=as_json)
         return False
     report_answer(service, answer, as_json=as_json)
     return True
@@ -148,7 +148,7 @@ async def call_all(
                     has_succeeded = False
     except NoService as error:
         reason = f"no node has the tag {' and '.join(tags)}" if tags else str(error)
-        report_failure(service, error, alone_text(node) or reason, as_json=as_json)
+        report_failure(service, error, no_peers_text(node) or reason, as_json=as_json)
         return False
     return has_succeeded
 

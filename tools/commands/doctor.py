@@ -104,13 +104,13 @@ async def _examine(options: MeshOptions, ours: OwnMesh, peer: str | None, wait: 
     if worst(ours.membership) is Verdict.FAULT or not (ours.has_keys or places):
         findings += ours.membership
     else:
-        addresses = frozenset(one.interface.address for one in host.candidates)
+        addresses = frozenset(candidate.interface.address for candidate in host.candidates)
         findings += await _check_as_member(options, ours, wait, addresses if places else None)
     if options.etcd is not None:
         from covey.tools.doctor.servers import check_etcd
 
         findings += await check_etcd(options.etcd)
-    return [portable(each) for each in findings]
+    return [portable(finding) for finding in findings]
 
 
 async def _check_as_member(
@@ -169,7 +169,7 @@ def _report(findings: Sequence[Finding], *, as_json: bool) -> int:
     from covey.tools.advice import printable
     from covey.tools.doctor.facts import Verdict, worst
 
-    for finding in findings if as_json else sorted(findings, key=lambda each: each.verdict):
+    for finding in findings if as_json else sorted(findings, key=lambda item: item.verdict):
         if as_json:
             fields = {"check": finding.check, "verdict": finding.verdict.name.lower()}
             write_json({**fields, "text": finding.text, "remedy": finding.remedy})

@@ -17,7 +17,7 @@ from covey.mesh.catalog.wire import checked_name
 from covey.system.processes import running
 from covey.tools.catalog.formats import ansible_inventory, instance_fields
 from covey.tools.input import found_program
-from covey.tools.nodes import alone_text, open_node
+from covey.tools.nodes import no_peers_text, open_node
 from covey.tools.options import MeshCommand, MeshOptions, json_option, mesh_options
 from covey.tools.output import write_json, write_line, write_notice
 from covey.tools.signals import run_interruptible
@@ -124,7 +124,7 @@ def command(
             # Ansible would discard an inventory after an exit status of 1, but an empty one is no error.
             if len(healthy(found)) >= count or (form == "ansible" and not given & {"wait", "count"}):
                 return 0
-            write_notice(alone_text(node) or _shortage(node, name, tags, len(healthy(found)), count))
+            write_notice(no_peers_text(node) or _shortage(node, name, tags, len(healthy(found)), count))
         return 1
 
     return run_interruptible(keep_following, stopped=0) if follow else run_interruptible(find)
@@ -135,11 +135,11 @@ def show(instances: Sequence[Instance], form: str) -> None:
     if form == "ansible":
         write_json(ansible_inventory(instances))
     elif form == "json":
-        for one in instances:
-            write_json(instance_fields(one))
+        for instance in instances:
+            write_json(instance_fields(instance))
     elif form == "table":
-        for one in instances:
-            write_line("\t".join((str(one), one.machine, one.state, " ".join(one.tags))))
+        for instance in instances:
+            write_line("\t".join((str(instance), instance.machine, instance.state, " ".join(instance.tags))))
     else:
         for address in dict.fromkeys(map(str, instances)):
             write_line(address)
@@ -152,7 +152,7 @@ def _shortage(node: Node, name: str, tags: Sequence[str], found: int, count: int
         return f"found {found} of {count}: {what}"
     if not name:
         return f"found no {what}; `covey agent` makes a machine known"
-    names = sorted({one.name for one in node.instances()})
+    names = sorted({instance.name for instance in node.instances()})
     if name in names:
         return f"found no {what}; `covey find {name} --all --format table` shows the others"
     return f"nobody offers {name}" + (f"; the names are {', '.join(names[:20])}" if names else "")
@@ -164,11 +164,11 @@ async def follow_changes(
     """Report the whole list after each change. Changes while the program runs are reported together afterwards."""
     before: dict[tuple[str, str], Instance] = {}
     async for instances in node.follow(name, tags=tags):
-        now = {(one.machine, str(one)): one for one in instances}
+        now = {(instance.machine, str(instance)): instance for instance in instances}
         change = {
-            "instances": [instance_fields(one) for one in instances],
-            "added": [instance_fields(one) for key, one in now.items() if key not in before],
-            "removed": [instance_fields(one) for key, one in before.items() if key not in now],
+            "instances": [instance_fields(instance) for instance in instances],
+            "added": [instance_fields(instance) for key, instance in now.items() if key not in before],
+            "removed": [instance_fields(instance) for key, instance in before.items() if key not in now],
         }
         before = now
         if program:

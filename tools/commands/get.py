@@ -7,7 +7,7 @@ import time
 import click
 
 from covey.tools.durations import Duration
-from covey.tools.nodes import alone_text, open_node, wait_until_found
+from covey.tools.nodes import no_peers_text, open_node, wait_until_found
 from covey.tools.options import MeshCommand, MeshOptions, json_option, mesh_options, wait_option
 from covey.tools.output import json_line, write_line, write_notice
 from covey.tools.reports import message_fields, message_line
@@ -39,7 +39,7 @@ def command(topic: str, options: MeshOptions, since: int | None, wait: float, *,
             start = None if since is None else time.time() - since
             # History may be large, so there is no timeout: it streams for as long as its keeper is alive.
             messages = await node.get(topic, since=start, timeout=max(wait, 0.1) if start is None else None)
-            why = alone_text(node)
+            why = no_peers_text(node)
         for message in messages:
             write_line(json_line(message_fields(message)) if as_json else message_line(message))
         if not messages:

@@ -36,7 +36,7 @@ class _KeyCommand(click.Command):
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         """Prefix such keys with a space, which `_unescape` removes."""
         return super().parse_args(
-            ctx, [f" {one}" if one.startswith("-") and len(one) == _Z85_KEY_LENGTH else one for one in args]
+            ctx, [f" {arg}" if arg.startswith("-") and len(arg) == _Z85_KEY_LENGTH else arg for arg in args]
         )
 
 

@@ -116,11 +116,11 @@ def show(result: JobResult[bytes], *, as_json: bool) -> None:
 
     job = data_text(result.job)
     if as_json:
-        about: dict[str, Any] = {**data_fields(result.job, "job"), "worker": result.worker}
+        fields: dict[str, Any] = {**data_fields(result.job, "job"), "worker": result.worker}
         if result.error is None:
-            write_json({**about, **data_fields(value_payload(result.value))})
+            write_json({**fields, **data_fields(value_payload(result.value))})
         else:
-            write_json({**about, "error": type(result.error).__name__, "reason": str(result.error)})
+            write_json({**fields, "error": type(result.error).__name__, "reason": str(result.error)})
     elif result.error is None:
         write_line(f"{job}\t{data_text(value_payload(result.value))}")
     if result.error is not None:

@@ -250,7 +250,7 @@ def _site_of(options: MeshOptions) -> str:
     paths = [trust.secret_file, trust.authority, trust.pinned]
     if trust.mode != "open" and not any(paths):
         paths = [member_folder(options.mesh)]
-    credentials = [os.path.realpath(os.path.expanduser(one)) for one in paths if one]
+    credentials = [os.path.realpath(os.path.expanduser(path)) for path in paths if path]
     etcd = options.etcd and options.etcd.endpoints
     discovery = (options.discover, options.seeds, options.gossip_bind, options.gossip_connect, etcd)
     return repr((trust.mode, credentials, options.interfaces, discovery))
@@ -260,7 +260,9 @@ def _typed(names: Collection[str]) -> list[str]:
     """Return the flags of the options that were given on the command line."""
     context = click.get_current_context()
     return [
-        one.opts[0] for one in context.command.params if one.name in names and _is_typed(context, one.name)
+        param.opts[0]
+        for param in context.command.params
+        if param.name in names and _is_typed(context, param.name)
     ]
 
 

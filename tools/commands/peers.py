@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 import click
 from click.core import ParameterSource
 
-from covey.tools.nodes import alone_text, open_node, unreached_lines, wait_for_announced
+from covey.tools.nodes import no_peers_text, open_node, unreached_lines, wait_for_announced
 from covey.tools.options import MeshCommand, MeshOptions, json_option, mesh_options, wait_option
 from covey.tools.output import on_terminal, write_json, write_line, write_notice
 from covey.tools.reports import peer_fields, peer_line
@@ -52,7 +52,7 @@ def command(options: MeshOptions, wait: float, *, as_json: bool) -> int:
             if node.seen_at:
                 await asyncio.sleep(_INTRODUCTION)
             found.extend(node.peers())
-            alone = alone_text(node)
+            alone = no_peers_text(node)
             unreached.extend(unreached_lines(node) if found else ())
             exclusion = explain_exclusion(node.public_key, node.statistics().members_heard, found)
         return 0

@@ -12,7 +12,7 @@ import click
 from covey.errors import CoveyError, InvalidValue
 from covey.mesh.environment import PLAYBACK_MESH
 from covey.tools.advice import printable
-from covey.tools.nodes import alone_text, open_node
+from covey.tools.nodes import no_peers_text, open_node
 from covey.tools.options import MeshCommand, MeshOptions, mesh_options, wait_option
 from covey.tools.output import on_terminal, write_line, write_notice
 from covey.tools.signals import run_interruptible
@@ -94,7 +94,7 @@ def command(
                 await player.play(node)
                 while loop:
                     await player.play(node)
-            why = "" if player.deliveries else alone_text(node) or "no node has subscribed to these topics"
+            why = "" if player.deliveries else no_peers_text(node) or "no node has subscribed to these topics"
         write_line(f"{player.messages} messages published")
         too_large = f"{player.too_large} messages are larger than nodes accept" if player.too_large else ""
         for text in (why, too_large, player.problem if has_view else ""):  # the view has hidden the log
@@ -129,11 +129,11 @@ def _make_renamer(given: tuple[str, ...]) -> Callable[[str], str]:
     """Return a function that renames topics."""
     exact: dict[str, str] = {}
     prefixes: dict[str, str] = {}
-    for one in given:
-        old, equals, new = one.partition("=")
+    for rule in given:
+        old, equals, new = rule.partition("=")
         if not old or not new or not equals or old.endswith("/") != new.endswith("/"):
             raise click.BadParameter(
-                f"{one!r} does not have the form old/topic=new/topic or old/=new/", param_hint="--rename"
+                f"{rule!r} does not have the form old/topic=new/topic or old/=new/", param_hint="--rename"
             )
         (prefixes if old.endswith("/") else exact)[old] = new
 

@@ -12,7 +12,7 @@ import msgspec
 
 from covey.tools.advice import printable
 from covey.tools.input import messages_from
-from covey.tools.nodes import alone_text, open_node, wait_until_found
+from covey.tools.nodes import no_peers_text, open_node, wait_until_found
 from covey.tools.options import MeshCommand, MeshOptions, json_option, mesh_options, wait_option
 from covey.tools.output import write_json, write_line, write_notice
 from covey.tools.signals import run_interruptible
@@ -124,4 +124,4 @@ def no_receivers_text(node: Node, topic: str) -> str:
     """Return why no node received a message."""
     count = len(node.peers())
     which = "the other node has not" if count == 1 else f"none of the {count} other nodes has"
-    return alone_text(node) or f"{which} subscribed to {printable(topic)}"
+    return no_peers_text(node) or f"{which} subscribed to {printable(topic)}"

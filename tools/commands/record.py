@@ -143,7 +143,7 @@ def _kept_topics(node: Node, patterns: tuple[str, ...]) -> Callable[[], set[tupl
     loop = asyncio.get_running_loop()
 
     async def fetch() -> set[tuple[str, str]]:
-        return {(one.topic, str(one.sender.uuid)) for one in await _kept(node, patterns)}
+        return {(message.topic, str(message.sender.uuid)) for message in await _kept(node, patterns)}
 
     def kept() -> set[tuple[str, str]] | None:
         query = fetch()
@@ -248,7 +248,7 @@ async def _save(buffer: RingBuffer, output: Path, kept: list[TopicMessage[Any]])
 
 
 async def _kept(node: Node, patterns: tuple[str, ...]) -> list[TopicMessage[Any]]:
-    return [one for pattern in patterns for one in await node.get(pattern, timeout=_REPORT_INTERVAL)]
+    return [message for pattern in patterns for message in await node.get(pattern, timeout=_REPORT_INTERVAL)]
 
 
 def _report(writer: RecordingWriter, *, as_json: bool) -> None:

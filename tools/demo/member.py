@@ -56,7 +56,9 @@ class Received:
 
     def missing(self, sent: dict[str, int]) -> dict[str, int]:
         """Return how many messages of each sender are missing, given how many it `sent`."""
-        gaps = {one: count - self._next[one] + len(self._missing[one]) for one, count in sent.items()}
+        gaps = {
+            sender: count - self._next[sender] + len(self._missing[sender]) for sender, count in sent.items()
+        }
         return {sender: count for sender, count in gaps.items() if count}
 
 

@@ -31,7 +31,7 @@ _UNSET = ("0.0.0.0", "255.255.255.255")
 
 def diagnose_host(facts: HostFacts) -> list[Finding]:
     """Return the findings that need no network traffic."""
-    used = [one.interface for one in facts.candidates if one.is_used]
+    used = [candidate.interface for candidate in facts.candidates if candidate.is_used]
     return [
         *_interfaces(facts),
         *_carrier(facts, used),
@@ -59,31 +59,33 @@ def _interfaces(facts: HostFacts) -> Iterator[Finding]:
             "interfaces", facts.selection_error, "choose another one with --interface, or bring it up"
         )
         return
-    for one in facts.candidates:
-        row = one.interface
-        if one.is_used:
-            yield ok("interface", f"{row.name} ({row.address}/{row.prefix_length}) is used: it {one.reason}")
-        if one.is_used and row.address.startswith("169.254."):
+    for candidate in facts.candidates:
+        row = candidate.interface
+        if candidate.is_used:
+            yield ok(
+                "interface", f"{row.name} ({row.address}/{row.prefix_length}) is used: it {candidate.reason}"
+            )
+        if candidate.is_used and row.address.startswith("169.254."):
             text = f"{row.name} assigned itself the address {row.address}, because no DHCP server answered"
             remedy = (
                 "check the DHCP server or set an address; hosts with a leased address are on another subnet"
             )
             yield warning("interface", text, remedy)
     unused = [
-        one
-        for one in facts.candidates
-        if not one.is_used and (one.interface.family == 4 or one.reason == MUTE)
+        candidate
+        for candidate in facts.candidates
+        if not candidate.is_used and (candidate.interface.family == 4 or candidate.reason == MUTE)
     ]
-    for one in unused:
-        yield note("interface", f"{one.interface.name} is not used: it {one.reason}")
-    if not any(one.is_used for one in facts.candidates):
+    for candidate in unused:
+        yield note("interface", f"{candidate.interface.name} is not used: it {candidate.reason}")
+    if not any(candidate.is_used for candidate in facts.candidates):
         yield fault("interfaces", "no network interface can be used", _remedy_for(unused))
 
 
 def _remedy_for(unused: list[Candidate]) -> str:
     """Return the most likely remedy for the first real interface."""
-    for one in unused:
-        name, reason = one.interface.name, one.reason
+    for candidate in unused:
+        name, reason = candidate.interface.name, candidate.reason
         if name == "lo":
             continue
         if "is down" in reason:
@@ -152,7 +154,7 @@ def _shared_networks(used: list[Interface]) -> Iterator[Finding]:
 
 
 def _bridges(facts: HostFacts) -> Iterator[Finding]:
-    inner = {one.interface.name for one in facts.candidates if one.reason == INNER}
+    inner = {candidate.interface.name for candidate in facts.candidates if candidate.reason == INNER}
     for name in facts.snooping_bridges:
         if name not in inner:
             text = (
@@ -166,7 +168,7 @@ def _bridges(facts: HostFacts) -> Iterator[Finding]:
 
 def _misroute_diagnoser(facts: HostFacts) -> Callable[[Misroute], Finding]:
     """Return a function that reports packets to neighbours that are not sent directly."""
-    rows = [one.interface for one in facts.candidates]
+    rows = [candidate.interface for candidate in facts.candidates]
     lengths = {row.name: row.prefix_length for row in rows if row.family == 4}
     kinds = {row.name: row.kind for row in rows}
 
@@ -270,8 +272,10 @@ def _broadcast(row: Interface, facts: HostFacts) -> Iterator[Finding]:
 
 def _bridge_ports(facts: HostFacts) -> Iterator[Finding]:
     """Report addresses on a port of a bridge, where they do not work."""
-    masters = {port: one.interface.name for one in facts.candidates for port in one.interface.ports}
-    for row in (one.interface for one in facts.candidates):
+    masters = {
+        port: candidate.interface.name for candidate in facts.candidates for port in candidate.interface.ports
+    }
+    for row in (candidate.interface for candidate in facts.candidates):
         master = masters.get(row.name)
         if master is not None and row.family == 4 and row.address:
             where = f"{row.address}/{row.prefix_length}"
@@ -315,18 +319,20 @@ def _port(facts: HostFacts) -> Iterator[Finding]:
 
 def _names(facts: HostFacts) -> Iterator[Finding]:
     local = facts.localhost_addresses
-    if local is not None and not any(map(_is_loopback, [each for each in local if ":" not in each] or local)):
+    if local is not None and not any(
+        map(_is_loopback, [address for address in local if ":" not in address] or local)
+    ):
         text = f"localhost resolves to {', '.join(local) or 'nothing'} instead of 127.0.0.1"
         yield fault("names", text, "put it first in /etc/hosts: sed -i '1i 127.0.0.1 localhost' /etc/hosts")
     name, addresses = facts.host_name, facts.host_addresses
     if not name:
         return
-    own = {one.interface.address for one in facts.candidates}
+    own = {candidate.interface.address for candidate in facts.candidates}
     if not addresses:
         why = ": the DNS server does not answer" if addresses is None else ""
         text = f"this host's name, {name}, does not resolve{why}; programs that use libpgm cannot start"
         yield warning("names", text, f"add it to /etc/hosts: echo 127.0.1.1 {name} >> /etc/hosts")
-    elif not any(_is_loopback(each) or each.partition("%")[0] in own for each in addresses):
+    elif not any(_is_loopback(address) or address.partition("%")[0] in own for address in addresses):
         text = f"this host's name, {name}, resolves to {', '.join(addresses)}, which is not an address of this host"
         yield warning("names", text, "correct it in /etc/hosts, or in DNS")
     else:

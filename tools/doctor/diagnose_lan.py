@@ -83,8 +83,8 @@ def _querier(facts: LanFacts) -> Finding:
 
 def _nodes(facts: LanFacts, mesh: str, *, is_open: bool, has_keys: bool) -> Iterator[Finding]:
     nodes = facts.nodes
-    ours = [each for each in nodes if each.kind == "ours" or (is_open and each.mesh == mesh)]
-    unnamed = [each for each in nodes if is_open and each.kind == "open" and not each.mesh]
+    ours = [node for node in nodes if node.kind == "ours" or (is_open and node.mesh == mesh)]
+    unnamed = [node for node in nodes if is_open and node.kind == "open" and not node.mesh]
     if ours:
         yield ok("neighbours", f"{format_count(ours)} of this mesh nearby{format_addresses(ours)}")
     if unnamed:
@@ -94,7 +94,7 @@ def _nodes(facts: LanFacts, mesh: str, *, is_open: bool, has_keys: bool) -> Iter
         )
     for kind in ("open", "sealed"):
         verdict = Verdict.NOTE if kind == "open" and not is_open else Verdict.WARNING
-        same = (each for each in nodes if each.kind == kind)
+        same = (node for node in nodes if node.kind == kind)
         for text, remedy in foreign_nodes(same, mesh, is_open=is_open, has_keys=has_keys):
             yield Finding("neighbours", verdict, text, f"if they should be in this mesh, {remedy}")
     if not nodes and facts.arp_replies and not any(facts.arp_replies.values()):
@@ -127,7 +127,11 @@ def _missing_mode(facts: LanFacts) -> Iterator[Finding]:
 
 
 def _netmask(facts: LanFacts, host: HostFacts) -> Iterator[Finding]:
-    used = [one.interface for one in host.candidates if one.is_used and one.interface.family == 4]
+    used = [
+        candidate.interface
+        for candidate in host.candidates
+        if candidate.is_used and candidate.interface.family == 4
+    ]
     for address, name in sorted(facts.senders):
         rows = [row for row in used if row.name == name]
         if ":" not in address and rows and not any(row.reaches(address) for row in rows):
@@ -139,13 +143,13 @@ def _netmask(facts: LanFacts, host: HostFacts) -> Iterator[Finding]:
 
 def _asymmetric_routes(facts: LanFacts, host: HostFacts) -> Iterator[Finding]:
     for address, (heard_on, egress) in facts.asymmetric_routes.items():
-        if heard_on not in {each.interface for each in host.misroutes}:  # reported already
+        if heard_on not in {misroute.interface for misroute in host.misroutes}:  # reported already
             text = f"{address} is heard on {heard_on}, but packets to it leave by {egress}"
             yield fault("route", text, vpn_remedy(heard_on, address))
 
 
 def _clock_skew(facts: LanFacts) -> Iterator[Finding]:
-    ahead = {each.address: each.clock_ahead for each in facts.nodes if each.clock_ahead > _MAX_SKEW}
+    ahead = {node.address: node.clock_ahead for node in facts.nodes if node.clock_ahead > _MAX_SKEW}
     for address, seconds in ahead.items():
         text = f"the clock of {address} is at least {seconds:.0f} s ahead of this host's"
         yield warning("clock", text, "enable NTP on both: timedatectl set-ntp true")

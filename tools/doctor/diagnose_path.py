@@ -26,7 +26,7 @@ def diagnose_path(facts: PathFacts) -> list[Finding]:
     if not facts.addresses:
         return [_unresolved(facts)]
     findings = [*_reachability(facts), *_tcp(facts)]
-    if not any(each.check in ("address", "path", "route") for each in findings):
+    if not any(finding.check in ("address", "path", "route") for finding in findings):
         findings += _node(facts)
     if facts.tcp == "connected" and not facts.handshake:
         return [*findings, _no_handshake(facts), *(_udp(facts) if facts.udp.arrived else ())]
@@ -40,19 +40,19 @@ def diagnose_path(facts: PathFacts) -> list[Finding]:
 
 def diagnose_neighbour_paths(paths: Sequence[PathFacts], findings: Sequence[Finding] = ()) -> list[Finding]:
     """Return the faults on the paths to neighbours; a fault that several paths share is reported once."""
-    if any(each.verdict is Verdict.FAULT and each.check in _CAUSES for each in findings):
+    if any(finding.verdict is Verdict.FAULT and finding.check in _CAUSES for finding in findings):
         return []
     peers: dict[tuple[str, Verdict, str, str], list[str]] = {}
     for facts in paths:
-        for each in _neighbour_path(facts):
-            text, remedy = (words.replace(facts.peer, "{}") for words in (each.text, each.remedy))
-            peers.setdefault((each.check, each.verdict, text, remedy), []).append(facts.peer)
+        for finding in _neighbour_path(facts):
+            text, remedy = (words.replace(facts.peer, "{}") for words in (finding.text, finding.remedy))
+            peers.setdefault((finding.check, finding.verdict, text, remedy), []).append(facts.peer)
     found = [
         Finding(check, verdict, text.replace("{}", ", ".join(hosts)), remedy.replace("{}", hosts[0]))
         for (check, verdict, text, remedy), hosts in peers.items()
     ]
     if paths and not found:
-        found.append(ok("path", f"packets to {', '.join(each.peer for each in paths)} arrive"))
+        found.append(ok("path", f"packets to {', '.join(path.peer for path in paths)} arrive"))
     return found
 
 
@@ -67,7 +67,7 @@ def _neighbour_path(facts: PathFacts) -> Iterator[Finding]:
         found = [loss for loss in (_loss(facts),) if loss.verdict > Verdict.NOTE]
     if not found or found[0].verdict < Verdict.FAULT:
         found += [*_node(facts), *_mtu(facts)]
-    yield from (each for each in found if each.verdict > Verdict.NOTE)
+    yield from (finding for finding in found if finding.verdict > Verdict.NOTE)
 
 
 def _unresolved(facts: PathFacts) -> Finding:
@@ -332,7 +332,7 @@ def _beacons(facts: PathFacts) -> Iterator[Finding]:
     elif not beacons:
         text = f"beacons cannot be compared: {peer} or this host has only IPv6, and the other one only listens there"
         yield note("beacon", text, "covey nodes find each other anyway; Zyre needs IPv4 on both")
-    elif all(each.sent and not each.arrived for pair in beacons.values() for each in pair):
+    elif all(series.sent and not series.arrived for pair in beacons.values() for series in pair):
         text = f"no beacon passes between {peer} and this host, neither broadcast nor multicast"
         remedy = "accept UDP port 5670 in the firewalls between them; on Wi-Fi, disable client isolation"
         yield fault("beacon", text, remedy)
@@ -348,13 +348,13 @@ def _beacons(facts: PathFacts) -> Iterator[Finding]:
 def _beacons_one_way(
     direction: str, receiver: str, sender: str, kinds: dict[str, ProbeResults]
 ) -> Iterator[Finding]:
-    if not any(each.sent for each in kinds.values()):
+    if not any(kind.sent for kind in kinds.values()):
         remedy = f"check the firewall's output rules (`nft list ruleset`) and the routes of {sender}"
         yield fault(
             "beacon", f"no beacon {direction} can be sent: the kernel of {sender} refuses them", remedy
         )
         return
-    if not any(each.arrived for each in kinds.values()):
+    if not any(kind.arrived for kind in kinds.values()):
         text = f"no beacon {direction} arrives, neither broadcast nor multicast"
         yield fault(
             "beacon", text, f"accept UDP port 5670 in the firewall of {receiver}, and in any between the two"

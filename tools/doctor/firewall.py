@@ -38,26 +38,26 @@ def inspect_firewall(interfaces: Sequence[Interface], port: int) -> FirewallFact
     ruleset, is_partial = read_ruleset()
     if ruleset is None:
         return FirewallFacts(connections=connections)
-    named = {*_ADDRESS.findall(ruleset), *(one.address for one in interfaces)}
+    named = {*_ADDRESS.findall(ruleset), *(interface.address for interface in interfaces)}
     samples = (
         [
             packet
-            for one in interfaces
-            for packet in _sample_packets(one, port, neighbour(one, named, is_last=is_last))
+            for interface in interfaces
+            for packet in _sample_packets(interface, port, neighbour(interface, named, is_last=is_last))
         ]
         for is_last in (False, True)
     )
-    found, last = (blocking_chains(ruleset, each) for each in samples)
-    everywhere = {each.what for each in last}
+    found, last = (blocking_chains(ruleset, sample) for sample in samples)
+    everywhere = {chain.what for chain in last}
     # Other rules concern only a part of the network.
-    found = [each for each in found if each.what in everywhere]
-    known = {each.what for each in found}
+    found = [chain for chain in found if chain.what in everywhere]
+    known = {chain.what for chain in found}
     blocked_hosts = {}
     hosts = known_hosts(interfaces)
     macs = _resolve_all(hosts) if _MAC.search(ruleset) else {}
-    for one, host in list(_named_neighbours(interfaces, {*named, *hosts}))[:_MAX_NEIGHBOURS]:
-        packets = [replace(each, link=macs.get(host, "")) for each in _sample_packets(one, port, host)]
-        own = [each for each in blocking_chains(ruleset, packets) if each.what not in known]
+    for link, host in list(_named_neighbours(interfaces, {*named, *hosts}))[:_MAX_NEIGHBOURS]:
+        packets = [replace(packet, link=macs.get(host, "")) for packet in _sample_packets(link, port, host)]
+        own = [chain for chain in blocking_chains(ruleset, packets) if chain.what not in known]
         if own:
             blocked_hosts[host] = tuple(own)
     return FirewallFacts(not is_partial, tuple(found), blocked_hosts, connections)
@@ -67,14 +67,16 @@ def _named_neighbours(
     interfaces: Sequence[Interface], named: Collection[str]
 ) -> Iterator[tuple[Interface, str]]:
     """Yield those addresses that are neighbours, each with our interface to it."""
-    own = {one.address for one in interfaces}
-    for one in interfaces:
-        network = ip_interface(f"{one.address}/{one.prefix_length}").network
-        ends = {str(network.network_address), str(network.broadcast_address)} if one.family == 4 else set()
+    own = {interface.address for interface in interfaces}
+    for interface in interfaces:
+        network = ip_interface(f"{interface.address}/{interface.prefix_length}").network
+        ends = (
+            {str(network.network_address), str(network.broadcast_address)} if interface.family == 4 else set()
+        )
         for host in sorted(set(named) - own - ends):
             try:
                 if ip_address(host) in network:
-                    yield one, host
+                    yield interface, host
             except ValueError:
                 continue
 
@@ -86,23 +88,23 @@ def _resolve_all(hosts: Mapping[str, Interface]) -> dict[str, str]:
     return {host: macs[0] for host, macs in zip(hosts, answers, strict=True) if macs}
 
 
-def _sample_packets(one: Interface, port: int, other: str) -> list[SamplePacket]:
+def _sample_packets(interface: Interface, port: int, other: str) -> list[SamplePacket]:
     """Return the packets that nodes exchange with another host: beacons, and those to ephemeral ports."""
     packets = []
-    group = MULTICAST_V4 if one.family == 4 else MULTICAST_V6
+    group = MULTICAST_V4 if interface.family == 4 else MULTICAST_V6
     for is_incoming in (True, False):
-        ends = (other, one.address) if is_incoming else (one.address, other)
-        make = partial(SamplePacket, source=ends[0], interface=one.name, is_incoming=is_incoming)
-        if one.broadcast:
-            packets.append(make("udp", port, target=one.broadcast, kind="broadcast"))
+        ends = (other, interface.address) if is_incoming else (interface.address, other)
+        make = partial(SamplePacket, source=ends[0], interface=interface.name, is_incoming=is_incoming)
+        if interface.broadcast:
+            packets.append(make("udp", port, target=interface.broadcast, kind="broadcast"))
         packets.append(make("udp", port, target=group, kind="multicast"))
-        packets.append(make("udp", MDNS_PORT, target=_MDNS[one.family], kind="multicast"))
-        if one.family == 4 and one.hardware == Hardware.ETHERNET:
+        packets.append(make("udp", MDNS_PORT, target=_MDNS[interface.family], kind="multicast"))
+        if interface.family == 4 and interface.hardware == Hardware.ETHERNET:
             packets.append(make("arp", 0, target=ends[1]))
         # Nodes use ephemeral ports from this range.
         first, last = _read_sysctl("ipv4/ip_local_port_range", 32768, 60999)
         ephemeral = (first, (first + last) // 2, last)
-        packets += [make("tcp", each, target=ends[1]) for each in ephemeral]
+        packets += [make("tcp", number, target=ends[1]) for number in ephemeral]
         packets.append(make("udp", ephemeral[1], target=ends[1]))
     return packets
 
@@ -136,8 +138,8 @@ def diagnose_firewall(facts: FirewallFacts, port: int) -> list[Finding]:
 def _chain_findings(blocking_chains: Sequence[BlockingChain], beacons: int) -> Iterator[Finding]:
     """Report what each chain drops from all hosts."""
     chains: dict[tuple[str, str, int], list[BlockingChain]] = {}
-    for each in blocking_chains:
-        chains.setdefault(each.what[:3], []).append(each)
+    for chain in blocking_chains:
+        chains.setdefault(chain.what[:3], []).append(chain)
     for (where, protocol, port), found in chains.items():
         if port == MDNS_PORT:
             what = "mDNS (UDP port 5353), the fallback for beacons"
@@ -163,10 +165,10 @@ def _blocked_hosts(facts: FirewallFacts) -> Iterator[Finding]:
     """Report chains that drop packets of individual neighbours."""
     for host, host_chains in facts.blocked_hosts.items():
         chains: dict[str, list[BlockingChain]] = {}
-        for each in host_chains:
-            chains.setdefault(each.where, []).append(each)
+        for chain in host_chains:
+            chains.setdefault(chain.where, []).append(chain)
         for where, found in chains.items():
-            protocols = " and ".join(sorted({each.packet.protocol.upper() for each in found}))
+            protocols = " and ".join(sorted({chain.packet.protocol.upper() for chain in found}))
             direction, end = ("from", "saddr") if found[0].packet.is_incoming else ("to", "daddr")
             yield fault(
                 "firewall",

@@ -62,18 +62,20 @@ def find_address_conflicts(interfaces: Iterable[Interface]) -> dict[str, tuple[s
     """
     found = {}
     own = own_macs()
-    for one in interfaces:
-        if one.family == 4 and one.hardware == Hardware.ETHERNET:
-            others = [mac for mac in resolve_macs(one, one.address, is_own=True) if mac not in own]
+    for interface in interfaces:
+        if interface.family == 4 and interface.hardware == Hardware.ETHERNET:
+            others = [
+                mac for mac in resolve_macs(interface, interface.address, is_own=True) if mac not in own
+            ]
             if others:
-                found[one.address] = tuple(others)
+                found[interface.address] = tuple(others)
     return found
 
 
 def own_macs() -> frozenset[str]:
     """Return the MACs of those of this host's interfaces that we may open."""
     found = set()
-    for name in {one.name for one in list_interfaces()}:
+    for name in {interface.name for interface in list_interfaces()}:
         try:
             with packet_socket() as link:
                 link.bind((name, _ARP))
@@ -251,7 +253,7 @@ def own_mac_frames(interfaces: Iterable[Interface]) -> Iterator[set[tuple[str, s
     seen: set[tuple[str, str]] = set()
     watcher = socket_watcher(asyncio.get_running_loop())
     with ExitStack() as stack:
-        for name in {one.name for one in interfaces if one.hardware == Hardware.ETHERNET}:
+        for name in {interface.name for interface in interfaces if interface.hardware == Hardware.ETHERNET}:
             try:
                 link = stack.enter_context(packet_socket())
                 link.bind((name, 0))
@@ -289,7 +291,7 @@ def _filter_by_mac(link: socket.socket, mac: bytes) -> None:
 
 
 def _attach_filter(link: socket.socket, program: list[tuple[int, int, int, int]]) -> None:
-    code = ctypes.create_string_buffer(b"".join(_INSTRUCTION.pack(*each) for each in program))
+    code = ctypes.create_string_buffer(b"".join(_INSTRUCTION.pack(*instruction) for instruction in program))
     link.setsockopt(
         socket.SOL_SOCKET, _ATTACH_FILTER, struct.pack("HL", len(program), ctypes.addressof(code))
     )

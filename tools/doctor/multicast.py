@@ -118,7 +118,7 @@ class MulticastResponder:
 
     def _join(self, address: object, numbers: list[int]) -> dict[str, Any]:
         self.close()
-        interface = next((one for one in self._interfaces if one.address == address), None)
+        interface = next((row for row in self._interfaces if row.address == address), None)
         if interface is None:
             raise ProtocolError("doctor: no interface in use has that address")
         try:
@@ -139,13 +139,13 @@ async def examine_multicast(request: Request, interface: Interface, target: str)
             await asyncio.sleep(_SETTLE)
             await asyncio.gather(probe.send(), request({"do": "multicast"}))
             await asyncio.sleep(_SETTLE)
-            there = await request({"do": "leave"})
+            remote_counts = await request({"do": "leave"})
             arrived, flooded = probe.counts()
     except (ProtocolError, ResourceError) as error:
         return MulticastFacts(error=str(error))
-    seen = [int(count) for count in (flooded, there["flooded"]) if count is not None]
+    seen = [int(count) for count in (flooded, remote_counts["flooded"]) if count is not None]
     return MulticastFacts(
-        outbound=ProbeResults(_COUNT, min(int(there["arrived"]), _COUNT)),
+        outbound=ProbeResults(_COUNT, min(int(remote_counts["arrived"]), _COUNT)),
         inbound=ProbeResults(_COUNT, min(arrived, _COUNT)),
         is_flooded=max(seen) > _COUNT // 2 if seen else None,
         is_wireless=bool(is_wireless(interface) or joined["wireless"]),
@@ -159,9 +159,13 @@ def unwanted_topics(interfaces: Sequence[Interface]) -> Iterator[Counter[str]]:
     The counts are available after the context exits. Bridges are skipped, since their guests may have joined.
     """
     counts: Counter[str] = Counter()
-    plain = {one.name: one for one in interfaces if one.family == 4 and not one.ports}
+    plain = {
+        interface.name: interface for interface in interfaces if interface.family == 4 and not interface.ports
+    }
     with ExitStack() as stack:
-        sniffers = {name: stack.enter_context(multicast_sniffer(one, PORT)) for name, one in plain.items()}
+        sniffers = {
+            name: stack.enter_context(multicast_sniffer(interface, PORT)) for name, interface in plain.items()
+        }
         joined = _joined_groups()
         yield counts
         joined |= _joined_groups()

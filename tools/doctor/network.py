@@ -78,7 +78,7 @@ async def examine_network(
         if peer is not None:
             path = await examine_path(peer, listener, used, ours.key, dict(host.mtus), others)
             findings += diagnose_path(path)
-            others = tuple(each for each in others if each.address not in (path.addresses or ()))
+            others = tuple(other for other in others if other.address not in (path.addresses or ()))
         return findings + diagnose_neighbour_paths(
             await probe_neighbours(others, listener, used, host.mtus), [*known, *findings]
         )

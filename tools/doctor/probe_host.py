@@ -40,7 +40,7 @@ def inspect_host(pins: Sequence[str]) -> HostFacts:
         candidates = choose(rows, pins)
     except InterfaceError as error:
         candidates, selection_error = choose(rows), str(error)
-    used = [one.interface for one in candidates if one.is_used]
+    used = [candidate.interface for candidate in candidates if candidate.is_used]
     tipc = probe_tipc()
     return HostFacts(
         candidates=tuple(candidates),
@@ -89,7 +89,7 @@ def _port_owners(port: int) -> tuple[str, ...]:
     found = []
     for process in Path("/proc").glob("[0-9]*") if wanted else ():
         try:
-            held = {str(each.readlink()) for each in (process / "fd").iterdir()}
+            held = {str(path.readlink()) for path in (process / "fd").iterdir()}
             if held & wanted:
                 found.append(f"{(process / 'comm').read_text().strip()} ({process.name})")
         except OSError:
@@ -103,28 +103,30 @@ def _inodes(table: str, port: int) -> list[str]:
     except OSError:
         return []
     columns = [line.split() for line in lines]
-    return [each[9] for each in columns if len(each) > 9 and int(each[1].rpartition(":")[2], 16) == port]
+    return [
+        column[9] for column in columns if len(column) > 9 and int(column[1].rpartition(":")[2], 16) == port
+    ]
 
 
 def _join_errors(interfaces: Sequence[Interface]) -> dict[str, str]:
     """Try to join the beacons' group on each interface; return the errors."""
     errors = {}
-    for one in interfaces:
-        if one.family != 4 or not one.has(Flag.MULTICAST):
+    for interface in interfaces:
+        if interface.family != 4 or not interface.has(Flag.MULTICAST):
             continue
         with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
             try:
-                join_group(probe, MULTICAST_V4, one.address, one.index)
+                join_group(probe, MULTICAST_V4, interface.address, interface.index)
             except OSError as error:
-                errors[one.name] = error.strerror or str(error)
+                errors[interface.name] = error.strerror or str(error)
     return errors
 
 
 def _arp_ignore(interfaces: Sequence[Interface]) -> dict[str, int]:
     """Return each interface's effective `arp_ignore`, the larger of its own and the global one, if it is nonzero."""
     found = {}
-    for name in {one.name for one in interfaces if one.family == 4}:
-        value = max(_read_int(_IPV4 / each / "arp_ignore") or 0 for each in ("all", name))
+    for name in {interface.name for interface in interfaces if interface.family == 4}:
+        value = max(_read_int(_IPV4 / scope / "arp_ignore") or 0 for scope in ("all", name))
         if value:
             found[name] = value
     return found
@@ -140,7 +142,7 @@ def _broadcasts(interfaces: Sequence[Interface]) -> dict[str, str]:
         return {}  # a sandbox that forbids netlink
     return {
         row["addr"]: row["broadcast"]
-        for name in known.intersection(one.name for one in interfaces)
+        for name in known.intersection(interface.name for interface in interfaces)
         for row in netifaces.ifaddresses(name).get(socket.AF_INET, ())
         if "addr" in row and "broadcast" in row
     }

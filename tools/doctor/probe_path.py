@@ -79,24 +79,25 @@ async def examine_path(
     if not addresses:
         return PathFacts(peer, addresses)
     target = min(
-        (_with_zone(each, interfaces) for each in addresses), key=lambda each: _rank(each, interfaces)
+        (_with_zone(address, interfaces) for address in addresses),
+        key=lambda address: _rank(address, interfaces),
     )
-    on_link = [one for one in interfaces if _is_on_link(target, one)]
+    on_link = [interface for interface in interfaces if _is_on_link(target, interface)]
     route = route_to(target)
     egress = None if route is None else route.interface
     facts = PathFacts(
         peer,
         addresses,
         target,
-        on_link=tuple(dict.fromkeys(one.name for one in on_link)),
+        on_link=tuple(dict.fromkeys(interface.name for interface in on_link)),
         networks=(_own_network(on_link, egress, interfaces), ""),
         egress_interface=egress,
         gateway="" if route is None else route.gateway,
-        is_heard=any(one.address == target.partition("%")[0] for one in nodes),
+        is_heard=any(node.address == target.partition("%")[0] for node in nodes),
         tcp=await try_tcp(target, PORT),
     )
     if node_tcp := next(
-        (one.port for one in nodes if one.port and one.address == target.partition("%")[0]), 0
+        (node.port for node in nodes if node.port and node.address == target.partition("%")[0]), 0
     ):
         facts = replace(facts, node_port=node_tcp, node_tcp=await try_tcp(target, node_tcp))
     mtu = mtus.get(facts.egress_interface or "", 1500)
@@ -124,7 +125,7 @@ def _with_zone(address: str, interfaces: Sequence[Interface]) -> str:
 
 
 def _rank(address: str, interfaces: Sequence[Interface]) -> tuple[bool, bool]:
-    return not any(_is_on_link(address, one) for one in interfaces), ":" in address
+    return not any(_is_on_link(address, interface) for interface in interfaces), ":" in address
 
 
 def _is_on_link(address: str, interface: Interface) -> bool:
@@ -196,7 +197,7 @@ async def _query_responder(
 
 
 async def _with_multicast(facts: PathFacts, req: Req, interfaces: Sequence[Interface]) -> PathFacts:
-    link = next((one for one in interfaces if _is_on_link(facts.target, one)), None)
+    link = next((interface for interface in interfaces if _is_on_link(facts.target, interface)), None)
     if link is None or facts.egress_interface == "lo" or not link.has(Flag.MULTICAST):
         return facts
     return replace(facts, multicast=await examine_multicast(partial(_request, req), link, facts.target))
@@ -219,7 +220,9 @@ async def _run_paired_tests(
 
 def _own_network(on_link: Sequence[Interface], egress: str | None, interfaces: Sequence[Interface]) -> str:
     """Return our address and prefix length on the peer's link, or else on the interface that leads to it."""
-    row = next(iter(on_link), None) or next((one for one in interfaces if one.name == egress), None)
+    row = next(iter(on_link), None) or next(
+        (interface for interface in interfaces if interface.name == egress), None
+    )
     return f"{row.address}/{row.prefix_length}" if row else ""
 
 
@@ -284,18 +287,18 @@ async def probe_neighbours(
     mtus: Mapping[str, int],
 ) -> list[PathFacts]:
     """Test the paths to some nodes; those that leave meanwhile are skipped."""
-    own = {one.address for one in interfaces}
+    own = {interface.address for interface in interfaces}
     hosts: dict[str, NearbyNode] = {}
-    for each in nodes:
-        if each.address in own:
+    for node in nodes:
+        if node.address in own:
             continue
-        if each.address not in hosts or not hosts[each.address].port:
-            hosts[each.address] = each
-    chosen = [each for _, each in sorted(hosts.items())][:_MAX_NEIGHBOURS]
-    zones = {one.name: zone_of(one.index) for one in interfaces}
-    found = await asyncio.gather(*(_connect_to(each, zones) for each in chosen))
+        if node.address not in hosts or not hosts[node.address].port:
+            hosts[node.address] = node
+    chosen = [node for _, node in sorted(hosts.items())][:_MAX_NEIGHBOURS]
+    zones = {interface.name: zone_of(interface.index) for interface in interfaces}
+    found = await asyncio.gather(*(_connect_to(node, zones) for node in chosen))
     alive = [
-        each for each in found if each.node_tcp != "refused" or await listener.is_still_sending(each.peer)
+        path for path in found if path.node_tcp != "refused" or await listener.is_still_sending(path.peer)
     ]
     return await asyncio.to_thread(_ping_all, alive, interfaces, mtus)
 
@@ -326,20 +329,20 @@ def _ping_all(
     found: Sequence[PathFacts], interfaces: Sequence[Interface], mtus: Mapping[str, int]
 ) -> list[PathFacts]:
     """Add ping results, and ARP replies for silent hosts. Blocks briefly."""
-    on_link = [each.target for each in found if ":" not in each.target]
+    on_link = [path.target for path in found if ":" not in path.target]
     small = ping(on_link, [_SMALL_SIZE] * _SMALL_COUNT, _ECHO_TIMEOUT)
     measured = []
-    for each in found:
-        round_trips = small.get(each.target, {})
+    for path in found:
+        round_trips = small.get(path.target, {})
         facts = replace(
-            each,
+            path,
             udp=ProbeResults(
                 _SMALL_COUNT if round_trips else 0, len(round_trips), round_trips=tuple(round_trips.values())
             ),
         )
         if round_trips:
-            facts = _probe_mtu(facts, mtus.get(each.on_link[0], _ETHERNET_MTU))
-        if ":" not in each.target and each.tcp != "connected":
+            facts = _probe_mtu(facts, mtus.get(path.on_link[0], _ETHERNET_MTU))
+        if ":" not in path.target and path.tcp != "connected":
             facts = _probe_arp(facts, interfaces)
         measured.append(facts)
     return measured
@@ -366,8 +369,10 @@ def _probe_mtu(facts: PathFacts, own: int) -> PathFacts:
         return facts
     coarse = range(_MIN_MTU, size, _SEARCH_STEP)
     fits = max(map(coarse.__getitem__, ping([target], coarse, 0.3)[target]), default=0)
-    fine = range(fits, min(fits + _SEARCH_STEP, size))
-    fits = max(map(fine.__getitem__, ping([target], fine, 0.3)[target]), default=fits) if fits else 0
+    fine_sizes = range(fits, min(fits + _SEARCH_STEP, size))
+    fits = (
+        max(map(fine_sizes.__getitem__, ping([target], fine_sizes, 0.3)[target]), default=fits) if fits else 0
+    )
     return replace(facts, max_working_size=max(0, fits - _VLAN_TAG_SIZE))
 
 
@@ -384,7 +389,14 @@ def probe_standard_mtu(facts: PathFacts, own: int) -> PathFacts:
 
 
 def _probe_arp(facts: PathFacts, interfaces: Sequence[Interface]) -> PathFacts:
-    link = next((one for one in interfaces if one.name == facts.on_link[0] and one.family == 4), None)
+    link = next(
+        (
+            interface
+            for interface in interfaces
+            if interface.name == facts.on_link[0] and interface.family == 4
+        ),
+        None,
+    )
     if link is None or link.hardware != Hardware.ETHERNET:
         return facts
     return replace(

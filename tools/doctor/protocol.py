@@ -79,7 +79,7 @@ def uuids_in(message: dict[str, Any]) -> list[UUID]:
     if not isinstance(found, list) or len(found) > MAX_LIST:
         raise ProtocolError("doctor: a short list of uuids is expected")
     try:
-        return [UUID(each) for each in found]
+        return [UUID(text) for text in found]
     except (ValueError, TypeError, AttributeError):
         raise ProtocolError("doctor: the message has an invalid uuid") from None
 

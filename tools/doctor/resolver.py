@@ -64,7 +64,7 @@ def resolver_lines(resolv_conf: str, server: TcpAddress, domain: str, system: st
             " /etc/systemd/resolved.conf.d/covey.conf, and run `systemctl restart systemd-resolved`"
         )
     line = f"write the line `server=/{domain}/{host}#{port}` to"
-    if not any(one.startswith("127.") or one == "::1" for one in servers):
+    if not any(ip.startswith("127.") or ip == "::1" for ip in servers):
         return (
             f"install dnsmasq, {line} /etc/dnsmasq.d/covey.conf, restart dnsmasq, and put"
             " `nameserver 127.0.0.1` first in /etc/resolv.conf"
@@ -99,4 +99,6 @@ async def _ask(server: TcpAddress, name: str) -> tuple[str, set[str]]:
             raise ConnectionError(str(error)) from error
     finally:
         writer.close()
-    return dns.rcode.to_text(response.rcode()), {str(one) for records in response.answer for one in records}
+    return dns.rcode.to_text(response.rcode()), {
+        str(record) for records in response.answer for record in records
+    }

@@ -106,7 +106,9 @@ class Responder:
             "proof": proof(self._key, b"answer", nonce),
             "door": self._ephemeral_port,
             "links": sorted(own_macs()),
-            "networks": [f"{one.address}/{one.prefix_length}" for one in self._listener.interfaces],
+            "networks": [
+                f"{interface.address}/{interface.prefix_length}" for interface in self._listener.interfaces
+            ],
         }
 
     async def _send(self, request: dict[str, Any]) -> dict[str, Any]:

@@ -84,7 +84,11 @@ def route_to(address: str, source: str = "") -> KernelRoute | None:
     """
     if "%" in address:
         zone = address.partition("%")[2]
-        return KernelRoute(next((one.name for one in interface_addresses() if zone == str(one.index)), zone))
+        return KernelRoute(
+            next(
+                (interface.name for interface in interface_addresses() if zone == str(interface.index)), zone
+            )
+        )
     if not hasattr(socket, "AF_NETLINK"):
         return _route_by_source(address)
     family = socket.AF_INET6 if ":" in address else socket.AF_INET
@@ -122,7 +126,7 @@ def _route_by_source(address: str) -> KernelRoute:
     if source == address:
         return KernelRoute("lo")
     rows = interface_addresses() if source else []
-    return KernelRoute(next((one.name for one in rows if one.address == source), ""))
+    return KernelRoute(next((row.name for row in rows if row.address == source), ""))
 
 
 def asymmetric_routes(senders: Iterable[tuple[str, str]]) -> dict[str, tuple[str, str]]:
@@ -167,11 +171,11 @@ _GATEWAY, _COMPLETE = 0x2, 0x2
 
 def known_hosts(interfaces: Iterable[Interface]) -> dict[str, Interface]:
     """Return some neighbours and our interface to each: gateways, recent neighbours, those in /etc/hosts."""
-    rows = [one for one in interfaces if one.family == 4]
-    own = {one.address for one in rows}
+    rows = [interface for interface in interfaces if interface.family == 4]
+    own = {row.address for row in rows}
     found: dict[str, Interface] = {}
     for host in (*_gateways(), *_neighbours(), *_hosts_file_entries()):
-        link = next((one for one in rows if one.reaches(host)), None)
+        link = next((row for row in rows if row.reaches(host)), None)
         if link is not None and host not in own and len(found) < _MAX_KNOWN:
             found.setdefault(host, link)
     return found
@@ -179,7 +183,7 @@ def known_hosts(interfaces: Iterable[Interface]) -> dict[str, Interface]:
 
 async def arp_replies(interfaces: Sequence[Interface]) -> dict[str, bool]:
     """Return whether each known host answers ARP; an empty dict without permission to send requests."""
-    hosts = known_hosts(one for one in interfaces if one.hardware == Hardware.ETHERNET)
+    hosts = known_hosts(interface for interface in interfaces if interface.hardware == Hardware.ETHERNET)
     if not hosts or not _can_send_arp():
         return {}
     answers = await asyncio.gather(
@@ -249,40 +253,44 @@ def neighbour(interface: Interface, exclude: Collection[str] = (), *, is_last: b
 
 def misroutes(interfaces: Sequence[Interface]) -> tuple[Misroute, ...]:
     """Return the networks of interfaces, or parts of them, to which packets are not sent directly. Sends nothing."""
-    rows = [one for one in interfaces if one.family == 4 and not one.has(Flag.LOOPBACK)]
-    own = {one.address for one in rows}
+    rows = [
+        interface for interface in interfaces if interface.family == 4 and not interface.has(Flag.LOOPBACK)
+    ]
+    own = {row.address for row in rows}
     routes, hosts = dict(_routes()), known_hosts(rows)
     refused = [network for network, refuses in routes.items() if refuses]
     found = []
-    for one in rows:
-        network = one.network
-        on_link = {row.name for row in rows if row.network == one.network}
+    for interface in rows:
+        network = interface.network
+        on_link = {row.name for row in rows if row.network == interface.network}
         inner = [part for part in routes if part.prefixlen > network.prefixlen and part.subnet_of(network)]
         host_routes = {str(part.network_address) for part in inner if part.prefixlen == _HOST}
-        ends = [neighbour(one, own | host_routes, is_last=is_last) for is_last in (False, True)]
-        lost = [_find_misroute(host, network, one, on_link) for host in ends]
+        ends = [neighbour(interface, own | host_routes, is_last=is_last) for is_last in (False, True)]
+        lost = [_find_misroute(host, network, interface, on_link) for host in ends]
         if lost[0] and lost[1]:
             found.append(lost[0])
             continue
         # Policy rules are not in that table, so test them with known hosts.
-        single = (IPv4Network(host) for host, link in hosts.items() if link == one)
-        inner += [each for each in single if not any(each.subnet_of(part) for part in inner)]
+        single = (IPv4Network(host) for host, link in hosts.items() if link == interface)
+        inner += [route for route in single if not any(route.subnet_of(part) for part in inner)]
         for part in inner[:_MAX_SUBNETS]:
-            host = next((str(each) for each in part.hosts() if str(each) not in own), "")
-            if host and (bad := _find_misroute(host, part, one, on_link)):
+            host = next((str(ip) for ip in part.hosts() if str(ip) not in own), "")
+            if host and (bad := _find_misroute(host, part, interface, on_link)):
                 found.append(bad)
     return tuple(
-        replace(each, is_rule=not any(IPv4Network(each.network).subnet_of(part) for part in refused))
-        for each in found
+        replace(misroute, is_rule=not any(IPv4Network(misroute.network).subnet_of(part) for part in refused))
+        for misroute in found
     )
 
 
-def _find_misroute(host: str, network: IPv4Network, one: Interface, on_link: set[str]) -> Misroute | None:
-    for source in ("", one.address):  # some rules depend on it
+def _find_misroute(
+    host: str, network: IPv4Network, interface: Interface, on_link: set[str]
+) -> Misroute | None:
+    for source in ("", interface.address):  # some rules depend on it
         route = route_to(host, source)
         if route is not None and (route.interface not in on_link or route.gateway):
             return Misroute(
-                one.name, one.address, str(network), route.interface, route.gateway, route.refusal
+                interface.name, interface.address, str(network), route.interface, route.gateway, route.refusal
             )
     return None
 

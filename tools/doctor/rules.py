@@ -90,7 +90,7 @@ def _needs_missing_header(left: object, packet: SamplePacket) -> bool:
     if not isinstance(left, dict):
         return False
     if isinstance(parts := left.get("concat") or left.get("&"), list):
-        return any(_needs_missing_header(each, packet) for each in parts)
+        return any(_needs_missing_header(part, packet) for part in parts)
     payload = left.get("payload")
     others = _HEADERS - {packet.protocol, packet.family}
     return isinstance(payload, dict) and str(payload.get("protocol")) in others
@@ -111,8 +111,8 @@ def value_of(left: object, packet: SamplePacket) -> _Value | None:
     if isinstance(route := left.get("fib"), dict):
         return _address_type(route, packet)
     if isinstance(parts := left.get("concat"), list):
-        found = [value_of(each, packet) for each in parts]
-        return tuple(each for each in found if isinstance(each, str | int)) if None not in found else None
+        found = [value_of(part, packet) for part in parts]
+        return tuple(item for item in found if isinstance(item, str | int)) if None not in found else None
     if isinstance(masked := left.get("&"), list) and len(masked) == 2:
         value = value_of(masked[0], packet)
         return value if value == "syn" and "syn" in str(masked[1]) else None
@@ -169,7 +169,7 @@ def value_matches(value: _Value, right: object, sets: Mapping[str, Any]) -> bool
     if isinstance(right, str) and right.startswith("@"):
         return value_matches(value, sets.get(right[1:]), sets)
     if isinstance(right, list):
-        return _any(value_matches(value, each, sets) for each in right)
+        return _any(value_matches(value, item, sets) for item in right)
     if isinstance(right, dict):
         return _matches_compound(value, right, sets)
     if isinstance(right, str) and right.endswith("*"):
@@ -184,7 +184,7 @@ def _matches_compound(value: _Value, right: Mapping[str, Any], sets: Mapping[str
         parts = right.get("concat")
         if not isinstance(parts, list) or len(parts) != len(value):
             return None
-        results = {value_matches(one, part, sets) for one, part in zip(value, parts, strict=True)}
+        results = {value_matches(item, part, sets) for item, part in zip(value, parts, strict=True)}
         return False if False in results else None if None in results else True
     if isinstance(element := right.get("elem"), dict):
         return value_matches(value, element.get("val"), sets)
@@ -279,7 +279,7 @@ def _read(ruleset: str) -> dict[tuple[str, str], _Table]:
         elif kind in ("set", "map"):
             table.sets[str(entry.get("name"))] = entry.get("elem", [])
         elif kind == "rule" and isinstance(entry.get("expr"), list):
-            statements = [each for each in entry["expr"] if isinstance(each, dict)]
+            statements = [statement for statement in entry["expr"] if isinstance(statement, dict)]
             table.rules.setdefault(str(entry.get("chain")), []).append(statements)
     return tables
 
@@ -303,7 +303,7 @@ def _follow(table: _Table, name: str, packet: SamplePacket, depth: int = 0) -> s
     for statements in table.rules.get(name, ()) if depth < _MAX_DEPTH else ():
         if _matches_only_established(statements):
             continue
-        results = [statement_matches(each, packet, table.sets) for each in statements]
+        results = [statement_matches(statement, packet, table.sets) for statement in statements]
         if False in results:
             continue
         continues = True
@@ -322,19 +322,21 @@ def _follow(table: _Table, name: str, packet: SamplePacket, depth: int = 0) -> s
 
 def _matches_only_established(statements: _Rule) -> bool:
     """Whether an iptables rule checks only connection state; one with a port is about new connections."""
-    names = {each["xt"].get("name") for each in statements if isinstance(each.get("xt"), dict)}
-    return not names.isdisjoint(STATE_MATCHES) and not any("dport" in str(each) for each in statements)
+    names = {statement["xt"].get("name") for statement in statements if isinstance(statement.get("xt"), dict)}
+    return not names.isdisjoint(STATE_MATCHES) and not any(
+        "dport" in str(statement) for statement in statements
+    )
 
 
 def _verdicts(statements: _Rule, packet: SamplePacket, sets: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
     """Yield the verdict of a matching rule, with the chain that it names."""
-    for each in statements:
-        if isinstance(xt := each.get("xt"), dict) and xt.get("name") in ("REJECT", "DROP"):
+    for statement in statements:
+        if isinstance(xt := statement.get("xt"), dict) and xt.get("name") in ("REJECT", "DROP"):
             yield "reject", ""
-        elif isinstance(vmap := each.get("vmap"), dict):
+        elif isinstance(vmap := statement.get("vmap"), dict):
             yield from _vmap_verdicts(vmap, packet, sets)
         else:
-            yield from _explicit_verdict(each)
+            yield from _explicit_verdict(statement)
 
 
 def _explicit_verdict(statement: Mapping[str, Any]) -> Iterator[tuple[str, str]]:

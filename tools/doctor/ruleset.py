@@ -113,9 +113,9 @@ def _range(value: str) -> dict[str, Any]:
 
 
 def _ports(value: str) -> dict[str, Any]:
-    spans = [each.partition(":") for each in value.split(",")]
+    spans = [part.partition(":") for part in value.split(",")]
     numbers = [(int(first or 0), int(last or (65535 if colon else first))) for first, colon, last in spans]
-    return {"set": [{"range": list(each)} for each in numbers]}
+    return {"set": [{"range": list(number)} for number in numbers]}
 
 
 _OPTIONS: dict[str, tuple[_Statement, Callable[[str], Any]]] = {
@@ -173,7 +173,8 @@ def _has_opaque_matches(rows: list[_Row], family: str) -> bool:
     """Whether nft shows only the names of some matches."""
     rules = (row["rule"] for row in rows if isinstance(row.get("rule"), dict))
     return any(
-        rule.get("family") == family and any("xt" in each for each in rule.get("expr", ())) for rule in rules
+        rule.get("family") == family and any("xt" in statement for statement in rule.get("expr", ()))
+        for rule in rules
     )
 
 

@@ -40,7 +40,9 @@ async def _check_hub(endpoint: str) -> list[Finding]:
         await dealer.connect(endpoint)
         try:
             async with asyncio.timeout(TIMEOUT):
-                hub = await anext(one.peer async for one in events if isinstance(one, HandshakeSucceeded))
+                hub = await anext(
+                    event.peer async for event in events if isinstance(event, HandshakeSucceeded)
+                )
         except TimeoutError:
             remedy = "another program uses that port, or the seed is stopped"
             return [fault("seed", f"the program at {address} does not answer as a seed", remedy)]

@@ -74,7 +74,9 @@ class Crowd:
     def failed(self, host: Host) -> None:
         """Start the monitors around a host that was killed or frozen, or is leaving."""
         for side, view in enumerate(self._views):
-            self._start_monitors(one for one in view.around(host, _MONITORS) if one.side == side)
+            self._start_monitors(
+                neighbour for neighbour in view.around(host, _MONITORS) if neighbour.side == side
+            )
 
     def partitioned(self) -> None:
         """Start all monitors."""
@@ -117,12 +119,12 @@ class Crowd:
         """Make the nodes on one side forget a host, and pass that on to their fully simulated neighbours."""
         network, now = self._network, self._network.schedule.now
         if host.is_full:
-            for one, node in self._nodes.items():
-                if one.side == side:
+            for other, node in self._nodes.items():
+                if other.side == side:
                     node.announcer.forget(host.uuid, now)
         for full in network.full:
-            for one in self._views[side].around(full, _NEIGHBOURS):
-                if one.side == side and one in self._nodes and network.is_running(one):
+            for neighbour in self._views[side].around(full, _NEIGHBOURS):
+                if neighbour.side == side and neighbour in self._nodes and network.is_running(neighbour):
                     report = host.uuid, Suspicion.UNREACHABLE, [full.uuid]
-                    self._nodes[one].announcer.report(*report, now, broadcast=False)
-                    network.flush(one)
+                    self._nodes[neighbour].announcer.report(*report, now, broadcast=False)
+                    network.flush(neighbour)

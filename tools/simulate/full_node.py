@@ -84,7 +84,7 @@ class FullNode(AnnouncementListener):
     def leave(self) -> None:
         """Queue goodbyes."""
         self._goodbyes = [
-            (place, one) for one in self.core.goodbyes() for place in self.announcer.off_link_places()
+            (place, goodbye) for goodbye in self.core.goodbyes() for place in self.announcer.off_link_places()
         ]
         self.core.leave()
 

@@ -63,7 +63,11 @@ class SharedView:
         """Return up to `reach` hosts on each side of one on the ring."""
         start, ring = bisect_left(self._ring, _position(host), key=_position), self._ring
         indexes = range(start - reach, start + reach + (host in self._members)) if ring else ()
-        return [one for one in dict.fromkeys(ring[index % len(ring)] for index in indexes) if one is not host]
+        return [
+            other
+            for other in dict.fromkeys(ring[index % len(ring)] for index in indexes)
+            if other is not host
+        ]
 
 
 def _position(host: Host) -> int:

@@ -146,7 +146,7 @@ class Convergence:
     @property
     def most(self) -> float:
         """Time until the median observer had found 99 %."""
-        times = [*self._most.values(), *(inf for each in self._awaited if each not in self._most)]
+        times = [*self._most.values(), *(inf for observer in self._awaited if observer not in self._most)]
         return median(times) if times else 0.0
 
     @property

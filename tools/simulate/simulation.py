@@ -58,9 +58,9 @@ class _Simulation:
     def _plan_churn(self, time: float) -> None:
         rate = self._scenario.churn * self._scenario.nodes / 60
         if rate and (time := time + self._random.expovariate(rate)) < self._scenario.churn_ends:
-            self._schedule.at(time, self._disturb)
+            self._schedule.at(time, self._inject_fault)
 
-    def _disturb(self) -> None:
+    def _inject_fault(self) -> None:
         now = self._schedule.now
         self._plan_churn(now)
         running = [host for host in self._network.living if host.resumes_at <= now]
@@ -104,18 +104,18 @@ class _Simulation:
         elif isinstance(event, Evasive):
             host = self._network.hosts[event.peer.uuid]
             is_healthy = host.is_alive and host.resumes_at < now - 1
-            self._counts["suspicions"] += is_healthy and not self._were_apart(observer, host, now)
+            self._counts["suspicions"] += is_healthy and not self._were_partitioned(observer, host, now)
         elif isinstance(event, Exited) and event.reason != "goodbye":
-            self._judge_verdict(observer, self._network.hosts[event.peer.uuid], now)
+            self._classify_verdict(observer, self._network.hosts[event.peer.uuid], now)
 
-    def _judge_verdict(self, observer: Host, host: Host, now: float) -> None:
-        were_apart = self._were_apart(observer, host, min(now, host.died_at))
+    def _classify_verdict(self, observer: Host, host: Host, now: float) -> None:
+        were_apart = self._were_partitioned(observer, host, min(now, host.died_at))
         self._counts["false_verdicts" if host.is_alive and not were_apart else "verdicts"] += 1
         if not host.is_alive and not were_apart and host not in self._cluster.departed:
             # A frozen observer cannot know anything before it resumes.
             self._detected.append(now - max(host.died_at, observer.resumes_at))
 
-    def _were_apart(self, one: Host, other: Host, since: float) -> bool:
+    def _were_partitioned(self, one: Host, other: Host, since: float) -> bool:
         """Whether the partition has separated two hosts at some time from just before `since` until now."""
         if one.side == other.side or self._schedule.now < self._partitioned_at:
             return False

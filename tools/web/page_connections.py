@@ -28,9 +28,9 @@ class PageConnections:
     """
 
     def __init__(self, place: str, origins: Sequence[str] = (), host_names: Sequence[str] = ()) -> None:
-        self._host_names = frozenset(one.lower().removesuffix(".") for one in host_names)
+        self._host_names = frozenset(name.lower().removesuffix(".") for name in host_names)
         self._place = place
-        self._origins = frozenset(one.rstrip("/").lower() for one in origins)
+        self._origins = frozenset(origin.rstrip("/").lower() for origin in origins)
 
     @web.middleware
     async def admit(self, request: web.Request, handler: Handler) -> web.StreamResponse:
@@ -42,7 +42,7 @@ class PageConnections:
                 text=f"Open this page by {names}, or allow this name with --allow-host.\n"
             )
         origin = request.headers.get("Origin", "").lower()
-        if origin not in self._origins and _is_from_elsewhere(request, authority):
+        if origin not in self._origins and _is_cross_site(request, authority):
             raise web.HTTPForbidden(text="Cross-site requests are not allowed.\n")
         return await handler(request)
 
@@ -62,7 +62,7 @@ class PageConnections:
         return host == (await asyncio.to_thread(socket.getfqdn)).lower()
 
 
-def _is_from_elsewhere(request: web.Request, authority: str) -> bool:
+def _is_cross_site(request: web.Request, authority: str) -> bool:
     """Whether this is a cross-site request. Links to the page are allowed, since they reveal no data."""
     asked = request.headers.get
     origin = asked("Origin")

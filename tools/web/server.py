@@ -30,7 +30,9 @@ if TYPE_CHECKING:
     from covey.mqtt.admission import ClientAdmission
     from covey.mqtt.web import WebApi
 
-_FILES = {one.name: one.read_text("utf-8") for one in resources.files(__package__).joinpath("page").iterdir()}
+_FILES = {
+    path.name: path.read_text("utf-8") for path in resources.files(__package__).joinpath("page").iterdir()
+}
 _TYPES = {"html": "text/html", "css": "text/css", "js": "text/javascript"}
 _HEADERS = {
     "Content-Security-Policy": "default-src 'self'; img-src 'self' data:; frame-ancestors 'none'; base-uri 'none'",

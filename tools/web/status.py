@@ -11,13 +11,13 @@ from covey.mesh.events import Entered, Exited, Refused, Shout, Whisper
 from covey.mesh.node import Node
 from covey.mesh.peer import Peer
 from covey.tools.catalog.formats import instance_fields
-from covey.tools.reports import ORDERLY, candidate_fields, event_fields, judged_interfaces, peer_fields
+from covey.tools.reports import ORDERLY, candidate_fields, classified_interfaces, event_fields, peer_fields
 
 from .metrics import COUNTERS, DNS_COUNTERS
 
-_RECENT = 200
+_MAX_EVENTS = 200
 """Number of latest events to keep for the page."""
-_REMEMBERED = 600.0
+_LOST_PEER_TTL = 600.0
 """Seconds for which the page shows a lost node."""
 
 
@@ -43,7 +43,7 @@ class Status:
         self._pins = interfaces
         self._since = time.time()
         self._numbers = count()
-        self._recent: deque[tuple[str, Mapping[str, object]]] = deque(maxlen=_RECENT)
+        self._recent: deque[tuple[str, Mapping[str, object]]] = deque(maxlen=_MAX_EVENTS)
         self._lost: dict[str, tuple[Peer, str, float]] = {}
         self._refused: dict[tuple[str, str, str], tuple[int, float]] = {}
         """Number and latest time of each kind of refusal."""
@@ -69,8 +69,8 @@ class Status:
 
     def lost(self) -> list[tuple[Peer, str]]:
         """Return the peers that were lost in the last minutes, each with the reason."""
-        begin = time.time() - _REMEMBERED
-        self._lost = {name: one for name, one in self._lost.items() if one[2] > begin}
+        begin = time.time() - _LOST_PEER_TTL
+        self._lost = {name: entry for name, entry in self._lost.items() if entry[2] > begin}
         return [(peer, reason) for peer, reason, _ in self._lost.values()]
 
     def refusals(self) -> list[dict[str, object]]:
@@ -98,17 +98,17 @@ class Status:
 
     def interfaces(self) -> list[dict[str, object]]:
         """Return the network interfaces, each with the reason why it is used or not."""
-        return [candidate_fields(each) for each in judged_interfaces(self._pins)]
+        return [candidate_fields(candidate) for candidate in classified_interfaces(self._pins)]
 
     def fields(self) -> dict[str, object]:
         """Return the whole status."""
         counters = self._node.statistics()
-        peers = sorted(self._node.peers(), key=lambda each: (each.name, each.uuid))
+        peers = sorted(self._node.peers(), key=lambda peer: (peer.name, peer.uuid))
         return {
             "node": self.node_fields(),
             "time": time.time(),
             "peers": [peer_fields(peer) for peer in peers],
-            "offers": [instance_fields(one) for one in self._node.instances()],
+            "offers": [instance_fields(instance) for instance in self._node.instances()],
             "interfaces": self.interfaces(),
             "counters": [
                 {"name": name, "meaning": meaning, "value": getattr(counters, name)}

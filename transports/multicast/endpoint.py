@@ -62,9 +62,9 @@ def parse_multicast(endpoint: str) -> MulticastAddress:
     group_texts = fields[1].split(",", _MAX_GROUPS)
     if len(group_texts) > _MAX_GROUPS:
         raise EndpointError(endpoint, f"at most {_MAX_GROUPS} groups")
-    groups = tuple(_parse_group(endpoint, each) for each in group_texts)
+    groups = tuple(_parse_group(endpoint, group_text) for group_text in group_texts)
     send_group = _parse_group(endpoint, fields[2]) if len(fields) == 3 else groups[0]
-    if len({":" in each for each in (*groups, send_group)}) > 1:
+    if len({":" in group for group in (*groups, send_group)}) > 1:
         raise EndpointError(endpoint, "groups of IPv4 and IPv6 cannot be mixed")
     return MulticastAddress(fields[0], groups, send_group, port)
 
@@ -160,7 +160,7 @@ def resolve_interface(endpoint: str, wanted: str, group: str, port: int) -> Inte
     """
     is_ipv6 = ":" in group
     wanted = wanted.strip("[]") or _address_on_route(endpoint, group, port)
-    rows = [one for one in interface_addresses() if (":" in one.address) is is_ipv6]
+    rows = [interface for interface in interface_addresses() if (":" in interface.address) is is_ipv6]
     for row in rows:
         if _matches(wanted, row):
             return row

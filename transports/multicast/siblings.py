@@ -28,8 +28,10 @@ def _other_address(address: str) -> str:
     """Return an address of this machine to which the sender at `address` is not bound; empty if there is none."""
     if ":" in address:
         return _LOOPBACK if address != _LOOPBACK else ""
-    others = [SPARE_LOOPBACK] if SPARE_LOOPBACK else [one.address for one in interface_addresses()]
-    return next((one for one in others if one != address and ":" not in one), "")
+    others = (
+        [SPARE_LOOPBACK] if SPARE_LOOPBACK else [interface.address for interface in interface_addresses()]
+    )
+    return next((other for other in others if other != address and ":" not in other), "")
 
 
 class SiblingSocket:

@@ -65,9 +65,9 @@ class InterfaceTracker:
         """Return the best usable interface, with the current address if that is still assigned."""
         first, address = self._endpoint.interface, self._endpoint.address
         usable = [
-            one for one in interface_addresses() if one.family == first.family and one.has(Flag.RUNNING)
+            row for row in interface_addresses() if row.family == first.family and row.has(Flag.RUNNING)
         ]
-        same_name = [one for one in usable if one.name == first.name]
+        same_name = [row for row in usable if row.name == first.name]
         if not address.interface:
             # A VPN that takes over the default route must not pull the socket off a working LAN.
             candidates = same_name or matching_interfaces(address, usable)

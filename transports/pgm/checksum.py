@@ -85,11 +85,11 @@ def are_intact(data: bytes, begin: int, size: int, count: int) -> bool:
 def _sums_by_pieces(data: bytes | memoryview, size: int, count: int) -> list[int]:
     """Sum each payload in pieces and fold the sum, which is faster than dividing whole payloads."""
     pieces = _cut(size, _PIECE, count).unpack_from(data)
-    each = len(pieces) // count
+    per_payload = len(pieces) // count
     numbers = list(map(int.from_bytes, pieces, repeat(_LITTLE)))
-    sums: Iterable[int] = numbers[::each]
-    for piece in range(1, each):
-        sums = map(add, sums, numbers[piece::each])
+    sums: Iterable[int] = numbers[::per_payload]
+    for piece in range(1, per_payload):
+        sums = map(add, sums, numbers[piece::per_payload])
     return [((number >> _FOLD) + (number & _LOW)) % _MODULUS for number in sums]
 
 
@@ -97,4 +97,4 @@ def _sums_by_pieces(data: bytes | memoryview, size: int, count: int) -> list[int
 def _cut(size: int, piece: int, count: int) -> struct.Struct:
     """Return the layout that splits `count` packets of `size` bytes into pieces."""
     sizes = (min(piece, size - begin) for begin in range(0, size, piece))
-    return struct.Struct("".join(f"{each}s" for each in sizes) * count)
+    return struct.Struct("".join(f"{length}s" for length in sizes) * count)

@@ -88,7 +88,10 @@ class FlowControl:
         if self._limit is None:
             span = self._span
             self._limit = (
-                min(min(each.lead + each.window, each.expected + span) for each in self._reporters.values())
+                min(
+                    min(reporter.lead + reporter.window, reporter.expected + span)
+                    for reporter in self._reporters.values()
+                )
                 + 1
             )
         return self._limit
@@ -107,17 +110,20 @@ class FlowControl:
             else _MIN_CHECK_INTERVAL
         )
         overdue: list[str] = []
-        for receiver, each in self._reporters.items():
-            if min(each.lead + each.window, each.expected + self._span) >= sequence:
+        for receiver, reporter in self._reporters.items():
+            if min(reporter.lead + reporter.window, reporter.expected + self._span) >= sequence:
                 continue
-            timeout = self._timeout if each.has_progressed else self._unproven_timeout
-            deadline = max(each.progressed_at, blocked_since) + timeout
+            timeout = self._timeout if reporter.has_progressed else self._unproven_timeout
+            deadline = max(reporter.progressed_at, blocked_since) + timeout
             if deadline <= now:
                 overdue.append(receiver)
                 continue
             again = min(again, deadline)
-            if not each.is_suspect and now - max(each.progressed_at, blocked_since) >= _PROBE_INTERVAL:
-                each.is_suspect = True
+            if (
+                not reporter.is_suspect
+                and now - max(reporter.progressed_at, blocked_since) >= _PROBE_INTERVAL
+            ):
+                reporter.is_suspect = True
                 self._suspects.append(receiver)
         if overdue:
             self._drop(overdue, sequence, now)

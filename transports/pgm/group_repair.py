@@ -245,7 +245,7 @@ class GroupRepair:
         if floor <= self._floor:
             return
         self._floor = floor
-        for group in [each for each in self._groups if each < floor]:
+        for group in [first for first in self._groups if first < floor]:
             self.byte_count -= sum(map(len, self._groups.pop(group).parity.values()))
 
     def drop_after(self, sequence: int) -> None:

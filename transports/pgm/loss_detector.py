@@ -41,7 +41,7 @@ _SLACK: Final = 0.125
 """Packets due within this many round trips are requested together: slow sources then get few, long NAKs."""
 _SLACK_MAX: Final = 0.1
 _MAX_SCANNED: Final = 256
-_MAX_PROMISES: Final = 3
+_MAX_SUPPRESSIONS: Final = 3
 _EXTENSION: Final = 2.0
 _FIRST: Final = itemgetter(0)
 _MERGED: Final = 0.05
@@ -53,13 +53,13 @@ class _Missing(Struct):
     state: int = _BACK_OFF
     asked_at: float = 0.0
     first_asked_at: float = 0.0
-    promised_at: float = 0.0
+    suppressed_at: float = 0.0
     attempts: int = 0
     is_extended: bool = False
     """Whether the wait for the current answer was extended."""
     is_overtaken: bool = False
     """Whether that wait was shortened, because answers to later requests have arrived."""
-    promises: int = 0
+    suppressions: int = 0
     """How often other receivers' requests have postponed ours since our last one."""
     unconfirmed: int = 0
     unanswered: int = 0
@@ -162,7 +162,9 @@ class LossDetector:
         lost, and the wait for it can be shortened.
         """
         active = self._active
-        mark_requested = [(active[each].first_asked_at, each) for each in sequences if each in active]
+        mark_requested = [
+            (active[sequence].first_asked_at, sequence) for sequence in sequences if sequence in active
+        ]
         count = sum([self.arrived(sequence, now, is_repair=True) for sequence in sequences])
         if mark_requested:
             self._overtake(max(mark_requested), now)
@@ -193,9 +195,9 @@ class LossDetector:
 
     def drop_before(self, sequence: int, now: float) -> None:
         """Remove all packets older than `sequence`."""
-        for each in [each for each in self._active if each < sequence]:
-            del self._active[each]
-            self._timers.cancel(each)
+        for number in [each for each in self._active if each < sequence]:
+            del self._active[number]
+            self._timers.cancel(number)
         gone = bisect_right(self._ranges, sequence - 1, key=_FIRST)
         if gone:
             _, last, since = self._ranges[gone - 1]
@@ -204,9 +206,9 @@ class LossDetector:
 
     def drop_after(self, sequence: int) -> None:
         """Remove all packets newer than `sequence`."""
-        for each in [each for each in self._active if each > sequence]:
-            del self._active[each]
-            self._timers.cancel(each)
+        for number in [each for each in self._active if each > sequence]:
+            del self._active[number]
+            self._timers.cancel(number)
         kept = bisect_right(self._ranges, sequence, key=_FIRST)
         del self._ranges[kept:]
         if kept and self._ranges[-1][1] > sequence:
@@ -228,14 +230,14 @@ class LossDetector:
             if missing.state == _WAIT_CONFIRM:
                 if missing.attempts == 1 and is_ours:
                     self._confirm.measured(now - missing.asked_at)
-            elif missing.promises >= _MAX_PROMISES:
+            elif missing.suppressions >= _MAX_SUPPRESSIONS:
                 return
             else:
-                missing.promises += 1
+                missing.suppressions += 1
             missing.state = _WAIT_DATA
-            missing.promised_at = now
+            missing.suppressed_at = now
             missing.is_extended = False
-        self._timers.set(sequence, min(now + wait, missing.promised_at + _EXTENSION * wait))
+        self._timers.set(sequence, min(now + wait, missing.suppressed_at + _EXTENSION * wait))
 
     def postpone(self, sequence: int, deadline: float) -> None:
         """Postpone the request for `sequence`, as if it had not been sent."""
@@ -274,7 +276,7 @@ class LossDetector:
         missing.state = _WAIT_CONFIRM
         missing.is_extended = missing.is_overtaken = False
         missing.attempts += 1
-        missing.promises = 0
+        missing.suppressions = 0
         missing.asked_at = now
         missing.first_asked_at = missing.first_asked_at or now
         self._timers.set(sequence, now + self._confirm.wait(missing.unconfirmed + 1))

@@ -72,7 +72,7 @@ def _distances_among(known: tuple[int, ...]) -> tuple[int, ...]:
     """Return for each known point the logarithm of the product of its distances from the others."""
     points = [power(index) for index in known]
     return tuple(
-        log_of_distances(each, points[:index] + points[index + 1 :]) for index, each in enumerate(points)
+        log_of_distances(point, points[:index] + points[index + 1 :]) for index, point in enumerate(points)
     )
 
 

@@ -49,7 +49,7 @@ class PlainRun(Struct):
         sequences = self.sequences
         first, last = sequences[0], sequences[-1]
         return (last - first == len(sequences) - 1 and sequences == tuple(range(first, last + 1))) or all(
-            (each - first) & c.SEQUENCE_MASK == index for index, each in enumerate(sequences)
+            (sequence - first) & c.SEQUENCE_MASK == index for index, sequence in enumerate(sequences)
         )
 
     def stretches(self) -> list[PlainRun]:

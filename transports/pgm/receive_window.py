@@ -192,8 +192,8 @@ class ReceiveWindow:
         """
         stored = self._stored
         if sequence - self.expected < len(stored):
-            return [each for each in range(self.expected, sequence) if each in stored]
-        return sorted(each for each in stored if each < sequence)
+            return [number for number in range(self.expected, sequence) if number in stored]
+        return sorted(number for number in stored if number < sequence)
 
     def _lose(self, until: int) -> None:
         self._report(self.expected, until - self.expected)
@@ -239,7 +239,7 @@ class ReceiveWindow:
         """Drop stored packets newer than `lead`, which were never sent."""
         lead = max(lead, self.expected - 1)
         if lead < self.lead:
-            for sequence in [each for each in self._stored if each > lead]:
+            for sequence in [number for number in self._stored if number > lead]:
                 self.byte_count -= len(self._stored.pop(sequence) or b"")
             self.lead = lead
 

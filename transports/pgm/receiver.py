@@ -174,7 +174,7 @@ class MemoryLimit:
     def reclaim(self, now: float) -> list[PgmSource]:
         """Make the sources that buffer the most abandon missing packets until there is room; return these sources."""
         target = int(self._limit * _LOW_WATER_FRACTION)
-        relieved: list[PgmSource] = []
+        shrunk: list[PgmSource] = []
         for source in sorted(self._held, key=self._held.__getitem__, reverse=True):
             if self.byte_count <= target:
                 break
@@ -182,8 +182,8 @@ class MemoryLimit:
             source.shed(self.byte_count - target, now)
             self.account(source)
             self.shed += before - self._held.get(source, 0)
-            relieved.append(source)
-        return relieved
+            shrunk.append(source)
+        return shrunk
 
 
 _TOMBSTONE_LIFETIME = 5.0

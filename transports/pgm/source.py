@@ -150,7 +150,11 @@ class PgmSource:
         sequences = [unwrap(wire, window.lead) for wire in run.sequences]
         if max(sequences) > window.lead:
             return False
-        found = {each: tsdu for each, tsdu in zip(sequences, run.tsdus(), strict=True) if each not in window}
+        found = {
+            sequence: tsdu
+            for sequence, tsdu in zip(sequences, run.tsdus(), strict=True)
+            if sequence not in window
+        }
         counts.duplicates += len(sequences) - len(found)
         self._count_repair(now)
         counts.repairs += self._detector.repaired(found, now)

@@ -72,7 +72,7 @@ class UpstreamWriter:
         result: list[Upstream] = []
         for begin in range(0, len(sequences), c.MAX_NAK_LIST + 1):
             end = begin + c.MAX_NAK_LIST + 1
-            first, *others = [each & c.SEQUENCE_MASK for each in sequences[begin:end]]
+            first, *others = [sequence & c.SEQUENCE_MASK for sequence in sequences[begin:end]]
             options = [NakList(tuple(others)).to_option()] if others else []
             if seen:
                 options.append(ParitySeen(tag, tuple(seen[begin:end])).to_option())

@@ -23,7 +23,7 @@ def group(audiences: Iterable[tuple[set[S], int]], is_worthwhile: Callable[[set[
         is_worthwhile: returns whether a set of subscribers justifies a feed.
     """
     groups: list[tuple[set[S], int]] = []
-    for audience, load in sorted(audiences, key=lambda one: -len(one[0]) * one[1]):
+    for audience, load in sorted(audiences, key=lambda item: -len(item[0]) * item[1]):
         ungrouped, refined = set(audience), []
         for members, main_load in groups:
             ungrouped -= members

@@ -74,7 +74,7 @@ class Member:
         self.received = self.heard = self.after = self.window = self.holding = 0
         self.failure: Failure | None = None
         self._max_window = self._repaired_until = self._round_start = self._lost = self._lossy_rounds = 0
-        self._deaf = self._stuck = 0
+        self._unheard_ticks = self._stuck = 0
         """Ticks for which `heard` and `received` have been overdue."""
         self._is_polled = self._has_lost = False
 
@@ -86,17 +86,17 @@ class Member:
     @property
     def is_overdue(self) -> bool:
         """Whether it should have answered the last request for a report, which may have been lost."""
-        return 1 < self._deaf < _POLL_LATE
+        return 1 < self._unheard_ticks < _POLL_LATE
 
     @property
     def seems_unreached(self) -> bool:
         """Whether it has been in the group for a while without hearing a probe."""
-        return not self.is_reached and self._deaf >= _POLL_LATE
+        return not self.is_reached and self._unheard_ticks >= _POLL_LATE
 
     @property
     def needs_probe(self) -> bool:
         """Whether to send a probe in this tick."""
-        is_due = not self.seems_unreached or self._deaf % _SLOW_PROBE_INTERVAL == 0
+        is_due = not self.seems_unreached or self._unheard_ticks % _SLOW_PROBE_INTERVAL == 0
         return self.has_joined and not self.is_reached and is_due
 
     def start(self, number: int) -> None:
@@ -139,7 +139,7 @@ class Member:
             self._max_window = max(MIN_WINDOW, min(report.window, MAX_WINDOW))
             self.window = min(_INITIAL_WINDOW, self._max_window)
         self.heard = max(self.heard, report.heard)
-        self._deaf, self._is_polled = 0, False
+        self._unheard_ticks, self._is_polled = 0, False
 
     def _adjust_window(self) -> None:
         """Halve the window after heavy loss, because a switch with a slower port drops the end of each burst."""
@@ -166,13 +166,13 @@ class Member:
         """
         is_admitted = self.first_frame is not None
         if not self.is_reached:
-            self._deaf += self.has_joined
+            self._unheard_ticks += self.has_joined
             self._stuck += is_admitted
             if not is_admitted:
-                self.failure = Failure.UNREACHED if self._deaf > _MAX_UNREACHED else None
+                self.failure = Failure.UNREACHED if self._unheard_ticks > _MAX_UNREACHED else None
                 return False
         elif self.is_started:
-            self._deaf = self._deaf + 1 if self.heard < asked else 0
+            self._unheard_ticks = self._unheard_ticks + 1 if self.heard < asked else 0
             self._stuck = self._stuck + 1 if self.received < asked else 0
             is_catching_up = self.is_congested and self.heard >= asked
             self.holding = (
@@ -184,8 +184,8 @@ class Member:
             self.failure = Failure.STUCK
         elif self.holding > _MAX_HOLDING:
             self.failure = Failure.SLOW
-        patience = _POLL_AFTER if not self.is_congested else _POLL_LATE
-        if self._deaf < patience or self._is_polled:
+        poll_after = _POLL_AFTER if not self.is_congested else _POLL_LATE
+        if self._unheard_ticks < poll_after or self._is_polled:
             return False
         self._is_polled = True
         return True
@@ -193,4 +193,4 @@ class Member:
     @property
     def is_silent(self) -> bool:
         """Whether it has reported nothing new for several ticks, although it was asked."""
-        return self._deaf > _POLL_AFTER // 4
+        return self._unheard_ticks > _POLL_AFTER // 4

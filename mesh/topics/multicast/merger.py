@@ -50,7 +50,7 @@ class Merger:
     def waiting(self) -> list[Message]:
         """The frames that wait for the other stream, without those that only keep the order."""
         frames = (*self._direct, *self._fed)
-        return [one for one in frames if isinstance(one, list) or one[0] not in (_AFTER, _GO, _FENCE)]
+        return [frame for frame in frames if isinstance(frame, list) or frame[0] not in (_AFTER, _GO, _FENCE)]
 
     def add_direct(self, frame: Message) -> None:
         """Add a frame of the connection. Raises ProtocolError if too much is waiting."""

@@ -44,19 +44,26 @@ def shared_link(pipe: Pipe, interfaces: Sequence[Interface]) -> Interface | None
     """Return the interface of a connection if it has multicast, and the peer is another machine on its link."""
     local = pipe.link.local_host if isinstance(pipe.link, StreamLink) else ""
     own, zone, peer = _parse(local), local.partition("%")[2], peer_host(pipe)
-    if own is None or any(one.address == peer for one in interfaces):
+    if own is None or any(interface.address == peer for interface in interfaces):
         return None
-    for one in interfaces:
-        is_local = _parse(one.address) == own and zone in ("", one.name, str(one.index))
-        if is_local and one.has(Flag.MULTICAST) and not one.has(Flag.LOOPBACK) and _contains(one, peer):
-            return one
+    for interface in interfaces:
+        is_local = _parse(interface.address) == own and zone in ("", interface.name, str(interface.index))
+        if (
+            is_local
+            and interface.has(Flag.MULTICAST)
+            and not interface.has(Flag.LOOPBACK)
+            and _contains(interface, peer)
+        ):
+            return interface
     return None
 
 
 def is_on_link(address: str, link: Interface, interfaces: Iterable[Interface]) -> bool:
     """Return whether an address is in one of a link's subnets. A link-local one must have the link's zone."""
     is_in_zone = address.partition("%")[2] in ("", link.name, str(link.index))
-    return is_in_zone and any(one.index == link.index and _contains(one, address) for one in interfaces)
+    return is_in_zone and any(
+        interface.index == link.index and _contains(interface, address) for interface in interfaces
+    )
 
 
 def _endpoint(link: Interface, feed: int) -> MulticastEndpoint:

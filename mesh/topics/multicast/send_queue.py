@@ -59,7 +59,7 @@ class SendQueue:
 
     def older_than(self, time: float) -> list[Entry]:
         """Return the entries that were added before a time, and can still be replaced."""
-        return [one for one in self._entries if one.queued_at < time][bool(self._buffers) :]
+        return [entry for entry in self._entries if entry.queued_at < time][bool(self._buffers) :]
 
     def replace(self, entry: Entry, frame: Message) -> None:
         """Send another frame in place of an entry's."""

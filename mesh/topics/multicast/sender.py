@@ -39,7 +39,7 @@ from .wire import (
 if TYPE_CHECKING:
     from .sealing import Sealer
 
-_ASK_INTERVAL = 20
+_REPORT_REQUEST_INTERVAL = 20
 """Ticks between two requests for reports. Each costs the publisher an acknowledgement per member."""
 _TAIL_TICKS, _BURST_TAIL_TICKS, _BURST = 4, 2, 16
 """A heartbeat reveals that the last datagrams were lost. It follows after that many idle ticks, so that a steady stream
@@ -47,7 +47,7 @@ needs no heartbeats, or sooner if at least `_BURST` datagrams were sent within a
 _KEY_TICKS, _KEY_DATAGRAMS = 4800, 1 << 22
 """Maximum lifetime of a key: two minutes, or 6 GB."""
 _REST_BYTES = 64 << 10
-_LEAVING_IMPATIENCE = 5
+_LEAVING_HOLD_WEIGHT = 5
 
 
 class Output(NamedTuple):
@@ -99,7 +99,7 @@ class FeedSender:
         self._next = self._asked = self._announced = self._sent_at_tick = self._burst_start = 1
         """Datagram numbers: the next one, and what it was at the last request, heartbeat, tick and tick without a
         burst."""
-        self._limit = self._ask_step = self._told_published = self._ask_until = 0
+        self._limit = self._ask_step = self._announced_messages = self._ask_until = 0
         self._ticks = self._idle_ticks = self._ask_at = self._key_ticks = self._key_end = 0
         self._wants_heartbeat = self._wants_probe = self._has_new_reports = self.is_leaving = False
 
@@ -143,9 +143,9 @@ class FeedSender:
         if (first := member.first_frame) is None:
             return
         unreported = (record.entries for record in self._held if record.end > member.received)
-        entries = (one for one in chain(*unreported, self.queue) if one.number >= first)
+        entries = (entry for entry in chain(*unreported, self.queue) if entry.number >= first)
         for batch in _batches(entries):
-            yield wire.encode_rest(batch[0].number - first, [one.frame for one in batch])
+            yield wire.encode_rest(batch[0].number - first, [entry.frame for entry in batch])
 
     def handle_report(self, member: Member, report: Report) -> None:
         """Retransmit what a member is missing. Acknowledged records are released later, once per round of reports."""
@@ -167,10 +167,10 @@ class FeedSender:
     def _release(self) -> None:
         """Drop the records that all members have, and recompute how much more they can take."""
         started, self._has_new_reports = self._started, False
-        received = min([one.received for one in started], default=self._next)
+        received = min([member.received for member in started], default=self._next)
         del self._held[: bisect_right(self._held, received, key=_END_OF)]
-        self._limit = min([one.limit for one in started], default=self._next + MAX_WINDOW)
-        self._ask_step = min([one.window for one in started], default=MAX_WINDOW) // 2
+        self._limit = min([member.limit for member in started], default=self._next + MAX_WINDOW)
+        self._ask_step = min([member.window for member in started], default=MAX_WINDOW) // 2
 
     def _send_urgent(self, member: Member, frame: bytes) -> None:
         self.output.append(Output(member, frame, is_urgent=True))
@@ -180,9 +180,11 @@ class FeedSender:
     def write(self, frames: Iterable[Message], messages: int, now: float) -> None:
         """Queue frames for all admitted members. All frames carry the same number of messages."""
         if self._fenced:
-            self.output.extend(Output(one, bytes((Kind.GO,)), is_urgent=False) for one in self._fenced)
+            self.output.extend(Output(member, bytes((Kind.GO,)), is_urgent=False) for member in self._fenced)
             self.queue.add(
-                bytes((Kind.FENCE,)) + b"".join(wire.MEMBER.pack(one.id) for one in self._fenced), 0, now
+                bytes((Kind.FENCE,)) + b"".join(wire.MEMBER.pack(member.id) for member in self._fenced),
+                0,
+                now,
             )
             self._fenced.clear()
         for frame in frames:
@@ -207,7 +209,7 @@ class FeedSender:
     @property
     def frames_at_majority(self) -> int:
         """The number of frames that at least half of the members have reported."""
-        positions = sorted(one.received for one in self._started)
+        positions = sorted(member.received for member in self._started)
         received = positions[len(positions) // 2] if positions else self._next
         lacking = (entry for record in self._held if record.end > received for entry in record.entries)
         return next((entry.number for entry in lacking), self.queue.taken)
@@ -234,7 +236,9 @@ class FeedSender:
             if self._next + MAX_PIECES <= self._limit:
                 return self._next_record()
             # If this process is killed now, members know how many messages they lack.
-            self._wants_heartbeat |= self._asked < self._next or self._told_published < self.queue.published
+            self._wants_heartbeat |= (
+                self._asked < self._next or self._announced_messages < self.queue.published
+            )
             self._asked = self._next
         return self._heartbeat() if self._wants_heartbeat else None
 
@@ -259,7 +263,7 @@ class FeedSender:
         parts, entries = queue.take(room, self._newcomer_frame)
         content = b"".join((RECORD.pack(queue.completed, queue.published - queue.completed), *parts))
         record = self._epoch + (content if sealer is None else sealer.seal(first, content))
-        self._next, self._told_published = first + -(-len(record) // piece), queue.published
+        self._next, self._announced_messages = first + -(-len(record) // piece), queue.published
         flags = LAST
         if (
             (taken < self._ask_until and entries)
@@ -268,13 +272,13 @@ class FeedSender:
         ):
             flags |= ASK  # This needs no heartbeat, because a missing report reveals a loss at the end.
             self._asked = self._announced = self._next
-            self._ask_at = self._ticks + _ASK_INTERVAL
+            self._ask_at = self._ticks + _REPORT_REQUEST_INTERVAL
         datagrams = _split(self.feed, first, record, piece, flags)
         self._held.append(_Record(first, self._next, datagrams, entries))
         return datagrams
 
     def _heartbeat(self) -> bytes:
-        published = self._told_published = self.queue.published
+        published = self._announced_messages = self.queue.published
         self._wants_heartbeat, self._announced = False, self._next
         proof = self._sealer.prove_count(published) if self._sealer is not None and self._key_ticks else b""
         head = DATAGRAM.pack(self.feed, self._next, HEARTBEAT)
@@ -286,13 +290,17 @@ class FeedSender:
     def needs_ticks(self) -> bool:
         """Whether anything is outstanding."""
         return bool(self._held or self.queue) or any(
-            one.has_joined and not one.is_reached for one in self.members
+            member.has_joined and not member.is_reached for member in self.members
         )
 
     def lagging(self) -> list[Member]:
         """Return the members whose timeouts are running."""
         asked = self._asked
-        return [one for one in self.members if one.received < asked or one.holding or not one.is_reached]
+        return [
+            member
+            for member in self.members
+            if member.received < asked or member.holding or not member.is_reached
+        ]
 
     @property
     def ticks_to_sleep(self) -> int:
@@ -312,13 +320,13 @@ class FeedSender:
         for member in lagging:
             if member.tick(
                 self._asked,
-                holds_others=(member in holding) * (_LEAVING_IMPATIENCE if self.is_leaving else 1),
+                holds_others=(member in holding) * (_LEAVING_HOLD_WEIGHT if self.is_leaving else 1),
             ):
                 self._send_urgent(member, bytes((Kind.POLL,)))
             self._wants_probe |= member.needs_probe
             self._wants_heartbeat |= member.is_reached and member.is_overdue and self._ticks % 2 == 0
         self._check_idle(elapsed)
-        return [one for one in lagging if one.failure is not None]
+        return [member for member in lagging if member.failure is not None]
 
     def _check_idle(self, elapsed: int) -> None:
         """Send a heartbeat after the last datagrams, and eventually ask for reports of them."""
@@ -332,7 +340,11 @@ class FeedSender:
         if is_burst:
             self._burst_start = self._next
         if self._idle_ticks >= _TAIL_TICKS and self._ticks >= self._ask_at and self._asked < self._next:
-            self._asked, self._ask_at, self._wants_heartbeat = self._next, self._ticks + _ASK_INTERVAL, True
+            self._asked, self._ask_at, self._wants_heartbeat = (
+                self._next,
+                self._ticks + _REPORT_REQUEST_INTERVAL,
+                True,
+            )
         elif self._announced < self._next and (is_burst or self._idle_ticks >= _TAIL_TICKS):
             self._wants_heartbeat = True
 
@@ -340,10 +352,12 @@ class FeedSender:
         """Return the members for which the feed waits unfairly. It keeps the pace of a slow majority."""
         if not self.queue or self._next + MAX_PIECES <= self._limit:
             return []
-        full = [one for one in self._started if one.limit < self._next + MAX_PIECES]
+        full = [member for member in self._started if member.limit < self._next + MAX_PIECES]
         if len(full) == len(self._started):
             return []
-        return full if 2 * len(full) <= len(self._started) else [one for one in full if one.is_silent]
+        return (
+            full if 2 * len(full) <= len(self._started) else [member for member in full if member.is_silent]
+        )
 
 
 def _split(feed: int, first: int, record: bytes, piece: int, last_flags: int) -> bytes:

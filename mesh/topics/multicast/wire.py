@@ -156,7 +156,7 @@ def as_missed(frame: Message) -> Message:
 def rest_as_missed(rest: Message) -> tuple[Message, int]:
     """Replace the messages in a REST frame with loss reports. Return the new frame and the number of messages."""
     first, frames = decode_rest(rest)
-    return encode_rest(first, [*map(as_missed, frames)]), sum(published_in(one)[1] for one in frames)
+    return encode_rest(first, [*map(as_missed, frames)]), sum(published_in(frame)[1] for frame in frames)
 
 
 def kind_of(frame: Message) -> int:

@@ -48,7 +48,7 @@ class PermittedTable(SubscriptionTable[P]):
             return found
         wanted, permitted = self._permitted.get(topic, ((), ()))
         if wanted is not found:  # The base class returns the same tuple until something changes.
-            permitted = tuple(one for one in found if one not in limits or limits[one].allows(topic))
+            permitted = tuple(peer for peer in found if peer not in limits or limits[peer].allows(topic))
             if len(self._permitted) >= _CACHE_LIMIT:
                 self._permitted.clear()
             self._permitted[topic] = (found, permitted)

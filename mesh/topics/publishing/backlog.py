@@ -12,7 +12,7 @@ from covey.transports.link import Message, message_size
 
 _CHUNK_BYTES = 1 << 20
 """Maximum bytes passed to the connection in one step."""
-_FEW = 100
+_LOW_WATER_FRAMES = 100
 """The next step begins when the connection has no more than this many frames left to send."""
 _MAX_MESSAGES = 10_000
 """Maximum live messages queued behind a catch-up. This equals the length of a subscriber's queue."""
@@ -79,7 +79,7 @@ class Backlog:
     def feed(self) -> None:
         """Pass the next frames to the connection once it has sent nearly all earlier ones."""
         pipe, size = self._pipe, 0
-        if self._is_feeding or len(pipe.outbox) > _FEW:
+        if self._is_feeding or len(pipe.outbox) > _LOW_WATER_FRAMES:
             return
         self._is_feeding, pipe.flushes_immediately = True, False
         while self._frames and size < _CHUNK_BYTES:

@@ -26,7 +26,7 @@ _STABLE_AFTER = 1.0
 _POLL_INTERVAL, _ACK_POLL_INTERVAL = 0.005, 0.001
 _REPORT_STALL_TIMEOUT, _REPORT_TIMEOUT = 0.2, 5.0
 """Seconds without progress, and in total, for which closing waits until the final loss report is in the kernel."""
-_DISPENSABLE = frozenset(
+_DISCARDABLE = frozenset(
     (Kind.KEPT, Kind.STORED, Kind.HISTORY, Kind.COMPLETE, Kind.COUNTERS, Kind.NODE, Kind.WILL, Kind.SYNC)
 )
 """Frames that a closing publisher may discard although they hold no message that counts as lost."""
@@ -44,7 +44,11 @@ class Barrier:
     def pending(self) -> list[Pipe]:
         """Return the connections that have not passed the barrier. Those that were made since are included."""
         self._table.flush()
-        pipes = [pipe for pipe, one in list(self._table.subscribers.items()) if self._is_behind(pipe, one)]
+        pipes = [
+            pipe
+            for pipe, subscriber in list(self._table.subscribers.items())
+            if self._is_behind(pipe, subscriber)
+        ]
         return pipes + [
             pipe for pipe in self._plain.pipes if self._plain.is_behind(pipe) or _has_unsent(pipe)
         ]
@@ -56,11 +60,15 @@ class Barrier:
 
     def warn_of_cut_off(self) -> None:
         """Log subscribers that were disconnected before they acknowledged. They can still reconnect for the rest."""
-        connected = {one.node for one in self._table.subscribers.values()}
-        for one, token in self._tokens.items():
-            if one.was_cut_off and one.acknowledged < token and one.node not in connected:
+        connected = {subscriber.node for subscriber in self._table.subscribers.values()}
+        for subscriber, token in self._tokens.items():
+            if (
+                subscriber.was_cut_off
+                and subscriber.acknowledged < token
+                and subscriber.node not in connected
+            ):
                 _log.warning(
-                    "subscriber %s stopped answering, and may lack the last messages", one.node.hex()
+                    "subscriber %s stopped answering, and may lack the last messages", subscriber.node.hex()
                 )
 
     def _is_behind(self, pipe: Pipe, subscriber: TopicSubscriber) -> bool:
@@ -116,7 +124,11 @@ async def finish(socket: Socket, table: TopicTable, seconds: float) -> None:
     """Send what is queued for `seconds`. Then replace the rest with a loss report, so that both sides count it."""
 
     def behind() -> dict[Pipe, TopicSubscriber]:
-        return {pipe: one for pipe, one in table.subscribers.items() if pipe.unsent or one.backlog.is_behind}
+        return {
+            pipe: subscriber
+            for pipe, subscriber in table.subscribers.items()
+            if pipe.unsent or subscriber.backlog.is_behind
+        }
 
     clock = asyncio.get_running_loop().time
     deadline = clock() + seconds
@@ -175,7 +187,7 @@ def _discard_messages(pipe: Pipe, subscriber: TopicSubscriber) -> int:
             lost_from_feed += count
         elif (published := published_in(frame))[1]:
             lost[published[0]] += published[1]
-        elif head[0] not in _DISPENSABLE:
+        elif head[0] not in _DISCARDABLE:
             pipe.write(frame)
     lost += _union(replays.values())
     for topic, count in lost.items():

@@ -16,7 +16,7 @@ from ..multicast import network
 from .subscriber import TopicSubscriber
 
 _log = logging.getLogger("covey.mesh.topics.multicast")
-_FIRST_RETRY, _MAX_RETRY, _FORGIVEN_AFTER = 1.0, 60.0, 60.0
+_FIRST_RETRY, _MAX_RETRY, _RESET_RETRY_AFTER = 1.0, 60.0, 60.0
 """Seconds until a subscriber for which multicast failed is tried again. The delay doubles unless multicast worked for a
 while."""
 _INTERFACES_MAX_AGE = 3.0
@@ -53,7 +53,7 @@ class Eligibility:
             if (link := self._link_to(subscriber, now)) is None:
                 continue
             if link not in objections:
-                objections[link] = "" if self._host.multicast else self._wifi_objection(link)
+                objections[link] = "" if self._host.multicast else self._wifi_risk(link)
             if objections[link]:
                 self.explain(
                     subscriber, f"{objections[link]}; multicast=True or COVEY_MULTICAST=yes overrides this"
@@ -75,7 +75,7 @@ class Eligibility:
             self.explain(subscriber, "it is on this machine, or not on a link that has multicast")
         return candidate.link
 
-    def _wifi_objection(self, link: Interface) -> str:
+    def _wifi_risk(self, link: Interface) -> str:
         """Return why multicast on a link could saturate Wi-Fi; empty if nothing suggests that."""
         if link not in self._is_wifi:
             self._is_wifi[link] = is_wireless(link)
@@ -97,7 +97,7 @@ class Eligibility:
     ) -> None:
         """Log why multicast failed for a subscriber. With `backs_off`, it is not eligible for a while."""
         candidate = self._candidates[subscriber]
-        is_first = now > candidate.failed_at + candidate.retry_delay + _FORGIVEN_AFTER
+        is_first = now > candidate.failed_at + candidate.retry_delay + _RESET_RETRY_AFTER
         candidate.failed_at = now
         candidate.retry_delay = (
             _FIRST_RETRY if is_first or not backs_off else min(2 * candidate.retry_delay, _MAX_RETRY)

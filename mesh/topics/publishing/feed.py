@@ -147,7 +147,7 @@ class Feed:
     @property
     def admitted(self) -> list[Membership]:
         """The members that get its frames."""
-        return [one for one in self.memberships.values() if one.is_admitted]
+        return [membership for membership in self.memberships.values() if membership.is_admitted]
 
     # -- members
 

@@ -62,12 +62,14 @@ class _Route:
         self.fenced: list[Membership] = []
         for feed in feeds:
             members = feed.admitted
-            pipes = {one.pipe for one in members}
+            pipes = {member.pipe for member in members}
             if members and (pipes <= complete or pipes <= conflated):
                 self.feeds.append((feed, members, pipes <= conflated))
                 served |= pipes
             else:
-                self.fenced += [one for one in members if one.pipe in complete or one.pipe in conflated]
+                self.fenced += [
+                    member for member in members if member.pipe in complete or member.pipe in conflated
+                ]
         self.direct = [pipe for pipe in topic.pipes if pipe not in served]
 
 
@@ -128,8 +130,8 @@ class Feeds:
         route, receivers = self._routes.get(audience) or self._route(topic), 0
         for feed, members, is_conflated in route.feeds:
             if is_conflated:
-                for one in members:
-                    one.subscriber.conflator.release(topic.encoded)
+                for member in members:
+                    member.subscriber.conflator.release(topic.encoded)
                 feed.conflator.offer(topic.encoded, topic.newest_in(frames[-1]), len(frames) * messages - 1)
             elif flags < WAITED and feed.is_full:
                 self._miss(topic, members, len(frames) * messages)
@@ -137,14 +139,14 @@ class Feeds:
             else:
                 feed.write(frames, messages, at_once=at_once)
             receivers += len(members)
-        for one in route.fenced:
-            one.before_direct()
+        for membership in route.fenced:
+            membership.before_direct()
         return route.direct, receivers
 
     def _miss(self, topic: Topic, members: list[Membership], messages: int) -> None:
-        for one in members:
-            one.subscriber.lost[topic] = one.subscriber.lost.get(topic, 0) + messages
-            self._count_dropped(topic, one.pipe, messages)
+        for member in members:
+            member.subscriber.lost[topic] = member.subscriber.lost.get(topic, 0) + messages
+            self._count_dropped(topic, member.pipe, messages)
 
     def _route(self, topic: Topic) -> _Route:
         route = self._routes[topic.pipes, topic.conflated] = _Route(topic, self._feeds)
@@ -165,16 +167,16 @@ class Feeds:
     def subscriber_count(self, topic: Topic | None = None) -> int:
         """Return how many subscribers get a topic by multicast, or any topic."""
         groups = (
-            [one.admitted for one in self._feeds]
+            [feed.admitted for feed in self._feeds]
             if topic is None
-            else [one[1] for one in self._feeds_of(topic)]
+            else [feed[1] for feed in self._feeds_of(topic)]
         )
-        return sum(one.member.is_reached for members in groups for one in members)
+        return sum(member.member.is_reached for members in groups for member in members)
 
     def _on_feed_room(self, feed: Feed) -> None:
         if not feed.is_full:
-            for one in feed.admitted:
-                self._report_losses(one)
+            for membership in feed.admitted:
+                self._report_losses(membership)
         self._on_room()
 
     def _report_losses(self, membership: Membership) -> None:
@@ -206,9 +208,9 @@ class Feeds:
         self._busy = busy
         self._loads.clear()
         self._routes.clear()
-        for one in (one for feed in self._feeds for one in feed.memberships.values()):
-            if one.member.seems_unreached:
-                self._eligibility.explain(one.subscriber, Failure.UNREACHED.value)
+        for membership in (one for feed in self._feeds for one in feed.memberships.values()):
+            if membership.member.seems_unreached:
+                self._eligibility.explain(membership.subscriber, Failure.UNREACHED.value)
         self._timer = self._loop.call_later(_REVIEW_INTERVAL, self._review) if busy else None
         if not self._is_leaving:
             self._regroup(is_urgent=False)
@@ -218,30 +220,37 @@ class Feeds:
         unused, plans = self._feeds.copy(), []
         for link, subscribers in self._groups():
             present = Counter(
-                feed for feed in unused for one in feed.memberships.values() if one.subscriber in subscribers
+                feed
+                for feed in unused
+                for membership in feed.memberships.values()
+                if membership.subscriber in subscribers
             )
             feed = max(present, key=present.__getitem__, default=None)
             plans.append((link, subscribers, feed))
             if feed is not None:
                 unused.remove(feed)
                 for leaving in [
-                    one for one in feed.memberships.values() if one.subscriber not in subscribers
+                    membership
+                    for membership in feed.memberships.values()
+                    if membership.subscriber not in subscribers
                 ]:
                     feed.dismiss(leaving)
         for feed in unused:
             self._close(feed)
         for link, subscribers, existing in plans:
-            newcomers = [one for one in subscribers if can_be_offered(one)]
+            newcomers = [subscriber for subscriber in subscribers if can_be_offered(subscriber)]
             if newcomers and (feed := existing or self._open(link, newcomers)) is not None:
-                for one in newcomers:
-                    admit = is_urgent and existing is None and not self._eligibility.has_failed(one)
-                    feed.offer(one, next(self._member_ids), admit=admit)
+                for subscriber in newcomers:
+                    admit = is_urgent and existing is None and not self._eligibility.has_failed(subscriber)
+                    feed.offer(subscriber, next(self._member_ids), admit=admit)
 
     def _groups(self) -> list[tuple[Interface, set[TopicSubscriber]]]:
-        loads = sorted(self._busy.values(), key=lambda one: -one.size * len(one.topic.pipes))[:_MAX_AUDIENCES]
+        loads = sorted(self._busy.values(), key=lambda load: -load.size * len(load.topic.pipes))[
+            :_MAX_AUDIENCES
+        ]
         subscribers = self._table.subscribers
-        wanting = {subscribers[pipe] for one in loads for pipe in one.topic.pipes if pipe in subscribers}
-        links = self._eligibility.links(wanting, self._loop.time())
+        interested = {subscribers[pipe] for load in loads for pipe in load.topic.pipes if pipe in subscribers}
+        links = self._eligibility.links(interested, self._loop.time())
         audiences: defaultdict[Interface, list[tuple[set[TopicSubscriber], int]]] = defaultdict(list)
         for topic, size, _ in loads:
             parts: defaultdict[tuple[Interface, bool], set[TopicSubscriber]] = defaultdict(set)
@@ -250,16 +259,20 @@ class Feeds:
                     parts[links[subscriber], pipe in topic.conflated].add(subscriber)
             for (link, _), part in parts.items():
                 audiences[link].append((part, size))
-        groups = [(link, one) for link, its in audiences.items() for one in group(its, self._is_worthwhile)]
-        groups = sorted(groups, key=lambda one: -len(one[1]))[:_MAX_FEEDS]
-        for one in set(links).difference(*(members for _, members in groups)):
+        groups = [
+            (link, group_members)
+            for link, its in audiences.items()
+            for group_members in group(its, self._is_worthwhile)
+        ]
+        groups = sorted(groups, key=lambda group: -len(group[1]))[:_MAX_FEEDS]
+        for left_out in set(links).difference(*(members for _, members in groups)):
             self._eligibility.explain(
-                one, f"fewer than {self._min_members} subscribers on its link can share a feed with it"
+                left_out, f"fewer than {self._min_members} subscribers on its link can share a feed with it"
             )
         return groups
 
     def _is_worthwhile(self, subscribers: set[TopicSubscriber]) -> bool:
-        members = sum(one.membership is not None for one in subscribers)
+        members = sum(subscriber.membership is not None for subscriber in subscribers)
         return len(subscribers) >= self._min_members or members >= _MIN_REMAINING
 
     def _open(self, link: Interface, subscribers: list[TopicSubscriber]) -> Feed | None:
@@ -272,9 +285,9 @@ class Feeds:
                 on_room=self._on_feed_room,
             )
         except ResourceError as error:
-            for one in subscribers:
+            for subscriber in subscribers:
                 self._eligibility.record_failure(
-                    one, f"this node cannot send multicast: {error}", self._loop.time()
+                    subscriber, f"this node cannot send multicast: {error}", self._loop.time()
                 )
             return None
         self._feeds.append(feed)
@@ -320,7 +333,7 @@ class Feeds:
 
     def progress(self) -> int:
         """Return a number that changes while members receive."""
-        return sum(one.received for feed in self._feeds for one in feed.memberships)
+        return sum(membership.received for feed in self._feeds for membership in feed.memberships)
 
     def wind_down(self) -> bool:
         """Start no more feeds, and close those that have sent everything. Return whether any is left."""

@@ -28,7 +28,7 @@ _MAX_DRAIN_TIME = 1.0
 _MAX_AGE, _MAX_RECOVERY_TIME = 0.25, 10.0
 """While the unavoidable rest of such a backlog is being sent, the feed drops frames older than `_MAX_AGE` seconds, for
 at most `_MAX_RECOVERY_TIME` seconds."""
-_AFTERMATH = 1.0
+_COOLDOWN = 1.0
 """Seconds for which the feed keeps dropping afterwards, because the link's queue and the members still have to catch
 up."""
 _SMALL_BACKLOG = 64 << 10
@@ -93,10 +93,10 @@ class Shedder:
         for subscriber, backlog in list(self._backlogs.items()):
             if backlog.measured_at is None or now >= backlog.measured_at + _MEASURE_FOR:
                 self._measure(subscriber, backlog, now)
-        shed = sum(now < one.shed_until for one in self._backlogs.values())
+        shed = sum(now < backlog.shed_until for backlog in self._backlogs.values())
         self.has_priority = 2 * shed > len(self._members)
         if shed:
-            self._sheds_until = now + _AFTERMATH
+            self._sheds_until = now + _COOLDOWN
         if now < self._sheds_until:
             self._shed_feed(queue, now)
 
@@ -117,7 +117,7 @@ class Shedder:
     def _shed(self, frame: Message, subscriber: TopicSubscriber, pipe: Pipe) -> Message:
         if kind_of(frame) == Kind.REST:
             first, frames = decode_rest(frame)
-            return encode_rest(first, [self._shed(one, subscriber, pipe) for one in frames])
+            return encode_rest(first, [self._shed(queued, subscriber, pipe) for queued in frames])
         topic, count = self._droppable(frame)
         if topic is None or pipe in topic.conflated:
             return frame
@@ -128,7 +128,7 @@ class Shedder:
     def _shed_feed(self, queue: SendQueue, now: float) -> None:
         for entry in queue.older_than(now - _MAX_AGE):
             topic, count = self._droppable(entry.frame)
-            if topic is None or any(one.pipe in topic.conflated for one in self._members):
+            if topic is None or any(member.pipe in topic.conflated for member in self._members):
                 continue
             queue.replace(entry, as_missed(entry.frame))
             for subscriber, member in self._members.items():

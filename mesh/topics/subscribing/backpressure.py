@@ -81,7 +81,7 @@ class Backpressure:
     def drain(self) -> None:
         """Read as much as the subscriptions can hold, because the publisher has left and will not wait."""
         self._is_draining = True
-        self._blocking = {one for one in self._blocking if one.is_full}
+        self._blocking = {subscription for subscription in self._blocking if subscription.is_full}
         self._resume_reading()
 
     @property

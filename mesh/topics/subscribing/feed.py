@@ -195,12 +195,12 @@ class FeedReader:
         self.close()
 
     def _receivers(self) -> list[FeedReceiver]:
-        return [one for one in (self._previous, self._receiver) if one is not None]
+        return [receiver for receiver in (self._previous, self._receiver) if receiver is not None]
 
     def waiting_notices(self) -> list[Message]:
         """Return the changes of last words that wait behind a gap in the feed."""
         waiting = (frame for receiver in self._receivers() for frame in receiver.waiting)
-        return [one for one in waiting if kind_of(one) in (Kind.WILL, Kind.FORGOTTEN)]
+        return [frame for frame in waiting if kind_of(frame) in (Kind.WILL, Kind.FORGOTTEN)]
 
     def salvage(self) -> list[Message]:
         """Return a MISSED frame for the messages that cannot be repaired now, and the frames that waited for them."""
@@ -209,5 +209,5 @@ class FeedReader:
             if missing := receiver.count_missing():
                 frames.append(WITH_LONG_NUMBER.pack(Kind.MISSED, missing) + receiver.sole_topic)
             # A checkpoint would claim that nothing before it is missing.
-            frames += [one for one in receiver.waiting if kind_of(one) not in (Kind.MARK, Kind.END)]
+            frames += [frame for frame in receiver.waiting if kind_of(frame) not in (Kind.MARK, Kind.END)]
         return frames

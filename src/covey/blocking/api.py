@@ -273,14 +273,14 @@ def _wrapped(value: Any, kept: object) -> Any:
         return value
     if hasattr(kind, "__aiter__"):
         program().call(value.__aiter__)  # a subscription gets messages from now on, not from the first `next`
-    made = _blocking_class(kind)
-    return made.__new__(made)._hold(value, kept)
+    wrapper = _blocking_class(kind)
+    return wrapper.__new__(wrapper)._hold(value, kept)
 
 
 def _asynchronous_all(arguments: Iterable[Any], options: dict[str, Any]) -> tuple[list[Any], dict[str, Any]]:
     """Convert all arguments for asynchronous methods."""
-    return [_asynchronous(one) for one in arguments], {
-        key: _asynchronous(one) for key, one in options.items()
+    return [_asynchronous(argument) for argument in arguments], {
+        key: _asynchronous(value) for key, value in options.items()
     }
 
 
@@ -316,14 +316,14 @@ def _is_quick(authenticator: Any) -> bool:
 def _blocking_class(kind: type) -> type[Blocking]:
     """Return the blocking counterpart of a class."""
     members: dict[str, Any] = {"__doc__": _without_await(kind.__doc__), "__module__": _MODULE}
-    bases = tuple(_blocking_class(one) for one in kind.__bases__ if _is_asynchronous(one)) or (Blocking,)
+    bases = tuple(_blocking_class(base) for base in kind.__bases__ if _is_asynchronous(base)) or (Blocking,)
     for name in dir(kind):
         original = inspect.getattr_static(kind, name)
-        is_inherited = any(hasattr(one, name) for one in bases) and name not in vars(kind)
+        is_inherited = any(hasattr(base, name) for base in bases) and name not in vars(kind)
         if is_inherited or (name.startswith("_") and name not in _FORWARDED):
             continue
         if isinstance(original, (classmethod, staticmethod)):
-            members[name] = staticmethod(_maker(getattr(kind, name)))
+            members[name] = staticmethod(_factory(getattr(kind, name)))
         elif inspect.isfunction(original):
             members[name] = _method(original)
         else:
@@ -350,7 +350,7 @@ def _protocol_methods(kind: type) -> dict[str, Any]:
     return members
 
 
-def _maker(method: Callable[..., Any]) -> Callable[..., Any]:
+def _factory(method: Callable[..., Any]) -> Callable[..., Any]:
     """Return the blocking counterpart of a method that needs no object, such as `Node.from_environment`."""
 
     @functools.wraps(method)
@@ -442,16 +442,16 @@ def _blocking_function(original: Callable[..., Any]) -> Callable[..., Any]:
             result = program().wait_for(lambda: original(*given, **named), timeout)
         else:
             result = program().call(lambda: original(*given, **named))
-        made = _wrapped(result, (arguments, options))
-        if isinstance(made, Blocking):
-            made._label = original.__name__, _name_in(given, named)
-        return made
+        wrapper = _wrapped(result, (arguments, options))
+        if isinstance(wrapper, Blocking):
+            wrapper._label = original.__name__, _name_in(given, named)
+        return wrapper
 
     return _described(function, original, signature, adds_timeout=adds_timeout)
 
 
 def _described(
-    made: Callable[..., Any],
+    wrapper: Callable[..., Any],
     original: Callable[..., Any],
     signature: inspect.Signature,
     *,
@@ -465,11 +465,11 @@ def _described(
         parameters = list(signature.parameters.values())
         at = len(parameters) - (bool(parameters) and parameters[-1].kind is inspect.Parameter.VAR_KEYWORD)
         signature = signature.replace(parameters=[*parameters[:at], extra, *parameters[at:]])
-    made.__doc__ = _without_await(original.__doc__)
-    made.__module__ = _MODULE
-    del made.__wrapped__  # type: ignore[attr-defined]
-    made.__signature__ = signature  # type: ignore[attr-defined]
-    return made
+    wrapper.__doc__ = _without_await(original.__doc__)
+    wrapper.__module__ = _MODULE
+    del wrapper.__wrapped__  # type: ignore[attr-defined]
+    wrapper.__signature__ = signature  # type: ignore[attr-defined]
+    return wrapper
 
 
 def _without_await(text: str | None) -> str | None:

@@ -18,7 +18,7 @@ from covey.errors import StateError
 from .program import Program
 
 _log = logging.getLogger(__name__)
-_LINGER_FOR_MORE = 0.001
+_BATCH_LINGER = 0.001
 """Seconds that `read_many` waits for further messages if it already has some."""
 
 
@@ -126,5 +126,5 @@ class Reader:
 
     async def _top_up(self) -> None:
         with suppress(TimeoutError, StopAsyncIteration):
-            async with asyncio.timeout(_LINGER_FOR_MORE), self._filling:
+            async with asyncio.timeout(_BATCH_LINGER), self._filling:
                 self.buffer.extend(await self._source.next_many())

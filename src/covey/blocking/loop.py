@@ -453,7 +453,7 @@ class Loop(asyncio.SelectorEventLoop):
         # Another thread may have unregistered a descriptor meanwhile, and registered it again. asyncio would see the
         # cancelled handle of the stale key, and unregister the descriptor permanently.
         watched = self._selecting.get_map()
-        return [each for each in ready if watched.get(each[0].fileobj) is each[0]]
+        return [item for item in ready if watched.get(item[0].fileobj) is item[0]]
 
     def _select_now(self, select: Callable[[float | None], Ready], timeout: float | None) -> Ready:
         """Return the ready descriptors without waiting; stop the loop if it is idle."""

@@ -30,9 +30,9 @@ def _sends() -> Callable[..., None]:
             return
         data = as_payload(data)
         if fast.is_streaming and len(data) <= LARGE:
-            _in_time(self, lambda: fast.put(data, timeout), timeout)
+            _call_socket(self, lambda: fast.put(data, timeout), timeout)
         else:
-            _in_time(self, lambda: fast.send([data], timeout), timeout)
+            _call_socket(self, lambda: fast.send([data], timeout), timeout)
 
     return send
 
@@ -90,10 +90,10 @@ def next_item(self: Any, *, timeout: float | None = None) -> Message:
 
 def _next_message(self: Any, timeout: float | None) -> Message:
     fast: BlockingSocket[Any] = self._fast
-    return _in_time(self, lambda: fast.next_message(timeout), timeout)
+    return _call_socket(self, lambda: fast.next_message(timeout), timeout)
 
 
-def _in_time(self: Any, function: Callable[[], T], timeout: float | None) -> T:
+def _call_socket(self: Any, function: Callable[[], T], timeout: float | None) -> T:
     """Call a function of the socket, and convert its errors."""
     self._program.check()
     try:

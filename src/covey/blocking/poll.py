@@ -73,4 +73,4 @@ def _ready_sockets(sockets: Sequence[tuple[BlockingSocket[Any], int]]) -> list[t
 
 
 def _bits(mask: int) -> int:
-    return sum(bit for bit, each in _MASKS if mask & each)
+    return sum(bit for bit, flags in _MASKS if mask & flags)

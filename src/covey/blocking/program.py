@@ -304,7 +304,7 @@ def in_threads(function: Callable[[Any], Any], limit: int) -> Callable[[Any], Aw
 
 _program: Program | None = None
 _lock = threading.Lock()
-_of_parents: list[Program] = []
+_inherited_programs: list[Program] = []
 """Loops of parent processes. They must not be closed, as they share kernel objects with the parent."""
 
 
@@ -324,7 +324,7 @@ def _reset_after_fork() -> None:
     if _program is not None:
         _program.is_usable = False
         _program.abandon()
-        _of_parents.append(_program)
+        _inherited_programs.append(_program)
     _program, _lock = None, threading.Lock()
 
 

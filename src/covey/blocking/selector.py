@@ -67,4 +67,4 @@ def _ready(keys: list[selectors.SelectorKey], timeout: float) -> Ready:
         (key, selectors.EVENT_READ * (key.fd in readable) | selectors.EVENT_WRITE * (key.fd in writable))
         for key in keys
     ]
-    return [each for each in ready if each[1]]
+    return [item for item in ready if item[1]]

@@ -100,7 +100,7 @@ class BlockingSocket(Generic[S]):
                 socket.send_multipart_nowait(frames)
                 self._run_loop_if_due(began)
             if self.can_batch:
-                self._notice_stream(began)
+                self._detect_stream(began)
             return
         except WouldBlock:
             if timeout == 0:
@@ -117,7 +117,7 @@ class BlockingSocket(Generic[S]):
             self._loop_ran_at = now
             self.loop.run_pending()
 
-    def _notice_stream(self, began: float) -> None:
+    def _detect_stream(self, began: float) -> None:
         """Start batching if the program is sending a long burst."""
         self._run = self._run + 1 if began - self._last_sent < _MAX_BURST_GAP else self._run // 2
         self._last_sent = monotonic()

@@ -23,7 +23,7 @@ PASSWORD_SIZE = 24
 _PASSWORD_BYTES = PASSWORD_SIZE * 5 // 8
 _PURPOSE = "mqtt password"
 _PLAIN_NAME = re.compile(r"\w[\w.@-]{0,63}", re.ASCII)
-FORMER_PASSWORDS = 30 * 86400
+OLD_PASSWORD_GRACE = 30 * 86400
 """Seconds for which passwords of a replaced secret are still accepted."""
 
 
@@ -75,7 +75,7 @@ class Access(Protocol):
         ...
 
 
-class Everybody:
+class OpenAccess:
     """Admits every client, just as an open mesh admits every node."""
 
     def admit(self, name: str, password: bytes) -> Guest | str:
@@ -106,7 +106,7 @@ class SecretPasswords:
     """
 
     def __init__(
-        self, secret: Secret, mesh: str, note_former: Callable[[str], None], grace: float = FORMER_PASSWORDS
+        self, secret: Secret, mesh: str, note_former: Callable[[str], None], grace: float = OLD_PASSWORD_GRACE
     ) -> None:
         self._secret = secret
         self._mesh = mesh
@@ -138,7 +138,7 @@ class SecretPasswords:
         if self._state != (state := (in_use, successor, has_grace)):
             self._state = state
             secrets = (*in_use, self._secret) if has_grace else in_use
-            self._accepted = {one.derive(f"{_PURPOSE} id", self._mesh): one for one in secrets}
+            self._accepted = {secret.derive(f"{_PURPOSE} id", self._mesh): secret for secret in secrets}
         return self._accepted
 
 

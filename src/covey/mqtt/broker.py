@@ -145,8 +145,8 @@ class Broker:
     def _write_all(self) -> None:
         while self._unwritten:
             connections, self._unwritten = self._unwritten, []
-            for one in connections:
-                one.write_now()
+            for connection in connections:
+                connection.write_now()
 
     def _shed(self) -> None:
         self._is_shedding = False
@@ -154,8 +154,8 @@ class Broker:
 
     def _mesh_drained(self) -> None:
         throttled, self.throttled = self.throttled, set()
-        for one in throttled:
-            one.mesh_drained()
+        for connection in throttled:
+            connection.mesh_drained()
 
     # -- MQTT
 
@@ -239,8 +239,8 @@ class Broker:
                     del self._requests[interruption]
                     interruption.reschedule(0)
             if now >= grace_until:
-                for one in list(self.connections):
-                    one.check_timeout(now)
+                for connection in list(self.connections):
+                    connection.check_timeout(now)
             self.buffers.check()
             self.exchange.expire_retained()
             self.write()

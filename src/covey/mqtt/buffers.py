@@ -67,8 +67,8 @@ class BufferBudget:
 
     def measure(self) -> None:
         """Add up all buffers. Connections end only after this step, as the caller may be routing to them."""
-        total = sum(one.buffered() for one in self._connections)
-        self._unwritten = sum(one.unwritten() for one in self._connections)
+        total = sum(connection.buffered() for connection in self._connections)
+        self._unwritten = sum(connection.unwritten() for connection in self._connections)
         self.is_full = self._unwritten > MAX_BUFFER_BYTES
         self.headroom = max(MAX_BUFFER_BYTES - total, MAX_BUFFER_BYTES // _MEASUREMENTS)
         if total > self._hard_limit and not self._is_shedding:
@@ -84,13 +84,13 @@ class BufferBudget:
 
     def _shed(self) -> None:
         self._is_shedding = False
-        sizes = {one: one.buffered() for one in self._connections}
+        sizes = {connection: connection.buffered() for connection in self._connections}
         total = sum(sizes.values())
-        for one in sorted(sizes, key=sizes.__getitem__, reverse=True):
+        for size in sorted(sizes, key=sizes.__getitem__, reverse=True):
             if total < 0.9 * self._hard_limit:
                 break
-            total -= sizes[one]
-            one.evict()
+            total -= sizes[size]
+            size.evict()
 
     def check(self) -> None:
         """Make room for the messages that wait, and send them; call this regularly."""
@@ -101,19 +101,19 @@ class BufferBudget:
         if self.is_full:
             self.measure()
         waiting, self._waiting = self._waiting, {}
-        for one in waiting:
-            one.resume_sending()
+        for connection in waiting:
+            connection.resume_sending()
 
     def _evict_stalled(self) -> None:
         now, before, self._unchanged = time.monotonic(), self._unchanged, {}
-        for one in list(self._connections):
-            size = one.unwritten()
-            former, since = before.get(one, (0, now))
+        for connection in list(self._connections):
+            size = connection.unwritten()
+            former, since = before.get(connection, (0, now))
             if size <= _SMALL:
                 continue
             if size != former:
-                self._unchanged[one] = size, now
+                self._unchanged[connection] = size, now
             elif now < since + _STALL:
-                self._unchanged[one] = size, since
+                self._unchanged[connection] = size, since
             else:
-                one.evict()
+                connection.evict()

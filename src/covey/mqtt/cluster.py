@@ -191,7 +191,9 @@ class Cluster:
 
     def _scan(self) -> None:
         present = {
-            one.uuid: one for one in self._node.peers() if wire.TELL in one.services and self._trusts(one)
+            peer.uuid: peer
+            for peer in self._node.peers()
+            if wire.TELL in peer.services and self._trusts(peer)
         }
         for uuid in self.others.keys() - present.keys():
             self._lose(uuid)
@@ -201,7 +203,7 @@ class Cluster:
             else:
                 self._meet(peer)
         # Brokers without UPDATE would pass the properties for brokers on to their clients.
-        self._exchange.mesh.has_other_brokers = any(wire.UPDATE in one.services for one in present.values())
+        self._exchange.mesh.has_other_brokers = any(wire.UPDATE in peer.services for peer in present.values())
 
     async def _scan_regularly(self) -> None:
         while True:
@@ -245,7 +247,7 @@ class Cluster:
                 self._exchange.presume_will(will.batch(), uuid)
             else:  # Without a tag, the feed cannot hold the last words back.
                 asyncio.get_running_loop().call_later(_LAST_WORDS_DELAY, self._route_retained, will.topic)
-        if all(self._node.uuid < one for one in self.others):
+        if all(self._node.uuid < other_id for other_id in self.others):
             self._exchange.stand_in(self.others)
 
     def _route_retained(self, topic: str) -> None:
@@ -334,9 +336,17 @@ class Cluster:
         retained = self._exchange.retained
         return [
             Shares.of(self._exchange.router.groups()),
-            *(ClientConnected(one.key, one.connected_at) for one in self._sessions if one.outlet is not None),
-            *(LastWill.of(one.topic, one) for one in self._exchange.retained_wills()),
-            *(Retained.of(one.batch, one.at) for one in retained.all() if one.keeper == self._node.uuid),
+            *(
+                ClientConnected(session.key, session.connected_at)
+                for session in self._sessions
+                if session.outlet is not None
+            ),
+            *(LastWill.of(will.topic, will) for will in self._exchange.retained_wills()),
+            *(
+                Retained.of(message.batch, message.at)
+                for message in retained.all()
+                if message.keeper == self._node.uuid
+            ),
             *(Retained(topic, b"", 0, b"", at) for topic, at in retained.cleared.items()),
         ]
 
@@ -398,21 +408,21 @@ class Cluster:
 
     async def _apply(self, other: OtherBroker, statements: Iterable[Statement], *, is_news: bool) -> None:
         """Apply statements. `is_news` means that their messages also arrive through the feed."""
-        for number, one in enumerate(statements, 1):
+        for number, statement in enumerate(statements, 1):
             if not number % _STATEMENTS_PER_STEP:
                 self._exchange.write()
                 await asyncio.sleep(0)
             with contained("a statement of another MQTT broker"):
-                if isinstance(one, Retained):
-                    self._apply_retained(other, one, is_news=is_news)
-                elif isinstance(one, ClientConnected):
-                    self._apply_connected(other, one.client, one.at + other.shift)
-                elif isinstance(one, Shares):
-                    other.groups = one.by_group()
-                elif one.message is None or (
-                    one.message.topic == one.topic and is_well_formed(one.message.batch())
+                if isinstance(statement, Retained):
+                    self._apply_retained(other, statement, is_news=is_news)
+                elif isinstance(statement, ClientConnected):
+                    self._apply_connected(other, statement.client, statement.at + other.shift)
+                elif isinstance(statement, Shares):
+                    other.groups = statement.by_group()
+                elif statement.message is None or (
+                    statement.message.topic == statement.topic and is_well_formed(statement.message.batch())
                 ):
-                    other.set_will(one.topic, one.message)
+                    other.set_will(statement.topic, statement.message)
         self._exchange.write()
 
     def _apply_retained(self, other: OtherBroker, statement: Retained, *, is_news: bool) -> None:
@@ -440,7 +450,7 @@ class Cluster:
         session = self._sessions.get(key)
         if session is not None and session.connected_at < at:
             self._sessions.suspend(session)
-            if session.lasts:
+            if session.is_persistent:
                 self._sessions.end_later(session, min(session.expiry, _CLAIM_GRACE))
 
     # -- shared subscriptions
@@ -457,7 +467,7 @@ class Cluster:
         candidates = [
             uuid
             for uuid, other in self.others.items()
-            if any(one.allows(batch.topic) for one in other.groups.get((group, name), ()))
+            if any(patterns.allows(batch.topic) for patterns in other.groups.get((group, name), ()))
         ]
         if publisher in candidates:
             return False
@@ -468,9 +478,10 @@ class Cluster:
 def _permits_cluster(certificate: Certificate) -> bool:
     permissions = certificate.permissions
     has_all_topics = all(
-        one.given is None or "**" in one.given for one in (permissions.publish, permissions.subscribe)
+        patterns.given is None or "**" in patterns.given
+        for patterns in (permissions.publish, permissions.subscribe)
     )
     services = (wire.UPDATE, wire.HOLD, wire.CLAIM, wire.TELL)
     return has_all_topics and all(
-        permissions.call.allows(one) and permissions.offer.allows(one) for one in services
+        permissions.call.allows(service) and permissions.offer.allows(service) for service in services
     )

@@ -368,8 +368,8 @@ class ClientConnection(asyncio.Protocol):
             while self._task is None and not self._is_closed:
                 if self._replays:
                     self._broker.replay(self._replays.popleft())
-                elif (one := next(self._packets, None)) is not None:
-                    self._handle(one)
+                elif (incoming := next(self._packets, None)) is not None:
+                    self._handle(incoming)
                 elif self._input:
                     self._packets = self._reader.read(self._input.popleft())
                     continue
@@ -408,18 +408,18 @@ class ClientConnection(asyncio.Protocol):
         await asyncio.sleep(0)
         self._continue()
 
-    def _handle(self, one: Published | Acknowledged | OtherPacket) -> None:
+    def _handle(self, incoming: Published | Acknowledged | OtherPacket) -> None:
         session = self.session
         if session is None:
-            if not isinstance(one, OtherPacket) or one.first != CONNECT << 4:
+            if not isinstance(incoming, OtherPacket) or incoming.first != CONNECT << 4:
                 raise PacketRefused(PROTOCOL_ERROR, "its first packet is not CONNECT")
-            self._handle_connect(one.content)
-        elif isinstance(one, Published):
-            self._handle_publish(session, one)
-        elif isinstance(one, Acknowledged):
-            session.handle_pubacks(one.identifiers)
+            self._handle_connect(incoming.content)
+        elif isinstance(incoming, Published):
+            self._handle_publish(session, incoming)
+        elif isinstance(incoming, Acknowledged):
+            session.handle_pubacks(incoming.identifiers)
         else:
-            self._handle_other(session, one.first >> 4, one.first & 15, one.content)
+            self._handle_other(session, incoming.first >> 4, incoming.first & 15, incoming.content)
 
     def _handle_other(self, session: ClientSession, kind: int, flags: int, content: bytes) -> None:
         if kind not in (PUBACK, PUBREC, PUBREL, PUBCOMP, SUBSCRIBE, UNSUBSCRIBE, PINGREQ, DISCONNECT):
@@ -436,7 +436,7 @@ class ClientConnection(asyncio.Protocol):
         elif kind == UNSUBSCRIBE:
             identifier, names = read_unsubscribe(content, version)
             codes = bytes(
-                0 if self._broker.exchange.unsubscribe(session, one) else NO_SUBSCRIPTION for one in names
+                0 if self._broker.exchange.unsubscribe(session, name) else NO_SUBSCRIPTION for name in names
             )
             self._reply(packet(UNSUBACK << 4, identifier + (b"\0" + codes if version == 5 else b"")))
         elif kind == PUBREL:
@@ -518,7 +518,7 @@ class ClientConnection(asyncio.Protocol):
     def _handle_disconnect(self, session: ClientSession, content: bytes) -> None:
         reason, expiry = read_disconnect(content, session.version)
         if expiry is not None:
-            if expiry and not session.lasts:
+            if expiry and not session.is_persistent:
                 raise PacketRefused(
                     PROTOCOL_ERROR, "it wants a session to last that was to end with its connection"
                 )

@@ -89,9 +89,9 @@ class Exchange:
     def replay(self, subscription: Subscription) -> None:
         """Give a new subscription the retained messages that match it."""
         route = Route.of([subscription])
-        for one in self.retained.within(subscription.filter):
-            subscription.session.deliver(one.batch, route, is_replay=True)
-            one.batch.clear_cache()
+        for message in self.retained.within(subscription.filter):
+            subscription.session.deliver(message.batch, route, is_replay=True)
+            message.batch.clear_cache()
 
     def unsubscribe(self, session: ClientSession, name: str) -> bool:
         """Remove a subscription; return whether it was there."""
@@ -164,7 +164,7 @@ class Exchange:
     def retained_wills(self) -> list[Batch]:
         """Return the wills that other brokers are to retain if this one dies."""
         newest = (next(reversed(wills)) for wills in self._wills.values())
-        return [one for one in newest if one.retain]
+        return [will for will in newest if will.retain]
 
     def _leave_will(self, topic: str) -> None:
         will = next(reversed(self._wills.get(topic, {})), None)
@@ -246,15 +246,17 @@ class Exchange:
     def stand_in(self, brokers: Iterable[UUID]) -> None:
         """Take over the kept values of departed brokers; `brokers` are those that remain."""
         present = {self._uuid, *brokers}
-        for one in [one for one in self.retained.all() if one.keeper not in present]:
-            self.retained.put(one.batch, one.at, self._uuid, is_own=True, is_presumed=one.is_presumed)
-            self.mesh.keep(one.batch, one.at)
+        for message in [one for one in self.retained.all() if one.keeper not in present]:
+            self.retained.put(
+                message.batch, message.at, self._uuid, is_own=True, is_presumed=message.is_presumed
+            )
+            self.mesh.keep(message.batch, message.at)
 
     def expire_retained(self) -> None:
         """Delete expired retained messages."""
-        for one in self.retained.ended():
-            topic = one.batch.topic
-            if one.keeper != self._uuid:
+        for message in self.retained.ended():
+            topic = message.batch.topic
+            if message.keeper != self._uuid:
                 self.retained.remove(topic)
                 continue
             at = self.retained.now(topic)

@@ -129,13 +129,13 @@ class Feed:
                 self._assign([name], cover)
                 return False
         if len(self._active) >= MAX_COVERS:
-            candidates = [levels, *(one.levels for one in self._active)]
+            candidates = [levels, *(active.levels for active in self._active)]
             wider = max((generalize(*pair) for pair in combinations(candidates, 2)), key=_specificity)
-            merged = [one for one in self._active if includes(wider, one.levels)]
+            merged = [active for active in self._active if includes(wider, active.levels)]
             cover = self._subscribe(wider)
-            for one in merged:
-                self._assign(one.filters, cover)
-                self._replace(one)
+            for narrower in merged:
+                self._assign(narrower.filters, cover)
+                self._replace(narrower)
             if includes(wider, levels):
                 self._assign([name], cover)
                 return True
@@ -156,8 +156,8 @@ class Feed:
         has_shrunk = name == own_filter or len(cover.filters) == _FEW_FILTERS
         if has_shrunk and own_filter not in cover.filters and len(cover.filters) <= _MAX_REASSIGNED:
             self._replace(cover)
-            for one in cover.filters:
-                self.add(one)
+            for topic_filter in cover.filters:
+                self.add(topic_filter)
 
     def _assign(self, names: Iterable[str], cover: _Cover) -> None:
         for name in names:
@@ -185,14 +185,19 @@ class Feed:
         certificate = self._node.certificate_of()
         permitted = EVERYTHING if certificate is None else certificate.permissions.subscribe
         return next(
-            (one for one in (pattern_of(name), prefix) if permitted.overlaps(one.partition("*")[0])), None
+            (
+                pattern
+                for pattern in (pattern_of(name), prefix)
+                if permitted.overlaps(pattern.partition("*")[0])
+            ),
+            None,
         )
 
     def _replace(self, cover: _Cover) -> None:
         self._active.remove(cover)
         asyncio.get_running_loop().call_later(_OVERLAP, self._close, cover)
         if len(self._open) > len(self._active) + _MAX_REPLACED:
-            self._close(next(one for one in self._open if one not in self._active))
+            self._close(next(candidate for candidate in self._open if candidate not in self._active))
 
     def _close(self, cover: _Cover) -> None:
         if cover not in self._open:
@@ -241,12 +246,12 @@ class Feed:
                 if lost > cover.lost:
                     self._accounts.drop(lost - cover.lost, "they were lost on the way from another member")
                     cover.lost = lost
-                kept += [one for one in messages if one.kept]
+                kept += [message for message in messages if message.kept]
                 # A new node also gets messages from shortly before it subscribed, which MQTT clients must not.
                 began = subscription.began
-                messages = [one for one in messages if not one.kept and one.sent >= began]
+                messages = [message for message in messages if not message.kept and message.sent >= began]
                 if len(self._open) > 1:  # A pattern also brings topics that its cover does not include.
-                    messages = [one for one in messages if self._owner(one.topic) is cover]
+                    messages = [message for message in messages if self._owner(message.topic) is cover]
                 if messages:
                     streams.append(messages)
             if kept:
@@ -269,7 +274,9 @@ class Feed:
         if topic in self._owners:
             return self._owners[topic]
         levels = tuple(topic.split("/"))
-        owner = next((one for one in self._open if one.subscription and includes(one.levels, levels)), None)
+        owner = next(
+            (cover for cover in self._open if cover.subscription and includes(cover.levels, levels)), None
+        )
         if len(self._owners) >= _MAX_CACHED_OWNERS:
             self._owners.clear()
         if len(topic) <= _MAX_CACHED_TOPIC:
@@ -295,7 +302,7 @@ class Feed:
         head = run[0]
         if not (self._router.has_subscribers(head.topic) and _is_for_clients(head.topic)):
             return
-        batch = batch_from_mesh(head, [to_payload(one.encoding, one.data) for one in run])
+        batch = batch_from_mesh(head, [to_payload(message.encoding, message.data) for message in run])
         if batch.will_of and self.is_outdated_will(batch.will_of, head.sender.uuid):
             return
         self._router.route(batch)
@@ -317,7 +324,7 @@ class Feed:
             self._wake.clear()
             names, self._to_look_up = self._to_look_up, set()
             if len(names) > _MAX_LOOKUPS:
-                wanted = {self._cover_of[one].levels for one in names}
+                wanted = {self._cover_of[name].levels for name in names}
             else:
                 wanted = set(map(_shortened, names))
             await asyncio.gather(*map(self._fetch, wanted))
@@ -328,24 +335,24 @@ class Feed:
             pattern = self._permitted_pattern("/".join(levels))
             if pattern is not None:
                 found = await self._node.get(pattern, timeout=_LOOKUP_TIMEOUT)
-                self._offer(one for one in found if one.sender.uuid != self._node.uuid)
+                self._offer(message for message in found if message.sender.uuid != self._node.uuid)
                 self._write()
 
     def _offer(self, messages: Iterable[_Message]) -> None:
         """Offer the newest kept value of each topic to subscribers, unless the retained messages cover it."""
         newest: dict[str, _Message] = {}
-        for one in messages:
-            if one.topic not in newest or one.sent > newest[one.topic].sent:
-                newest[one.topic] = one
-        for topic, one in newest.items():
-            if self._is_superseded(one) or not (
+        for message in messages:
+            if message.topic not in newest or message.sent > newest[message.topic].sent:
+                newest[message.topic] = message
+        for topic, value in newest.items():
+            if self._is_superseded(value) or not (
                 self._router.has_subscribers(topic) and _is_for_clients(topic)
             ):
                 continue
             with contained("a kept value for MQTT clients"):
-                batch = batch_from_mesh(one, [to_payload(one.encoding, one.data)])
+                batch = batch_from_mesh(value, [to_payload(value.encoding, value.data)])
                 if not batch.has_expired():
-                    self._router.offer(batch, one.sent)
+                    self._router.offer(batch, value.sent)
 
     def _is_superseded(self, message: _Message) -> bool:
         ours, sender = self._retained.get(message.topic), message.sender.uuid
@@ -359,11 +366,11 @@ def _shortened(name: str) -> Levels:
     levels = name.split("/", _MAX_COVER_LEVELS)
     if len(levels) > _MAX_COVER_LEVELS:
         levels[-1] = "#"
-    return tuple("+" if len(one) > _MAX_COVER_LEVEL_LENGTH else one for one in levels)
+    return tuple("+" if len(level) > _MAX_COVER_LEVEL_LENGTH else level for level in levels)
 
 
 def _specificity(levels: Levels) -> tuple[int, int]:
-    return sum(one not in ("+", "#") for one in levels), len(levels)
+    return sum(level not in ("+", "#") for level in levels), len(levels)
 
 
 def _is_for_clients(topic: str) -> bool:
@@ -381,9 +388,14 @@ def _end_of_run(messages: list[_Message], start: int) -> int:
     overhead = len(topic) + sum(len(name) + len(value) for name, value in properties.items())
     size, stop = len(head.data), min(len(messages), start + _MAX_BATCH)
     for end in range(start + 1, stop):
-        one = messages[end]
-        size += overhead + len(one.data)
-        if one.topic != topic or one.keep or size > _MAX_BATCH_BYTES or all_properties(one) != properties:
+        message = messages[end]
+        size += overhead + len(message.data)
+        if (
+            message.topic != topic
+            or message.keep
+            or size > _MAX_BATCH_BYTES
+            or all_properties(message) != properties
+        ):
             return end
     return stop
 
@@ -392,7 +404,7 @@ def _merge(streams: list[list[_Message]]) -> list[_Message]:
     """Return the messages of several covers, those of each publisher in the order of publication."""
     by_publisher: dict[UUID, dict[int, list[_Message]]] = {}
     for number, stream in enumerate(streams):
-        for one in stream:
-            by_publisher.setdefault(one.sender.uuid, {}).setdefault(number, []).append(one)
+        for message in stream:
+            by_publisher.setdefault(message.sender.uuid, {}).setdefault(number, []).append(message)
     key = attrgetter("published")
-    return [one for lists in by_publisher.values() for one in heapq.merge(*lists.values(), key=key)]
+    return [message for lists in by_publisher.values() for message in heapq.merge(*lists.values(), key=key)]

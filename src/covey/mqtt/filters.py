@@ -54,7 +54,7 @@ def check_topic(name: str) -> None:
 def check_filter(name: str) -> None:
     """Raise PacketRefused unless a filter is valid."""
     levels = name.split("/")
-    wrong = any(len(one) > 1 and ("+" in one or "#" in one) for one in levels)
+    wrong = any(len(level) > 1 and ("+" in level or "#" in level) for level in levels)
     if not name or wrong or "#" in levels[:-1] or len(levels) > MAX_LEVELS:
         raise PacketRefused(
             BAD_FILTER, f"{name[:80]!r} is not a topic filter, or has more than {MAX_LEVELS} levels"
@@ -87,7 +87,9 @@ def pattern_of(name: str) -> str:
     """
     if name == "#":
         return ""
-    levels = ["**" if one == "#" else "*" if one == "+" or "*" in one else one for one in name.split("/")]
+    levels = [
+        "**" if level == "#" else "*" if level == "+" or "*" in level else level for level in name.split("/")
+    ]
     if "*" not in "".join(levels):
         levels.append("**")  # fits the topic itself, too
     pattern = "/".join(levels)
@@ -96,10 +98,10 @@ def pattern_of(name: str) -> str:
 
 def includes(wide: Levels, narrow: Levels) -> bool:
     """Whether a filter matches a topic, or all that another filter matches. A leading `$` is not special here."""
-    for one, other in zip(wide, narrow, strict=False):
-        if one == "#":
+    for level, other in zip(wide, narrow, strict=False):
+        if level == "#":
             return True
-        if one != other and (one != "+" or other == "#"):
+        if level != other and (level != "+" or other == "#"):
             return False
     return len(wide) == len(narrow) or wide[len(narrow) :] == ("#",)
 
@@ -107,10 +109,10 @@ def includes(wide: Levels, narrow: Levels) -> bool:
 def generalize(first: Levels, second: Levels) -> Levels:
     """Return the narrowest filter that includes two others."""
     levels: list[str] = []
-    for one, other in zip(first, second, strict=False):
-        if "#" in (one, other):
+    for level, other in zip(first, second, strict=False):
+        if "#" in (level, other):
             return (*levels, "#")
-        levels.append(one if one == other else "+")
+        levels.append(level if level == other else "+")
     return tuple(levels) if len(first) == len(second) else (*levels, "#")
 
 

@@ -116,18 +116,21 @@ class Handover:
 
     async def _fetch(self, session: ClientSession, *, is_clean: bool) -> ClientSession | None:
         others = list(self._cluster.others.values())
-        holding = set() if is_clean else {one for one in others if wire.HOLD in one.peer.services}
+        holding = set() if is_clean else {other for other in others if wire.HOLD in other.peer.services}
         answers = await asyncio.gather(
-            *(self._ask(one, wire.HOLD if one in holding else wire.CLAIM, session.key) for one in others)
+            *(
+                self._ask(other, wire.HOLD if other in holding else wire.CLAIM, session.key)
+                for other in others
+            )
         )
         found = {other: state for other, state in zip(others, answers, strict=True) if state is not None}
         if is_clean or not found:
-            self._exchange.accounts.dropped += sum(one.message_count for one in found.values())
+            self._exchange.accounts.dropped += sum(state.message_count for state in found.values())
             return None
-        newest = max(found, key=lambda one: found[one].connected_at + one.shift)
+        newest = max(found, key=lambda broker: found[broker].connected_at + broker.shift)
         session.connected_at = found[newest].connected_at + newest.shift
         try:
-            if any(one.qos == 2 for one in found[newest].wants.values()):
+            if any(options.qos == 2 for options in found[newest].wants.values()):
                 # The client may have received what is still on its way.
                 await self._exchange.feed.synchronize()
             self._subscribe(session, found[newest])
@@ -143,7 +146,7 @@ class Handover:
         except BaseException:
             self._sessions.end(session)
             raise
-        self._exchange.accounts.dropped += sum(one.message_count for one in found.values())
+        self._exchange.accounts.dropped += sum(state.message_count for state in found.values())
         return session
 
     async def _ask(
@@ -171,12 +174,12 @@ class Handover:
 
     def _inherit(self, session: ClientSession, state: SessionState) -> None:
         sent: dict[int, Pending | None] = {}
-        for identifier, one in state.sent.items():
-            pending = None if one is None else one.pending()
-            if pending is not None or one is None:
+        for identifier, stored in state.sent.items():
+            pending = None if stored is None else stored.pending()
+            if pending is not None or stored is None:
                 sent[identifier] = pending
         session.received = set(state.received)
-        queued = [pending for one in state.queue if (pending := one.pending()) is not None]
+        queued = [pending for message in state.queue if (pending := message.pending()) is not None]
         self._exchange.accounts.dropped += state.message_count - session.inherit(sent, queued)
 
     # -- the former broker
@@ -212,10 +215,10 @@ class Handover:
         """Keep the subscriptions of a session that ends here, until the stalled publishers answer or are gone."""
         moved = _MovedSession(session, self._exchange.accounts, stalled)
         with suppress(PacketRefused):
-            for name, one in session.subscriptions.items():
-                if not (one.options.group or one.filter.startswith(RESERVED)):
+            for name, subscription in session.subscriptions.items():
+                if not (subscription.options.group or subscription.filter.startswith(RESERVED)):
                     self._exchange.subscribe(
-                        moved, FilterRequest(name, one.filter, one.options, NEVER_RETAINED)
+                        moved, FilterRequest(name, subscription.filter, subscription.options, NEVER_RETAINED)
                     )
         self._moved.append(moved)
         self._has_moved.set()
@@ -228,5 +231,5 @@ class Handover:
             try:
                 await self._exchange.feed.synchronize(_MAX_STALL)
             finally:
-                for one in moved:
-                    self._sessions.end(one)
+                for session in moved:
+                    self._sessions.end(session)

@@ -135,7 +135,9 @@ class Batch:
             return self._heads[key]
         topic, middle = self.topic.encode(), b""
         if version == 5:
-            middle = self.properties + b"".join([encode_property(SUBSCRIPTION_ID, one) for one in ids])
+            middle = self.properties + b"".join(
+                [encode_property(SUBSCRIPTION_ID, identifier) for identifier in ids]
+            )
             if self.expires:
                 middle += encode_property(EXPIRY, min(round(self.expires_in), 0xFFFFFFFF))
             middle = varint(len(middle)) + middle
@@ -155,8 +157,8 @@ class Batch:
                 found = head + head.join(self.payloads)
             else:
                 parts: list[bytes] = []
-                for one in self.payloads:
-                    parts += (*self.head(version, first, ids, len(one)), one)
+                for payload in self.payloads:
+                    parts += (*self.head(version, first, ids, len(payload)), payload)
                 found = b"".join(parts)
             self._encoded[key] = found
         return found

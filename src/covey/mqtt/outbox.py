@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 from covey.errors import CoveyError
 from covey.unexpected import note
 
-_NO_WAITING_FOR = 10.0
+_WAIT_COOLDOWN = 10.0
 """Seconds after a timeout during which full subscribers are not waited for."""
 _MAX_WAITING = 10_000
 _MAX_WAITING_BYTES = 16 << 20
@@ -49,12 +49,12 @@ class Outbox:
         """The queued operations; the first one is running."""
         self._memory = 0
         self._wake = asyncio.Event()
-        self._no_waiting_until = 0.0
+        self._cooldown_until = 0.0
 
     @property
     def may_wait(self) -> bool:
         """Whether operations should wait for subscribers whose queue is full."""
-        return not self._no_waiting_until or asyncio.get_running_loop().time() > self._no_waiting_until
+        return not self._cooldown_until or asyncio.get_running_loop().time() > self._cooldown_until
 
     def submit(
         self, work: Work, fallback: Callable[[], Work] | None = None, memory: int = 0, messages: int = 0
@@ -112,7 +112,7 @@ class Outbox:
             async with asyncio.timeout(self._timeout):
                 await operation.work
         except TimeoutError:
-            self._no_waiting_until = asyncio.get_running_loop().time() + _NO_WAITING_FOR
+            self._cooldown_until = asyncio.get_running_loop().time() + _WAIT_COOLDOWN
             await operation.fallback()
 
     def _fail(self, messages: int, error: Exception) -> None:

@@ -283,9 +283,9 @@ def encode_property(number: int, value: Any) -> bytes:
 def encode_properties(values: dict[int, Any]) -> bytes:
     """Encode properties with their length; a list stands for several of one kind."""
     encoded = b"".join(
-        encode_property(number, one)
+        encode_property(number, item)
         for number, value in values.items()
-        for one in (value if isinstance(value, list) else (value,))
+        for item in (value if isinstance(value, list) else (value,))
     )
     return varint(len(encoded)) + encoded
 

@@ -71,8 +71,8 @@ def to_mesh(batch: Batch) -> dict[str, str] | None:
     found = decode_properties(batch.properties)
     users: list[tuple[str, str]] = found.pop(USER, [])
     texts = dict(users)
-    if len(texts) < len(users) or any(map(_is_taken, texts)):
-        texts = {name: value for name, value in users if not _is_taken(name)}
+    if len(texts) < len(users) or any(map(_is_reserved, texts)):
+        texts = {name: value for name, value in users if not _is_reserved(name)}
         texts[_ENCODED] = base64.b64encode(batch.properties).decode()
     for name, number in _NAMES.items():
         if number in found:
@@ -83,7 +83,7 @@ def to_mesh(batch: Batch) -> dict[str, str] | None:
     return texts
 
 
-def _is_taken(name: str) -> bool:
+def _is_reserved(name: str) -> bool:
     return name in _OWN or name.startswith(INTERNAL)
 
 

@@ -162,8 +162,8 @@ class PacketReader:
             until = at + size * (len(lengths) - len(lengths.lstrip(b"\0")))
         starts = range(at, until, size)
         skip, named = body - at, topic_end - at
-        payloads = [data[one + skip : one + size] for one in starts]
-        identifiers = [data[one + named : one + named + 2] for one in starts] if qos else []
+        payloads = [data[start + skip : start + size] for start in starts]
+        identifiers = [data[start + named : start + named + 2] for start in starts] if qos else []
         until = self._of_other_sizes(data, until, end, first, data[begin:topic_end], payloads, identifiers)
         if b"\0\0" in identifiers:
             raise PacketRefused(PROTOCOL_ERROR, "a PUBLISH has the identifier 0")
@@ -180,15 +180,15 @@ class PacketReader:
         identifiers: list[bytes],
     ) -> int:
         """Add the following messages of the same topic and QoS that have other sizes; return where they end."""
-        least = len(topic) + (2 if identifiers else 0) + (self.version == 5)
+        min_length = len(topic) + (2 if identifiers else 0) + (self.version == 5)
         while at + 4 < end and data[at] == first:
             size, begin = data[at + 1], at + 2
             if size > 127:
                 size, begin = read_varint(data, at + 1)
             stop = begin + size
-            if size < least or stop > end or size > self.max_packet or not data.startswith(topic, begin):
+            if size < min_length or stop > end or size > self.max_packet or not data.startswith(topic, begin):
                 break
-            body = begin + least
+            body = begin + min_length
             if self.version == 5 and data[body - 1]:
                 break
             payloads.append(data[body:stop])

@@ -236,8 +236,8 @@ def read_subscribe(content: bytes, version: int) -> tuple[bytes, list[FilterRequ
                 raise
             wanted.append(error.reason)
             continue
-        one = Options(options & 3, group, identifier, no_local, bool(options & 8))
-        wanted.append(FilterRequest(name, inner, one, options >> 4 & 3))
+        parsed = Options(options & 3, group, identifier, no_local, bool(options & 8))
+        wanted.append(FilterRequest(name, inner, parsed, options >> 4 & 3))
     return content[:2], wanted
 
 

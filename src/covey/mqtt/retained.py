@@ -22,7 +22,7 @@ _TOPIC_COPIES, _CONTENT_COPIES = 6, 2
 """How many copies of the topic, and of the payload and properties, the broker and its node hold."""
 HALF_TICK = 5e-7
 """Half of the shortest time between two changes of a topic, in seconds."""
-CLEARED_FOR = 86400.0
+TOMBSTONE_LIFETIME = 86400.0
 """Seconds for which a cleared topic is remembered, so that a broker that was away does not bring its message back."""
 
 
@@ -55,7 +55,7 @@ class RetainedMessages:
         self.cleared: OrderedDict[str, float] = OrderedDict()
         self.changed: set[str] | None = None
         self._lifetime = lifetime
-        self._first_end = math.inf
+        self._earliest_expiry = math.inf
         """No message ends before this time."""
         self._tree: LevelTree[RetainedMessage] = LevelTree()
         self._by_topic: dict[str, RetainedMessage] = {}
@@ -86,17 +86,18 @@ class RetainedMessages:
 
     def clear(self, topic: str, at: float) -> None:
         """Delete the message of a topic, and remember that."""
-        self._unclear(topic)
+        self._forget_cleared(topic)
         self.cleared[topic] = at
         self._cleared_memory += _CLEARED_OVERHEAD + text_size(topic)
         while (
-            self._cleared_memory > _MAX_CLEARED_BYTES or next(iter(self.cleared.values())) < at - CLEARED_FOR
+            self._cleared_memory > _MAX_CLEARED_BYTES
+            or next(iter(self.cleared.values())) < at - TOMBSTONE_LIFETIME
         ):
-            self._unclear(next(iter(self.cleared)))
+            self._forget_cleared(next(iter(self.cleared)))
         self._note_change(topic)
         self.remove(topic)
 
-    def _unclear(self, topic: str) -> None:
+    def _forget_cleared(self, topic: str) -> None:
         if self.cleared.pop(topic, None) is not None:
             self._cleared_memory -= _CLEARED_OVERHEAD + text_size(topic)
 
@@ -132,10 +133,10 @@ class RetainedMessages:
         self._memory += _memory(stored) + (
             self._tree.growth(topic) if former is None else -_memory(former.batch)
         )
-        self._by_topic[topic] = one = RetainedMessage(stored, at, keeper, ends, is_presumed)
-        self._tree.add(topic, one)
-        self._unclear(topic)
-        self._first_end = min(self._first_end, ends)
+        self._by_topic[topic] = message = RetainedMessage(stored, at, keeper, ends, is_presumed)
+        self._tree.add(topic, message)
+        self._forget_cleared(topic)
+        self._earliest_expiry = min(self._earliest_expiry, ends)
         self._note_change(topic)
 
     def remove(self, topic: str) -> None:
@@ -152,17 +153,17 @@ class RetainedMessages:
     def within(self, name: str) -> list[RetainedMessage]:
         """Return the messages of all topics that match a filter."""
         now = time.monotonic()
-        return [one for one in self._tree.within(name) if one.ends > now]
+        return [message for message in self._tree.within(name) if message.ends > now]
 
     def ended(self) -> list[RetainedMessage]:
         """Return the messages that are to be deleted now."""
         now = time.monotonic()
-        if now < self._first_end:
+        if now < self._earliest_expiry:
             return []
-        self._first_end = min(
-            (one.ends for one in self._by_topic.values() if one.ends > now), default=math.inf
+        self._earliest_expiry = min(
+            (message.ends for message in self._by_topic.values() if message.ends > now), default=math.inf
         )
-        return [one for one in self._by_topic.values() if one.ends <= now]
+        return [message for message in self._by_topic.values() if message.ends <= now]
 
 
 def _memory(batch: Batch) -> int:

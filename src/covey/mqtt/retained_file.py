@@ -12,7 +12,7 @@ from contextlib import closing
 from covey.errors import ResourceError
 
 from .messages import Batch
-from .retained import CLEARED_FOR, RetainedMessages
+from .retained import TOMBSTONE_LIFETIME, RetainedMessages
 
 _log = logging.getLogger(__name__)
 _APPLICATION = 0x636F766D
@@ -118,19 +118,19 @@ class RetainedFile:
             self._fails = False
 
     def _row(self, topic: str) -> _Row:
-        one = self._retained.get(topic)
-        if one is None:
+        message = self._retained.get(topic)
+        if message is None:
             return topic, b"", 0, b"", self._retained.cleared.get(topic, 0.0), None
-        batch, expires = one.batch, one.batch.expires
+        batch, expires = message.batch, message.batch.expires
         ends = expires + time.time() - time.monotonic() if expires else None
-        return topic, batch.payloads[0], batch.qos, batch.properties, one.at, ends
+        return topic, batch.payloads[0], batch.qos, batch.properties, message.at, ends
 
     def _store(self, rows: list[_Row]) -> None:
         with closing(self._database.cursor()) as cursor:
             cursor.execute("BEGIN")
             try:
                 cursor.executemany("INSERT OR REPLACE INTO retained VALUES (?, ?, ?, ?, ?, ?)", rows)
-                oldest = time.time() - CLEARED_FOR
+                oldest = time.time() - TOMBSTONE_LIFETIME
                 cursor.execute("DELETE FROM retained WHERE payload = x'' AND at < ?", (oldest,))
                 cursor.execute("COMMIT")
             except sqlite3.Error:

@@ -168,18 +168,22 @@ class Router:
 
     def route_to(self, session: ClientSession, batch: Batch) -> None:
         """Give a message to one session alone, if that subscribes to its topic."""
-        matching = [one[session, ""] for one in self._tree.matching(batch.topic) if (session, "") in one]
+        matching = [
+            subscribers[session, ""]
+            for subscribers in self._tree.matching(batch.topic)
+            if (session, "") in subscribers
+        ]
         if matching:
             session.deliver(batch, Route.of(matching))
 
     def _share(self, group: _Group, routes: list[Route], batch: Batch) -> None:
         """Distribute messages round-robin within a group; to offline members only if none is connected."""
-        present = [one for one in routes if one.session.outlet is not None] or routes
+        present = [member for member in routes if member.session.outlet is not None] or routes
         for payload in batch.payloads:
             group.turn += 1
             route = present[group.turn % len(present)]
-            one = batch.with_payloads([payload])
-            route.session.deliver(one, route)
+            single = batch.with_payloads([payload])
+            route.session.deliver(single, route)
 
     def _routes(self, topic: str) -> _Routes:
         found = self._cache.get(topic)
@@ -190,11 +194,11 @@ class Router:
         count = 0
         for subscribers in self._tree.matching(topic):
             count += len(subscribers)
-            for (session, group), one in subscribers.items():
+            for (session, group), subscription in subscribers.items():
                 if not group:
-                    by_session.setdefault(session, []).append(one)
+                    by_session.setdefault(session, []).append(subscription)
                 elif session.accepts(topic):  # A member that may not read the message must not get the turn.
-                    found.shared.setdefault((group, one.filter), []).append(Route.of([one]))
+                    found.shared.setdefault((group, subscription.filter), []).append(Route.of([subscription]))
         found.each.extend(map(Route.of, by_session.values()))
         if len(topic) > _MAX_CACHED_TOPIC:
             return found
@@ -227,11 +231,11 @@ class Router:
         has_subscribers = False
         for subscribers in self._tree.matching(batch.topic):
             has_subscribers = True
-            for one in reversed(subscribers.values()):
-                if one.since <= made_after:
+            for subscriber in reversed(subscribers.values()):
+                if subscriber.since <= made_after:
                     break
-                if one.wants_retained:
-                    by_session.setdefault(one.session, []).append(one)
+                if subscriber.wants_retained:
+                    by_session.setdefault(subscriber.session, []).append(subscriber)
         for session, matching in by_session.items():
             session.deliver(batch, Route.of(matching), is_replay=True)
         batch.clear_cache()

@@ -98,15 +98,15 @@ class MqttServer:
     async def _disconnect_all(self) -> None:
         broker = self.broker
         broker.sessions.close()
-        for one in list(broker.connections):
-            one.close(SHUTTING_DOWN)
+        for connection in list(broker.connections):
+            connection.close(SHUTTING_DOWN)
         with suppress(TimeoutError):
             async with asyncio.timeout(_FLUSH_TIMEOUT):
                 await broker.cluster.flush()
         if broker.connections:
             await asyncio.sleep(_LINGER)
-        for one in list(broker.connections):
-            one.abort()
+        for connection in list(broker.connections):
+            connection.abort()
 
     def run(self, work: Coroutine[Any, Any, None], name: str) -> None:
         """Run a background task until the broker stops."""

@@ -71,15 +71,17 @@ class Services:
             PacketRefused: there are too many calls, or nobody waits for this answer.
         """
         if batch.topic.startswith(CALL):
-            requests = [batch.with_payloads([one]) for one in batch.payloads[: MAX_CALLS + 1]]
-            memory = sum(one.memory for one in requests)
+            requests = [batch.with_payloads([payload]) for payload in batch.payloads[: MAX_CALLS + 1]]
+            memory = sum(request.memory for request in requests)
             is_full = self._calls and self._call_bytes + memory > MAX_CALL_BYTES
             if is_full or len(self._calls) + len(requests) > MAX_CALLS:
                 raise PacketRefused(QUOTA, "too many calls are unfinished")
             self._call_bytes += memory
-            for one in requests:
-                task = asyncio.create_task(self._call_and_answer(session, one), name="call of an MQTT client")
-                self._calls[task] = session, one.memory
+            for request in requests:
+                task = asyncio.create_task(
+                    self._call_and_answer(session, request), name="call of an MQTT client"
+                )
+                self._calls[task] = session, request.memory
                 task.add_done_callback(self._call_ended)
             return
         answer = self._asked.get(session, {}).get(batch.topic.partition("/")[2])
@@ -159,7 +161,11 @@ class Services:
     def _providers(self, service: str) -> list[Subscription]:
         if not _offered_service(name := f"{SERVE}{service}/+"):
             return []
-        return [one for one in self._router.subscribers(name) if one.session.outlet is not None]
+        return [
+            subscriber
+            for subscriber in self._router.subscribers(name)
+            if subscriber.session.outlet is not None
+        ]
 
     async def _ask(self, service: str, data: bytes) -> bytes:
         """Let one of the providers answer a call."""

@@ -94,8 +94,8 @@ class Route(NamedTuple):
     def of(cls, matching: Sequence[Subscription]) -> Route:
         """Combine subscriptions of one session."""
         qos, no_local, as_published, ids = 0, True, False, []
-        for one in matching:
-            options = one.options
+        for subscription in matching:
+            options = subscription.options
             qos = max(qos, options.qos)
             no_local &= options.no_local
             as_published |= options.as_published
@@ -201,7 +201,7 @@ class ClientSession:
         """The uids of QoS 2 messages that came with the session from another broker, and may arrive here too."""
 
     @property
-    def lasts(self) -> bool:
+    def is_persistent(self) -> bool:
         """Whether the session outlives its connection."""
         return self.expiry > 0
 
@@ -396,11 +396,11 @@ class ClientSession:
     ) -> bool:
         """Send a message, with a topic alias if possible; return False if it is too large (3.1.2.11.4)."""
         payload, aliases = batch.payloads[index], outlet.aliases
-        one = batch.with_payloads([payload]) if aliases is None else aliases.shorten(batch, payload)
+        single = batch.with_payloads([payload]) if aliases is None else aliases.shorten(batch, payload)
         if identifier:
-            data = one.encoded_range(0, [identifier], self.version, first, ids)
+            data = single.encoded_range(0, [identifier], self.version, first, ids)
         else:
-            data = one.encoded(self.version, first, ids)
+            data = single.encoded(self.version, first, ids)
         if 0 < outlet.max_packet < len(data):
             self._accounts.drop(1, "a message is larger than a client accepts", repr(self.client[:80]))
             return False
@@ -489,21 +489,24 @@ class ClientSession:
         """
         arrived = list(self.queued())
         self.discard()
-        inherited = [one for one in queued if self.accepts(one.batch.topic)]
-        for identifier, one in unacknowledged.items():
-            if one is None:
+        inherited = [message for message in queued if self.accepts(message.batch.topic)]
+        for identifier, entry in unacknowledged.items():
+            if entry is None:
                 self._sent[identifier] = None
-            elif self.accepts(one.batch.topic):
-                delivery = self._hold(*one)
+            elif self.accepts(entry.batch.topic):
+                delivery = self._hold(*entry)
                 delivery.next = delivery.unacknowledged = 1
                 self._sent[identifier] = delivery, 0
                 self._sent_memory += delivery.memory
         everything = (*inherited, *filter(None, unacknowledged.values()))
-        self._inherited = frozenset(one.batch.uid for one in everything if one.batch.uid)
-        for one in (*inherited, *(one for one in arrived if one.batch.uid not in self._inherited)):
-            self._enqueue(self._live, self._hold(*one))
+        self._inherited = frozenset(message.batch.uid for message in everything if message.batch.uid)
+        for message in (
+            *inherited,
+            *(entry for entry in arrived if entry.batch.uid not in self._inherited),
+        ):
+            self._enqueue(self._live, self._hold(*message))
         self._trim()
-        return len(inherited) + sum(one is not None for one in self._sent.values())
+        return len(inherited) + sum(entry is not None for entry in self._sent.values())
 
 
 def session_key(guest: Guest, client: str) -> str:

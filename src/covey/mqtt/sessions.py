@@ -82,7 +82,7 @@ class Sessions:
                 self._revoke(session)
                 session = None
             else:
-                continues = session.lasts and not request.is_clean
+                continues = session.is_persistent and not request.is_clean
                 self._take_over(session, publishes_will=not continues)
                 if not continues or (moved is not None and moved.connected_at > session.connected_at):
                     self.end(session)
@@ -161,7 +161,7 @@ class Sessions:
         """Handle the end of a session's connection."""
         session.outlet = None
         self._exchange.services.client_left(session)
-        if not (session.lasts and self._park(session)):
+        if not (session.is_persistent and self._park(session)):
             self.end(session)
             return
         if not session.never_ends:
@@ -218,7 +218,7 @@ class Sessions:
 
     def end_revoked(self) -> None:
         """End the sessions of revoked or expired guests, whether they are connected or not."""
-        for session in [one for one in self if not self._access.still_admits(one.guest)]:
+        for session in [candidate for candidate in self if not self._access.still_admits(candidate.guest)]:
             self._admission.denied(
                 session.guest, "the guest was revoked, has expired, or has other permissions"
             )
@@ -228,7 +228,7 @@ class Sessions:
         """Empty the largest queues if all together take too much memory."""
         accounts = self._accounts
         if accounts.queue_bytes > MAX_QUEUE_BYTES:
-            for session in sorted(self, key=lambda one: one.waiting_memory, reverse=True):
+            for session in sorted(self, key=lambda candidate: candidate.waiting_memory, reverse=True):
                 if accounts.queue_bytes < 0.9 * MAX_QUEUE_BYTES or not session.waiting_memory:
                     break
                 if session.outlet is not None:  # Its unacknowledged messages cannot be dropped otherwise.

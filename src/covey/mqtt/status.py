@@ -29,7 +29,7 @@ class StatusTopics:
     def values(self) -> dict[str, object]:
         """Return the current value of each topic, without the prefix `$SYS/broker/`."""
         accounts, sessions, retained = self._exchange.accounts, self._sessions, len(self._exchange.retained)
-        connected = sum(one.outlet is not None for one in sessions)
+        connected = sum(session.outlet is not None for session in sessions)
         self._max_connected = max(self._max_connected, connected)
         return {
             "version": _VERSION,
@@ -38,9 +38,9 @@ class StatusTopics:
             "clients/disconnected": len(sessions) - connected,
             "clients/total": len(sessions),
             "clients/maximum": self._max_connected,
-            "subscriptions/count": sum(len(one.subscriptions) for one in sessions),
+            "subscriptions/count": sum(len(session.subscriptions) for session in sessions),
             "retained messages/count": retained,
-            "store/messages/count": sum(one.waiting for one in sessions) + retained,
+            "store/messages/count": sum(session.waiting for session in sessions) + retained,
             "messages/received": accounts.received,
             "messages/sent": accounts.sent,
             "publish/messages/received": accounts.received,

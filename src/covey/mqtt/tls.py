@@ -81,13 +81,16 @@ def own_certificate(folder: str, host_names: Sequence[str] = ()) -> tuple[str, s
         except OSError as error:
             raise KeyFileError(folder, (error.strerror or str(error)).lower()) from error
         public, private = _generate(
-            [*host_names, *(one.address for one in interface_addresses() if not one.is_link_local)]
+            [
+                *host_names,
+                *(interface.address for interface in interface_addresses() if not interface.is_link_local),
+            ]
         )
         write_key_file(key, private, secret=True, overwrite=True)
         write_key_file(certificate, public, secret=False, overwrite=True)
     # IPv6 addresses change daily, and clients hardly ever connect by them.
-    addresses = [one for one in routable_addresses()[0] if ":" not in one]
-    if flaw := _flaw(_read_certificate(certificate), [*host_names, *addresses]):
+    addresses = [address for address in routable_addresses()[0] if ":" not in address]
+    if flaw := _certificate_problem(_read_certificate(certificate), [*host_names, *addresses]):
         _log.warning(
             "the certificate %s %s; delete it to get a new one, and give that to the clients",
             certificate,
@@ -141,7 +144,7 @@ def _read_certificate(path: str) -> x509.Certificate:
         raise KeyFileError(path, "contains no certificate in PEM format") from None
 
 
-def _flaw(certificate: x509.Certificate, hosts: Sequence[str]) -> str:
+def _certificate_problem(certificate: x509.Certificate, hosts: Sequence[str]) -> str:
     """Return why some clients will refuse a certificate; empty if there is no reason."""
     if certificate.not_valid_after_utc < datetime.now(UTC):
         return "has expired"

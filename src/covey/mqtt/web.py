@@ -82,7 +82,7 @@ class WebApi:
     ) -> None:
         self._node = node
         self._broker = broker
-        self._origins = frozenset(one.rstrip("/").lower() for one in origins)
+        self._origins = frozenset(origin.rstrip("/").lower() for origin in origins)
         self._require_tls = require_tls
         self._token_key = AeadKey(os.urandom(32))
         self._lookups = asyncio.Semaphore(_MAX_LOOKUPS)
@@ -247,12 +247,12 @@ class WebApi:
         if "text/event-stream" in request.headers.get("Accept", ""):
             return await self._follow(request, guest, pattern)
         async with self._lookups:
-            found = [one for one in await self._node.get(pattern) if guest.may_read(one.topic)]
-        if exact := [one for one in found if one.topic == pattern]:
-            found = [max(exact, key=lambda one: one.sent)]
+            found = [message for message in await self._node.get(pattern) if guest.may_read(message.topic)]
+        if exact := [message for message in found if message.topic == pattern]:
+            found = [max(exact, key=lambda message: message.sent)]
         elif pattern and "*" not in pattern and not pattern.endswith("/"):
             raise web.HTTPNotFound(text=f"No node keeps a value of {pattern}.\n")
-        size = sum(len(one.data) for one in found)
+        size = sum(len(message.data) for message in found)
         if size > _SMALL_BODY and self._body_bytes > MAX_BODY_BYTES:
             raise _busy("Too many large requests are in progress.")
         with self._holding(size):
@@ -317,8 +317,8 @@ class WebApi:
             self._share_backlog()
 
     def _share_backlog(self) -> None:
-        for one in self._streams:
-            one.max_bytes = max(_MIN_BACKLOG_BYTES, MAX_BACKLOG_BYTES // len(self._streams))
+        for stream in self._streams:
+            stream.max_bytes = max(_MIN_BACKLOG_BYTES, MAX_BACKLOG_BYTES // len(self._streams))
 
 
 class _Output:

@@ -24,7 +24,7 @@ _CLOSE_TIMEOUT = 1.0
 
 async def serve_websocket(request: web.Request, broker: Broker) -> web.StreamResponse:
     """Upgrade a request, and serve its client until the connection ends."""
-    offered = [one.strip() for one in request.headers.get("Sec-WebSocket-Protocol", "mqtt").split(",")]
+    offered = [name.strip() for name in request.headers.get("Sec-WebSocket-Protocol", "mqtt").split(",")]
     if not set(offered) & set(_SUBPROTOCOLS):
         raise web.HTTPBadRequest(text="The WebSocket subprotocol must be mqtt.\n")
     socket = web.WebSocketResponse(

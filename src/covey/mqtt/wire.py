@@ -112,7 +112,7 @@ class Shares(Value, tag="shares"):
         """Return the statement for the result of `Router.groups`."""
         positions: dict[tuple[str, ...], int] = {}
         readers = {
-            at: [positions.setdefault(one.given or (), len(positions)) for one in members]
+            at: [positions.setdefault(member.given or (), len(positions)) for member in members]
             for at, members in enumerate(groups.values())
             if EVERYTHING not in members
         }
@@ -120,9 +120,9 @@ class Shares(Value, tag="shares"):
 
     def by_group(self) -> dict[tuple[str, str], list[Patterns]]:
         """Reverse `of`. Raises IndexError if the statement is invalid."""
-        permissions = [Patterns(one) for one in self.permissions]
+        permissions = [Patterns(given) for given in self.permissions]
         return {
-            key: [permissions[one] for one in self.readers[at]] if at in self.readers else [EVERYTHING]
+            key: [permissions[reader] for reader in self.readers[at]] if at in self.readers else [EVERYTHING]
             for at, key in enumerate(self.groups)
         }
 
@@ -212,16 +212,18 @@ class SessionState(Value):
         if with_messages:
             unacknowledged = session.unacknowledged().items()
             sent = {
-                key: one and MessageState.of(one) for key, one in unacknowledged if one is None or _moves(one)
+                key: message and MessageState.of(message)
+                for key, message in unacknowledged
+                if message is None or _moves(message)
             }
-            queue = [MessageState.of(one) for one in session.queued() if _moves(one)]
-        wants = {name: one.options for name, one in session.subscriptions.items()}
+            queue = [MessageState.of(message) for message in session.queued() if _moves(message)]
+        wants = {name: subscription.options for name, subscription in session.subscriptions.items()}
         return cls(session.client, wants, list(session.received), sent, queue, 0, session.connected_at)
 
     @property
     def message_count(self) -> int:
         """Number of messages in it."""
-        return len(self.queue) + sum(one is not None for one in self.sent.values())
+        return len(self.queue) + sum(message is not None for message in self.sent.values())
 
 
 def _moves(pending: Pending) -> bool:

@@ -296,7 +296,9 @@ def _flush_at_exit() -> None:
         socket for context_state in [*ContextState.all.values()] for socket in [*context_state.sockets]
     ]
     cores = [
-        one for one in sockets if isinstance(one, Core) and one.socket.linger and not one.loop.is_inherited
+        sock
+        for sock in sockets
+        if isinstance(sock, Core) and sock.socket.linger and not sock.loop.is_inherited
     ]
     lowest, until = sys.maxsize, 0.0
     while unsent := sum(core.unsent for core in cores):

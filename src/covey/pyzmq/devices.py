@@ -46,7 +46,7 @@ def _forward(
     while True:
         sources = [] if is_paused else [*routes]
         for source, _ in zmq_poll(
-            [(each, zmq.POLLIN) for each in [*sources, *([control] if control else [])]]
+            [(sock, zmq.POLLIN) for sock in [*sources, *([control] if control else [])]]
         ):
             if source is control:
                 command = control.recv()

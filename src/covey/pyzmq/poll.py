@@ -28,9 +28,9 @@ def zmq_poll(sockets: Sequence[tuple[Any, int]], timeout: int = -1) -> list[tupl
         return [(only, ready)] if ready else []
     given: dict[Item, Any] = {}
     items: list[tuple[Item, int]] = []
-    for each, events in sockets:
-        item = _item(each)
-        given[item] = each if isinstance(each, Socket) else item
+    for target, events in sockets:
+        item = _item(target)
+        given[item] = target if isinstance(target, Socket) else item
         items.append((item, int(events)))  # operations on enums take ten times as long
     if not items:
         return []

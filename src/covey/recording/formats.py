@@ -123,10 +123,13 @@ def _infer_schema(value: object, depth: int) -> dict[str, object] | None:
     if isinstance(value, dict):
         if depth > _MAX_SCHEMA_DEPTH:
             return None
-        described = {str(name): _infer_schema(one, depth + 1) for name, one in value.items()}
-        return {"type": "object", "properties": {name: one for name, one in described.items() if one}}
+        described = {str(name): _infer_schema(field, depth + 1) for name, field in value.items()}
+        return {
+            "type": "object",
+            "properties": {name: schema for name, schema in described.items() if schema},
+        }
     if isinstance(value, (list, tuple)):
-        kinds = [_infer_schema(one, depth + 1) for one in value[:1]]
+        kinds = [_infer_schema(item, depth + 1) for item in value[:1]]
         if not kinds or kinds[0] is None or kinds[0]["type"] == "array":
             return None
         return {"type": "array", "items": kinds[0]}

@@ -86,9 +86,8 @@ class McapReader(Generic[T]):
             raise CorruptFile(f"there is no header at byte {self._record}")
         self._skip(length)
         if stream.seekable():
-            self._summary_error = (
-                self._read_summary() and self._read_summary()
-            )  # a recorder may just have written it
+            # a recorder may just have written it
+            self._summary_error = self._read_summary() and self._read_summary()
             stream.seek(self._at)
 
     def messages(self, begin: int = 0, end: float = inf) -> Iterator[tuple[int, int, T, bytes]]:
@@ -115,7 +114,7 @@ class McapReader(Generic[T]):
         self, pending: list[tuple[int, int, T, bytes]], begin: int, end: float
     ) -> Iterator[tuple[int, int, T, bytes]]:
         """Yield messages, and leave the last ones in `pending`. Chunks may overlap in time."""
-        chosen = [one for one in self._chunks if one[1] >= begin and one[0] < end]
+        chosen = [chunk for chunk in self._chunks if chunk[1] >= begin and chunk[0] < end]
         self._checksum = None
         for number, (_, _, position) in enumerate(chosen, 1):
             self._at = self._stream.seek(position)

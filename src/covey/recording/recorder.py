@@ -44,8 +44,8 @@ class Recorder:
 
     def __init__(self, node: Node, patterns: Sequence[str], sink: Sink) -> None:
         self._sink = sink
-        self._patterns = [TopicPattern(one) for one in patterns]
-        self._subscriptions = [node.subscribe(one) for one in patterns]
+        self._patterns = [TopicPattern(pattern) for pattern in patterns]
+        self._subscriptions = [node.subscribe(pattern) for pattern in patterns]
         self._first_match: dict[str, int] = {}
         """Number of the first matching pattern by topic."""
         self._group = asyncio.TaskGroup()
@@ -67,7 +67,7 @@ class Recorder:
         for subscription in self._subscriptions:
             subscription.end()
         await asyncio.wait(self._workers)
-        missed = sum(one.missed + one.dropped for one in self._subscriptions)
+        missed = sum(subscription.missed + subscription.dropped for subscription in self._subscriptions)
         if missed > self._reported:
             self._sink.miss(missed - self._reported)
         for subscription in self._subscriptions:
@@ -86,7 +86,9 @@ class Recorder:
     def _forward(self, number: int, messages: list[TopicMessage[Any]]) -> None:
         self._reported += sum([message.missed for message in messages])
         if len(self._subscriptions) > 1:
-            messages = [one for one in messages if self._first_matching_pattern(one.topic) == number]
+            messages = [
+                message for message in messages if self._first_matching_pattern(message.topic) == number
+            ]
         if messages:
             self._sink.put(messages, steady_time())
 
@@ -95,7 +97,7 @@ class Recorder:
         index = self._first_match.get(topic)
         if index is None:
             name = topic.encode()
-            index = next((number for number, one in enumerate(self._patterns) if one.fits(name)), 0)
+            index = next((number for number, pattern in enumerate(self._patterns) if pattern.fits(name)), 0)
             self._first_match[topic] = index
         return index
 
@@ -165,18 +167,20 @@ class RingBuffer:
         older = self._kept.copy()
 
         def write() -> RecordingWriter:
-            current = {(one.topic, one.sender.uuid.int, one.published): one for one in kept}
+            current = {
+                (message.topic, message.sender.uuid.int, message.published): message for message in kept
+            }
             times = {published for _, _, published in current}
             for _, messages in batches:
-                for one in messages:
-                    if one.published in times:
-                        current.pop((one.topic, one.sender.uuid.int, one.published), None)
-            first = older | {key[:2]: one for key, one in current.items()}
+                for message in messages:
+                    if message.published in times:
+                        current.pop((message.topic, message.sender.uuid.int, message.published), None)
+            first = older | {key[:2]: message for key, message in current.items()}
             writer = RecordingWriter(free_path(path), notice=notice)
             begin = batches[0][0] if batches else now
             try:
                 if first:
-                    values = [replace(one, kept=True, missed=0) for one in first.values()]
+                    values = [replace(message, kept=True, missed=0) for message in first.values()]
                     writer.put(values, begin - len(first) + shift, waits=True)
                 for received, messages in batches:
                     writer.put(messages, received + shift, waits=True)

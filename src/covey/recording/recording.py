@@ -83,11 +83,11 @@ class Recording:
         return f"open_recording({', '.join(repr(os.fspath(path)) for path in self.paths)})"
 
     def __iter__(self) -> Iterator[TopicMessage[Any]]:
-        return (one.message for one in self.read())
+        return (recorded.message for recorded in self.read())
 
     async def __aiter__(self) -> AsyncIterator[TopicMessage[Any]]:
-        async for one in self.read_ahead():
-            yield one.message
+        async for recorded in self.read_ahead():
+            yield recorded.message
 
     def span(self) -> tuple[int, int]:
         """Return the arrival times of the first and the last message, in Unix nanoseconds.
@@ -123,9 +123,9 @@ class Recording:
             begin: skip messages received before this time, in Unix nanoseconds.
             end: skip messages received at this time or later.
         """
-        wanted = [TopicPattern(one) for one in patterns]
+        wanted = [TopicPattern(pattern) for pattern in patterns]
         return self._read(
-            lambda topic: not wanted or any(one.fits(topic.encode()) for one in wanted), begin, end
+            lambda topic: not wanted or any(pattern.fits(topic.encode()) for pattern in wanted), begin, end
         )
 
     def _files(self) -> list[RecordedFile]:
@@ -168,8 +168,8 @@ class Recording:
         try:
             while batch := await next_batch:
                 next_batch = asyncio.ensure_future(asyncio.to_thread(_next_batch, messages, errors))
-                for one in batch:
-                    yield one
+                for recorded in batch:
+                    yield recorded
             if errors:
                 raise errors[0]
         finally:
@@ -189,8 +189,8 @@ class Recording:
         """
         pattern = TopicPattern(topic)
 
-        def is_wanted(one: str) -> bool:
-            return one == topic if pattern.is_prefix else pattern.fits(one.encode())
+        def is_wanted(name: str) -> bool:
+            return name == topic if pattern.is_prefix else pattern.fits(name.encode())
 
         return table_of(self._readable(is_wanted), with_topics=not pattern.is_prefix)
 
@@ -357,9 +357,9 @@ def _next_batch(messages: Iterator[Recorded], errors: list[Exception]) -> list[R
     batch: list[Recorded] = []
     size = 0
     try:
-        for one in messages:
-            batch.append(one)
-            size += len(one.message.data)
+        for message in messages:
+            batch.append(message)
+            size += len(message.message.data)
             if len(batch) >= _BATCH_MESSAGES or size >= _BATCH_BYTES:
                 break
     except (InvalidValue, OSError) as error:

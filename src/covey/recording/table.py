@@ -46,8 +46,8 @@ def table_of(messages: Iterable[TopicMessage[Any]], *, with_topics: bool) -> num
 def _flatten(name: str, value: object, row: dict[str, object]) -> None:
     """Add the fields of a value to a row."""
     if isinstance(value, dict) and value:
-        for key, one in value.items():
-            _flatten(f"{name}.{key}" if name else str(key), one, row)
+        for key, field in value.items():
+            _flatten(f"{name}.{key}" if name else str(key), field, row)
     else:
         name = name or "value"
         row[f"value.{name}" if name in ("time", "sender", "topic") else name] = value
@@ -57,17 +57,17 @@ def _column(values: list[Any]) -> numpy.ndarray[Any, Any]:
     """Return values as an array: typed if they are all numbers, times or booleans, otherwise of objects."""
     import numpy
 
-    kinds = {type(one) for one in values}
+    kinds = {type(value) for value in values}
     if kinds <= {float, int, type(None)} and kinds & {float, int}:
         if type(None) in kinds or float in kinds:
-            return numpy.array([numpy.nan if one is None else one for one in values], float)
-        if all(-(1 << 63) <= one < 1 << 63 for one in values):
+            return numpy.array([numpy.nan if value is None else value for value in values], float)
+        if all(-(1 << 63) <= value < 1 << 63 for value in values):
             return numpy.array(values, numpy.int64)
     elif kinds == {numpy.datetime64}:
         return numpy.array(values, "datetime64[ns]")
     elif kinds == {bool}:
         return numpy.array(values, bool)
     column = numpy.empty(len(values), object)
-    for number, one in enumerate(values):
-        column[number] = one
+    for number, item in enumerate(values):
+        column[number] = item
     return column

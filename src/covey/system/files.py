@@ -155,9 +155,8 @@ def check_secret(name: str, status: os.stat_result, descriptor: int, *, is_known
             remedy = "it is mounted read-only, so set its mode where that is configured: 0400 or 0440"
         elif is_known and os.geteuid() in (0, status.st_uid):
             remedy = f"fix it with: {shell_command('chmod', '600', name)}"
-            if (
-                status.st_mode & _EXECUTABLE
-            ):  # File systems without permissions show every file as executable.
+            # File systems without permissions show every file as executable.
+            if status.st_mode & _EXECUTABLE:
                 remedy += f"; if that changes nothing, {_copy_advice(name)}"
         else:
             remedy = _copy_advice(name)

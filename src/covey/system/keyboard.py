@@ -83,8 +83,10 @@ if sys.platform == "win32":
             system, count, events = ctypes.windll.kernel32, wintypes.DWORD(), (_Event * _MAX_EVENTS)()
             if system.PeekConsoleInputW(console, events, _MAX_EVENTS, ctypes.byref(count)) and count:
                 system.ReadConsoleInputW(console, events, count, ctypes.byref(count))
-                pressed = [one for one in events[: count.value] if one.kind == _KEY_EVENT and one.is_down]
-                self._press("".join(one.times * _text_of(one.key, one.letter) for one in pressed))
+                pressed = [
+                    event for event in events[: count.value] if event.kind == _KEY_EVENT and event.is_down
+                ]
+                self._press("".join(event.times * _text_of(event.key, event.letter) for event in pressed))
             self._timer = self._loop.call_later(_KEY_POLL_INTERVAL, self._read, console)
 
     def _text_of(key: int, letter: str) -> str:

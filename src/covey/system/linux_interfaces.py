@@ -171,19 +171,21 @@ def uses_wifi(interface: Interface) -> bool | None:
     except (OSError, ProtocolError):
         devices = []
     unlisted = Device(interface.name, interface.index)
-    return _uses_wifi(next((one for one in devices if one.index == interface.index), unlisted), devices)
+    return _uses_wifi(
+        next((device for device in devices if device.index == interface.index), unlisted), devices
+    )
 
 
 def _uses_wifi(device: Device, devices: list[Device]) -> bool | None:
     in_sysfs = _is_wifi_in_sysfs(device)
     if in_sysfs:
         return True
-    others = [one for one in devices if one is not device]
+    others = [other for other in devices if other is not device]
     # A tap device in a bridge leads to a virtual machine. On its own it is a VPN over an unknown network.
-    ports = [one for one in others if one.master == device.index and one.kind != "tun"]
-    below = ports + [one for one in others if one.index == device.parent]
+    ports = [other for other in others if other.master == device.index and other.kind != "tun"]
+    below = ports + [other for other in others if other.index == device.parent]
     if below or device.kind in _AGGREGATES:
-        answers = {_uses_wifi(one, others) for one in below}
+        answers = {_uses_wifi(lower, others) for lower in below}
         return True if True in answers else None if None in answers else False
     if device.kind:
         return False if device.kind in _VIRTUAL_LINKS else None

@@ -188,10 +188,10 @@ def _wait(
                     reading, writing, writing, None if parts == 1 else _SELECT_TIMEOUT
                 )
             except (OSError, ValueError):
-                closed = {one for one in (*readers, *writers) if _is_closed(one)}
+                closed = {descriptor for descriptor in (*readers, *writers) if _is_closed(descriptor)}
                 return (
-                    [one for one in readers if one in closed],
-                    [one for one in writers if one in closed],
+                    [reader for reader in readers if reader in closed],
+                    [writer for writer in writers if writer in closed],
                     closed,
                 )
             if readable or writable or failed:

@@ -138,8 +138,10 @@ def _rows(adapter: Any) -> list[Interface]:
     index = adapter.index or adapter.index6
     found = sorted(_addresses(adapter.addresses)) or [(4, "", 0)]
     return [
-        Interface(adapter.name, index, flags, hardware, *one, label=label, has_gateway=bool(adapter.gateways))
-        for one in found
+        Interface(
+            adapter.name, index, flags, hardware, *address, label=label, has_gateway=bool(adapter.gateways)
+        )
+        for address in found
     ]
 
 

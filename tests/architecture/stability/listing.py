@@ -45,7 +45,10 @@ def arguments(what: Any) -> Arguments | None:
         parameters = inspect.signature(what).parameters.values()
     except (TypeError, ValueError):
         return None
-    return [(one.name, one.kind.name, one.default is one.empty) for one in parameters]
+    return [
+        (parameter.name, parameter.kind.name, parameter.default is parameter.empty)
+        for parameter in parameters
+    ]
 
 
 def api() -> dict[str, dict[str, Arguments | None]]:

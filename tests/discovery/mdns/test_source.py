@@ -174,13 +174,13 @@ async def test_a_simultaneous_name_claim_is_resolved_by_renaming(
     contenders = [advertise("Kitchen", "_http._tcp", port, interfaces=loopback) for port in (81, 82)]
     async with browse("_http._tcp", interfaces=loopback) as browser:
         async with asyncio.TaskGroup() as tasks:
-            entering = [tasks.create_task(each.__aenter__()) for each in contenders]
+            entering = [tasks.create_task(contender.__aenter__()) for contender in contenders]
         try:
             names = {each.result().service.name: each.result().service.port for each in entering}
             assert set(names) == {"Kitchen", "Kitchen-2"}
             async with asyncio.timeout(60):
-                while {each.name: each.port for each in browser.services} != names:
+                while {service.name: service.port for service in browser.services} != names:
                     await anext(browser)
         finally:
-            for each in contenders:
-                await each.__aexit__(None, None, None)
+            for contender in contenders:
+                await contender.__aexit__(None, None, None)

@@ -14,7 +14,7 @@ import sys
 import threading
 from importlib.metadata import files
 
-(library,) = [each for each in files("ingescape") if each.name.startswith("_ingescape")]
+(library,) = [file for file in files("ingescape") if file.name.startswith("_ingescape")]
 zyre = czmq = ctypes.CDLL(str(library.locate()))
 for function in ("zyre_new", "zyre_event_new", "zyre_event_msg", "zyre_peers"):
     getattr(zyre, function).restype = ctypes.c_void_p

@@ -6,7 +6,7 @@ import asyncio
 import sys
 
 import covey
-from covey.mqtt.access import Everybody, Guest
+from covey.mqtt.access import Guest, OpenAccess
 from covey.mqtt.broker import ClientLimits
 from covey.mqtt.server import MqttServer
 
@@ -19,7 +19,7 @@ class _Visitor(Guest):
         return name != "test/nosubscribe"
 
 
-class _Visitors(Everybody):
+class _Visitors(OpenAccess):
     def admit(self, name: str, password: bytes) -> Guest | str:
         """Return the client."""
         del password

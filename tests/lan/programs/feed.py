@@ -63,7 +63,7 @@ class Publisher:
         return {
             "published": self.published,
             "multicast": counters.multicast_subscribers,
-            "reported": {one.topic: one.multicast_subscribers for one in traffic.topics()},
+            "reported": {topic.topic: topic.multicast_subscribers for topic in traffic.topics()},
             "dropped": counters.publish_dropped,
             "errors": counters.unexpected_errors,
         }
@@ -128,7 +128,7 @@ async def subscribe(count, options):
             )
             stack.callback(asyncio.create_task(subscribers[-1].read()).cancel)
         async for _ in requests():
-            print(json.dumps({"nodes": [one.state() for one in subscribers]}), flush=True)
+            print(json.dumps({"nodes": [subscriber.state() for subscriber in subscribers]}), flush=True)
 
 
 if __name__ == "__main__":

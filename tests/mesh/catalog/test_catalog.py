@@ -122,7 +122,9 @@ async def test_offers_follow_new_certificates(members):
             (DATABASE, [("rack=7",)]),
         ):
             club.certify("db1", permissions)
-            await until(lambda expected=expected: [one.tags for one in client.instances()] == expected)
+            await until(
+                lambda expected=expected: [instance.tags for instance in client.instances()] == expected
+            )
 
 
 async def test_a_revoked_member_is_removed_even_from_monitoring(members, loopback):

@@ -172,4 +172,4 @@ async def test_a_name_may_have_several_ports_but_each_only_once(node):
     async with node.offer("web", 80, check="none"), node.offer("web", 81, check="none"):
         with pytest.raises(StateError, match="already offers port 80"):
             await node.offer("web", 80).__aenter__()
-        assert [one.port for one in node.instances()] == [80, 81]
+        assert [instance.port for instance in node.instances()] == [80, 81]

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from covey.errors import NoService, ServiceError
 from covey.mesh import Offered, Peer, Withdrew
 from covey.mesh.headers import HEADER_HOST
-from covey.mesh.services.fan_out import addressees
+from covey.mesh.services.fan_out import recipients
 from covey.security.trust.permissions import Permissions
 from tests.waiting import event_of, until
 
@@ -27,7 +27,7 @@ async def test_every_provider_gives_one_result(enter):
 
     async def results(**options):
         answers = caller.call_all("double", 2, **options)
-        return {one.worker: one.value or type(one.error) async for one in answers}
+        return {answer.worker: answer.value or type(answer.error) async for answer in answers}
 
     async with good.serve("double", lambda call: 2 * call.value), bad.serve("double", fail):
         await caller.wait_for_service("double", 2, timeout=60)
@@ -68,8 +68,8 @@ def test_the_tags_of_an_agent_apply_to_the_other_providers_on_its_machine():
     agent, beside, other_agent = peer(1, 1, "gpu", is_agent=True), peer(2, 1), peer(3, 1, is_agent=True)
     lonely_agent, elsewhere = peer(4, 2, "gpu", is_agent=True), peer(5, 3)
     peers = [agent, beside, other_agent, lonely_agent, elsewhere]
-    assert addressees(peers, [beside, other_agent, elsewhere], ["gpu"]) == [beside, lonely_agent]
-    assert addressees(peers, [agent, beside], ["gpu"]) == [agent, beside, lonely_agent]
+    assert recipients(peers, [beside, other_agent, elsewhere], ["gpu"]) == [beside, lonely_agent]
+    assert recipients(peers, [agent, beside], ["gpu"]) == [agent, beside, lonely_agent]
     other_member = replace(beside, public_key=b"another member")
     authority = SimpleNamespace(permissions_of=lambda _key: Permissions())
-    assert addressees([agent, other_member], [other_member], ["gpu"], authority) == [agent]
+    assert recipients([agent, other_member], [other_member], ["gpu"], authority) == [agent]

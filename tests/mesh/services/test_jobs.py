@@ -24,7 +24,7 @@ pytestmark = pytest.mark.integration
 
 
 async def results(jobs):
-    return [one async for one in jobs]
+    return [job async for job in jobs]
 
 
 def double(call):
@@ -101,8 +101,8 @@ async def test_what_cannot_be_sent_fails_alone(enter):
 @pytest.mark.parametrize("retry", [True, False])
 async def test_jobs_of_a_killed_worker_are_given_again_if_that_was_asked_for(remote, loopback, retry):
     workers = [await remote(f"w{number}", None, "mesh=jobs", f"interface={loopback}") for number in range(3)]
-    for one in workers:
-        await one.ask("serve", service="echo")
+    for worker in workers:
+        await worker.ask("serve", service="echo")
     found = []
     async with covey.Node("boss", mesh="jobs", interface=loopback) as boss, asyncio.timeout(60):
         await boss.wait_for_service("echo", 3)
@@ -112,7 +112,7 @@ async def test_jobs_of_a_killed_worker_are_given_again_if_that_was_asked_for(rem
                 workers[0].driver.program.kill()
     assert sorted(int(one.job) for one in found) == list(range(3000))
     errors = [one.error for one in found if one.error is not None]
-    assert all(isinstance(one, ProviderGone) for one in errors)
+    assert all(isinstance(error, ProviderGone) for error in errors)
     if retry:
         assert not errors
 
@@ -162,7 +162,7 @@ async def test_a_plain_function_that_returns_a_coroutine_gets_its_whole_limit(en
     boss, worker = await enter("boss"), await enter("worker")
     barrier = asyncio.Barrier(4)
     async with worker.serve("meet", lambda _: barrier.wait(), limit=4), asyncio.timeout(60):
-        assert sorted(one.value for one in await results(boss.map("meet", range(4)))) == [0, 1, 2, 3]
+        assert sorted(result.value for result in await results(boss.map("meet", range(4)))) == [0, 1, 2, 3]
 
 
 async def test_jobs_that_shared_workers_with_a_crashing_job_still_succeed(enter):

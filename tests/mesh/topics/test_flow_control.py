@@ -49,7 +49,7 @@ def link_of(reader):
 
 
 def numbers(messages):
-    return [int.from_bytes(one.data[:4]) for one in messages]
+    return [int.from_bytes(message.data[:4]) for message in messages]
 
 
 def publish_numbers(publisher, topic, count, size=4, flags=0, **options):

@@ -28,7 +28,7 @@ async def frames():
 
 async def test_only_the_newest_message_of_each_topic_is_returned(frames):
     frames.put_many([message("a", 1), message("b", 2), message("a", 3, missed=2), message("a", 4)])
-    assert [(one.topic, one.data, one.missed) for one in await frames.next_many()] == [
+    assert [(message.topic, message.data, message.missed) for message in await frames.next_many()] == [
         ("a", b"4", 2),
         ("b", b"2", 0),
     ]

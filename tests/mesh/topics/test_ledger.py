@@ -31,7 +31,7 @@ def message(sender, published, sent=None, **fields):
 
 
 def values(subscription):
-    return [one.data for one in subscription.take_all()]
+    return [message.data for message in subscription.take_all()]
 
 
 async def connect(reader, peer, publisher):
@@ -171,7 +171,7 @@ async def test_a_keeper_takes_a_value_from_its_publisher_although_another_keeper
         heard.put_stored(as_message(stored(publisher, ROBOT, "t")))
         await connect(reader, ROBOT, publisher)
         await reader.wait_complete(heard)
-        assert [one.stored for one in heard.take_all()] == [False]
+        assert [message.stored for message in heard.take_all()] == [False]
 
 
 async def test_the_death_of_a_third_node_repeats_nothing_but_fetches_its_stored_values(reader, publisher):
@@ -245,4 +245,4 @@ async def test_a_kept_value_that_comes_again_after_an_exit_is_marked_as_kept(rea
         await asyncio.sleep(0)
         reader.peer_entered(ROBOT, endpoint)
         await reader.wait_complete(heard)
-        assert [one.kept for one in heard.take_all()] == [False, True]
+        assert [message.kept for message in heard.take_all()] == [False, True]

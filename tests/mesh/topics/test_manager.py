@@ -33,7 +33,7 @@ async def test_flush_waits_for_a_subscriber_that_is_still_connecting(pair):
         await until(publisher._runtime.links.table.subscribers)
         await publisher.publish_many("t", range(1000))
         await publisher.flush(timeout=60)
-        assert [one.value for one in heard.take_all()] == [*range(1000)]
+        assert [message.value for message in heard.take_all()] == [*range(1000)]
 
 
 @pytest.mark.integration

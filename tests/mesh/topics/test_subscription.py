@@ -61,7 +61,9 @@ async def test_all_waiting_messages_can_be_taken_together() -> None:
         for number in range(30):  # each arrives alone
             subscription.put(TopicMessage("t", b"%d" % number, SENDER))
         assert (await anext(subscription)).data == b"0"
-        assert [one.data for one in await subscription.next_many()] == [b"%d" % n for n in range(1, 30)]
+        assert [message.data for message in await subscription.next_many()] == [
+            b"%d" % n for n in range(1, 30)
+        ]
 
 
 @pytest.mark.integration
@@ -96,13 +98,13 @@ async def test_received_and_missed_add_up_for_each_topic_whatever_is_dropped(see
     published, counted = Counter[str](), Counter[str]()
 
     def count(messages: list[TopicMessage[Any]]) -> None:
-        for one in messages:
-            counted[one.topic] += one.missed
-            assert (int.from_bytes(one.data), one.published) == (
-                counted[one.topic],
-                counted[one.topic] + 1000,
+        for message in messages:
+            counted[message.topic] += message.missed
+            assert (int.from_bytes(message.data), message.published) == (
+                counted[message.topic],
+                counted[message.topic] + 1000,
             )
-            counted[one.topic] += 1
+            counted[message.topic] += 1
 
     for topic in [*chance.choices("abc", k=40), *"abc"]:
         lost, size = chance.choice([0, 0, 5]), chance.choice([1, 17, 9000, 20_000])
@@ -156,7 +158,7 @@ async def test_a_waiting_task_gets_messages_at_once_and_later_ones_after_them() 
     asyncio.get_running_loop().call_soon(arrive)
     await reading
     assert [(found[0].data, found[0].missed), found[1]] == [(b"a", 2), "returned"]
-    assert [one.data for one in await subscription.next_many()] == [b"b", b"c", b"d"]
+    assert [message.data for message in await subscription.next_many()] == [b"b", b"c", b"d"]
 
 
 async def test_the_oldest_message_is_dropped_even_after_a_wait_that_timed_out() -> None:

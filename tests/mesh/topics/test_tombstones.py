@@ -35,14 +35,14 @@ def trusts(request: pytest.FixtureRequest, tmp_path: Path) -> list[Any]:
         return [AuthorityTrust(club.member(name), "lab") for name in "abc"]
     pins = Pins(tmp_path)
     keys = [pins.member(name).keys for name in "abc"]
-    return [PinnedTrust(Pinned(pins.pinned, one), "lab") for one in keys]
+    return [PinnedTrust(Pinned(pins.pinned, key), "lab") for key in keys]
 
 
 def test_a_signed_tombstone_is_accepted_whoever_forwards_it(trusts: list[Any]) -> None:
     uuid = trusts[0].new_id()
     other, keeper = (TombstoneLog(trust.new_id(), trust) for trust in trusts[1:])
     assert take(other, TombstoneLog(uuid, trusts[0]).create(b"t", 5)) == (uuid, b"t", 5)
-    assert [take(keeper, one.frame) for one in other.entries()] == [(uuid, b"t", 5)]
+    assert [take(keeper, entry.frame) for entry in other.entries()] == [(uuid, b"t", 5)]
 
 
 def test_a_tombstone_that_its_node_did_not_sign_is_ignored(trusts: list[Any]) -> None:
@@ -70,7 +70,7 @@ def test_a_tombstone_needs_the_permission_to_publish(tmp_path: Path) -> None:
     author, tombstones = TombstoneLog(robot.new_id(), robot), TombstoneLog(keeper.new_id(), keeper)
     for topic in (b"x", b"y"):
         tombstones.accept(author.create(topic, 5), SENDER, checks.may_receive_from)
-    assert [one.topic for one in tombstones.entries()] == [b"x"]
+    assert [entry.topic for entry in tombstones.entries()] == [b"x"]
     assert refusals == [("robot", "may not publish on 'y'")]
 
 
@@ -92,7 +92,7 @@ def test_only_a_later_tombstone_replaces_another() -> None:
     author, tombstones = TombstoneLog(UUID(int=7)), TombstoneLog()
     taken = [take(tombstones, author.create(b"t", until)) is not None for until in (5, 5, 3, 8)]
     assert taken == [True, False, False, True]
-    assert [one.until for one in tombstones.entries()] == [8]
+    assert [entry.until for entry in tombstones.entries()] == [8]
 
 
 @pytest.mark.parametrize(("length", "count"), [(5, 11_000), (60_000, 300)])

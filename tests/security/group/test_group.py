@@ -248,7 +248,7 @@ def test_a_member_cannot_sign_for_another() -> None:
 def test_contents_round_trip(messages: list[tuple[bytes, bytes]]) -> None:
     content = pack(messages)
     assert len(content) == sum(map(packed_size, messages))
-    assert unpack(content) == [list(one) for one in messages]
+    assert unpack(content) == [list(message) for message in messages]
 
 
 @given(st.binary(max_size=300))

@@ -268,7 +268,7 @@ def test_failing_the_gate_costs_no_key_exchange(monkeypatch: pytest.MonkeyPatch)
         drain(NoiseClient(CLIENT, CurveKeys.generate().public).new_mechanism(DEALER))[0],
     ]
     servers = [NoiseServer(SERVER, psk=PSK)] * 2 + [NoiseServer(SERVER)]
-    mechanisms = [one.new_mechanism(ROUTER) for one in servers]
+    mechanisms = [server.new_mechanism(ROUTER) for server in servers]
 
     def curve(*arguments: object, **options: object) -> None:
         pytest.fail("a key exchange for an unauthenticated client")

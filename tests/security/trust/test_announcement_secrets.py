@@ -82,7 +82,7 @@ def test_a_secret_does_not_show_in_a_repr() -> None:
 @given(st.integers(0, 12), st.integers(0, 12))
 def test_a_key_block_opens_only_for_its_recipients(staying: int, asked: int) -> None:
     members = [keys_of(1 + number) for number in range(staying)]
-    key_block = make_key_block(b"S" * 32, (one.public_bytes for one in members))
+    key_block = make_key_block(b"S" * 32, (member.public_bytes for member in members))
     assert b"S" * 8 not in key_block
     found = secret_in(replace(EMPTY, number=3, key_block=key_block), keys_of(1 + asked))
     assert found == (EpochSecret(3, b"S" * 32) if asked < staying else None)
@@ -96,7 +96,7 @@ def test_arbitrary_key_block_content_raises_nothing(key_block: bytes) -> None:
 def test_keys_with_the_same_short_id_do_not_shadow_each_other(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(announcement_secrets, "short_id", lambda _: bytes(8))
     members = [CurveKeys.generate() for _ in range(3)]
-    key_block = make_key_block(b"S" * 32, (one.public_bytes for one in members))
+    key_block = make_key_block(b"S" * 32, (member.public_bytes for member in members))
     assert secret_in(replace(EMPTY, key_block=key_block), members[2]) == EpochSecret(0, b"S" * 32)
 
 

@@ -121,7 +121,7 @@ def test_another_members_key_cannot_be_certified(tmp_path: Path) -> None:
     stolen = replace(certificate_for(KEYS, name="thief", permissions=NONE), signing_key=thief.public_bytes)
     with pytest.raises(OptionError, match="belongs to thermo-1"):
         issuer.issue(stolen)
-    assert [one.name for one in issuer.members()] == ["thermo-1"]
+    assert [member.name for member in issuer.members()] == ["thermo-1"]
     assert issuer.revocations().number == 0
 
 

@@ -128,7 +128,7 @@ def test_a_line_truncated_by_a_power_failure_is_ignored(issuer: Issuer) -> None:
     Path(issuer.folder, ".revocations.0123456789abcdef").write_text("half")
     reopen(issuer).revoke([keys_of(2).public_bytes], NOW)
     entries, faults = issuer.history()
-    assert [one.action for one in entries] == ["began", "approved", "revoked"]
+    assert [entry.action for entry in entries] == ["began", "approved", "revoked"]
     assert "lacks members or revocations" in faults[0]  # whose line is gone, though the list was written
     assert issuer.revocations().number == 2
     assert len(issuer.revocations().revoked) == 2
@@ -162,7 +162,7 @@ def test_diverged_copies_are_merged(issuer: Issuer, tmp_path: Path) -> None:
     assert merged.number == 3
     assert all(merged.revokes_key(keys_of(number).public_bytes) for number in (1, 2))
     assert merged.revokes_certificate(wide)
-    assert [one.name for one in issuer.members()] == ["m1", "m2", "m3", "m4"]
+    assert [member.name for member in issuer.members()] == ["m1", "m2", "m3", "m4"]
     assert issuer.members()[2].permissions == NARROW
     assert issuer.merge(tmp_path / "copy", NOW + 20) == merged
     assert issuer.history()[1] == []

@@ -63,7 +63,7 @@ def test_keys_can_change_again_and_members_that_missed_one_follow(issuer: Issuer
     again = Issuer.load(issuer.folder, None)
     assert again.members() == [certificate]
     assert again.history()[1] == []
-    assert [one.action for one in again.history()[0]] == [
+    assert [message.action for message in again.history()[0]] == [
         "began",
         "approved",
         "rotated",
@@ -166,7 +166,7 @@ def test_an_approval_signed_by_an_old_key_is_ignored_even_in_the_folder(
     evil = stolen.certify(certificate_for(keys_of(3), name="evil"))
     name = Path(stolen._path_of(evil)).name
     shutil.copy(Path(stolen.folder, "members", name), Path(issuer.folder, "members", name))
-    assert "evil" in [one.name for one in issuer.members()]
+    assert "evil" in [member.name for member in issuer.members()]
     assert issuer.state_of(evil, issuer.revocations(), NOW) == "replaced key"
     assert secret_in(issuer.confirm(NOW), keys_of(3)) is None
     assert secret_in(issuer.revocations(), keys_of(1)) is not None

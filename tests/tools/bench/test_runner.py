@@ -41,7 +41,7 @@ async def test_batches_give_a_figure(name: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("name", "implementation"), [(name, each) for name in VARIANTS for each in CASES[name].variants]
+    ("name", "implementation"), [(name, variant) for name in VARIANTS for variant in CASES[name].variants]
 )
 async def test_a_case_with_its_own_variants_gives_figures(name: str, implementation: str) -> None:
     summary = await run_case(plan(name, implementation), lambda _text: None)

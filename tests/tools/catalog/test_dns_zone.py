@@ -39,7 +39,7 @@ def ask(zone, name, kind="A", *, is_datagram=True, **options):
 def summary(response):
     return [
         dns.rcode.to_text(response.rcode()),
-        *(str(one) for records in response.answer for one in records),
+        *(str(record) for records in response.answer for record in records),
     ]
 
 
@@ -111,7 +111,9 @@ def test_each_address_comes_first_in_turn():
 
 @pytest.mark.parametrize("kind", ["A", "SRV"])
 def test_a_truncated_response_has_as_many_records_as_fit(kind):
-    zone = Zone(FakeCatalog(*(instance("web", f"10.0.0.{one}", 80) for one in range(100))), "lab.internal")
+    zone = Zone(
+        FakeCatalog(*(instance("web", f"10.0.0.{number}", 80) for number in range(100))), "lab.internal"
+    )
     short = ask(zone, "web", kind)
     assert short.flags & dns.flags.TC
     assert len(summary(short)) > 8

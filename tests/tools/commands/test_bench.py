@@ -58,7 +58,9 @@ def figures(monkeypatch: pytest.MonkeyPatch) -> list[Plan]:
         if plan.name == "req-rep":
             raise BenchFailed(replace(plan.spec, implementation="covey"), "a worker died")
         return summarise(
-            plan, {each: [1.0] for each in plan.implementations}, {each: {} for each in plan.implementations}
+            plan,
+            {implementation: [1.0] for implementation in plan.implementations},
+            {implementation: {} for implementation in plan.implementations},
         )
 
     monkeypatch.setattr(bench, "run_case", run_case)

@@ -78,8 +78,8 @@ async def test_copies_that_were_dropped_are_a_failure() -> None:
 )
 def test_receipts_are_readable(receivers: list[int], line: str) -> None:
     receipt = Receipt("temp")
-    for each in receivers:
-        receipt.note(each)
+    for receiver in receivers:
+        receipt.note(receiver)
     assert receipt.line() == line
 
 

@@ -88,7 +88,7 @@ def test_what_was_published_before_the_end_is_recorded(
             node.publish("a", {"number": number, "text": "x" * (number % 100)})
         recorder.process.send_signal(signal.SIGINT)
         recorder.signal(signal.SIGCONT)
-    assert [one.value["number"] for one in covey.open_recording(path)] == [*range(5000)]
+    assert [message.value["number"] for message in covey.open_recording(path)] == [*range(5000)]
 
 
 def test_the_last_messages_are_written_on_demand(start: Start, options: list[str], tmp_path: Path) -> None:
@@ -99,7 +99,10 @@ def test_the_last_messages_are_written_on_demand(start: Start, options: list[str
     assert recorder.line().startswith("1 messages")
     recorder.process.send_signal(signal.SIGUSR1)
     assert "run-2.mcap" in recorder.line()
-    assert [one.topic for one in covey.open_recording(path, tmp_path / "run-2.mcap")] == ["data", "data"]
+    assert [message.topic for message in covey.open_recording(path, tmp_path / "run-2.mcap")] == [
+        "data",
+        "data",
+    ]
 
 
 def test_a_recorder_that_cannot_write_ends(start: Start, options: list[str], tmp_path: Path) -> None:

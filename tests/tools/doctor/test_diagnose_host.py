@@ -95,7 +95,7 @@ def test_a_loopback_that_is_down_and_a_misroute_are_faults() -> None:
         replace(HEALTHY, has_loopback=False, misroutes=(Misroute("eth0", "10.0.0.7", "10.0.0.0/24", "tun0"),))
     )
     faults = [each for each in found if each.verdict is Verdict.FAULT]
-    assert [each.check for each in faults] == ["interface", "route"]
+    assert [fault.check for fault in faults] == ["interface", "route"]
     assert "leave by tun0" in faults[1].text
 
 
@@ -131,9 +131,9 @@ def test_a_mode_in_which_nothing_arrives_is_reported() -> None:
     def text(listened: float, **modes: int) -> list[str]:
         facts = LanFacts(modes=modes, listened=listened)
         return [
-            each.check
-            for each in diagnose_neighbours(facts, HEALTHY, "lab", is_open=True)
-            if each.verdict > 1
+            finding.check
+            for finding in diagnose_neighbours(facts, HEALTHY, "lab", is_open=True)
+            if finding.verdict > 1
         ]
 
     assert text(2.5, broadcast=4) == ["multicast"]

@@ -55,7 +55,9 @@ def test_each_fact_has_its_fault() -> None:
 
 def test_each_fault_names_its_direction() -> None:
     def text(**changes: object) -> str:
-        return " ".join(each.text for each in diagnose_path(replace(HEALTHY, **changes)) if each.verdict)
+        return " ".join(
+            finding.text for finding in diagnose_path(replace(HEALTHY, **changes)) if finding.verdict
+        )
 
     assert "from box is dropped" in text(ephemeral_in="silent")
     assert "UDP from box is dropped" in text(udp=LOST, udp_at_peer=5)
@@ -122,7 +124,7 @@ def test_a_fault_shared_by_several_neighbours_is_reported_once() -> None:
 
 def test_loss_is_not_mistaken_for_a_firewall_or_an_mtu() -> None:
     thin = replace(HEALTHY, udp=ProbeResults(20, 9), large=LOST, node_tcp="silent", node_port=7)
-    assert [each.check for each in diagnose_neighbour_paths([thin])] == ["loss"]
+    assert [finding.check for finding in diagnose_neighbour_paths([thin])] == ["loss"]
 
 
 def test_a_slow_link_is_not_mistaken_for_a_firewall() -> None:

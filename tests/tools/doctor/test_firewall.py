@@ -37,7 +37,7 @@ def equal(kind: str, key: str | dict[str, str], right: object, op: str = "==") -
 
 def blocked_protocols(text: str, *packets: SamplePacket) -> list[str]:
     """Return the protocols of the packets that are dropped."""
-    return [each.packet.protocol for each in blocking_chains(text, packets or (BEACON, SYN))]
+    return [chain.packet.protocol for chain in blocking_chains(text, packets or (BEACON, SYN))]
 
 
 @pytest.mark.parametrize("number", [5670, {"range": [5000, 6000]}, {"set": [22, 5670]}])

@@ -75,7 +75,7 @@ async def test_a_host_notices_topics_that_it_did_not_ask_for(lan, has_joined) ->
         here.shell("ip addr add 239.254.1.1/32 dev eth0 autojoin")
     await (await there.start([sys.executable, "-c", STREAM])).readline()
     found = await doctor(here, wait=2)
-    verdicts = [one["verdict"] for one in found.findings if one["check"] == "flooding"]
+    verdicts = [finding["verdict"] for finding in found.findings if finding["check"] == "flooding"]
     assert verdicts == ([] if has_joined else ["warning"])
 
 

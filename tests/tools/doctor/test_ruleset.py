@@ -18,7 +18,7 @@ SYN = SamplePacket("tcp", 40000, "10.0.0.2", "10.0.0.1", "eth0", link="02:00:00:
 def blocked_protocols(*rules: str, policy: str = "ACCEPT") -> list[str]:
     saved = "\n".join(("# Generated", "*filter", f":INPUT {policy} [0:0]", ":own - [0:0]", *rules, "COMMIT"))
     ruleset = json.dumps({"nftables": as_nft(saved, "ip")})
-    return [each.packet.protocol for each in blocking_chains(ruleset, (BEACON, SYN))]
+    return [chain.packet.protocol for chain in blocking_chains(ruleset, (BEACON, SYN))]
 
 
 @pytest.mark.parametrize(
@@ -57,7 +57,7 @@ def test_the_remedy_uses_the_tool_that_made_the_rules() -> None:
     saved = "*filter\n:INPUT DROP [0:0]\nCOMMIT\n"
     rows = as_nft(saved, "ip", LEGACY)
     found = tuple(blocking_chains(json.dumps({"nftables": rows}), (BEACON, SYN)))
-    assert [each.remedy for each in diagnose_firewall(FirewallFacts(True, found), 5670)] == [
+    assert [finding.remedy for finding in diagnose_firewall(FirewallFacts(True, found), 5670)] == [
         "iptables-legacy -t filter -I INPUT -p udp --dport 5670 -j ACCEPT",
         "iptables-legacy -t filter -I INPUT -p tcp --dport 1024:65535 -j ACCEPT",
     ]

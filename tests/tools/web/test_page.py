@@ -106,7 +106,7 @@ async def test_every_view_is_accessible_and_fits_every_width(browser: Browser) -
         await page.until("document.querySelector('.searching')")
         assert await page.run(FIND_FAULTS) == []
         assert page.errors == []
-        assert all(one.startswith((url, "data:")) for one in page.requests)
+        assert all(request.startswith((url, "data:")) for request in page.requests)
 
 
 # Of 13 nodes that all talk, the page draws the busiest links alone.
@@ -176,7 +176,7 @@ async def test_names_are_text(browser: Browser) -> None:
         names = await page.run("[...document.querySelectorAll('td button')].map((one) => one.innerText)")
         assert {"<img src=x>", "\ufffd[2J\ufffdreversed"} <= set(names)
         assert await page.run("document.images.length") == 0
-        assert not [one for one in page.requests if one.endswith("/x")]
+        assert not [request for request in page.requests if request.endswith("/x")]
 
 
 @pytest.mark.parametrize("width", [390, 1440])
@@ -185,8 +185,8 @@ async def test_whatever_peers_call_things_is_text_and_fits(browser: Browser, wid
         Peer(UUID(int=at), wild, f"tcp://10.0.0.{at}:1", groups=frozenset({wild}), services=frozenset({wild}))
         for at, wild in enumerate(WILD, 1)
     ]
-    topics = [published(one.name, one, one.name, *peers) for one in peers]
-    topics += [published("unit", one, {"value": 1, "unit": one.name}) for one in peers]
+    topics = [published(peer.name, peer, peer.name, *peers) for peer in peers]
+    topics += [published("unit", peer, {"value": 1, "unit": peer.name}) for peer in peers]
     node = WatchingNode(peers, topics)
     node.refusals = {("handshake", f"10.0.9.{at}", wild): 1 for at, wild in enumerate(WILD)}
     async with serve(node) as url:

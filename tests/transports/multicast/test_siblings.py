@@ -53,7 +53,7 @@ def test_where_the_loopback_has_one_address_naks_go_to_another_interface(
     rows = [Interface("lo0", 1, 0, 0, 4, "127.0.0.1"), Interface("en0", 4, 0, 0, 4, "10.0.0.5")]
     monkeypatch.setattr(siblings, "SPARE_LOOPBACK", "")
     monkeypatch.setattr(siblings, "interface_addresses", lambda: rows)
-    assert [siblings._other_address(one.address) for one in rows] == ["10.0.0.5", "127.0.0.1"]
+    assert [siblings._other_address(row.address) for row in rows] == ["10.0.0.5", "127.0.0.1"]
     del rows[1]
     assert siblings._other_address("127.0.0.1") == ""
 

@@ -151,7 +151,7 @@ class SimNet:
                 receiver.events.append(event)
 
     def _awake(self) -> list[ReceiverHost]:
-        return [each for each in self.receivers if not each.is_stalled]
+        return [receiver for receiver in self.receivers if not receiver.is_stalled]
 
     def _next(self, limit: float) -> float:
         times = [limit]
@@ -159,7 +159,7 @@ class SimNet:
             times.append(self._queue[0][0])
         if self._calls:
             times.append(self._calls[0][0])
-        timers = [each.sender.next_timer() for each in self.senders]
+        timers = [sender.sender.next_timer() for sender in self.senders]
         timers += [each.receiver.next_timer() for each in self._awake()]
         times += [timer for timer in timers if timer is not None]
         return max(min(times), self.now)

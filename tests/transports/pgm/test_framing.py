@@ -124,9 +124,9 @@ def test_a_long_queue_is_not_kept_after_it_was_sent() -> None:
 
 def test_the_captured_streams_are_read_and_written_alike() -> None:
     stream = [
-        decode_packet(each.payload).body
-        for each in read_capture("basic")
-        if decode_packet(each.payload).header.type == 4
+        decode_packet(packet.payload).body
+        for packet in read_capture("basic")
+        if decode_packet(packet.payload).header.type == 4
     ]
     tsdus = [
         (int.from_bytes(body.tsdu[:2], "big"), body.tsdu[2:]) for body in stream if isinstance(body, Data)

@@ -136,7 +136,7 @@ def test_real_traffic_continues_without_loss(name: str) -> None:
     stream.loss = False
     for _ in range(5):
         stream.step()
-    forged_data = [each for each in stream.bench.messages() if each == b"x"]
+    forged_data = [message for message in stream.bench.messages() if message == b"x"]
     assert forged_data == []
     stream.check()
 
@@ -226,7 +226,7 @@ def test_a_source_that_continues_after_a_forged_fin_is_announced_again() -> None
     stream.bench.hear(spm(5000, 0, 0, PacketOption(c.OPT_FIN)))
     for _ in range(3):
         stream.step()
-    kinds = [type(each) for each in stream.bench.events if not isinstance(each, Delivered)]
+    kinds = [type(event) for event in stream.bench.events if not isinstance(event, Delivered)]
     assert kinds == [SourceJoined, SourceLeft, SourceJoined]
     stream.check()
 
@@ -246,7 +246,7 @@ def mutants(name: str, count: int) -> Iterator[bytes]:
 @pytest.mark.parametrize("name", PGM_CAPTURES)
 def test_no_mutated_packet_costs_much_to_read_or_to_answer(name: str) -> None:
     bench = Bench()
-    port = next(decode_packet(each.payload).header.destination_port for each in read_capture(name))
+    port = next(decode_packet(packet.payload).header.destination_port for packet in read_capture(name))
     bench.receiver = PgmReceiver(port, GROUP, ReceiverSettings(), random.Random(1).randbytes)
     worst = 0
     for mutant in mutants(name, 150):
@@ -296,7 +296,7 @@ def test_the_largest_consumer_sheds_data_and_the_others_continue() -> None:
     bench = Bench(ReceiverSettings(total_octets=TOTAL))
     hold(bench, 1, 10)
     hold(bench, 2, 300)
-    modest, greedy = sorted(bench.receiver.statistics().sources, key=lambda each: each.source.gsi)
+    modest, greedy = sorted(bench.receiver.statistics().sources, key=lambda source: source.source.gsi)
     assert (modest.lost, modest.window_packets) == (0, 10)
     assert greedy.lost >= 1
     gsi = (1).to_bytes(6, "big")

@@ -41,7 +41,9 @@ def report(expected: int, window: int) -> bytes:
 
 def sequences_of(packets: list[Packet], kind: int) -> list[int]:
     return [
-        each.body.sequence for each in packets if each.header.type == kind and isinstance(each.body, Data)
+        packet.body.sequence
+        for packet in packets
+        if packet.header.type == kind and isinstance(packet.body, Data)
     ]
 
 
@@ -132,7 +134,7 @@ def test_a_request_for_unsent_data_is_answered_with_the_window() -> None:
     bench = opened()
     bench.sender.receive_datagram(nak(1000), "10.0.0.2", bench.now)
     spms = [each.body for each in bench.sleep(0.002) if isinstance(each.body, Spm)]
-    assert [each.lead for each in spms] == [PACKETS - 1]
+    assert [spm.lead for spm in spms] == [PACKETS - 1]
 
 
 def test_spm_requests_are_answered_at_most_once_per_millisecond() -> None:

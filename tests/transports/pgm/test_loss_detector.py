@@ -143,7 +143,7 @@ def test_pending_ranges_are_split_by_arriving_packets() -> None:
     assert detector.arrived(10_000, 0.0, is_repair=False)
     assert not detector.arrived(10_005, 0.0, is_repair=False)
     detector.drop_before(MAX_ACTIVE, 0.0)
-    assert [each for each in range(9_999, 10_012) if each in detector] == [
+    assert [number for number in range(9_999, 10_012) if number in detector] == [
         *range(10_001, 10_005),
         *range(10_006, 10_011),
     ]

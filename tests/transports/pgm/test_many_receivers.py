@@ -50,10 +50,10 @@ class Stream:
         for tick in range(total // burst):
             batch = messages[tick * burst : (tick + 1) * burst]
             net.at(tick * TICK, lambda batch=batch: sender.put(batch))  # type: ignore[misc]
-        net.run(20.0, lambda: all(taken(each) >= total for each in net.receivers))
-        for each in net.receivers:
-            assert each.messages() == messages
-            assert each.lost() == 0
+        net.run(20.0, lambda: all(taken(receiver) >= total for receiver in net.receivers))
+        for receiver in net.receivers:
+            assert receiver.messages() == messages
+            assert receiver.lost() == 0
         return net
 
 
@@ -95,8 +95,8 @@ def test_without_parity_repairs_are_the_sum_of_all_losses() -> None:
     for index in range(0, len(messages), 20):
         batch = messages[index : index + 20]
         net.at(index * 0.0005, lambda batch=batch: net.senders[0].sender.put(batch))  # type: ignore[misc]
-    net.run(20.0, lambda: all(taken(each) >= len(messages) for each in net.receivers))
-    assert all(each.messages() == messages for each in net.receivers)
+    net.run(20.0, lambda: all(taken(receiver) >= len(messages) for receiver in net.receivers))
+    assert all(receiver.messages() == messages for receiver in net.receivers)
     assert share(net.senders[0].sender.statistics()) > 0.25
 
 

@@ -57,7 +57,7 @@ def packets(name: str) -> list[Captured]:
 
 
 def all_packets() -> list[bytes]:
-    return [each.payload for name in PGM_CAPTURES for each in packets(name)]
+    return [packet.payload for name in PGM_CAPTURES for packet in packets(name)]
 
 
 SAMPLES = list({(p[4], p[5], len(p)): p for p in all_packets()}.values())

@@ -71,7 +71,7 @@ def slow_multiply(left: int, right: int) -> int:
 
 
 def slow_inverse(value: int) -> int:
-    return next(each for each in range(1, 256) if slow_multiply(value, each) == 1)
+    return next(number for number in range(1, 256) if slow_multiply(value, number) == 1)
 
 
 def slow_power(exponent: int) -> int:

@@ -78,10 +78,12 @@ class Bench:
         return output
 
     def messages(self) -> list[Message]:
-        return [message for each in self.events if isinstance(each, Delivered) for message in each.messages]
+        return [
+            message for event in self.events if isinstance(event, Delivered) for message in event.messages
+        ]
 
     def losses(self) -> list[tuple[int, int]]:
-        return [(each.first, each.count) for each in self.events if isinstance(each, LostPackets)]
+        return [(event.first, event.count) for event in self.events if isinstance(event, LostPackets)]
 
 
 def make_data(sequence: int, text: bytes, trail: int = 0, kind: int = c.ODATA) -> bytes:
@@ -104,15 +106,15 @@ def rectify(packet: bytearray) -> bytes:
 
 def replay(name: str) -> Bench:
     packets = read_capture(name)
-    port = next(decode_packet(each.payload).header.destination_port for each in packets)
+    port = next(decode_packet(packet.payload).header.destination_port for packet in packets)
     bench = Bench()
     bench.receiver = PgmReceiver(port, GROUP, ReceiverSettings(), random.Random(1).randbytes)
     start = packets[0].time
-    for each in packets:
-        while (timer := bench.receiver.next_timer()) is not None and timer < each.time - start + 100:
+    for packet in packets:
+        while (timer := bench.receiver.next_timer()) is not None and timer < packet.time - start + 100:
             bench.receiver.handle_timer(timer)
-        bench.now = each.time - start + 100
-        bench.hear(each.payload, each.source)
+        bench.now = packet.time - start + 100
+        bench.hear(packet.payload, packet.source)
     return bench
 
 
@@ -170,9 +172,9 @@ def test_mutated_captures_disturb_no_other_sender(name: str) -> None:
         bench.sleep(0.001)
     ours = [
         message
-        for each in bench.events
-        if isinstance(each, Delivered) and each.source.gsi == GSI
-        for message in each.messages
+        for event in bench.events
+        if isinstance(event, Delivered) and event.source.gsi == GSI
+        for message in event.messages
     ]
     assert ours == [b"%d" % number for number in range(sent)]
 
@@ -239,7 +241,7 @@ def test_a_gap_is_abandoned_once_two_packets_move_the_trail_past_it(second: str)
     bench.spm(2, 2) if second == "SPM" else bench.data(2, trail=2)
     assert bench.messages() == [b"0", b"2"]
     assert bench.losses() == [(1, 1)]
-    assert [type(each).__name__ for each in bench.events] == [
+    assert [type(event).__name__ for event in bench.events] == [
         "SourceJoined",
         "Delivered",
         "LostPackets",
@@ -312,7 +314,7 @@ def test_a_departed_source_is_revived_by_new_packets_but_not_by_late_ones() -> N
     for _ in range(3):
         bench.spm(0, 0, PacketOption(c.OPT_FIN))
     bench.data(0)
-    assert [type(each) for each in bench.events].count(SourceLeft) == 1
+    assert [type(event) for event in bench.events].count(SourceLeft) == 1
     bench.sleep(6.0)
     bench.spm(0, 0, PacketOption(c.OPT_FIN))
     assert bench.receiver.statistics().sources == ()
@@ -324,7 +326,7 @@ def test_a_finished_source_leaves_when_its_gaps_are_closed() -> None:
     bench = Bench()
     bench.spm(0, -1)
     bench.spm(0, 1, PacketOption(c.OPT_FIN))
-    assert not [each for each in bench.events if isinstance(each, SourceLeft)]
+    assert not [event for event in bench.events if isinstance(event, SourceLeft)]
     bench.data(1, kind=c.RDATA)
     bench.data(0, kind=c.RDATA)
     assert bench.messages() == [b"0", b"1"]
@@ -345,7 +347,7 @@ def test_two_hosts_with_the_same_session_are_distinguished() -> None:
     bench.hear(make_data(7, b"b"), "10.0.0.2")
     bench.hear(make_data(1, b"c"), "10.0.0.1")
     assert bench.messages() == [b"a", b"b", b"c"]
-    assert [type(each) for each in bench.events].count(SourceJoined) == 2
+    assert [type(event) for event in bench.events].count(SourceJoined) == 2
 
 
 def test_packets_for_another_port_are_ignored() -> None:

@@ -37,7 +37,7 @@ def send_paced(net: SimNet, host: SenderHost, messages: list[Message], seed: int
 
 
 def all_delivered(receivers: list[ReceiverHost], count: int) -> bool:
-    return all(len(each.messages()) >= count for each in receivers)
+    return all(len(receiver.messages()) >= count for receiver in receivers)
 
 
 def talk(
@@ -124,8 +124,8 @@ def test_several_senders_do_not_disturb_each_other() -> None:
         send_paced(net, each, plans[each.address], index)
     net.run(30.0, lambda: all_delivered(hosts, 240))
     for host in hosts:
-        for each in senders:
-            assert host.messages(each.id) == plans[each.address]
+        for sender in senders:
+            assert host.messages(sender.id) == plans[sender.address]
 
 
 def test_a_late_joiner_starts_at_a_message_boundary_and_misses_nothing_after() -> None:
@@ -203,7 +203,7 @@ def test_a_restarted_sender_is_another_source() -> None:
     second.sender.put([b"two"])
     net.run(1.0, lambda: len(listener.messages()) == 2)
     assert listener.messages(second.id) == [b"two"]
-    assert [type(each) for each in listener.events if not hasattr(each, "messages")] == [SourceJoined] * 2
+    assert [type(event) for event in listener.events if not hasattr(event, "messages")] == [SourceJoined] * 2
 
 
 def test_a_closing_sender_sends_fin_and_keeps_repairing() -> None:
@@ -232,7 +232,9 @@ def test_a_packet_that_cannot_be_repaired_is_reported_and_the_stream_continues()
         net.at(index * 0.001, lambda message=message: host.sender.put([message]))  # type: ignore[misc]
     net.run(1.0)
     assert listener.messages() == messages[:3] + messages[4:]
-    assert [each for each in listener.events if isinstance(each, LostPackets)] == [LostPackets(host.id, 3, 1)]
+    assert [event for event in listener.events if isinstance(event, LostPackets)] == [
+        LostPackets(host.id, 3, 1)
+    ]
     assert listener.receiver.statistics().sources[0].lost == 1
 
 

@@ -55,13 +55,13 @@ class Bench:
 
 
 def kinds(packets: list[Packet]) -> list[int]:
-    return [each.header.type for each in packets]
+    return [packet.header.type for packet in packets]
 
 
 def test_it_opens_with_three_spms_of_an_empty_window() -> None:
     packets = Bench().sleep(0.002)
     assert kinds(packets) == [c.SPM] * 3
-    assert [each.body for each in packets if isinstance(each.body, Spm)] == [
+    assert [packet.body for packet in packets if isinstance(packet.body, Spm)] == [
         Spm(number, 0, 0xFFFFFFFF, NLA) for number in range(3)
     ]
 
@@ -156,7 +156,7 @@ def test_proactive_parity_follows_each_group() -> None:
     bench = Bench(SenderSettings(flow=False, parity=ParitySettings(4, proactive=2)))
     bench.sender.put([bytes(1426 * 6 - 10)])
     packets = [each for each in bench.sleep(0.002) if each.header.type != c.SPM]
-    parity = [each for each in packets if each.header.flags & c.OPTIONS_PARITY]
+    parity = [packet for packet in packets if packet.header.flags & c.OPTIONS_PARITY]
     assert [each.header.type for each in parity] == [c.ODATA] * 2
     assert [each.body.sequence for each in parity if isinstance(each.body, Data)] == [0, 1]
 
@@ -186,8 +186,8 @@ def test_a_flood_of_naks_is_answered_within_bounds() -> None:
     for _ in range(5000):
         bench.nak(*draw.sample(range(100), 20))
     packets = bench.output()
-    assert len([each for each in packets if each.header.type == c.RDATA]) <= 100
-    assert len([each for each in packets if each.header.type == c.NCF]) <= 1024
+    assert len([packet for packet in packets if packet.header.type == c.RDATA]) <= 100
+    assert len([packet for packet in packets if packet.header.type == c.NCF]) <= 1024
 
 
 def test_closing_flushes_the_queue_and_then_sends_fin() -> None:

@@ -12,7 +12,7 @@ from tests.transports.pgm.pcap import read_capture
 
 
 def run(first: int, count: int, sent_at: float = 0.0) -> Run:
-    return Run(first, count, b"".join(b"%08d" % (first + each) for each in range(count)), 8, sent_at)
+    return Run(first, count, b"".join(b"%08d" % (first + number) for number in range(count)), 8, sent_at)
 
 
 def test_packets_are_found_by_sequence() -> None:
@@ -59,7 +59,7 @@ pytestmark = pytest.mark.usefixtures("numpy_or_none")
 
 
 def test_builds_the_captured_packets_byte_for_byte() -> None:
-    originals = [each.payload for each in read_capture("basic") if each.payload[4] == ODATA]
+    originals = [packet.payload for packet in read_capture("basic") if packet.payload[4] == ODATA]
     gsi = decode_packet(originals[0]).header.gsi
     builder = DataBuilder(gsi, decode_packet(originals[0]).header.source_port, 5555, 1428)
     packer = Packer()
@@ -103,9 +103,9 @@ def test_packets_and_repairs_decode(messages: list[bytes], first: int, behind: i
 
 
 def test_the_repairs_of_openpgm_are_equal_to_ours() -> None:
-    packets = [each.payload for each in read_capture("rawpgm")]
-    originals = {each[16:20]: each for each in packets if each[4] == ODATA}
-    repair = next(each for each in packets if each[4] == RDATA)
+    packets = [packet.payload for packet in read_capture("rawpgm")]
+    originals = {packet[16:20]: packet for packet in packets if packet[4] == ODATA}
+    repair = next(packet for packet in packets if packet[4] == RDATA)
     other = next(iter(originals.values()))
     assert as_repair(other, 0)[:4] == repair[:4]
     assert as_repair(_as_original(repair), 0) == repair

@@ -191,8 +191,8 @@ async def measure_scenario(
     Raises:
         PeerFailed: a program died or hung.
     """
-    chosen = [each for each in pythons if _supports(each, scenario)]
-    runs: dict[str, list[dict[str, float]]] = {each: [] for each in chosen}
+    chosen = [implementation for implementation in pythons if _supports(implementation, scenario)]
+    runs: dict[str, list[dict[str, float]]] = {implementation: [] for implementation in chosen}
     await asyncio.to_thread(segment.set_loss, scenario.loss)
     for number in range(rounds):
         turn = number % len(chosen)
@@ -215,7 +215,9 @@ async def measure_scenario(
         peers=scenario.receivers,
         peers_are="receivers",
         rounds=rounds,
-        rows=tuple(Row(each, *_figures(scenario, runs[each])) for each in chosen),
+        rows=tuple(
+            Row(implementation, *_figures(scenario, runs[implementation])) for implementation in chosen
+        ),
         shown=EXTRA_COLUMNS,
     )
 
@@ -279,7 +281,7 @@ class _Run:
         async with AsyncExitStack() as stack:
             sinks = [await self._start(stack, host, "receive") for host in range(2, 2 + receivers)]
             source = await self._start(stack, 1, "send")
-            started = [await asyncio.to_thread(each.cpu_time) for each in (source, sinks[0])]
+            started = [await asyncio.to_thread(process.cpu_time) for process in (source, sinks[0])]
             children.send_line(source.process, "go")
             reports_costs = self.implementation in COVEY
             before = await source.read_json("cpu") if reports_costs else {}
@@ -319,7 +321,7 @@ def _costs(before: dict[str, float], after: dict[str, float]) -> dict[str, float
 
 
 IMPLEMENTATIONS = ("covey", "covey-batch", "libzmq", "lcm")
-NAMES = ("multicast", *(each.name for each in SCENARIOS))
+NAMES = ("multicast", *(scenario.name for scenario in SCENARIOS))
 """`multicast` selects all the others."""
 MISSING = {
     "libzmq": "no Python here has a pyzmq with OpenPGM (`apt install python3-zmq`), so libzmq is skipped",
@@ -347,12 +349,12 @@ def run_multicast(
     Raises:
         NamespaceError: this machine cannot create the network.
     """
-    chosen = [each for each in SCENARIOS if "multicast" in names or each.name in names]
-    wanted = tuple(each for each in IMPLEMENTATIONS if not only or each in only)
+    chosen = [scenario for scenario in SCENARIOS if "multicast" in names or scenario.name in names]
+    wanted = tuple(implementation for implementation in IMPLEMENTATIONS if not only or implementation in only)
     pythons = interpreters(wanted)
-    for each in wanted:
-        if each not in pythons:
-            write_notice(MISSING[each])
+    for implementation in wanted:
+        if implementation not in pythons:
+            write_notice(MISSING[implementation])
     if not pythons:
         raise click.UsageError("nothing to measure")
     if "covey" in pythons and find_spec("numpy") is None:
@@ -370,7 +372,7 @@ def run_multicast(
 
     status = 0
     # Create no more hosts than necessary, because the bridge copies every packet to each.
-    for receivers, scenarios in groupby(chosen, lambda one: one.receivers):
+    for receivers, scenarios in groupby(chosen, lambda scenario: scenario.receivers):
         with Segment(1 + receivers) as segment:
             status = max(status, run_interruptible(partial(measure, segment, scenarios)))
         if status >= INTERRUPTED:

@@ -96,7 +96,7 @@ class Segment:
 
     def __enter__(self) -> Self:
         os.environ["PATH"] = os.environ.get("PATH", "/usr/bin:/bin") + SYSTEM_PATH
-        if missing := [each for each in PROGRAMS if shutil.which(each) is None]:
+        if missing := [program for program in PROGRAMS if shutil.which(program) is None]:
             raise NamespaceError(f"bench multicast: {', '.join(missing)} not found; {REQUIREMENTS}")
         try:
             self._build()

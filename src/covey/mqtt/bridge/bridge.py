@@ -92,9 +92,11 @@ class Bridge:
     def _active_peer(self) -> Peer | None:
         """Return the bridge with the smallest uuid for this route, unless it is this one."""
         rivals = [
-            one for one in self._node.peers() if one.uuid < self._node.uuid and self._route.is_served_by(one)
+            peer
+            for peer in self._node.peers()
+            if peer.uuid < self._node.uuid and self._route.is_served_by(peer)
         ]
-        return min(rivals, key=lambda one: one.uuid, default=None)
+        return min(rivals, key=lambda peer: peer.uuid, default=None)
 
     async def _stand_by(self) -> None:
         if (peer := self._active_peer()) is None:
@@ -128,7 +130,7 @@ class Bridge:
                 self._stay_connected(state),
                 self._watch_members(state),
                 state.unflagged.run(partial(self._handle_kept, state)),
-                *(one() for one in forwarders),
+                *(forwarder() for forwarder in forwarders),
             )
         # A spare would offer these values long after the broker's clients have changed them.
         await state.forget_imported(set(state.imported))

@@ -232,7 +232,7 @@ class BrokerClient:
     def _handle_reply(self, identifier: int, reasons: list[Any]) -> None:
         reply = self._replies.pop(identifier, None)
         if reply is not None and not reply.done():
-            reply.set_result(next((str(one) for one in reasons if one.is_failure), ""))
+            reply.set_result(next((str(reason) for reason in reasons if reason.is_failure), ""))
 
     def _handle_puback(self, identifier: int, reason: Any) -> None:
         if (message := self.in_flight.pop(identifier, None)) is not None:

@@ -32,7 +32,7 @@ class KeptValues:
 
     def newest(self, topic: str) -> TopicMessage[Any] | None:
         """Return the value that the broker should retain."""
-        return max(self._by_topic.get(topic, {}).values(), key=lambda one: one.sent, default=None)
+        return max(self._by_topic.get(topic, {}).values(), key=lambda message: message.sent, default=None)
 
     def add(self, message: TopicMessage[Any]) -> bool:
         """Store a value, unless it is outdated; return False if there is no room for it."""
@@ -58,7 +58,7 @@ class KeptValues:
     def remove_absent(self, present: Container[UUID]) -> set[str]:
         """Drop the values of nodes that are gone; return their topics."""
         topics: set[str] = set()
-        for node in [one for one in self._by_node if one not in present]:
+        for node in [uuid for uuid in self._by_node if uuid not in present]:
             for topic in self._by_node.pop(node):
                 self._remove(topic, node)
                 topics.add(topic)

@@ -72,7 +72,7 @@ class Route:
         self.address = address
         self.inward = _without_covered(filter(_is_usable_filter, inward))
         self.outward = tuple(map(_checked_pattern, dict.fromkeys(outward)))
-        filters = digest(sorted(self.inward), sorted(one.text for one in self.outward))
+        filters = digest(sorted(self.inward), sorted(pattern.text for pattern in self.outward))
         self._identity = _Identity(address.port, *_locate(address.host), filters)
 
     @property
@@ -101,17 +101,21 @@ class Route:
 
     def is_inward(self, topic: str) -> bool:
         """Whether a topic of the broker enters the mesh."""
-        return any(fits(one, topic) for one in self.inward)
+        return any(fits(name, topic) for name in self.inward)
 
     def outward_pattern(self, topic: str) -> TopicPattern | None:
         """Return the first pattern by which a topic of the mesh goes to the broker."""
         encoded = topic.encode()
-        return next((one for one in self.outward if one.fits(encoded)), None)
+        return next((pattern for pattern in self.outward if pattern.fits(encoded)), None)
 
     def unwatched_filters(self) -> list[str]:
         """Return filters for the outward topics that the inward subscriptions do not cover."""
-        filters = _without_covered(_enclosing_filter(one.text) for one in self.outward)
-        return [one for one in filters if not any(_covers(inward, one) for inward in self.inward)]
+        filters = _without_covered(_enclosing_filter(pattern.text) for pattern in self.outward)
+        return [
+            topic_filter
+            for topic_filter in filters
+            if not any(_covers(inward, topic_filter) for inward in self.inward)
+        ]
 
 
 def digest(*parts: object) -> str:
@@ -133,13 +137,15 @@ def _locate(host: str) -> tuple[str, tuple[str, ...]]:
     """Return `_Identity.machine` and `_Identity.names` of a broker."""
     addresses: set[str] = set()
     with suppress(OSError):
-        addresses = {str(one[4][0]) for one in socket.getaddrinfo(host, None)}
-    own = {one.address for one in interface_addresses()}
-    if any(one in own or ip_address(one).is_loopback for one in addresses):
+        addresses = {str(info[4][0]) for info in socket.getaddrinfo(host, None)}
+    own = {interface.address for interface in interface_addresses()}
+    if any(address in own or ip_address(address).is_loopback for address in addresses):
         names = [socket.gethostname().lower(), f"{socket.gethostname().lower()}.local"]
-        names += sorted(one for one in own if not ip_address(one).is_loopback)
+        names += sorted(ip for ip in own if not ip_address(ip).is_loopback)
         return machine_id(), tuple(names[:_MAX_NAMES])
-    return "", (host, *sorted(one for one in addresses if not ip_address(one).is_global))[:_MAX_NAMES]
+    return "", (host, *sorted(address for address in addresses if not ip_address(address).is_global))[
+        :_MAX_NAMES
+    ]
 
 
 @lru_cache(64)
@@ -194,4 +200,6 @@ def _covers(wide: str, narrow: str) -> bool:
 def _without_covered(filters: Iterable[str]) -> tuple[str, ...]:
     """Drop filters that another one covers, because brokers may send a message once for each filter."""
     unique = list(dict.fromkeys(filters))
-    return tuple(one for one in unique if not any(other != one and _covers(other, one) for other in unique))
+    return tuple(
+        name for name in unique if not any(other != name and _covers(other, name) for other in unique)
+    )

@@ -87,7 +87,7 @@ class BridgeState:
 
     def update_members(self) -> None:
         """Remember the current members, and drop the values of those that are gone."""
-        present = {self.node.uuid, *(one.uuid for one in self.node.peers())}
+        present = {self.node.uuid, *(peer.uuid for peer in self.node.peers())}
         for uuid in present:
             self.members[uuid.hex] = None
         self.mark_stale(self.kept.remove_absent(present))
@@ -184,7 +184,7 @@ class Session:
 
     async def _subscribe(self) -> None:
         self._is_importing = True
-        replies = [self.client.subscribe(one, no_local=True) for one in self._route.inward]
+        replies = [self.client.subscribe(name, no_local=True) for name in self._route.inward]
         self._on_ready(self)
         for name, reply in zip(self._route.inward, replies, strict=True):
             if reason := await reply:
@@ -202,7 +202,7 @@ class Session:
         topics = [state.stale.pop() for _ in range(min(len(state.stale), _TOPICS_PER_LOOKUP))]
         if not state.stale:
             state.has_stale.clear()
-        unwatched = [topic for topic in topics if not any(fits(one, topic) for one in self._granted)]
+        unwatched = [topic for topic in topics if not any(fits(name, topic) for name in self._granted)]
         if self.client.can_retain:
             for topic in unwatched:
                 self._retained.pop(topic, None)
@@ -215,17 +215,19 @@ class Session:
         """Subscribe for a moment, to see the retained messages of topics that do not enter the mesh."""
         if not filters or not self.client.can_retain:
             return
-        replies = asyncio.gather(*(self.client.subscribe(one, no_local=False) for one in filters))
+        replies = asyncio.gather(
+            *(self.client.subscribe(topic_filter, no_local=False) for topic_filter in filters)
+        )
         refusals = dict(zip(filters, await self._round_trip(replies) or (), strict=False))
         if any(refusals.values()) and not self._was_refused:
             self._was_refused = True
-            name, reason = next(one for one in refusals.items() if one[1])
+            name, reason = next(item for item in refusals.items() if item[1])
             _log.warning(
                 "the MQTT broker %s refuses the subscription to %r: %s. Values that it retains for nodes "
                 "may stay after these are gone",
                 self._route.address, name, reason,
             )  # fmt: skip
-        if granted := [one for one in filters if not refusals.get(one)]:
+        if granted := [topic_filter for topic_filter in filters if not refusals.get(topic_filter)]:
             await self._settle()
             await self._round_trip(asyncio.gather(*map(self.client.unsubscribe, granted)))
 
@@ -289,7 +291,7 @@ class Session:
             if (remaining := expires - time.monotonic()) <= 0:
                 return
             properties += encode_property(EXPIRY, min(_MAX_EXPIRY, max(1, round(remaining))))
-        sender = "".join(one if one.isprintable() else "?" for one in message.sender.name)
+        sender = "".join(character if character.isprintable() else "?" for character in message.sender.name)
         properties += mark.encode() + encode_property(USER, ("sender", sender))
         outgoing = Outgoing(topic, to_payload(message.encoding, message.data), retain, properties)
         if outgoing.size > self.client.max_packet:
@@ -324,7 +326,9 @@ class Session:
         try:
             topic = message.topic
             marks = read_marks(getattr(message.properties, "UserProperty", ()))
-            has_returned = any(self._is_own(one, is_retained=bool(message.retain)) for one in reversed(marks))
+            has_returned = any(
+                self._is_own(mark, is_retained=bool(message.retain)) for mark in reversed(marks)
+            )
             if message.retain:
                 self._observe(topic, marks[-1] if marks else _FOREIGN, is_cleared=not message.payload)
             if has_returned:

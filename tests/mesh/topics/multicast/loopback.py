@@ -7,7 +7,7 @@ from covey.system.interfaces import interface_addresses
 
 def multicast_on_loopback(monkeypatch):
     """Make even one message for one subscriber start a feed, and wait for it."""
-    link = next(one for one in interface_addresses() if one.address == "127.0.0.1")
+    link = next(interface for interface in interface_addresses() if interface.address == "127.0.0.1")
     monkeypatch.setattr("covey.mesh.topics.multicast.network.shared_link", lambda *_: link)
     monkeypatch.setattr("covey.mesh.topics.publishing.publisher._MIN_FEED_MEMBERS", 1)
     for name, value in (("_BUSY_LOAD", 0), ("_HEAVY_WRITE", 0), ("_MIN_REMAINING", 1)):

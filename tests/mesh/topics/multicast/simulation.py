@@ -95,14 +95,18 @@ class Simulation:
 
     def start(self):
         """Let all subscribers enter the feed."""
-        for one in self.subscribers:
-            self.offer(one)
+        for subscriber in self.subscribers:
+            self.offer(subscriber)
         self.run_until(lambda: len(self.admitted) == len(self.subscribers))
         return self
 
     @property
     def admitted(self):
-        return [one for one in self.subscribers if one.member and one.member.first_frame is not None]
+        return [
+            subscriber
+            for subscriber in self.subscribers
+            if subscriber.member and subscriber.member.first_frame is not None
+        ]
 
     def offer(self, subscriber, *, admit=False):
         subscriber.member = Member(next(self._numbers))
@@ -139,7 +143,7 @@ class Simulation:
         subscriber.write(frame, self.now, is_urgent=is_urgent)
 
     def _write_output(self):
-        by_member = {one.member: one for one in self.subscribers}
+        by_member = {subscriber.member: subscriber for subscriber in self.subscribers}
         while self.sender.output:
             member, frame, is_urgent = self.sender.output.popleft()
             self._write(by_member[member], frame, is_urgent=is_urgent)
@@ -156,31 +160,31 @@ class Simulation:
 
     def multicast(self, data):
         datagrams = split(data)
-        for one in self.subscribers:
+        for subscriber in self.subscribers:
             kept = (
-                [datagram for datagram in datagrams if self.random.random() >= one.loss]
-                if one.loss
+                [datagram for datagram in datagrams if self.random.random() >= subscriber.loss]
+                if subscriber.loss
                 else datagrams
             )
             if self.reordering and self.random.random() < self.reordering:
                 for datagram in kept * 2:
-                    one.socket.insert(self.random.randint(0, len(one.socket)), datagram)
-            elif len(one.socket) < one.window:
-                one.socket += [data] if len(kept) == len(datagrams) else kept
+                    subscriber.socket.insert(self.random.randint(0, len(subscriber.socket)), datagram)
+            elif len(subscriber.socket) < subscriber.window:
+                subscriber.socket += [data] if len(kept) == len(datagrams) else kept
 
     def step(self, steps=1):
         for _ in range(steps):
             self.now += 1
-            for one in self.subscribers:
-                for report in [] if one.is_stalled else one.run(self.now):
-                    self._handle_report(one, Report.decode(report))
+            for subscriber in self.subscribers:
+                for report in [] if subscriber.is_stalled else subscriber.run(self.now):
+                    self._handle_report(subscriber, Report.decode(report))
             if self._ticks and self.now >= self._tick_at:
                 self.sender.tick(self._ticks)
                 self._ticks = 0
-            for one in self.subscribers:
-                if one.member is not None and one.member.failure is not None:
-                    one.failures.append(one.member.failure)
-                    self.dismiss(one)
+            for subscriber in self.subscribers:
+                if subscriber.member is not None and subscriber.member.failure is not None:
+                    subscriber.failures.append(subscriber.member.failure)
+                    self.dismiss(subscriber)
             self.send()
 
     def _handle_report(self, subscriber, report):
@@ -208,9 +212,11 @@ class Simulation:
     def finish(self, subscribers=None):
         """Run until subscribers have everything, check that it is right, and return the seconds that it took."""
         subscribers = subscribers or self.subscribers
-        seconds = self.run_until(lambda: all(len(one.delivered) >= len(one.expected) for one in subscribers))
+        seconds = self.run_until(
+            lambda: all(len(subscriber.delivered) >= len(subscriber.expected) for subscriber in subscribers)
+        )
         self.step(10)
-        assert all(one.delivered == one.expected for one in subscribers)
+        assert all(subscriber.delivered == subscriber.expected for subscriber in subscribers)
         return seconds
 
 

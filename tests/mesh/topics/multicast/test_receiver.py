@@ -67,7 +67,7 @@ def test_forged_datagrams_neither_arrive_nor_cost_a_message(members, seed):
     )
     feed.stream(6)
     assert feed.finish() < 2
-    assert {failure for one in feed.subscribers for failure in one.failures} <= {
+    assert {failure for subscriber in feed.subscribers for failure in subscriber.failures} <= {
         Failure.FORGED,
         Failure.STUCK,
     }

@@ -19,9 +19,9 @@ def test_every_member_opens_a_record_at_its_number_only(members):
     openers = [*map(Opener, sealer.rotate(members))]
     record = sealer.seal(5, b"content")
     assert len(record) == len(b"content") + sealer.overhead
-    assert {(one.open(5, record), one.open(6, record), one.open(5, record[:20])) for one in openers} == {
-        (b"content", None, None)
-    }
+    assert {
+        (opener.open(5, record), opener.open(6, record), opener.open(5, record[:20])) for opener in openers
+    } == {(b"content", None, None)}
 
 
 @members

@@ -47,8 +47,8 @@ def test_frames_of_both_streams_keep_their_order_under_all_faults(seed):
 @pytest.mark.parametrize(("members", "loss", "limit"), [(12, 0, 1.2), (17, 0, 1.2), (12, 0.05, 2.0)])
 def test_one_copy_serves_all_members(members, loss, limit):
     feed = Simulation(members).start()
-    for one in feed.subscribers:
-        one.loss = loss
+    for subscriber in feed.subscribers:
+        subscriber.loss = loss
     feed.wire_bytes = 0
     feed.stream(120)
     feed.finish()
@@ -95,8 +95,8 @@ def test_a_subscriber_that_hears_no_probe_stays_on_its_connection(admit):
     feed = Simulation(2)
     deaf, other = feed.subscribers
     deaf.loss = 1
-    for one in feed.subscribers:
-        feed.offer(one, admit=admit)
+    for subscriber in feed.subscribers:
+        feed.offer(subscriber, admit=admit)
     feed.publish()
     assert feed.finish() < (0.5 if admit else 0.02)
     feed.run_until(lambda: deaf.failures, seconds=35)
@@ -118,13 +118,13 @@ def test_an_offer_stands_at_little_cost_until_multicast_works():
 @pytest.mark.parametrize("stalled", [1, 3])
 def test_stalled_members_hold_up_the_others_only_briefly(stalled):
     feed = Simulation(window=200).start()
-    for one in feed.subscribers[:stalled]:
-        one.is_stalled = True
+    for subscriber in feed.subscribers[:stalled]:
+        subscriber.is_stalled = True
     feed.stream(10, 100_000)
     assert feed.finish(feed.subscribers[stalled:]) < 0.6
-    for one in feed.subscribers[:stalled]:
-        assert one.failures == [Failure.SLOW]
-        one.is_stalled = False
+    for subscriber in feed.subscribers[:stalled]:
+        assert subscriber.failures == [Failure.SLOW]
+        subscriber.is_stalled = False
     feed.finish()
 
 
@@ -139,8 +139,8 @@ def test_a_short_stall_within_the_window_costs_nothing():
 
 def test_the_feed_keeps_the_pace_of_slow_members_without_loss():
     feed = Simulation(window=MIN_WINDOW).start()
-    for one in feed.subscribers:
-        one.reads_per_step = 1
+    for subscriber in feed.subscribers:
+        subscriber.reads_per_step = 1
     feed.stream(20, 200_000, steps=0)
     assert len(feed.sender.queue) > 10
     feed.finish()
@@ -153,7 +153,7 @@ def test_a_member_that_loses_much_goes_back_to_its_connection():
     feed.subscribers[0].loss = 0.5
     feed.stream(60, 60_000)
     feed.finish()
-    assert [one.failures for one in feed.subscribers] == [[Failure.LOSSY], []]
+    assert [subscriber.failures for subscriber in feed.subscribers] == [[Failure.LOSSY], []]
 
 
 def test_the_publisher_holds_a_bounded_amount_for_a_member_whose_repairs_are_late():
@@ -199,8 +199,8 @@ def test_members_that_return_to_their_connections_share_the_queued_messages():
     feed.stream(500, 10_000, steps=0)
     tracemalloc.start()
     try:
-        for one in feed.subscribers:
-            feed.dismiss(one)
+        for subscriber in feed.subscribers:
+            feed.dismiss(subscriber)
         peak = tracemalloc.get_traced_memory()[1]
     finally:
         tracemalloc.stop()

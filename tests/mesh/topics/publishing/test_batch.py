@@ -22,7 +22,7 @@ def batch_of(sizes: list[int], size: int = UNEVEN) -> TopicBatch:
 
 def test_runs_of_one_size_are_blocks_between_other_messages() -> None:
     parts = batch_of([1, 2, *[3] * 10, 4, 4, 4, *[0] * 4, *[300_000] * 5]).parts()
-    assert [(one.size, len(one.data)) for one in parts] == [
+    assert [(part.size, len(part.data)) for part in parts] == [
         (UNEVEN, 2),
         (3, 10),
         (UNEVEN, 3),

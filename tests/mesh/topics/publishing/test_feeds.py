@@ -78,7 +78,7 @@ async def link(monkeypatch, loopback):
         link, write = Link(stack, tasks), FeedSender.write
 
         def recorded(sender, frames, messages, now):
-            members = sum(one.first_frame is not None for one in sender.members)
+            members = sum(member.first_frame is not None for member in sender.members)
             link.multicast += [(published_in(frame)[0], members) for frame in frames]
             write(sender, frames, messages, now)
 

@@ -95,7 +95,7 @@ async def test_what_does_not_arrive_is_counted_in_its_place(seed: int, *, is_cut
             sent.append(len(sent).to_bytes(4).ljust(300_000, b"x"))
             publisher.table.publish("t", sent[-1])
         await asyncio.sleep(0)
-        await until(lambda: sum(not one.full for one in publisher.table.topics["t"].pipes) == len(heard))
+        await until(lambda: sum(not pipe.full for pipe in publisher.table.topics["t"].pipes) == len(heard))
         publisher.publish("t", len(sent).to_bytes(4))
         for subscription in heard:
             numbers: list[int] = []

@@ -49,7 +49,7 @@ async def test_stored_values_outlive_their_publisher(enter: Factory, tmp_path: P
         ]
         assert abs(found[1].sent - published) < 1
         history = await reader.get("temp/*", since=published - 5)
-        assert [each.topic for each in history] == ["temp/a", "temp/b"]
+        assert [message.topic for message in history] == ["temp/a", "temp/b"]
         assert await reader.get("temp/*", since=time.time() + 5) == []
 
 
@@ -87,7 +87,7 @@ async def test_subscribers_that_were_there_before_a_keeper_get_what_is_new_to_th
             await until(lambda: keeper.stored == 2)
             await sensor.__aexit__(None, None, None)
             await until(lambda: len(early.peers()) == len(storing.peers()) == 1)
-        assert [one.stored for one in heard.take_all()] == [False, False]
+        assert [message.stored for message in heard.take_all()] == [False, False]
         late = await enter("late")
         async with late.subscribe("") as news:
             await storing.wait_subscribed("new", 2)
@@ -256,7 +256,10 @@ async def test_messages_wait_until_they_can_be_stored(
         assert keeper.stored == 0
         disk.error = None
         await until(lambda: keeper.stored == 3)
-    assert [one.levelname for one in caplog.records if "stored" in one.message] == ["WARNING", "WARNING"]
+    assert [record.levelname for record in caplog.records if "stored" in record.message] == [
+        "WARNING",
+        "WARNING",
+    ]
     async with node.keeper("", tmp_path / "a.db"):
         assert [one.value for one in await node.get(since=1)] == [0, 1, 2]
 

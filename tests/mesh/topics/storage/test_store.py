@@ -240,7 +240,7 @@ def test_topics_are_chosen_by_pattern(tmp_path: Path) -> None:
     with opened(tmp_path / "a.db") as store:
         topics = ["", "a", "a/\0", "a/b", "a/\U0010ffff", "b", "é"]
         store.add([message(topic, number) for number, topic in enumerate(topics)])
-        assert [one.topic for one in store.history(0, lambda _: True, prefix=b"a/")] == topics[2:5]
+        assert [message.topic for message in store.history(0, lambda _: True, prefix=b"a/")] == topics[2:5]
         assert newest(store, b"a") == {
             topic: number for number, topic in enumerate(topics) if topic[:1] == "a"
         }

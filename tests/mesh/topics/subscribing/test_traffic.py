@@ -75,15 +75,15 @@ async def test_every_node_reports_what_it_sends_and_to_whom(enter: Factory) -> N
             links, calls = {}, 0.0
             while not (calls and {(camera.uuid, display.uuid), (display.uuid, camera.uuid)} <= links.keys()):
                 await traffic.wait_change()
-                links = {(one.sender, one.receiver): one for one in traffic.links()}
+                links = {(link.sender, link.receiver): link for link in traffic.links()}
                 calls = sum(one.calls_per_second for node in traffic.nodes() for one in node.services)
             working.cancel()
         sent, answered = links[camera.uuid, display.uuid], links[display.uuid, camera.uuid]
         assert sent.bytes_per_second == pytest.approx(1000 * sent.messages_per_second)
         assert answered.bytes_per_second == pytest.approx(300 * answered.messages_per_second)
-        nodes = {one.uuid: one for one in traffic.nodes()}
+        nodes = {node.uuid: node for node in traffic.nodes()}
         assert nodes.keys() == {node.uuid for node in (watching, camera, display, idle)}
-        assert {one.machine for one in nodes.values()} == {socket.gethostname()}
+        assert {node.machine for node in nodes.values()} == {socket.gethostname()}
         (service,) = nodes[idle.uuid].services
         assert (service.service, service.failures_per_second) == ("upper", 0)
         assert service.calls_per_second > 0
@@ -152,7 +152,7 @@ async def test_publishers_report_which_subscribers_lose_messages(enter: Factory)
         table = publisher._running.topics.start_publishing()
         for number in range(30_000):  # nobody can read meanwhile
             table.publish("t", bytes(2000 + number % 2))
-        while not (lossy := [one for one in traffic.links() if one.missed_per_second]):
+        while not (lossy := [link for link in traffic.links() if link.missed_per_second]):
             await traffic.wait_change()
         assert [(one.sender, one.receiver) for one in lossy] == [(publisher.uuid, slow.uuid)]
         assert traffic.topics()[0].missed == publisher.statistics().publish_dropped > 0

@@ -109,7 +109,7 @@ async def test_last_words_can_be_withdrawn_while_the_kept_value_stays(
         publisher.publish("end", b"")
         await anext(heard)
         reader.peer_exited(FORMER.uuid, has_died=True)
-        assert [(one.topic, one.data) for one in heard.take_all()] == [("other", b"offline")]
+        assert [(message.topic, message.data) for message in heard.take_all()] == [("other", b"offline")]
         assert not forgotten
     assert [data for _, data, _, _ in publisher.table.kept(TopicPattern("state"))] == [b"online"]
 
