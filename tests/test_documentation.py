@@ -30,7 +30,7 @@ def anchors(page: Path) -> set[str]:
     return {re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-") for heading in headings}
 
 
-def test_links_lead_somewhere() -> None:
+def test_links_resolve() -> None:
     astray = []
     for page, text in PAGES.items():
         for path, anchor in _LINK.findall(text):
@@ -40,7 +40,7 @@ def test_links_lead_somewhere() -> None:
     assert astray == []
 
 
-def test_python_can_be_read() -> None:
+def test_python_blocks_parse() -> None:
     count = 0
     for page, text in PAGES.items():
         for language, code in _CODE.findall(text):
@@ -50,7 +50,7 @@ def test_python_can_be_read() -> None:
     assert count > 20
 
 
-def test_names_of_covey_exist() -> None:
+def test_covey_names_exist() -> None:
     named = {
         (str(page), name)
         for page, text in PAGES.items()

@@ -79,6 +79,6 @@ def test_imports_point_down_the_layers() -> None:
 
 @pytest.mark.integration
 @pytest.mark.parametrize("name", sorted(filter(_is_core, modules())))
-def test_a_core_does_no_input_output_and_knows_no_clock(name: str) -> None:
+def test_a_core_does_no_io_and_reads_no_clock(name: str) -> None:
     path = modules()[name]
     assert [f"line {line}: {what}" for line, what in _imports(path) if what in FORBIDDEN] == []

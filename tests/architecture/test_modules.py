@@ -66,7 +66,7 @@ def test_every_module_imports_alone_in_a_fresh_process(part: str) -> None:
     assert json.loads(_python(_IMPORT_EACH_ALONE, json.dumps(names))) == {}
 
 
-def test_types_in_quotes_stand_in_one_string() -> None:
+def test_a_quoted_annotation_is_a_single_string() -> None:
     """Pyright treats an annotation that is concatenated from several strings as unknown."""
     joined = [
         f"{name}: {node.lineno}"
@@ -95,7 +95,7 @@ def test_nothing_is_raised_where_early_pythons_put_it_in_a_group() -> None:
     assert raised == []
 
 
-def test_importing_covey_pulls_nothing_from_elsewhere() -> None:
+def test_importing_covey_imports_no_dependencies() -> None:
     assert _python(_NEW_FROM_ELSEWHERE).strip() == "[]"
 
 

@@ -82,7 +82,7 @@ def test_a_proxy_runs_in_a_thread() -> None:
         assert not thread.is_alive()
 
 
-def test_a_timeout_of_zero_takes_what_is_there() -> None:
+def test_a_zero_timeout_returns_a_queued_message() -> None:
     with covey.Push() as push, covey.Pull() as pull:
         push.connect(pull.bind("inproc://here"))
         push.send(b"1")
@@ -183,7 +183,7 @@ def test_an_open_object_stays_open_until_it_is_closed() -> None:
         node.peers()
 
 
-def test_a_forgotten_socket_sends_what_waits_and_is_closed() -> None:
+def test_an_unreferenced_socket_is_flushed_and_closed() -> None:
     with covey.Pull() as pull:
         push = covey.Push()
         push.connect(pull.bind("tcp://127.0.0.1:*"))
@@ -213,7 +213,7 @@ def test_ctrl_c_interrupts_a_wait_and_loses_no_message() -> None:
 
 
 @pytest.mark.integration
-def test_no_message_is_lost_when_ctrl_c_comes_again_and_again() -> None:
+def test_repeated_ctrl_c_loses_no_message() -> None:
     output = run(
         """
         import os, signal, threading, time
@@ -361,7 +361,7 @@ def test_a_program_ends_quietly_if_its_objects_outlive_covey() -> None:
 
 
 @pytest.mark.integration
-def test_a_program_ends_quietly_before_its_node_has_loaded_all() -> None:
+def test_a_program_exits_quietly_while_its_node_is_still_importing() -> None:
     """A node's lazy imports start threads, which Python refuses during shutdown."""
     run(
         """
@@ -373,7 +373,7 @@ def test_a_program_ends_quietly_before_its_node_has_loaded_all() -> None:
 
 
 @pytest.mark.integration
-def test_without_descriptors_there_is_an_error_and_later_a_socket() -> None:
+def test_creating_a_socket_fails_without_descriptors_and_works_again_later() -> None:
     output = run(
         """
         import os, resource, sys
@@ -400,7 +400,7 @@ def test_without_descriptors_there_is_an_error_and_later_a_socket() -> None:
 
 
 @pytest.mark.integration
-def test_it_works_where_an_event_loop_runs() -> None:
+def test_it_works_inside_a_running_event_loop() -> None:
     """As in a notebook, whose cells run inside one."""
     output = run(
         """
@@ -423,7 +423,7 @@ def test_it_works_where_an_event_loop_runs() -> None:
 
 
 @pytest.mark.integration
-def test_the_interactive_prompt_waits_until_ctrl_c_and_goes_on() -> None:
+def test_the_interactive_prompt_survives_ctrl_c_during_a_wait() -> None:
     lines = [
         "import covey.blocking as covey",
         "node = covey.Node(secret=covey.Secret.generate(), interface='lo').open()",
@@ -447,7 +447,7 @@ def test_the_interactive_prompt_waits_until_ctrl_c_and_goes_on() -> None:
 
 
 @pytest.mark.integration
-def test_a_program_that_ends_without_closing_says_goodbye_and_sends_what_waits() -> None:
+def test_a_program_that_exits_without_closing_flushes_and_says_goodbye() -> None:
     with covey.Pull() as pull:
         endpoint = pull.bind("tcp://127.0.0.1:*")
         with covey.Node("here", secret=covey.Secret(bytes(32)), interface="lo") as node:
@@ -471,7 +471,7 @@ def test_a_program_that_ends_without_closing_says_goodbye_and_sends_what_waits()
 
 
 @pytest.mark.integration
-def test_a_program_that_computes_stays_in_its_mesh() -> None:
+def test_a_cpu_bound_program_stays_in_its_mesh() -> None:
     secret = covey.Secret.generate()
     options = {"secret": secret, "interface": "lo", "evasive": 0.5, "expired": 1.0}
     with covey.Node("busy", **options) as busy, covey.Node("other", **options) as other:
@@ -486,7 +486,7 @@ def test_a_program_that_computes_stays_in_its_mesh() -> None:
 
 
 @pytest.mark.integration
-def test_a_forked_process_begins_anew() -> None:
+def test_a_forked_process_starts_with_fresh_state() -> None:
     with covey.Pull() as pull:
         endpoint = pull.bind("tcp://127.0.0.1:*")
         child = os.fork()
@@ -504,7 +504,7 @@ def test_a_forked_process_begins_anew() -> None:
         assert os.waitpid(child, 0)[1] == 0
 
 
-def test_an_async_handler_is_told_to_be_a_plain_one() -> None:
+def test_an_async_handler_is_refused_with_advice() -> None:
     async def handler() -> bytes:
         return pull.recv()
 
@@ -513,5 +513,5 @@ def test_an_async_handler_is_told_to_be_a_plain_one() -> None:
 
 
 @pytest.mark.needs("ruff")
-def test_type_checkers_know_todays_classes() -> None:
+def test_the_stub_is_up_to_date() -> None:
     assert stubs.FILE.read_text() == stubs.stubs(), "regenerate them: python -m tests.blocking.stubs"

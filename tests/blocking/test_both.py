@@ -242,7 +242,7 @@ def test_completion_offers_what_the_asynchronous_object_does(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", ["Node", "Push", "Router", "Sub", "Peer", "Proxy"])
-def test_signatures_are_the_same_and_what_can_wait_takes_a_timeout(name: str) -> None:
+def test_signatures_match_and_blocking_methods_take_a_timeout(name: str) -> None:
     original, made = getattr(covey, name), getattr(covey.blocking, name)
     assert inspect.signature(made) == inspect.signature(original)
     for method in (one for one in dir(original) if not one.startswith("_")):

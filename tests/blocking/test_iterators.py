@@ -67,7 +67,7 @@ def test_ctrl_c_ends_a_map_that_waits_for_standard_input(loopback):
         assert program.wait() == -signal.SIGINT
 
 
-def test_a_callback_may_use_the_node_and_lasts_without_a_reference(pair):
+def test_a_callback_may_use_the_node_and_needs_no_reference(pair):
     a, b = pair
     a.subscribe("ping").on_message(lambda message: a.publish("pong", message.value + 1, keep=True))
     gc.collect()

@@ -33,7 +33,7 @@ def test_a_thread_waits_for_a_result(loop: Loop) -> None:
     assert loop.run(_after(0.01, "done")) == "done"
 
 
-def test_what_takes_too_long_is_cancelled(loop: Loop) -> None:
+def test_a_call_that_times_out_is_cancelled(loop: Loop) -> None:
     ended = []
 
     async def forever() -> None:
@@ -47,7 +47,7 @@ def test_what_takes_too_long_is_cancelled(loop: Loop) -> None:
     assert ended
 
 
-def test_an_error_reaches_who_waits(loop: Loop) -> None:
+def test_an_error_reaches_the_waiting_thread(loop: Loop) -> None:
     async def fail() -> None:
         raise ValueError("no")
 
@@ -89,7 +89,7 @@ def test_a_call_reaches_a_thread_that_waits(loop: Loop) -> None:
     assert loop.run(happened.wait, 60)
 
 
-def test_the_helper_turns_a_loop_that_nobody_waits_in(loop: Loop) -> None:
+def test_the_helper_runs_a_loop_that_no_thread_waits_on(loop: Loop) -> None:
     done = threading.Event()
     with loop:
         loop.call_later(0.02, done.set)
@@ -147,7 +147,7 @@ def test_a_forked_process_has_a_helper_of_its_own(loop: Loop) -> None:
 
 
 @pytest.mark.integration
-def test_a_coroutine_may_turn_another_loop_where_each_thread_has_one_task() -> None:
+def test_a_coroutine_may_run_another_loop_where_each_thread_has_one_task() -> None:
     """As from Python 3.14 on, which refuses to run a task of one loop inside a task of another."""
     program = """
         import asyncio, threading

@@ -64,7 +64,7 @@ start()
     ids=["a named node", "a node without a name", "a service", "a function without variables"],
 )
 @pytest.mark.usefixtures("end_of_program")
-def test_a_cell_that_runs_again_replaces_what_it_made(cell: str) -> None:
+def test_rerunning_a_cell_replaces_its_objects(cell: str) -> None:
     """A handler that the user has redefined no longer answers calls."""
     notebook = {"covey": covey, "secret": covey.Secret.generate()}
     if cell is SERVICE:

@@ -59,7 +59,7 @@ def test_a_signal_ends_a_wait_and_its_handler_is_called_after_it() -> None:
         lock.wait(threading.Event().wait, 60)
 
 
-def test_the_programs_own_handlers_are_in_place_again() -> None:
+def test_the_programs_own_handlers_are_restored() -> None:
     before = [signal.getsignal(number) for number in (signal.SIGINT, signal.SIGUSR1)]
     with Lock():
         assert signal.getsignal(signal.SIGINT) is not before[0]
@@ -86,7 +86,7 @@ def test_between_calls_without_a_pause_handlers_stay_replaced_and_work_at_once()
         signal.raise_signal(signal.SIGUSR1)
 
 
-def test_after_a_pause_the_programs_own_handlers_are_in_place_again() -> None:
+def test_the_programs_own_handlers_are_restored_after_a_pause() -> None:
     before = [signal.getsignal(number) for number in (signal.SIGUSR1, signal.SIGINT)]
     _call_without_a_pause(Lock())
     _pause()

@@ -218,7 +218,7 @@ async def test_the_timeout_ends_a_job_whose_async_handler_blocks_its_node(mesh):
         await working
 
 
-async def test_jobs_end_with_an_error_when_their_node_is_left(mesh):
+async def test_jobs_end_with_an_error_when_their_node_leaves(mesh):
     async with mesh.new_node("boss") as boss:
         jobs = boss.map("nobody", [1])
         with pytest.raises(TimeoutError):

@@ -162,7 +162,7 @@ async def test_last_words_come_after_an_exception_but_not_after_a_goodbye(mesh):
         assert await values(states, 1) == ["faulty failed"]
 
 
-async def test_a_subscription_ends_when_its_node_is_left(mesh):
+async def test_a_subscription_ends_when_its_node_leaves(mesh):
     async def read_all(subscription):
         return [one async for one in subscription]
 

@@ -175,7 +175,7 @@ def test_curve_client_refused_by_zap(
         assert caught.value.reason == "400"
 
 
-def test_curve_client_with_a_wrong_server_key_is_hung_up_on(router: zmq.Socket[bytes]) -> None:
+def test_curve_client_with_a_wrong_server_key_is_disconnected(router: zmq.Socket[bytes]) -> None:
     _as_curve_server(router)
     port = router.bind_to_random_port("tcp://127.0.0.1")
     wrong = CurveClient(CLIENT, CurveKeys.generate().public)

@@ -41,7 +41,7 @@ async def test_our_correlated_req_is_answered(libzmq: LibzmqFactory) -> None:
         assert await soon(req.recv()) == b"right"
 
 
-async def test_probes_tell_routers_who_is_there(libzmq: LibzmqFactory) -> None:
+async def test_probes_announce_peers_to_routers(libzmq: LibzmqFactory) -> None:
     peer = await libzmq()
     dealer = await peer.open("DEALER", probe_router=1, routing_id=b"them")
     async with covey.Router() as router:
@@ -125,7 +125,7 @@ async def test_stream_talks_to_their_stream(libzmq: LibzmqFactory) -> None:
         assert await soon(stream.recv_multipart()) == [who, b"back"]
 
 
-async def test_a_wrong_password_is_refused_with_their_words(libzmq: LibzmqFactory) -> None:
+async def test_a_wrong_password_is_refused_with_their_message(libzmq: LibzmqFactory) -> None:
     peer = await libzmq()
     await peer.authenticate(passwords={"ann": "word"})
     theirs = await peer.open("PULL", plain_server=1)
@@ -140,7 +140,7 @@ async def test_a_wrong_password_is_refused_with_their_words(libzmq: LibzmqFactor
                     break
 
 
-async def test_an_unknown_key_of_theirs_is_refused_and_they_hear_why(
+async def test_their_unknown_key_is_refused_with_a_reason(
     libzmq: LibzmqFactory, tmp_path: Path
 ) -> None:
     """With CURVE: libzmq's PLAIN client misspells ERROR and so does not understand one that is right."""
@@ -157,7 +157,7 @@ async def test_an_unknown_key_of_theirs_is_refused_and_they_hear_why(
         assert (await theirs.wait_event("HANDSHAKE_FAILED_AUTH"))["value"] == 400
 
 
-async def test_types_that_do_not_fit_are_reported(libzmq: LibzmqFactory) -> None:
+async def test_incompatible_types_are_reported(libzmq: LibzmqFactory) -> None:
     theirs = await (await libzmq()).open("PUB")
     async with covey.Push(linger=0, reconnect_stop=2) as push:
         events = push.events()

@@ -95,7 +95,7 @@ async def test_newcomers_get_the_latest_kept_value_first(peers: Peers) -> None:
 
 
 @pytest.mark.interop
-async def test_what_was_forgotten_is_gone(peers: Peers) -> None:
+async def test_a_forgotten_value_is_gone(peers: Peers) -> None:
     robot, late = await peers.start("robot"), await peers.start("late")
     for topic in ("robot/a", "robot/b"):
         await robot.ask("publish", topic=topic, text="on", keep=True)

@@ -160,7 +160,7 @@ async def test_our_radio_reaches_dishes_on_every_host(lan: LanFactory) -> None:
             await dish.close()
 
 
-async def test_a_host_that_is_not_to_hear_itself_does_not(lan: LanFactory) -> None:
+async def test_a_host_with_loop_disabled_does_not_hear_itself(lan: LanFactory) -> None:
     here, there = lan(hosts=2).hosts
     async with Radio(multicast_loop=False) as radio, Dish() as near, Dish() as far, asyncio.timeout(60):
         for host, dish in ((here, near), (there, far)):

@@ -155,7 +155,7 @@ async def test_losing_requests_or_their_confirmations_only_delays(
 
 @KINDS
 @pytest.mark.interop
-async def test_libzmq_loses_our_repairs_or_what_leads_to_them_and_is_only_delayed(
+async def test_losing_our_repairs_or_their_requests_only_delays_libzmq(
     lan: LanFactory, debian_libzmq: LibzmqFactory, pgm: PgmFactory, kind: str
 ) -> None:
     here, there = lan(hosts=2).hosts
@@ -371,7 +371,7 @@ async def test_without_loop_the_senders_own_host_hears_nothing(lan: LanFactory, 
     assert (await beside.statistics(deaf))["datagrams"] == 0
 
 
-async def test_what_the_system_will_not_send_is_counted(lan: LanFactory, pgm: PgmFactory) -> None:
+async def test_packets_that_the_kernel_refuses_are_counted(lan: LanFactory, pgm: PgmFactory) -> None:
     (host,) = lan(hosts=1).hosts
     source = await pgm(host)
     outlet = await source.sender(endpoint(host))

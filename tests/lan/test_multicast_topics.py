@@ -227,7 +227,7 @@ async def test_a_subscriber_that_stalls_while_its_publisher_leaves_gets_or_count
     }
 
 
-async def test_a_link_that_copies_have_filled_recovers_when_multicast_begins(studio):
+async def test_a_link_saturated_by_unicast_copies_recovers_when_multicast_begins(studio):
     viewers = studio.hosts[0]
     limit_speed(studio.camera_host, "20mbit")
     viewers.drop(100, match=f"udp dport {PORT}")

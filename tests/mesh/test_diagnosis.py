@@ -80,7 +80,7 @@ async def test_an_untrusted_member_reports_its_refusal(
         await until(lambda: caplog.records)
 
 
-async def test_a_node_with_peers_explains_nothing(loopback: str) -> None:
+async def test_a_node_with_peers_has_no_diagnosis(loopback: str) -> None:
     async with Node("a", interface=loopback, secret=OURS) as node, Node("b", interface=loopback, secret=OURS):
         await node.wait_for_peers(timeout=60)
         assert node.why_alone() == ""

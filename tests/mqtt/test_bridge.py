@@ -193,7 +193,7 @@ async def test_kept_values_are_retained_until_they_are_forgotten_or_their_node_i
 
 
 @pytest.mark.parametrize("is_legacy", [False, True])
-async def test_only_what_a_publisher_keeps_is_retained_also_if_it_sends_no_flags(
+async def test_only_kept_values_are_retained_even_if_their_publisher_sends_no_flags(
     mosquitto, bridges, robot, monkeypatch, is_legacy
 ):
     if is_legacy:  # A publisher omits the flags for a subscriber that does not ask for them.

@@ -146,7 +146,7 @@ async def test_a_shared_message_goes_to_a_broker_whose_member_may_read_it(serve,
         assert sorted([int((await wide.message())[1]) for _ in range(40)]) == [*range(40)]
 
 
-async def test_one_broker_after_the_other_keeps_what_a_lost_one_retained(serve, connect, loopback):
+async def test_brokers_take_over_the_retained_messages_of_a_lost_one_in_turn(serve, connect, loopback):
     async with covey.Node("program", interface=loopback) as program:
         last = None
         for number in range(3):
@@ -289,7 +289,7 @@ async def test_the_answer_to_a_call_does_not_move_with_a_session(brokers, connec
     await caller.sync()
 
 
-async def test_qos_and_order_across_topics_survive_the_way_to_another_broker(brokers, connect):
+async def test_qos_and_order_across_topics_are_preserved_between_brokers(brokers, connect):
     first, second, one, _ = brokers
     reader, writer = await connect(second, "reader", version=5), await connect(first, "writer")
     await reader.subscribe("a/#", "b/#", "+/x", qos=2)
@@ -305,7 +305,7 @@ async def test_qos_and_order_across_topics_survive_the_way_to_another_broker(bro
         assert content[5 + 2 * bool(qos) :] == without_properties
 
 
-async def test_packets_behind_connect_count_although_the_client_has_closed(brokers, connect):
+async def test_packets_after_connect_are_processed_although_the_client_has_closed(brokers, connect):
     first, *_ = brokers
     reader = await connect(first, "reader")
     await reader.subscribe("temp")
@@ -418,7 +418,7 @@ async def retain(client, topic, payload):
 
 
 @pytest.mark.lan
-async def test_what_was_cleared_while_the_network_was_cut_does_not_come_back(lan, connect):
+async def test_a_value_cleared_during_a_partition_does_not_come_back(lan, connect):
     here, there = hosts = lan(hosts=2).hosts
     for host in hosts:
         await host.start([sys.executable, "-m", "covey", "mqtt"])

@@ -72,7 +72,7 @@ def test_trees_find_what_a_plain_comparison_finds():
     ]
 
 
-def test_coveys_pattern_fits_every_topic_of_a_filter():
+def test_coveys_pattern_matches_every_topic_of_a_filter():
     rng = random.Random(8)
     for _ in range(3000):
         name = names(rng, ["a", "b", "+", "x*", ""]) + rng.choice(["", "/#"])
@@ -95,13 +95,13 @@ def test_a_generalized_filter_matches_all_that_its_two_filters_match():
 
 
 @pytest.mark.parametrize("name", ["", "a/#/b", "a#", "a/b+", "+a", "a/" * 1000])
-def test_wrong_filters_are_refused(name):
+def test_invalid_filters_are_refused(name):
     with pytest.raises(PacketRefused):
         check_filter(name)
 
 
 @pytest.mark.parametrize("name", ["", "a/+", "#", "a\0b", "a\x1b[2J", "a/" * 1000])
-def test_wrong_topics_are_refused(name):
+def test_invalid_topics_are_refused(name):
     with pytest.raises(PacketRefused):
         check_topic(name)
 

@@ -148,7 +148,7 @@ async def test_all_memory_is_released_when_clients_have_gone(serve, connect):
 
 @pytest.mark.integration
 @pytest.mark.parametrize("version", [4, 5])
-async def test_what_is_refused_is_counted_and_mqtt_5_learns_why(serve, connect, monkeypatch, caplog, version):
+async def test_refusals_are_counted_and_mqtt_5_learns_why(serve, connect, monkeypatch, caplog, version):
     monkeypatch.setattr(retained, "MAX_RETAINED_BYTES", 10_000)
     port, node = await serve()
     client, broker = await connect(port, "c", version=version), serve.brokers[node]
@@ -317,7 +317,7 @@ async def test_clients_that_do_not_read_make_room_for_others(
 
 @pytest.mark.integration
 @pytest.mark.parametrize("filler", ["incomplete packet", "aliases"])
-async def test_what_all_clients_have_sent_takes_bounded_memory(serve, connect, small_buffers, filler):
+async def test_input_from_all_clients_takes_bounded_memory(serve, connect, small_buffers, filler):
     port, node = await serve(limits=small_buffers)
     broker, sensor = serve.brokers[node], await connect(port, "sensor")
     for number in range(8):

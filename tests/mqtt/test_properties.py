@@ -43,7 +43,7 @@ def read(properties):
         encoded((USER, ("mqtt", "x"))),
     ],
 )
-def test_properties_come_back_as_they_were(properties):
+def test_properties_round_trip(properties):
     texts = to_mesh(Batch("t", [b""], properties=properties))
     back, expires = from_mesh(texts, time.time())
     assert read(back) == read(properties)
@@ -56,14 +56,14 @@ def test_an_expiry_counts_from_the_publication():
     assert abs(expires - time.monotonic() - 60) < 5
 
 
-def test_what_mqtt_does_not_permit_is_left_out():
+def test_properties_that_mqtt_forbids_are_omitted():
     texts = {"payload-format": "7", "response-topic": "a/#", "correlation-data": "?", "x\0": "", "unit": "m"}
     texts["message-expiry"] = "soon"
     assert from_mesh(texts, 0.0) == (encode_property(USER, ("unit", "m")), 0.0)
     assert from_mesh({"mqtt": "AAAA"}, 0.0) == (b"", 0.0)
 
 
-def test_a_will_may_have_a_response_topic_that_is_none():
+def test_a_will_may_have_an_invalid_response_topic():
     will = Batch("t", [b""], properties=encode_property(RESPONSE_TOPIC, ""))
     assert to_mesh(will) == {"response-topic": ""}
     assert from_mesh(to_mesh(will), 0.0) == (b"", 0.0)

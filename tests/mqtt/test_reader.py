@@ -60,7 +60,7 @@ def test_messages_of_one_topic_in_a_row_are_one_batch():
     assert len(found.batch.payloads) == 500
 
 
-def test_many_messages_of_which_the_last_has_properties_are_read_once():
+def test_a_run_that_ends_with_properties_is_read_once():
     data = publish(5, "t", b"x") * 3000 + publish(5, "t", b"", properties={0x01: 1}) * 3000
     found = list(reader_of(5).read(data))
     assert sum(len(one.batch.payloads) for one in found) == 6000
@@ -94,16 +94,16 @@ def test_aliases_stand_for_topics():
         b"\x40\x02\0\0",
     ],
 )
-def test_what_breaks_the_protocol_is_refused(data):
+def test_protocol_violations_are_refused(data):
     with pytest.raises(PacketRefused):
         list(reader_of(5 if data[:1] == b"\x30" and b"\x23" in data else 4).read(data))
 
 
-def test_too_large_a_packet_is_refused_by_its_first_bytes():
+def test_an_oversized_packet_is_refused_at_its_header():
     with pytest.raises(PacketRefused, match="larger"):
         list(reader_of(4, 1000).read(b"\x30\xe9\x07"))
 
 
-def test_before_connect_nothing_is_a_message():
+def test_nothing_is_parsed_as_a_message_before_connect():
     assert isinstance(next(PacketReader().read(publish(4, "t", b""))), OtherPacket)
     assert isinstance(next(reader_of(4).read(publish(4, "t", b""))), Published)

@@ -14,7 +14,7 @@ from covey.mqtt.retained import RetainedMessages
 HERE = UUID(int=1)
 
 
-def test_a_change_is_later_than_what_it_changes_even_by_a_wrong_clock():
+def test_an_update_wins_over_its_predecessor_even_with_a_wrong_clock():
     messages = RetainedMessages()
     ahead = time.time() + 3600
     messages.put(Batch("t", [b"x"], retain=True), ahead, HERE)

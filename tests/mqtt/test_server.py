@@ -82,7 +82,7 @@ async def test_retained_messages_come_from_clients_and_from_the_mesh(serve, conn
 
 
 @pytest.mark.integration
-async def test_a_lost_client_leaves_its_will_and_one_that_says_goodbye_does_not(serve, connect):
+async def test_a_will_is_published_for_a_lost_client_but_not_after_disconnect(serve, connect):
     port, _ = await serve()
     watcher = await connect(port, "watcher")
     await watcher.subscribe("will/#")
@@ -94,7 +94,7 @@ async def test_a_lost_client_leaves_its_will_and_one_that_says_goodbye_does_not(
 
 
 @pytest.mark.integration
-async def test_a_session_goes_on_where_its_connection_broke(serve, connect):
+async def test_a_session_resumes_where_its_connection_broke(serve, connect):
     port, _ = await serve()
     client = await connect(port, "c", version=5, clean=False, expiry=100)
     assert client.connack[0] == 0
@@ -164,7 +164,7 @@ async def test_a_secret_mesh_asks_for_passwords(serve, connect):
 
 
 @pytest.mark.integration
-async def test_silent_clients_are_disconnected_and_others_told_the_limits(serve, connect):
+async def test_silent_clients_are_disconnected_and_others_learn_the_limits(serve, connect):
     port, _ = await serve(limits=ClientLimits(keep_alive=1))
     client = await connect(port, "c", version=5)
     assert b"\x13\0\1" in client.connack
@@ -172,7 +172,7 @@ async def test_silent_clients_are_disconnected_and_others_told_the_limits(serve,
 
 
 @pytest.mark.integration
-async def test_too_slow_a_client_loses_the_oldest_messages(serve, connect):
+async def test_a_slow_client_loses_the_oldest_messages(serve, connect):
     port, _ = await serve()
     away = await connect(port, "away", clean=False)
     await away.subscribe("t", qos=1)
@@ -187,7 +187,7 @@ async def test_too_slow_a_client_loses_the_oldest_messages(serve, connect):
 
 
 @pytest.mark.integration
-async def test_dashboards_read_how_the_broker_is(serve, connect):
+async def test_dashboards_read_the_brokers_status(serve, connect):
     port, _ = await serve()
     client = await connect(port, "dashboard")
     client.publish("t", b"x", qos=1, retain=True)
@@ -203,7 +203,7 @@ async def test_dashboards_read_how_the_broker_is(serve, connect):
     assert told["$SYS/broker/messages/received"] == b"1"
 
 
-async def test_too_many_clients_are_refused_and_told_so_once(serve, connect, monkeypatch, caplog):
+async def test_excess_clients_are_refused_and_this_is_logged_once(serve, connect, monkeypatch, caplog):
     monkeypatch.setattr(sessions, "MAX_SESSIONS", 1)
     port, _ = await serve()
     await connect(port, "first")

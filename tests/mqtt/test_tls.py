@@ -89,7 +89,7 @@ def test_the_certificate_is_not_an_authority(files):
     assert not certificate.extensions.get_extension_for_class(x509.BasicConstraints).value.ca
 
 
-def test_an_unfit_certificate_is_kept_with_a_warning(files, caplog):
+def test_an_unsuitable_certificate_is_kept_with_a_warning(files, caplog):
     before = Path(files[0]).read_bytes()
     own_certificate(os.path.dirname(files[0]), ["cellar.lan"])
     assert "is not valid for cellar.lan" in caplog.text

@@ -72,7 +72,7 @@ def data(tmp_path: Path) -> Path:
     return copy
 
 
-def test_secrets_and_keys_open(data: Path) -> None:
+def test_stored_secrets_and_keys_still_load(data: Path) -> None:
     secret = covey.Secret.load(data / "lab.secret")
     assert covey.Node("a", secret=secret).mesh == "covey"
     passphrase = (data / "passphrase").read_bytes().strip()
@@ -91,7 +91,7 @@ def test_members_of_an_authority_keep_their_rights(data: Path) -> None:
 
 
 @pytest.mark.integration
-def test_an_authority_goes_on(data: Path) -> None:
+def test_a_stored_authority_still_works(data: Path) -> None:
     owner = ("--authority", str(data / "lab.authority"), "--passphrase-file", str(data / "passphrase"))
     listed = run_covey("authority", "list", *owner).stdout
     assert [line.split()[:2] for line in listed.splitlines()] == [["cellar", "revoked"], ["kitchen", "valid"]]

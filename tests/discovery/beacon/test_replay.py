@@ -25,7 +25,7 @@ def test_tracks_senders_separately() -> None:
     assert authorization.accept(B, 1)
 
 
-def test_is_bounded_and_forgets_the_longest_silent() -> None:
+def test_is_bounded_and_evicts_the_least_recently_heard() -> None:
     authorization = ReplayGuard(2)
     for sender, sequence in ((A, 1), (B, 1), (A, 2), (C, 1)):
         authorization.accept(sender, sequence)

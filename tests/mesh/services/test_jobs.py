@@ -75,7 +75,7 @@ async def test_jobs_are_read_as_they_are_needed(enter):
     assert len(taken) < 300
 
 
-async def test_a_worker_that_comes_later_gets_jobs_of_an_asynchronous_source(enter):
+async def test_a_late_worker_gets_jobs_from_an_asynchronous_source(enter):
     boss, late = await enter("boss"), await enter("late")
 
     async def source():
@@ -90,7 +90,7 @@ async def test_a_worker_that_comes_later_gets_jobs_of_an_asynchronous_source(ent
             assert sorted(one.job for one in await working) == list(range(20))
 
 
-async def test_what_cannot_be_sent_fails_alone(enter):
+async def test_an_unsendable_job_does_not_affect_the_others(enter):
     boss, worker = await enter("boss"), await enter("worker")
     async with worker.serve("double", double):
         await boss.wait_for_service("double", timeout=30)
@@ -99,7 +99,7 @@ async def test_what_cannot_be_sent_fails_alone(enter):
 
 
 @pytest.mark.parametrize("retry", [True, False])
-async def test_jobs_of_a_killed_worker_are_given_again_if_that_was_asked_for(remote, loopback, retry):
+async def test_jobs_of_a_killed_worker_are_retried_on_request(remote, loopback, retry):
     workers = [await remote(f"w{number}", None, "mesh=jobs", f"interface={loopback}") for number in range(3)]
     for worker in workers:
         await worker.ask("serve", service="echo")

@@ -33,7 +33,7 @@ said = st.one_of(
 
 
 @given(said)
-def test_what_is_said_survives(one: ServiceMessage) -> None:
+def test_messages_round_trip(one: ServiceMessage) -> None:
     frames = encode(one)
     assert frames[0] == SERVICE_PREFIX
     assert decode(frames) == one
@@ -41,7 +41,7 @@ def test_what_is_said_survives(one: ServiceMessage) -> None:
 
 
 @given(st.binary(max_size=64), st.binary(max_size=8))
-def test_anything_is_something_or_a_protocol_error(head: bytes, data: bytes) -> None:
+def test_any_input_decodes_or_raises_protocol_error(head: bytes, data: bytes) -> None:
     try:
         decode([SERVICE_PREFIX, head, data])
     except ProtocolError:
@@ -49,7 +49,7 @@ def test_anything_is_something_or_a_protocol_error(head: bytes, data: bytes) -> 
 
 
 @given(said, st.data())
-def test_what_is_cut_off_is_refused(one: ServiceMessage, data: st.DataObject) -> None:
+def test_truncated_messages_are_refused(one: ServiceMessage, data: st.DataObject) -> None:
     frames = encode(one)
     omitted_by_older_nodes = 3 if isinstance(one, Answer) else isinstance(one, Request)
     end = len(frames[1]) - omitted_by_older_nodes
@@ -57,7 +57,7 @@ def test_what_is_cut_off_is_refused(one: ServiceMessage, data: st.DataObject) ->
         decode([frames[0], frames[1][: data.draw(st.integers(0, end - 1))]])
 
 
-def test_older_nodes_say_nothing_of_values() -> None:
+def test_messages_from_older_nodes_have_no_value_fields() -> None:
     ask, answer = encode(Request(1, "echo", 30.0, b"hi")), encode(Answer(1, b"ho"))
     assert decode([ask[0], ask[1][:-1], ask[2]]) == Request(1, "echo", 30.0, b"hi", None)
     assert decode([answer[0], answer[1][:-3], answer[2]]) == Answer(1, b"ho")
@@ -94,7 +94,7 @@ def test_a_message_without_a_head_is_refused(frames: list[bytes]) -> None:
         decode(frames)
 
 
-def test_the_shortest_patience_is_a_millisecond() -> None:
+def test_the_shortest_timeout_is_a_millisecond() -> None:
     ask = decode(encode(Request(1, "s", 0.0001, b"")))
     assert isinstance(ask, Request)
     assert ask.timeout == 0.001

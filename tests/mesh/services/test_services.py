@@ -77,7 +77,7 @@ async def test_a_call_is_answered_by_whoever_offers_the_service(enter: Factory) 
                 pass
 
 
-async def test_offers_are_seen_and_seen_to_end_connected_or_not(enter: Factory) -> None:
+async def test_offers_and_withdrawals_are_seen_with_or_without_a_connection(enter: Factory) -> None:
     a, b = await enter("a"), await enter("b")
     await asyncio.gather(a.wait_for_peers(1, timeout=60), b.wait_for_peers(1, timeout=60))
     events = a.events()
@@ -99,13 +99,13 @@ async def test_offers_are_seen_and_seen_to_end_connected_or_not(enter: Factory) 
         await a.call("late", peer="b")
 
 
-async def test_who_forgets_to_offer_a_service_is_warned(enter: Factory) -> None:
+async def test_a_service_that_is_never_offered_causes_a_warning(enter: Factory) -> None:
     node = await enter("a")
     with pytest.warns(RuntimeWarning, match="'echo' was never offered: write `async with"):
         node.serve("echo", echo)
 
 
-async def test_a_service_that_nobody_offers_is_told(enter: Factory) -> None:
+async def test_calling_a_service_that_nobody_offers_raises(enter: Factory) -> None:
     a, b = await enter("a", settle=0.05), await enter("b")
     await a.wait_for_peers(1, timeout=60)
     with pytest.raises(NoService, match="nobody offers a service 'none'") as caught:
@@ -225,7 +225,7 @@ async def test_callers_learn_that_the_provider_left_or_withdrew(enter: Factory) 
     assert a.services() == {}
 
 
-async def test_a_caller_that_left_is_answered_no_more(enter: Factory) -> None:
+async def test_a_caller_that_left_gets_no_answer(enter: Factory) -> None:
     a, b, stuck = await enter("a"), await enter("b"), Stuck()
     async with b.serve("stuck", stuck):
         calling = asyncio.create_task(a.call("stuck"))
@@ -237,7 +237,7 @@ async def test_a_caller_that_left_is_answered_no_more(enter: Factory) -> None:
             await stuck.cancelled.wait()
 
 
-async def test_providers_take_turns_and_busy_ones_are_passed_by(
+async def test_providers_take_turns_and_busy_ones_are_skipped(
     enter: Factory, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(provider_module, "WAITING_LIMIT", 0)
@@ -279,7 +279,7 @@ async def test_no_more_handlers_run_at_once_than_allowed(enter: Factory) -> None
         assert stuck.most == 3
 
 
-async def test_peers_say_nothing_about_services_to_applications_and_nonsense_is_counted(
+async def test_service_whispers_are_hidden_from_applications_and_malformed_ones_counted(
     enter: Factory,
 ) -> None:
     a, b = await enter("a"), await enter("b")
@@ -321,7 +321,7 @@ async def test_only_the_one_that_was_called_answers(enter: Factory) -> None:
 
 
 @pytest.mark.integration
-async def test_a_peer_cannot_make_us_remember_more_than_so_many_services(enter: Factory) -> None:
+async def test_services_per_peer_are_bounded(enter: Factory) -> None:
     a, b = await enter("a"), await enter("b")
     await a.wait_for_peers(1, timeout=60)
     await b.wait_for_peers(1, timeout=60)
@@ -338,7 +338,7 @@ async def test_a_peer_cannot_make_us_remember_more_than_so_many_services(enter: 
         await a.wait_for_service("s255", timeout=60)  # more than an announcement holds
 
 
-async def test_the_same_call_twice_runs_once(enter: Factory) -> None:
+async def test_a_duplicate_call_runs_once(enter: Factory) -> None:
     a, b, stuck = await enter("a"), await enter("b"), Stuck()
     async with b.serve("stuck", stuck) as serving:
         await a.wait_for_peers(1, timeout=60)
@@ -351,7 +351,7 @@ async def test_the_same_call_twice_runs_once(enter: Factory) -> None:
         assert (stuck.most, serving.refused) == (1, 1)
 
 
-async def test_handlers_call_on(enter: Factory) -> None:
+async def test_handlers_can_call_other_services(enter: Factory) -> None:
     a, b, c = [await enter(name) for name in "abc"]
 
     async def forward(call: Call) -> bytes:

@@ -218,7 +218,7 @@ async def test_draining_gives_up_on_a_subscriber_that_makes_no_progress(
 
 
 @pytest.mark.parametrize("size", [1000, 100_000])
-async def test_what_a_closing_publisher_cannot_send_is_counted_on_both_sides(
+async def test_messages_that_a_closing_publisher_cannot_send_are_counted_on_both_sides(
     subscribe, reader, publisher, monkeypatch, size
 ):
     monkeypatch.setattr(draining, "_REPORT_STALL_TIMEOUT", 60)

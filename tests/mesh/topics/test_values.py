@@ -33,7 +33,7 @@ class Pose:
         ({"x": [1, -2, True], "y": {"z": b"1"}}, Encoding.MSGPACK),
     ],
 )
-def test_values_arrive_as_they_were(value: Any, encoding: Encoding) -> None:
+def test_values_round_trip(value: Any, encoding: Encoding) -> None:
     used, data = encode_value(value)
     assert used == encoding
     assert decode_value(used, data) == value
@@ -52,18 +52,18 @@ def test_values_arrive_as_they_were(value: Any, encoding: Encoding) -> None:
         (b'{"x": 1}', Pose, Pose(1.0)),
     ],
 )
-def test_data_of_any_encoding_becomes_what_fits(data: bytes, kind: Any, value: Any) -> None:
+def test_data_with_the_any_encoding_is_decoded_by_its_content(data: bytes, kind: Any, value: Any) -> None:
     encoding, content = encode_value(data, "any")
     assert (encoding, content) == (Encoding.ANY, data)
     assert decode_value(encoding, content, kind) == value
 
 
-def test_data_of_any_encoding_may_fit_no_type() -> None:
+def test_data_with_the_any_encoding_may_match_no_type() -> None:
     with pytest.raises(InvalidValue, match="JSON"):
         decode_value(Encoding.ANY, b"on", float)
 
 
-def test_objects_arrive_as_dicts_or_as_the_type_that_is_asked_for() -> None:
+def test_objects_arrive_as_dicts_or_as_the_requested_type() -> None:
     encoding, data = encode_value(Pose(1, "b"))
     assert decode_value(encoding, data) == {"x": 1, "name": "b"}
     assert decode_value(encoding, data, Pose) == Pose(1.0, "b")
@@ -86,13 +86,13 @@ def test_arrays_keep_type_and_shape(dtype: Any, size: int) -> None:
         assert numpy.array_equal(decode_value(*encode_value(array), numpy.ndarray), array)
 
 
-def test_scalars_of_numpy_become_numbers_where_python_has_such() -> None:
+def test_numpy_scalars_become_python_numbers_where_possible() -> None:
     assert decode_value(*encode_value([numpy.float32(1.5), numpy.int8(1)])) == [1.5, 1]
     for scalar in (numpy.complex64(1 + 2j), numpy.datetime64(5, "ns")):
         assert decode_value(*encode_value(scalar)) == scalar
 
 
-def test_the_elements_of_an_array_can_be_asked_for() -> None:
+def test_the_element_type_of_an_array_can_be_requested() -> None:
     message = encode_value({"pixels": numpy.zeros(2, "f4")})
     for kind in (numpy.float32, numpy.floating, Any):
         assert decode_value(*message, dict[str, NDArray[kind]])["pixels"].shape == (2,)
@@ -100,7 +100,7 @@ def test_the_elements_of_an_array_can_be_asked_for() -> None:
         decode_value(*message, dict[str, NDArray[numpy.uint8]])
 
 
-def test_what_behaves_like_a_known_type_is_sent_as_one() -> None:
+def test_a_value_that_behaves_like_a_known_type_is_sent_as_one() -> None:
     class Text(str):
         __slots__ = ()
 
@@ -118,7 +118,7 @@ def test_an_array_is_read_in_place() -> None:
 @pytest.mark.parametrize(
     "value", [object(), 1 << 70, "\ud800", numpy.array([object()]), numpy.ma.array([1, 2], mask=[0, 1])]
 )
-def test_what_has_no_encoding_is_refused(value: Any) -> None:
+def test_a_value_without_an_encoding_is_refused(value: Any) -> None:
     with pytest.raises(TypeError):
         encode_value(value)
 
@@ -153,17 +153,17 @@ def _structures(about: object) -> bytes:
         (Encoding.TEXT, b"\xff"),
     ],
 )
-def test_what_cannot_be_read_is_one_error(encoding: Encoding, data: bytes) -> None:
+def test_undecodable_data_raises_one_kind_of_error(encoding: Encoding, data: bytes) -> None:
     with pytest.raises(InvalidValue):
         decode_value(encoding, data)
 
 
-def test_text_is_no_base64() -> None:
+def test_text_is_not_read_as_base64() -> None:
     with pytest.raises(InvalidValue):
         decode_value(*encode_value("abcd"), bytes)
 
 
-def test_another_type_than_the_expected_one_is_an_error() -> None:
+def test_an_unexpected_type_is_an_error() -> None:
     for value in ("text", b"bytes", {"x": "a"}, 5):
         with pytest.raises(InvalidValue):
             decode_value(*encode_value(value), Pose)

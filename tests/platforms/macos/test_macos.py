@@ -49,7 +49,7 @@ COMMANDS = (
     ],
     ids=["mesh", "blocking", "commands", "sockets", "multicast"],
 )
-def test_what_holds_on_linux_holds_there(tests: str) -> None:
+def test_the_linux_tests_pass_on_emulated_macos(tests: str) -> None:
     command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", *tests.split()]
     command += ["-k", f"not ({' or '.join(ONLY_ON_LINUX)})"]
     done = subprocess.run(command, cwd=ROOT, env=MACOS, capture_output=True, text=True, check=False)

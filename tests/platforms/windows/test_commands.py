@@ -109,7 +109,7 @@ async def test_messages_and_calls_reach_the_other_system(
     service.kill()
 
 
-async def test_what_the_machine_has_is_listed_and_the_demo_works(
+async def test_the_listing_commands_and_the_demo_work(
     start: Start, windows: Sequence[str]
 ) -> None:
     found = await output(await start(windows, "interfaces", "--json"))

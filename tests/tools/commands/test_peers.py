@@ -14,7 +14,7 @@ def test_peers_are_listed(capsys: pytest.CaptureFixture[str]) -> None:
     assert [line.split("\t")[0] for line in capsys.readouterr().out.splitlines()] == ["a", "b"]
 
 
-def test_json_is_one_object_a_peer(capsys: pytest.CaptureFixture[str]) -> None:
+def test_json_is_one_object_per_peer(capsys: pytest.CaptureFixture[str]) -> None:
     show([peer("a", 1), peer("b", 2)], as_json=True)
     assert [json.loads(line)["name"] for line in capsys.readouterr().out.splitlines()] == ["a", "b"]
 

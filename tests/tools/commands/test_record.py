@@ -30,7 +30,7 @@ def wait_recorded(running: Running, messages: int) -> None:
         pass
 
 
-def test_a_recording_is_played_as_it_was(start: Start, options: list[str], tmp_path: Path) -> None:
+def test_a_recording_is_played_back_unchanged(start: Start, options: list[str], tmp_path: Path) -> None:
     path = tmp_path / "run.mcap"
     start("pub", "robot/7/pose", '{"x": 1}', "--keep")
     while run_covey("get", "robot/**", "--wait", "5", *options).returncode:
@@ -65,7 +65,7 @@ def test_a_recording_is_played_as_it_was(start: Start, options: list[str], tmp_p
     ]
 
 
-def test_a_killed_recorder_leaves_everything(start: Start, options: list[str], tmp_path: Path) -> None:
+def test_a_killed_recorder_leaves_a_complete_file(start: Start, options: list[str], tmp_path: Path) -> None:
     path = tmp_path / "run.mcap"
     recorder = start("record", "a", "-o", str(path), "--json")
     recorder.line()
@@ -75,7 +75,7 @@ def test_a_killed_recorder_leaves_everything(start: Start, options: list[str], t
     assert len(list(covey.open_recording(path))) == 500
 
 
-def test_what_was_published_before_the_end_is_recorded(
+def test_messages_published_before_stopping_are_recorded(
     start: Start, options: list[str], tmp_path: Path
 ) -> None:
     path = tmp_path / "run.mcap"

@@ -180,7 +180,7 @@ async def test_names_are_text(browser: Browser) -> None:
 
 
 @pytest.mark.parametrize("width", [390, 1440])
-async def test_whatever_peers_call_things_is_text_and_fits(browser: Browser, width: int) -> None:
+async def test_names_from_peers_are_rendered_as_text_and_fit(browser: Browser, width: int) -> None:
     peers = [
         Peer(UUID(int=at), wild, f"tcp://10.0.0.{at}:1", groups=frozenset({wild}), services=frozenset({wild}))
         for at, wild in enumerate(WILD, 1)
@@ -255,7 +255,7 @@ async def test_an_array_an_image_and_a_text_are_shown_when_opened(browser: Brows
             await page.until(f"document.querySelector('.plot {shown}')")
 
 
-async def test_a_paused_page_asks_nothing_and_goes_on_where_it_was(browser: Browser) -> None:
+async def test_a_paused_page_sends_no_requests_and_resumes_where_it_was(browser: Browser) -> None:
     node = made_up_mesh(5, 12)
     async with serve(node, linger=0) as url:
         page = await browser.open(url + "#topics")
@@ -272,7 +272,7 @@ async def test_a_paused_page_asks_nothing_and_goes_on_where_it_was(browser: Brow
         assert (await text(page, "#detail h2"), await text(page, "tr.chosen td")) == (opened, opened)
 
 
-async def test_it_goes_on_by_itself_when_the_agent_was_restarted(browser: Browser) -> None:
+async def test_it_reconnects_after_the_agent_restarts(browser: Browser) -> None:
     async with serve(made_up_mesh(5, 12)) as url:
         page = await browser.open(url + "#nodes")
         await page.until("document.querySelectorAll('tbody tr').length == 5")
@@ -286,7 +286,7 @@ async def test_it_goes_on_by_itself_when_the_agent_was_restarted(browser: Browse
         await page.until("document.querySelectorAll('tbody tr').length == 12")
 
 
-async def test_the_figures_are_what_was_sent(browser: Browser, loopback: str) -> None:
+async def test_the_figures_match_what_was_sent(browser: Browser, loopback: str) -> None:
     secret = Secret.generate()
     sent = 0
     async with AsyncExitStack() as stack:

@@ -52,7 +52,7 @@ async def get(url: str, **headers: str) -> tuple[int, str]:
         return answer.status, await answer.text()
 
 
-async def test_metrics_are_what_prometheus_reads(page: str) -> None:
+async def test_metrics_are_in_prometheus_format(page: str) -> None:
     status, text = await get(page + "metrics")
     assert status == 200
     samples = {
@@ -73,7 +73,7 @@ def test_every_counter_of_a_node_is_exported() -> None:
     assert set(COUNTERS) == set(NodeStatistics.__annotations__) - others
 
 
-async def test_json_tells_who_is_there_and_what_happened_but_not_what_was_said(page: str) -> None:
+async def test_json_lists_peers_and_events_but_no_payloads(page: str) -> None:
     async with aiohttp.ClientSession() as client, client.get(page + "status.json") as answer:
         status = await answer.json()
     assert [one["name"] for one in status["peers"]] == ["thermo-1", "thermo-2"]
@@ -82,7 +82,7 @@ async def test_json_tells_who_is_there_and_what_happened_but_not_what_was_said(p
     assert {one["name"] for one in status["interfaces"]} >= {"lo"}
 
 
-async def test_everything_that_the_page_loads_is_there(page: str) -> None:
+async def test_every_asset_of_the_page_is_served(page: str) -> None:
     _, text = await get(page)
     for name in re.findall(r'(?:src|href)="([^":]+)"', text):
         assert (await get(page + name))[0] == 200, name
@@ -96,18 +96,18 @@ async def test_everything_that_the_page_loads_is_there(page: str) -> None:
         ("[::1]:0", TcpAddress("::1", 0)),
     ],
 )
-def test_without_an_address_it_is_for_this_machine(place: str, address: TcpAddress) -> None:
+def test_the_default_address_is_local(place: str, address: TcpAddress) -> None:
     assert where_to_serve(place) == address
 
 
 @pytest.mark.parametrize("place", ["", "port", "1:2:3:x", "99999"])
-def test_a_place_that_makes_no_sense_is_an_error(place: str) -> None:
+def test_an_invalid_address_is_an_error(place: str) -> None:
     with pytest.raises(EndpointError):
         where_to_serve(place)
 
 
 @pytest.mark.integration
-def test_a_port_that_is_taken_is_told_in_one_line(loopback: str) -> None:
+def test_a_port_in_use_is_reported_in_one_line(loopback: str) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = str(taken.getsockname()[1])
         result = run_covey("agent", "--interface", loopback, "--mesh", "taken", "--http", port)
@@ -117,12 +117,12 @@ def test_a_port_that_is_taken_is_told_in_one_line(loopback: str) -> None:
 
 
 @pytest.mark.integration
-def test_values_without_a_page_are_a_mistake() -> None:
+def test_values_without_a_page_are_a_usage_error() -> None:
     result = run_covey("agent", "--show-values")
     assert result.returncode == 2
     assert "--http" in result.stderr
 
 
-def test_what_serves_it_is_an_extra() -> None:
+def test_the_server_is_an_optional_extra() -> None:
     extra = [one for one in requires("covey") or () if re.search("extra == .agent.", one)]
     assert {re.split(r"[^a-z-]", one)[0] for one in extra} == {"aiohttp", "dnspython", "prometheus-client"}

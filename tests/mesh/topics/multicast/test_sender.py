@@ -103,7 +103,7 @@ def test_a_subscriber_that_hears_no_probe_stays_on_its_connection(admit):
     assert (deaf.failures, feed.admitted) == ([Failure.UNREACHED], [other])
 
 
-def test_an_offer_stands_at_little_cost_until_multicast_works():
+def test_an_offer_stays_open_at_little_cost_until_multicast_works():
     feed = Simulation(1)
     (one,) = feed.subscribers
     one.loss = 1
@@ -148,7 +148,7 @@ def test_the_feed_keeps_the_pace_of_slow_members_without_loss():
     assert feed.wire_bytes < 1.05 * 20 * 200_000
 
 
-def test_a_member_that_loses_much_goes_back_to_its_connection():
+def test_a_member_with_heavy_loss_returns_to_its_connection():
     feed = Simulation(2).start()
     feed.subscribers[0].loss = 0.5
     feed.stream(60, 60_000)

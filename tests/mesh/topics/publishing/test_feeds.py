@@ -122,7 +122,7 @@ async def test_a_topic_enters_a_feed_only_while_all_members_may_read_it(link):
     assert (b"t/secret", 2) not in link.multicast
 
 
-async def test_what_a_full_feed_drops_is_counted_at_both_ends(link, monkeypatch):
+async def test_drops_from_a_full_feed_are_counted_at_both_ends(link, monkeypatch):
     monkeypatch.setattr("covey.mesh.topics.publishing.feed._MAX_BYTES", 1 << 20)
     _, subscription = await link.subscribe("t")
     published = 100 + await link.publish_until("t", 1)

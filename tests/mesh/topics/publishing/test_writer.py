@@ -77,7 +77,7 @@ async def test_all_messages_arrive(
 @pytest.mark.integration
 @pytest.mark.parametrize("is_cut", [False, True])
 @pytest.mark.parametrize("seed", range(3))
-async def test_what_does_not_arrive_is_counted_in_its_place(seed: int, *, is_cut: bool) -> None:
+async def test_lost_messages_are_reported_in_stream_order(seed: int, *, is_cut: bool) -> None:
     random = Random(seed)
     sent = numbered(random)
     async with (

@@ -119,7 +119,7 @@ def read_all(path: Path) -> list[StoredMessage]:
         store.close()
 
 
-async def test_what_was_confirmed_survives_the_death_of_the_keeper(enter: Factory, tmp_path: Path) -> None:
+async def test_confirmed_messages_survive_a_keeper_crash(enter: Factory, tmp_path: Path) -> None:
     path = tmp_path / "a.db"
     publisher = await enter("sensor", secret=None)
     command = (sys.executable, "-c", _KEEPER, str(path))
@@ -186,7 +186,7 @@ async def test_keepers_stand_in_for_a_killed_publisher_and_store_its_last_words(
             assert heard.take_all() == []
 
 
-async def test_a_new_node_looks_for_peers_before_it_says_what_is_kept(enter: Factory) -> None:
+async def test_a_new_node_looks_for_peers_before_it_returns_kept_values(enter: Factory) -> None:
     sensor = await enter("sensor")
     await sensor.publish("t", 1, keep=True)
     late = await enter("late")
@@ -197,7 +197,7 @@ async def test_a_new_node_looks_for_peers_before_it_says_what_is_kept(enter: Fac
 # -- forgetting, and errors
 
 
-async def test_what_is_forgotten_as_soon_as_it_was_published_is_not_stored(
+async def test_a_value_forgotten_right_after_publishing_is_not_stored(
     enter: Factory, tmp_path: Path
 ) -> None:
     robot, keeping, other = await enter("robot"), await enter("keeper"), await enter("other")

@@ -170,7 +170,7 @@ def test_a_file_may_move_to_a_machine_that_has_run_for_years(tmp_path: Path, clo
 # -- forgetting
 
 
-def test_only_what_its_publisher_has_forgotten_is_deleted(tmp_path: Path) -> None:
+def test_only_values_that_their_publisher_forgot_are_deleted(tmp_path: Path) -> None:
     other = UUID(int=2)
     with opened(tmp_path / "a.db") as store:
         store.add(
@@ -185,7 +185,7 @@ def test_only_what_its_publisher_has_forgotten_is_deleted(tmp_path: Path) -> Non
         assert newest(store) == {"t": 10}
 
 
-def test_what_was_forgotten_on_a_full_disk_is_not_seen_again(tmp_path: Path) -> None:
+def test_a_value_forgotten_on_a_full_disk_does_not_return(tmp_path: Path) -> None:
     path = tmp_path / "a.db"
     with opened(path) as store:
         store.add([message("secret/é", 1), message("t", 2)])
@@ -208,7 +208,7 @@ def test_what_was_forgotten_on_a_full_disk_is_not_seen_again(tmp_path: Path) -> 
 # -- reading
 
 
-def test_kept_messages_that_come_again_are_stored_once(tmp_path: Path) -> None:
+def test_repeated_kept_messages_are_stored_once(tmp_path: Path) -> None:
     with opened(tmp_path / "a.db") as store:
         assert store.add([message("t", 1), message("t", 5), message("u", 2)]) == 3
         again = [message("t", n, kept=True) for n in (1, 5, 6)] + [message("v", 3, kept=True)]
@@ -283,7 +283,7 @@ def test_a_damaged_file_is_reported(tmp_path: Path) -> None:
         MessageStore(path, 1 << 20, None)
 
 
-def test_what_did_not_fit_on_the_disk_costs_no_other_messages(tmp_path: Path) -> None:
+def test_a_message_too_large_for_the_disk_does_not_affect_others(tmp_path: Path) -> None:
     with opened(tmp_path / "a.db") as store:
         store.add([message("t", 1)])
         with full_disk(300_000):

@@ -476,7 +476,7 @@ async def test_what_a_plain_publisher_sent_before_it_left_is_known(reader: Topic
         await until(lambda: arrived <= reader.position_of(PEER.uuid, heard) < arrived + 10**9)
 
 
-async def test_a_plain_subscriber_gets_two_frames_and_what_is_kept(publisher: TopicPublisher) -> None:
+async def test_a_plain_subscriber_gets_two_frames_and_kept_values(publisher: TopicPublisher) -> None:
     publisher.publish("temp/a", b"kept", keep=1)
     publisher.publish("temp/b", bytes(100_000), keep=1)
     async with Sub() as sub, asyncio.timeout(60):
@@ -489,7 +489,7 @@ async def test_a_plain_subscriber_gets_two_frames_and_what_is_kept(publisher: To
 
 
 @pytest.mark.parametrize("size", [0, 1, 33, 5000])
-async def test_messages_of_one_turn_arrive_in_order(
+async def test_messages_of_one_loop_iteration_arrive_in_order(
     reader: TopicReader, publisher: TopicPublisher, size: int
 ) -> None:
     await meet(reader, publisher)
@@ -517,7 +517,7 @@ async def test_a_reader_without_subscriptions_does_not_connect(
         await publisher.wait_for_subscribers("a", 1)
 
 
-async def test_what_a_leaving_peer_published_last_is_still_read(reader: TopicReader) -> None:
+async def test_the_last_messages_of_a_leaving_peer_are_still_read(reader: TopicReader) -> None:
     publisher = TopicPublisher()
     await meet(reader, publisher)
     async with subscription(reader, "") as everything:
@@ -558,7 +558,7 @@ async def test_connections_from_a_lost_address_are_replaced() -> None:
         await reader.close()
 
 
-async def test_nothing_comes_twice_or_uncounted_if_this_node_moves_again_before_it_is_connected() -> None:
+async def test_a_second_address_change_before_reconnecting_repeats_and_hides_nothing() -> None:
     origins = {"now": "10.0.0.1"}
     async with (
         TopicPublisher(linger=0) as publisher,

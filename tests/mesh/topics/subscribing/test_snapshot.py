@@ -26,7 +26,7 @@ def fill(path: Path, times: range) -> None:
     store.close()
 
 
-async def test_everything_that_is_stored_comes_in_order_and_once(enter: Factory, tmp_path: Path) -> None:
+async def test_stored_messages_arrive_in_order_and_once(enter: Factory, tmp_path: Path) -> None:
     now = time.time_ns()
     times = range(now - 110_000, now)
     await asyncio.gather(*(asyncio.to_thread(fill, tmp_path / name, times) for name in ("1.db", "2.db")))

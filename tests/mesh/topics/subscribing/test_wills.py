@@ -62,7 +62,7 @@ def test_last_words_are_limited_and_removed_with_their_peer(caplog: pytest.LogCa
 
 @pytest.mark.integration
 @pytest.mark.parametrize("comes_first", [True, False])
-async def test_a_node_that_was_only_thought_to_be_dead_has_its_value_back_in_keepers(
+async def test_keepers_restore_the_value_of_a_node_wrongly_declared_dead(
     enter: Callable[..., Any], tmp_path: Path, caplog: pytest.LogCaptureFixture, comes_first: bool
 ) -> None:
     caplog.set_level(logging.ERROR)
