@@ -5,7 +5,7 @@
     python -m benchmarks.catalog [--nodes 100] [idle] [dns] [change] [leave]
 
 idle     CPU time of an agent that checks 100 ports
-dns      cached answers per second, beside dnsmasq
+dns      cached answers per second, compared with dnsmasq
 change   CPU time of an agent for one changed offer and the next DNS answer, among 100 and among 1000 offers
 leave    seconds until a server is gone from DNS, in a mesh of --nodes nodes
 """
@@ -42,13 +42,13 @@ PROVIDERS, CHANGES, ROUNDS = 4, 200, 3
 
 
 def cpu_time(program: Program) -> float:
-    """Return the seconds for which all threads of a program have run."""
+    """Return the CPU seconds used by all threads of a program."""
     threads = Path(f"/proc/{program.pid}/task").glob("*/schedstat")
     return sum(int(thread.read_text().split()[0]) for thread in threads) / 1e9
 
 
 async def start_agent(host: Host, *options: str) -> Program:
-    """Start an agent whose report goes nowhere, as nobody here would read it."""
+    """Start an agent whose output is discarded."""
     return await host.start(["sh", "-c", 'exec "$@" >/dev/null', "-", *COVEY, "agent", *options])
 
 

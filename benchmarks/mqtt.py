@@ -63,7 +63,7 @@ class Broker(NamedTuple):
     port: int
 
     def cpu_time(self) -> float:
-        """Return the seconds that its threads have run."""
+        """Return the CPU seconds used by its threads."""
         threads = Path(f"/proc/{self.pid}/task").glob("*/schedstat")
         return sum(int(thread.read_text().split()[0]) for thread in threads) / 1e9
 

@@ -191,7 +191,7 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
 
 @pytest.hookimpl(wrapper=True, tryfirst=True)
 def pytest_runtest_makereport(item: pytest.Item, call: pytest.CallInfo) -> Iterator[pytest.TestReport]:
-    """Let what the network guard refused decide the outcome, even if the code under test handled the error."""
+    """Fail or skip a test that the network guard blocked, even if the code under test handled the error."""
     guard = item.config.stash[_guard]
     violations, guard.violations = ", ".join(sorted(set(guard.violations))), []
     refused_process, guard.refused_process = guard.refused_process, False
@@ -242,7 +242,7 @@ def _check_installed(package: str) -> None:
 def never_blocks() -> Iterator[None]:
     """Fail a test in which covey blocks the event loop: a file, a sleep, a socket that waits.
 
-    Key files are read and written where the caller says so, before the loop has work: `Secret.load(path)`.
+    Key files are exempt: callers read and write them explicitly, before the loop is busy: `Secret.load(path)`.
     """
     if sys.platform == "win32":  # where `socket.socketpair` counts as blocking
         yield
@@ -259,7 +259,7 @@ def never_blocks() -> Iterator[None]:
 
 @pytest.fixture(autouse=True)
 def no_unexpected_errors(request: pytest.FixtureRequest) -> Iterator[None]:
-    """Fail a test in which covey contained an error of its own, unless the test is about that."""
+    """Fail a test in which covey contained an internal error, unless the test expects one."""
     before = unexpected.count()
     yield
     if request.node.get_closest_marker("unexpected_errors") is None:
@@ -285,7 +285,7 @@ def no_node_is_left() -> Iterator[None]:
 
 
 LanFactory = Callable[..., Lan]
-"""Takes what `Lan` takes: `lan(hosts=4)`, `lan(["kitchen", "cellar"], subnet="10.9.0.0/16")`."""
+"""Takes the arguments of `Lan`: `lan(hosts=4)`, `lan(["kitchen", "cellar"], subnet="10.9.0.0/16")`."""
 
 
 @pytest.fixture

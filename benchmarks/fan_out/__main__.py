@@ -14,7 +14,7 @@ Every process has a network namespace of its own, on one bridge. Only covey encr
     3-delay    the delay to three subscribers
 
 Bytes are whole Ethernet frames of all protocols. The publisher's CPU time includes the kernel's delivery to the
-subscribers, which virtual interfaces do on the sender's time. All scenarios and programs take about 12 minutes.
+subscribers, which virtual interfaces charge to the sender. All scenarios and programs take about 12 minutes.
 """
 
 from __future__ import annotations
@@ -81,7 +81,7 @@ def _print_row(cells: Sequence[str]) -> None:
 
 
 if __name__ == "__main__":
-    signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the workers are ended
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the workers are killed too
     try:
         main()
     except KeyboardInterrupt:

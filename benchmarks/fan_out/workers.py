@@ -1,4 +1,4 @@
-"""The processes of a run. Each is forked, moves to its host, and takes orders through a pipe."""
+"""The processes of a run. Each is forked, moves to its host, and takes commands through a pipe."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ _GREETING = _HEADER.pack(-1, 0)
 _GREETING_INTERVAL = 0.25
 _TIMEOUT = 120.0
 _DRAIN_TIME = 3.0
-"""Seconds for which a subscriber waits for missing messages after the last one was published."""
+"""Seconds that a subscriber waits for missing messages after the last one was published."""
 
 
 class Load(NamedTuple):
@@ -93,7 +93,7 @@ class Worker:
         return self._pipe.recv()
 
     def cpu_time(self) -> float:
-        """Return the seconds that its threads have run."""
+        """Return the CPU seconds used by its threads."""
         total = 0
         for thread in Path(f"/proc/{self._process.pid}/task").glob("*/schedstat"):
             with suppress(OSError):  # The thread may have ended meanwhile.

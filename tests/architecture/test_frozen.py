@@ -1,4 +1,4 @@
-"""Programs that PyInstaller makes of a script, its modules and Python."""
+"""Programs frozen with PyInstaller."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def test_each_module_is_named_once() -> None:
 
 
 def freeze(program: Path, place: Path) -> str:
-    """Return the path of the program that PyInstaller makes."""
+    """Freeze a script, and return the path of the executable."""
     if find_spec("PyInstaller") is None:
         missing("needs PyInstaller")
     options = [word for name in UNUSED for word in ("--exclude-module", name)]

@@ -1,10 +1,10 @@
-"""Writes `src/covey/blocking/__init__.pyi`: what type checkers know of the classes that `api.py` makes at run time.
+"""Writes `src/covey/blocking/__init__.pyi`: the type stubs of the classes that `api.py` builds at run time.
 
 ::
 
     python -m tests.blocking.stubs
 
-The annotations are those of the asynchronous classes. Where one names such a class, the blocking one stands instead.
+The annotations are those of the asynchronous classes. References to those classes become blocking ones.
 """
 
 from __future__ import annotations
@@ -56,7 +56,7 @@ _CONTEXT = """
 
 
 class Stubs:
-    """The text, and what has to be imported for it."""
+    """The stub's text and the imports that it needs."""
 
     def __init__(self) -> None:
         self.imports: set[str] = set()
@@ -74,7 +74,7 @@ class Stubs:
         return ast.unparse(_Renamed(self, module).visit(ast.parse(source, mode="eval")))
 
     def name(self, name: str, module: str) -> str:
-        """Return what a name in a module is called in the stub, and have it imported."""
+        """Return the stub's spelling of a name in a module, and register its import."""
         origin, original = _origin(name, module)
         value = getattr(sys.modules[origin], original, None)
         if inspect.ismodule(value):
@@ -98,7 +98,7 @@ class Stubs:
         return name
 
     def class_name(self, kind: type) -> str:
-        """Return the name of a class's blocking counterpart, and have it written."""
+        """Return the name of a class's blocking counterpart, and schedule its stub."""
         if kind not in self.classes:
             is_public = getattr(covey, kind.__name__, None) is kind
             name = kind.__name__ if is_public else f"_{kind.__name__.lstrip('_')}"
@@ -222,7 +222,7 @@ def _imports(module: str) -> list[ast.ImportFrom]:
 
 @functools.cache
 def _origin(name: str, module: str) -> tuple[str, str]:
-    """Return where a name of a module was defined, also if only type checkers import it."""
+    """Return where a name of a module was defined, even if only type checkers import it."""
     if name in dir(builtins):
         return "builtins", name
     package = (

@@ -148,7 +148,7 @@ def test_a_forked_process_has_a_helper_of_its_own(loop: Loop) -> None:
 
 @pytest.mark.integration
 def test_a_coroutine_may_run_another_loop_where_each_thread_has_one_task() -> None:
-    """As from Python 3.14 on, which refuses to run a task of one loop inside a task of another."""
+    """Emulates Python 3.14 and later, which refuse to run a task of one loop inside a task of another."""
     program = """
         import asyncio, threading
         from asyncio import tasks

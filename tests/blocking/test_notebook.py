@@ -75,7 +75,7 @@ def test_rerunning_a_cell_replaces_its_objects(cell: str) -> None:
         assert client.call("measure", timeout=60) == b"old"
         events = client.events()
         exec(cell.format(version="new"), notebook)
-        if cell is not SERVICE:  # a new node has come, and the former one leaves
+        if cell is not SERVICE:  # the new node has started, and the previous one leaves
             while not isinstance(events.next(timeout=60), covey.Exited):
                 pass
         client.wait_for_service("measure", timeout=60)

@@ -1,4 +1,4 @@
-"""Waiting where the system has only `select`, as Windows: Python takes at most 512 sockets there."""
+"""Waiting on systems that have only `select`, such as Windows, where Python limits it to 512 sockets."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Runs the chaos test for as long as asked. The exit status is 1 if a promise was violated."""
+"""Runs the chaos test for a given time. The exit status is 1 if a promise was violated."""
 
 from __future__ import annotations
 

@@ -75,7 +75,7 @@ class Member:
             self.latest["stream"][sender.uuid.hex] = number // _BURST
 
     async def read_state(self):
-        """A kept value never goes back; it may be repeated after its publisher was given up."""
+        """A kept value never goes back; it may be repeated after its publisher was declared lost."""
         async for message in self.node.subscribe("state"):
             last = self.latest["state"].get(message.publisher.uuid.hex, -1)
             self.expect(

@@ -183,7 +183,7 @@ class Chaos:
         self._say(f"recovered after {self.recoveries[-1]:.1f} s")
 
     def _lacking(self, start: dict[str, dict], now: dict[str, dict]) -> list[str]:
-        """Return which member has received nothing from which other one since `start`."""
+        """Return the pairs of members between which nothing has arrived since `start`."""
         return [
             f"{receiver} has no {means} from {sender}"
             for sender, receiver in permutations(MEMBERS, 2)

@@ -186,7 +186,7 @@ async def test_a_worker_that_blocks_its_node_keeps_its_job(mesh, caplog):
         )
         await asyncio.sleep(
             3 * expired
-        )  # Without the job, the worker would be given up after twice that time.
+        )  # Without the job, the worker would be declared lost after twice that time.
         assert "worker" in [peer.name for peer in boss.peers()]
         may_finish.set()
         assert ([one.value for one in await reading], started) == (["done"], ["frame"])

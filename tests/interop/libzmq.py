@@ -1,4 +1,4 @@
-"""libzmq as a counterpart: Debian's 4.3.4, PyPI's 4.3.5 and the one of zeromq.js, each in a process of its own.
+"""Runs libzmq as a peer, each in its own process: Debian's 4.3.4, PyPI's 4.3.5, or the build in zeromq.js.
 
 The last one comes with Node.js' `zeromq`, which has the draft socket types as well.
 """

@@ -62,7 +62,7 @@ async def publisher(libzmq: LibzmqFactory, host: Host, scheme: str = "epgm") -> 
 
 
 async def settle() -> None:
-    """Give both ends the time to hear each other's first SPMs."""
+    """Give both ends time to hear each other's first SPMs."""
     await asyncio.sleep(0.3)
 
 

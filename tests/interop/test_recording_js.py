@@ -19,7 +19,7 @@ from tests.recording.messages import message, write
 
 @pytest.fixture
 def node() -> str:
-    """Return the program `node`, if its modules are there, too."""
+    """Return the path of `node`, if its modules are installed too."""
     program = shutil.which("node")
     if program is None or not (MODULES / "@mcap").exists():
         missing("Node.js with @mcap/core; .ci/run installs them")

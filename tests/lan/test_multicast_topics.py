@@ -23,7 +23,7 @@ pytestmark = pytest.mark.lan
 
 PROGRAM = str(Path(__file__).parent / "programs/feed.py")
 STEADY = [3000, 50]
-"""Bytes in each message, and messages a second."""
+"""Bytes per message, and messages per second."""
 
 
 class Studio:
@@ -81,7 +81,7 @@ class Studio:
             await asyncio.sleep(0.05)
 
     async def flow(self, messages=20, viewers=None):
-        """Wait until subscribers have got so many further messages."""
+        """Wait until the subscribers have received this many more messages."""
         number = (await self.ask())["published"] + messages
         return await self.wait(lambda one: one["last"] >= number, viewers)
 

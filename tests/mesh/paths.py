@@ -49,7 +49,7 @@ class Firewall:
             self.open_ports |= {int(node.endpoint.rpartition(":")[2]), node.topics_port}
 
     def allows(self, address: Any) -> bool:
-        """Whether a stream connection to an address may be made."""
+        """Whether stream connections to an address are allowed."""
         return self.path in ("direct", "multicast") or (
             isinstance(address, tuple) and address[1] in self.open_ports
         )

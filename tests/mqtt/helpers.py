@@ -1,4 +1,4 @@
-"""A small MQTT client for tests, which shows packets as they come."""
+"""A small MQTT client for tests that exposes raw packets."""
 
 from __future__ import annotations
 
@@ -117,21 +117,21 @@ class Client:
         return content[2] if len(content) > 2 else 0
 
     async def sync(self):
-        """Wait until the broker has handled all that was sent; nothing else may arrive before."""
+        """Wait until the broker has handled everything sent so far; no other packet may arrive first."""
         self.send(b"\xc0\0")
         assert await self.read() == (0xD0, b"")
 
     async def ended(self):
-        """Wait until the broker ends the connection; return what came before."""
+        """Wait until the broker closes the connection, and return the data received until then."""
         async with asyncio.timeout(TIMEOUT):
             return await self.reader.read()
 
     def abort(self):
-        """End without a goodbye."""
+        """Close the connection without DISCONNECT."""
         self.writer.transport.abort()
 
     async def leave(self):
-        """Say goodbye, and wait until the broker has handled that."""
+        """Send DISCONNECT, and wait until the broker has handled it."""
         self.send(b"\xe0\0")
         await self.ended()
 

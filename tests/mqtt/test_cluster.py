@@ -429,7 +429,7 @@ async def test_a_value_cleared_during_a_partition_does_not_come_back(lan, connec
     there.cut()
     await retain(client, "lamp/1", b"")
     await retain(await reach(there, connect, "other"), "lamp/3", b"on")
-    await asyncio.sleep(10)  # they give each other up
+    await asyncio.sleep(10)  # each declares the other lost
     there.heal()
     for host in hosts:
         await retains(host, connect, {"lamp/2", "lamp/3"})

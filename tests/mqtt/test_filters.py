@@ -1,4 +1,4 @@
-"""Filters of MQTT by its own rules, and the trees beside a plain comparison."""
+"""MQTT topic filters, and the level trees compared with a naive matcher."""
 
 from __future__ import annotations
 

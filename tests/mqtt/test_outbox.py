@@ -1,4 +1,4 @@
-"""The order of work, and what happens when it takes long."""
+"""The order of queued work, and what happens when it is slow."""
 
 from __future__ import annotations
 

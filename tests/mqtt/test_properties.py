@@ -1,4 +1,4 @@
-"""Properties of MQTT 5 on their way through the mesh."""
+"""MQTT 5 properties passing through the mesh."""
 
 from __future__ import annotations
 

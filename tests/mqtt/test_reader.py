@@ -1,4 +1,4 @@
-"""Packets cut from a stream, whatever its pieces are."""
+"""Parsing packets from a stream, however it is fragmented."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""How long retained messages stay, and in which order changes count."""
+"""The lifetime of retained messages, and the ordering of updates."""
 
 from __future__ import annotations
 

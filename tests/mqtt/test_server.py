@@ -1,4 +1,4 @@
-"""Clients at a broker, alone and with the mesh behind it."""
+"""Clients of one broker, with and without other mesh nodes."""
 
 from __future__ import annotations
 

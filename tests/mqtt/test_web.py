@@ -37,7 +37,7 @@ UPGRADE = (
 
 @pytest.fixture
 async def http(loopback):
-    """Return a function that serves a broker's node by HTTP, and gives a client's session with its base address."""
+    """Return a function that serves a broker's node over HTTP, and returns a client session for it."""
 
     @asynccontextmanager
     async def start(

@@ -74,7 +74,7 @@ class HostRelay:
         config.add_cleanup(self._close)
 
     def pytest_collection_modifyitems(self, items: list[pytest.Item]) -> None:
-        """Keep the folder's tests in one process where several share the work: each would boot a guest for all."""
+        """Keep the folder's tests in one xdist worker, because each worker would boot its own guest."""
         for item in items:
             if item.path.is_relative_to(self._folder):
                 item.add_marker(pytest.mark.xdist_group(str(self._folder)))
@@ -87,7 +87,7 @@ class HostRelay:
         item.ihook.pytest_runtest_logstart(nodeid=item.nodeid, location=item.location)
         for report in self._reports_of(item):
             item.ihook.pytest_runtest_logreport(report=report)
-        # what an earlier test on the host left set up for the folders that it shares with ours
+        # Tear down the fixtures that an earlier host test left in shared parent folders.
         item.session._setupstate.teardown_exact(nextitem)
         item.ihook.pytest_runtest_logfinish(nodeid=item.nodeid, location=item.location)
         return True

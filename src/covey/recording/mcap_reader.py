@@ -86,7 +86,7 @@ class McapReader(Generic[T]):
             raise CorruptFile(f"there is no header at byte {self._record}")
         self._skip(length)
         if stream.seekable():
-            # a recorder may just have written it
+            # Retry once: a running recorder may have been rewriting the summary.
             self._summary_error = self._read_summary() and self._read_summary()
             stream.seek(self._at)
 

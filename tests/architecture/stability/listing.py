@@ -1,6 +1,6 @@
-"""Lists what programs and scripts can use: `python -m tests.architecture.stability.listing > FILE`.
+"""Lists the public API and command line: `python -m tests.architecture.stability.listing > FILE`.
 
-Functions, classes and methods are listed with their arguments as [name, kind, whether it must be given], commands with
+Functions, classes and methods are listed with their arguments as [name, kind, is required], commands with
 their options.
 """
 
@@ -30,7 +30,7 @@ Arguments = list[tuple[str, str, bool]]
 
 
 def arguments(what: Any) -> Arguments | None:
-    """Return the arguments of a call, None where Python does not know them."""
+    """Return the parameters of a callable, or None if it has no signature."""
     if dataclasses.is_dataclass(what):
         missing = dataclasses.MISSING
         return [

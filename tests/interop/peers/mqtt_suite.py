@@ -20,7 +20,7 @@ from tests import test_mqttv5 as suite  # type: ignore[attr-defined]  # noqa: E4
 
 
 class _OurBroker(suite._TestBase):  # type: ignore[misc, name-defined]
-    """Takes the place of what the tests do with their broker."""
+    """Replaces the suite's own broker fixture."""
 
     _broker: subprocess.Popen[bytes]
     _test_broker_port: int

@@ -1,11 +1,11 @@
-"""A host that has no secret and does what it can: `stranger.py`, told by one JSON line on its standard input.
+"""The hostile non-member of the LAN tests: `stranger.py`, configured by one JSON line on its standard input.
 
 `{"broadcast": ADDRESS, "ports": [[HOST, PORT], ...], "datagrams": [HEX...], "streams": [HEX...],
 "addresses": [ADDRESS...], "rates": {...}}`. It connects from any of its addresses, of which it may have many.
-Rates are tries a second of each kind: `datagrams` (forged beacons and announcements, recorded ones as they were and
-changed), `connections` (handshakes of all sorts, none of them right), `syns` (from addresses that nobody has). It
-counts in `{"tried": {...}}` whenever it is asked by a line, and runs until its input ends. Its rates are all that
-bounds it: whoever measures must leave it a share of the processor that is not the members'.
+Rates are attempts per second of each kind: `datagrams` (forged beacons and announcements, recorded ones intact and
+altered), `connections` (various invalid handshakes), `syns` (from unused addresses). It prints `{"tried": {...}}` for
+each further input line, and runs until its input ends. Only the rates limit its CPU use, so a benchmark must leave
+spare CPU time for it.
 """
 
 from __future__ import annotations

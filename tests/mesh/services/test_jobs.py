@@ -1,4 +1,4 @@
-"""Jobs that are given to all nodes with a service."""
+"""Jobs distributed over the providers of a service."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What is whispered about services, on the wire."""
+"""The wire format of service messages."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Services between nodes on the loopback of a network of their own."""
+"""Services between nodes on the loopback interface of an isolated network."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def echo(call: Call) -> bytes:
 
 
 class Stuck:
-    """A handler that says when it was called, and waits until it is let go or cancelled."""
+    """A handler that signals when it is called, and waits until it is released or cancelled."""
 
     def __init__(self) -> None:
         self.called = asyncio.Event()

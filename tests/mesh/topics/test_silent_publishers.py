@@ -15,7 +15,7 @@ async def test_subscribers_do_not_connect_to_silent_nodes(enter: Callable[..., A
     for node in (a, b, c):
         await node.wait_for_peers(2, timeout=60)
     async with a.subscribe("t") as messages:
-        await asyncio.sleep(1.2)  # b has been there for long, and is not new to anybody
+        await asyncio.sleep(1.2)  # b has been running for a while, so it is not a newcomer
         assert [node._runtime.links.is_open for node in (b, c)] == [False, False]
         await b.publish("t", "first")
         await b.publish("t", "second")

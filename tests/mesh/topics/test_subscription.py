@@ -21,7 +21,7 @@ SENDER = Peer(UUID(int=1), "a", "tcp://10.0.0.1:1")
 
 
 class Record:
-    """Notes when subscriptions open and close."""
+    """Records when subscriptions open and close."""
 
     def __init__(self) -> None:
         self.log: list[str] = []

@@ -1,6 +1,6 @@
 """Runs a program that may not use netlink: `without_netlink.py ERROR COMMAND...`.
 
-`ERROR` is the number that its calls fail with: 97 as in a service of systemd with `RestrictAddressFamilies=`, 13 as on
+`ERROR` is the errno that its calls fail with: 97 as in a systemd service with `RestrictAddressFamilies=`, 13 as on
 Android. It replaces this process.
 """
 

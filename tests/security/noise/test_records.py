@@ -147,7 +147,7 @@ def test_the_key_is_replaced_after_the_record_limit() -> None:
 @pytest.mark.parametrize("suite", SUITES)
 def test_one_long_flush_may_use_several_keys(suite: str) -> None:
     sealer, opener = pair(suite)
-    for count in (11, 13):  # sealed in one room, and apart
+    for count in (11, 13):  # sealed in one buffer, and separately
         text = bytes(count * MAX_RECORD_CONTENT)
         assert opened(opener, seal(sealer, text)) == text
 

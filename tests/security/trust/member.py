@@ -1,4 +1,4 @@
-"""A member of a mesh with an authority, as far as announcements go, for tests."""
+"""The announcement side of a member of a mesh with an authority."""
 
 from __future__ import annotations
 

@@ -28,7 +28,7 @@ WE_BIND = [
     ("{%d,0,9}", "SOCKET"),
     ("<*>", "SOCKET"),
 ]
-"""What we bind and libzmq connects to; it cannot look for a service without saying where (see docs/tipc.md)."""
+"""Endpoints that we bind and libzmq connects to; it cannot look up a service without a domain (see docs/tipc.md)."""
 THEY_BIND = [
     ("{%d,0,9}", "{%d,4}"),
     ("{%d,4}", "{%d,4}@0.0.0"),
@@ -88,7 +88,7 @@ class Way:
         self._forms = (bind, connect)
 
     async def link(self, ours: Socket, theirs: LibzmqSocket) -> None:
-        """Bind one, connect the other, and wait until they are."""
+        """Bind one, connect the other, and wait for the connection."""
         kind = next(_types)
         bind, connect = ("tipc://" + form.replace("%d", str(kind)) for form in self._forms)
         resolved = await (ours.bind(bind) if self.we_bind else theirs.bind(bind))

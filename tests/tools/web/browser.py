@@ -1,4 +1,4 @@
-"""Chromium without a window, driven over the DevTools protocol."""
+"""Headless Chromium, driven over the DevTools protocol."""
 
 from __future__ import annotations
 
@@ -40,12 +40,12 @@ class Page:
         self._answers: dict[int, asyncio.Future[Any]] = {}
         self.loaded = asyncio.Event()
         self.errors: list[str] = []
-        """What the page complained about: exceptions, refused resources, errors written to the console."""
+        """The page's errors: exceptions, blocked resources and console errors."""
         self.requests: list[str] = []
-        """Everything that it asked for."""
+        """The URLs that it requested."""
 
     async def read(self) -> None:
-        """Take what the browser says, until the page is closed."""
+        """Read the browser's messages until the page is closed."""
         async for message in self._socket:
             said = message.json()
             if "id" in said:
@@ -69,7 +69,7 @@ class Page:
         return dict(said["result"])
 
     async def run(self, script: str) -> Any:
-        """Return what an expression is in the page; promises are awaited."""
+        """Evaluate an expression in the page; promises are awaited."""
         said = await self.do("Runtime.evaluate", expression=script, returnByValue=True, awaitPromise=True)
         assert "exceptionDetails" not in said, said["exceptionDetails"]
         return said["result"].get("value")
@@ -82,17 +82,17 @@ class Page:
             return await self.run(waiting)
 
     async def resize(self, width: int, height: int = 900, *, is_phone: bool = False) -> None:
-        """Give the page a size in pixels."""
+        """Set the viewport size in pixels."""
         metrics = {"width": width, "height": height, "deviceScaleFactor": 1, "mobile": is_phone}
         await self.do("Emulation.setDeviceMetricsOverride", **metrics)
 
     async def prefer(self, **features: str) -> None:
-        """Set what the user prefers, such as `prefers_color_scheme="dark"`."""
+        """Emulate user preferences, such as `prefers_color_scheme="dark"`."""
         chosen = [{"name": name.replace("_", "-"), "value": value} for name, value in features.items()]
         await self.do("Emulation.setEmulatedMedia", features=chosen)
 
     async def press(self, key: str) -> None:
-        """Press a key and let it go."""
+        """Press and release a key."""
         text = {"text": key} if len(key) == 1 else {}
         codes = {
             "Tab": 9,
@@ -110,19 +110,19 @@ class Page:
         await self.do("Input.dispatchKeyEvent", type="keyUp", key=key)
 
     async def picture(self, path: Path, *, whole: bool = False) -> None:
-        """Write a PNG of what is seen, or of the whole page."""
+        """Write a PNG of the viewport, or of the whole page."""
         taken = await self.do("Page.captureScreenshot", captureBeyondViewport=whole)
         await asyncio.to_thread(path.write_bytes, base64.b64decode(taken["data"]))
 
 
 class Browser:
-    """Runs as long as one is in its `async with`."""
+    """A Chromium process, as an async context manager."""
 
     def __init__(self) -> None:
         self._stack = AsyncExitStack()
 
     async def __aenter__(self) -> Self:
-        """Start Chromium; skip the test where there is none."""
+        """Start Chromium; skip the test if it is not installed."""
         path = shutil.which("chromium")
         if path is None:
             missing("no chromium")
@@ -153,7 +153,7 @@ class Browser:
         socket = await self._client.ws_connect(target["webSocketDebuggerUrl"], max_msg_size=0)
         self._stack.push_async_callback(socket.close)
         page = Page(socket)
-        self._tasks.create_task(page.read(), name="what Chromium says")
+        self._tasks.create_task(page.read(), name="read DevTools messages")
         for domain in ("Page", "Runtime", "Log", "Network"):
             await page.do(f"{domain}.enable")
         await page.resize(width, height)
@@ -163,7 +163,7 @@ class Browser:
 
 
 async def _port(path: Path) -> int:
-    """Return the port of the DevTools once Chromium has written it."""
+    """Return the DevTools port once Chromium has written it."""
     async with asyncio.timeout(60):
         while True:
             if await asyncio.to_thread(path.exists) and (text := await asyncio.to_thread(path.read_text)):

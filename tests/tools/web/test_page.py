@@ -109,7 +109,7 @@ async def test_every_view_is_accessible_and_fits_every_width(browser: Browser) -
         assert all(request.startswith((url, "data:")) for request in page.requests)
 
 
-# Of 13 nodes that all talk, the page draws the busiest links alone.
+# With 13 fully connected nodes, the page draws only the busiest links.
 @pytest.mark.parametrize("count", [3, 13])
 async def test_a_new_busy_link_is_drawn_by_the_next_updates(
     browser: Browser, monkeypatch: pytest.MonkeyPatch, count: int
@@ -200,7 +200,7 @@ async def test_names_from_peers_are_rendered_as_text_and_fit(browser: Browser, w
             for item in range(await page.run("document.querySelectorAll('td button, .map .node').length")):
                 await page.run(f"document.querySelectorAll('td button, .map .node')[{item}].click()")
                 if view == "topics":
-                    await asyncio.sleep(0.1)  # the value comes by itself
+                    await asyncio.sleep(0.1)  # the value is fetched separately
                 assert await page.run(TOO_WIDE) == [], (view, item)
             await page.press("Escape")
         assert await page.run("document.images.length") == 0
@@ -234,7 +234,7 @@ async def test_values_are_shown_only_where_the_owner_allows_it(browser: Browser)
         await page.until("document.querySelector('td')")
         assert "Latest" not in await text(page, "thead")
         await page.resize(390)
-        assert "Rate" in await text(page, "thead")  # on phones it stands where values would
+        assert "Rate" in await text(page, "thead")  # on phones it takes the place of the values
         assert "moving" not in await text(page, "body")
         assert await page.run("fetch('topic?name=a').then((answer) => answer.status)") == 404
 

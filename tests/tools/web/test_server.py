@@ -1,4 +1,4 @@
-"""The status of a node, as programs ask for it."""
+"""The HTTP endpoints for a node's status."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ REFUSALS = {("handshake", "10.0.0.9", 'a "quoted"\nreason'): 3}
 
 
 class Node(FakeNode):
-    """Refused something."""
+    """A node that has refused a peer."""
 
     def statistics(self) -> NodeStatistics:
         return replace(super().statistics(), refusals=REFUSALS, certificate_ends=1_800_000_000)

@@ -81,7 +81,7 @@ class SenderHost:
 
 
 class SimNet:
-    """Hosts on one segment; `run` jumps the clock from event to event."""
+    """Hosts on one segment; `run` advances the clock from event to event."""
 
     def __init__(self, seed: int, impairments: Impairments | None = None) -> None:
         self.random = random.Random(seed)

@@ -1,4 +1,4 @@
-"""A member delivers nothing but what its publisher sent, in bounded memory, and counts what a kill has cost."""
+"""A member delivers only what its publisher sent, in bounded memory, and counts the messages lost to a kill."""
 
 from __future__ import annotations
 

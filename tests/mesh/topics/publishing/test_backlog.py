@@ -1,4 +1,4 @@
-"""Kept values on their way to a late subscriber, and what is published meanwhile."""
+"""Kept values queued for a late subscriber, and messages published meanwhile."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from covey.mesh.topics.subscription import Subscription
 from covey.messaging import Sub
 
 KEPT = 500
-"""Values of 30 kB, more than the kernel's buffers take."""
+"""Values of 30 kB, more than the kernel's buffers hold."""
 
 
 @pytest.fixture

@@ -1,4 +1,4 @@
-"""Checkpoints, since which published messages are counted."""
+"""Checkpoints, from which published messages are counted."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Which way messages take when subscribers, permissions and queues change."""
+"""The path that messages take when subscribers, permissions and queues change."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ class Link:
         return self.publisher.table.writer.multicast.subscriber_count(self.publisher.table.topic(topic))
 
     async def publish_until(self, topic, members):
-        """Publish until so many subscribers get the topic by multicast, and return the number of messages."""
+        """Publish until this many subscribers get the topic by multicast, and return the number of messages."""
         published = 0
         while not published or self.count(topic) != members:
             self.publisher.publish(topic, b"filler")

@@ -1,4 +1,4 @@
-"""The topics of a node, as far as memory and counters are concerned."""
+"""The memory use and counters of a node's topics."""
 
 from __future__ import annotations
 

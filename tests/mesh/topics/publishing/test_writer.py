@@ -1,4 +1,4 @@
-"""Messages of any sizes in a row reach every kind of subscriber once and in order, or are counted as missed."""
+"""Consecutive messages of any size reach every kind of subscriber once and in order, or are counted as missed."""
 
 from __future__ import annotations
 

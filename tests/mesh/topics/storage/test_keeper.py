@@ -219,7 +219,7 @@ async def test_a_value_forgotten_right_after_publishing_is_not_stored(
 
 
 class Disk:
-    """Lets keepers fail to store messages."""
+    """Makes keepers fail to store messages."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.error: Exception | None = None

@@ -204,7 +204,7 @@ async def test_messages_arrive_or_are_counted_as_missed_on_their_own_topic(
     is_gone: bool,
     counts: bool,
 ) -> None:
-    if not counts:  # as nodes of earlier versions, which know only how many messages they got in all
+    if not counts:  # like nodes of earlier versions, which know only their total message count
         monkeypatch.setattr(Requests, "request_checkpoint", lambda requests: None)
     async with subscription(reader, "**") as everything, subscription(reader, "b") as one:
         endpoint = await meet(reader, publisher)
@@ -283,7 +283,7 @@ async def test_nobody_waits_for_a_subscriber_that_is_gone(
         (source,) = reader._sources.values()
         assert source._requests.pipe is not None
         assert source._requests.pipe.link is not None
-        source._requests.pipe.link.pause_reading()  # as a stopped process
+        source._requests.pipe.link.pause_reading()  # like a stopped process
         while not next(iter(publisher.table.subscribers)).full:
             publisher.publish("t", bytes(4 << 20))
         waiting = asyncio.create_task(publisher.wait_for_room("t"))
@@ -444,7 +444,7 @@ async def test_subscribers_learn_what_was_forgotten_and_until_when(
         publisher.publish("t", b"after", keep=1)
         assert (await anext(heard)).data == b"after"
         assert [topic for topic, *_ in reported] == ["t/before", "t", "t/while away"]
-        again = subscription(reader, "t")  # as a keeper that starts again
+        again = subscription(reader, "t")  # like a restarted keeper
         again.forgotten = heard.forgotten
         reported.clear()
         async with again:
@@ -551,7 +551,7 @@ async def test_connections_from_a_lost_address_are_replaced() -> None:
                 sent += 1
                 await asyncio.sleep(0.01)
                 found += heard.take_all()
-            # What is kept does not come again, and what was lost meanwhile is counted.
+            # Kept values are not repeated, and messages lost meanwhile are counted.
             assert {message.data for message in found} == {b"new"}
             assert sum(1 + message.missed for message in found) == sent
             assert other.connected_count() == 1
