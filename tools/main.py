@@ -45,7 +45,7 @@ OVERVIEW = {
         "find": "Print where a port is offered.",
     },
     "Control who is in a mesh": {
-        "secret": "Create the secret file that the nodes of a mesh share.",
+        "secret": "Create or replace the secret file that the nodes of a mesh share.",
         "keys": "Create, show and replace key pairs, and remove trusted keys.",
         "invite": "Let a new machine join a mesh with a short code.",
         "join": "Make this machine a member of a mesh.",
