@@ -31,13 +31,13 @@ def anchors(page: Path) -> set[str]:
 
 
 def test_links_resolve() -> None:
-    astray = []
+    broken = []
     for page, text in PAGES.items():
         for path, anchor in _LINK.findall(text):
             target = ROOT / page.parent / path if path else ROOT / page
             if not target.exists() or (anchor and anchor not in anchors(target)):
-                astray.append(f"{page}: {path}#{anchor}")
-    assert astray == []
+                broken.append(f"{page}: {path}#{anchor}")
+    assert broken == []
 
 
 def test_python_blocks_parse() -> None:
@@ -70,12 +70,12 @@ def test_commands_and_their_options_exist() -> None:
         for _, code in _CODE.findall(text):
             for line in _COMMAND.findall(code):
                 count += 1
-                wrong += [f"{page}: {line}: {word}" for word in strange_words(line)]
+                wrong += [f"{page}: {line}: {word}" for word in unknown_words(line)]
     assert wrong == []
     assert count > 50
 
 
-def strange_words(line: str) -> list[str]:
+def unknown_words(line: str) -> list[str]:
     """Return the commands and options in a covey command line that do not exist."""
     _, verb, *words = shlex.split(line, comments=True)
     if verb.startswith("-"):

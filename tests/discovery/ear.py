@@ -10,7 +10,7 @@ from covey.discovery.sighting import Sighting
 
 __all__ = ["Ear"]
 
-_PATIENCE = 60
+_TIMEOUT = 60
 """Timeout in seconds, which only a failure should reach."""
 
 
@@ -28,7 +28,7 @@ class Ear:
 
     async def until(self, condition: Callable[[Sighting], bool]) -> Sighting:
         """Return the first sighting of that kind."""
-        async with asyncio.timeout(_PATIENCE):
+        async with asyncio.timeout(_TIMEOUT):
             while True:
                 for sighting in self.heard:
                     if condition(sighting):

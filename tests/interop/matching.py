@@ -110,10 +110,10 @@ async def _subscribe(ours: Any, theirs: LibzmqSocket, kinds: tuple[str, str]) ->
     if their_kind == "XSUB":
         await theirs.send(b"\x01")
     if kind in ("Pub", "XPub"):
-        told = asyncio.create_task(ours.wait_subscribed(b""))
-        while not told.done():
+        subscribed = asyncio.create_task(ours.wait_subscribed(b""))
+        while not subscribed.done():
             await theirs.poll(0.02)  # a libzmq subscriber sends only when its application calls it
-        await told
+        await subscribed
     if kind == "XPub":
         assert await soon(ours.recv()) == b"\x01"
 

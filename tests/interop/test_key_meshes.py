@@ -68,7 +68,7 @@ both = pytest.mark.parametrize("mode", [pinned, certified])
 
 
 @both
-async def test_libzmqs_sub_reads_a_members_topics_while_its_key_is_let_in(
+async def test_libzmqs_sub_reads_a_members_topics_while_its_key_is_admitted(
     debian_libzmq: LibzmqFactory, loopback: str, tmp_path: Path, mode: Mode
 ) -> None:
     peer = await debian_libzmq()

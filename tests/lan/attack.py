@@ -118,15 +118,15 @@ class _Scene:
 
     async def round_under_attack(self, count: int, rates: Mapping[str, float]) -> _Round:
         """Send one round under attack. During the first such round, another member joins."""
-        stranger = await self._lan.hosts[2].start([sys.executable, str(_PROGRAMS / "stranger.py")])
+        outsider = await self._lan.hosts[2].start([sys.executable, str(_PROGRAMS / "outsider.py")])
         recorded = {kind: [one.hex() for one in taken] for kind, taken in self._recorded.items()}
-        told = {"broadcast": "10.77.0.255", "ports": self._ports, "rates": dict(rates), **recorded}
-        told["addresses"] = self._addresses
-        await stranger.write_json(told)
-        await stranger.read_json(ready=True)
+        settings = {"broadcast": "10.77.0.255", "ports": self._ports, "rates": dict(rates), **recorded}
+        settings["addresses"] = self._addresses
+        await outsider.write_json(settings)
+        await outsider.read_json(ready=True)
         begun = False
         while not begun:
-            so_far = (await _ask(stranger))["tried"]
+            so_far = (await _ask(outsider))["tried"]
             begun = all(so_far.get(kind.removesuffix("s"), 0) >= _TRIED for kind in rates)
         with self._lan.capture() as capture:
             if len(self._members) == 2:
@@ -136,10 +136,10 @@ class _Scene:
             await _speak(self._members[0], "b", count // 10 or 1)
             self._look_at(capture.frames())
         found = await self.round(count)
-        seen = await _ask(stranger)
+        seen = await _ask(outsider)
         self._tried.update(seen["tried"])
         self._processor += seen["processor"]
-        await stranger.close()
+        await outsider.close()
         return found
 
     async def outcome(self, attacked: Sequence[_Round]) -> dict[str, Any]:
@@ -175,9 +175,9 @@ def _compared(count: int, quiet: list[_Round], attacked: list[_Round]) -> dict[s
     }
 
 
-async def _ask(stranger: Program) -> dict[str, Any]:
-    await stranger.write("\n")
-    return await stranger.read_json()
+async def _ask(outsider: Program) -> dict[str, Any]:
+    await outsider.write("\n")
+    return await outsider.read_json()
 
 
 async def _tell(member: Program) -> dict[str, Any]:

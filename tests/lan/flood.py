@@ -116,9 +116,9 @@ async def _trip(members: Sequence[RemoteNode]) -> float:
     """Return the round-trip time of a whisper, in seconds."""
     one, other = members[:2]
     start = time.monotonic()
-    for speaker, hearer in ((one, other), (other, one)):
-        await speaker.ask("whisper", uuid=hearer.uuid, frames=["there?"])
-        await hearer.wait_event("Whisper")
+    for sender, receiver in ((one, other), (other, one)):
+        await sender.ask("whisper", uuid=receiver.uuid, frames=["there?"])
+        await receiver.wait_event("Whisper")
     return round(time.monotonic() - start, 4)
 
 

@@ -114,13 +114,13 @@ async def test_every_interface_is_listed_with_a_reason(lan: LanFactory) -> None:
     )
     done = await host.run([sys.executable, "-m", "covey", "interfaces", "--json"])
     rows = [json.loads(line) for line in done.output.splitlines()]
-    told = {row["name"]: (row["used"], row["reason"]) for row in rows if ":" not in row["address"]}
+    listed = {row["name"]: (row["used"], row["reason"]) for row in rows if ":" not in row["address"]}
     assert {row["reason"] for row in rows if row["name"] == "eth5"} == {"is part of a bridge"}
-    assert told["eth0"][0]
-    assert told["lo"] == (False, "is the loopback, used only when selected")
-    assert told["docker0"] == (False, "belongs to containers or virtual machines")
-    assert told["office"] == (True, "is up and can broadcast")
-    assert told["eth7"] == (False, "cannot broadcast (its network is a /31)")
+    assert listed["eth0"][0]
+    assert listed["lo"] == (False, "is the loopback, used only when selected")
+    assert listed["docker0"] == (False, "belongs to containers or virtual machines")
+    assert listed["office"] == (True, "is up and can broadcast")
+    assert listed["eth7"] == (False, "cannot broadcast (its network is a /31)")
     done = await host.run([sys.executable, "-m", "covey", "interfaces", "--json", "--interface", "docker0"])
     used = {row["name"] for row in map(json.loads, done.output.splitlines()) if row["used"]}
     assert used == {"docker0"}

@@ -9,7 +9,7 @@ import pytest
 
 from tests.conftest import LanFactory
 from tests.lan import Host
-from tests.lan.chronicle import Chronicle, all_met
+from tests.lan.event_log import EventLog, all_met
 from tests.mesh.conftest import RemoteFactory, remote
 from tests.waiting import until
 
@@ -17,15 +17,15 @@ __all__ = ["remote"]
 
 pytestmark = pytest.mark.lan
 
-Crowd = Callable[[Sequence[Host]], Awaitable[list[Chronicle]]]
+Crowd = Callable[[Sequence[Host]], Awaitable[list[EventLog]]]
 
 
 @pytest.fixture
 def crowd(remote: RemoteFactory, options: list[str]) -> Crowd:
     """Start a node on each host, `n0`, `n1` ..., in group `g`; the first is connected to the second."""
 
-    async def start(hosts: Sequence[Host]) -> list[Chronicle]:
-        made = [Chronicle(await remote(f"n{number}", host, *options)) for number, host in enumerate(hosts)]
+    async def start(hosts: Sequence[Host]) -> list[EventLog]:
+        made = [EventLog(await remote(f"n{number}", host, *options)) for number, host in enumerate(hosts)]
         for one in made:
             await one.node.ask("join", group="g")
         await all_met(*made)
@@ -36,7 +36,7 @@ def crowd(remote: RemoteFactory, options: list[str]) -> Crowd:
     return start
 
 
-async def talk(nodes: Sequence[Chronicle], word: str) -> None:
+async def talk(nodes: Sequence[EventLog], word: str) -> None:
     """Make every node whisper to every other."""
     for node in nodes:
         for other in nodes:
@@ -46,7 +46,7 @@ async def talk(nodes: Sequence[Chronicle], word: str) -> None:
         await other.heard(word, *(f"n{number}" for number, one in enumerate(nodes) if one is not other))
 
 
-def assert_calm(nodes: Sequence[Chronicle]) -> None:
+def assert_calm(nodes: Sequence[EventLog]) -> None:
     """Check that no node was lost, and that the events are consistent."""
     assert [node.exits() for node in nodes] == [[] for _ in nodes]
     assert [node.contradictions() for node in nodes] == [[] for _ in nodes]

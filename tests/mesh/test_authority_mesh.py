@@ -436,8 +436,8 @@ async def test_service_permissions_are_enforced_locally(club: Club, enter: Facto
     with pytest.raises(PermissionDenied, match="call services fridge, not 'safe'"):
         await cook.call("safe")
     events = cook.events()
-    told = [(await event_of(events, Refused)).reason for _ in range(2)]
-    assert told == ["offer services 'safe'", "call services 'safe'"]
+    reasons = [(await event_of(events, Refused)).reason for _ in range(2)]
+    assert reasons == ["offer services 'safe'", "call services 'safe'"]
     assert cook.statistics().offences["permission"] == 2
     async with cook.serve("oven/1", bytes_of), a.serve("fridge", bytes_of):
         assert await a.call("oven/1", b"1") == b"1"

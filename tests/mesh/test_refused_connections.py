@@ -27,11 +27,11 @@ async def test_a_node_reports_refused_connections(loopback: str, monkeypatch: py
             while await reader.read(1000):
                 pass
             writer.close()
-        told: list[Refused] = []
-        while len(told) < 2:
+        reports: list[Refused] = []
+        while len(reports) < 2:
             event = await anext(events)
-            told += [event] if isinstance(event, Refused) else []
-        assert [one.offence for one in told] == [Offence.HANDSHAKE] * 2
-        assert "failed handshakes" in told[1].reason
-        assert told[1].source.startswith("127.0.0.1:")
+            reports += [event] if isinstance(event, Refused) else []
+        assert [one.offence for one in reports] == [Offence.HANDSHAKE] * 2
+        assert "failed handshakes" in reports[1].reason
+        assert reports[1].source.startswith("127.0.0.1:")
         assert node.statistics().refused == 2

@@ -15,7 +15,7 @@ from typing import Any
 
 from covey.messaging import Pull, Push
 from covey.messaging.events import Disconnected
-from tests.messaging.helpers import PATIENCE, soon
+from tests.messaging.helpers import TIMEOUT, soon
 
 __all__ = ["Delivery", "body_of", "number_of"]
 
@@ -119,7 +119,7 @@ class Delivery:
         """Disconnect, and reconnect once the other end has noticed. Anything it sent before that would be in flight."""
         events = (self.pull if self.dialling is self.push else self.push).events()
         await self.dialling.disconnect(self.endpoint)
-        async with asyncio.timeout(PATIENCE):
+        async with asyncio.timeout(TIMEOUT):
             async for event in events:
                 if isinstance(event, Disconnected):
                     break

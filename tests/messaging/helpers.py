@@ -9,9 +9,9 @@ from typing import Any, TypeVar
 
 from covey.messaging.socket import Socket
 
-__all__ = ["PATIENCE", "connected", "soon"]
+__all__ = ["TIMEOUT", "connected", "soon"]
 
-PATIENCE = 60
+TIMEOUT = 60
 T = TypeVar("T")
 S = TypeVar("S", bound=Socket)
 R = TypeVar("R", bound=Socket)
@@ -19,7 +19,7 @@ R = TypeVar("R", bound=Socket)
 
 async def soon(what: Awaitable[T]) -> T:
     """Await with a timeout."""
-    async with asyncio.timeout(PATIENCE):
+    async with asyncio.timeout(TIMEOUT):
         return await what
 
 

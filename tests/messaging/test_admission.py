@@ -87,13 +87,13 @@ def test_a_success_refunds_at_most_one_token() -> None:
 def test_refusals_are_reported_periodically_with_their_count() -> None:
     admission = Admission(burst=1, rate=0.0)
     admission.failed("a", 0.0)
-    told = []
+    reported = []
     for number in range(50):
         now = number * REPORT_INTERVAL / 10
         assert not admission.admits("a", now)
         report = admission.due_report("a", now)
-        told += [report.count] if report else []
-    assert told == [1, 10, 10, 10, 10]
+        reported += [report.count] if report else []
+    assert reported == [1, 10, 10, 10, 10]
     assert admission.due_report("nobody", 0.0) is None
 
 
@@ -102,13 +102,13 @@ def test_reports_about_many_sources_are_rate_limited() -> None:
     crowd = [f"10.0.0.{number}" for number in range(200)]
     for source in crowd:
         admission.failed(source, 1.0)
-    told = 0
+    reported = 0
     for tenth in range(100):
         for source in crowd:
             now = 1.0 + tenth / 10
             admission.admits(source, now)
-            told += admission.due_report(source, now) is not None
-    assert 40 <= told <= 51
+            reported += admission.due_report(source, now) is not None
+    assert 40 <= reported <= 51
 
 
 def test_the_table_of_sources_is_bounded_and_the_oldest_is_evicted() -> None:

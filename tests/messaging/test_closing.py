@@ -9,7 +9,7 @@ import pytest
 
 from covey.messaging import Pull, Push
 from covey.messaging.events import Closed, Connected, EventStream, SocketEvent
-from tests.messaging.helpers import PATIENCE, soon
+from tests.messaging.helpers import TIMEOUT, soon
 
 NOBODY = "tcp://127.0.0.1:9"
 
@@ -25,7 +25,7 @@ async def test_a_cancelled_block_exits_despite_unsendable_messages() -> None:
     working = asyncio.create_task(work())
     await asyncio.sleep(0.05)
     working.cancel()
-    ended, _ = await asyncio.wait([working], timeout=PATIENCE)
+    ended, _ = await asyncio.wait([working], timeout=TIMEOUT)
     assert ended
     assert working.cancelled()
 

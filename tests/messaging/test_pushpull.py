@@ -138,13 +138,13 @@ async def test_a_str_is_refused_with_a_clear_error() -> None:
 
 async def test_cancelling_recv_leaves_the_message_for_the_next() -> None:
     async with connected(Pull(), Push()) as (pull, push):
-        chance = random.Random(7)
+        rng = random.Random(7)
         got: list[bytes] = []
 
         async def receive() -> None:
             while len(got) < 500:
                 task = asyncio.create_task(pull.recv())
-                for _ in range(chance.randrange(4)):
+                for _ in range(rng.randrange(4)):
                     await asyncio.sleep(0)
                 task.cancel()
                 try:
@@ -155,7 +155,7 @@ async def test_cancelling_recv_leaves_the_message_for_the_next() -> None:
         receiver = asyncio.create_task(receive())
         for number in range(500):
             await push.send(b"%d" % number)
-            if chance.random() < 0.3:
+            if rng.random() < 0.3:
                 await asyncio.sleep(0)
         await soon(receiver)
         assert got == [b"%d" % number for number in range(500)]
@@ -163,11 +163,11 @@ async def test_cancelling_recv_leaves_the_message_for_the_next() -> None:
 
 async def test_a_cancelled_send_was_not_sent() -> None:
     async with connected(Pull(), Push(sndhwm=1)) as (pull, push):
-        chance = random.Random(8)
+        rng = random.Random(8)
         sent: list[bytes] = []
         for number in range(300):
             task = asyncio.create_task(push.send(b"%d" % number))
-            for _ in range(chance.randrange(3)):
+            for _ in range(rng.randrange(3)):
                 await asyncio.sleep(0)
             task.cancel()
             try:

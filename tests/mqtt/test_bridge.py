@@ -227,7 +227,7 @@ async def test_a_restarted_bridge_clears_the_values_of_nodes_that_left_meanwhile
 
 
 @FILTERS
-async def test_what_a_client_retained_is_never_replaced_by_an_old_value_or_cleared(
+async def test_a_clients_retained_message_is_never_cleared_or_replaced_by_an_old_value(
     mosquitto, bridges, loopback, inward
 ):
     async with covey.Node("robot", interface=loopback) as robot:
@@ -250,7 +250,7 @@ async def test_what_a_client_retained_is_never_replaced_by_an_old_value_or_clear
     await becomes_retained(mosquitto, theirs)
 
 
-async def test_a_spare_neither_offers_nor_clears_what_it_once_imported(mosquitto, bridges, robot):
+async def test_a_spare_bridge_neither_exports_nor_clears_imported_values(mosquitto, bridges, robot):
     await retain(mosquitto, {"lamp/state": "off"})
     both = [
         await bridges(mosquitto, wait=False),

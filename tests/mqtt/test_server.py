@@ -193,14 +193,14 @@ async def test_dashboards_read_the_brokers_status(serve, connect):
     client.publish("t", b"x", qos=1, retain=True)
     await client.read()
     await client.subscribe("$SYS/#")
-    told = {}
-    while "$SYS/broker/bytes/sent" not in told:
+    values = {}
+    while "$SYS/broker/bytes/sent" not in values:
         topic, value, is_retained = await client.message()
         assert is_retained
-        told[topic] = value
-    assert told["$SYS/broker/clients/connected"] == b"1"
-    assert told["$SYS/broker/retained messages/count"] == b"1"
-    assert told["$SYS/broker/messages/received"] == b"1"
+        values[topic] = value
+    assert values["$SYS/broker/clients/connected"] == b"1"
+    assert values["$SYS/broker/retained messages/count"] == b"1"
+    assert values["$SYS/broker/messages/received"] == b"1"
 
 
 async def test_excess_clients_are_refused_and_this_is_logged_once(serve, connect, monkeypatch, caplog):

@@ -312,7 +312,7 @@ async def test_other_machines_must_use_https(http, tmp_path, monkeypatch):
             assert await socket.receive_bytes() == b"\x20\x02\0\x04"
 
 
-async def test_a_stranger_has_a_deadline_a_size_limit_and_one_request(http, monkeypatch, caplog):
+async def test_an_anonymous_client_has_a_deadline_a_size_limit_and_one_request(http, monkeypatch, caplog):
     async with http(**protected()[0]) as (_, _, port):
         request = b"GET /topics/ HTTP/1.1\r\nHost: x\r\n"
         assert (await send_raw(port, (request + b"\r\n") * 5)).count(b" 401 ") == 1

@@ -80,8 +80,8 @@ class _Doctor:
                 self.counts[record.channel_id] += 1
             else:
                 self.define(kind, record, is_summary=False)
-        told = [chunk.message_start_time, chunk.message_end_time]
-        self.say(f"times of the chunk at {position}", when=times and told != [min(times), max(times)])
+        declared = [chunk.message_start_time, chunk.message_end_time]
+        self.say(f"times of the chunk at {position}", when=times and declared != [min(times), max(times)])
         self.times += times
 
 
@@ -103,8 +103,8 @@ def complaints(path: Path) -> list[str]:
             is_summary = True
         elif kind == Opcode.CHUNK_INDEX:
             chunk = chunks.pop(record.chunk_start_offset)
-            told = (record.message_start_time, record.message_end_time, record.uncompressed_size)
-            is_right = told == (chunk.message_start_time, chunk.message_end_time, chunk.uncompressed_size)
+            declared = (record.message_start_time, record.message_end_time, record.uncompressed_size)
+            is_right = declared == (chunk.message_start_time, chunk.message_end_time, chunk.uncompressed_size)
             doctor.say(f"{record} differs from its chunk", when=not is_right)
         elif kind == Opcode.STATISTICS:
             doctor.say("channels are missing in the summary", when=set(doctor.repeated) != set(doctor.data))

@@ -47,18 +47,16 @@ def times(path: Path) -> list[int]:
 
 @pytest.mark.integration
 def test_a_file_is_complete_after_each_chunk(tmp_path: Path) -> None:
-    path, chance, number = tmp_path / "run.mcap", random.Random(1), 0
+    path, rng, number = tmp_path / "run.mcap", random.Random(1), 0
     channels = Channels()
     file, builder = McapFile(path, channels), ChunkBuilder(channels)
     assert times(path) == []
     for _ in range(150):
-        for _ in range(chance.randrange(1, 20)):
+        for _ in range(rng.randrange(1, 20)):
             number += 1
-            builder.add(
-                iter([message(f"a/{chance.randrange(9)}", b"x" * chance.choice([3, 3, 9000]))]), number
-            )
+            builder.add(iter([message(f"a/{rng.randrange(9)}", b"x" * rng.choice([3, 3, 9000]))]), number)
         file.append(builder.take())
-        if chance.random() < 0.1:
+        if rng.random() < 0.1:
             assert times(path) == [*range(1, number + 1)]
     file.close()
     assert times(path) == [*range(1, number + 1)]
@@ -74,7 +72,7 @@ def test_a_file_is_complete_after_each_chunk(tmp_path: Path) -> None:
 @pytest.mark.integration
 @pytest.mark.parametrize(("at_once", "size"), [(1, 9), (100, 50_000)])
 def test_a_killed_process_leaves_a_complete_file(tmp_path: Path, at_once: int, size: int) -> None:
-    chance = random.Random(at_once)
+    rng = random.Random(at_once)
     for attempt in range(3):
         path = tmp_path / f"{attempt}.mcap"
         with subprocess.Popen(
@@ -83,7 +81,7 @@ def test_a_killed_process_leaves_a_complete_file(tmp_path: Path, at_once: int, s
             stdout=subprocess.PIPE,
         ) as process:
             assert process.stdout is not None
-            for _ in range(chance.randrange(1, 300 if at_once == 1 else 30)):
+            for _ in range(rng.randrange(1, 300 if at_once == 1 else 30)):
                 process.stdout.readline()
             process.send_signal(signal.SIGKILL)
             written = int((process.stdout.read().split() or [b"0"])[-1])

@@ -30,17 +30,17 @@ FORMS: dict[str, dict[str, Any]] = {
 
 def messages() -> list[Message]:
     """Return messages of several topics in order of their arrival."""
-    chance = random.Random(1)
-    return [(BEGIN + number, BEGIN, f"a/{number % 5}", b"x" * chance.randrange(99)) for number in range(300)]
+    rng = random.Random(1)
+    return [(BEGIN + number, BEGIN, f"a/{number % 5}", b"x" * rng.randrange(99)) for number in range(300)]
 
 
-def written(form: str, them: list[Message]) -> bytes:
+def written(form: str, source: list[Message]) -> bytes:
     """Return a file with these messages, written by the mcap package."""
     file = BytesIO()
     writer = Writer(file, chunk_size=2000, **FORMS[form])
     writer.start()
     channels: dict[str, int] = {}
-    for received, published, topic, data in them:
+    for received, published, topic, data in source:
         if topic not in channels:
             channels[topic] = writer.register_channel(topic, "json", 0)
         writer.add_message(channels[topic], received, data, published)
@@ -54,8 +54,8 @@ def sample(form: str) -> bytes:
     if form in FORMS:
         return written(form, messages())
     with tempfile.TemporaryDirectory() as folder:
-        them = [message(f"a/{number % 5}", {"x": number}, number) for number in range(300)]
-        return write(Path(folder, "run.mcap"), them).read_bytes()
+        source = [message(f"a/{number % 5}", {"x": number}, number) for number in range(300)]
+        return write(Path(folder, "run.mcap"), source).read_bytes()
 
 
 def read(content: bytes, begin: int = 0, end: int = 2 * BEGIN) -> tuple[list[Message], str]:

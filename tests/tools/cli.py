@@ -9,7 +9,7 @@ from tests.lan.host import environment
 
 __all__ = ["covey_command", "covey_environment", "run_covey"]
 
-PATIENCE = 60
+TIMEOUT = 60
 """Seconds after which a command counts as hung."""
 
 
@@ -31,7 +31,7 @@ def run_covey(*arguments: str, text: str = "") -> subprocess.CompletedProcess[st
         input=text,
         capture_output=True,
         text=True,
-        timeout=PATIENCE,
+        timeout=TIMEOUT,
         check=False,
         start_new_session=True,  # without the terminal in which the tests run
     )

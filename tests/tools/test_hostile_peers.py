@@ -30,7 +30,7 @@ MARK = "EVIL"
 CONTROLS = ("\x1b[31m", "\x1b]0;", "\x9b2J", "\x07", "\r", "\n", "\t", "\x7f", "\u202e", "\u2028")
 WILD = "".join(control + MARK for control in CONTROLS)
 VALUES = (WILD, {WILD: [WILD]}, WILD.encode() + b"\xff", 10**400)
-PATIENCE = 60
+TIMEOUT = 60
 
 
 class Run(NamedTuple):
@@ -175,7 +175,7 @@ async def result_of(run: Run, folder: Path) -> tuple[str, str]:
 
         asyncio.get_running_loop().add_reader(outside, read)
         try:
-            async with asyncio.timeout(PATIENCE):
+            async with asyncio.timeout(TIMEOUT):
                 await has_ended.wait()
         finally:
             await children.kill(process)

@@ -181,9 +181,9 @@ def test_a_typo_gets_a_suggestion(
 def test_help_is_a_command_too(arguments: list[str], capsys: pytest.CaptureFixture[str]) -> None:
     assert main.run(arguments) == 0
     by_option = [*arguments[1:], "--help"]
-    told = capsys.readouterr().out
+    printed = capsys.readouterr().out
     assert main.run(by_option) == 0
-    assert capsys.readouterr().out == told
+    assert capsys.readouterr().out == printed
 
 
 @pytest.mark.integration

@@ -21,10 +21,10 @@ def test_frames_of_all_sizes_round_trip() -> None:
     writer = MemoryWriter()
     reader = MemoryReader(os.getpid(), writer.descriptor)
     writer.release()
-    chance = random.Random(1)
+    rng = random.Random(1)
     waiting: list[tuple[Message, Message]] = []
     for number in range(2000):
-        size = chance.choice((0, 100, 16_384, 65_536, 1_000_000, 5_000_000))
+        size = rng.choice((0, 100, 16_384, 65_536, 1_000_000, 5_000_000))
         message: Message = [b"head", bytes([number % 256]) * size] if number % 3 else b"alone"
         placed = writer.place([message])
         while not placed:

@@ -341,7 +341,7 @@ class Deaf:
     def handle_indirect_ack(self, member: UUID, word: MemberStatus) -> None: ...
 
 
-def heralded(*, is_open: bool = True) -> BeaconCore:
+def announcing_core(*, is_open: bool = True) -> BeaconCore:
     announcer = Announcer(ME, OpenSealing(), Deaf(), 1, lambda size: b"r" * size, is_open=is_open)
     announcer.update(Advertisement("me", 4000, 4001, "lab"))
     return BeaconCore(Announcement(ME, 4000, announcer=announcer), OpenBeacons(), BeaconSettings(burst=()))
@@ -352,7 +352,7 @@ def kinds(core: BeaconCore) -> list[bytes]:
 
 
 def test_an_announcement_accompanies_each_beacon_and_carries_the_interval() -> None:
-    core = heralded()
+    core = announcing_core()
     core.start([ETH0], 0.0)
     assert kinds(core) == [b"CVA", b"ZRE"]
     core.handle_timeout(1.0)
@@ -362,7 +362,7 @@ def test_an_announcement_accompanies_each_beacon_and_carries_the_interval() -> N
 
 
 def test_a_sealed_beacon_is_omitted_only_at_startup() -> None:
-    core = heralded(is_open=False)
+    core = announcing_core(is_open=False)
     core.start([ETH0], 0.0)
     assert kinds(core) == [b"CVA"]
     core.handle_timeout(1.0)
@@ -370,7 +370,7 @@ def test_a_sealed_beacon_is_omitted_only_at_startup() -> None:
 
 
 def test_in_a_large_mesh_few_beacons_accompany_the_announcements() -> None:
-    core = heralded()
+    core = announcing_core()
     core.start([ETH0], 0.0)
     core.datagrams_to_send()
     crowd = [encode(Beacon(UUID(int=1000 + number), 4000)) for number in range(60)]

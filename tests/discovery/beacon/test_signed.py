@@ -39,7 +39,7 @@ def announcement(keys: CurveKeys, number: int = 0) -> Announcement:
     return Announcement(make_id(keys.public_bytes, bytes((number,)) * 9), 4000, keys.public_bytes)
 
 
-def hearer() -> SignedBeacons:
+def listener_codec() -> SignedBeacons:
     return SignedBeacons(sealer(ALICE, pin(BOB), pin(EVE)), 1)
 
 
@@ -47,7 +47,7 @@ def test_only_nodes_that_pinned_a_member_receive_it() -> None:
     said = announcement(BOB)
     datagram = SignedBeacons(sealer(BOB), 7).encode(said, departing=False)
     assert len(datagram) == 180
-    assert hearer().decode(datagram) == Beacon(said.uuid, 4000, BOB.public_bytes, 7)
+    assert listener_codec().decode(datagram) == Beacon(said.uuid, 4000, BOB.public_bytes, 7)
     outsider = SignedBeacons(sealer(EVE, pin(ALICE)), 1)
     assert outsider.decode(datagram) is Discard.FOREIGN
     assert said.uuid.bytes not in datagram
@@ -57,16 +57,17 @@ def test_only_nodes_that_pinned_a_member_receive_it() -> None:
 def test_members_cannot_speak_for_each_other() -> None:
     for departing in (False, True):
         forged = SignedBeacons(sealer(EVE, as_if=BOB), 9).encode(announcement(BOB), departing=departing)
-        assert hearer().decode(forged) is Discard.FOREIGN
+        assert listener_codec().decode(forged) is Discard.FOREIGN
     introduced = SignedBeacons(sealer(EVE), 1 << 60).encode(announcement(BOB), departing=False)
-    heard = hearer().decode(introduced)
+    heard = listener_codec().decode(introduced)
     assert isinstance(heard, Beacon)
     assert heard.sequence == 1
     dismissed = SignedBeacons(sealer(EVE), 1 << 60).encode(announcement(BOB), departing=True)
-    assert hearer().decode(dismissed) is Discard.FOREIGN
+    assert listener_codec().decode(dismissed) is Discard.FOREIGN
     stolen_id = Announcement(announcement(BOB).uuid, 4000, EVE.public_bytes)
     assert (
-        hearer().decode(SignedBeacons(sealer(EVE), 9).encode(stolen_id, departing=False)) is Discard.MALFORMED
+        listener_codec().decode(SignedBeacons(sealer(EVE), 9).encode(stolen_id, departing=False))
+        is Discard.MALFORMED
     )
 
 
@@ -78,7 +79,7 @@ def test_an_unverifiable_beacon_triggers_a_connection_but_not_a_goodbye() -> Non
 
 
 def test_a_replayed_goodbye_is_stale() -> None:
-    core = BeaconCore(announcement(ALICE), hearer(), BeaconSettings(burst=()))
+    core = BeaconCore(announcement(ALICE), listener_codec(), BeaconSettings(burst=()))
     core.start([ETH0], 0.0)
     bob = SignedBeacons(sealer(BOB), 100)
     goodbye = bob.encode(announcement(BOB), departing=True)
@@ -99,17 +100,17 @@ def test_ids_belong_to_keys() -> None:
 
 def test_an_announcement_needs_a_key() -> None:
     with pytest.raises(OptionError, match="public_key"):
-        hearer().encode(Announcement(announcement(BOB).uuid, 1), departing=False)
+        listener_codec().encode(Announcement(announcement(BOB).uuid, 1), departing=False)
 
 
 def test_another_size_inside_is_malformed() -> None:
     body = SealedBeacon(announcement(BOB).uuid, 1, BOB.public_bytes, 1).encode()
-    assert hearer().decode(sealer(BOB).seal(body + b"x")) is Discard.MALFORMED
+    assert listener_codec().decode(sealer(BOB).seal(body + b"x")) is Discard.MALFORMED
 
 
 @given(st.binary(max_size=400), st.integers(0, 179))
 def test_garbage_and_corrupt_datagrams_are_foreign(noise: bytes, at: int) -> None:
-    hears = hearer()
+    hears = listener_codec()
     assert hears.decode(noise) is Discard.FOREIGN
     assert hears.decode(b"CVS\x01" + noise) is Discard.FOREIGN
     datagram = SignedBeacons(sealer(BOB), 7).encode(announcement(BOB), departing=False)

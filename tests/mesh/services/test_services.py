@@ -130,7 +130,7 @@ async def test_calling_a_service_that_nobody_offers_raises(enter: Factory) -> No
         await a.call("x", timeout=0)
 
 
-async def test_what_a_handler_raises_reaches_the_caller_as_far_as_it_is_meant_to(
+async def test_a_caller_sees_only_the_intended_details_of_a_handlers_error(
     enter: Factory, caplog: pytest.LogCaptureFixture
 ) -> None:
     a, b = await enter("a"), await enter("b")
@@ -301,7 +301,7 @@ async def test_service_whispers_are_hidden_from_applications_and_malformed_ones_
     assert (counters.malformed, counters.answers_late) == (5, 2)
 
 
-async def test_only_the_one_that_was_called_answers(enter: Factory) -> None:
+async def test_only_the_called_provider_can_answer(enter: Factory) -> None:
     a, b, c = [await enter(name) for name in "abc"]
     stuck = Stuck()
     async with b.serve("stuck", stuck):

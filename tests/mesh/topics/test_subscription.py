@@ -94,7 +94,7 @@ def block_of(topic: str, numbers: range) -> MessageBlock:
 @pytest.mark.integration
 @pytest.mark.parametrize("seed", range(5))
 async def test_received_and_missed_add_up_for_each_topic_whatever_is_dropped(seed: int) -> None:
-    chance, subscription = random.Random(seed), Record().make()
+    rng, subscription = random.Random(seed), Record().make()
     published, counted = Counter[str](), Counter[str]()
 
     def count(messages: list[TopicMessage[Any]]) -> None:
@@ -106,13 +106,13 @@ async def test_received_and_missed_add_up_for_each_topic_whatever_is_dropped(see
             )
             counted[message.topic] += 1
 
-    for topic in [*chance.choices("abc", k=40), *"abc"]:
-        lost, size = chance.choice([0, 0, 5]), chance.choice([1, 17, 9000, 20_000])
+    for topic in [*rng.choices("abc", k=40), *"abc"]:
+        lost, size = rng.choice([0, 0, 5]), rng.choice([1, 17, 9000, 20_000])
         subscription.lose(lost, topic, SENDER.uuid)
         block = block_of(topic, range(published[topic] + lost, published[topic] + lost + size))
-        subscription.put_many(chance.choice([block, [*block]]) if size < 100 else block)
+        subscription.put_many(rng.choice([block, [*block]]) if size < 100 else block)
         published[topic] += lost + size
-        if chance.random() < 0.1:
+        if rng.random() < 0.1:
             count([await anext(subscription)])
     count(await subscription.next_many() if seed % 2 else subscription.take_all())
     assert subscription.dropped

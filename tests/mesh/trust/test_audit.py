@@ -7,11 +7,11 @@ from covey.mesh.trust.audit import Audit
 
 
 def test_repeats_are_aggregated() -> None:
-    told: list[Refused] = []
-    audit = Audit(told.append)
+    reports: list[Refused] = []
+    audit = Audit(reports.append)
     for second in range(25):
         audit.note(Offence.HANDSHAKE, f"10.0.0.9:{40_000 + second}", "", "unknown key", float(second))
-    assert [(one.source, one.count, one.total) for one in told] == [
+    assert [(one.source, one.count, one.total) for one in reports] == [
         ("10.0.0.9:40000", 1, 1),
         ("10.0.0.9:40010", 10, 11),
         ("10.0.0.9:40020", 10, 21),
@@ -20,23 +20,23 @@ def test_repeats_are_aggregated() -> None:
 
 
 def test_different_offences_are_reported_separately() -> None:
-    told: list[Refused] = []
-    audit = Audit(told.append)
+    reports: list[Refused] = []
+    audit = Audit(reports.append)
     audit.note(Offence.PERMISSION, "a:1", "kitchen", "may not publish on 'x'", 0.0)
     audit.note(Offence.PERMISSION, "a:1", "cellar", "may not publish on 'x'", 0.0)
     audit.note(Offence.REPLAY, "a", "", "a recorded announcement", 0.0)
-    assert [one.offence for one in told] == [Offence.PERMISSION, Offence.PERMISSION, Offence.REPLAY]
-    assert [one.total for one in told] == [1, 2, 1]
+    assert [one.offence for one in reports] == [Offence.PERMISSION, Offence.PERMISSION, Offence.REPLAY]
+    assert [one.total for one in reports] == [1, 2, 1]
 
 
 def test_reports_are_rate_limited() -> None:
-    told: list[Refused] = []
-    audit = Audit(told.append)
+    reports: list[Refused] = []
+    audit = Audit(reports.append)
     for number in range(10_000):
         audit.note(
             Offence.HANDSHAKE, f"10.{number >> 8}.{number & 255}.1:5", "", "unknown key", number / 1000
         )
-    assert 50 <= len(told) <= 50 + 10 * 10 + 1
+    assert 50 <= len(reports) <= 50 + 10 * 10 + 1
     assert audit.counts()["handshake"] == 10_000
     assert len(audit._reported) <= 1024
 
@@ -54,24 +54,24 @@ def test_refusals_are_counted_by_source_and_reason_for_a_bounded_number_of_sourc
 
 
 def test_source_addresses_are_normalized() -> None:
-    told: list[Refused] = []
-    audit = Audit(told.append)
+    reports: list[Refused] = []
+    audit = Audit(reports.append)
     for source in ("10.0.0.9:40000", "tcp://10.0.0.9:5000", "10.0.0.9"):
         audit.note(Offence.PERMISSION, source, "cellar", "may not publish on 'x'", 0.0)
-    assert [one.source for one in told] == ["10.0.0.9:40000"]
+    assert [one.source for one in reports] == ["10.0.0.9:40000"]
     audit.note(Offence.PERMISSION, "tcp://[fe80::1]:5000", "cellar", "may not publish on 'x'", 0.0)
-    assert told[-1].source == "[fe80::1]:5000"
+    assert reports[-1].source == "[fe80::1]:5000"
     assert audit.refusals()["permission", "10.0.0.9", "may not publish on 'x'"] == 3
 
 
 def test_a_source_that_varies_its_reason_cannot_suppress_other_reports() -> None:
-    told: list[Refused] = []
-    audit = Audit(told.append)
+    reports: list[Refused] = []
+    audit = Audit(reports.append)
     for number in range(10_000):
         audit.note(Offence.HANDSHAKE, "10.0.0.66:5", "", f"an unknown key, {number}", number / 1000)
-    assert len(told) <= 10 + 10 + 1
+    assert len(reports) <= 10 + 10 + 1
     audit.note(Offence.REVOKED, "10.0.0.9:5", "bad", "a revoked key of bad", 10.0)
-    assert told[-1].who == "bad"
+    assert reports[-1].who == "bad"
     refusals = audit.refusals()
     assert refusals["revoked", "10.0.0.9", "a revoked key of bad"] == 1
     assert len(refusals) <= 22

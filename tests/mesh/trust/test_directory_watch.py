@@ -23,14 +23,14 @@ async def test_symbolic_link_targets_are_watched(tmp_path: Path) -> None:
     deploy(tmp_path, "first")
     (tmp_path / "target").write_text("1")
     os.symlink("../target", tmp_path / "first" / "linked")
-    told = asyncio.Event()
+    notified = asyncio.Event()
 
     async def soon() -> None:
         async with asyncio.timeout(60):
-            await told.wait()
-        told.clear()
+            await notified.wait()
+        notified.clear()
 
-    async with DirectoryWatch(str(tmp_path / "current"), told.set):
+    async with DirectoryWatch(str(tmp_path / "current"), notified.set):
         (tmp_path / "new").write_text("22")
         os.replace(tmp_path / "new", tmp_path / "target")
         await soon()

@@ -142,11 +142,11 @@ async def test_a_next_secret_received_under_a_wrong_clock_is_adopted_later(
         trust = SecretTrust(Secret.load(path), "lab")
         assert not trust.apply_list(sender.tell_successor(now))
         assert trust.list_number == 0
-    told = asyncio.Event()
-    trust.list_changed = told.set
+    notified = asyncio.Event()
+    trust.list_changed = notified.set
     task = asyncio.create_task(trust.follow(lambda: None, Timings(secret_check=0.05)))
     async with asyncio.timeout(60):
-        await told.wait()
+        await notified.wait()
         await until(lambda: Secret.load(path).successor is not None)
     task.cancel()
     assert trust.list_number == sender.successor.begins

@@ -15,7 +15,7 @@ import covey
 from tests.lan.host import environment
 from tests.lan.program import Program
 
-PATIENCE = 60.0
+TIMEOUT = 60.0
 OPEN = ("--interface", "lo", "--mesh", "lab")
 LINUX = (sys.executable,)
 
@@ -38,7 +38,7 @@ async def start() -> AsyncIterator[Start]:
 
 
 async def output(program: Program, status: int = 0) -> str:
-    done = await program.finish(PATIENCE)
+    done = await program.finish(TIMEOUT)
     assert done.status == status, done.errors + done.output
     return done.output.replace("\r\n", "\n")
 
@@ -48,7 +48,7 @@ async def run_all(windows: Sequence[str], commands: Sequence[Sequence[str]]) -> 
     code = "import json, sys; from covey.tools.main import run; sys.exit(any(map(run, json.load(sys.stdin))))"
     program = await Program.start([*windows, "-c"], [code], environment())
     try:
-        done = await program.finish(PATIENCE, json.dumps(commands))
+        done = await program.finish(TIMEOUT, json.dumps(commands))
     finally:
         await program.close()
     assert done.status == 0, done.errors + done.output
@@ -78,14 +78,14 @@ async def test_an_agent_reports_others_and_says_goodbye_on_ctrl_c(
 ) -> None:
     linux = await start(LINUX, "agent", "--json", "--name", "lin", *OPEN)
     agent = await start(windows, "agent", "--json", "--name", "win", "--http", "5680", *OPEN)
-    assert (await agent.read_json(PATIENCE, event="entered"))["name"] == "lin"
-    assert (await linux.read_json(PATIENCE, event="entered"))["name"] == "win"
+    assert (await agent.read_json(TIMEOUT, event="entered"))["name"] == "lin"
+    assert (await linux.read_json(TIMEOUT, event="entered"))["name"] == "win"
     peers = await output(await start(windows, "peers", "--json", *OPEN))
     assert {json.loads(line)["name"] for line in peers.splitlines()} == {"lin", "win"}
     async with aiohttp.ClientSession() as client, client.get("http://127.0.0.1:5680/metrics") as answer:
         assert "covey_" in await answer.text()
     agent.send_signal(signal.SIGINT)
-    assert await agent.wait(PATIENCE) == 0
+    assert await agent.wait(TIMEOUT) == 0
     assert (await linux.read_json(event="exited", name="win"))["reason"] == "goodbye"
 
 
@@ -100,7 +100,7 @@ async def test_messages_and_calls_reach_the_other_system(
     service = await start(there, "serve", "upper", *OPEN, "--", python, "-c", program)
     watcher = await start(LINUX, "agent", "--json", *OPEN)
     for _ in range(2):
-        await watcher.read_json(PATIENCE, event="entered")
+        await watcher.read_json(TIMEOUT, event="entered")
     assert await output(await start(here, "call", "upper", "hello", "--timeout", "40", *OPEN)) == "HELLO\n"
     assert "by 1 node" in await output(
         await start(here, "pub", "temp/kitchen", "21.5", "--wait", "40", *OPEN)
@@ -109,9 +109,7 @@ async def test_messages_and_calls_reach_the_other_system(
     service.kill()
 
 
-async def test_the_listing_commands_and_the_demo_work(
-    start: Start, windows: Sequence[str]
-) -> None:
+async def test_the_listing_commands_and_the_demo_work(start: Start, windows: Sequence[str]) -> None:
     found = await output(await start(windows, "interfaces", "--json"))
     assert [json.loads(line)["address"] for line in found.splitlines()] == ["127.0.0.1", "::1"]
     async with covey.advertise("printer", "_ipp._tcp", 631, interfaces=["lo"]):
@@ -129,7 +127,7 @@ async def test_values_are_shown_recorded_and_played(
     async with covey.Node("lin", mesh="lab", interface="lo") as node:
         await node.publish("temp/kitchen", 21.5, keep=True)
         recording = await start(windows, "record", "temp/", "--output", file, *OPEN)
-        await node.wait_subscribed("temp/cellar", timeout=PATIENCE)
+        await node.wait_subscribed("temp/cellar", timeout=TIMEOUT)
         await node.publish("temp/cellar", 12.5)
         shown = await run_all(
             windows,

@@ -20,7 +20,7 @@ import covey
 from tests.lan.host import environment
 from tests.lan.program import Program
 
-PATIENCE = 60.0
+TIMEOUT = 60.0
 OPEN = ("--interface", "lo", "--mesh", "lab")
 AS_DOCUMENTED = str(Path(__file__).with_name("as_documented.py"))
 END_AN_ENDED_CHILD = """
@@ -66,7 +66,7 @@ class Console:
 
         loop.add_reader(self._terminal, read)
         try:
-            async with asyncio.timeout(PATIENCE):
+            async with asyncio.timeout(TIMEOUT):
                 while text not in self._shown:
                     changed.clear()
                     await changed.wait()
@@ -126,7 +126,7 @@ async def test_a_closed_console_gives_time_for_a_goodbye(windows: Sequence[str])
             exited = await anext(events)
             assert isinstance(exited, covey.Exited)
             assert exited.reason == "goodbye"
-            assert await agent.wait(PATIENCE) == 0
+            assert await agent.wait(TIMEOUT) == 0
         finally:
             await agent.close()
 
@@ -137,8 +137,8 @@ async def test_a_batch_file_answers_calls(windows: Sequence[str], tmp_path: Path
     serving = await Program.start(windows, command, environment({"WINEPATH": f"Z:{tmp_path}"}))
     try:
         async with covey.Node("lin", mesh="lab", interface="lo") as node:
-            await node.wait_for_service("greet", timeout=PATIENCE)
-            assert await node.call("greet", timeout=PATIENCE) == b"hello"
+            await node.wait_for_service("greet", timeout=TIMEOUT)
+            assert await node.call("greet", timeout=TIMEOUT) == b"hello"
     finally:
         await serving.close()
 
@@ -147,6 +147,6 @@ async def test_a_child_that_has_just_exited_can_be_terminated(windows: Sequence[
     code = f"import sys; sys.path.append({str(Path(__file__).parent)!r})\n{END_AN_ENDED_CHILD}"
     program = await Program.start([*windows, "-c"], [code], environment())
     try:
-        assert (await program.readline(PATIENCE)).strip() == "ended with 0"
+        assert (await program.readline(TIMEOUT)).strip() == "ended with 0"
     finally:
         await program.close()

@@ -27,9 +27,9 @@ from covey.security.sealed_group import SealedGroup
 MESSAGE = [b"weather", b"sunny"]
 
 
-def deliver_keys(home: str, told: list[tuple[str, bytes]], members: dict[str, SealedGroup]) -> None:
+def deliver_keys(home: str, key_messages: list[tuple[str, bytes]], members: dict[str, SealedGroup]) -> None:
     """Deliver key messages between members until none are left."""
-    queue = [(home, to, what) for to, what in told]
+    queue = [(home, to, what) for to, what in key_messages]
     while queue:
         speaker, to, what = queue.pop(0)
         if to in members:
@@ -148,8 +148,8 @@ def test_a_removed_member_cannot_read_later_records() -> None:
 
 def test_a_silent_member_delays_a_new_epoch_by_a_second_at_most() -> None:
     members = make_members("a", "silent", "gone")
-    told = members["a"].dismiss("gone", 10.0)
-    assert [name for name, _ in told] == ["silent"]
+    key_messages = members["a"].dismiss("gone", 10.0)
+    assert [name for name, _ in key_messages] == ["silent"]
     assert open_record(members["gone"], seal(members["a"], now=10.0))
     assert open_record(members["gone"], seal(members["a"], now=10.0 + SWITCH_AFTER)) is None
 
@@ -211,10 +211,10 @@ def test_record_numbers_never_repeat_under_one_key() -> None:
 def test_records_wait_for_their_key_until_a_timeout() -> None:
     sender, listener = SealedGroup("lab"), SealedGroup("lab")
     listener.welcome("a")
-    told = sender.welcome("b")
+    key_messages = sender.welcome("b")
     early = seal(sender)
     assert open_record(listener, early, 0.0) is None
-    deliver_keys("a", told, {"a": sender, "b": listener})
+    deliver_keys("a", key_messages, {"a": sender, "b": listener})
     assert listener.receiver.retry(1.0) == [MESSAGE]
     for _ in range(MAX_WAITING + 5):
         open_record(listener, seal(SealedGroup("other")) if _ < 3 else b"\x11" * 40, 1.0)

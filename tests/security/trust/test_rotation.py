@@ -150,12 +150,13 @@ def test_merging_a_copy_ignores_what_an_old_key_signed(issuer: Issuer, stolen: I
     for copy in (stolen.folder, stolen.revocations_path):
         assert issuer.merge(copy, NOW) == before[0]
     assert (issuer.revocations(), issuer.members()) == before
-    told = "\n".join(issuer.notices)
+    notices = "\n".join(issuer.notices)
     assert (
-        "left out the approval of evil, m1: it was signed with a key that this authority has replaced" in told
+        "left out the approval of evil, m1: it was signed with a key that this authority has replaced"
+        in notices
     )
-    assert "left out the revocation of m2, 1 unknown" in told
-    assert "repeat it: covey authority revoke" in told
+    assert "left out the revocation of m2, 1 unknown" in notices
+    assert "repeat it: covey authority revoke" in notices
 
 
 @pytest.mark.integration

@@ -18,12 +18,14 @@ SECRET = EpochSecret(0, b"S" * 32)
 
 def member(number: int, *seen: int, secret: EpochSecret = SECRET) -> SignedSealer:
     """Return the sealer of a member that knows the certificates of the given others."""
-    roll = MemberRegistry(AUTHORITY.public_bytes, "lab", RevocationList("lab", 0, 0))
+    registry = MemberRegistry(AUTHORITY.public_bytes, "lab", RevocationList("lab", 0, 0))
     for one in seen:
         keys = keys_of(one)
-        roll.verify_certificate(certificate_for(keys).encode(), keys.public_bytes, NOW)
+        registry.verify_certificate(certificate_for(keys).encode(), keys.public_bytes, NOW)
     keys = keys_of(number)
-    return SignedSealer(EpochKeys(secret, "lab", roll), Signer.of_member(keys), short_id(keys.public_bytes))
+    return SignedSealer(
+        EpochKeys(secret, "lab", registry), Signer.of_member(keys), short_id(keys.public_bytes)
+    )
 
 
 def test_the_signer_is_known_once_its_certificate_was_seen() -> None:

@@ -49,17 +49,17 @@ def test_covey_alone_has_no_ratio() -> None:
 
 
 def test_json_holds_every_round() -> None:
-    told = json.loads(json.dumps(summary(covey=(1.0, 3.0, 2.0), pyzmq=(1.0,)).to_dict()))
-    assert told["case"] == "push-pull"
-    assert told["results"]["covey"] == {
+    printed = json.loads(json.dumps(summary(covey=(1.0, 3.0, 2.0), pyzmq=(1.0,)).to_dict()))
+    assert printed["case"] == "push-pull"
+    assert printed["results"]["covey"] == {
         "median": 2.0,
         "minimum": 1.0,
         "maximum": 3.0,
         "spread": 1.0,
         "rounds": [1.0, 3.0, 2.0],
     }
-    assert told["ratios"] == {"covey": {"pyzmq": 2.0}}
-    assert told["better"] == "more"
+    assert printed["ratios"] == {"covey": {"pyzmq": 2.0}}
+    assert printed["better"] == "more"
 
 
 def test_details_are_included_if_present() -> None:

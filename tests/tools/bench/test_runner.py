@@ -49,9 +49,9 @@ async def test_a_case_with_its_own_variants_gives_figures(name: str, implementat
 
 
 async def test_the_order_rotates_each_round() -> None:
-    told: list[str] = []
-    summary = await run_case(plan("push-pull", "pyzmq", "zmq.asyncio", rounds=2), told.append)
-    assert [line.rpartition(", ")[2] for line in told] == ["pyzmq", "zmq.asyncio", "zmq.asyncio", "pyzmq"]
+    reported: list[str] = []
+    summary = await run_case(plan("push-pull", "pyzmq", "zmq.asyncio", rounds=2), reported.append)
+    assert [line.rpartition(", ")[2] for line in reported] == ["pyzmq", "zmq.asyncio", "zmq.asyncio", "pyzmq"]
     assert [len(row.figures) for row in summary.rows] == [2, 2]
 
 

@@ -48,8 +48,8 @@ async def test_it_says_which_interfaces_are_used_and_why_others_are_not(
     words = "eth0 (10.0.0.1/24); not docker0: it belongs to containers or virtual machines"
     assert capfd.readouterr().out.splitlines()[1].endswith(f"uses     {words}")
     await report_json(FakeNode(), Machine({}, "", candidates))
-    told = json.loads(capfd.readouterr().out)["interfaces"]
-    assert [(one["name"], one["used"]) for one in told] == [("eth0", True), ("docker0", False)]
+    printed = json.loads(capfd.readouterr().out)["interfaces"]
+    assert [(one["name"], one["used"]) for one in printed] == [("eth0", True), ("docker0", False)]
 
 
 @pytest.mark.parametrize(

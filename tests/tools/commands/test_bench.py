@@ -21,10 +21,10 @@ QUICK = ("--rounds", "1", "--count", "50")
 
 def test_json_holds_every_implementation_and_the_ratios(capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["bench", "push-pull", *QUICK, "--json", "--batch"]) == 0
-    told = json.loads(capsys.readouterr().out)
-    assert list(told["results"]) == ["covey", "covey-batch", "zmq.asyncio", "pyzmq"]
-    assert list(told["ratios"]["covey"]) == ["zmq.asyncio", "pyzmq"]
-    assert told["size"] == 32
+    printed = json.loads(capsys.readouterr().out)
+    assert list(printed["results"]) == ["covey", "covey-batch", "zmq.asyncio", "pyzmq"]
+    assert list(printed["ratios"]["covey"]) == ["zmq.asyncio", "pyzmq"]
+    assert printed["size"] == 32
 
 
 def test_table_and_plot_are_made(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
@@ -96,8 +96,8 @@ def test_secure_compares_noise_with_plain_and_curve_at_three_sizes(
 ) -> None:
     assert run(["bench", "secure", "--json"]) == 0
     assert [plan.spec.size for plan in figures if plan.name == "secure"] == [32, 1024, 65_536]
-    told = [json.loads(line) for line in capsys.readouterr().out.splitlines()]
-    assert told[0]["ratios"] == {"noise": {"plain": 1.0, "pyzmq-curve": 1.0}}
+    printed = [json.loads(line) for line in capsys.readouterr().out.splitlines()]
+    assert printed[0]["ratios"] == {"noise": {"plain": 1.0, "pyzmq-curve": 1.0}}
     assert run(["bench", "secure", "--size", "100", "--only", "plain", "--json"]) == 0
     assert (figures[-1].spec.size, figures[-1].implementations) == (100, ("plain",))
 

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from covey.security.curve.keys import CurveKeys, load_public_key
-from tests.tools.cli import PATIENCE, covey_command, covey_environment, run_covey
+from tests.tools.cli import TIMEOUT, covey_command, covey_environment, run_covey
 from tests.waiting import blocking_until
 
 pytestmark = pytest.mark.integration
@@ -178,7 +178,7 @@ def test_a_passphrase_is_typed_at_the_terminal_though_the_input_is_a_pipe(
         # Turning the echo off discards what was typed, and some versions of click show the prompt before that.
         blocking_until(lambda: not termios.tcgetattr(inside)[3] & termios.ECHO)
         os.write(terminal, PASSPHRASE.encode() + b"\n")
-        output, _ = command.communicate(timeout=PATIENCE)
+        output, _ = command.communicate(timeout=TIMEOUT)
     os.close(terminal)
     os.close(inside)
     assert json.loads(output)["number"] == 1

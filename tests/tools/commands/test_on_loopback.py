@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from tests.tools.cli import PATIENCE, covey_command, covey_environment, run_covey
+from tests.tools.cli import TIMEOUT, covey_command, covey_environment, run_covey
 
 pytestmark = pytest.mark.integration
 
@@ -50,7 +50,7 @@ class Running:
     def signal(self, number: signal.Signals) -> int:
         """Send a signal, wait for the command to exit, and return its status."""
         self.process.send_signal(number)
-        return self.process.wait(PATIENCE)
+        return self.process.wait(TIMEOUT)
 
     def end(self) -> None:
         """Kill the command if it is still running."""
@@ -130,7 +130,7 @@ def test_a_published_message_reaches_every_subscriber(start: Start, options: lis
     }
     assert [plain.line() for _ in range(3)] == ["temp/kitchen 21.5\n", "temp/cellar 7\n", "temp/cellar 8\n"]
     assert [json.loads(structured.line())["data"] for _ in range(3)] == ["21.5", "7", "8"]
-    assert (plain.process.wait(PATIENCE), structured.process.wait(PATIENCE)) == (0, 0)
+    assert (plain.process.wait(TIMEOUT), structured.process.wait(TIMEOUT)) == (0, 0)
 
 
 def test_a_publisher_without_listeners_says_so(options: list[str]) -> None:
@@ -174,8 +174,8 @@ def test_a_failing_program_is_reported_to_its_caller(options: list[str]) -> None
 def test_a_missing_service_is_reported(options: list[str]) -> None:
     result = run_covey("call", "none", "--wait", "0.1", "--json", *options)
     assert result.returncode == 1
-    told = json.loads(result.stdout)
-    assert (told["service"], told["error"]) == ("none", "NoService")
+    printed = json.loads(result.stdout)
+    assert (printed["service"], printed["error"]) == ("none", "NoService")
     assert result.stderr.startswith("covey: no other node found: ")
     assert result.stderr.count("\n") == 1
 

@@ -15,7 +15,7 @@ import pytest
 import covey
 from covey import blocking
 from tests.recording.messages import message, write
-from tests.tools.cli import PATIENCE, run_covey
+from tests.tools.cli import TIMEOUT, run_covey
 from tests.tools.commands.test_on_loopback import Running, options, start
 
 pytestmark = pytest.mark.integration
@@ -37,7 +37,7 @@ def test_a_recording_is_played_back_unchanged(start: Start, options: list[str], 
         pass
     recorder = start("record", "robot/**", "temp/", "robot/7/*", "-o", str(path), "--json")
     wait_recorded(recorder, 1)
-    sent = run_covey("pub", "temp/<b>", "-", "--wait", str(PATIENCE), *options, text="1\ntwo\n[3]\n")
+    sent = run_covey("pub", "temp/<b>", "-", "--wait", str(TIMEOUT), *options, text="1\ntwo\n[3]\n")
     assert sent.returncode == 0
     wait_recorded(recorder, 4)
     recorder.signal(signal.SIGINT)
@@ -54,7 +54,7 @@ def test_a_recording_is_played_back_unchanged(start: Start, options: list[str], 
     listener = Running("sub", "--count", "4", "--json", *playback)
     try:
         played = run_covey(
-            "play", str(path), "--rate", "100", "--rename", "temp/=t/", "--wait", str(PATIENCE), *playback
+            "play", str(path), "--rate", "100", "--rename", "temp/=t/", "--wait", str(TIMEOUT), *playback
         )
         assert (played.returncode, played.stdout) == (0, "4 messages published\n"), played.stderr
         heard = [json.loads(listener.line()) for _ in range(4)]
@@ -69,7 +69,7 @@ def test_a_killed_recorder_leaves_a_complete_file(start: Start, options: list[st
     path = tmp_path / "run.mcap"
     recorder = start("record", "a", "-o", str(path), "--json")
     recorder.line()
-    run_covey("pub", "a", "-", "--wait", str(PATIENCE), *options, text="1\n" * 500)
+    run_covey("pub", "a", "-", "--wait", str(TIMEOUT), *options, text="1\n" * 500)
     wait_recorded(recorder, 500)
     recorder.signal(signal.SIGKILL)
     assert len(list(covey.open_recording(path))) == 500
@@ -82,7 +82,7 @@ def test_messages_published_before_stopping_are_recorded(
     recorder = start("record", "a", "-o", str(path), "--json")
     secret = blocking.Secret.load(options[-1])
     with blocking.Node(mesh=options[3], secret=secret, interface=options[1]) as node:
-        node.wait_subscribed("a", timeout=PATIENCE)
+        node.wait_subscribed("a", timeout=TIMEOUT)
         recorder.process.send_signal(signal.SIGSTOP)
         for number in range(5000):
             node.publish("a", {"number": number, "text": "x" * (number % 100)})
@@ -95,7 +95,7 @@ def test_the_last_messages_are_written_on_demand(start: Start, options: list[str
     path = tmp_path / "run.mcap"
     recorder = start("record", "data", "-o", str(path), "--last", "60s", "--trigger", "alarm")
     for topic in ("data", "alarm"):
-        assert run_covey("pub", topic, "1", "--wait", str(PATIENCE), *options).returncode == 0
+        assert run_covey("pub", topic, "1", "--wait", str(TIMEOUT), *options).returncode == 0
     assert recorder.line().startswith("1 messages")
     recorder.process.send_signal(signal.SIGUSR1)
     assert "run-2.mcap" in recorder.line()
@@ -111,8 +111,8 @@ def test_a_recorder_that_cannot_write_ends(start: Start, options: list[str], tmp
     recorder = start("record", "a", "-o", str(folder / "run.mcap"), "--json")
     recorder.line()
     shutil.rmtree(folder)
-    run_covey("pub", "a", "1", "--wait", str(PATIENCE), *options)
-    assert recorder.process.wait(PATIENCE) == 1
+    run_covey("pub", "a", "1", "--wait", str(TIMEOUT), *options)
+    assert recorder.process.wait(TIMEOUT) == 1
 
 
 def test_existing_files_are_kept(tmp_path: Path) -> None:
@@ -130,7 +130,7 @@ def test_a_damaged_recording_is_played_up_to_the_damage(options: list[str], tmp_
     playback = [*options, "--mesh", f"playback-{os.getpid()}"]
     listener = Running("sub", "--json", *playback)
     try:
-        played = run_covey("play", str(tmp_path), "--rate", "1000", "--wait", str(PATIENCE), *playback)
+        played = run_covey("play", str(tmp_path), "--rate", "1000", "--wait", str(TIMEOUT), *playback)
         heard = json.loads(listener.line())
     finally:
         listener.end()

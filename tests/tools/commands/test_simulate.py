@@ -31,8 +31,8 @@ def test_a_row_and_json_are_printed(capsys: pytest.CaptureFixture[str]) -> None:
     assert heading.split()[0] == "nodes"
     assert row.split()[0] == "3"
     assert run([*words, "--json"]) == 0
-    told = json.loads(capsys.readouterr().out)
-    assert (told["nodes"], told["false_verdicts"], told["missing"]) == (3, 0, 0)
+    printed = json.loads(capsys.readouterr().out)
+    assert (printed["nodes"], printed["false_verdicts"], printed["missing"]) == (3, 0, 0)
 
 
 def test_events_that_never_happened_are_shown_as_never() -> None:

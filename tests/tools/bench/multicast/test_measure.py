@@ -20,8 +20,8 @@ QUICK = ("--rounds", "1", "--seconds", "0.05", "--json")
 def test_covey_is_measured_with_and_without_loss(capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["bench", "multicast-1k", "multicast-loss-10", *QUICK, "--only", "covey"]) == 0
     calm, rough = map(json.loads, capsys.readouterr().out.splitlines())
-    for told in (calm, rough):
-        result = told["results"]["covey"]
+    for printed in (calm, rough):
+        result = printed["results"]["covey"]
         assert result["median"] > 0
         assert (result["details"]["lost"], result["details"]["misplaced"]) == (0.0, 0.0)
 
@@ -32,9 +32,9 @@ def test_libzmq_is_compared_with_covey(capsys: pytest.CaptureFixture[str]) -> No
     if "libzmq" not in measure.interpreters(("libzmq",)):
         missing("no Python with a pyzmq that has pgm")
     assert run(["bench", "multicast-delay-0", *QUICK]) == 0
-    told = json.loads(capsys.readouterr().out)
-    assert told["unit"] == "ms"
-    assert set(told["ratios"]["covey"]) == {"libzmq"}
+    printed = json.loads(capsys.readouterr().out)
+    assert printed["unit"] == "ms"
+    assert set(printed["ratios"]["covey"]) == {"libzmq"}
 
 
 @pytest.mark.lan

@@ -7,13 +7,13 @@ from typing import Any
 
 from tests.mesh.remote import RemoteNode
 
-__all__ = ["Chronicle", "all_met"]
+__all__ = ["EventLog", "all_met"]
 
 _SPOKEN = ("goodbye", "restarted", "replaced")
 """Exit reasons that are not preceded by silence."""
 
 
-class Chronicle:
+class EventLog:
     """The event log of one node. It must be the only reader of that node's events."""
 
     def __init__(self, node: RemoteNode) -> None:
@@ -70,7 +70,7 @@ class Chronicle:
         return wrong
 
 
-async def all_met(*nodes: Chronicle, seconds: float = 60) -> None:
+async def all_met(*nodes: EventLog, seconds: float = 60) -> None:
     """Wait until each node has exactly the others as peers, and all are alive."""
     seen: dict[str, list[str]] = {}
     wanted = {node.node.uuid for node in nodes}

@@ -1,4 +1,4 @@
-"""The hostile non-member of the LAN tests: `stranger.py`, configured by one JSON line on its standard input.
+"""The hostile non-member of the LAN tests: `outsider.py`, configured by one JSON line on its standard input.
 
 `{"broadcast": ADDRESS, "ports": [[HOST, PORT], ...], "datagrams": [HEX...], "streams": [HEX...],
 "addresses": [ADDRESS...], "rates": {...}}`. It connects from any of its addresses, of which it may have many.
@@ -86,14 +86,14 @@ def syn(source: bytes, target: bytes, port: int) -> bytes:
     return struct.pack("!BBHHHBBH", 0x45, 0, 40, 0, 0, 64, 6, 0) + source + target + segment
 
 
-class Stranger:
+class Outsider:
     """Holds the sockets and counts the attempts."""
 
-    def __init__(self, told: dict[str, Any]) -> None:
-        self.told = told
-        self.ports = [tuple(door) for door in told["ports"]]
-        self.datagrams = [bytes.fromhex(one) for one in told["datagrams"]]
-        self.streams = [bytes.fromhex(one) for one in told["streams"]]
+    def __init__(self, settings: dict[str, Any]) -> None:
+        self.settings = settings
+        self.ports = [tuple(door) for door in settings["ports"]]
+        self.datagrams = [bytes.fromhex(one) for one in settings["datagrams"]]
+        self.streams = [bytes.fromhex(one) for one in settings["streams"]]
         self.tried: Counter[str] = Counter()
         self.kept: deque[tuple[socket.socket, list[bytes]]] = deque()
         self.udp = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
@@ -108,7 +108,7 @@ class Stranger:
         self.tried[kind] += 1
 
     def datagram(self) -> None:
-        self.udp.sendto(datagram(self.datagrams), (self.told["broadcast"], _PORT))
+        self.udp.sendto(datagram(self.datagrams), (self.settings["broadcast"], _PORT))
 
     def syn(self) -> None:
         host, port = random.choice(self.ports)
@@ -119,7 +119,7 @@ class Stranger:
     def connection(self) -> None:
         one = socket.socket()
         one.setblocking(False)
-        one.bind((random.choice(self.told["addresses"]), 0))
+        one.bind((random.choice(self.settings["addresses"]), 0))
         one.connect_ex(random.choice(self.ports))
         makers = (noise_hello, curve_hello, oversized, lambda: b"", lambda: greeting(b"NOISE"))
         words = random.choice([*(make() for make in makers), *self.streams])
@@ -143,21 +143,21 @@ class Stranger:
 
 
 def main() -> None:
-    stranger = Stranger(loads(sys.stdin.readline()))
-    rates = {kind.removesuffix("s"): rate for kind, rate in stranger.told["rates"].items()}
+    outsider = Outsider(loads(sys.stdin.readline()))
+    rates = {kind.removesuffix("s"): rate for kind, rate in outsider.settings["rates"].items()}
     print(dumps({"ready": True}), flush=True)
     start = time.monotonic()
     while True:
         if select.select([sys.stdin], [], [], _TICK)[0]:
             if not sys.stdin.readline():
                 return
-            print(dumps({"tried": stranger.tried, "processor": time.process_time()}), flush=True)
+            print(dumps({"tried": outsider.tried, "processor": time.process_time()}), flush=True)
         passed = time.monotonic() - start
         for kind, rate in rates.items():
-            due = min(int(passed * rate) - stranger.tried[kind], int(rate * 10 * _TICK) + 1)
+            due = min(int(passed * rate) - outsider.tried[kind], int(rate * 10 * _TICK) + 1)
             for _ in range(due):
-                stranger.do(kind)
-        stranger.go_on()
+                outsider.do(kind)
+        outsider.go_on()
 
 
 if __name__ == "__main__":
