@@ -61,7 +61,9 @@ async def test_welcome_messages_cross(libzmq: LibzmqFactory) -> None:
         await sub.connect(await theirs.bind())
         welcome = asyncio.create_task(sub.recv())
         while not welcome.done():
-            await theirs.poll(0.02)  # a libzmq publisher sends its welcome only when its application calls into it
+            await theirs.poll(
+                0.02
+            )  # a libzmq publisher sends its welcome only when its application calls into it
         assert await welcome == b"W"
     subscriber = await peer.open("SUB", subscribe="W")
     async with covey.XPub(xpub_welcome_msg=b"W") as pub:
@@ -140,9 +142,7 @@ async def test_a_wrong_password_is_refused_with_their_message(libzmq: LibzmqFact
                     break
 
 
-async def test_their_unknown_key_is_refused_with_a_reason(
-    libzmq: LibzmqFactory, tmp_path: Path
-) -> None:
+async def test_their_unknown_key_is_refused_with_a_reason(libzmq: LibzmqFactory, tmp_path: Path) -> None:
     """Uses CURVE, because libzmq's PLAIN client expects a misspelt ERROR command."""
     peer = await libzmq()
     keys = covey.CurveKeys.generate()

@@ -197,9 +197,7 @@ async def test_a_new_node_looks_for_peers_before_it_returns_kept_values(enter: F
 # -- forgetting, and errors
 
 
-async def test_a_value_forgotten_right_after_publishing_is_not_stored(
-    enter: Factory, tmp_path: Path
-) -> None:
+async def test_a_value_forgotten_right_after_publishing_is_not_stored(enter: Factory, tmp_path: Path) -> None:
     robot, keeping, other = await enter("robot"), await enter("keeper"), await enter("other")
     async with keeping.keeper("", tmp_path / "a.db") as keeper, asyncio.timeout(60):
         await robot.wait_subscribed("t")
