@@ -236,7 +236,7 @@ async def test_a_caller_learns_that_its_provider_had_lost_it(enter):
 
 
 async def test_an_async_handler_that_blocks_gets_one_warning(enter, caplog, monkeypatch):
-    monkeypatch.setattr(server, "_BLOCKING", -1)
+    monkeypatch.setattr(server, "_MAX_BLOCKING_TIME", -1)
     caller, provider = await enter("caller"), await enter("provider")
 
     async def handler(_call):
@@ -300,14 +300,14 @@ async def test_losing_the_last_worker_is_logged(enter, monkeypatch, caplog):
 
 
 async def test_only_a_long_run_of_short_calls_lets_jobs_queue_at_a_worker(enter, monkeypatch):
-    monkeypatch.setattr(server, "_SHORT", 60)
+    monkeypatch.setattr(server, "_SHORT_CALL_TIME", 60)
     boss, worker = await enter("boss"), await enter("worker")
     async with worker.serve("double", double) as serving:
         await results(boss.map("double", range(3)))
         assert serving.capacity(allow_queue=True) == 1
         await results(boss.map("double", range(150)))
         assert (serving.capacity(allow_queue=True), serving.capacity()) == (16, 1)
-        monkeypatch.setattr(server, "_SHORT", 0)
+        monkeypatch.setattr(server, "_SHORT_CALL_TIME", 0)
         await boss.call("double", 1)
         assert serving.capacity(allow_queue=True) == 1
 
