@@ -11,14 +11,9 @@ from collections.abc import Sequence
 from io import FileIO
 
 from covey.errors import KeyFileError
-from covey.system.files import (
-    check_new_secret,
-    check_secret,
-    replace_file,
-    shell_command,
-    sync_file,
-    warn_if_unprotected,
-)
+from covey.system.files import replace_file, sync_file
+from covey.system.permissions import check_new_secret, check_secret, warn_if_unprotected
+from covey.system.shell import shell_command
 
 MAX_KEY_FILE = 65_536
 """Maximum size of a key file, in bytes."""

@@ -9,7 +9,7 @@ from typing import Final
 
 from covey.errors import KeyFileError, OptionError
 from covey.system.file_names import file_name
-from covey.system.files import shell_command
+from covey.system.shell import shell_command
 
 from .key_file import read_key_file, write_key_file
 

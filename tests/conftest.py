@@ -248,7 +248,12 @@ def never_blocks() -> Iterator[None]:
         yield
         return
     # The hosts of tests are shells of the bench's network.
-    excluded = ["covey.security", "covey.system.files", "covey.tools.bench.multicast.segment"]
+    excluded = [
+        "covey.security",
+        "covey.system.files",
+        "covey.system.permissions",
+        "covey.tools.bench.multicast.segment",
+    ]
     with blockbuster_ctx("covey", excluded_modules=excluded) as blockbuster:
         # The constructor of `Node` reads this machine's membership, and warnings list the others.
         for function in blockbuster.functions.values():

@@ -26,7 +26,8 @@ from covey.security.trust.issuer import REVOCATIONS_TITLE, SIGNING_KEY_FILE, Iss
 from covey.security.trust.patterns import EVERYTHING, Patterns
 from covey.security.trust.permissions import Action, Permissions
 from covey.security.trust.signing import dearmor, find_armored
-from covey.system.files import locked, shell_command
+from covey.system.files import locked
+from covey.system.shell import shell_command
 from covey.tools.advice import printable
 from covey.tools.output import write_line, write_notice
 

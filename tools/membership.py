@@ -29,7 +29,7 @@ from covey.security.trust.registry import CLOCK_SKEW
 from covey.security.trust.signing import Signer
 from covey.security.z85 import encode_z85
 from covey.system.files import locked as locked_folder
-from covey.system.files import shell_command
+from covey.system.shell import shell_command
 from covey.tools.certificates import date, document_in, permissions_of, read_document, write_document
 from covey.tools.passphrases import Passphrases
 

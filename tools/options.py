@@ -12,7 +12,7 @@ from covey.errors import OptionError
 from covey.mesh.config import DEFAULT_MESH
 from covey.mesh.environment import ETCD_VARIABLES, VARIABLES, MeshOptions, read_options
 from covey.mesh.trust.choice import MODES
-from covey.system.files import shell_command
+from covey.system.shell import shell_command
 
 from .passphrases import Passphrases, passphrase_options
 

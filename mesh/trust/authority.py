@@ -24,7 +24,7 @@ from covey.security.trust.registry import (
     Refusal,
     Rejection,
 )
-from covey.system.files import shell_command
+from covey.system.shell import shell_command
 
 from ..peer import Timings
 from ..trust_mode import Expel

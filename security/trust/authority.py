@@ -20,7 +20,9 @@ from typing import Final
 from msgspec import field
 
 from covey.errors import KeyFileError, OptionError, ProtocolError
-from covey.system.files import locked, shell_command, why_writable_by_others
+from covey.system.files import locked
+from covey.system.permissions import why_writable_by_others
+from covey.system.shell import shell_command
 from covey.values import Value
 
 from ..curve.keys import SECRET_SUFFIX, CurveKeys

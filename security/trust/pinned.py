@@ -6,7 +6,7 @@ import os
 from collections.abc import Callable, Mapping
 
 from covey.errors import KeyFileError, OptionError
-from covey.system.files import why_writable_by_others
+from covey.system.permissions import why_writable_by_others
 from covey.values import Value
 
 from ..curve.keys import SECRET_SUFFIX, CurveKeys

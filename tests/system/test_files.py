@@ -13,7 +13,7 @@ import pytest
 
 from covey.errors import KeyFileError
 from covey.system import files
-from covey.system.files import locked, replace_file, warn_if_unprotected
+from covey.system.files import locked, replace_file
 
 
 def test_a_lock_lets_one_writer_in_at_a_time(tmp_path: Path) -> None:
@@ -76,18 +76,6 @@ def test_replacing_is_not_retried_on_other_systems(monkeypatch: pytest.MonkeyPat
         replace_file("a", "b")
 
 
-def test_a_secret_outside_the_user_folder_warns_where_permissions_cannot_be_checked(
-    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, caplog: pytest.LogCaptureFixture
-) -> None:
-    monkeypatch.setenv("HOME", str(tmp_path / "home"))
-    warn_if_unprotected(str(tmp_path / "s"))
-    monkeypatch.setattr(files.sys, "platform", "win32")  # type: ignore[attr-defined]
-    warn_if_unprotected(str(tmp_path / "home" / "s"))
-    assert caplog.text == ""
-    warn_if_unprotected(str(tmp_path / "s"))
-    assert "other users may be able to read this secret" in caplog.text
-
-
 @pytest.mark.parametrize("has_it", [True, False])
 def test_macos_uses_full_fsync(has_it: bool, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     done: list[str] = []
@@ -104,22 +92,3 @@ def test_macos_uses_full_fsync(has_it: bool, monkeypatch: pytest.MonkeyPatch, tm
     with (tmp_path / "key").open("w") as file:
         files.sync_file(file.fileno())
     assert done == ["command 51" if has_it else "fsync"]
-
-
-@pytest.mark.parametrize(
-    ("word", "quoted"),
-    [
-        (r"C:\Users\zoë\lab.secret", r"C:\Users\zoë\lab.secret"),
-        (r"C:\My files\lab.secret", r'"C:\My files\lab.secret"'),
-        ("R&D.secret", '"R&D.secret"'),
-        ("C:\\My files\\", '"C:\\My files\\\\"'),
-        ("R&D\\", '"R&D\\\\"'),
-        ('the "old" lab', r'"the \"old\" lab"'),
-        ("", '""'),
-    ],
-)
-def test_suggested_commands_are_quoted_for_both_windows_shells(
-    word: str, quoted: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(sys, "platform", "win32")
-    assert files.shell_command("covey", "secret", "new", word) == f"covey secret new {quoted}"

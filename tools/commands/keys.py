@@ -19,7 +19,7 @@ from covey.security.trust.fingerprint import Fingerprint
 from covey.security.trust.signing import Signer
 from covey.security.z85 import encode_z85
 from covey.system.files import locked as locked_folder
-from covey.system.files import shell_command
+from covey.system.shell import shell_command
 from covey.tools.advice import printable
 from covey.tools.options import json_option
 from covey.tools.output import show_fields, write_json, write_line, write_notice

@@ -6,7 +6,7 @@ import time
 
 from covey.errors import OptionError
 from covey.mesh.trust_mode import Trust
-from covey.system.files import shell_command
+from covey.system.shell import shell_command
 
 from .facts import Finding, fault, ok, warning
 

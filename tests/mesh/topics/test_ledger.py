@@ -14,9 +14,9 @@ from covey.mesh.peer import Peer
 from covey.mesh.topics.latest import LatestSubscription
 from covey.mesh.topics.ledger import Ledger
 from covey.mesh.topics.message import StoredMessage, TopicMessage
-from covey.mesh.topics.publishing.history import as_message
 from covey.mesh.topics.publishing.publisher import TopicPublisher
 from covey.mesh.topics.storage.ingest import Ingest
+from covey.mesh.topics.stored_frames import as_message
 from covey.mesh.topics.subscription import Subscription
 from tests.waiting import until
 

@@ -1,0 +1,163 @@
+"""Checks that other users can neither read secrets nor replace trusted files."""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import os
+import stat
+import sys
+
+from covey.errors import KeyFileError
+
+from .shell import shell_command
+
+_log = logging.getLogger(__name__)
+_GROUP_AND_OTHERS = 0o077
+_EXECUTABLE = 0o111
+
+
+def warn_if_unprotected(path: str) -> None:
+    """Log a warning if other users may be able to read a new secret and covey cannot check that."""
+    home = os.path.join(os.path.realpath(os.path.expanduser("~")), "")
+    if sys.platform == "win32" and not os.path.realpath(path).startswith(home):
+        _log.warning(
+            "%s: other users may be able to read this secret; keep it in your user folder, %s", path, home
+        )
+
+
+def check_new_secret(name: str, descriptor: int) -> None:
+    """Refuse to store a secret where every file is readable by others, such as a Windows drive in WSL.
+
+    Raises:
+        KeyFileError: the new file is readable by others although it was created owner-only.
+    """
+    if sys.platform != "win32" and os.fstat(descriptor).st_mode & _GROUP_AND_OTHERS:
+        raise KeyFileError(
+            name,
+            "other users could read a secret here, as this drive stores no permissions; use your home folder",
+        )
+
+
+def check_secret(name: str, status: os.stat_result, descriptor: int, *, is_known: bool) -> None:
+    """Refuse a secret that other users can read or own, and suggest a solution. Does nothing on Windows.
+
+    Args:
+        name: the path shown in error messages.
+        status: the result of `os.fstat`.
+        descriptor: the open file.
+        is_known: whether the file is certainly a secret.
+
+    Raises:
+        KeyFileError: other users can read or own it.
+    """
+    if sys.platform == "win32":
+        return
+    is_read_only = bool(os.fstatvfs(descriptor).f_flag & os.ST_RDONLY)
+    if not (_is_trusted(status.st_uid) or is_read_only):
+        raise KeyFileError(
+            name,
+            f"belongs to {_user(status.st_uid)}, who can read and change this secret; {_copy_advice(name)}",
+        )
+    if status.st_mode & _GROUP_AND_OTHERS and not _is_mounted(status, is_read_only=is_read_only):
+        if is_read_only:
+            remedy = "it is mounted read-only, so set its mode where that is configured: 0400 or 0440"
+        elif is_known and os.geteuid() in (0, status.st_uid):
+            remedy = f"fix it with: {shell_command('chmod', '600', name)}"
+            # File systems without permissions show every file as executable.
+            if status.st_mode & _EXECUTABLE:
+                remedy += f"; if that changes nothing, {_copy_advice(name)}"
+        else:
+            remedy = _copy_advice(name)
+        raise KeyFileError(name, f"other users can read this secret; {remedy}")
+    if not is_read_only and not stat.S_ISFIFO(status.st_mode):
+        for folder, reason in _writable_parents(name):
+            _log.warning(
+                "%s: other users can replace this secret: %s %s", name, shell_command(folder), reason
+            )
+
+
+def _is_mounted(status: os.stat_result, *, is_read_only: bool) -> bool:
+    """Whether an administrator, Docker or Kubernetes has set the secret's mode, so that other readers are allowed.
+
+    Such a file belongs to root, is writable only by root, and either has mode 0440 or is mounted
+    read-only.
+    """
+    if status.st_uid != 0 or status.st_mode & 0o033:
+        return False
+    return is_read_only or stat.S_IMODE(status.st_mode) == 0o440
+
+
+def _copy_advice(name: str) -> str:
+    return f"make a copy that only you can read: {shell_command('install', '-m', '600', name, 'COPY')}"
+
+
+def why_writable_by_others(path: str, *, folders: bool = True) -> str:
+    """Explain how other users could change or replace a file or directory, and how to fix it. Empty if they cannot.
+
+    Like OpenSSH, it checks owners and modes, with `folders` also of all parent folders. Always empty on Windows.
+
+    Raises:
+        OSError: the file does not exist.
+    """
+    if sys.platform == "win32" or _is_read_only(path):
+        return ""
+    status = os.stat(path)
+    if not _is_trusted(status.st_uid):
+        return (
+            f"it belongs to {_user(status.st_uid)}, who can change it; "
+            f"fix it with: {shell_command('chown', str(os.geteuid()), path)}"
+        )
+    if _is_writable_by_others(status):
+        return f"other users can change it; fix it with: {shell_command('chmod', 'go-w', path)}"
+    for folder, reason in _writable_parents(path) if folders else ():
+        return f"other users can replace it: {shell_command(folder)} {reason}"
+    return ""
+
+
+def _writable_parents(name: str) -> list[tuple[str, str]]:
+    """Return the parent folders in which other users can replace files, the nearest first, and how to fix that."""
+    found: dict[str, str] = {}
+    home = os.path.expanduser("~")
+    for path in (os.path.abspath(name), os.path.realpath(name)):
+        # Folders above the home folder are trusted: otherwise nothing would be safe, and their owners differ by system.
+        while (
+            path not in (home, os.path.realpath(home))
+            and path != (folder := os.path.dirname(path))
+            and not _is_read_only(folder)
+        ):
+            path, status = folder, os.stat(folder)
+            if not _is_trusted(status.st_uid):
+                found[path] = f"belongs to {_user(status.st_uid)}"
+            elif _is_writable_by_others(status) and not status.st_mode & stat.S_ISVTX:
+                found[path] = (
+                    f"can be written by other users; fix it with: {shell_command('chmod', 'go-w', path)}"
+                )
+    return list(found.items())
+
+
+def _is_read_only(path: str) -> bool:
+    return sys.platform != "win32" and bool(os.statvfs(path).f_flag & os.ST_RDONLY)
+
+
+def _is_trusted(user: int) -> bool:
+    """Whether a user's files are trusted: this user's, root's, and those of the user who ran sudo."""
+    if sys.platform == "win32":
+        return True
+    own = os.geteuid()
+    return user in (0, own) or (own == 0 and os.environ.get("SUDO_UID") == str(user))
+
+
+def _user(number: int) -> str:
+    if sys.platform != "win32":
+        import pwd
+
+        with contextlib.suppress(KeyError):
+            return f"user {pwd.getpwuid(number).pw_name}"
+    return f"user {number}"
+
+
+def _is_writable_by_others(status: os.stat_result) -> bool:
+    """Whether other users can write there. A group with the owner's id counts as the owner."""
+    is_shared = status.st_mode & stat.S_IWGRP and status.st_gid != status.st_uid
+    return bool(status.st_mode & stat.S_IWOTH or is_shared)
