@@ -30,7 +30,11 @@ def dispatch_by_prefix(
     undecided: dict[socket.socket, asyncio.Timeout] = {}
 
     def dispatch(sock: socket.socket) -> None:
-        (other if _peek(sock, len(prefix)) == prefix else default)(sock)
+        start = _peek(sock, len(prefix))
+        if start == b"":  # Every new peer checks the port this way, so it must be cheap.
+            sock.close()
+        else:
+            (other if start == prefix else default)(sock)
 
     def is_undecided(sock: socket.socket) -> bool:
         start = _peek(sock, len(prefix))
