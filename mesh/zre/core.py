@@ -76,6 +76,8 @@ _UNKNOWN_NODE_LIMITS = (25.0, 150.0, 256, (25.0, 300.0))
 tracked, and the global (rate, burst)."""
 _MAX_EARLY, _MAX_EARLY_BYTES = 10_000, 16 << 20
 """Maximum messages and bytes buffered from a node that we have not reached yet. Beyond that, it enters anyway."""
+_SCAN_INTERVAL = 0.25
+"""Minimum seconds between scans of all connections while none is due. The detector's timers are far more frequent."""
 _HELLO_GRACE = 3.0
 """Seconds after first contact in which a second HELLO is not a restart; the peer may have missed ours."""
 
@@ -104,7 +106,7 @@ class ZreCore:
         self.table = table or PeerTable(own.mesh, timings, wall_offset=wall_offset)
         self._own = own
         self._timings = timings
-        self._wake_at = inf
+        self._wake_at, self._scanned_at = inf, -inf
         self._claims = Claims(MAX_PEERS + MAX_CANDIDATES)
         self._foreign = Quarantine(MAX_REMEMBERED)
         self._unknown_nodes = RateLimits(*_UNKNOWN_NODE_LIMITS)
@@ -327,8 +329,10 @@ class ZreCore:
     def handle_timeout(self, now: float) -> None:
         """Run due timers: ping silent peers, report evasive ones, remove dead ones, and check connections."""
         self.table.detector.handle_timeout(now)
-        self._wake_at = inf
-        for record in [one for one in self.table.records.values() if one.is_connected]:
+        if now < min(self._wake_at, self._scanned_at + _SCAN_INTERVAL):
+            return
+        self._wake_at, self._scanned_at = inf, now
+        for record in [record for record in self.table.records.values() if record.is_connected]:
             try:
                 self._check_connection(record, now)
             except Exception as error:  # an error with one peer must not stop the checks of others
